@@ -7,10 +7,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
 use serde_json::{Map, Value};
 use text::yaml;
 
-use super::pem::{Identity, Pem};
+use super::pem::{Identity, Pem, not_after};
 use super::refused::{Refused, excerpt};
 
 /// The longest kubeconfig that is read: k3s's is about 3 KiB.
@@ -127,6 +128,12 @@ impl AdminIdentity {
     /// The private key in PEM, so that a redactor can learn it.
     pub fn key_pem(&self) -> &[u8] {
         &self.key_pem.0
+    }
+
+    /// When the first of these certificates expires. k3s issues those of its components at the same start, and for the same time.
+    pub fn expiry(&self) -> Option<Timestamp> {
+        let authorities = Pem { field: CA_DATA, text: &self.authorities }.certificates().unwrap_or_default();
+        authorities.iter().chain(&self.identity.chain).filter_map(|certificate| not_after(certificate)).min()
     }
 
     /// The authorities' certificates, in PEM.

@@ -1,5 +1,8 @@
 //! Certificates and keys in PEM, as files and kubeconfigs hold them.
 
+use der::asn1::{AnyRef, GeneralizedTime, UtcTime};
+use der::{Decode as _, Tag, Tagged as _};
+use jiff::Timestamp;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -92,10 +95,35 @@ impl Pem<'_> {
     }
 }
 
+/// When a certificate expires (RFC 5280, 4.1); `None` if it is malformed.
+pub(crate) fn not_after(certificate: &[u8]) -> Option<Timestamp> {
+    let fields: Vec<AnyRef<'_>> = Vec::<AnyRef<'_>>::from_der(certificate).ok()?.first()?.decode_as().ok()?;
+    // The signature's algorithm and the issuer come before the validity.
+    let validity = fields.iter().filter(|field| field.tag() == Tag::Sequence).nth(2)?;
+    let time = *validity.decode_as::<Vec<AnyRef<'_>>>().ok()?.get(1)?;
+    let since_epoch = match time.tag() {
+        Tag::UtcTime => time.decode_as::<UtcTime>().ok()?.to_unix_duration(),
+        _ => time.decode_as::<GeneralizedTime>().ok()?.to_unix_duration(),
+    };
+    Timestamp::UNIX_EPOCH.checked_add(since_epoch).ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::Pki;
+
+    #[test]
+    fn the_expiry_is_read_in_both_forms_of_time() {
+        // From 2050 on, years have four digits.
+        for year in [2027, 2051] {
+            let mut params = rcgen::CertificateParams::default();
+            params.not_after = rcgen::date_time_ymd(year, 3, 4);
+            let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+            assert_eq!(not_after(certificate.der()).unwrap().to_string(), format!("{year}-03-04T00:00:00Z"));
+            assert_eq!(not_after(&certificate.der()[..60]), None);
+        }
+    }
 
     #[test]
     fn what_is_refused_names_its_text() {

@@ -14,7 +14,6 @@ mod client_access;
 mod config_file;
 mod credentials;
 mod ctr;
-mod der;
 mod election;
 mod etcd;
 mod exit;
@@ -43,6 +42,7 @@ mod timing;
 mod tls;
 mod token;
 mod version;
+mod x509;
 mod yaml;
 
 use std::io::Write as _;

@@ -14,7 +14,7 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 
 use crate::layout::{self, FileError};
-use crate::{der, logfmt};
+use crate::{logfmt, x509};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
@@ -86,7 +86,7 @@ impl Ca {
             let key = KeyPair::from_pem(&key_pem).map_err(rcgen_error("CA key"))?;
             let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
                 .map_err(|_| PkiError::NotACertificate(crt.to_owned()))?;
-            let name = der::subject(&certificate).ok_or_else(|| PkiError::NotACertificate(crt.to_owned()))?.cn;
+            let name = x509::subject(&certificate).ok_or_else(|| PkiError::NotACertificate(crt.to_owned()))?.cn;
             return Ok(Self { issuer: Issuer::new(ca_params(&name), key), name, pem, fresh: false });
         }
         let name = format!("{prefix}@{}", Timestamp::now().as_second());

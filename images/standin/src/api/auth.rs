@@ -7,9 +7,9 @@ use hyper::HeaderMap;
 use hyper::header::AUTHORIZATION;
 
 use crate::api::App;
-use crate::der::Subject;
 use crate::join_tokens;
 use crate::token::Token;
+use crate::x509::Subject;
 
 /// An identity.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -29,10 +29,10 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::cli::Settings;
 use crate::credentials::Authorities;
-use crate::der;
 use crate::etcd::client::EtcdClient;
 use crate::logfmt;
 use crate::objects::error::ApiError;
+use crate::x509;
 
 pub(crate) use respond::Body;
 pub(crate) use supervisor::{NodePassword, check_node_password, forget_node_password};
@@ -93,7 +93,7 @@ pub(crate) async fn serve_kubelet(listener: TcpListener, tls: Arc<ServerConfig>)
 
 async fn accept_loop<H, F>(listener: TcpListener, tls: Arc<ServerConfig>, handler: H)
 where
-    H: Fn(Request<Incoming>, Option<der::Subject>) -> F + Clone + Send + Sync + 'static,
+    H: Fn(Request<Incoming>, Option<x509::Subject>) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
     let acceptor = TlsAcceptor::from(tls);
@@ -122,7 +122,7 @@ where
                 Err(_) => return,
             };
             let chain = stream.get_ref().1.peer_certificates();
-            let subject = chain.and_then(|c| c.first()).and_then(|c| der::subject(c));
+            let subject = chain.and_then(|c| c.first()).and_then(|c| x509::subject(c));
             let service = service_fn(move |request| {
                 let answer = handler(request, subject.clone());
                 async move { Ok::<_, std::convert::Infallible>(answer.await) }
@@ -140,7 +140,7 @@ where
 async fn route(
     app: &Arc<App>,
     request: Request<Incoming>,
-    subject: Option<der::Subject>,
+    subject: Option<x509::Subject>,
     paths: Paths,
 ) -> Response<Body> {
     if !app.up.load(Ordering::Acquire) {
