@@ -56,6 +56,12 @@ impl FrozenCluster {
         self.manifest.files.iter().map(|file| file.size).sum::<u64>().div_ceil(1024 * 1024)
     }
 
+    /// Whether it has a file of this name.
+    #[must_use]
+    pub fn has(&self, file: &str) -> bool {
+        self.manifest.files.iter().any(|entry| entry.name == file)
+    }
+
     /// The path of one of its files.
     #[must_use]
     pub fn path(&self, file: &str) -> Utf8PathBuf {

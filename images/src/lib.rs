@@ -30,7 +30,7 @@ mod rootfs;
 mod rootfs_tar;
 pub mod seed;
 mod shared_libraries;
-mod sparse;
+pub mod sparse;
 pub mod standin;
 pub mod store;
 mod string_types;

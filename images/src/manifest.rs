@@ -1,6 +1,6 @@
 //! The manifest of a stored artifact: its files with the size, modification time and digest by which damage is noticed.
 
-use std::io::{Read, Write};
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use camino::Utf8Path;
@@ -68,17 +68,6 @@ fn mtime_ns(meta: &std::fs::Metadata) -> i128 {
     i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec())
 }
 
-fn crc32(path: &Utf8Path) -> std::io::Result<u32> {
-    let (mut file, mut hasher) = (std::fs::File::open(path)?, crc32fast::Hasher::new());
-    let mut buffer = vec![0_u8; 1 << 18];
-    loop {
-        match file.read(&mut buffer)? {
-            0 => return Ok(hasher.finalize()),
-            read => hasher.update(&buffer[..read]),
-        }
-    }
-}
-
 /// Does the same for each file, several at a time on threads of their own. The results are in the order of the files.
 pub(crate) fn side_by_side<T: Sync, R: Send>(files: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (work, mut done) = (&work, Vec::new());
@@ -113,7 +102,7 @@ impl FileEntry {
         let read = match digest {
             DigestKind::Full => sha256_file(&path).map(|sha256| sealed.sha256 = sha256),
             DigestKind::Sparse => sparse::digest(&path).map(|sha256| sealed.sha256 = sha256),
-            DigestKind::Quick => crc32(&path).map(|crc32| sealed.crc32 = Some(crc32)),
+            DigestKind::Quick => sparse::crc32(&path).map(|crc32| sealed.crc32 = Some(crc32)),
         };
         read.map_err(Error::io("read", &path))?;
         Ok(sealed)
@@ -144,7 +133,7 @@ impl FileEntry {
     pub(crate) fn check_content(&self, folder: &Utf8Path) -> Option<String> {
         let path = folder.join(&self.name);
         let (found, registered) = match self.crc32 {
-            Some(registered) => (crc32(&path).map(|found| format!("{found:08x}")), format!("{registered:08x}")),
+            Some(registered) => (sparse::crc32(&path).map(|found| format!("{found:08x}")), format!("{registered:08x}")),
             None if self.sparse => (sparse::digest(&path), self.sha256.clone()),
             None => (sha256_file(&path), self.sha256.clone()),
         };

@@ -1,13 +1,10 @@
-//! The digest of a disk image that is mostly holes.
-//!
-//! A SHA-256 of an 8 GiB image would mostly hash zeros. This digest is one over what is not zero: for every 64 KiB block
-//! that holds anything else than zeros its offset (8 bytes, little endian) and its bytes, then the image's size (8 bytes).
-//! It depends on the content alone: not on which zeros are holes, so a copy has the same digest.
+//! Digests and copies of sparse files, such as disk images and the RAM of guests. Their holes are never read.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use camino::Utf8Path;
+use crc32fast::Hasher;
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 use sha2::{Digest, Sha256};
@@ -18,26 +15,67 @@ use crate::hex;
 const BLOCK: usize = 64 * 1024;
 
 /// The digest of the image at `path`, hexadecimal.
+///
+/// It is the SHA-256 of the offset (8 bytes, little endian) and the bytes of every 64 KiB block that is not all zeros, followed by
+/// the image's size (8 bytes). It does not depend on which zeros are holes, so a copy has the same digest.
 pub(crate) fn digest(path: &Utf8Path) -> std::io::Result<String> {
-    let file = File::open(path)?;
-    let size = file.metadata()?.len();
     let mut hash = Sha256::new();
+    let size = for_each_block(&File::open(path)?, |offset, block| {
+        hash.update(offset.to_le_bytes());
+        hash.update(block);
+        Ok(())
+    })?;
+    hash.update(size.to_le_bytes());
+    Ok(hex(&hash.finalize()))
+}
+
+/// The ordinary CRC-32 of the file at `path`.
+pub(crate) fn crc32(path: &Utf8Path) -> std::io::Result<u32> {
+    let (mut crc, mut end) = (0, 0);
+    let size = for_each_block(&File::open(path)?, |offset, block| {
+        let mut hasher = Hasher::new_with_initial(append_zeros(crc, offset - end));
+        hasher.update(block);
+        (crc, end) = (hasher.finalize(), offset + block.len() as u64);
+        Ok(())
+    })?;
+    Ok(append_zeros(crc, size.saturating_sub(end)))
+}
+
+/// The CRC-32 of data that has this one, followed by `count` zeros. Zeros only shift the register, which is the inverse of the CRC.
+fn append_zeros(crc: u32, count: u64) -> u32 {
+    let mut register = Hasher::new_with_initial(!crc);
+    register.combine(&Hasher::new_with_initial_len(0, count));
+    !register.finalize()
+}
+
+/// Copies a file to a new one, in which blocks of zeros are holes.
+///
+/// # Errors
+/// The operating system's error.
+pub fn copy(from: &File, to: &Utf8Path) -> std::io::Result<()> {
+    let to = File::create_new(to)?;
+    let size = for_each_block(from, |offset, block| to.write_all_at(block, offset))?;
+    to.set_len(size)
+}
+
+/// Calls `visit` with the offset and the bytes of each block that is not all zeros, in order. Returns the file's size.
+fn for_each_block(file: &File, mut visit: impl FnMut(u64, &[u8]) -> std::io::Result<()>) -> std::io::Result<u64> {
+    static ZEROS: [u8; BLOCK] = [0; BLOCK];
+    let size = file.metadata()?.len();
     let mut block = vec![0u8; BLOCK];
     let mut offset = 0;
     while offset < size {
-        let Some(data) = next_data(&file, offset)? else { break };
+        let Some(data) = next_data(file, offset)?.filter(|data| *data < size) else { break };
         // A run of data may begin within a block: the block is what counts.
         offset = data - data % BLOCK as u64;
         let len = BLOCK.min((size - offset) as usize);
         file.read_exact_at(&mut block[..len], offset)?;
-        if block[..len].iter().any(|byte| *byte != 0) {
-            hash.update(offset.to_le_bytes());
-            hash.update(&block[..len]);
+        if block[..len] != ZEROS[..len] {
+            visit(offset, &block[..len])?;
         }
         offset += len as u64;
     }
-    hash.update(size.to_le_bytes());
-    Ok(hex(&hash.finalize()))
+    Ok(size)
 }
 
 /// Where data begins at or after `offset`; `None` where only a hole is left.
@@ -75,6 +113,27 @@ mod tests {
         let holes = image(&dir, "a", size, &[(7 * BLOCK as u64 + 9, b"x")]);
         let written = image(&dir, "b", size, &[(BLOCK as u64, &zeros), (7 * BLOCK as u64 + 9, b"x")]);
         assert_eq!(digest(&holes).unwrap(), digest(&written).unwrap());
+    }
+
+    #[test]
+    fn the_crc_and_a_copy_are_those_of_all_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (block, zeros) = (BLOCK as u64, vec![0u8; 2 * BLOCK]);
+        let files = [
+            (0, &[][..] as &[(u64, &[u8])]),
+            (3 * block, &[]),
+            (5, &[(0, b"hello")]),
+            (9 * block + 7, &[(block - 1, b"ab"), (3 * block, &zeros), (6 * block, b"c")]),
+            (4 * block + 1, &[(4 * block, b"z")]),
+        ];
+        for (number, (size, parts)) in files.into_iter().enumerate() {
+            let path = image(&dir, &number.to_string(), size, parts);
+            let bytes = std::fs::read(&path).unwrap();
+            assert_eq!(crc32(&path).unwrap(), crc32fast::hash(&bytes), "file {number}");
+            let copied = path.with_extension("copy");
+            copy(&File::open(&path).unwrap(), &copied).unwrap();
+            assert!(std::fs::read(&copied).unwrap() == bytes, "file {number}");
+        }
     }
 
     #[test]
