@@ -1,4 +1,4 @@
-//! Follows the journal of a guest without loss or repetition, from its boot or from now on.
+//! Follows the journal of a guest without loss or repetition, from its boot or from a given time on.
 //!
 //! Entries are parsed by [`guest_answers::journal`], which also tells who has written them.
 
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;
 
@@ -41,6 +42,8 @@ struct Counters {
 pub enum Since {
     /// With the guest's boot.
     Boot,
+    /// With the first entry at or after this time, by the guest's clock.
+    Time(Timestamp),
     /// With what is written from now on.
     Now,
 }
@@ -147,9 +150,10 @@ fn command(program: &str, since: Since, cursor: Option<&str>) -> String {
     let mut command = format!(
         "exec {program} --quiet --no-pager --boot --follow --lines={lines} --all --output=json --output-fields={FIELDS}"
     );
-    if let Some(cursor) = cursor {
-        command.push_str(" --after-cursor=");
-        command.push_str(&quote(cursor));
+    match (cursor, since) {
+        (Some(cursor), _) => command.push_str(&format!(" --after-cursor={}", quote(cursor))),
+        (None, Since::Time(time)) => command.push_str(&format!(" --since=@{}", time.strftime("%s%.6f"))),
+        (None, Since::Boot | Since::Now) => {}
     }
     command
 }
@@ -202,10 +206,14 @@ mod tests {
 
     #[test]
     fn the_cursor_is_quoted() {
-        let line = command("journalctl", Since::Now, Some("s=a;i=1;b='x"));
+        let time = Since::Time(Timestamp::new(1_800_000_000, 20_000_000).unwrap());
+        let line = command("journalctl", time, Some("s=a;i=1;b='x"));
+        assert!(!line.contains("--since"), "journalctl refuses a time beside a cursor: {line}");
         assert!(line.ends_with(r" --after-cursor='s=a;i=1;b='\''x'"), "{line}");
         assert!(line.contains(" --lines=all "), "nothing is lost where the journal is taken up again: {line}");
         assert!(!command("journalctl", Since::Boot, None).contains("cursor"));
         assert!(command("journalctl", Since::Now, None).contains(" --lines=0 "));
+        assert!(command("journalctl", Since::Now, Some("s=a")).contains(" --lines=all "));
+        assert!(command("journalctl", time, None).ends_with(" --since=@1800000000.020000"));
     }
 }
