@@ -6,6 +6,7 @@
 pub mod accel;
 pub mod calibrate;
 mod cgroup;
+mod clone;
 mod error;
 mod guest_network;
 pub mod host;
@@ -26,6 +27,7 @@ use camino::Utf8Path;
 pub use accel::{Accel, AccelChoice, AccelReport, KvmProbe, resolve};
 pub use calibrate::{Calibration, SLOWDOWN_FINE, SLOWDOWN_MAX, calibrate, measure};
 pub use cgroup::MemoryGroup;
+pub use clone::{CLONES_PROBE, supports_clones};
 pub use error::Error;
 pub use host::{HostFacts, host_facts};
 pub use inspect::VcpuState;

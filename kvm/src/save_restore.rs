@@ -25,6 +25,17 @@ const FILES_BY_SET: (u64, u64) = (9, 1);
 const SET: u64 = 1000;
 /// How long a migration may take to end once it is cancelled. It may be in the middle of a write to a slow disk.
 const CANCEL_MAX: Duration = Duration::from_secs(60);
+/// The options of a QEMU that waits for a saved state, with its virtual CPUs stopped.
+pub(crate) const INCOMING: [&str; 3] = ["-S", "-incoming", "defer"];
+
+/// Where the RAM of a saved guest is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ram {
+    /// In the migration stream, with the state of the devices.
+    InStream,
+    /// In a separate file: see [`crate::clone`].
+    InOwnFile,
+}
 
 impl Vm {
     /// What the error says of a QEMU that did not take the memory that it was given.
@@ -36,10 +47,14 @@ impl Vm {
     /// # Errors
     /// As [`Vm::start`]; [`Error::Memory`] and [`Error::VmExited`] where it is not the memory of such a machine.
     pub async fn start_with_memory(spec: VmSpec, memory: &Utf8Path, sup: &Supervisor) -> Result<Self, Error> {
-        let file = opened(memory, OpenOptions::new().read(true)).await?;
-        let vm = Self::launch(spec, sup, &["-S", "-incoming", "defer"]).await?;
-        match vm.migrate("migrate-incoming", file).await {
-            Ok(()) => Ok(vm),
+        let stream = open_file(memory, OpenOptions::new().read(true)).await?;
+        Self::launch(spec, sup, INCOMING.map(String::from).into(), None).await?.load(stream, Ram::InStream).await
+    }
+
+    /// Loads a saved state into a QEMU that was started with [`INCOMING`].
+    pub(crate) async fn load(self, stream: File, ram: Ram) -> Result<Self, Error> {
+        match self.migrate("migrate-incoming", stream, ram).await {
+            Ok(()) => Ok(self),
             Err(error) => Err(refused(error)),
         }
     }
@@ -103,9 +118,14 @@ impl Vm {
     /// # Errors
     /// [`Error::Memory`] with QEMU's reason; otherwise as [`Vm::execute`].
     pub async fn save_memory(&self, memory: &Utf8Path) -> Result<(), Error> {
-        let file = opened(memory, OpenOptions::new().write(true).create_new(true).mode(0o600)).await?;
+        self.save(memory, Ram::InStream).await
+    }
+
+    /// Writes a migration stream into a new file.
+    pub(crate) async fn save(&self, path: &Utf8Path, ram: Ram) -> Result<(), Error> {
+        let file = open_file(path, OpenOptions::new().write(true).create_new(true).mode(0o600)).await?;
         self.execute("migrate-set-parameters", json!({ "max-bandwidth": BYTES_PER_S_MAX })).await?;
-        self.migrate("migrate", file).await?;
+        self.migrate("migrate", file, ram).await?;
         self.migration_ended().await
     }
 
@@ -121,8 +141,12 @@ impl Vm {
     }
 
     /// Moves the memory through a file in either direction, and waits for its end.
-    async fn migrate(&self, command: &str, file: File) -> Result<(), Error> {
-        let capabilities = json!({ "capabilities": [{ "capability": "events", "state": true }] });
+    async fn migrate(&self, command: &str, file: File, ram: Ram) -> Result<(), Error> {
+        // A capability outlasts its migration, so it is set either way.
+        let capabilities = json!({ "capabilities": [
+            { "capability": "events", "state": true },
+            { "capability": "x-ignore-shared", "state": ram == Ram::InOwnFile },
+        ] });
         self.execute("migrate-set-capabilities", capabilities).await?;
         let uri = self.hand_over(file).await?;
         let mut events = self.events.subscribe();
@@ -198,7 +222,7 @@ fn refused(error: Error) -> Error {
 }
 
 /// Opens a file on a blocking thread, since its disk may stall.
-async fn opened(path: &Utf8Path, options: &mut OpenOptions) -> Result<File, Error> {
+pub(crate) async fn open_file(path: &Utf8Path, options: &mut OpenOptions) -> Result<File, Error> {
     let (path, options) = (path.to_owned(), options.clone());
     let open = move || options.open(&path).map_err(|source| Error::Io { action: "open", path, source });
     let opened = tokio::task::spawn_blocking(open).await;

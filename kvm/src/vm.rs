@@ -1,6 +1,8 @@
 //! A running VM: its QEMU process, the QMP connection to it, and its events, such as resets, panics and its end.
 
 use std::fmt;
+use std::fs::File;
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -100,6 +102,8 @@ pub struct Vm {
     pub(crate) events: broadcast::Sender<VmEvent>,
     first_events: Mutex<Option<broadcast::Receiver<VmEvent>>>,
     forwarder: JoinHandle<()>,
+    /// See [`Vm::ram_file`].
+    pub(crate) ram_file: Option<File>,
 }
 
 impl Vm {
@@ -108,17 +112,23 @@ impl Vm {
     /// # Errors
     /// [`Error::Spec`]; [`Error::Io`] where the QMP socket is in use already; [`Error::ProgramNotFound`] without QEMU; [`Error::VmExited`] (`QEMU exited 1: …`) where it ended instead; [`Error::Qmp`] where it stays silent.
     pub async fn start(spec: VmSpec, sup: &Supervisor) -> Result<Self, Error> {
-        Self::launch(spec, sup, &[]).await
+        Self::launch(spec, sup, Vec::new(), None).await
     }
 
-    /// As [`Vm::start`], with further options for QEMU.
-    pub(crate) async fn launch(spec: VmSpec, sup: &Supervisor, options: &[&str]) -> Result<Self, Error> {
+    /// As [`Vm::start`], with further options for QEMU. QEMU inherits `ram`, a file that these options may name.
+    pub(crate) async fn launch(
+        spec: VmSpec,
+        sup: &Supervisor,
+        options: Vec<String>,
+        ram: Option<OwnedFd>,
+    ) -> Result<Self, Error> {
         spec.validate()?;
         unix::claim(&spec.qmp_socket).await?;
-        let QemuFiles { numbers, fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?).await?;
+        let QemuFiles { numbers, mut fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?).await?;
+        fds.extend(ram);
         let mut words = argv_handed_over(&spec, &numbers).into_iter();
         let program = words.next().unwrap_or_default();
-        let words = words.chain(options.iter().map(|&word| word.to_owned()));
+        let words = words.chain(options);
         let mut command = CommandSpec::new(format!("qemu {}", spec.name), program).args(words);
         command.stderr = Sink::FileAndTail {
             path: spec.stderr_log.clone(),
@@ -145,7 +155,8 @@ impl Vm {
         };
         let (events, first_events) = broadcast::channel(EVENT_QUEUE);
         let forwarder = tokio::spawn(forward(spec.name.clone(), qmp.clone(), process.clone(), events.clone(), ports));
-        let vm = Self { spec, process, qmp, events, first_events: Mutex::new(Some(first_events)), forwarder };
+        let first_events = Mutex::new(Some(first_events));
+        let vm = Self { spec, process, qmp, events, first_events, forwarder, ram_file: None };
         // The guest's firmware looks at the NICs only long after this.
         for nic in vm.spec.nics.iter().filter(|nic| nic.unplugged) {
             vm.execute("set_link", json!({ "name": nic.id, "up": false })).await?;

@@ -1,0 +1,107 @@
+//! Clones: VMs that start from one saved guest and share its RAM until they write to it.
+//!
+//! The guest that is to be cloned has its RAM in a memory file of this process. It is saved in two parts: the state of its devices,
+//! as a migration stream without RAM, and a copy of that file. Each clone maps the copy privately, so the host keeps one page for
+//! all clones that have not changed it, and a clone starts without reading the RAM (QEMU, `docs/system/vm-templating.rst`).
+//!
+//! This needs QEMU 8.2 or later. Earlier versions map a file only if they may write to it, and one QEMU could then change the RAM
+//! of all others.
+
+use std::fs::{File, OpenOptions};
+use std::os::fd::{AsRawFd as _, OwnedFd};
+
+use camino::Utf8Path;
+use nix::fcntl::{FcntlArg, SealFlag, fcntl};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+
+use crate::error::Error;
+use crate::process::Supervisor;
+use crate::save_restore::{INCOMING, Ram, open_file};
+use crate::spec::{VmSpec, own_descriptor};
+use crate::vm::Vm;
+
+/// The arguments with which QEMU prints the text for [`supports_clones`].
+pub const CLONES_PROBE: [&str; 2] = ["-object", "memory-backend-file,help"];
+
+/// Whether a QEMU can map a read-only file as RAM, by what it prints for [`CLONES_PROBE`].
+#[must_use]
+pub fn supports_clones(help: &str) -> bool {
+    help.lines().any(|line| line.trim_start().starts_with("rom="))
+}
+
+impl Vm {
+    /// As [`Vm::start`], for a guest that [`Vm::save_devices`] can save for clones.
+    ///
+    /// # Errors
+    /// As [`Vm::start`]; [`Error::Memory`] if the host refuses a memory file.
+    pub async fn start_cloneable(spec: VmSpec, sup: &Supervisor) -> Result<Self, Error> {
+        let files = memory_file(&spec).and_then(|ram| Ok((ram.try_clone()?, ram)));
+        let (handed, ram) = files
+            .map_err(|error| Error::Memory { vm: spec.name.clone(), what: format!("gets no memory file: {error}") })?;
+        let options = ram_options(&spec, &handed, "share=on");
+        let mut vm = Self::launch(spec, sup, options, Some(OwnedFd::from(handed))).await?;
+        vm.ram_file = Some(ram);
+        Ok(vm)
+    }
+
+    /// The file that holds the guest's RAM, if the VM was started by [`Vm::start_cloneable`]. Clones need a copy of it from the
+    /// pause in which the devices were saved. Pages that the guest has never touched are holes.
+    #[must_use]
+    pub fn ram_file(&self) -> Option<&File> {
+        self.ram_file.as_ref()
+    }
+
+    /// As [`Vm::save_memory`], but leaves out the content of [`Vm::ram_file`].
+    ///
+    /// # Errors
+    /// As [`Vm::save_memory`].
+    pub async fn save_devices(&self, devices: &Utf8Path) -> Result<(), Error> {
+        self.save(devices, Ram::InOwnFile).await
+    }
+
+    /// Starts a clone from what [`Vm::save_devices`] has written, and a copy of that VM's [`Vm::ram_file`]. Its virtual CPUs stay
+    /// stopped until [`Vm::resume`]. The copy must not change while the clone runs.
+    ///
+    /// # Errors
+    /// As [`Vm::start_with_memory`].
+    pub async fn start_clone(
+        spec: VmSpec,
+        devices: &Utf8Path,
+        ram: &Utf8Path,
+        sup: &Supervisor,
+    ) -> Result<Self, Error> {
+        let devices = open_file(devices, OpenOptions::new().read(true)).await?;
+        let ram = open_file(ram, OpenOptions::new().read(true)).await?;
+        let mut options = ram_options(&spec, &ram, "share=off,readonly=on,rom=off");
+        options.extend(INCOMING.map(String::from));
+        Self::launch(spec, sup, options, Some(ram.into())).await?.load(devices, Ram::InOwnFile).await
+    }
+}
+
+/// An empty memory file of the size of the guest's RAM. The size is sealed, so that QEMU cannot make the file larger.
+fn memory_file(spec: &VmSpec) -> std::io::Result<File> {
+    let file = File::from(memfd_create("harness-ram", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?);
+    file.set_len(u64::from(spec.memory_mib) << 20)?;
+    fcntl(&file, FcntlArg::F_ADD_SEALS(SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_SEAL))?;
+    Ok(file)
+}
+
+/// QEMU's options for RAM in a file. `pc.ram` is also the name of ordinary RAM, so such a VM can still be saved as a whole, and be
+/// loaded by a QEMU without these options.
+fn ram_options(spec: &VmSpec, file: &File, access: &str) -> Vec<String> {
+    let (mib, path) = (spec.memory_mib, own_descriptor(file.as_raw_fd()));
+    let backend = format!("memory-backend-file,id=pc.ram,size={mib}M,mem-path={path},{access}");
+    ["-object", &backend, "-machine", "memory-backend=pc.ram"].map(String::from).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_qemu_supports_clones_if_it_can_map_a_read_only_file_as_ram() {
+        let of_7_2 = "memory-backend-file options:\n  readonly=<bool>\n  share=<bool>  - Mark the memory as private\n";
+        assert!(!supports_clones(of_7_2));
+        assert!(supports_clones(&format!("{of_7_2}  rom=<OnOffAuto>  - Whether to create Read Only Memory (ROM)\n")));
+    }
+}
