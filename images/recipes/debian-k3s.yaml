@@ -67,7 +67,8 @@ files:
       AllowTcpForwarding yes
       Subsystem sftp internal-sftp
   # In place of Debian's unit, which waits for the network and a name server and runs sshd twice (`sshd -t` first): sshd
-  # listens on all addresses, whenever they come, and is there as early as anything.
+  # listens on all addresses, whenever they come, and is there as early as anything. With `-r`, it does not execute itself
+  # again for each connection, which is a third of a login in an emulated guest. OpenSSH 9.8 and later ignore that option.
   - path: /etc/systemd/system/ssh.service
     content: |
       [Unit]
@@ -81,7 +82,7 @@ files:
       RuntimeDirectory=sshd
       RuntimeDirectoryMode=0755
       RuntimeDirectoryPreserve=yes
-      ExecStart=/usr/sbin/sshd -D
+      ExecStart=/usr/sbin/sshd -D -r
       ExecReload=/bin/kill -HUP $MAINPID
       KillMode=process
       Restart=on-failure
