@@ -157,7 +157,7 @@ fn one_file_writes_into_the_run_folder() {
         ("lab/src/ledger/", "the ledger"),
         ("history/src/files.rs", "the index, and what a person found out about a run"),
         ("src/cli/detect.rs", "a campaign's report, in a folder of its own"),
-        ("src/formation/warm_start.rs", "frozen clusters, in the image store"),
+        ("src/formation/warm_start/freeze.rs", "frozen clusters, in the image store"),
         ("src/formation/frozen_lab/freezer.rs", "frozen labs, in the image store"),
         ("src/formation/frozen_files.rs", "copies of disks, in the image store and in the lab's folder"),
         ("src/steps/host.rs", "a kubeconfig and the way to the guests, in the lab's folder"),

@@ -48,10 +48,28 @@ const SWITCH_END_WITHIN: Duration = Duration::from_secs(2);
 pub struct Machine {
     /// The specification of the VM.
     pub spec: VmSpec,
-    /// The file with the memory that the VM continues from; `None` for a VM that boots.
-    pub memory: Option<Utf8PathBuf>,
-    /// Whether a VM that continues from a memory stays paused, since its machine was switched off before.
+    /// Whether the VM boots or resumes.
+    pub start: Start,
+    /// Whether a resumed VM stays paused, because it was switched off when it was frozen.
     pub is_off: bool,
+}
+
+/// How a VM starts.
+#[derive(Debug, Clone)]
+pub enum Start {
+    /// The guest boots.
+    Boot,
+    /// The guest boots, and can be saved for clones later.
+    BootCloneable,
+    /// The guest resumes from a file with its RAM and the state of its devices.
+    Resume(Utf8PathBuf),
+    /// The guest resumes as a clone, which shares the RAM file with other clones.
+    Clone {
+        /// The state of its devices.
+        devices: Utf8PathBuf,
+        /// Its RAM.
+        ram: Utf8PathBuf,
+    },
 }
 
 /// The machines of a run. Ended by [`Lab::teardown`].
@@ -150,21 +168,23 @@ impl Lab {
         Ok(leases)
     }
 
-    /// Starts VMs, all at the same time, and watches each from then on. If any of them continues from a saved memory,
-    /// all but those that are off are resumed together once each has read its own.
+    /// Starts VMs, all at the same time, and watches each from then on. VMs with a saved state are resumed
+    /// together once all have loaded it, except those that are off.
     ///
     /// # Errors
     /// A failure that blames the environment, with QEMU's output; if several VMs fail, that of the first in order. VMs
     /// that did start belong to the lab nevertheless.
     pub async fn add_vms(&mut self, machines: Vec<Machine>) -> Result<Vec<Arc<Vm>>, Failure> {
         let supervisor = self.supervisor.clone();
-        let goes_on = machines.iter().any(|machine| machine.memory.is_some());
+        let resumes = machines.iter().any(|machine| matches!(machine.start, Start::Resume(_) | Start::Clone { .. }));
         let on = machines.iter().filter(|machine| !machine.is_off).map(|machine| machine.spec.name.clone()).collect();
-        let started = join_all(machines.into_iter().map(|Machine { spec, memory, .. }| async {
+        let started = join_all(machines.into_iter().map(|Machine { spec, start, .. }| async {
             let name = spec.name.clone();
-            let started = match memory {
-                Some(memory) => Vm::start_with_memory(spec, &memory, &supervisor).await,
-                None => Vm::start(spec, &supervisor).await,
+            let started = match start {
+                Start::Boot => Vm::start(spec, &supervisor).await,
+                Start::BootCloneable => Vm::start_cloneable(spec, &supervisor).await,
+                Start::Resume(memory) => Vm::start_with_memory(spec, &memory, &supervisor).await,
+                Start::Clone { devices, ram } => Vm::start_clone(spec, &devices, &ram, &supervisor).await,
             };
             started.map_err(|error| {
                 let failure = Failure::from_error(Blame::Environment, format!("starting the VM of {name}"), &error);
@@ -186,7 +206,7 @@ impl Lab {
         if let Some(failure) = failed {
             return Err(failure);
         }
-        if goes_on {
+        if resumes {
             self.resume(&on).await?;
         }
         Ok(vms)
@@ -228,7 +248,7 @@ impl Lab {
             async |vm: &Arc<Vm>| if ran.contains(vm.name()) { vm.resume().await } else { vm.stop_saving().await };
         let resumed = join_all(self.vms().map(go_on)).await;
         let resumed: Result<Vec<()>, kvm::Error> = resumed.into_iter().collect();
-        resumed.map(drop).map_err(|error| Failure::from_error(Blame::Environment, "having the guests go on", &error))
+        resumed.map(drop).map_err(|error| Failure::from_error(Blame::Environment, "resuming the guests", &error))
     }
 
     fn watch(&self) -> Watch {

@@ -29,7 +29,7 @@ impl Plan {
             phase.deadline_ms = (phase.deadline_ms as f64 * slower) as u64;
         }
         self.host.slowdown *= slower;
-        if let Some(khz) = speed.tsc_khz.filter(|_| self.counts_otherwise(speed)) {
+        if let Some(khz) = speed.tsc_khz.filter(|_| self.tsc_differs(speed)) {
             // This is for guests that reboot.
             for node in &mut self.nodes {
                 node.vm.cmdline = with_tsc_khz(&node.vm.cmdline, khz);
@@ -42,7 +42,7 @@ impl Plan {
     /// Whether the clocks of these guests run wrong on a host of this speed. Emulated guests count by the host's time stamp counter,
     /// and were told its frequency when they booted.
     #[must_use]
-    pub fn counts_otherwise(&self, speed: &Calibration) -> bool {
+    pub fn tsc_differs(&self, speed: &Calibration) -> bool {
         let both = self.tsc_khz().zip(speed.tsc_khz);
         both.is_some_and(|(there, here)| there.abs_diff(here) > there / 1000)
     }
@@ -99,11 +99,11 @@ mod tests {
         let here = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let khz = here.tsc_khz().unwrap();
         let counting = |khz: u32| Calibration { tsc_khz: Some(khz), ..inputs().calibration };
-        assert!(!here.counts_otherwise(&counting(khz + khz / 2000)), "no two measurements are the same");
+        assert!(!here.tsc_differs(&counting(khz + khz / 2000)), "no two measurements are the same");
         let there = counting(khz * 2 / 3);
-        assert!(here.counts_otherwise(&there));
+        assert!(here.tsc_differs(&there));
         let moved = here.on_host(&there);
-        assert_eq!((moved.tsc_khz(), moved.counts_otherwise(&there)), (there.tsc_khz, false));
+        assert_eq!((moved.tsc_khz(), moved.tsc_differs(&there)), (there.tsc_khz, false));
         assert!(moved.nodes.iter().all(|node| node.argv.join(" ").contains(&format!("={}", khz * 2 / 3))));
     }
 

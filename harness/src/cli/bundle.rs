@@ -71,10 +71,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         let file =
             Utf8PathBuf::from(format!("{}{LAB_FILE}", path.as_str().strip_suffix(".zip").unwrap_or(path.as_str())));
         let bytes = write_lab(lab, &file)?;
-        print(&format!(
-            "{file}: {}, the frozen lab with its secrets; `harness thaw {file}` has it go on\n",
-            size(bytes)
-        ));
+        print(&format!("{file}: {}, the frozen lab with its secrets; `harness thaw {file}` resumes it\n", size(bytes)));
     }
     Ok(0)
 }

@@ -42,8 +42,8 @@ const REQUEST_MAX_BYTES: u64 = 100;
     harness freeze
     harness thaw
 
-The lab's machines are written to the disk as they are, and the lab ends. `harness thaw` has it go on, as often as
-wanted. What was frozen under the same name before is replaced. A thawed lab keeps the name that it was thawed by.
+The lab's machines are written to the disk as they are, and the lab ends. `harness thaw` resumes it, as often as
+you like. What was frozen under the same name before is replaced. A thawed lab keeps the name that it was thawed by.
 
 A scenario's cluster is formed first, without the steps that come after that. Where it does not form, nothing is
 frozen. All options but --as are for that.")]
@@ -74,7 +74,7 @@ impl Args {
 /// A lab's name, for clap.
 fn name(text: &str) -> Result<String, String> {
     if text == "last" {
-        return Err("`harness thaw last` has the lab of the last run go on".to_owned());
+        return Err("`harness thaw last` resumes the lab of the last run".to_owned());
     }
     super::name(text)
 }
@@ -106,11 +106,11 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let id = &lab.record.lab;
     match ask(&lab, name.as_deref())? {
         Answer::NotFrozen(why) => {
-            Err(CommandError::plain(Blame::Environment, format!("lab {id} is not frozen, and goes on: {why}")))
+            Err(CommandError::plain(Blame::Environment, format!("lab {id} is not frozen, and keeps running: {why}")))
         }
         Answer::Frozen(name) => {
             lab.wait_gone(GONE_WITHIN).map_err(|error| lookup(&error))?;
-            print(&format!("lab {id} is frozen: `harness thaw {name}` has it go on\n"));
+            print(&format!("lab {id} is frozen: `harness thaw {name}` resumes it\n"));
             Ok(0)
         }
     }
@@ -120,8 +120,11 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
 fn ask(lab: &LivingLab, name: Option<&str>) -> Result<Answer, CommandError> {
     let id = &lab.record.lab;
     let Some(socket) = &lab.record.freeze_socket else {
-        return Err(CommandError::plain(Blame::Configuration, format!("lab {id} is not kept yet: its run goes on"))
-            .hint("`harness run --keep=frozen` freezes a lab when its run is over"));
+        return Err(CommandError::plain(
+            Blame::Configuration,
+            format!("lab {id} is not kept yet: its run has not ended"),
+        )
+        .hint("`harness run --keep=frozen` freezes a lab when its run is over"));
     };
     let failed = |error: &io::Error| {
         CommandError::new(Blame::Environment, format!("asking the owner of lab {id} to freeze it"), error)

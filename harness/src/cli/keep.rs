@@ -290,7 +290,7 @@ pub(super) async fn hold(
         };
         let why = tokio::select! {
             frozen = requests.carry_out(freeze, tokio::time::sleep(keep_for)) => match frozen {
-                Some(name) => format!("it is frozen: `harness thaw {name}` has it go on"),
+                Some(name) => format!("it is frozen: `harness thaw {name}` resumes it"),
                 None => "it has expired".to_owned(),
             },
             signal = signals.next() => format!("{signal}: it is to end"),

@@ -38,7 +38,7 @@ const SAY_MAX: Duration = Duration::from_secs(5);
     harness thaw formed                     # harness freeze ./mine.yaml --as formed
     harness thaw failure.lab.tar.zst        # from another machine: harness bundle last --with-lab
 
-The lab goes on as it was, and is kept for a while: see `harness ps`, `shell`, `step`, `stop`. It stays frozen, too: each
+The lab resumes as it was frozen, and is kept for a while: see `harness ps`, `shell`, `step`, `stop`. It stays frozen, too: each
 `thaw` begins with the same state.")]
 pub(super) struct Args {
     /// The lab's name, if it was frozen under one; or the run that has left it: its id, the beginning or the end of it, `last`; or the
@@ -68,7 +68,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
                 // The time may come from a file of another machine, too.
                 let _ = writeln!(
                     std::io::stderr(),
-                    "this machine has the lab as it was frozen at {}: it goes on from that, and not from the file",
+                    "this machine has the lab as it was frozen at {}: it resumes from that state, not from the file",
                     super::plain(&when)
                 );
             }
@@ -79,7 +79,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
         None => NamedRun::find(global, &args.run)?.id_here(global)?,
     };
     let frozen = FrozenLab::find_unchecked(store, &run)?;
-    block_on(go_on(args, &folders, frozen)).map(|()| 0)
+    block_on(resume(args, &folders, frozen)).map(|()| 0)
 }
 
 /// The archive of a lab, if that is what is named: a file that zstd has packed.
@@ -96,7 +96,7 @@ fn frozen_elsewhere(named: &str) -> Result<Option<impl Read>, CommandError> {
     zstd::Decoder::new(file).map(Some).map_err(failed)
 }
 
-async fn go_on(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result<(), CommandError> {
+async fn resume(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result<(), CommandError> {
     let environment = |context: &str, error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, context, error)
     };
@@ -167,7 +167,7 @@ fn not_measured(error: &kvm::Error) -> CommandError {
     let failed = CommandError::new(Blame::Environment, "measuring how fast guests run here", error);
     if matches!(error, kvm::Error::Calibration { accel: Accel::Kvm, .. }) {
         return failed.hint(
-            "the lab was frozen under KVM, and goes on only where guests can use that; those frozen with `--accel tcg` go on anywhere",
+            "the lab was frozen under KVM, and resumes only where KVM is usable; labs frozen with `--accel tcg` resume anywhere",
         );
     }
     failed
@@ -180,7 +180,7 @@ async fn hold(
     until_stopped: Signals,
     record: &RunDir,
 ) -> Result<(), CommandError> {
-    let summary = if args.format == Format::Json { "" } else { "\nthe lab goes on\n" };
+    let summary = if args.format == Format::Json { "" } else { "\nthe lab is running\n" };
     let closing = FinalReport { summary, exit_code: 0, record };
     keep::hold(lab, relay, args.keep_for, until_stopped, closing).await
 }

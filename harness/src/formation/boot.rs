@@ -26,7 +26,7 @@ use lab::early_hang::{EarlyHang, hangs_early};
 use lab::evidence::{EvidencePump, Stream};
 use lab::inventory::{Inventory, InventoryError};
 use lab::load_sampler::VcpuThreads;
-use lab::{Lab, Machine, OwnedTools, console};
+use lab::{Lab, Machine, OwnedTools, Start, console};
 use plan::seedfiles::{self, NodeKeys};
 use plan::{NodePlan, Phase};
 use record::blocking::{aside, blocking};
@@ -147,7 +147,7 @@ pub(super) async fn lay_disks(cx: &Context, disks: Disks<'_>, seeds: &Seeds, bas
         try_join_all(nodes.iter().map(|node| write_seed(node, seeds, disks.folder))).await?;
         if let Some(frozen) = frozen {
             let files = nodes.iter().map(|node| (node.name.as_str(), disk_of(&node.name))).collect();
-            frozen_files::lay(frozen, files, disks.folder).await?;
+            frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
         } else {
             try_join_all(nodes.iter().map(|node| lay_overlay(node, disks, base))).await?;
         }
@@ -200,11 +200,11 @@ where
             }
             let machine = |node: &NodePlan| Machine {
                 spec: node.vm.clone(),
-                memory: cx.warm.as_ref().and_then(|warm| warm.memory(&node.name)),
+                start: cx.warm.as_ref().map_or(Start::Boot, |warm| warm.start_of(&node.name)),
                 is_off: is_off(cx, node),
             };
             let vms = lab.add_vms(cx.plan.nodes.iter().map(machine).collect()).await?;
-            cx.warm.iter().for_each(Warm::note_going_on);
+            cx.warm.iter().for_each(Warm::note_resumed);
             let count = text::count_of(vms.len(), "machine");
             let mut note = format!("{count}, QEMU {}", kvm::Confinement::here());
             let mut machines = Vec::new();
@@ -228,8 +228,7 @@ where
     each_prepared(booting, |(guest, vm): (Guest, Arc<Vm>)| {
         // The preparation owns `under_way`. When it ends, successfully or not, that is dropped and completes `over`.
         let (under_way, over) = oneshot::channel::<Infallible>();
-        // What a frozen guest has logged before belongs to another run.
-        let since = if cx.goes_on_with() == WarmStart::No { Since::Boot } else { Since::Now };
+        let since = cx.warm.as_ref().map_or(Since::Boot, |warm| warm.journal_start(guest.node()));
         pump.follow_journal(guest.clone(), since, over.map(drop));
         let prepared = prepare(guest.clone(), vm);
         guests.insert(guest.node().to_owned(), guest);
@@ -330,12 +329,12 @@ async fn boot_one(
             connected = Guest::connect_seen(target, limit, &seen) => connected,
             never = watch_from_outside(vm, &node.mgmt.interface, &seen) => match never {},
             // A guest that goes on from its frozen memory has booted long ago. It may be idle, which would look like a hang.
-            hang = hangs_early(vm, cx.slowdown), if cx.goes_on_with() == WarmStart::No => {
+            hang = hangs_early(vm, cx.slowdown), if cx.resumed_from() == WarmStart::No => {
                 return Err(hung_early(cx, node, &hang).await);
             }
         };
         match connected {
-            Ok(guest) if cx.goes_on_with() != WarmStart::No => {
+            Ok(guest) if cx.resumed_from() != WarmStart::No => {
                 let behind = warm_start::prepare_resumed_guest(cx, &guest).await?;
                 Ok(PhaseResult::new(
                     guest,

@@ -129,8 +129,8 @@ impl Context {
     }
 
     /// From which frozen state the run goes on; [`WarmStart::No`] where it starts new machines.
-    pub(super) fn goes_on_with(&self) -> WarmStart {
-        self.warm.as_ref().map_or(WarmStart::No, Warm::goes_on_with)
+    pub(super) fn resumed_from(&self) -> WarmStart {
+        self.warm.as_ref().map_or(WarmStart::No, Warm::resumed_from)
     }
 
     /// The deadline of a phase.

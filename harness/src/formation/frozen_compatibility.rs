@@ -18,8 +18,8 @@ use crate::formation::warm_start::ID_DIGITS;
 
 /// The version of the stored form. It is raised when clusters frozen by an earlier harness cannot be used any more.
 const FROZEN_VERSION: u32 = 2;
-/// How long `qemu-system-x86_64 --version` may take.
-const VERSION_MAX: Duration = Duration::from_secs(30);
+/// How long QEMU may take to print its version or its options.
+const ANSWER_MAX: Duration = Duration::from_secs(30);
 
 /// Everything that has to be the same for a frozen machine to go on. It is stored with the machines, to tell what differs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,10 +142,20 @@ fn release(version: &str) -> &str {
 
 /// The first line of what QEMU prints as its version.
 async fn version(tools: &OwnedTools) -> Result<String, Failure> {
-    let asked = ToolCommand::new("QEMU's version", kvm::spec::QEMU).args(["--version"]).deadline(VERSION_MAX);
-    let exit = tools.run(asked).await;
-    let exit = exit.map_err(|error| Failure::from_error(Blame::Environment, "asking QEMU for its version", &error))?;
-    Ok(exit.output_tail.lines().next().unwrap_or_default().to_owned())
+    Ok(ask_qemu(tools, "version", &["--version"]).await?.lines().next().unwrap_or_default().to_owned())
+}
+
+/// Whether this host's QEMU can start clones, which share their RAM.
+pub(super) async fn qemu_supports_clones(tools: &OwnedTools) -> Result<bool, Failure> {
+    Ok(kvm::supports_clones(&ask_qemu(tools, "options", &kvm::CLONES_PROBE).await?))
+}
+
+/// What QEMU prints for these arguments. `topic` names it in messages.
+async fn ask_qemu(tools: &OwnedTools, topic: &str, args: &[&str]) -> Result<String, Failure> {
+    let command = ToolCommand::new(format!("QEMU's {topic}"), kvm::spec::QEMU).args(args.iter().copied());
+    let exit = tools.run(command.deadline(ANSWER_MAX)).await;
+    let failed = |error| Failure::from_error(Blame::Environment, format!("asking QEMU for its {topic}"), &error);
+    Ok(exit.map_err(failed)?.output_tail)
 }
 
 /// The host's CPU, where machines of this plan run on it by KVM; otherwise empty.

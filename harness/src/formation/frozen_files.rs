@@ -5,13 +5,15 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use futures::future::{join_all, try_join_all};
 use images::file_system::{require_free, shares_blocks};
-use images::{FrozenCluster, NewCluster};
-use lab::Lab;
+use images::{FrozenCluster, NewCluster, Store};
+use kvm::Vm;
+use lab::{Lab, Start};
 use plan::Plan;
-use record::blocking::blocking;
+use record::blocking::{aside, blocking};
 use record::error::{NO_SPACE_HINT, chain_of};
 use record::exit::Blame;
 use record::failure::Failure;
+use text::{human_ms, millis};
 use tokio::time::timeout;
 
 use crate::formation::boot::disk_of;
@@ -52,6 +54,33 @@ fn mib_of<'a>(files: impl Iterator<Item = &'a Utf8PathBuf>) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|meta| meta.len()).sum::<u64>().div_ceil(1024 * 1024)
 }
 
+/// Reserves a folder in the store for VMs of at most so many MiB. If another process builds or freezes something there, this reports
+/// that to `on_wait` and waits for it.
+///
+/// # Errors
+/// The reason: there is too little disk space, or the other process is not done after `wait_max`.
+pub(super) async fn reserve(
+    store: &Store,
+    mib_max: u64,
+    wait_max: Duration,
+    on_wait: &impl Fn(&str),
+) -> Result<NewCluster, String> {
+    let failed = |error: images::Error| chain_of(&error).join(": ");
+    let (now, later) = (store.clone(), store.clone());
+    if let Some(place) = blocking(move || now.new_cluster(mib_max)).await.map_err(failed)? {
+        return Ok(place);
+    }
+    on_wait("waiting for another run that builds an image or freezes a cluster");
+    let in_turn = aside(move || async move { later.new_cluster_in_turn(mib_max).await });
+    match timeout(wait_max, in_turn).await {
+        Ok(place) => place.map_err(failed),
+        Err(_) => {
+            let waited = human_ms(millis(wait_max));
+            Err(format!("another run still builds an image or freezes a cluster after {waited}"))
+        }
+    }
+}
+
 /// A folder that is removed on another thread when this is dropped, however the writing ends: some GiB may be in it, and the machines
 /// stand still meanwhile.
 struct Unfinished(Option<NewCluster>);
@@ -68,7 +97,7 @@ impl Drop for Unfinished {
 ///
 /// # Errors
 /// Why that has failed, or that it took too long.
-pub(super) async fn fill(
+pub(super) async fn write_within(
     place: NewCluster,
     limit: Duration,
     write: impl Future<Output = Result<Vec<String>, String>>,
@@ -85,19 +114,27 @@ pub(super) fn keys_of(cluster: &FrozenCluster) -> Result<Keys, images::Error> {
         .map_err(|error| images::Error::Corrupt { path: cluster.path(KEYS), reason: error.to_string() })
 }
 
-/// Writes the memory of the machines, which are paused, their disks and the keys into a folder. Returns the files' names.
-pub(super) async fn written(lab: &Lab, into: &Utf8Path, keys: &Keys) -> Result<Vec<String>, String> {
-    let describe = |error: kvm::Error| chain_of(&error).join(": ");
+/// How the RAM of guests is saved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SavedRam {
+    /// With the state of the devices, in one file.
+    InOneFile,
+    /// In a separate file that clones share, for VMs that were started for that.
+    SharedIfPossible,
+}
+
+/// Saves the memory and the disks of the VMs, which are paused, and the keys into a folder. Returns the files' names.
+pub(super) async fn save(lab: &Lab, into: &Utf8Path, keys: &Keys, ram: SavedRam) -> Result<Vec<String>, String> {
     let write = lab.vms().map(async |vm| {
-        let (memory, disk) = (memory_of(vm.name()), disk_of(vm.name()));
-        vm.save_memory(&into.join(&memory)).await.map_err(describe)?;
+        let (mut files, disk) = (save_memory(vm, into, ram).await?, disk_of(vm.name()));
         let own = vm.spec().disks.iter().find(|disk| !disk.read_only);
         let from = own.ok_or_else(|| format!("{} has no disk of its own", vm.name()))?.path.clone();
         let to = into.join(&disk);
         blocking(move || copy(&from, &to))
             .await
             .map_err(|error| format!("copying the disk of {}: {error}", vm.name()))?;
-        Ok::<_, String>([memory, disk])
+        files.push(disk);
+        Ok::<_, String>(files)
     });
     let mut files: Vec<String> = try_join_all(write).await?.into_iter().flatten().collect();
     let (path, text) = (into.join(KEYS), keys.text());
@@ -106,16 +143,59 @@ pub(super) async fn written(lab: &Lab, into: &Utf8Path, keys: &Keys) -> Result<V
     Ok(files)
 }
 
-/// The file with a node's memory.
-pub(super) fn memory_of(node: &str) -> String {
+/// Saves the RAM and the devices of one VM. Returns the files' names.
+async fn save_memory(vm: &Vm, into: &Utf8Path, ram: SavedRam) -> Result<Vec<String>, String> {
+    let (node, describe) = (vm.name(), |error: kvm::Error| chain_of(&error).join(": "));
+    let Some(file) = vm.ram_file().filter(|_| ram == SavedRam::SharedIfPossible) else {
+        vm.save_memory(&into.join(memory_of(node))).await.map_err(describe)?;
+        return Ok(vec![memory_of(node)]);
+    };
+    // Devices may write to the RAM until they are saved.
+    vm.save_devices(&into.join(devices_of(node))).await.map_err(describe)?;
+    let (from, to) = (file.try_clone(), into.join(ram_of(node)));
+    let copied = blocking(move || images::sparse::copy(&from?, &to)).await;
+    copied.map_err(|error| format!("copying the RAM of {node}: {error}"))?;
+    Ok(vec![devices_of(node), ram_of(node)])
+}
+
+/// The file with a node's RAM and devices, if they were saved together.
+fn memory_of(node: &str) -> String {
     format!("{node}.memory")
+}
+
+/// The file with a node's devices, if it was saved for clones.
+fn devices_of(node: &str) -> String {
+    format!("{node}.devices")
+}
+
+/// The file with a node's RAM, if it was saved for clones.
+fn ram_of(node: &str) -> String {
+    format!("{node}.ram")
+}
+
+/// Whether these frozen VMs resume as clones.
+pub(super) fn has_shared_ram(frozen: &FrozenCluster, plan: &Plan) -> bool {
+    plan.nodes.iter().all(|node| frozen.has(&ram_of(&node.name)))
+}
+
+/// How a node's VM starts from its frozen files.
+pub(super) fn start_of(frozen: &FrozenCluster, node: &str) -> Start {
+    if frozen.has(&ram_of(node)) {
+        Start::Clone { devices: frozen.path(&devices_of(node)), ram: frozen.path(&ram_of(node)) }
+    } else {
+        Start::Resume(frozen.path(&memory_of(node)))
+    }
 }
 
 /// Copies files of frozen machines into the folder of a new lab, side by side. Each comes after the name of its node.
 ///
 /// # Errors
 /// The environment's failure: there is no room for all of them, or one cannot be copied.
-pub(super) async fn lay(frozen: &FrozenCluster, files: Vec<(&str, String)>, folder: &Utf8Path) -> Result<(), Failure> {
+pub(super) async fn copy_into_lab(
+    frozen: &FrozenCluster,
+    files: Vec<(&str, String)>,
+    folder: &Utf8Path,
+) -> Result<(), Failure> {
     let (paths, into) = (files.iter().map(|(_, file)| frozen.path(file)).collect::<Vec<_>>(), folder.to_owned());
     let has_room = blocking(move || {
         // Copies that share the blocks of the frozen files take no room.
@@ -144,8 +224,8 @@ pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> std::io::Result<()> {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
+    use images::ClusterName;
     use images::file_system::free_mib;
-    use images::{ClusterName, Store};
     use plan::testing::plan_of;
 
     use super::*;
@@ -165,7 +245,7 @@ mod tests {
         let name = ClusterName { id, scenario: "mine".to_owned(), k3s: "v1".to_owned(), image };
         place.register(&name, &disks.clone().map(|(_, file)| file)).unwrap();
         let frozen = store.cluster(&name.id).unwrap().unwrap();
-        lay(&frozen, disks.to_vec(), folder).await.unwrap();
+        copy_into_lab(&frozen, disks.to_vec(), folder).await.unwrap();
         for (node, file) in &disks {
             assert_eq!(std::fs::read_to_string(folder.join(file)).unwrap(), *node);
             std::fs::remove_file(folder.join(file)).unwrap();
@@ -175,10 +255,25 @@ mod tests {
         // Other tests may free some space meanwhile.
         let too_many_mib = free_mib(folder).unwrap() + (16 << 10);
         std::fs::File::options().write(true).open(&large).unwrap().set_len(too_many_mib << 20).unwrap();
-        let failure = lay(&frozen, disks.to_vec(), folder).await.unwrap_err();
+        let failure = copy_into_lab(&frozen, disks.to_vec(), folder).await.unwrap_err();
         let needed = format!("about {} MiB are needed", too_many_mib + 1);
         assert!(failure.one_line().ends_with(&needed), "{failure:?}");
         assert!(!folder.join("a.qcow2").exists());
+    }
+
+    #[tokio::test]
+    async fn the_wait_for_the_store_has_a_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
+        let waits = std::cell::Cell::new(0);
+        let on_wait = |_: &str| waits.set(waits.get() + 1);
+        let building = store.new_cluster(1).unwrap().unwrap();
+        let why = reserve(&store, 1, Duration::from_millis(50), &on_wait).await.unwrap_err();
+        assert_eq!(why, "another run still builds an image or freezes a cluster after 0.05 s");
+        assert_eq!(waits.get(), 1);
+        drop(building);
+        // The wait that has timed out may just have its last try, so this one may have to wait, too.
+        reserve(&store, 1, Duration::from_secs(30), &on_wait).await.unwrap();
     }
 
     #[test]
@@ -211,18 +306,23 @@ mod tests {
             let place = store.new_cluster(1).unwrap().unwrap();
             let folder = place.dir().to_owned();
             std::fs::write(folder.join("a.memory"), "half").unwrap();
-            let why = fill(place, Duration::from_millis(10), std::future::pending()).await.unwrap_err();
+            let why = write_within(place, Duration::from_millis(10), std::future::pending()).await.unwrap_err();
             assert_eq!(why, TOO_SLOW);
             assert!(folder.join("a.memory").exists());
             drop(go);
             // The one thread comes to this last.
             tokio::task::spawn_blocking(move || assert!(!folder.exists())).await.unwrap();
             let place = store.new_cluster(1).unwrap().unwrap();
-            let (place, files) = fill(place, Duration::from_secs(9), async { Ok(Vec::new()) }).await.unwrap();
+            let (place, files) = write_within(place, Duration::from_secs(9), async { Ok(Vec::new()) }).await.unwrap();
             assert!(place.dir().exists() && files.is_empty());
             let folder = place.dir().to_owned();
             let full = async { Err("writing the memory of a: No space left on device".to_owned()) };
-            assert!(fill(place, Duration::from_secs(9), full).await.unwrap_err().ends_with("No space left on device"));
+            assert!(
+                write_within(place, Duration::from_secs(9), full)
+                    .await
+                    .unwrap_err()
+                    .ends_with("No space left on device")
+            );
             tokio::task::spawn_blocking(move || assert!(!folder.exists())).await.unwrap();
         });
     }

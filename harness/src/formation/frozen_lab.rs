@@ -58,7 +58,7 @@ pub struct FrozenLab {
     image: Image,
     frozen_on: Option<FrozenOn>,
     /// Whether the guests' clocks run wrong on this host.
-    counts_otherwise: bool,
+    tsc_differs: bool,
 }
 
 impl FrozenLab {
@@ -96,7 +96,7 @@ impl FrozenLab {
         let image = image.ok_or_else(|| {
             CommandError::plain(Blame::Environment, "the image that the lab's disks are laid over is gone")
         })?;
-        Ok(Self { name: name.to_owned(), cluster, store, keys, plan, image, frozen_on, counts_otherwise: false })
+        Ok(Self { name: name.to_owned(), cluster, store, keys, plan, image, frozen_on, tsc_differs: false })
     }
 
     /// Whether a lab was frozen here under this name, or left by the run with this id.
@@ -136,7 +136,7 @@ impl FrozenLab {
 
     /// Takes note of how fast guests run here.
     pub fn set_speed(&mut self, speed: &Calibration) {
-        self.counts_otherwise = self.plan.counts_otherwise(speed);
+        self.tsc_differs = self.plan.tsc_differs(speed);
     }
 
     /// The lab's plan, moved to the folders of a new lab.
@@ -180,7 +180,7 @@ fn identifier(name: &str) -> String {
 pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Failure> {
     let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission } = setup.begin();
     let mut guests = BTreeMap::new();
-    let FrozenLab { name, store, image, cluster, counts_otherwise, frozen_on, .. } = frozen;
+    let FrozenLab { name, store, image, cluster, tsc_differs, frozen_on, .. } = frozen;
     // Nobody can replace a frozen lab while somebody uses it.
     drop(cluster);
     // What the lab was frozen for may show again, and is no reason to give it up.
@@ -197,7 +197,7 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
         let names = |plan: &Plan| plan.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
         if frozen.image.root_sha256 != image.root_sha256 || names(&frozen.plan) != names(&cx.plan) {
             let message = "another lab was frozen under this name while this one waited for room";
-            return Err(Failure::environment(message).hint(format!("`harness thaw {name}` has that one go on")));
+            return Err(Failure::environment(message).hint(format!("`harness thaw {name}` resumes that one")));
         }
         if let Some(there) = &frozen.frozen_on {
             there.check(&here)?;
@@ -215,14 +215,14 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
         changes = laid?;
         let off = cx.plan.nodes.iter().map(|node| &node.name).filter(|node| changes.is_off(node)).cloned().collect();
         cx.keys = Some(Arc::clone(&keys));
-        cx.warm = Some(Warm::of_lab(frozen.store, frozen.cluster, keys, counts_otherwise, off));
+        cx.warm = Some(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
         seeds.list(&cx, dirs.disks()).await?;
         boot::boot(&cx, &mut lab, &mut pump, &seeds, &mut guests, |_, _| ready(Ok(()))).await
     };
     let started = started.await;
-    let mut started = go_on_all_the_same(&cx, started);
+    let mut started = tolerate_silent_guests(&cx, started);
     if started.is_ok() {
-        started = go_on_all_the_same(&cx, differences::tell(&cx, &guests, &changes).await);
+        started = tolerate_silent_guests(&cx, differences::warn_of(&cx, &guests, &changes).await);
     }
     drop(pump.finish().await);
     // If this lab is frozen again, it keeps its name.
@@ -238,10 +238,13 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
 }
 
 /// Turns the failure of a thawed lab into a warning where it has nothing but guests that do not answer.
-fn go_on_all_the_same(cx: &Context, started: Result<(), Failure>) -> Result<(), Failure> {
+fn tolerate_silent_guests(cx: &Context, started: Result<(), Failure>) -> Result<(), Failure> {
     match started {
         Err(failure) if is_only_silent(&failure, cx.warm.as_ref(), cx.guard.alarm().as_ref()) => {
-            cx.sink.warn(format!("the lab goes on all the same, to be looked at from outside: {}", failure.one_line()));
+            cx.sink.warn(format!(
+                "the lab is kept anyway, so that it can be inspected from outside: {}",
+                failure.one_line()
+            ));
             Ok(())
         }
         other => other,
@@ -250,7 +253,7 @@ fn go_on_all_the_same(cx: &Context, started: Result<(), Failure>) -> Result<(), 
 
 /// Whether a thawed lab has nothing but guests that do not answer. They may have been like that when the lab was frozen.
 fn is_only_silent(failure: &Failure, warm: Option<&Warm>, alarm: Option<&Alarm>) -> bool {
-    warm.is_some_and(Warm::went_on) && failure.blame != Blame::Interrupted && alarm.is_none()
+    warm.is_some_and(Warm::has_resumed) && failure.blame != Blame::Interrupted && alarm.is_none()
 }
 
 /// What this machine has of what a frozen lab needs. Machines that were frozen elsewhere, or before an upgrade, may not go on here.
@@ -292,7 +295,7 @@ async fn lay_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) -> 
     cx.longer_phase(Phase::Boot, more, "disks and seeds as they were", async {
         let files_of = |node: &NodePlan| [boot::seed_of(&node.name), boot::disk_of(&node.name)];
         let files = cx.plan.nodes.iter().flat_map(|node| files_of(node).map(|file| (node.name.as_str(), file)));
-        frozen_files::lay(cluster, files.collect(), folder).await?;
+        frozen_files::copy_into_lab(cluster, files.collect(), folder).await?;
         let (from, folder) = (cluster.path(CHANGES), folder.to_owned());
         let copied = blocking(move || {
             if from.exists() {
@@ -363,7 +366,7 @@ mod tests {
         let warm = Warm::of_lab(store, cluster, keys, false, BTreeSet::new());
         let silent = Failure::environment("the guest did not answer over SSH");
         assert!(!is_only_silent(&silent, Some(&warm), None), "its machines do not run yet");
-        warm.note_going_on();
+        warm.note_resumed();
         assert!(is_only_silent(&silent, Some(&warm), None));
         let killed = Alarm::ended("a".to_owned(), true, "QEMU killed by signal 9".to_owned(), String::new());
         assert!(!is_only_silent(&silent, Some(&warm), Some(&killed)));

@@ -122,7 +122,7 @@ pub async fn run(
     if let Ok((image, store)) = &prepared
         && warm_start::is_possible(&cx, warm)
     {
-        match Warm::look(&cx, warm, store.clone(), &tools, image).await {
+        match Warm::find(&cx, warm, store.clone(), &tools, image).await {
             Ok(warm) => cx.warm = Some(warm),
             Err(failure) => prepared = Err(failure),
         }
@@ -288,7 +288,7 @@ async fn form_or_resume(steps: &Steps<'_>) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    let access = if steps.cx.goes_on_with() == WarmStart::Formed {
+    let access = if steps.cx.resumed_from() == WarmStart::Formed {
         match warm_start::resume(steps.cx, steps.guests).await {
             Ok(access) => access,
             Err(failure) => return Err(warm_start::discard_frozen(steps.cx, failure).await),
@@ -320,14 +320,14 @@ async fn prepare_node(
         cx.plan.node(name).ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has no node {name}")))?;
     let expected = identify::Identity { seed: seeds.node(name)?.id.clone(), image: image.to_owned() };
     // A frozen guest has its addresses, and renews their leases when it is time.
-    let leases = if cx.goes_on_with() == WarmStart::No { leases } else { &[] };
+    let leases = if cx.resumed_from() == WarmStart::No { leases } else { &[] };
     let check = async {
         let who = network::check_interfaces(cx, &guest, node, leases, nics_up(&vm, node)).await?;
         identify::identify(cx, &who, node, &expected).await
     };
     let clean = async {
         let is_left_alone = !node.role.in_cluster()
-            || cx.goes_on_with() == WarmStart::Formed
+            || cx.resumed_from() == WarmStart::Formed
             || cx.plan.without.contains(&Phase::Sanitize);
         if is_left_alone { Ok(()) } else { sanitize::sanitize(cx, &guest).await }
     };

@@ -198,7 +198,7 @@ impl LiveRun {
             }
             if is_frozen && !summary.is_empty() {
                 let name = args.frozen_as.as_ref().unwrap_or(&report.run);
-                summary.push_str(&format!("  the lab is frozen: `harness thaw {name}` has it go on\n"));
+                summary.push_str(&format!("  the lab is frozen: `harness thaw {name}` resumes it\n"));
             }
             match (kept_lab, relay) {
                 (Some(lab), Some(relay)) => {

@@ -25,7 +25,7 @@ const HEARTBEATS_MAX: (Duration, Duration) = (Duration::from_secs(11), Duration:
 ///
 /// # Errors
 /// Only where the wait is ended, by an alarm or its deadline.
-pub(super) async fn tell(cx: &Context, guests: &BTreeMap<String, Guest>, changes: &Changes) -> Result<(), Failure> {
+pub(super) async fn warn_of(cx: &Context, guests: &BTreeMap<String, Guest>, changes: &Changes) -> Result<(), Failure> {
     cx.phase(Phase::Verify, None, "interfaces, bonds, paths and heartbeats to be compared with the plan", async {
         let interfaces = cx.plan.nodes.iter().filter_map(|node| Some(interfaces(cx, guests.get(&node.name)?, node)));
         let paths = network::paths(cx, guests).into_iter();
@@ -35,9 +35,9 @@ pub(super) async fn tell(cx: &Context, guests: &BTreeMap<String, Guest>, changes
         let paths = paths.into_iter().flatten().map(|failure| failure.one_line());
         let differ: Vec<String> = interfaces.into_iter().flatten().chain(paths).chain(cluster).collect();
         for what in &differ {
-            cx.sink.warn(format!("the lab goes on, and is not as planned: {what}"));
+            cx.sink.warn(format!("the thawed lab is not as planned: {what}"));
         }
-        let note = if differ.is_empty() { "as planned" } else { "not as planned, and goes on as it was frozen" };
+        let note = if differ.is_empty() { "as planned" } else { "not as planned; it runs as it was frozen" };
         Ok(PhaseResult::new((), note))
     })
     .await

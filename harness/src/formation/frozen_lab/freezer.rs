@@ -19,6 +19,7 @@ use super::{LAB, LabFile, identifier};
 use crate::formation::cluster_access::read_access;
 use crate::formation::context::Context;
 use crate::formation::frozen_compatibility::FrozenOn;
+use crate::formation::frozen_files::SavedRam;
 use crate::formation::keys::Keys;
 use crate::formation::started_lab::StartedLab;
 use crate::formation::{boot, frozen_files, warm_start};
@@ -118,7 +119,7 @@ impl Freezer {
     ) -> Result<(), String> {
         let plan = self.plan.clone();
         let mib_max = blocking(move || frozen_files::mib_max(&plan)).await;
-        let place = room(&self.store, mib_max, self.wait_max, on_wait).await?;
+        let place = frozen_files::reserve(&self.store, mib_max, self.wait_max, on_wait).await?;
         let ran = lab.pause(BTreeSet::new()).await.map_err(|failure| failure.one_line())?;
         let paused = Instant::now();
         let limit = frozen_files::disk_max(&self.plan, mib_max);
@@ -128,7 +129,7 @@ impl Freezer {
             Ok(()) if ran.is_empty() => Err(why),
             Ok(()) => {
                 let behind = human_ms(millis(paused.elapsed()));
-                Err(format!("{why}; the lab goes on, with clocks that are {behind} behind"))
+                Err(format!("{why}; the lab keeps running, with clocks that are {behind} behind"))
             }
             Err(failure) => Err(format!("{why}; {}", failure.one_line())),
         }
@@ -144,7 +145,7 @@ impl Freezer {
         limit: Duration,
     ) -> Result<(), String> {
         let into = place.dir().to_owned();
-        let (place, files) = frozen_files::fill(place, limit, self.write(lab, folder, &into)).await?;
+        let (place, files) = frozen_files::write_within(place, limit, self.write(lab, folder, &into)).await?;
         let name = ClusterName {
             id: identifier(name),
             // `harness image list` shows this name, and `harness thaw` takes it.
@@ -163,7 +164,7 @@ impl Freezer {
     async fn write(&self, lab: &Lab, folder: &Utf8Path, into: &Utf8Path) -> Result<Vec<String>, String> {
         let frozen_on = FrozenOn::this_machine(&self.plan, &self.tools).await;
         let frozen_on = Some(frozen_on.map_err(|failure| failure.one_line())?);
-        let mut files = frozen_files::written(lab, into, &self.keys).await?;
+        let mut files = frozen_files::save(lab, into, &self.keys, SavedRam::InOneFile).await?;
         let (image, root_sha256) = (self.image.id.clone(), self.image.root_sha256.clone());
         let about = LabFile { plan: self.plan.clone(), image, root_sha256, frozen_on };
         let about = serde_json::to_vec(&about).map_err(|error| error.to_string())?;
@@ -184,44 +185,5 @@ impl Freezer {
             files.push(CHANGES.to_owned());
         }
         Ok(files)
-    }
-}
-
-/// Makes room for machines in the store. A failed lab exists only once, so it is not given up at once where another process uses
-/// the store.
-async fn room(store: &Store, mib_max: u64, wait_max: Duration, on_wait: &impl Fn(&str)) -> Result<NewCluster, String> {
-    let failed = |error: images::Error| chain_of(&error).join(": ");
-    let (now, later) = (store.clone(), store.clone());
-    if let Some(place) = blocking(move || now.new_cluster(mib_max)).await.map_err(failed)? {
-        return Ok(place);
-    }
-    on_wait("waiting for another run that builds an image or freezes a cluster");
-    let in_turn = aside(move || async move { later.new_cluster_in_turn(mib_max).await });
-    match timeout(wait_max, in_turn).await {
-        Ok(place) => place.map_err(failed),
-        Err(_) => {
-            let waited = human_ms(millis(wait_max));
-            Err(format!("another run still builds an image or freezes a cluster after {waited}"))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_lab_waits_for_the_store_but_not_for_ever() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
-        let told = std::cell::Cell::new(0);
-        let tell = |_: &str| told.set(told.get() + 1);
-        let building = store.new_cluster(1).unwrap().unwrap();
-        let why = room(&store, 1, Duration::from_millis(50), &tell).await.unwrap_err();
-        assert_eq!(why, "another run still builds an image or freezes a cluster after 0.05 s");
-        assert_eq!(told.get(), 1);
-        drop(building);
-        // The wait that was given up may just have its last try, so this one may have to wait, too.
-        room(&store, 1, Duration::from_secs(30), &tell).await.unwrap();
     }
 }

@@ -19,7 +19,11 @@ const TELL_MAX: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Where a guest cannot be told.
-pub(super) async fn tell(cx: &Context, phase: Phase, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
+pub(super) async fn write_to_guests(
+    cx: &Context,
+    phase: Phase,
+    guests: &BTreeMap<String, Guest>,
+) -> Result<(), Failure> {
     let target = |node| Some((node, NodePlan::attempt_file(node)?, guests.get(&node.name)?));
     let targets: Vec<_> = cx.plan.nodes.iter().filter_map(target).collect();
     if targets.is_empty() {

@@ -21,32 +21,36 @@ const CLOCK_SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
     /// When the machines went on, by the host's clock.
-    went_on: OnceLock<Timestamp>,
+    resumed: OnceLock<Timestamp>,
     guests: Mutex<BTreeMap<String, Timestamp>>,
 }
 
 impl Clocks {
     /// Notes that the machines go on now.
-    pub(super) fn go_on(&self) {
-        self.went_on.get_or_init(Timestamp::now);
+    pub(super) fn note_resumed(&self) {
+        self.resumed.get_or_init(Timestamp::now);
     }
 
     /// Whether the machines have gone on.
-    pub(super) fn went_on(&self) -> bool {
-        self.went_on.get().is_some()
+    pub(super) fn has_resumed(&self) -> bool {
+        self.resumed.get().is_some()
     }
 
     /// Notes how far the clock of a guest was behind the host's, before it was set.
     pub(super) fn note(&self, guest: &str, behind: SignedDuration) {
-        if let Some(showed) = self.went_on.get().and_then(|at| at.checked_sub(behind).ok()) {
+        if let Some(showed) = self.resumed.get().and_then(|at| at.checked_sub(behind).ok()) {
             self.guests.lock().unwrap_or_else(PoisonError::into_inner).insert(guest.to_owned(), showed);
         }
     }
 
-    /// Whether a node has renewed its heartbeat since it went on. Its clock may not have been set by then.
+    /// What a guest's clock showed when it was frozen; `None` for a guest that has booted, or has not answered yet.
+    pub(super) fn frozen_at(&self, guest: &str) -> Option<Timestamp> {
+        self.guests.lock().unwrap_or_else(PoisonError::into_inner).get(guest).copied()
+    }
+
+    /// Whether a node has renewed its heartbeat since it resumed. Its clock may not have been set by then.
     pub(super) fn is_later(&self, guest: &str, heartbeat: Timestamp) -> bool {
-        let guests = self.guests.lock().unwrap_or_else(PoisonError::into_inner);
-        guests.get(guest).is_some_and(|showed| heartbeat >= *showed)
+        self.frozen_at(guest).is_some_and(|frozen| heartbeat >= frozen)
     }
 }
 
@@ -63,7 +67,7 @@ pub(super) async fn set_clocks(guests: &BTreeMap<String, Guest>) -> Result<(), F
 /// # Errors
 /// Where the guest cannot do that.
 pub(super) async fn choose_clock(cx: &Context, guest: &Guest) -> Result<(), Failure> {
-    if !cx.warm.as_ref().is_some_and(|warm| warm.counts_otherwise) {
+    if !cx.warm.as_ref().is_some_and(|warm| warm.tsc_differs) {
         return Ok(());
     }
     let chosen = guest.exec_ok(&format!("echo hpet > {CLOCK_SOURCE}"), cx.limit(CHOOSE_MAX)).await;
@@ -97,15 +101,15 @@ mod tests {
     #[test]
     fn a_renewal_before_the_clock_is_set_is_one_after_the_freezing() {
         let clocks = Clocks::default();
-        assert!(!clocks.went_on());
-        clocks.go_on();
-        let went_on = *clocks.went_on.get().unwrap();
+        assert!(!clocks.has_resumed());
+        clocks.note_resumed();
+        let resumed = *clocks.resumed.get().unwrap();
         let an_hour = SignedDuration::from_hours(1);
         clocks.note("a", an_hour);
-        let frozen = went_on - an_hour;
+        let frozen = resumed - an_hour;
         assert!(!clocks.is_later("a", frozen - SignedDuration::from_millis(1)), "it was written before the freezing");
         assert!(clocks.is_later("a", frozen + SignedDuration::from_secs(1)), "its clock is an hour behind");
-        assert!(clocks.is_later("a", went_on + SignedDuration::from_secs(9)), "its clock is right");
-        assert!(!clocks.is_later("b", went_on), "it does not answer");
+        assert!(clocks.is_later("a", resumed + SignedDuration::from_secs(9)), "its clock is right");
+        assert!(!clocks.is_later("b", resumed), "it does not answer");
     }
 }

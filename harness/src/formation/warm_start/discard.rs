@@ -20,7 +20,7 @@ const DISCARD_MAX: Duration = Duration::from_secs(30);
 /// the environment: the product is not at fault for having been frozen.
 pub(in crate::formation) async fn discard_frozen(cx: &Context, failure: Failure) -> Failure {
     let Some(warm @ Warm { store, machines: Machines::Frozen(frozen), .. }) = &cx.warm else { return failure };
-    if !is_theirs(&failure, warm.went_on(), cx.guard.alarm().as_ref()) {
+    if !is_theirs(&failure, warm.has_resumed(), cx.guard.alarm().as_ref()) {
         return failure;
     }
     let (store, own) = (store.clone(), frozen.clone());
@@ -31,7 +31,7 @@ pub(in crate::formation) async fn discard_frozen(cx: &Context, failure: Failure)
     // The alarm may be why the run has failed. It does not end this.
     let guard = cx.guard.after_failure();
     let hint = match guard.race("the frozen machines to be removed", DISCARD_MAX, removed).await {
-        Ok(true) => "what was frozen is removed: run it again, and it begins anew".to_owned(),
+        Ok(true) => "what was frozen is removed: run it again, and it starts new machines".to_owned(),
         Ok(false) => "run it without --warm: what was frozen stays, as other runs use the image store".to_owned(),
         Err(failure) => format!("run it without --warm: {}", failure.one_line()),
     };
@@ -40,17 +40,17 @@ pub(in crate::formation) async fn discard_frozen(cx: &Context, failure: Failure)
 
 /// Whether frozen machines can be the cause of a failure: QEMU has refused their memory, or something has failed since they went on.
 /// They are not where the run was interrupted, or where this machine has failed them.
-fn is_theirs(failure: &Failure, went_on: bool, alarm: Option<&Alarm>) -> bool {
+fn is_theirs(failure: &Failure, resumed: bool, alarm: Option<&Alarm>) -> bool {
     let by_host = matches!(alarm, Some(Alarm::Machine { blame: Blame::Environment, .. })) || failure.is_no_space();
     let refused = failure.chain.iter().any(|part| part.contains(Vm::MEMORY_REFUSED));
-    failure.blame != Blame::Interrupted && (refused || went_on && !by_host)
+    failure.blame != Blame::Interrupted && (refused || resumed && !by_host)
 }
 
-/// Removes damaged machines, unless somebody else uses them. Where that fails, the run does without: it starts its own.
-pub(super) async fn discard_damaged(cx: &Context, store: &Store, id: &str) {
+/// Removes damaged or outdated VMs, unless another run uses them. A failure only warns: this run boots its own VMs anyway.
+pub(super) async fn discard_unusable(cx: &Context, store: &Store, id: &str) {
     let (store, id) = (store.clone(), id.to_owned());
     if let Err(error) = blocking(move || store.discard_cluster(&id, None)).await {
-        cx.sink.warn(format!("the damaged machines are not removed: {}", chain_of(&error).join(": ")));
+        cx.sink.warn(format!("the unusable frozen machines are not removed: {}", chain_of(&error).join(": ")));
     }
 }
 
