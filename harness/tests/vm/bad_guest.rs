@@ -3,39 +3,29 @@
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, Instant};
 
-use crate::lab::{Bench, Started, is_within};
+use crate::lab::{Bench, ONE_SERVER, Started, is_within};
 
 /// The longest time from what a guest does to the end of the run.
 const SOON: Duration = Duration::from_secs(20);
 
-/// One server with a short settle period, which [`hold_settle`] can prolong.
-const CALM: &str = "name: calm\ndescription: one server, left alone for a moment\nprofile: simple\nsettle_ms: 3000\n\
-                    nodes:\n  - {name: server-1, role: server}\n";
-
-/// Keeps a run of one server in its settle phase until [`let_settle`] is called: etcd's health cannot be asked for.
-fn hold_settle(bench: &Bench, run: &mut Started) {
-    run.wait_for("the guest's answer", |event| event["phase-started"]["phase"] == "identify");
-    let held = bench.exec("iptables -I INPUT -p tcp --dport 2381 -j REJECT --reject-with tcp-reset");
-    assert!(held.status.success(), "{held:?}");
-    run.wait_for_phase("settle");
-}
+/// A short settle period.
+const SHORT_SETTLE: &str = "settle_ms: 3000\n";
+/// A settle period that outlasts a test.
+const LONG_SETTLE: &str = "settle_ms: 120000\n";
+/// Keeps a run in its settle phase until [`let_settle`] is called: etcd's health cannot be asked for.
+const HELD_SETTLE: &str =
+    "settle_ms: 3000\nbefore_k3s: [{run: iptables -I INPUT -p tcp --dport 2381 -j REJECT --reject-with tcp-reset}]\n";
 
 fn let_settle(bench: &Bench) {
     let let_go = bench.exec("iptables -D INPUT 1");
     assert!(let_go.status.success(), "{let_go:?}");
 }
 
-const LONG_SETTLE: &str = "name: long\ndescription: one server, watched for long\nprofile: simple\nsettle_ms: 120000\n\
-                           nodes:\n  - {name: server-1, role: server}\n";
-
-/// Starts a run, and has the guest run `deed` once it answers over SSH. Returns the exit code, the time until the run's end, and
+/// Starts a run, and has the guest run `deed` while its k3s starts. Returns the exit code, the time until the run's end, and
 /// the verdict.
 fn does(bench: &Bench, deed: &str) -> (Option<i32>, Duration, String) {
-    bench.write("long.yaml", LONG_SETTLE);
-    let mut run = bench.start("./long.yaml");
-    run.wait_for_phase("network");
-    run.wait_for("the guest", |event| event["phase-started"]["node"] == "server-1");
-    run.wait_for("its answer", |event| event["phase-started"]["phase"] == "identify");
+    let mut run = bench.start_one_server(LONG_SETTLE);
+    run.wait_for_phase("primary");
     let began = Instant::now();
     // The result may be lost with the guest, so it is not checked.
     let said = bench.exec(deed);
@@ -48,7 +38,7 @@ fn does(bench: &Bench, deed: &str) -> (Option<i32>, Duration, String) {
 
 #[test]
 fn a_guest_that_panics_is_seen_by_qmp_and_ends_the_run() {
-    let bench = Bench::new();
+    let bench = Bench::booted();
     let (code, elapsed, verdict) = does(&bench, "echo c > /proc/sysrq-trigger");
     assert_eq!(code, Some(1), "{verdict}");
     // The console or pvpanic reports it, whichever is read first. The other one is in the events.
@@ -62,7 +52,7 @@ fn a_guest_that_panics_is_seen_by_qmp_and_ends_the_run() {
 
 #[test]
 fn a_guest_that_reboots_by_itself_ends_the_run() {
-    let bench = Bench::new();
+    let bench = Bench::booted();
     let (code, elapsed, verdict) = does(&bench, "reboot -f");
     assert_eq!(code, Some(1), "{verdict}");
     assert!(verdict.contains("server-1: the guest reset itself (RESET)"), "{verdict}");
@@ -70,14 +60,16 @@ fn a_guest_that_reboots_by_itself_ends_the_run() {
     assert!(is_within(elapsed, SOON), "{elapsed:?}");
 }
 
-/// The guest reserves the space and does not write to it, so the host's disk does not fill up.
+/// The guest reserves the space and does not write to it, so the host's disk does not fill up. What it leaves is enough for
+/// k3s's certificates, but not for etcd's log.
 #[test]
 fn a_guest_that_fills_its_disk_is_named() {
-    let bench = Bench::new();
-    let fill = "mkdir -p /var/lib/rancher; while fallocate -l 1G /var/lib/f$i; do i=x$i; done; \
-                for s in 100M 10M 1M 100K 4K; do while fallocate -l $s /var/lib/f$i; do i=x$i; done; done; df / >&2";
-    let (code, elapsed, verdict) = does(&bench, fill);
-    println!("a full guest ended the run after {elapsed:?}: {verdict}");
+    let bench = Bench::booted();
+    let fill = "fallocate -l 10M /spare; for s in 1G 100M 10M 1M; do while fallocate -l $s /var/lib/f$i; do i=x$i; done; done; \
+                rm /spare";
+    let (code, _) = bench.start_one_server(&format!("{LONG_SETTLE}before_k3s: [{{run: '{fill}'}}]\n")).finish();
+    bench.assert_clean();
+    let verdict = bench.verdict().to_string();
     // k3s has failed, but on a disk that was too small for it: the environment is to blame.
     assert_eq!(code, Some(3), "{verdict}");
     assert_eq!(bench.verdict()["verdict"]["look_alike"]["id"], "DISK-FULL", "{verdict}");
@@ -93,8 +85,7 @@ fn a_seed_that_does_not_unpack_is_told_by_the_guests_first_program() {
 /// Overwrites the seed of a VM while its firmware still runs. Returns `false` if this test was too slow for that, and the run passed.
 fn with_a_spoiled_seed() -> bool {
     let bench = Bench::new();
-    bench.write("calm.yaml", CALM);
-    let mut run = bench.start("./calm.yaml");
+    let mut run = bench.start_one_server(SHORT_SETTLE);
     run.wait_for_phase("boot");
     let labs = std::fs::read_dir(bench.path().join("state/labs")).unwrap();
     let lab = labs.map(|entry| entry.unwrap().path()).next().unwrap();
@@ -150,7 +141,7 @@ fn a_kernel_that_hangs_before_its_first_word_is_named_early() {
     std::fs::set_permissions(&qemu, all).unwrap();
 
     let bench = Bench::with_programs(&programs);
-    bench.write("calm.yaml", CALM);
+    bench.write("calm.yaml", &format!("{ONE_SERVER}{SHORT_SETTLE}"));
     let run = bench.run("./calm.yaml", &[]);
     bench.assert_clean();
     run.assert_exit(3);
@@ -167,7 +158,7 @@ fn a_leg_without_a_carrier_is_named_with_its_node() {
     bench.write(
         "leg.yaml",
         "name: leg\ndescription: a dead leg\nprofile: bonding-vlans\nexpect: {outcome: failure, phase: network}\nnodes:\n\
-         \x20 - {name: server-1, role: server, unplugged: [eth2]}\n",
+         \x20 - {name: server-1, role: server, vcpus: 1, unplugged: [eth2]}\n",
     );
     let run = bench.run("./leg.yaml", &[]);
     bench.assert_clean();
@@ -183,11 +174,11 @@ fn a_leg_without_a_carrier_is_named_with_its_node() {
 /// passes, and none of this reaches a terminal or a readable record unescaped.
 #[test]
 fn a_guest_that_lies_and_drops_its_sshd_is_borne() {
-    let bench = Bench::new();
-    bench.write("calm.yaml", CALM);
+    let bench = Bench::booted();
+    bench.write("calm.yaml", &format!("{ONE_SERVER}{HELD_SETTLE}"));
     let mut run =
         Started::new(bench.harness(&["run", "./calm.yaml", "--k3s", "standin", "--format", "json", "--keep"]));
-    hold_settle(&bench, &mut run);
+    run.wait_for_phase("settle");
     let lies = r"printf '\033]0;owned\007\033[2J\302\2332K\000\377\376 lie\r\n' > /tmp/lie; \
         cat /tmp/lie > /dev/ttyS0; (cat /tmp/lie; head -c 3000000 /dev/zero | tr '\0' y; echo; cat /tmp/lie) > /dev/kmsg 2>/dev/null; \
         head -c 3000000 /dev/zero | tr '\0' y | logger -t liar; cat /tmp/lie | logger -t liar; logger -t liar < /dev/urandom & \
@@ -222,10 +213,9 @@ fn a_guest_that_lies_and_drops_its_sshd_is_borne() {
 /// exits, fails and is restarted, thousands of times: nothing of it is taken for systemd's.
 #[test]
 fn forged_messages_of_systemd_change_nothing() {
-    let bench = Bench::new();
-    bench.write("calm.yaml", CALM);
-    let mut run = bench.start("./calm.yaml");
-    hold_settle(&bench, &mut run);
+    let bench = Bench::booted();
+    let mut run = bench.start_one_server(HELD_SETTLE);
+    run.wait_for_phase("settle");
     let forge = r#"forged() { printf 'MESSAGE_ID=%s\nMESSAGE=k3s-server.service: %s\nUNIT=k3s-server.service\nSYSLOG_IDENTIFIER=systemd\nSYSLOG_FACILITY=3\nEXIT_CODE=exited\nEXIT_STATUS=1\nN_RESTARTS=9\n_PID=1\n_UID=0\n_COMM=systemd\n_SYSTEMD_UNIT=init.scope\n' "$1" "$2"; }
         exited() { forged 98e322203f7a4ed290d09fe03c09fe15 'Main process exited, code=exited, status=1/FAILURE'; }
         restart() { forged 5eb03494b6584870a536b337290809b3 'Scheduled restart job, restart counter is at 9.'; }

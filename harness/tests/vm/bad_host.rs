@@ -9,28 +9,21 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::lab::{Bench, Started, is_within};
+use crate::lab::{Bench, ONE_SERVER, Started, is_within};
 
 /// The longest time from the cause of a failure to the end of the run.
 const SOON: Duration = Duration::from_secs(20);
 
 /// `harness …` with its state folder on a file system of its own, made by `mount`'s arguments.
 fn harness_on(bench: &Bench, mount: &str, args: &[&str]) -> Command {
-    let harness = bench.harness(args);
-    let state = bench.path().join("state");
-    std::fs::create_dir_all(&state).unwrap();
+    harness_after(bench, &format!("mount {mount} \"$HARNESS_STATE_DIR\""), args)
+}
+
+/// `harness …` in a mount namespace of its own, after a script has run there.
+fn harness_after(bench: &Bench, script: &str, args: &[&str]) -> Command {
+    std::fs::create_dir_all(bench.path().join("state")).unwrap();
     let flags = if nix::unistd::geteuid().is_root() { "-m" } else { "-Urm" };
-    let mut command = Command::new("unshare");
-    command
-        .args([flags, "sh", "-ec", &format!("mount {mount} \"$HARNESS_STATE_DIR\"; exec \"$@\""), "sh"])
-        .arg(harness.get_program())
-        .args(harness.get_args())
-        .current_dir(bench.path())
-        .stdin(Stdio::null());
-    for (name, value) in harness.get_envs() {
-        command.env(name, value.unwrap());
-    }
-    command
+    bench.harness_under("unshare", &[flags, "sh", "-ec", &format!("{script}; exec \"$@\""), "sh"], args)
 }
 
 fn text(output: &Output) -> String {
@@ -79,18 +72,17 @@ fn a_disk_with_too_little_space_is_refused_before_anything_starts() {
     assert!(said.contains("no space left for it: ") && said.contains("MiB are needed"), "{said}");
 }
 
-/// The state folder in the mount namespace of a running harness. It can be read until this is dropped, even after the run has ended.
+/// A folder in the mount namespace of a running harness. It can be read until this is dropped, even after the run has ended.
 struct Inside {
     _dir: std::fs::File,
     path: PathBuf,
 }
 
 impl Inside {
-    fn of(run: &Started, bench: &Bench) -> Self {
+    fn of(run: &Started, folder: &Path) -> Self {
         use std::os::fd::AsRawFd as _;
-        let state = bench.path().join("state");
         let seen =
-            Path::new("/proc").join(run.child.id().to_string()).join("root").join(state.strip_prefix("/").unwrap());
+            Path::new("/proc").join(run.child.id().to_string()).join("root").join(folder.strip_prefix("/").unwrap());
         let dir = std::fs::File::open(seen).unwrap();
         let path = PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd()));
         Self { _dir: dir, path }
@@ -121,7 +113,7 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
         let args = ["run", "smoke", "--k3s", "standin", "--format", "json"];
         let mut run = Started::new(harness_on(&bench, "-t tmpfs -o size=1200m tmpfs", &args));
         run.wait_for_phase(phase);
-        let inside = Inside::of(&run, &bench);
+        let inside = Inside::of(&run, &bench.path().join("state"));
         inside.fill();
         let began = Instant::now();
         let (code, events) = run.finish();
@@ -144,6 +136,31 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
         assert_eq!(std::fs::read_dir(inside.path.join("labs")).unwrap().count(), 0, "{phase}");
         println!("{phase}: ended after {:.1} s: {failure}", began.elapsed().as_secs_f64());
     }
+}
+
+/// The cache fills up when the run has found enough space there, and waits for the moment to pause its machine.
+#[test]
+#[ignore = "takes a minute: `ci/soak` runs it"]
+fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
+    let bench = Bench::new().with_own_cache();
+    bench.write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nsteps: [{{run: k3s kubectl get nodes}}]\n"));
+    let small = "mkdir small; mount -t tmpfs -o size=8g tmpfs small; cp -a \"$HARNESS_CACHE_DIR/images\" small; \
+                 export HARNESS_CACHE_DIR=$PWD/small";
+    let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "json", "--warm"];
+    let mut run = Started::new(harness_after(&bench, small, &args));
+    run.wait_for("the freezing", |event| event.to_string().contains("just before the next heartbeats"));
+    let inside = Inside::of(&run, &bench.path().join("small"));
+    run.signal(nix::sys::signal::Signal::SIGSTOP);
+    inside.fill();
+    run.signal(nix::sys::signal::Signal::SIGCONT);
+    let (code, events) = run.finish();
+    assert_eq!(code, Some(0), "{events:#?}");
+    let warned =
+        |text: String| text.contains("the machines are not frozen: ") && text.contains("No space left on device");
+    assert!(events.iter().map(Value::to_string).any(warned), "{events:#?}");
+    let left = Command::new("find").arg(".").args(["-name", "server-1.*"]).current_dir(&inside.path).output().unwrap();
+    assert_eq!(text(&left), "");
+    bench.assert_clean();
 }
 
 #[test]

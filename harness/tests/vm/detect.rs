@@ -16,7 +16,7 @@ description: panics with every second seed
 profile: simple
 settle_ms: 0
 nodes:
-  - {name: server-1, role: server}
+  - {name: server-1, role: server, vcpus: 1}
 files:
   - path: /etc/seeded
     content: |

@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::confined::assert_confined;
-use crate::lab::{Bench, Started, is_within};
+use crate::lab::{Bench, ONE_SERVER, Started, is_within};
 
 /// From the death of a QEMU to the end of the run: evidence is looked for, for three seconds at most, and the rest of the lab
 /// taken down. The goal is 5 s.
@@ -18,16 +18,14 @@ const SOON: Duration = Duration::from_secs(10);
 /// The time in which all processes have to be gone after a second signal.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
 
-const ONE: &str = "name: one\ndescription: one server\nprofile: simple\nsettle_ms: 2000\nnodes:\n\
-                   \x20 - {name: server-1, role: server}\n";
-const TWO: &str = "name: two\ndescription: two servers\nprofile: simple\nsettle_ms: 1000\nnodes:\n\
-                   \x20 - {name: server-1, role: server}\n  - {name: server-2, role: server}\n";
+/// The fields that follow [`ONE_SERVER`] in a scenario of one server, and in one of two.
+const ONE: &str = "settle_ms: 2000\n";
+const TWO: &str = "  - {name: server-2, role: server, vcpus: 1}\nsettle_ms: 1000\n";
 
 /// Kills a QEMU as soon as the phase has begun.
 fn killed_in(scenario: &str, phase: &str) {
-    let bench = Bench::new();
-    bench.write("scenario.yaml", scenario);
-    let mut run = bench.start("./scenario.yaml");
+    let bench = Bench::for_phase(phase);
+    let mut run = bench.start_one_server(scenario);
     run.wait_for(phase, |event| {
         let started = &event["phase-started"];
         // `boot` and `network` have a part on the host, too: the one in a guest counts.
@@ -162,8 +160,8 @@ fn a_group_that_is_signalled_twice_at_once_is_interrupted_once() {
 /// Until then, they are confined.
 #[test]
 fn a_service_that_is_stopped_is_interrupted_and_did_not_fail() {
-    let bench = Bench::new();
-    let mut run = bench.start("simple");
+    let bench = Bench::booted();
+    let mut run = bench.start_one_server(TWO);
     run.wait_for_phase("primary");
     assert_confined(&bench);
     let parts = ["qemu-system-x86_64", "vde_switch"].map(|program| bench.pids_of(program)).concat();
@@ -236,8 +234,8 @@ fn a_second_signal_ends_a_run_at_once_with_what_it_knew() {
 /// k3s loses its leases as if it were starved, and is started again. Then the job's time is up.
 #[test]
 fn an_interrupted_run_says_what_it_knew() {
-    let bench = Bench::new();
-    bench.write("long.yaml", &ONE.replace("2000", "600000"));
+    let bench = Bench::booted();
+    bench.write("long.yaml", &format!("{ONE_SERVER}settle_ms: 600000\n"));
     let args = ["run", "./long.yaml", "--k3s", "standin", "--format", "plain"];
     let mut run = bench.harness_under("timeout", &["1200"], &args).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(run.stdout.take().unwrap()).lines().map(Result::unwrap);
@@ -284,7 +282,7 @@ files:
 fn a_k3s_that_gets_no_further_is_given_up_before_the_deadline() {
     let bench = Bench::new();
     bench.write("images/recipes/stuck.yaml", STUCK_RECIPE);
-    bench.write("stuck.yaml", &format!("{ONE}image: stuck\n"));
+    bench.write("stuck.yaml", &format!("{ONE_SERVER}{ONE}image: stuck\n"));
     let run = bench.run("./stuck.yaml", &[]);
     bench.assert_clean();
     run.assert_exit(1);

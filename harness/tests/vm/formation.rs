@@ -82,12 +82,9 @@ fn attempt(bench: &Bench, scenario: &str, options: &[&str], seed: &str) -> Run {
 
 /// The cluster is frozen once it has formed. Other runs resume it, with other steps, and other attempts.
 #[test]
-fn vlans_forms_and_is_gone_on_with() {
-    let bench = Bench::new();
-    // This makes the cluster unlike any that an earlier test has frozen.
-    let own = bench.path().file_name().unwrap().to_str().unwrap().to_owned();
-    let shipped = include_str!("../../../scenarios/vlans.yaml");
-    let scenario = format!("{shipped}environment: {{FROZEN_BY: {own}}}\n");
+fn vlans_forms_and_is_resumed() {
+    let bench = Bench::new().with_own_cache();
+    let scenario = steps::added_to(include_str!("../../../scenarios/vlans.yaml"), "");
     bench.write("scenarios/vlans.yaml", &scenario);
     let run = attempt(&bench, "vlans", &["--warm"], "21");
     assert_passed(&bench, &run, &["server-1", "server-2"]);
@@ -102,7 +99,6 @@ fn vlans_forms_and_is_gone_on_with() {
     assert_eq!(joined.json("verdict.json")["failure"]["step"], "12 nothing crosses from one VLAN to another");
     // What the scenario expects is of its steps, which this goes without.
     crate::keep::goes_on_by_name(&bench, "vlans");
-    bench.remove_frozen("vlans");
     bench.assert_clean();
     let outcome = |phase: &str| {
         let verdict = warm.json("verdict.json");
@@ -125,16 +121,15 @@ fn vlans_forms_and_is_gone_on_with() {
 /// The second run resumes machines that have booted, and forms a new cluster on them, with other flags of k3s. The step in
 /// `before_k3s` would fail on machines that have carried it out already. At the end, that cluster goes over from SQLite to etcd.
 #[test]
-fn machines_that_have_booted_are_gone_on_with() {
-    let bench = Bench::new();
-    let own = bench.path().file_name().unwrap().to_str().unwrap();
+fn machines_that_have_booted_are_resumed() {
+    let bench = Bench::new().with_own_cache();
     let scenario = "name: early\ndescription: machines that are frozen before k3s starts\nprofile: simple\nsettle_ms: 2000\n\
-         datastore: sqlite\nnodes: [{name: server-1, role: server}]\nbefore_k3s: [{run: mkdir /run/once}]\n";
+         datastore: sqlite\nnodes: [{name: server-1, role: server, vcpus: 1}]\nbefore_k3s: [{run: mkdir /run/once}]\n";
     // The k3s of each attempt has its own seed.
     let with_seed = |seed: &str, options: &[&str], more: &str| {
         let k3s = "/proc/$(systemctl show --property MainPID --value k3s-server)/environ";
         let steps = format!("steps:\n  - run: grep -qzx HARNESS_SEED={seed} {k3s}\n{more}");
-        bench.write("early.yaml", &format!("{scenario}environment: {{FROZEN_BY: {own}}}\n{steps}"));
+        bench.write("early.yaml", &format!("{scenario}{steps}"));
         let run = attempt(&bench, "./early.yaml", options, seed);
         run.assert_exit(0);
         run
@@ -142,7 +137,6 @@ fn machines_that_have_booted_are_gone_on_with() {
     let booted = with_seed("31", &["--warm=booted"], "");
     let to_etcd = "  - {k3s: configure, config: {cluster-init: true}}\n  - wait: cluster\n  - k3s: snapshot\n";
     let warm = with_seed("32", &["--warm=booted", "--lean"], to_etcd);
-    bench.remove_frozen("early, booted");
     bench.assert_clean();
     let note = "note: the boot of the machines is not tested: they were frozen at ";
     assert_eq!([&booted, &warm].map(|run| run.stdout().contains(note)), [false, true]);
@@ -313,7 +307,7 @@ fn copy_as_a_layer(from: &Path, to: &Path) {
 fn bonding_vlans_forms_phase_by_phase_and_goes_through_steps() {
     let bench = Bench::new();
     let shipped = include_str!("../../../scenarios/bonding-vlans.yaml");
-    bench.write("scenarios/bonding-vlans.yaml", &steps::added_to(shipped, steps::ON_BONDS));
+    bench.write("scenarios/bonding-vlans.yaml", &(steps::with_short_settle(shipped) + steps::ON_BONDS));
     let run = bench.run("bonding-vlans", &[]);
     assert_passed(&bench, &run, &["server-1", "server-2"]);
     assert_eq!(
@@ -341,7 +335,7 @@ fn bonding_vlans_forms_phase_by_phase_and_goes_through_steps() {
 
 #[test]
 fn bonding_vlans_3_forms_one_joiner_after_the_other() {
-    let bench = Bench::new();
+    let bench = Bench::new().with_own_cache();
     let shipped = include_str!("../../../scenarios/bonding-vlans-3.yaml");
     bench.write("scenarios/bonding-vlans-3.yaml", &steps::added_to(shipped, steps::WITHOUT_THE_FIRST));
     bench.write("scenarios/before.yaml", steps::BEFORE);
@@ -353,7 +347,6 @@ fn bonding_vlans_3_forms_one_joiner_after_the_other() {
     let order = formed.map(|p| format!("{} {}", p["phase"], p["node"]).replace('"', "")).collect::<Vec<_>>();
     assert_eq!(order, ["settle server-1", "join server-2", "settle server-2", "join server-3", "settle server-3"]);
     crate::keep::goes_on_without(&bench, "server-1");
-    bench.remove_frozen(run.dir.file_name().unwrap().to_str().unwrap());
 }
 
 #[track_caller]

@@ -69,7 +69,7 @@ impl Host {
             "hostile.yaml",
             &format!(
                 "name: hostile\ndescription: k3s is a hostile program\nprofile: simple\nimage: hostile\nsettle_ms: 2000\n\
-                 disable: [{}]\nnodes:\n  - {{name: {node}, role: server}}\n",
+                 disable: [{}]\nnodes:\n  - {{name: {node}, role: server, vcpus: 1}}\n",
                 self.mark
             ),
         );

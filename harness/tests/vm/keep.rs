@@ -162,7 +162,7 @@ fn reach_the_api(bench: &Bench) {
 /// Each time, the file is there that only the guest's memory has. The guest is emulated: only then its clock depends on the machine.
 #[test]
 fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
-    let bench = Bench::new();
+    let bench = Bench::new().with_own_cache();
     bench.write(
         "fails.yaml",
         "name: fails\ndescription: a step that fails\nprofile: simple\nnodes: [{name: server-1, role: server}]\n\
@@ -171,7 +171,7 @@ fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
     let run = bench.run("./fails.yaml", &["--keep-on-failure=frozen", "--accel", "tcg"]);
     run.assert_exit(1);
     let id = run.dir.file_name().unwrap().to_str().unwrap();
-    assert!(run.stdout().contains(&format!("the lab is frozen: `harness thaw {id}` has it go on")), "{}", run.stdout());
+    assert!(run.stdout().contains(&format!("the lab is frozen: `harness thaw {id}` resumes it")), "{}", run.stdout());
     bench.assert_clean();
     // A lab that is frozen under a name leaves that of its run as it was, and is replaced when it is frozen again.
     let named =
@@ -192,8 +192,6 @@ fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
         bench.assert_clean();
     }
     goes_on_elsewhere(&bench, "again");
-    bench.remove_frozen("again");
-    bench.remove_frozen(id);
     bench.assert_clean();
     let none = harness(&bench, &["thaw"]);
     stdout(&none, 2);
@@ -203,7 +201,7 @@ fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
 /// Forms the cluster of a scenario and freezes it under a name, and has it go on.
 pub(crate) fn goes_on_by_name(bench: &Bench, scenario: &str) {
     let frozen = stdout(&harness(bench, &["freeze", scenario, "--as", "formed", "--k3s", "standin", "--warm"]), 0);
-    assert!(frozen.contains("the lab is frozen: `harness thaw formed` has it go on"), "{frozen}");
+    assert!(frozen.contains("the lab is frozen: `harness thaw formed` resumes it"), "{frozen}");
     // They follow soon when it goes on.
     let waits = |line: &str| line.contains("] teardown ") && line.contains("just before the next heartbeats");
     assert!(frozen.lines().any(waits), "{frozen}");
@@ -211,7 +209,6 @@ pub(crate) fn goes_on_by_name(bench: &Bench, scenario: &str) {
     let thawed = stdout(&harness(bench, &["thaw", "formed", "--format", "plain"]), 0);
     assert!(thawed.contains("  kept: lab ") && !thawed.contains("is not as planned"), "{thawed}");
     stdout(&harness(bench, &["stop"]), 0);
-    bench.remove_frozen("formed");
 }
 
 /// Has the frozen lab of the last run go on, in which a step has switched this machine off.
@@ -225,10 +222,7 @@ pub(crate) fn goes_on_without(bench: &Bench, off: &str) {
 
 /// Changes what a frozen lab says of the machine that has frozen it: its time stamp counter was slower.
 fn from_a_slower_machine(bench: &Bench, name: &str) {
-    let listed: Value = serde_json::from_str(&stdout(&harness(bench, &["image", "list", "--json"]), 0)).unwrap();
-    let clusters = listed["clusters"].as_array().unwrap();
-    let id = clusters.iter().find(|cluster| cluster["name"] == name).unwrap()["id"].as_str().unwrap();
-    let folder = bench.cache().join("images/clusters").join(id);
+    let folder = bench.frozen(name).unwrap();
     let (lab, manifest) = (folder.join("lab.json"), folder.join("manifest.json"));
     let text = std::fs::read_to_string(&lab).unwrap();
     let (_, rest) = text.split_once("tsc_early_khz=").unwrap();
@@ -253,7 +247,7 @@ fn goes_on_elsewhere(bench: &Bench, name: &str) {
     from_a_slower_machine(bench, name);
     let with_lab = format!("--with-lab={name}");
     let bundled = stdout(&harness(bench, &["bundle", "last", "--out", "failure.zip", &with_lab]), 0);
-    assert!(bundled.contains("`harness thaw failure.lab.tar.zst` has it go on"), "{bundled}");
+    assert!(bundled.contains("`harness thaw failure.lab.tar.zst` resumes it"), "{bundled}");
     let lab = bench.path().join("failure.lab.tar.zst");
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&lab.metadata().unwrap()) & 0o777, 0o600, "it has secrets in it");
     let elsewhere = Bench::new();

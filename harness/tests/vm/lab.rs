@@ -13,7 +13,16 @@ pub(crate) struct Bench {
     state: tempfile::TempDir,
     /// Where programs are looked for before `PATH`.
     programs: Option<PathBuf>,
+    /// A cache that no other test uses.
+    own_cache: Option<tempfile::TempDir>,
+    /// Whether runs resume guests that have booted.
+    resumes: bool,
 }
+
+/// One server, for tests that are about what happens to a run. A scenario can add more fields. The server has one vCPU, which takes a
+/// quarter less of the host's CPU time than two.
+pub(crate) const ONE_SERVER: &str =
+    "name: one\ndescription: one server\nprofile: simple\nnodes:\n  - {name: server-1, role: server, vcpus: 1}\n";
 
 /// The stand-in, where `ci/build` leaves it.
 pub(crate) fn standin() -> PathBuf {
@@ -27,7 +36,29 @@ pub(crate) fn standin() -> PathBuf {
 
 impl Bench {
     pub(crate) fn new() -> Self {
-        Self { state: tempfile::tempdir().unwrap(), programs: None }
+        Self { state: tempfile::tempdir().unwrap(), programs: None, own_cache: None, resumes: false }
+    }
+
+    /// One for a test that is not about booting. Its runs resume frozen guests, as with `--warm=booted`. The first test that needs such
+    /// guests freezes them in the shared cache, where later runs of the suite find them, too.
+    pub(crate) fn booted() -> Self {
+        Self { resumes: true, ..Self::new() }
+    }
+
+    /// One for a test of what happens in this phase: its guests boot only if the phase is part of starting them.
+    pub(crate) fn for_phase(phase: &str) -> Self {
+        let is_early = ["image", "network", "boot", "identify", "sanitize"].contains(&phase);
+        if is_early { Self::new() } else { Self::booted() }
+    }
+
+    /// The same bench with a cache in which nothing is frozen yet. Its images are hard links to those of the shared cache.
+    pub(crate) fn with_own_cache(self) -> Self {
+        let built = self.harness(&["image", "build", "--k3s", "standin"]).output().unwrap();
+        assert!(built.status.success(), "{built:?}");
+        let own = tempfile::tempdir_in(self.cache()).unwrap();
+        std::fs::create_dir(own.path().join("images")).unwrap();
+        link_tree(&self.cache().join("images/images"), &own.path().join("images/images"));
+        Self { own_cache: Some(own), ..self }
     }
 
     /// One with the newest QEMU that Debian has, where `ci/test` has fetched it.
@@ -45,8 +76,11 @@ impl Bench {
         self.state.path()
     }
 
-    /// The folder that holds the images for all benches.
+    /// The folder that holds the images: the same for all benches that have no cache of their own.
     pub(crate) fn cache(&self) -> PathBuf {
+        if let Some(own) = &self.own_cache {
+            return own.path().to_owned();
+        }
         std::env::var_os("HARNESS_TEST_CACHE")
             .map_or_else(|| Path::new(env!("CARGO_TARGET_TMPDIR")).join("vm-cache"), PathBuf::from)
     }
@@ -64,6 +98,9 @@ impl Bench {
             .env(LEDGER_ENV, self.state.path().join("ledger"))
             .env("XDG_RUNTIME_DIR", self.state.path().join("none"))
             .stdin(Stdio::null());
+        if self.resumes {
+            command.env("HARNESS_WARM", "booted");
+        }
         if let Some(programs) = &self.programs {
             let others = std::env::var_os("PATH").unwrap();
             let all = std::iter::once(programs.clone()).chain(std::env::split_paths(&others));
@@ -108,19 +145,23 @@ impl Bench {
         Started::new(self.harness(&["run", scenario, "--k3s", "standin", "--format", "json"]))
     }
 
+    /// Starts a run of [`ONE_SERVER`] with these further nodes and fields.
+    pub(crate) fn start_one_server(&self, more: &str) -> Started {
+        self.write("one.yaml", &format!("{ONE_SERVER}{more}"));
+        self.start("./one.yaml")
+    }
+
     /// Runs `harness exec server-1 -- COMMAND`, which may fail.
     pub(crate) fn exec(&self, command: &str) -> Output {
         self.harness(&["exec", "server-1", "--", command]).output().unwrap()
     }
 
-    /// Removes frozen clusters with this name: the tests of a checkout share their cache, and no other test resumes these.
-    pub(crate) fn remove_frozen(&self, name: &str) {
+    /// The folder of the frozen cluster or lab with this name, if the cache has one.
+    pub(crate) fn frozen(&self, name: &str) -> Option<PathBuf> {
         let listed = self.harness(&["image", "list", "--json"]).output().unwrap();
         let listed: Value = serde_json::from_slice(&listed.stdout).unwrap();
-        for cluster in listed["clusters"].as_array().unwrap().iter().filter(|cluster| cluster["name"] == name) {
-            let id = cluster["id"].as_str().unwrap();
-            std::fs::remove_dir_all(self.cache().join("images/clusters").join(id)).unwrap();
-        }
+        let cluster = listed["clusters"].as_array().unwrap().iter().find(|cluster| cluster["name"] == name)?;
+        Some(self.cache().join("images/clusters").join(cluster["id"].as_str().unwrap()))
     }
 
     /// The verdict of the newest run.
@@ -166,7 +207,8 @@ impl Bench {
         self.found().into_iter().map(|(_, line)| line).collect()
     }
 
-    fn found(&self) -> Vec<(i32, String)> {
+    /// The same with their pids.
+    pub(crate) fn found(&self) -> Vec<(i32, String)> {
         let marks = self.marks();
         let mut found = Vec::new();
         for entry in std::fs::read_dir("/proc").unwrap().filter_map(Result::ok) {
@@ -205,6 +247,11 @@ impl Bench {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
+}
+
+/// Copies a folder by hard links.
+pub(crate) fn link_tree(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-al").args([from, to]).status().unwrap().success());
 }
 
 /// Whether something took no longer than `limit`. On a busy machine, the limit is multiplied by [`busyness`].

@@ -24,3 +24,4 @@ mod stallfs;
 mod starved;
 mod steps;
 mod verdicts;
+mod warm;

@@ -11,17 +11,16 @@ const GONE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The program of the step starts another one in a session of its own. Both name the bench's folder, so that they are found.
 const WITH_A_PROGRAM: &str = r#"
+settle_ms: 2000
 steps:
-  - host: setsid tail -f "$PWD/killed.yaml" & exec tail -f "$PWD/killed.yaml"
+  - host: setsid tail -f "$PWD/one.yaml" & exec tail -f "$PWD/one.yaml"
 "#;
 
 #[test]
 fn sigkill_at_six_points_leaves_no_process() {
-    let smoke = include_str!("../../../scenarios/smoke.yaml").replace("name: smoke", "name: killed");
     for phase in ["network", "boot", "sanitize", "primary", "settle", "steps"] {
-        let bench = Bench::new();
-        bench.write("killed.yaml", &format!("{smoke}{WITH_A_PROGRAM}"));
-        let mut run = bench.start("./killed.yaml");
+        let bench = Bench::for_phase(phase);
+        let mut run = bench.start_one_server(WITH_A_PROGRAM);
         run.wait_for_phase(phase);
         while phase == "steps" && bench.pids_of("tail").len() < 2 {
             assert!(run.child.try_wait().unwrap().is_none(), "the run has ended before its program was started");

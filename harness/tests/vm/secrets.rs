@@ -12,14 +12,11 @@ use std::process::Command;
 use text::printable::printable;
 use text::redact::{Redactor, Secret};
 
-use crate::lab::{Bench, Started};
+use crate::lab::{Bench, ONE_SERVER, Started};
 
 const PIECE_BYTES: usize = 16;
 const MIRROR_PASSWORD: &str = "hunter2-of-the-mirror";
 const DIGEST: &str = "sha256:9b8d3f0e6a5c4b7a8190f2e3d4c5b6a70123456789abcdeffedcba9876543210";
-
-const SETTLE: &str = "name: leak\ndescription: one server that tells its secrets\nprofile: simple\nsettle_ms: 120000\n\
-                      nodes:\n  - {name: server-1, role: server}\n";
 
 /// A script for the guest. It reads the secrets, and prints each in ten disguises on the console, in the kernel's log and in the
 /// journal. It leaves them where evidence is collected, and ends with a line that ends the run and is quoted in the verdict.
@@ -254,8 +251,8 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_guest_that_tells_its_secrets_leaves_none_anywhere() {
-    let bench = Bench::new();
-    bench.write("leak.yaml", SETTLE);
+    let bench = Bench::booted();
+    bench.write("leak.yaml", &format!("{ONE_SERVER}settle_ms: 120000\n"));
     let base_url = format!("https://mirror:{MIRROR_PASSWORD}@mirror.invalid/k3s");
     let mut command = bench.harness(&[
         "run",

@@ -28,12 +28,12 @@ struct Scene {
 
 impl Scene {
     fn start(bench: Bench, fs: StallFs) -> Self {
-        let run = bench.start("smoke");
+        let run = bench.start_one_server("settle_ms: 10000\n");
         Self { run, fs, bench }
     }
 
-    fn new() -> Self {
-        let (bench, fs) = stalling();
+    fn new(bench: Bench) -> Self {
+        let fs = stalling(&bench);
         Self::start(bench, fs)
     }
 
@@ -69,10 +69,8 @@ impl Scene {
     }
 }
 
-fn stalling() -> (Bench, StallFs) {
-    let bench = Bench::new();
-    let fs = StallFs::mount(&bench.path().join("behind"), &bench.path().join("state"));
-    (bench, fs)
+fn stalling(bench: &Bench) -> StallFs {
+    StallFs::mount(&bench.path().join("behind"), &bench.path().join("state"))
 }
 
 /// The run folder, seen behind the file system.
@@ -85,7 +83,7 @@ fn an_interruption_acts_while_the_records_stall() {
     if !available() {
         return;
     }
-    let mut scene = Scene::new();
+    let mut scene = Scene::new(Bench::booted());
     scene.stall_in("primary", Stalled::RecordWrites);
     let asked = Instant::now();
     scene.run.signal(Signal::SIGINT);
@@ -100,7 +98,7 @@ fn a_machine_that_dies_is_told_while_the_records_stall() {
     if !available() {
         return;
     }
-    let mut scene = Scene::new();
+    let mut scene = Scene::new(Bench::booted());
     scene.stall_in("primary", Stalled::RecordWrites);
     scene.bench.kill_one("qemu-system-x86_64");
     let died = Instant::now();
@@ -116,7 +114,7 @@ fn an_interruption_acts_while_everything_stalls_and_what_is_left_is_told() {
     if !available() {
         return;
     }
-    let mut scene = Scene::new();
+    let mut scene = Scene::new(Bench::booted());
     scene.stall_in("primary", Stalled::All);
     let asked = Instant::now();
     scene.run.signal(Signal::SIGINT);
@@ -136,7 +134,8 @@ fn a_deadline_acts_while_everything_stalls() {
     if !available() {
         return;
     }
-    let (bench, fs) = stalling();
+    let bench = Bench::new();
+    let fs = stalling(&bench);
     fs.stall(Stalled::AllFromStatfs);
     let mut scene = Scene::start(bench, fs);
     scene.run.wait_for_phase("preflight");
@@ -157,7 +156,8 @@ fn a_run_goes_on_over_a_stall_and_its_records_are_whole_or_counted() {
     if !available() {
         return;
     }
-    let mut scene = Scene::new();
+    // The journal of a boot gives the records more to hold back.
+    let mut scene = Scene::new(Bench::new());
     scene.stall_in("primary", Stalled::RecordWrites);
     let mut seen = Vec::new();
     // A whole phase passes without the disk.

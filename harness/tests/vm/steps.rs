@@ -4,11 +4,16 @@ use serde_json::Value;
 
 use crate::lab::{Bench, Run};
 
-/// A shipped scenario with these steps. Its settle periods are short: every `wait: cluster` has one, too.
+/// A shipped scenario with these steps, short settle periods, and one vCPU for each node: several tests share the host's cores.
 pub(crate) fn added_to(shipped: &str, steps: &str) -> String {
+    with_short_settle(shipped).replace("vcpus: auto", "vcpus: 1") + steps
+}
+
+/// A shipped scenario with short settle periods: every `wait: cluster` has one, too.
+pub(crate) fn with_short_settle(shipped: &str) -> String {
     let short = shipped.replace("settle_ms: 10000", "settle_ms: 2000");
     assert_ne!(short, shipped);
-    short + steps
+    short
 }
 
 /// Steps for two servers on bonds, added to the shipped scenario.
@@ -172,9 +177,9 @@ settle_ms: 2000
 datastore: http://db:2379
 token: a-token-of-ours
 nodes:
-  - {name: server-1, role: server}
-  - {name: server-2, role: server}
-  - {name: db, role: helper, memory_mib: 512}
+  - {name: server-1, role: server, vcpus: 1}
+  - {name: server-2, role: server, vcpus: 1}
+  - {name: db, role: helper, vcpus: 1, memory_mib: 512}
 before_k3s:
   - run: systemd-run etcd --data-dir /var/lib/db --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://db:2379
     on: helpers
@@ -392,7 +397,7 @@ name: misbehaving
 profile: simple
 settle_ms: 2000
 description: steps that misbehave
-nodes: [{name: server-1, role: server}]
+nodes: [{name: server-1, role: server, vcpus: 1}]
 steps:
   - {node: reboot, on: server-1}
   - run: echo words of the failure; exit 3
@@ -427,7 +432,7 @@ steps:
 /// with `always` are carried out, and nothing is left.
 #[test]
 fn steps_that_misbehave_are_ended_and_told() {
-    let bench = Bench::new();
+    let bench = Bench::booted();
     bench.write("scenarios/misbehaving.yaml", MISBEHAVING);
     bench.write("scenarios/stuck.yaml", STUCK);
     let deployment = BEFORE.split("---\n").nth(1).unwrap();

@@ -16,7 +16,7 @@ fn an_auto_start_race_is_prevented_by_sanitize_and_is_fm_2_without_it() {
     let scenario = |name: &str, more: &str| {
         format!(
             "name: {name}\ndescription: k3s starts at boot\nprofile: simple\nimage: baked\nsettle_ms: 2000\nnodes:\n\
-             \x20 - {{name: server-1, role: server}}\n  - {{name: server-2, role: server}}\n{more}"
+             \x20 - {{name: server-1, role: server, vcpus: 1}}\n  - {{name: server-2, role: server, vcpus: 1}}\n{more}"
         )
     };
     bench.write("prevented.yaml", &scenario("prevented", ""));
