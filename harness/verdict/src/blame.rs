@@ -1,25 +1,25 @@
-//! Who is to blame for how a run or a command ended, and the exit code that says so.
+//! Who is to blame for the outcome of a run or command, and the matching exit code.
 
 use std::fmt;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Who is to blame for how a run or a command ended.
+/// Who is to blame for the outcome of a run or command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Blame {
-    /// The software under test: k3s, or what was put into the image with it.
+    /// The software under test: k3s, or anything installed in the image with it.
     Product,
     /// The command line, a scenario, a profile, a recipe or the site's settings.
-    // Records of older versions say `usage`.
+    // Older versions wrote `usage` in their records.
     #[serde(alias = "usage")]
     Configuration,
-    /// The machine the harness runs on, and what it runs on: missing tools, starved CPUs, a full disk, killed processes.
+    /// The host and its infrastructure: missing tools, starved CPUs, a full disk, killed processes.
     Environment,
     /// The harness, or the image it uses.
     Harness,
-    /// Nobody: somebody asked it to stop.
+    /// No blame: the harness was asked to stop.
     Interrupted,
 }
 
@@ -36,7 +36,7 @@ impl Blame {
         }
     }
 
-    /// The name that output and records use.
+    /// The name used in output and records.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -48,7 +48,7 @@ impl Blame {
         }
     }
 
-    /// The value itself; `None` for [`Blame::Interrupted`], where nobody is to blame.
+    /// Returns `self`, or `None` for [`Blame::Interrupted`], which assigns no blame.
     #[must_use]
     pub fn somebody(self) -> Option<Self> {
         (self != Self::Interrupted).then_some(self)
@@ -61,13 +61,13 @@ impl fmt::Display for Blame {
     }
 }
 
-/// The schema of what [`somebody`] reads.
+/// The JSON schema of the values that [`somebody`] accepts.
 pub(crate) fn somebody_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     let names = [Blame::Product, Blame::Configuration, Blame::Environment, Blame::Harness].map(Blame::as_str);
     schemars::json_schema!({ "type": "string", "enum": names })
 }
 
-/// Deserializes who is to blame, and refuses [`Blame::Interrupted`]: a failure mode has to blame somebody.
+/// Deserializes a [`Blame`] and rejects [`Blame::Interrupted`]: a failure mode must assign blame.
 pub(crate) fn somebody<'de, D: Deserializer<'de>>(from: D) -> Result<Blame, D::Error> {
     let blame = Blame::deserialize(from)?.somebody();
     blame.ok_or_else(|| D::Error::custom("expected product, configuration, environment or harness"))

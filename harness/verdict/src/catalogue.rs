@@ -1,4 +1,4 @@
-//! The types of the failure catalogue, and its checks. The failure modes themselves are YAML files in `harness/catalogue/`.
+//! Types and validation of the failure catalogue. The failure modes themselves are YAML files in `harness/catalogue/`.
 //!
 //! A mode names its signs (lines that programs print) and its rules (which signs together are sufficient to name the mode).
 //! The types are plain serde data; [`Catalogue::from_modes`] checks and compiles them.
@@ -21,14 +21,14 @@ use crate::evidence::SourceKind;
 use crate::phase::Phase;
 use crate::verdict::Confidence;
 
-/// Most signs a catalogue may hold.
+/// Maximum number of signs in a catalogue.
 pub const SIGNS_MAX: usize = 1024;
-/// Shortest anchor allowed, bytes: shorter texts are in so many lines that the fast filter would stop few of them.
+/// Minimum anchor length, in bytes. Shorter anchors occur in so many lines that the prefilter would reject few.
 pub const ANCHOR_BYTES_MIN: usize = 4;
-/// Largest compiled size of one regular expression, bytes.
+/// Maximum compiled size of a regular expression, in bytes.
 const REGEX_SIZE_MAX: usize = 64 << 20;
 
-/// What kind of failure it is.
+/// The category of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Class {
@@ -56,16 +56,16 @@ impl fmt::Display for Class {
     }
 }
 
-/// What a mode is for.
+/// The purpose of a catalogue entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// A failure mode: its id becomes the verdict's id.
     #[default]
     Failure,
-    /// A failure that is not in the catalogue and could be taken for one: explained, without an id.
+    /// A failure that resembles a failure mode but is not one. The verdict explains it without an id.
     LookAlike,
-    /// Signs other modes use; never a verdict.
+    /// Signs shared by other modes. Never becomes a verdict.
     Shared,
 }
 
@@ -73,62 +73,62 @@ pub enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Meaning {
-    /// Nothing gets better from here.
+    /// An unrecoverable failure.
     Fatal,
     /// Ends the run unless the unit recovers within its allowance.
     FatalUnlessRecovered,
-    /// Seen when something is wrong, not a cause.
+    /// A symptom of a problem, not its cause.
     Symptom,
     /// Makes a failure more likely.
     Contributing,
-    /// Says that things are well (again).
+    /// Shows that the system is healthy or has recovered.
     Recovery,
-    /// Says that somebody wanted it: a stop, a shutdown.
+    /// Shows an intentional action, such as a stop or shutdown.
     Deliberate,
-    /// Neither good nor bad; for rules that name it.
+    /// Neither good nor bad; only matters to rules that refer to it.
     Neutral,
-    /// Says how a job, a tool or a unit ended: see [`Sign::ending`].
+    /// Reports the result of a job, tool or unit: see [`Sign::ending`].
     Ending,
 }
 
-/// What ends.
+/// The kind of thing whose result is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum EndingScope {
-    /// A job of a CI, or a whole test: its last word is the log's.
+    /// A CI job or an entire test. Its final result is the result of the log.
     Job,
     /// A tool's summary (go test, pytest, ansible, make …).
     Tool,
-    /// One command. Scripts go on after many of them, so that it counts as the log's end only where it stands near it.
+    /// A single command. Scripts often continue after one, so its result only counts near the end of the log.
     Command,
-    /// A unit of systemd: it does not count where it was stopped on purpose or came back.
+    /// A systemd unit. Its failure does not count if it was stopped deliberately or recovered.
     Unit,
-    /// The state of things (a pod, a node): like a command, from farther away.
+    /// The state of an object such as a pod or node. Like a command, but counts farther from the end of the log.
     State,
 }
 
-/// How it ended.
+/// The reported result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum EndingWord {
-    /// Badly.
+    /// It failed.
     Failed,
-    /// Well.
+    /// It passed.
     Passed,
-    /// It is well again. That takes a bad word back, and is no success.
+    /// It recovered. This cancels an earlier failure but does not count as a success.
     Recovered,
 }
 
-/// How a job, a tool or a unit says that it ended.
+/// The result that a job, tool or unit reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Ending {
-    /// Who speaks (`gitlab`, `go test`): a later word of the same one takes back an earlier one. Where the pattern has a
-    /// group `who`, it is told apart by that as well.
+    /// The reporter (`gitlab`, `go test`). A later result from the same reporter overrides an earlier one. If the
+    /// pattern has a group `who`, its value also distinguishes reporters.
     pub of: String,
-    /// What ends.
+    /// The kind of thing that ended.
     pub scope: EndingScope,
-    /// How.
+    /// The result.
     pub word: EndingWord,
 }
 
@@ -136,22 +136,22 @@ pub struct Ending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Counts {
-    /// Times the sign has to be seen.
+    /// Minimum number of occurrences.
     pub at_least: u32,
-    /// Within this time, seconds; lines without a time count as within.
+    /// The time window, in seconds. Lines without a timestamp count as inside it.
     pub within_s: u64,
-    /// And for so long, seconds, without a pause longer than `within_s`.
+    /// Minimum time for which the sign must keep occurring, in seconds, with no gap longer than `within_s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lasting_s: Option<u64>,
 }
 
-/// A time-out of k3s, etcd or a component of theirs.
+/// A timeout of k3s, etcd or one of their components.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TimeOut {
-    /// How long it is, and for what.
+    /// The length and purpose of the timeout.
     pub says: String,
-    /// Whether no flag lengthens it.
+    /// Whether the timeout is fixed, so that no flag can extend it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fixed: bool,
 }
@@ -160,47 +160,47 @@ pub struct TimeOut {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Sign {
-    /// Name, unique over all modes of its folder.
+    /// The name, unique among all modes in the same folder.
     pub name: String,
-    /// What it means.
+    /// What the sign means by itself.
     pub meaning: Meaning,
-    /// One clause for the reader of a verdict.
+    /// A one-clause description, shown in the verdict.
     pub says: String,
-    /// The time-out that was hit, where the line says that one was: it is named where the host was short of CPU.
+    /// The timeout that this line reports as expired, if any. The verdict mentions it if the host was short of CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_out: Option<TimeOut>,
-    /// Literal texts of which every match contains one: the fast filter before the pattern is tried. Free of quotes,
-    /// backslashes and `<>&`, so that they survive JSON wrapping.
+    /// Literal strings, at least one of which occurs in every match. They act as a prefilter for the pattern. They must
+    /// not contain quotes, backslashes or `<>&`, so that they survive JSON wrapping.
     pub anchors: Vec<String>,
     /// Regular expression over the unwrapped line.
     pub pattern: String,
-    /// Regular expression that voids the match.
+    /// Regular expression that cancels the match.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unless: Option<String>,
-    /// Regular expression that voids the match where it fits what the pattern's group `thing` holds, whatever else is in the
-    /// line.
+    /// Regular expression that cancels the match if it matches the pattern's group `thing`. The rest of the line is
+    /// ignored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unless_thing: Option<String>,
-    /// A sign of recovery that only says that a unit was started. Where such starts were followed by failures, it counts once it
-    /// has held for longer than they did.
+    /// Marks a sign of recovery that only reports the start of a unit. If earlier starts were followed by failures, it
+    /// counts only once the unit has stayed up longer than it did then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub start: bool,
-    /// Only lines that a CI marked as an error match.
+    /// Match only lines that a CI system marked as errors.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub marked: bool,
-    /// For [`Meaning::Ending`]: whose, and how.
+    /// For [`Meaning::Ending`]: the reporter and the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ending: Option<Ending>,
-    /// Programs it can come from; empty means any. Lines of an unknown program always qualify.
+    /// Programs that can print the line; empty means any. Lines of an unknown program always qualify.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<SourceKind>,
-    /// Counts as seen only after so many sightings.
+    /// How often the sign must occur before it counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counts: Option<Counts>,
-    /// Lines it must match, for the tests of the catalogue.
+    /// Lines that must match. The catalogue's tests check them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<String>,
-    /// For a sign of failure that many modes share: the signs that say, on the same node and later, that it passed.
+    /// For a sign of failure shared by many modes: the signs that show recovery when they occur later on the same node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recovered_by: Vec<String>,
     /// Lines that contain an anchor and must not match.
@@ -219,46 +219,46 @@ pub enum Scope {
     Lab,
 }
 
-/// On which side of a rule's last sign an exclusion has to be.
+/// When an excluding sign must occur, relative to the last sign of the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum When {
-    /// Before it.
+    /// Before the last sign.
     Before,
-    /// Before or after it.
+    /// Before or after the last sign.
     #[default]
     Any,
 }
 
-/// A sign that voids a rule.
+/// A sign that cancels a rule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Exclude {
-    /// The sign.
+    /// The name of the sign.
     pub sign: String,
-    /// On which side.
+    /// When it must occur, relative to the last sign of the rule.
     #[serde(default)]
     pub when: When,
-    /// How near, seconds; any distance where not given.
+    /// Maximum distance in seconds; unlimited if omitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub within_s: Option<u64>,
-    /// Where, if not where the rule's own signs have to be.
+    /// The nodes on which it must occur. Defaults to the scope of the rule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
-    /// Whether the rule stands all the same if it first held farther away than `within_s`.
+    /// Whether the rule still applies if it first matched more than `within_s` away from the sign.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub whole: bool,
 }
 
-/// When a rule that holds ends a wait.
+/// When a matching rule ends a wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum EndsWait {
-    /// At once.
+    /// Immediately.
     AtOnce,
     /// Unless one of `unless_recovered_by` or `recovered_by` is seen within `allowance_s`.
     AfterAllowance,
-    /// Never; it only names the failure afterwards.
+    /// Never. The rule only identifies the failure afterwards.
     #[default]
     Never,
 }
@@ -269,52 +269,53 @@ pub enum EndsWait {
 pub struct Rule {
     /// Name, unique within the mode.
     pub name: String,
-    /// Groups of signs: of every group one must have been seen.
+    /// Groups of signs. At least one sign of each group must have been seen.
     pub all: Vec<Vec<String>>,
     /// Groups must be seen in the order given.
     #[serde(default)]
     pub ordered: bool,
-    /// Its signs are about one address: that of the pattern's group `address`, where it has one.
+    /// Whether the signs must refer to the same address, taken from the group `address` of each pattern that has one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_address: bool,
-    /// From the first group's sign to the last one's, seconds.
+    /// Maximum time from the sign of the first group to that of the last, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub within_s: Option<u64>,
-    /// On one node or anywhere.
+    /// Whether the signs must be on one node or can be anywhere in the lab.
     #[serde(default)]
     pub scope: Scope,
-    /// Signs that void the rule.
+    /// Signs that cancel the rule.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub none: Vec<Exclude>,
-    /// Signs that void the rule when seen as often as the signs of its first group, or oftener.
+    /// Signs that cancel the rule when seen at least as often as the signs of its first group.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub outnumbered_by: Vec<String>,
-    /// Signs that void the rule when seen on the same node after its last sign.
+    /// Signs that cancel the rule when seen on the same node after its last sign.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unless_recovered_by: Vec<String>,
-    /// Signs that end the allowance of a wait; the rule still names the failure afterwards.
+    /// Signs that stop the rule from ending a wait after its allowance. The rule still identifies the failure
+    /// afterwards.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recovered_by: Vec<String>,
-    /// Holds only where nothing else explains a failure.
+    /// Apply the rule only if nothing else explains the failure.
     #[serde(default)]
     pub last_resort: bool,
-    /// Whether it ends a wait.
+    /// Whether and when a match ends a wait.
     #[serde(default)]
     pub ends_wait: EndsWait,
-    /// Time to recover before it ends a wait, seconds on an unslowed guest.
+    /// Time allowed for recovery before the rule ends a wait, in seconds on a full-speed guest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowance_s: Option<u64>,
-    /// How sure it makes us.
+    /// The confidence of a verdict based on this rule.
     pub confidence: Confidence,
-    /// Why.
+    /// Why these signs are sufficient.
     pub because: String,
 }
 
-/// What to do where a sign was seen.
+/// A remedy that applies if a given sign was seen.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RemedyIf {
-    /// The sign.
+    /// The name of the sign.
     pub sign: String,
     /// What to do, in order.
     pub remedy: Vec<String>,
@@ -324,58 +325,58 @@ pub struct RemedyIf {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Mode {
-    /// `FM-1`…`FM-7`, another id for everything else.
+    /// `FM-1`…`FM-7`, or another id for any other entry.
     pub id: String,
-    /// What it is for.
+    /// The purpose of this entry.
     #[serde(default)]
     pub kind: Kind,
     /// Short name.
     pub name: String,
-    /// What happens, a sentence or two.
+    /// A description of the failure in one or two sentences.
     pub summary: String,
-    /// Class.
+    /// The category of the failure.
     pub class: Class,
     /// Who is to blame.
     #[serde(deserialize_with = "blame::somebody")]
     #[schemars(schema_with = "blame::somebody_schema")]
     pub attribution: Blame,
-    /// Which deliberate disturbances can cause it: while one goes on, it ends no wait.
+    /// Which deliberate disturbances can cause this failure. While one is active, the failure does not end a wait.
     #[serde(default, skip_serializing_if = "DeliberateCause::is_default")]
     pub deliberate_cause: DeliberateCause,
-    /// Phases it can come from; empty means any.
+    /// Phases in which the failure can occur; empty means any.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub phases: Vec<Phase>,
-    /// What its signs are.
+    /// The signs that this mode defines.
     #[serde(default)]
     pub signs: Vec<Sign>,
-    /// What is sufficient.
+    /// Combinations of signs that are sufficient to identify this mode.
     #[serde(default)]
     pub rules: Vec<Rule>,
-    /// Modes whose signs are its consequences.
+    /// Modes whose signs are consequences of this one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub explains: Vec<String>,
-    /// Modes that make it more likely.
+    /// Modes that make this one more likely.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub contributing: Vec<String>,
-    /// Failure modes a look-alike could be taken for.
+    /// Failure modes that this look-alike could be mistaken for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub looks_like: Vec<String>,
     /// What to do, in order.
     #[serde(default)]
     pub remedy: Vec<String>,
-    /// What to do instead, where a sign was seen.
+    /// Alternative remedies that apply if a given sign was seen.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedy_if: Vec<RemedyIf>,
-    /// What to do instead, where the host was measured and was not short of CPU.
+    /// An alternative remedy that applies if measurements show that the host was not short of CPU.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedy_host_idle: Vec<String>,
-    /// What else to do where it was a run of this harness.
+    /// Additional remedies for runs of this harness.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedy_in_run: Vec<String>,
-    /// What else to do where that run left k3s its own time-outs.
+    /// Additional remedies for runs that left the timeouts of k3s at their defaults.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedy_unscaled: Vec<String>,
-    /// What this harness does against it.
+    /// What this harness does to prevent the failure.
     #[serde(default)]
     pub prevention: Vec<String>,
     /// Where to read more.
@@ -440,7 +441,7 @@ impl Catalogue {
         &self.inner.modes
     }
 
-    /// The mode with that id; case does not matter.
+    /// Looks up a mode by id, ignoring case.
     #[must_use]
     pub fn get(&self, id: &str) -> Option<&Mode> {
         self.inner.modes.iter().find(|m| m.id.eq_ignore_ascii_case(id))
@@ -456,9 +457,9 @@ impl Catalogue {
         all
     }
 
-    /// The signs that know a line.
+    /// The signs that match a line.
     pub fn signs_of(&self, line: &str) -> impl Iterator<Item = &Sign> {
-        self.inner.signs.iter().filter(move |sign| !sign.sign.marked && knows(sign, line)).map(|sign| &sign.sign)
+        self.inner.signs.iter().filter(move |sign| !sign.sign.marked && sign_matches(sign, line)).map(|sign| &sign.sign)
     }
 
     /// The `examples` that their sign does not match and the `not_examples` that it does, as (mode, sign, line).
@@ -466,16 +467,16 @@ impl Catalogue {
     pub fn wrong_examples(&self) -> Vec<(&str, &str, &str)> {
         let mut out = Vec::new();
         for sign in &self.inner.signs {
-            let wrong = sign.sign.examples.iter().filter(|e| !knows(sign, e));
-            let wrong = wrong.chain(sign.sign.not_examples.iter().filter(|e| knows(sign, e)));
+            let wrong = sign.sign.examples.iter().filter(|e| !sign_matches(sign, e));
+            let wrong = wrong.chain(sign.sign.not_examples.iter().filter(|e| sign_matches(sign, e)));
             let id = self.inner.modes[sign.mode].id.as_str();
             out.extend(wrong.map(|example| (id, sign.sign.name.as_str(), example.as_str())));
         }
         out
     }
 
-    /// The patterns, for `grep -E`. Those of marked signs are left out: they match any line, and count only where a CI
-    /// marked the line as an error.
+    /// The patterns, for `grep -E`. Marked signs are omitted: they match any line, and only count if a CI system marked
+    /// the line as an error.
     #[must_use]
     pub fn patterns(&self) -> Vec<&str> {
         let signs = self.inner.signs.iter().map(|s| &s.sign);
@@ -483,8 +484,8 @@ impl Catalogue {
     }
 }
 
-/// Whether a sign matches a line when only that line is known, as for the catalogue's examples.
-fn knows(sign: &CompiledSign, text: &str) -> bool {
+/// Whether a sign matches a line in isolation, as needed for the catalogue's examples.
+fn sign_matches(sign: &CompiledSign, text: &str) -> bool {
     let line = crate::line::LineReader::new().read(text.as_bytes());
     let kind = line.kind;
     let from = sign.sign.sources.is_empty() || kind == SourceKind::Unknown || sign.sign.sources.contains(&kind);

@@ -1,4 +1,5 @@
-//! The classifier: takes evidence line by line, ends a wait as soon as the evidence is sufficient, and concludes with a verdict.
+//! The classifier: consumes evidence line by line, ends a wait as soon as the evidence is sufficient, and produces a
+//! verdict.
 
 use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
@@ -22,55 +23,55 @@ use crate::rules::{self, Chain, RuleMatch};
 use crate::sign_counts::{Sample, SignCounts};
 use crate::verdict::{EvidenceLine, Verdict};
 
-/// A line longer than this is searched in pieces around what the fast filter finds in it, bytes.
+/// Lines longer than this many bytes are searched in pieces around the prefilter's matches.
 const LINE_BYTES_MAX: usize = 64 << 10;
-/// Piece of such a line, bytes before and after the match.
+/// Extent of such a piece, in bytes before and after the match.
 const PIECE_BYTES: (usize, usize) = (256, 4 << 10);
-/// Most pieces of one line.
+/// Maximum number of pieces per line.
 const PIECES_MAX: usize = 16;
-/// Once all kept lines together have so many bytes, only parts of long lines are kept.
+/// Once the stored lines total this many bytes, only excerpts of long lines are stored.
 const KEPT_BYTES_MAX: usize = 8 << 20;
 
 /// A failure for which the evidence is sufficient: the wait can end.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Fatal {
-    /// The failure mode, none for a look-alike.
+    /// The id of the failure mode, or `None` for a look-alike.
     pub id: Option<String>,
     /// Name of the mode or look-alike.
     pub name: String,
     /// Who is to blame for it.
     pub attribution: Blame,
-    /// The rule that holds.
+    /// The rule that matched.
     pub rule: String,
-    /// Why it is sufficient.
+    /// Why the rule is sufficient.
     pub because: String,
     /// The node.
     pub node: Option<String>,
-    /// The lines it rests on.
+    /// The supporting lines.
     pub evidence: Vec<EvidenceLine>,
 }
 
 /// A failure that ends the wait unless it recovers in time.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Pending {
-    /// The failure mode, none for a look-alike.
+    /// The id of the failure mode, or `None` for a look-alike.
     pub id: Option<String>,
     /// Name of the mode or look-alike.
     pub name: String,
     /// The node.
     pub node: Option<String>,
-    /// Since when, on the clock of the evidence.
+    /// When the failure began, on the clock of the evidence.
     pub since: Option<Timestamp>,
-    /// Time it has to recover, milliseconds, slowdown included.
+    /// Time allowed for recovery, in milliseconds, scaled by the slowdown.
     pub allowance_ms: u64,
 }
 
-/// Longest log that is read newest first, lines.
+/// Maximum number of lines in a log that is printed newest first.
 const LINES_BACKWARD_MAX: u64 = 1 << 40;
 
-/// Whether the order numbers of lines go up or, in a log that is printed newest first, down.
+/// Whether sequence numbers count up or, for a log that is printed newest first, down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
+enum Direction {
     Forward,
     /// Down from `top`.
     Backward {
@@ -82,7 +83,7 @@ enum Step {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Place<'a> {
     pub(crate) node: Option<&'a str>,
-    /// Node of lines that name none.
+    /// The node to assume for lines that do not name one.
     pub(crate) fallback_node: Option<&'a str>,
     pub(crate) kind: SourceKind,
     pub(crate) origin: &'a str,
@@ -102,17 +103,17 @@ pub struct Classifier {
     pub(crate) reader: LineReader,
     pub(crate) panicked: Option<Panicked>,
     pub(crate) disturbances: Disturbances,
-    /// Order of reading; in a log that is printed newest first it runs backwards.
+    /// Sequence number of the current line. It counts down in a log that is printed newest first.
     pub(crate) seq: u64,
-    step: Step,
+    direction: Direction,
     observed: u64,
     slowdown: f64,
-    /// When the node whose log is read booted.
+    /// Boot time of the node whose log is being read.
     booted_at: Option<Timestamp>,
 }
 
 impl Classifier {
-    /// A classifier that has seen nothing.
+    /// Creates a classifier with no evidence.
     #[must_use]
     pub fn new(catalogue: &Catalogue) -> Self {
         let compiled = Arc::clone(&catalogue.inner);
@@ -127,37 +128,37 @@ impl Classifier {
             panicked: None,
             disturbances: Disturbances::default(),
             seq: 0,
-            step: Step::Forward,
+            direction: Direction::Forward,
             observed: 0,
             slowdown: 1.0,
             booted_at: None,
         }
     }
 
-    /// Moves on to the next place in the order of reading.
+    /// Advances to the next sequence number.
     fn advance(&mut self) {
         self.observed += 1;
-        match self.step {
-            Step::Forward => self.seq += 1,
-            Step::Backward { .. } => self.seq = self.seq.saturating_sub(1),
+        match self.direction {
+            Direction::Forward => self.seq += 1,
+            Direction::Backward { .. } => self.seq = self.seq.saturating_sub(1),
         }
     }
 
-    /// Stretches the allowances for guests that run `slowdown` times slower than hardware KVM.
+    /// Scales the allowances for guests that run `slowdown` times slower than hardware KVM.
     #[must_use]
     pub fn with_slowdown(mut self, slowdown: f64) -> Self {
         self.slowdown = slowdown;
         self
     }
 
-    /// Takes a line in. Gives [`Fatal`] the moment the evidence is sufficient, once for each rule and node.
+    /// Processes a line. Returns [`Fatal`] as soon as the evidence is sufficient, once per rule and node.
     ///
-    /// Lines that cannot matter cost one multi-substring search.
+    /// An irrelevant line costs one multi-substring search.
     pub fn observe(&mut self, evidence: &Evidence) -> Option<Fatal> {
         self.advance();
         let text = evidence.text.as_bytes();
         if self.expects_dump() {
-            self.take_dump(text);
+            self.read_dump_line(text);
         }
         let fatal = if self.compiled.prefilter.is_match(text) {
             let place = Place {
@@ -167,15 +168,15 @@ impl Classifier {
                 at: evidence.at,
                 ..Place::default()
             };
-            self.take(text, &place)
+            self.process_raw_line(text, &place)
         } else {
             None
         };
         fatal.or_else(|| evidence.at.and_then(|now| self.poll(now)))
     }
 
-    /// Gives [`Fatal`] for a failure whose time to recover has run out at `now`, on the clock of the evidence. To be called
-    /// while no new lines come.
+    /// Returns [`Fatal`] for a failure whose allowance has expired at `now`, on the clock of the evidence. Call this
+    /// while no new lines arrive.
     pub fn poll(&mut self, now: Timestamp) -> Option<Fatal> {
         let mut due = None;
         for (index, firing) in self.firings.iter_mut().enumerate() {
@@ -198,7 +199,8 @@ impl Classifier {
         due.map(|index| self.fatal(index))
     }
 
-    /// What is fatal unless it recovers, for progress lines such as "etcd has no leader, 12 s left to recover".
+    /// Failures that become fatal unless they recover, for progress lines such as "etcd has no leader, 12 s left to
+    /// recover".
     #[must_use]
     pub fn pending(&self) -> Vec<Pending> {
         let waiting = |f: &&RuleMatch| {
@@ -225,79 +227,80 @@ impl Classifier {
     pub fn conclude(&self, context: &Context) -> Verdict {
         let mut all = self.clone();
         all.end_dump();
-        // One cause is often spread over two errors of the chain: the first has the URL, the next one says "timed out".
+        // One cause often spans two errors of the chain: the first has the URL and the next says "timed out".
         let chain = (context.errors.len() > 1).then(|| context.errors.join(": "));
         for error in chain.iter().chain(&context.errors) {
             let node = context.node.as_deref();
             all.advance();
             let place = Place { node, kind: SourceKind::Harness, origin: "harness", ..Place::default() };
             if all.compiled.prefilter.is_match(error.as_bytes()) {
-                let _ = all.take(error.as_bytes(), &place);
+                let _ = all.process_raw_line(error.as_bytes(), &place);
             }
         }
         crate::verdict::build::verdict(&all, context)
     }
 
-    /// A counter that each call of [`Classifier::observe`] raises, by more than one where the line passes the fast filter.
+    /// A counter that each call of [`Classifier::observe`] increments, by more than one if the line passes the
+    /// prefilter.
     #[must_use]
     pub fn observed(&self) -> u64 {
         self.observed
     }
 
-    /// Sets when the node booted whose logs are read next, to place lines whose time counts from boot. `None` where that is
-    /// not known.
+    /// Sets the boot time of the node whose logs are read next, or `None` if it is unknown. It is used to convert
+    /// boot-relative timestamps.
     pub fn booted_at(&mut self, booted_at: Option<Timestamp>) {
         self.booted_at = booted_at;
     }
 
-    /// Notes that a log was not read, or not to its end. The others then prove no success.
+    /// Records that a log was skipped or only partly read. The remaining logs then cannot prove success.
     pub fn lose_log(&mut self) {
         self.endings.lose_log();
     }
 
-    /// Whether a job of a CI, or a whole test, has said that it failed.
+    /// Whether a CI job or an entire test has reported failure.
     #[must_use]
     pub fn has_failed_job(&self) -> bool {
         self.endings.job_failures() > 0
     }
 
-    /// Begins another log, and forgets the year and the time zone of the last one.
+    /// Starts a new log and forgets the year and time zone of the previous one.
     pub(crate) fn begin_log(&mut self) {
         self.reader = LineReader::new();
         self.endings.begin_log();
     }
 
-    /// Learns from the beginning of a log its year, its zone, and whether it is printed newest first.
+    /// Infers from the start of a log its year, its time zone, and whether it is printed newest first.
     pub(crate) fn learn_from(&mut self, start: &[u8]) {
         self.reader.find_year(start);
         if self.reader.is_newest_first(start) {
             let top = self.seq.saturating_add(LINES_BACKWARD_MAX);
-            self.step = Step::Backward { top };
+            self.direction = Direction::Backward { top };
             self.seq = top;
         }
     }
 
     /// Ends a log.
     pub(crate) fn end_log(&mut self, end: LogEnd, words: LastWords) {
-        if let Step::Backward { top } = self.step {
+        if let Direction::Backward { top } = self.direction {
             self.seq = top;
-            self.step = Step::Forward;
+            self.direction = Direction::Forward;
         }
         self.end_dump();
         self.last_words.keep(words);
         self.endings.end_log(LogEnd { log: self.endings.log(), ..end });
     }
 
-    /// A reader of lines that knows what was learned of this log.
+    /// A line reader with the year and time zone inferred for this log.
     pub(crate) fn reader(&self) -> LineReader {
         self.reader.clone()
     }
 
-    /// Takes a raw line that passed the fast filter.
-    pub(crate) fn take(&mut self, raw: &[u8], place: &Place<'_>) -> Option<Fatal> {
+    /// Processes a raw line that passed the prefilter.
+    pub(crate) fn process_raw_line(&mut self, raw: &[u8], place: &Place<'_>) -> Option<Fatal> {
         if raw.len() <= LINE_BYTES_MAX {
             let line = self.reader.read(raw);
-            return self.take_line(&line, place);
+            return self.process_line(&line, place);
         }
         let compiled = Arc::clone(&self.compiled);
         let mut fatal = None;
@@ -309,13 +312,13 @@ impl Classifier {
             done = (found.end() + PIECE_BYTES.1).min(raw.len());
             let piece = &raw[found.start().saturating_sub(PIECE_BYTES.0)..done];
             let line = self.reader.read(piece);
-            fatal = fatal.or(self.take_line(&line, place));
+            fatal = fatal.or(self.process_line(&line, place));
         }
         fatal
     }
 
-    /// Takes a line whose wrappers are off.
-    pub(crate) fn take_line(&mut self, line: &Line<'_>, place: &Place<'_>) -> Option<Fatal> {
+    /// Processes an unwrapped line.
+    pub(crate) fn process_line(&mut self, line: &Line<'_>, place: &Place<'_>) -> Option<Fatal> {
         if line.trace {
             return None;
         }
@@ -329,7 +332,7 @@ impl Classifier {
         };
         let node = self.tally.node(place.node.or(line.node.as_deref()).or(place.fallback_node));
         let moment = self.moment(place.at, line);
-        let moment = self.tally.heard(node, moment);
+        let moment = self.tally.record_activity(node, moment);
         let mut fatal = None;
         let mut seen = Vec::new();
         let log = self.endings.log();
@@ -344,7 +347,7 @@ impl Classifier {
                 continue;
             }
             let moment = Moment { address: address(sign, message), ..moment };
-            let whole_max = if self.tally.kept_bytes() < KEPT_BYTES_MAX { excerpt::LINE_BYTES_MAX } else { 0 };
+            let untruncated_max = if self.tally.kept_bytes() < KEPT_BYTES_MAX { excerpt::LINE_BYTES_MAX } else { 0 };
             let sample = || Sample {
                 moment,
                 zone_s: line.zone_s.filter(|_| place.at.is_none()),
@@ -352,13 +355,17 @@ impl Classifier {
                 log,
                 origin: place.origin.to_owned(),
                 line: place.line,
-                text: excerpt::excerpt(message, sign.pattern.find(message).map_or(0..0, |m| m.range()), whole_max),
+                text: excerpt::excerpt(
+                    message,
+                    sign.pattern.find(message).map_or(0..0, |m| m.range()),
+                    untruncated_max,
+                ),
             };
             seen.push(index);
             let counted = self.tally.note(node, index, moment, sign.sign.counts, sample);
-            if sign.takes_time && self.tally.is_looked_at(node, index) {
+            if sign.takes_time && self.tally.should_sample_duration(node, index) {
                 let took = sign.pattern.captures(message).and_then(|found| found.name("took"));
-                self.tally.took(node, index, took.map_or(&[], |took| took.as_bytes()));
+                self.tally.record_duration(node, index, took.map_or(&[], |took| took.as_bytes()));
             }
             if let Some(ending) = &sign.sign.ending {
                 let found = sign.pattern.captures(message);
@@ -391,7 +398,7 @@ impl Classifier {
         Moment { seq: self.seq, at: placed.or(line.at), since: None, since_boot, address: 0 }
     }
 
-    /// A sign of recovery ends the allowances that wait for it.
+    /// Cancels the running allowances that this sign of recovery applies to.
     fn recover(&mut self, sign: usize, node: usize) {
         for firing in &mut self.firings {
             if firing.node == node && self.compiled.rules[firing.rule].recovered_by.contains(&sign) {
@@ -402,10 +409,10 @@ impl Classifier {
 
     fn evaluate(&mut self, rule: usize, node: usize) -> Option<Fatal> {
         let compiled = Arc::clone(&self.compiled);
-        let chain = rules::holds(&compiled.rules[rule], &self.tally, node, None)?;
+        let chain = rules::find_match(&compiled.rules[rule], &self.tally, node, None)?;
         let last = chain.iter().map(|c| c.2).reduce(rules::latest)?;
         let index = match self.firings.iter().position(|f| f.rule == rule && f.node == node) {
-            // The rule held before, and the new line is not one of its signs.
+            // The rule matched before, and the new line is not one of its signs.
             Some(_) if chain.iter().all(|c| c.2.seq != self.seq) => return None,
             Some(index) => index,
             None => {
@@ -428,10 +435,11 @@ impl Classifier {
         self.end_wait(index)
     }
 
-    /// Lets a rule that holds end the wait, at once or after its allowance, unless a deliberate disturbance excuses it.
+    /// Lets a matching rule end the wait, immediately or after its allowance, unless a deliberate disturbance explains
+    /// it.
     fn end_wait(&mut self, index: usize) -> Option<Fatal> {
         let ends_wait = self.compiled.rules[self.firings[index].rule].rule.ends_wait;
-        if ends_wait == EndsWait::Never || !self.holds_undisturbed(index) {
+        if ends_wait == EndsWait::Never || !self.matches_undisturbed(index) {
             return None;
         }
         let firing = &mut self.firings[index];
@@ -443,7 +451,7 @@ impl Classifier {
         Some(self.fatal(index))
     }
 
-    /// The kept lines that are nearest to the signs of a rule.
+    /// The stored lines closest to the signs in `chain`.
     pub(crate) fn lines_of(&self, chain: &Chain) -> Vec<(usize, usize, Sample)> {
         let line = |&(sign, node, moment): &(usize, usize, Moment)| {
             Some((sign, node, self.tally.get(node, sign)?.nearest(moment).clone()))
@@ -485,7 +493,7 @@ impl Classifier {
     }
 }
 
-/// The address that a line is about, as a number: 0 where its sign names none.
+/// A hash of the address in a line, or 0 if its sign captures none.
 fn address(sign: &CompiledSign, message: &[u8]) -> u64 {
     let found = sign.names_address.then(|| sign.pattern.captures(message)).flatten();
     let Some(address) = found.as_ref().and_then(|found| found.name("address")) else { return 0 };

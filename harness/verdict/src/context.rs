@@ -13,9 +13,9 @@ pub enum Health {
     Passed,
     /// A phase failed.
     Failed,
-    /// Somebody asked the run to end before it had done either.
+    /// The run was interrupted before it passed or failed.
     Interrupted,
-    /// Nobody said; a log from elsewhere.
+    /// Unknown, as for a log from elsewhere.
     #[default]
     Unknown,
 }
@@ -24,9 +24,9 @@ pub enum Health {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct HostFacts {
-    /// CPUs the host has.
+    /// Number of host CPUs.
     pub cores: Option<u32>,
-    /// vCPUs all VMs of all labs on the host asked for together.
+    /// Total vCPUs requested by all VMs of all labs on the host.
     pub vcpus_asked: Option<u32>,
     /// Highest `/proc/pressure/cpu` `some avg10` seen, percent.
     pub cpu_pressure_some_avg10: Option<f64>,
@@ -36,10 +36,10 @@ pub struct HostFacts {
     pub memory_available_mib: Option<u64>,
     /// How the guests were run: `kvm` or `tcg`.
     pub accel: Option<String>,
-    /// That the host is too slow for what was run on it, in words with the figures.
+    /// A message with measurements, present if the host is too slow for the workload.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub too_slow: Option<String>,
-    /// What k3s's own time-outs were multiplied by; 1 where it had its own.
+    /// The factor applied to the timeouts of k3s; 1 if the defaults were used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeouts_factor: Option<u32>,
 }
@@ -50,7 +50,7 @@ pub struct HostFacts {
 pub struct VmFacts {
     /// The node.
     pub name: String,
-    /// vCPUs it asked for.
+    /// Number of vCPUs requested.
     pub vcpus: u32,
     /// Share of its runnable time its vCPU threads waited for a host CPU, 0–100 (schedstat: wait / (run + wait)).
     pub cpu_wait_pct: Option<f64>,
@@ -68,27 +68,27 @@ pub struct UnitRestarts {
     pub unit: String,
     /// `NRestarts`.
     pub restarts: u32,
-    /// How long after the one before each restart came, milliseconds; of the first ones.
+    /// Intervals between the first few restarts, in milliseconds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub apart_ms: Vec<u64>,
 }
 
-/// What is known when a verdict is asked for.
+/// The facts about a run that a verdict takes into account besides its logs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Context {
-    /// Did it work?
+    /// The outcome of the run.
     pub health: Health,
     /// The phase that failed.
     pub phase: Option<Phase>,
     /// The node it failed on.
     pub node: Option<String>,
-    /// Who the step that failed points to, without having looked at the evidence.
+    /// The blame that the failed step suggests, before the evidence is considered.
     pub blame: Option<Blame>,
-    /// Whether a program of a step has ended by itself with a wrong result, and was not ended for taking too long.
+    /// Whether a step's program exited by itself with a wrong result, rather than being killed on timeout.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub answered: bool,
-    /// What the harness says itself, outermost first ("join of server-2 did not finish in 300 s").
+    /// The harness's own error messages, outermost first ("join of server-2 did not finish in 300 s").
     pub errors: Vec<String>,
     /// The host.
     pub host: Option<HostFacts>,

@@ -1,5 +1,5 @@
-//! Deliberate disturbances of a cluster, such as a node that is switched off. While one goes on, failures that it can cause
-//! raise no alarm. Lines of that time that are read later do not count for the alarm, either. The verdict counts them all.
+//! Deliberate disturbances of a cluster, such as powering off a node. While one is active, failures that it can cause
+//! raise no alarm. Neither do lines from that period that are read later. The verdict still counts all of them.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,12 @@ use crate::rules::{self, RuleMatch};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DeliberateCause {
-    /// One of the failed node, or of the whole cluster.
+    /// A disturbance of the failed node or of the whole cluster.
     #[default]
     SameNode,
-    /// One of any node: a server that is switched off can cost the others their etcd leader.
+    /// A disturbance of any node: powering off a server can cost the others their etcd leader.
     AnyNode,
-    /// None.
+    /// No disturbance can cause it.
     Never,
 }
 
@@ -29,13 +29,13 @@ impl DeliberateCause {
     }
 }
 
-/// The deliberate disturbances that go on or have ended, by node; those of the whole cluster are under `None`.
+/// Active and past disturbances by node. Cluster-wide ones have the key `None`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disturbances(BTreeMap<Option<String>, Disturbed>);
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Disturbed {
-    going_on: usize,
+    active: usize,
     /// When the last one ended.
     ended: Option<Moment>,
 }
@@ -43,22 +43,24 @@ struct Disturbed {
 impl Disturbances {
     /// The disturbances that can cause a failure on a node.
     fn of(&self, cause: DeliberateCause, node: Option<&str>) -> impl Iterator<Item = &Disturbed> {
-        let can_be = move |disturbed: Option<&str>| match cause {
+        let can_cause = move |disturbed: Option<&str>| match cause {
             DeliberateCause::SameNode => disturbed.is_none() || disturbed == node,
             DeliberateCause::AnyNode => true,
             DeliberateCause::Never => false,
         };
-        self.0.iter().filter(move |(disturbed, _)| can_be(disturbed.as_deref())).map(|(_, disturbed)| disturbed)
+        self.0.iter().filter(move |(disturbed, _)| can_cause(disturbed.as_deref())).map(|(_, disturbed)| disturbed)
     }
 }
 
 impl Classifier {
-    /// Begins a deliberate disturbance of a node or, with `None`, of the whole cluster. Any number can go on at a time.
+    /// Starts a deliberate disturbance of a node or, with `None`, of the whole cluster. Any number can be active at
+    /// once.
     pub fn begin_disturbance(&mut self, node: Option<&str>) {
-        self.disturbances.0.entry(node.map(str::to_owned)).or_default().going_on += 1;
-        // The disturbance may end such a failure without any sign of recovery. If it does not, the failure shows again.
+        self.disturbances.0.entry(node.map(str::to_owned)).or_default().active += 1;
+        // The disturbance may clear a pending failure without any sign of recovery. If it does not, the failure
+        // reappears.
         for index in 0..self.firings.len() {
-            if self.disturbances_of(index).any(|disturbed| disturbed.going_on > 0) {
+            if self.disturbances_of(index).any(|disturbed| disturbed.active > 0) {
                 self.firings[index].pending_since = None;
             }
         }
@@ -68,7 +70,7 @@ impl Classifier {
     pub fn end_disturbance(&mut self, node: Option<&str>, now: Timestamp) {
         let end = Moment { seq: self.seq, at: Some(now), since: None, since_boot: false, address: 0 };
         if let Some(disturbed) = self.disturbances.0.get_mut(&node.map(str::to_owned)) {
-            disturbed.going_on = disturbed.going_on.saturating_sub(1);
+            disturbed.active = disturbed.active.saturating_sub(1);
             disturbed.ended = Some(end);
         }
     }
@@ -79,15 +81,15 @@ impl Classifier {
         self.disturbances.of(cause, self.tally.node_name(node))
     }
 
-    /// Whether a rule that holds does so without the lines that a deliberate disturbance may have caused.
-    pub(crate) fn holds_undisturbed(&mut self, firing: usize) -> bool {
-        if self.disturbances_of(firing).any(|disturbed| disturbed.going_on > 0) {
+    /// Whether a matching rule still matches without the lines that a deliberate disturbance may have caused.
+    pub(crate) fn matches_undisturbed(&mut self, firing: usize) -> bool {
+        if self.disturbances_of(firing).any(|disturbed| disturbed.active > 0) {
             return false;
         }
         let ended = self.disturbances_of(firing).filter_map(|disturbed| disturbed.ended).reduce(rules::latest);
         let Some(ended) = ended else { return true };
         let RuleMatch { rule, node, cause, .. } = self.firings[firing];
-        let Some(chain) = rules::holds(&self.compiled.rules[rule], &self.tally, node, Some(ended)) else {
+        let Some(chain) = rules::find_match(&self.compiled.rules[rule], &self.tally, node, Some(ended)) else {
             return false;
         };
         if !cause.is_after(ended) {

@@ -1,28 +1,28 @@
-//! Drafts a new failure mode from lines of a log: what varies in them, such as numbers and ids, is generalised, and the rest
+//! Drafts a new failure mode from log lines. Variable parts such as numbers and ids are generalised, and the rest
 //! becomes the pattern of a sign.
 
 use crate::blame::Blame;
 use crate::catalogue::{ANCHOR_BYTES_MIN, Class, Kind, Meaning, Mode, Rule, Scope, Sign};
 use crate::disturbance::DeliberateCause;
-use crate::excerpt::{PART_BYTES_MAX, excerpt, whole};
+use crate::excerpt::{PART_BYTES_MAX, excerpt, message_start};
 use crate::false_matches::is_command;
 use crate::line::LineReader;
 use crate::verdict::Confidence;
 
-/// Longest part of a line that a pattern is made of, bytes.
+/// Maximum part of a line used for a pattern, in bytes.
 const PATTERN_BYTES_MAX: usize = 160;
-/// Longest anchor made, bytes.
+/// Maximum length of a generated anchor, in bytes.
 const ANCHOR_BYTES_MAX: usize = 48;
-/// Most lines a mode is made of.
+/// Maximum number of lines in a drafted mode.
 pub const LINES_MAX: usize = 8;
-/// A word of at least so many hexadecimal digits, with a decimal digit among them, is an id.
+/// A word of at least this many hexadecimal digits is an id if one of them is a decimal digit.
 const HEX_MIN: usize = 6;
 
-/// A mode that holds where lines like all of `lines` were seen, in any order and on any nodes.
+/// Drafts a mode that matches once a line like each of `lines` was seen, in any order and on any nodes.
 ///
 /// # Errors
 ///
-/// The index, from 0, of the first line that cannot be a sign.
+/// Returns the zero-based index of the first line that cannot become a sign.
 pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
     let stem = id.to_ascii_lowercase();
     let mut signs: Vec<Sign> = Vec::new();
@@ -46,7 +46,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         last_resort: false,
         ends_wait: crate::catalogue::EndsWait::Never,
         allowance_s: None,
-        // Modes of higher confidence come before it, until a person has raised this one's.
+        // Modes with higher confidence take precedence until the user raises this value.
         confidence: Confidence::Low,
         because: "the lines that were picked for it are there".to_owned(),
     };
@@ -80,7 +80,7 @@ fn sign(name: String, raw: &[u8]) -> Option<Sign> {
         return None;
     }
     // Redacted, so that no token gets into a file.
-    let text = excerpt(&line.message, whole(&line.message), PART_BYTES_MAX);
+    let text = excerpt(&line.message, message_start(&line.message), PART_BYTES_MAX);
     let (start, end) = message_of(&text);
     let message = &text[start..end];
     let pattern = pattern(message);
@@ -105,7 +105,7 @@ fn sign(name: String, raw: &[u8]) -> Option<Sign> {
     })
 }
 
-/// Where the program's own message stands in a line, without its level and place in the source.
+/// The range of the message in a line, without the level and source location.
 fn message_of(text: &str) -> (usize, usize) {
     let fields = ["msg=\"", "\"msg\":\""];
     let quoted = fields.iter().find_map(|field| text.find(field).map(|at| at + field.len()));
@@ -134,7 +134,7 @@ impl Piece<'_> {
     }
 }
 
-/// The words of a message and what stands between them, in order.
+/// Splits a message into words and separators.
 fn pieces(message: &str) -> Vec<Piece<'_>> {
     let mut out = Vec::new();
     let mut rest = message;
@@ -181,7 +181,7 @@ fn is_time(text: &str) -> bool {
     while !rest.is_empty() {
         let unit = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
         let mut tails = UNITS.iter().filter_map(|name| unit.strip_prefix(name));
-        // A unit counts only where a digit or the end follows it: so `ms` is not taken for `m`.
+        // A unit must be followed by a digit or the end, so that `ms` is not mistaken for `m`.
         let Some(after) = tails.find(|after| after.is_empty() || after.starts_with(|c: char| c.is_ascii_digit()))
         else {
             return false;
@@ -209,7 +209,7 @@ fn generalised(word: &str) -> Piece<'_> {
 fn pattern(message: &str) -> String {
     let mut out = String::new();
     for piece in pieces(message) {
-        // A row of blanks can be of any length.
+        // A run of spaces matches any number of spaces.
         if piece.constant.len() > 1 && piece.constant.bytes().all(|b| b == b' ') {
             out.push_str(" +");
             continue;
@@ -251,7 +251,7 @@ mod tests {
     use crate::{Catalogue, Classifier, Context, scan_reader};
 
     #[test]
-    fn a_mode_knows_its_line_again_with_other_numbers() {
+    fn drafted_mode_matches_its_line_with_other_numbers() {
         for (line, again) in [
             (
                 r#"time="2026-11-21T02:44:00Z" level=fatal msg="switch sw-7 refused \"trunk\" on port 12""#,
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mode_that_was_just_made_yields_to_a_sure_one() {
+    fn drafted_mode_yields_to_a_high_confidence_mode() {
         let sure = {
             let mut sure = mode("FM-X", "the cause", &[b"the switch refused the trunk"]).unwrap();
             sure.rules[0].confidence = Confidence::High;
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_numbers_is_no_sign() {
+    fn line_of_numbers_is_rejected() {
         assert_eq!(mode("SITE-1", "x", &[b"the switch refused it", b"12 34 56.7"]).unwrap_err(), 1);
     }
 }

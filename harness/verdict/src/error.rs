@@ -1,19 +1,19 @@
-//! What can be wrong with a catalogue.
+//! Catalogue validation errors.
 
-/// A catalogue that cannot be used. The text reads after "failed to load the catalogue: ".
+/// An invalid catalogue. The message is written to follow "failed to load the catalogue: ".
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CatalogueError {
     /// Two modes share an id.
     #[error("mode {id} is defined twice")]
     DuplicateMode {
-        /// The id both carry.
+        /// The duplicate id.
         id: String,
     },
     /// Two signs share a name; names are global so that rules of other modes can refer to them.
     #[error("sign {sign:?} is defined by {first} and by {second}")]
     DuplicateSign {
-        /// The name both carry.
+        /// The duplicate name.
         sign: String,
         /// Mode that defined it first.
         first: String,
@@ -29,7 +29,7 @@ pub enum CatalogueError {
         sign: String,
         /// Which field: `pattern`, `unless` or `unless_thing`.
         what: &'static str,
-        /// What the regex parser says.
+        /// The error of the regex parser.
         source: Box<regex::Error>,
     },
     /// A sign that cannot be used, such as one without anchors: it would have to be searched in every line.
@@ -42,7 +42,7 @@ pub enum CatalogueError {
         /// What is wrong with it.
         why: String,
     },
-    /// A rule that refers to something unknown or can never hold.
+    /// A rule that refers to something unknown or can never match.
     #[error("rule {rule:?} of {mode}: {why}")]
     Rule {
         /// Mode the rule belongs to.
@@ -62,16 +62,16 @@ pub enum CatalogueError {
         /// The mode's id or the sign's name that is missing.
         target: String,
     },
-    /// The fast filter, one regular expression of all anchors, does not compile (too large).
+    /// The prefilter, a single regular expression of all anchors, is too large to compile.
     #[error("the signs do not compile together: {source}")]
     Set {
-        /// What the regex compiler says.
+        /// The error of the regex compiler.
         source: Box<regex::Error>,
     },
-    /// The anchors of all signs do not make one searcher (too many).
+    /// There are too many anchors to build one searcher.
     #[error("the anchors of the signs do not compile together: {source}")]
     Anchors {
-        /// What the searcher's compiler says.
+        /// The error from building the searcher.
         source: Box<aho_corasick::BuildError>,
     },
     /// The catalogue has too many signs.

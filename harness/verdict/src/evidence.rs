@@ -1,11 +1,11 @@
-//! The evidence that the classifier takes: log lines, each with its node, its source and its time.
+//! The input of the classifier: log lines, each with its node, source and time.
 
 use std::fmt;
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Which program a line comes from, as far as it can be told.
+/// The program that a line comes from, if it can be determined.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, Default, schemars::JsonSchema,
 )]
@@ -36,7 +36,7 @@ pub enum SourceKind {
     Build,
     /// This harness.
     Harness,
-    /// Another program, which its wrapper names.
+    /// Another program, named in the line's wrapper.
     Program,
     /// Anything else, or not known.
     #[default]
@@ -44,9 +44,9 @@ pub enum SourceKind {
 }
 
 impl SourceKind {
-    /// The kind of a line that an ordinary program of a guest has printed. A kind that stands for PID 1, a kernel or
-    /// anything on the host becomes [`SourceKind::Program`]: their lines reach the classifier by other ways, and a program
-    /// that prints the same text must not pass for them.
+    /// The kind of a line printed by an ordinary guest program. Kinds for PID 1, a kernel or anything on the host
+    /// become [`SourceKind::Program`]. Their real lines reach the classifier by other routes, and a program that prints
+    /// the same text must not be able to impersonate them.
     #[must_use]
     pub(crate) const fn of_program(self) -> Self {
         match self {
@@ -81,8 +81,8 @@ impl fmt::Display for SourceKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Source {
-    /// The program. With [`SourceKind::Unknown`] the line itself tells it. With [`SourceKind::Program`] the line may tell
-    /// which program it comes from, but cannot pass for systemd's, a kernel's or the host's.
+    /// The program. With [`SourceKind::Unknown`] it is detected from the line. With [`SourceKind::Program`] it is also
+    /// detected, but never as systemd, a kernel or a program on the host.
     pub kind: SourceKind,
     /// The stream or file, such as `journal`, `console` or `server-1/journal.log`.
     pub origin: String,
@@ -94,7 +94,7 @@ impl Source {
         Self { kind, origin: origin.into() }
     }
 
-    /// The journal of a guest; the kind is told by each line.
+    /// The journal of a guest. The kind is detected per line.
     pub fn journal() -> Self {
         Self::journal_of(SourceKind::Unknown)
     }
@@ -105,7 +105,7 @@ impl Source {
         Self::new(kind, "journal")
     }
 
-    /// The serial console of a guest; the kind is told by each line.
+    /// The serial console of a guest. The kind is detected per line.
     pub fn console() -> Self {
         Self::new(SourceKind::Unknown, "console")
     }
@@ -115,7 +115,7 @@ impl Source {
         Self::new(SourceKind::Qemu, "qemu")
     }
 
-    /// QEMU's events, told through QMP.
+    /// QEMU's events, received over QMP.
     pub fn qmp() -> Self {
         Self::new(SourceKind::Qemu, "qmp")
     }
@@ -145,13 +145,13 @@ impl Source {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Evidence {
-    /// The node it is about, `None` where not known.
+    /// The node that the line is about, if known.
     pub node: Option<String>,
     /// Where it was read.
     pub source: Source,
-    /// When it was said, on the caller's clock; `None` takes the time from the line.
+    /// When the line was logged, on the caller's clock. With `None`, the line's own timestamp is used.
     pub at: Option<Timestamp>,
-    /// The line, with or without the wrappers of journald and its like.
+    /// The line, with or without wrappers such as journald's.
     pub text: String,
 }
 

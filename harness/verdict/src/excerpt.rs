@@ -1,34 +1,34 @@
-//! Shortens long log lines so that the reason they give stays, for the kept evidence and for the screen.
+//! Shortens long log lines for storage and display, preserving the reason that they give.
 
 use std::ops::Range;
 
-/// Longest line that is kept whole, bytes.
+/// Maximum length of a line that is kept in full, in bytes.
 pub(crate) const LINE_BYTES_MAX: usize = 4 << 10;
-/// What is kept of a longer one, bytes.
+/// Length of the excerpt of a longer line, in bytes.
 pub(crate) const PART_BYTES_MAX: usize = 400;
-/// What is kept of such a line's beginning, bytes.
+/// Bytes kept from the start of such a line.
 const HEAD_BYTES: usize = 200;
-/// What is kept of such a line after the match, bytes.
-const AFTER_FOUND_BYTES: usize = 100;
-/// The reason that stands behind all that, characters.
+/// Bytes kept after the match.
+const AFTER_MATCH_BYTES: usize = 100;
+/// Maximum length of a reason appended to the excerpt, in characters.
 const REASON_CHARS_MAX: usize = 200;
 
-/// A line as text, tokens redacted: all of it where it has at most `whole_max` bytes, otherwise its beginning and the text
-/// around the match at `found`.
-pub(crate) fn excerpt(message: &[u8], found: Range<usize>, whole_max: usize) -> String {
+/// Converts a line to text and redacts tokens. A line of at most `untruncated_max` bytes is kept in full. Of a longer
+/// one, the start and the text around the match at `found` are kept.
+pub(crate) fn excerpt(message: &[u8], found: Range<usize>, untruncated_max: usize) -> String {
     let start = found.start;
-    // What a zap or logrus line has before its level or message, such as the time, is kept elsewhere.
-    let from = own_message(message).unwrap_or(0).min(start);
+    // Drop the fields before the level or message of a zap or logrus line. The time, for example, is stored elsewhere.
+    let from = message_offset(message).unwrap_or(0).min(start);
     let text = String::from_utf8_lossy(&message[from..]);
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
-    // Redacted before the cut, so that no half of a token is left.
+    // Redact before truncating, so that no partial token remains.
     let redacted = text::redact::redact(clean.trim()).into_owned();
-    if redacted.len() <= whole_max.max(PART_BYTES_MAX) {
+    if redacted.len() <= untruncated_max.max(PART_BYTES_MAX) {
         return redacted;
     }
-    // A line begins with what was tried, and errors name their cause last: so the beginning is kept, and the text up to a
-    // little behind the match.
-    let end = (found.end.saturating_sub(from) + AFTER_FOUND_BYTES).min(redacted.len());
+    // A line starts with the attempted action, and errors name their cause last. So keep the start, and the text up to
+    // shortly after the match.
+    let end = (found.end.saturating_sub(from) + AFTER_MATCH_BYTES).min(redacted.len());
     let (part, end) = if end <= PART_BYTES_MAX {
         let end = redacted.floor_char_boundary(PART_BYTES_MAX);
         (redacted[..end].to_owned(), end)
@@ -38,21 +38,21 @@ pub(crate) fn excerpt(message: &[u8], found: Range<usize>, whole_max: usize) -> 
         let start = redacted.ceil_char_boundary(end - (PART_BYTES_MAX - HEAD_BYTES));
         (format!("{head}…{}", &redacted[start..end]), end)
     };
-    // The reason may stand behind a flood of fields.
+    // The reason may come after many other fields.
     match reason(&redacted, end) {
         Some(reason) => format!("{part}…{}", shortened(&redacted[reason], REASON_CHARS_MAX)),
         None => part,
     }
 }
 
-/// Where a line's own message begins, as an empty range: for [`excerpt`], which then keeps the beginning of the message.
-pub(crate) fn whole(message: &[u8]) -> Range<usize> {
-    let start = own_message(message).unwrap_or(0);
+/// An empty range at the start of a line's message. Passing it to [`excerpt`] keeps the start of the message.
+pub(crate) fn message_start(message: &[u8]) -> Range<usize> {
+    let start = message_offset(message).unwrap_or(0);
     start..start
 }
 
 /// Where a zap line's `"msg":` or a logrus line's `level=` begins.
-pub(crate) fn own_message(message: &[u8]) -> Option<usize> {
+pub(crate) fn message_offset(message: &[u8]) -> Option<usize> {
     let (head, needle): (&[u8], &[u8]) = match message.first()? {
         b'{' => (&message[..message.len().min(512)], b"\"msg\":"),
         b't' if message.starts_with(b"time=") => (&message[..message.len().min(80)], b"level="),
@@ -61,8 +61,8 @@ pub(crate) fn own_message(message: &[u8]) -> Option<usize> {
     head.windows(needle.len()).position(|w| w == needle)
 }
 
-/// What stands before the reason of an error, in the words of logrus, klog, zap and the programs of a shell.
-const BEFORE_REASON: [&str; 10] = [
+/// Prefixes that introduce the reason of an error in logrus, klog, zap and command-line tools.
+const REASON_PREFIXES: [&str; 10] = [
     "error=",
     "err=",
     "reason=",
@@ -74,10 +74,10 @@ const BEFORE_REASON: [&str; 10] = [
     "reason: ",
     "caused by: ",
 ];
-/// Shortest reason, characters: `error=x` and `error="exit status 1"` give none.
+/// Minimum length of a useful reason, in characters. `error=x` and `error="exit status 1"` explain nothing.
 const REASON_CHARS_MIN: usize = 22;
 
-/// A text in at most `chars_max` characters: its beginning, which tells what was tried, and the reason it gives.
+/// Shortens a text to at most `chars_max` characters, keeping its start (the attempted action) and its reason.
 pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
     let chars = text.chars().count();
     if chars <= chars_max {
@@ -88,12 +88,12 @@ pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
     let at = |char: usize| text.char_indices().nth(char).map_or(text.len(), |(byte, _)| byte);
     let head_end = at(head_chars);
     let reason = reason(text, head_end);
-    // A reason that is much longer than the room is a chain itself, and its end says most.
+    // A reason much longer than the available space is itself an error chain, and its end is the most informative part.
     let fits = |reason: &&Range<usize>| text[(*reason).clone()].chars().count() * 4 <= tail_chars * 5;
     let start = match reason.as_ref().filter(fits) {
         Some(reason) => reason.start,
         None => {
-            // The longest end that begins with a clause of its own.
+            // Take the longest suffix that starts at a clause boundary.
             let end = reason.map_or(text.len(), |reason| reason.end);
             let chars = text[..end].chars().count();
             let low = at(chars.saturating_sub(tail_chars)).max(head_end);
@@ -106,18 +106,18 @@ pub(crate) fn shortened(text: &str, chars_max: usize) -> String {
     format!("{}…{}{cut}", text[..head_end].trim_end(), tail.trim())
 }
 
-/// Where the last reason is that says something: up to its closing quote, or to the end.
+/// The range of the last useful reason, up to its closing quote or the end of the text.
 fn reason(text: &str, from: usize) -> Option<Range<usize>> {
-    let found = BEFORE_REASON.iter().flat_map(|words| text.match_indices(words));
-    let reasons = found.filter(|(at, _)| *at >= from).map(|(at, words)| {
-        let words_end = at + words.len();
-        let length = text[words_end..].strip_prefix('"').and_then(closing_quote).map(|closing| closing + 2);
-        at..length.map_or(text.len(), |length| words_end + length)
+    let found = REASON_PREFIXES.iter().flat_map(|prefix| text.match_indices(prefix));
+    let reasons = found.filter(|(at, _)| *at >= from).map(|(at, prefix)| {
+        let prefix_end = at + prefix.len();
+        let length = text[prefix_end..].strip_prefix('"').and_then(closing_quote).map(|closing| closing + 2);
+        at..length.map_or(text.len(), |length| prefix_end + length)
     });
     reasons.filter(|reason| text[reason.clone()].chars().count() >= REASON_CHARS_MIN).max_by_key(|reason| reason.start)
 }
 
-/// Where the quote is that ends a text, whose own quotes are escaped.
+/// The offset of the first unescaped quote.
 fn closing_quote(text: &str) -> Option<usize> {
     let mut escaped = false;
     text.find(|c: char| {
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reason_behind_a_flood_of_fields_is_kept() {
+    fn reason_after_many_fields_is_kept() {
         let fields = "field=\"a value\" ".repeat(400);
         let reason = "error=\"no default interface: bond7 is missing\"";
         let line = format!("starting the node {fields}{reason} {fields}");

@@ -1,11 +1,11 @@
-//! Decides whether a line that matches a sign's pattern counts. It does not if it only shows a command, names a test that
-//! did not fail, or quotes or waits for the words that match.
+//! Filters out false matches of a sign's pattern: echoed commands, names of tests that did not fail, and text that is
+//! only quoted or waited for.
 
 use crate::catalogue::CompiledSign;
 use crate::catalogue::{EndingWord, Meaning};
 use crate::line::Line;
 
-/// Words before a match that show that its text is only waited or looked for.
+/// Phrases before a match which show that the text is only being waited or searched for.
 const AWAITED: [&[u8]; 8] =
     [b"waiting for", b"wait for", b"waited for", b"wait until", b"grep ", b"expected", b"looking for", b"until "];
 
@@ -15,11 +15,11 @@ pub(crate) fn counts(sign: &CompiledSign, line: &Line<'_>) -> bool {
     if sign.sign.marked && !line.marked_error {
         return false;
     }
-    let says_passed = sign.sign.ending.as_ref().is_some_and(|ending| ending.word == EndingWord::Passed);
-    if !says_passed && names_a_good_test(message) {
+    let reports_pass = sign.sign.ending.as_ref().is_some_and(|ending| ending.word == EndingWord::Passed);
+    if !reports_pass && names_non_failing_test(message) {
         return false;
     }
-    // A command can contain words of failure, to search for them: it tells what is run, not what happened.
+    // A command may contain failure text in order to search for it. It shows what is run, not what happened.
     if sign.sign.meaning != Meaning::Neutral && (line.ignored || is_command(message)) {
         return false;
     }
@@ -33,16 +33,16 @@ pub(crate) fn counts(sign: &CompiledSign, line: &Line<'_>) -> bool {
             return false;
         }
     }
-    let says_well = sign.sign.meaning == Meaning::Recovery || says_passed;
-    if !says_well && sign.sign.ending.is_none() {
+    let is_positive = sign.sign.meaning == Meaning::Recovery || reports_pass;
+    if !is_positive && sign.sign.ending.is_none() {
         return true;
     }
-    !says_well || sign.pattern.find(message).is_none_or(|found| !is_quoted(message, found.start()))
+    !is_positive || sign.pattern.find(message).is_none_or(|found| !is_quoted(message, found.start()))
 }
 
-/// Whether a test tool names a test in this line that begins, passed or was skipped: `ok 1 reports OOMKilled containers`.
-/// What the test's name says did not happen.
-pub(crate) fn names_a_good_test(message: &[u8]) -> bool {
+/// Whether the line names a test that started, passed or was skipped: `ok 1 reports OOMKilled containers`. Such a name
+/// is not evidence of the failure that it mentions.
+pub(crate) fn names_non_failing_test(message: &[u8]) -> bool {
     const STARTS: [&[u8]; 9] = [
         b"--- PASS: ",
         b"--- SKIP: ",
@@ -64,7 +64,7 @@ pub(crate) fn names_a_good_test(message: &[u8]) -> bool {
     numbered || STARTS.iter().any(|start| text.starts_with(start)) || ENDS.iter().any(|end| own.ends_with(end))
 }
 
-/// Whether the line is a command that a shell or a CI shows before it runs it.
+/// Whether the line is a command that a shell or CI system echoes before running it.
 pub(crate) fn is_command(message: &[u8]) -> bool {
     let text = message.trim_ascii_start();
     let prompt = [&b"+ "[..], b"++ ", b"$ "].iter().any(|start| text.starts_with(start));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_only_quoted_or_waited_for_did_not_happen() {
+    fn quoted_or_awaited_text_is_detected() {
         for text in [
             "ERRO[0051] Failed Cluster Start: error waiting for log line `k3s is up and running` from node 'k3d-ci-server-0'",
             "timed out, never saw 'k3s is up and running'",
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tests_name_is_no_failure_unless_the_test_failed() {
+    fn names_of_non_failing_tests_are_detected() {
         for text in [
             "ok 1 reports OOMKilled containers",
             "    --- PASS: TestTexts/no_space_left_on_device (0.00s)",
@@ -151,7 +151,7 @@ mod tests {
             "        PASS [   0.012s] lab texts::connection_refused",
             " \u{2713} says no route to host",
         ] {
-            assert!(names_a_good_test(text.as_bytes()), "{text}");
+            assert!(names_non_failing_test(text.as_bytes()), "{text}");
         }
         for text in [
             "not ok 1 reports OOMKilled containers",
@@ -160,12 +160,12 @@ mod tests {
             "tests/test_join.py::test_two FAILED [ 66%]",
             "50% [no space left on device]",
         ] {
-            assert!(!names_a_good_test(text.as_bytes()), "{text}");
+            assert!(!names_non_failing_test(text.as_bytes()), "{text}");
         }
     }
 
     #[test]
-    fn commands_are_told_from_what_they_print() {
+    fn commands_are_distinguished_from_output() {
         for text in ["+ kubectl wait node/a", "$ k3d cluster create ci", "root@srv-b:~# curl -ks x"] {
             assert!(is_command(text.as_bytes()), "{text}");
         }

@@ -1,9 +1,9 @@
-//! Finds out from log lines why a run failed: takes evidence and returns a verdict.
+//! Determines from log lines why a run failed: takes evidence and returns a verdict.
 //!
-//! The crate knows how etcd, k3s, systemd, the kernel, QEMU and curl print ([`mod@line`], [`dialect`]), what the failure
-//! modes of the catalogue look like ([`catalogue`]), and how to choose among them ([`classify`]). It starts no process and
-//! opens no file. Callers pass [`Evidence`] while a run goes on, or a reader over any other log ([`scan`]), and get a
-//! [`Verdict`] with its reasons.
+//! The crate parses the log formats of etcd, k3s, systemd, the kernel, QEMU and curl ([`mod@line`], [`dialect`]),
+//! defines failure modes ([`catalogue`]), and chooses among them ([`classify`]). It starts no process and opens no
+//! file. Callers pass [`Evidence`] during a run, or a reader over any other log ([`scan`]), and get a [`Verdict`] with
+//! its reasons.
 //!
 //! Architecture invariant: no I/O besides `std::io::Read`/`BufRead` inputs, no clock, no async. The same evidence in the
 //! same order gives the same verdict.

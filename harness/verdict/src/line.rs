@@ -1,4 +1,4 @@
-//! Reads one line of a log: takes off its wrappers (journald, containers, CI) and finds its time, node, program and level.
+//! Parses one log line: removes its wrappers (journald, containers, CI) and extracts its time, node, program and level.
 
 use std::borrow::Cow;
 
@@ -7,27 +7,27 @@ use jiff::{SignedDuration, Timestamp};
 use crate::dialect::{ansi, goroutine_dump, json_wrapper, program, text_wrapper, time};
 use crate::evidence::SourceKind;
 
-/// How many layers of JSON are taken off a line.
+/// Maximum number of JSON layers removed from a line.
 const NESTING_MAX: usize = 4;
 
 /// Lines searched for a year.
 const YEAR_LINES_MAX: usize = 2_000;
-/// Part of such a line that is looked at, bytes.
+/// Maximum bytes inspected per such line.
 const YEAR_LINE_BYTES_MAX: usize = 1_024;
-/// Lines looked at to tell in which order a log is printed.
+/// Lines inspected to detect the order of a log.
 const ORDER_LINES_MAX: usize = 400;
-/// A log with fewer steps back in time than this is not newest first, but several logs, one after the other.
-const DOWN_MIN: usize = 3;
-/// Time zones are this many seconds apart, or a multiple of it.
-const QUARTER_S: i64 = 900;
-/// Largest difference between a program's own time and its journal's for the same line, seconds.
+/// Minimum number of backward steps in time for a log to count as newest first. Fewer suggest concatenated logs.
+const BACKWARD_STEPS_MIN: usize = 3;
+/// UTC offsets are multiples of this many seconds.
+const QUARTER_HOUR_S: i64 = 900;
+/// Maximum difference between a program's timestamp and the journal's for the same line, in seconds.
 const CLOCKS_APART_MAX_S: i64 = 60;
-/// The mean length of a year, seconds.
+/// The mean length of a year, in seconds.
 const YEAR_S: i64 = 31_557_600;
-/// Farthest zone from UTC, seconds.
+/// Largest UTC offset, in seconds.
 const ZONE_MAX_S: i64 = 15 * 3600;
 
-/// The level of a line, the same for all programs' spellings.
+/// The log level, normalised across programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// `debug`, `trace`.
@@ -57,14 +57,15 @@ impl Level {
     }
 }
 
-/// A line and what it tells about itself.
+/// A parsed log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line<'a> {
-    /// When it was said: the time of the outermost wrapper that is not a CI's, else the program's own, else the CI's.
+    /// When the line was logged: the outermost non-CI wrapper's timestamp, else the program's own, else that of the CI
+    /// system.
     pub at: Option<Timestamp>,
     /// The time counts from boot, not from 1970.
     pub since_boot: bool,
-    /// How far the clock that printed the time is ahead of UTC, seconds, where the log tells.
+    /// UTC offset of the timestamp in seconds, if known.
     pub zone_s: Option<i64>,
     /// Host, VM or container.
     pub node: Option<Cow<'a, str>>,
@@ -78,16 +79,17 @@ pub struct Line<'a> {
     pub level: Option<Level>,
     /// Whether it belongs to a goroutine dump, which the classifier skips.
     pub trace: bool,
-    /// A CI, or a run of the harness, marked it as an error.
+    /// Whether a CI system or a harness run marked the line as an error.
     pub marked_error: bool,
-    /// Nothing in it is news: a CI shows a command that it is about to run, or a run of the harness a failure that it expects.
+    /// Whether the line is not evidence: a command that a CI system echoes before running it, or a failure that a
+    /// harness run expects.
     pub ignored: bool,
     /// The program's own line, its level and time still in it.
     pub message: Cow<'a, [u8]>,
 }
 
 impl Line<'_> {
-    /// The message as text; bytes that are no UTF-8 are replaced.
+    /// The message as text. Invalid UTF-8 is replaced.
     #[must_use]
     pub fn text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.message)
@@ -98,7 +100,8 @@ impl Line<'_> {
 #[derive(Debug, Clone)]
 pub struct LineReader {
     year: i16,
-    /// How far the clock of lines without a zone is ahead of UTC, seconds, once a line has printed both.
+    /// UTC offset in seconds of timestamps without a zone. Inferred from a line that has timestamps with and without
+    /// one.
     zone_s: Option<i64>,
 }
 
@@ -121,7 +124,7 @@ impl LineReader {
         Self { year, zone_s: None }
     }
 
-    /// Takes the wrappers off a line. Never fails: where no dialect fits, the whole line is the message.
+    /// Removes the wrappers from a line. Never fails: if no dialect fits, the whole line is the message.
     pub fn read<'a>(&mut self, raw: &'a [u8]) -> Line<'a> {
         let raw = raw.strip_suffix(b"\n").unwrap_or(raw);
         let raw = raw.strip_suffix(b"\r").unwrap_or(raw);
@@ -150,7 +153,7 @@ impl LineReader {
     fn unwrapped<'a>(&mut self, text: &'a [u8], depth: usize) -> Line<'a> {
         let (head, message) = text_wrapper::peel(text, self.year);
         let mut line = Line {
-            at: if head.zone_s.is_some() || head.since_boot { head.at } else { self.placed(head.at) },
+            at: if head.zone_s.is_some() || head.since_boot { head.at } else { self.to_utc(head.at) },
             since_boot: head.since_boot,
             zone_s: head.zone_s.or(self.zone_s).filter(|_| head.at.is_some() && !head.since_boot),
             node: head.node.map(String::from_utf8_lossy),
@@ -164,10 +167,10 @@ impl LineReader {
             message: Cow::Borrowed(message),
         };
         if head.has_year {
-            self.learn(head.at);
+            self.learn_year(head.at);
         }
         if let Some(inner) = (depth > 0).then(|| json_wrapper::unwrap(message)).flatten() {
-            self.learn(inner.at);
+            self.learn_year(inner.at);
             let text = ansi::strip(&inner.message).into_owned();
             let nested = into_owned(self.borrowed(&text, depth - 1));
             if line.at.is_none() || line.since_boot || head.of_ci {
@@ -190,16 +193,16 @@ impl LineReader {
         let own = program::read(message, self.year);
         if own.has_year {
             if !head.has_year && !head.since_boot {
-                self.follow_year(head.at, own.at);
+                self.correct_year(head.at, own.at);
             }
-            self.learn(own.at);
+            self.learn_year(own.at);
         }
         if own.zone_s.is_some() && head.zone_s.is_none() && !head.of_ci && !head.since_boot {
             self.learn_zone(head.at, own.at);
         }
         line.level = own.level;
         if line.at.is_none() || head.of_ci || (line.since_boot && own.has_year && own.at.is_some()) {
-            let own_at = if own.zone_s.is_some() { own.at } else { self.placed(own.at) };
+            let own_at = if own.zone_s.is_some() { own.at } else { self.to_utc(own.at) };
             line.since_boot = line.since_boot && own.at.is_none();
             if own_at.is_some() {
                 (line.at, line.zone_s) = (own_at, own.zone_s.or(self.zone_s));
@@ -207,8 +210,8 @@ impl LineReader {
         }
         line.trace = goroutine_dump::is_goroutine_dump(message);
         line.kind = kind(own.kind.unwrap_or_default(), line.unit.as_deref(), head.kernel, head.build);
-        // A wrapper with a process id names the program that wrote the line, so text that reads like systemd's is not taken
-        // for it.
+        // A wrapper with a process id identifies the writer, so text that only looks like systemd's is not attributed
+        // to systemd.
         let named = line.unit.as_deref().filter(|_| line.pid.is_some()).map(program::of_unit);
         line.kind = match named {
             Some(None) => line.kind.of_program(),
@@ -242,11 +245,11 @@ impl LineReader {
             }
             last = Some(at);
         }
-        down >= DOWN_MIN && down > 8 * up
+        down >= BACKWARD_STEPS_MIN && down > 8 * up
     }
 
     /// Converts a time that was printed without a zone to UTC, by the zone learned so far.
-    fn placed(&self, at: Option<Timestamp>) -> Option<Timestamp> {
+    fn to_utc(&self, at: Option<Timestamp>) -> Option<Timestamp> {
         let zone = SignedDuration::from_secs(self.zone_s.unwrap_or(0));
         at.and_then(|at| at.checked_sub(zone).ok())
     }
@@ -256,20 +259,21 @@ impl LineReader {
     fn learn_zone(&mut self, clock: Option<Timestamp>, own: Option<Timestamp>) {
         let Some((clock, own)) = clock.zip(own).filter(|_| self.zone_s.is_none()) else { return };
         let ahead_s = clock.as_second() - own.as_second();
-        let zone_s = (ahead_s + QUARTER_S / 2).div_euclid(QUARTER_S) * QUARTER_S;
+        let zone_s = (ahead_s + QUARTER_HOUR_S / 2).div_euclid(QUARTER_HOUR_S) * QUARTER_HOUR_S;
         if (ahead_s - zone_s).abs() <= CLOCKS_APART_MAX_S && zone_s.abs() <= ZONE_MAX_S {
             self.zone_s = Some(zone_s);
         }
     }
 
-    /// Corrects the year where a log goes over New Year: the one that a program prints also holds for its journal's time.
-    fn follow_year(&mut self, clock: Option<Timestamp>, own: Option<Timestamp>) {
+    /// Corrects the year when a log crosses New Year. The year that a program prints also applies to the journal's
+    /// timestamp.
+    fn correct_year(&mut self, clock: Option<Timestamp>, own: Option<Timestamp>) {
         let Some((clock, own)) = clock.zip(own).filter(|_| self.year != time::YEAR_UNKNOWN) else { return };
         let years = (own.as_second() - clock.as_second() + YEAR_S / 2).div_euclid(YEAR_S);
         self.year = self.year.saturating_add(i16::try_from(years).unwrap_or(0));
     }
 
-    fn learn(&mut self, at: Option<Timestamp>) {
+    fn learn_year(&mut self, at: Option<Timestamp>) {
         if let Some(at) = at.filter(|at| self.year == time::YEAR_UNKNOWN && at.as_second() > 0) {
             self.year = at.to_zoned(jiff::tz::TimeZone::UTC).year();
         }

@@ -1,37 +1,37 @@
-//! Keeps how the jobs, tools, commands and units of a log ended, and concludes whether the log shows a failure or a success.
+//! Tracks the results of the jobs, tools, commands and units in a log, and decides whether the log shows a failure or a
+//! success.
 //!
-//! Each of them is a *reporter*. A line in which it says that it has passed is a *good word*, and one in which it says that it has
-//! failed a *bad word*. Only the last one of a reporter counts. A log in which a job or a tool says that it failed is red, whatever else it holds, unless the
-//! same reporter or its job says later that it passed. A log is healthy only where a reporter says at its end that it passed
-//! and nothing contradicts it. The outcome of any other log is unknown.
+//! Each of these is a *reporter*, and only its last result counts. A log has failed if a job or tool reports a failure,
+//! whatever else it contains, unless the same reporter or its job later reports a pass. A log is healthy only if a
+//! reporter reports a pass at its end and nothing contradicts it. The outcome of any other log is unknown.
 
 use std::collections::VecDeque;
 
 use crate::catalogue::{Ending, EndingScope, EndingWord};
 use crate::moment::Moment;
 
-/// Most jobs, tools, hosts and units whose last words are kept.
+/// Maximum number of jobs, tools, hosts and units whose results are kept.
 const REPORTERS_MAX: usize = 512;
-/// Hosts and units are told apart by so many bytes of their names.
+/// Hosts and units are distinguished by this many bytes of their names.
 const WHO_BYTES_MAX: usize = 128;
-/// How many lines may follow a command's bad word, or the good state of a node, for it to count as the end of its log.
+/// Maximum number of lines after a command's failure, or a node's good state, for it to count as the end of the log.
 const LINES_AFTER_COMMAND_MAX: u64 = 30;
-/// The same for the bad state of a pod or node, which tools print with many lines of details.
+/// The same limit for the bad state of a pod or node, which tools print with many lines of detail.
 const LINES_AFTER_STATE_MAX: u64 = 200;
-/// Most logs whose ends are kept.
+/// Maximum number of logs whose ends are kept.
 const LOGS_MAX: usize = 64;
 
-/// A line that says how something ended.
+/// A line that reports a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EndingLine {
     pub(crate) sign: usize,
     pub(crate) node: usize,
     pub(crate) moment: Moment,
-    /// Its line number in the log, from 1; 0 where lines are not counted.
+    /// The one-based line number in the log, or 0 if lines are not counted.
     pub(crate) line: u64,
 }
 
-/// A job, tool, command, unit or state that says how it ended, with its last bad and its last good word.
+/// A job, tool, command, unit or state, with its last failure, pass and recovery.
 #[derive(Debug, Clone)]
 struct Reporter {
     log: usize,
@@ -51,44 +51,44 @@ pub(crate) struct LogEnd {
     pub(crate) lines: u64,
     /// Line number of the last error among the log's last lines.
     pub(crate) last_error: Option<u64>,
-    /// Line number of the last one of these lines that has words of failure and is not from a component of the cluster or system.
-    pub(crate) last_doubt: Option<u64>,
-    /// Whether its last lines have an error of a command or the end of a program.
+    /// Line number of the last of these lines that has failure keywords and is not from a cluster or system component.
+    pub(crate) last_suspicious: Option<u64>,
+    /// Whether the last lines contain a command's error or a fatal error.
     pub(crate) ends_in_error: bool,
     /// Line number of the last sign of recovery.
     pub(crate) recovered: u64,
 }
 
-/// The last words of all reporters of all logs.
+/// The latest results of all reporters in all logs.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Endings {
     reporters: Vec<Reporter>,
     ends: VecDeque<LogEnd>,
     log: usize,
-    /// How often jobs have said so far that they failed.
+    /// Number of job failures reported so far.
     job_failures: u64,
     /// Line number of the last sign of recovery in the current log.
     recovered: u64,
-    /// Whether a bad word was dropped because there were more than [`REPORTERS_MAX`] reporters.
+    /// Whether a failure was dropped because there were more than [`REPORTERS_MAX`] reporters.
     lost_failed: bool,
     /// Whether the end of a log with errors was dropped because there were more than [`LOGS_MAX`] logs.
     lost_errors: bool,
-    /// Whether a log was not read, or not to its end.
+    /// Whether a log was skipped or only partly read.
     lost_log: bool,
 }
 
-/// What follows from all endings together.
+/// The combined result of all endings.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Summary {
-    /// Bad words that count and that no later good word takes back, in the order they were said.
+    /// Failures that count and that no later pass overrides, in log order.
     pub(crate) failed: Vec<EndingLine>,
-    /// Good words that no later bad word takes back.
+    /// Passes that no later failure overrides.
     pub(crate) passed: Vec<EndingLine>,
     /// The names of the nodes that are in a good state at the end.
     pub(crate) in_good_state: Vec<String>,
-    /// Whether an error, a bad word or dropped evidence contradicts a good end.
+    /// Whether an error, a failure or dropped evidence casts doubt on a pass.
     pub(crate) doubtful: bool,
-    /// Whether a log ends in an error that no later good word takes back.
+    /// Whether a log ends in an error that no later pass overrides.
     pub(crate) ends_in_error: bool,
 }
 
@@ -98,7 +98,7 @@ impl Endings {
         self.recovered = 0;
     }
 
-    /// Notes that a log was not read, or not to its end: it may tell of a failure.
+    /// Records that a log was skipped or only partly read, so a failure may have been missed.
     pub(crate) fn lose_log(&mut self) {
         self.lost_log = true;
     }
@@ -112,7 +112,7 @@ impl Endings {
         self.log
     }
 
-    /// How often jobs have said so far that they failed.
+    /// Number of job failures reported so far.
     pub(crate) fn job_failures(&self) -> u64 {
         self.job_failures
     }
@@ -136,7 +136,7 @@ impl Endings {
         let existing = self.reporters.iter().position(|s| s.log == log && s.of == ending.of && s.who == who);
         let index = match existing {
             Some(index) => index,
-            // There is nothing to take back.
+            // There is no failure to recover from.
             None if ending.word == EndingWord::Recovered => return,
             None if self.reporters.len() >= REPORTERS_MAX => {
                 self.lost_failed |= ending.word == EndingWord::Failed;
@@ -150,7 +150,7 @@ impl Endings {
             }
         };
         let reporter = &mut self.reporters[index];
-        // A reporter keeps the widest scope of all its words.
+        // A reporter keeps the widest scope of all its results.
         reporter.scope = wider(reporter.scope, ending.scope);
         match ending.word {
             EndingWord::Failed => reporter.failed = Some(word),
@@ -159,7 +159,7 @@ impl Endings {
         }
     }
 
-    /// The last good word of a job in that log, unless a job of it fails later. It covers everything before it in the log.
+    /// The last job pass in that log, unless a job fails later. It overrides everything before it in the log.
     pub(crate) fn job_passed(&self, log: usize) -> Option<EndingLine> {
         let of_job = |s: &&Reporter| s.log == log && s.scope == EndingScope::Job;
         let failed = self.reporters.iter().filter(of_job).filter_map(|s| s.failed).map(|w| w.moment.seq).max();
@@ -167,8 +167,8 @@ impl Endings {
         passed.filter(|word| failed.is_none_or(|failed| failed < word.moment.seq))
     }
 
-    /// Whether the run of the harness that ends next after `seq` in that log has failed as its scenario expects: what the log tells of a
-    /// failure there is that one.
+    /// Whether the next harness run to end after `seq` in that log failed as its scenario expects. If so, signs of
+    /// failure at `seq` belong to the expected failure.
     pub(crate) fn is_expected(&self, log: usize, seq: u64) -> bool {
         let next_end = |of: &str| {
             let words = self.reporters.iter().filter(|s| s.log == log && s.of == of).flat_map(|s| [s.failed, s.passed]);
@@ -177,20 +177,20 @@ impl Endings {
         next_end("expected failure").is_some_and(|end| next_end("harness") == Some(end))
     }
 
-    /// Concludes from the words that are not taken back. `excused` says whether a unit's bad word (its sign and node) needs
-    /// no explanation.
+    /// Summarises the results that are not overridden. `excused` returns whether a unit's failure, given by sign and
+    /// node, needs no explanation.
     pub(crate) fn summary(&self, excused: impl Fn(usize, usize) -> bool) -> Summary {
         let mut out = Summary { doubtful: self.lost_failed || self.lost_errors || self.lost_log, ..Summary::default() };
         for reporter in &self.reporters {
             let job = self.job_passed(reporter.log);
             let after =
                 |word: &EndingLine, other: Option<EndingLine>| other.is_some_and(|o| o.moment.seq > word.moment.seq);
-            let taken_back = |w: &EndingLine| {
-                // An expected failure fails no job.
+            let is_overridden = |w: &EndingLine| {
+                // An expected failure does not excuse a failed job.
                 let is_expected = reporter.scope != EndingScope::Job && self.is_expected(reporter.log, w.moment.seq);
                 is_expected || [reporter.passed, reporter.recovered, job].into_iter().any(|good| after(w, good))
             };
-            if let Some(word) = reporter.failed.filter(|w| !taken_back(w)) {
+            if let Some(word) = reporter.failed.filter(|w| !is_overridden(w)) {
                 let counts = match reporter.scope {
                     EndingScope::Job | EndingScope::Tool => true,
                     EndingScope::Unit => !excused(word.sign, word.node),
@@ -213,15 +213,16 @@ impl Endings {
         for end in &self.ends {
             let job = self.job_passed(end.log).map(|w| w.line);
             let of_log = |s: &&Reporter| s.log == end.log;
-            // Nodes can be Ready while nothing on them works, so their state takes back no error after the last sign of recovery.
-            let takes_back = |s: &Reporter| {
+            // Nodes can be Ready while nothing on them works, so their state does not override errors after the last
+            // sign of recovery.
+            let overrides_up_to = |s: &Reporter| {
                 let line = s.passed?.line;
                 Some(if s.scope == EndingScope::State { line.min(end.recovered) } else { line })
             };
-            let passed = self.reporters.iter().filter(of_log).filter_map(takes_back).max();
-            let stands = |error: u64| job.or(passed).is_none_or(|line| line < error);
-            out.doubtful |= end.last_error.is_some_and(stands) || end.last_doubt.is_some_and(stands);
-            out.ends_in_error |= end.ends_in_error && end.last_error.is_some_and(stands);
+            let passed = self.reporters.iter().filter(of_log).filter_map(overrides_up_to).max();
+            let is_unresolved = |error: u64| job.or(passed).is_none_or(|line| line < error);
+            out.doubtful |= end.last_error.is_some_and(is_unresolved) || end.last_suspicious.is_some_and(is_unresolved);
+            out.ends_in_error |= end.ends_in_error && end.last_error.is_some_and(is_unresolved);
         }
         out.failed.sort_by_key(|w| w.moment.seq);
         out.passed.sort_by_key(|w| w.moment.seq);
@@ -230,7 +231,7 @@ impl Endings {
 
     fn is_near_end(&self, log: usize, word: EndingLine, lines_max: u64) -> bool {
         let end = self.ends.iter().find(|end| end.log == log);
-        // While a run goes on there is no end yet.
+        // A run that is in progress has no end yet.
         end.is_some_and(|end| end.lines.saturating_sub(word.line) <= lines_max)
     }
 }

@@ -1,4 +1,5 @@
-//! When a line was logged: by its own time where it has one, and by the order of reading. Times of different clocks are not compared.
+//! When a line was logged, by its timestamp if it has one and by reading order. Timestamps from different clocks are
+//! not compared.
 
 use jiff::Timestamp;
 
@@ -7,17 +8,17 @@ use jiff::Timestamp;
 pub(crate) struct Moment {
     /// Order of observation.
     pub(crate) seq: u64,
-    /// Time, where known.
+    /// The timestamp, if known.
     pub(crate) at: Option<Timestamp>,
-    /// For a line without a time: that of the lines before it, where they have one.
+    /// For a line without a timestamp, that of the preceding lines, if any.
     pub(crate) since: Option<Timestamp>,
     /// The time counts from a boot.
     pub(crate) since_boot: bool,
-    /// The address that the line is about, as a number; 0 where the sign names none.
+    /// A hash of the address in the line, or 0 if the sign captures none.
     pub(crate) address: u64,
 }
 
-/// What a time counts from.
+/// The epoch of a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Clock {
     Boot,
@@ -45,20 +46,20 @@ impl Moment {
         Some((clock, at))
     }
 
-    /// Both times, where they can be compared.
+    /// Both timestamps, if they are comparable.
     pub(crate) fn times(self, other: Self) -> Option<(Timestamp, Timestamp)> {
         let ((clock, at), (other_clock, other_at)) = self.clock().zip(other.clock())?;
         (clock == other_clock).then_some((at, other_at))
     }
 
-    /// Seconds between two moments on one clock, `None` where that cannot be told.
+    /// Seconds between two moments, or `None` if their timestamps are not comparable.
     pub(crate) fn distance_s(self, other: Self) -> Option<u64> {
         let (at, other_at) = self.times(other)?;
         Some((at.as_second() - other_at.as_second()).unsigned_abs())
     }
 
-    /// Whether this moment is later than the other: by their times where those can be compared and differ by a second or
-    /// more, else by the order of reading. Time comes first because files are read one after the other.
+    /// Whether this moment is later than `other`. Compares timestamps if they are comparable and fall in different
+    /// seconds, otherwise reading order. Timestamps take precedence because files are read one after another.
     pub(crate) fn is_later_than(self, other: Self) -> bool {
         match self.times(other) {
             Some((a, b)) if a.as_second() != b.as_second() => a > b,
@@ -66,7 +67,7 @@ impl Moment {
         }
     }
 
-    /// Whether it was said after `end`, also where it was read later than something else of the same second.
+    /// Whether the line was logged after `end`. Sub-second differences take precedence over reading order.
     pub(crate) fn is_after(self, end: Self) -> bool {
         match self.times(end) {
             Some((at, end_at)) if at != end_at => at > end_at,

@@ -1,11 +1,10 @@
-//! Finds out where a Go program panicked: searches the goroutine dump after the panic for the first calls of the program's
-//! own code.
+//! Locates a Go panic by searching the following goroutine dump for the first calls in the program's own code.
 
 use crate::catalogue::Kind;
 use crate::classify::Classifier;
 use crate::dialect::goroutine_dump::Frames;
 
-/// Most lines read after a panic, including those of other programs.
+/// Maximum number of lines read after a panic, including those of other programs.
 pub(crate) const LINES_MAX: usize = 200;
 
 /// A panic whose dump is being read.
@@ -21,10 +20,10 @@ pub(crate) struct Panicked {
 impl Classifier {
     /// Begins to read a goroutine dump if one follows `message`, the line that `signs` match.
     pub(crate) fn begin_dump(&mut self, message: &[u8], node: usize, signs: &[usize]) {
-        // Only shared signs need the place of the panic: a sign of one mode already tells the cause.
+        // Only shared signs need the location of the panic. A mode's own sign already identifies the cause.
         let shared = |sign: &&usize| self.compiled.modes[self.compiled.signs[**sign].mode].kind == Kind::Shared;
         let signs: Vec<usize> = signs.iter().filter(shared).copied().collect();
-        if Frames::follow(message) && !signs.is_empty() {
+        if Frames::starts_dump(message) && !signs.is_empty() {
             self.end_dump();
             self.panicked = Some(Panicked { node, signs, frames: Frames::default(), lines: 0 });
         }
@@ -36,11 +35,11 @@ impl Classifier {
     }
 
     /// Reads one more line, which may come from another program.
-    pub(crate) fn take_dump(&mut self, raw: &[u8]) {
+    pub(crate) fn read_dump_line(&mut self, raw: &[u8]) {
         let line = self.reader.read(raw);
         let Some(panicked) = &mut self.panicked else { return };
         panicked.lines += 1;
-        panicked.frames.take(&line.message);
+        panicked.frames.push_line(&line.message);
         if panicked.frames.is_done() || panicked.lines >= LINES_MAX {
             self.end_dump();
         }

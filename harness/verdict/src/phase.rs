@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// The host can do it: tools, acceleration, speed, memory.
+    /// Checks the host: tools, acceleration, speed, memory.
     Preflight,
-    /// The base image is in the store; overlays and seeds are made.
+    /// The base image is in the store; overlays and seeds are created.
     Image,
-    /// The switches are up with their VLANs; and, once the guests answer, the network in them is as planned.
+    /// The switches are up with their VLANs and, once the guests respond, their network matches the plan.
     Network,
     /// The VMs run, their seeds are unpacked, SSH answers.
     Boot,
-    /// Each guest is the one the plan says: seed, hostname, addresses, image.
+    /// Each guest matches the plan: seed, hostname, addresses, image.
     Identify,
     /// Nothing of an earlier k3s is left in any guest.
     Sanitize,
@@ -30,7 +30,7 @@ pub enum Phase {
     Settle,
     /// The cluster is what the scenario asks for.
     Verify,
-    /// What the scenario does with its cluster.
+    /// The scenario's steps run against the cluster.
     Steps,
     /// Evidence is gathered.
     Collect,
@@ -85,16 +85,15 @@ impl fmt::Display for Phase {
     }
 }
 
-/// How long each phase of a run took, from the times of its parts, such as one part for each node. Where nodes go through a
-/// phase at the same time, the longest part counts, otherwise the sum of all parts. The phases come in the order of their
-/// first parts.
+/// Computes the duration of each phase from those of its parts, such as one part per node. Phases that nodes run
+/// concurrently take the longest part, and other phases the sum. Phases are returned in order of first appearance.
 #[must_use]
 pub fn times(parts: impl IntoIterator<Item = (Phase, u64)>) -> Vec<(Phase, u64)> {
     let mut times: Vec<(Phase, u64)> = Vec::new();
     for (part, elapsed_ms) in parts {
-        let at_once = matches!(part, Phase::Boot | Phase::Identify | Phase::Sanitize);
+        let concurrent = matches!(part, Phase::Boot | Phase::Identify | Phase::Sanitize);
         match times.iter_mut().find(|(phase, _)| *phase == part) {
-            Some((_, ms)) if at_once => *ms = elapsed_ms.max(*ms),
+            Some((_, ms)) if concurrent => *ms = elapsed_ms.max(*ms),
             Some((_, ms)) => *ms += elapsed_ms,
             None => times.push((part, elapsed_ms)),
         }
@@ -107,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nodes_do_at_once_is_counted_once() {
+    fn concurrent_parts_are_not_summed() {
         let parts = [(Phase::Boot, 3), (Phase::Join, 5), (Phase::Boot, 7), (Phase::Join, 6), (Phase::Boot, 1)];
         assert_eq!(times(parts), [(Phase::Boot, 7), (Phase::Join, 11)]);
     }

@@ -1,4 +1,4 @@
-//! Renders a verdict as text for people, in one screen.
+//! Renders a verdict as one screen of human-readable text.
 
 use std::borrow::Cow;
 use std::fmt::{self, Write as _};
@@ -7,20 +7,20 @@ use jiff::tz::Offset;
 use text::wrap;
 
 use crate::excerpt::shortened;
-use crate::verdict::build::class_word;
+use crate::verdict::build::class_name;
 use crate::verdict::{EvidenceLine, LastWords, Outcome, UNEXPLAINED, Verdict};
 
-/// The columns that a verdict is wrapped at where no terminal says otherwise.
+/// Default wrap width, used if the terminal width is unknown.
 pub const COLUMNS: usize = 110;
-/// The same where the terminal is narrower: it breaks the lines itself then.
+/// Minimum wrap width. A narrower terminal wraps the lines itself.
 const COLUMNS_MIN: usize = 40;
-/// Evidence lines shown with their text; the rest is counted.
+/// Number of evidence lines shown. The rest are only counted.
 const LINES_SHOWN: usize = 3;
-/// Rows an evidence line's text may take.
+/// Maximum rows for the text of an evidence line.
 const ROWS_OF_TEXT: usize = 8;
-/// The same for each of a log's last words.
-const ROWS_OF_LAST_WORDS: usize = 3;
-/// The same for the one among them that names the cause, so that all of it is shown.
+/// Maximum rows for each of a log's last lines.
+const ROWS_OF_LAST_LINES: usize = 3;
+/// Maximum rows for the line that names the cause, enough to show all of it.
 const ROWS_OF_CAUSE: usize = 12;
 
 pub(crate) fn headline(verdict: &Verdict) -> String {
@@ -39,11 +39,11 @@ pub(crate) fn headline(verdict: &Verdict) -> String {
 }
 
 /// Whether the verdict names a mode or a look-alike.
-fn explains(verdict: &Verdict) -> bool {
+fn is_explained(verdict: &Verdict) -> bool {
     verdict.id.is_some() || verdict.look_alike.is_some()
 }
 
-/// A text for a screen of so many columns.
+/// An output buffer with a wrap width.
 struct Screen {
     text: String,
     columns: usize,
@@ -71,7 +71,7 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
         Outcome::Failed => {
             let _ = writeln!(out, "{word}{phase}: {}", headline(verdict));
         }
-        Outcome::Interrupted if explains(verdict) => {
+        Outcome::Interrupted if is_explained(verdict) => {
             let _ = writeln!(out, "{word}{phase}; until then: {}", headline(verdict));
         }
         Outcome::Interrupted => {
@@ -93,75 +93,75 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
             let _ = writeln!(out, "  id     none; this is {}{of}", look_alike.id);
         }
         if let Some(blame) = verdict.attribution {
-            let _ = writeln!(out, "  class  {}, blame: {blame}", class_word(verdict.class));
+            let _ = writeln!(out, "  class  {}, blame: {blame}", class_name(verdict.class));
         }
     }
     if verdict.outcome != Outcome::Passed {
-        item(&mut out, "why    ", &verdict.reason);
+        write_item(&mut out, "why    ", &verdict.reason);
     }
     if let Some(words) = last_words {
-        said_last(&mut out, words);
+        write_last_lines(&mut out, words);
     } else if !verdict.evidence.is_empty() {
         let _ = writeln!(out, "{}", if warnings { "warnings" } else { "evidence" });
         let lines = &verdict.evidence[..verdict.evidence.len().min(LINES_SHOWN)];
         let mut zones = lines.iter().filter(|line| line.at.is_some()).map(|line| line.utc_offset_s.unwrap_or(0));
-        // Logs of one zone are read as they are printed.
-        let names_zone = zones.next().is_some_and(|first| zones.any(|other| other != first));
+        // Show time zones only if the lines differ in theirs.
+        let show_zone = zones.next().is_some_and(|first| zones.any(|other| other != first));
         for line in lines {
-            evidence(&mut out, line, names_zone);
+            evidence(&mut out, line, show_zone);
         }
         let more = verdict.evidence.len().saturating_sub(LINES_SHOWN);
         if more > 0 {
             let _ = writeln!(out, "  and {more} more in the verdict's JSON");
         }
     }
-    list(&mut out, "what followed", &verdict.consequences, "- ");
+    write_list(&mut out, "what followed", &verdict.consequences, "- ");
     let contributing: Vec<String> = verdict
         .contributing
         .iter()
         .map(|c| c.id.as_ref().map_or_else(|| c.text.clone(), |id| format!("{id}: {}", c.text)))
         .collect();
-    list(&mut out, "contributing", &contributing, "- ");
-    list(&mut out, "what to do", &verdict.remedy, "- ");
+    write_list(&mut out, "contributing", &contributing, "- ");
+    write_list(&mut out, "what to do", &verdict.remedy, "- ");
     out.text
 }
 
-/// Longest headline, characters.
+/// Maximum headline length, in characters.
 const HEADLINE_CHARS_MAX: usize = 240;
 
-/// Writes the last words of a log, with their step and test, and which logs are missing.
-fn said_last(out: &mut Screen, words: &LastWords) {
+/// Writes the last lines of a log, their step and test, and the logs that are missing.
+fn write_last_lines(out: &mut Screen, words: &LastWords) {
     if let Some(step) = &words.step {
-        item(out, "step   ", step);
+        write_item(out, "step   ", step);
     }
     if let Some(running) = &words.running {
-        item(out, "running ", running);
+        write_item(out, "running ", running);
     }
     let _ = writeln!(out, "said last in {}", words.origin);
     let digits = words.lines.iter().map(|line| line.line.to_string().len()).max().unwrap_or(0);
     for line in &words.lines {
         let times = if line.count > 1 { format!(" ({} times)", line.count) } else { String::new() };
-        let own = logrus(&line.text).or_else(|| of_talos(&line.text));
+        let own = logrus(&line.text).or_else(|| talos_message(&line.text));
         let text = own.unwrap_or_else(|| readable(&line.text).trim_end().to_owned());
         let is_cause = words.headline.as_ref().is_some_and(|cause| cause.line == line.line);
-        let rows_max = if is_cause { ROWS_OF_CAUSE } else { ROWS_OF_LAST_WORDS };
+        let rows_max = if is_cause { ROWS_OF_CAUSE } else { ROWS_OF_LAST_LINES };
         let columns = out.columns - digits - 5;
         for (row, text) in rows(&format!("{text}{times}"), columns, rows_max).iter().enumerate() {
             let number = if row == 0 { line.line.to_string() } else { String::new() };
             let _ = writeln!(out, "  {number:>digits$} | {text}");
         }
     }
-    list(out, "what is missing", &words.missing, "- ");
+    write_list(out, "what is missing", &words.missing, "- ");
 }
 
-/// The text up to the quote that ends it, without its escapes, and what follows.
+/// Splits at the closing quote. Returns the unescaped text before it and the rest.
 fn unquoted(text: &str) -> Option<(String, &str)> {
     let mut out = String::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         match c {
             '"' => return Some((out, chars.as_str())),
-            // An escaped line end or tab becomes a blank.
+            // An escaped newline or tab becomes a space.
             '\\' => out.extend(chars.next().map(|c| if matches!(c, 'n' | 't' | 'r') { ' ' } else { c })),
             c => out.push(c),
         }
@@ -169,7 +169,7 @@ fn unquoted(text: &str) -> Option<(String, &str)> {
     None
 }
 
-/// A logrus line with less around its message: `error: no route to host`.
+/// Simplifies a logrus line to the form `error: no route to host`.
 fn logrus(text: &str) -> Option<String> {
     let (level, message) = text.strip_prefix("level=")?.split_once(" msg=\"")?;
     let (message, fields) = unquoted(message)?;
@@ -177,14 +177,14 @@ fn logrus(text: &str) -> Option<String> {
 }
 
 /// A line of Talos without the fields after its message, except for the error: `controller failed: timeout`.
-fn of_talos(text: &str) -> Option<String> {
+fn talos_message(text: &str) -> Option<String> {
     let (message, fields) = text.split_once(" {\"component\": ")?;
     let error = fields.split_once("\"error\": \"").and_then(|(_, error)| unquoted(error));
     Some(error.map_or_else(|| message.to_owned(), |(error, _)| format!("{message}: {error}")))
 }
 
-/// The message alone of a logrus, zap, klog, Talos or JUnit line, with its reason where it gives one.
-pub(crate) fn spoken(text: &str) -> String {
+/// Extracts the message of a logrus, zap, klog, Talos or JUnit line, with its reason if it has one.
+pub(crate) fn plain_message(text: &str) -> String {
     let quoted = |rest: &str| unquoted(rest).map(|(text, _)| text);
     let message = text.find("msg=\"").and_then(|at| quoted(&text[at + 5..]));
     // JUnit: `<failure message="want 2 members, have 1" type="…">`
@@ -210,15 +210,15 @@ pub(crate) fn spoken(text: &str) -> String {
         Some(why) if !message.contains(why.as_str()) => format!("{message}: {why}"),
         _ => message,
     };
-    let own = message.map(with_reason).or_else(klog).or_else(|| of_talos(text));
+    let own = message.map(with_reason).or_else(klog).or_else(|| talos_message(text));
     let plain: String = own.unwrap_or_else(|| readable(text).into_owned());
     plain.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn evidence(out: &mut Screen, line: &EvidenceLine, names_zone: bool) {
+fn evidence(out: &mut Screen, line: &EvidenceLine, show_zone: bool) {
     let mut place: Vec<String> = Vec::new();
     if let Some(at) = line.at {
-        place.push(clock(at, line.utc_offset_s.unwrap_or(0), names_zone));
+        place.push(format_time(at, line.utc_offset_s.unwrap_or(0), show_zone));
     }
     place.push(line.node.clone().unwrap_or_else(|| "node unknown".to_owned()));
     let number = line.line.map_or(String::new(), |n| format!(":{n}"));
@@ -236,11 +236,11 @@ fn evidence(out: &mut Screen, line: &EvidenceLine, names_zone: bool) {
     }
 }
 
-/// A text in at most `rows_max` rows; of a longer one its beginning and the reason it gives.
+/// Wraps a text into at most `rows_max` rows. A longer text is shortened to its start and its reason.
 fn rows(text: &str, columns: usize, rows_max: usize) -> Vec<String> {
-    let wrapped = |letters: &[char]| {
+    let wrapped = |display_chars: &[char]| {
         let mut rows: Vec<String> = Vec::new();
-        let mut rest = letters;
+        let mut rest = display_chars;
         while !rest.is_empty() {
             let (part, after) = rest.split_at(row_end(rest, columns));
             rows.push(part.iter().collect::<String>().trim_end().to_owned());
@@ -248,29 +248,30 @@ fn rows(text: &str, columns: usize, rows_max: usize) -> Vec<String> {
         }
         rows
     };
-    let all = wrapped(&letters(text));
+    let all = wrapped(&display_chars(text));
     if all.len() <= rows_max {
         return all;
     }
     // Rows end at blanks, so they hold a little less text than their columns would.
-    let short = shortened(&letters(text).iter().collect::<String>(), columns * rows_max - columns / 4 * (rows_max - 1));
+    let short =
+        shortened(&display_chars(text).iter().collect::<String>(), columns * rows_max - columns / 4 * (rows_max - 1));
     let mut rows = wrapped(&short.chars().collect::<Vec<_>>());
     rows.truncate(rows_max);
     rows
 }
 
-/// The characters to show of a line. Control characters become blanks: JSON's escapes may stand for some, above all for line
-/// feeds.
-fn letters(text: &str) -> Vec<char> {
+/// The characters to display for a line. Control characters, which JSON escapes can produce (mostly line feeds), become
+/// spaces.
+fn display_chars(text: &str) -> Vec<char> {
     readable(text).chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// The message of a zap line and what else it says, without the quotes: `lost leader … at term 2  took=2s`.
+/// The message and other fields of a zap line, without quotes: `lost leader … at term 2  took=2s`.
 fn readable(text: &str) -> Cow<'_, str> {
     let Some(from_message) = text.strip_prefix("\"msg\":\"") else { return Cow::Borrowed(text) };
     let whole = format!("{{{text}");
     let Ok(fields) = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&whole) else {
-        // The line was shortened and is no valid JSON any more.
+        // The line was truncated and is no longer valid JSON.
         return Cow::Owned(from_message.replace("\\\"", "\""));
     };
     let message = fields.get("msg").and_then(|m| m.as_str()).unwrap_or_default();
@@ -281,7 +282,7 @@ fn readable(text: &str) -> Cow<'_, str> {
     Cow::Owned(std::iter::once(message.to_owned()).chain(others).collect())
 }
 
-/// Where a row of text ends: behind a space, unless the last one is far from the edge.
+/// Where to break a row: after the last space, unless that is far from the edge.
 fn row_end(text: &[char], columns: usize) -> usize {
     if text.len() <= columns {
         return text.len();
@@ -293,29 +294,29 @@ fn row_end(text: &[char], columns: usize) -> usize {
         .map_or(columns, |space| space + 1)
 }
 
-/// The time as the log prints it, with its zone where that is to be named, or seconds since boot.
-fn clock(at: jiff::Timestamp, utc_offset_s: i64, names_zone: bool) -> String {
+/// Formats the time as the log prints it, with the zone if `show_zone` is set, or as seconds since boot.
+fn format_time(at: jiff::Timestamp, utc_offset_s: i64, show_zone: bool) -> String {
     let second = at.as_second();
     if second < 366 * 86_400 {
         return format!("+{:.1}s", at.as_duration().as_secs_f64());
     }
-    // A log can print a zone that there cannot be.
+    // A log can contain an invalid UTC offset.
     let offset = i32::try_from(utc_offset_s).ok().and_then(|seconds| Offset::from_seconds(seconds).ok());
     let time = at.to_zoned(offset.unwrap_or(Offset::UTC).to_time_zone());
-    time.strftime(if names_zone { "%H:%M:%S%:z" } else { "%H:%M:%S" }).to_string()
+    time.strftime(if show_zone { "%H:%M:%S%:z" } else { "%H:%M:%S" }).to_string()
 }
 
-fn list(out: &mut Screen, title: &str, items: &[String], mark: &str) {
+fn write_list(out: &mut Screen, title: &str, items: &[String], mark: &str) {
     if items.is_empty() {
         return;
     }
     let _ = writeln!(out, "{title}");
     for text in items {
-        item(out, mark, text);
+        write_item(out, mark, text);
     }
 }
 
-fn item(out: &mut Screen, mark: &str, text: &str) {
+fn write_item(out: &mut Screen, mark: &str, text: &str) {
     let indent = " ".repeat(mark.chars().count() + 2);
     for (n, line) in wrap(text, out.columns - indent.len()).iter().enumerate() {
         let lead = if n == 0 { format!("  {mark}") } else { indent.clone() };
@@ -328,16 +329,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_logs_in_different_zones_name_them() {
+    fn times_show_their_zone_on_request() {
         let at: jiff::Timestamp = "2026-12-21T09:44:01Z".parse().unwrap();
-        assert_eq!(clock(at, 3600, false), "10:44:01");
-        assert_eq!(clock(at, 3600, true), "10:44:01+01:00");
-        assert_eq!(clock(at, -12_600, true), "06:14:01-03:30");
+        assert_eq!(format_time(at, 3600, false), "10:44:01");
+        assert_eq!(format_time(at, 3600, true), "10:44:01+01:00");
+        assert_eq!(format_time(at, -12_600, true), "06:14:01-03:30");
     }
 
     #[test]
-    fn what_escapes_of_json_stand_for_is_not_obeyed() {
+    fn json_escaped_control_characters_become_spaces() {
         let text = r#""msg":"lost\nevidence\n  class  product","error":"\u001b[2Jx"}"#;
-        assert_eq!(letters(text).iter().collect::<String>(), "lost evidence   class  product  error= [2Jx");
+        assert_eq!(display_chars(text).iter().collect::<String>(), "lost evidence   class  product  error= [2Jx");
     }
 }

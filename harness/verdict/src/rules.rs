@@ -1,36 +1,36 @@
-//! Evaluates the catalogue's rules: which signs together are sufficient for a failure mode, and which other signs void a rule.
+//! Evaluates the catalogue's rules: which signs together identify a failure mode, and which other signs cancel a rule.
 
 use crate::catalogue::{Compiled, CompiledRule, Meaning, Scope, When};
 use crate::moment::Moment;
 use crate::sign_counts::{Sample, Seen, SignCounts};
 
-/// A rule that holds.
+/// A rule that has matched.
 #[derive(Debug, Clone)]
 pub(crate) struct RuleMatch {
     /// Rule index.
     pub(crate) rule: usize,
     /// Node of its last sign.
     pub(crate) node: usize,
-    /// The moment of its first sign, when it first held.
+    /// The moment of the first sign of its first match.
     pub(crate) cause: Moment,
-    /// The moment it held last.
+    /// The moment of its latest match.
     pub(crate) last: Moment,
-    /// How often it held.
+    /// Number of matches.
     pub(crate) count: u64,
-    /// Its signs when it first held, as (sign, node, line).
+    /// The signs of its first match, as (sign, node, line).
     pub(crate) evidence: Vec<(usize, usize, Sample)>,
-    /// Since when it waits for recovery.
+    /// When it started waiting for recovery.
     pub(crate) pending_since: Option<Moment>,
-    /// It ended a wait already.
+    /// Whether it has already ended a wait.
     pub(crate) reported: bool,
 }
 
-/// Signs that made a rule hold, one for each of its groups: (sign, node, moment).
+/// The signs that satisfy a rule, one per group: (sign, node, moment).
 pub(crate) type Chain = Vec<(usize, usize, Moment)>;
 
-/// The signs that make the rule hold after a new line of `node`; `None` where it does not hold. With `after`, earlier signs
-/// do not count.
-pub(crate) fn holds(rule: &CompiledRule, tally: &SignCounts, node: usize, after: Option<Moment>) -> Option<Chain> {
+/// The signs that satisfy the rule after a new line from `node`, or `None` if it does not match. Signs before `after`
+/// are ignored.
+pub(crate) fn find_match(rule: &CompiledRule, tally: &SignCounts, node: usize, after: Option<Moment>) -> Option<Chain> {
     if !rule.rule.same_address {
         return chain(rule, tally, node, 0, after);
     }
@@ -41,10 +41,10 @@ pub(crate) fn holds(rule: &CompiledRule, tally: &SignCounts, node: usize, after:
     addresses.into_iter().filter(|&address| address != 0).find_map(|address| chain(rule, tally, node, address, after))
 }
 
-/// The signs that make the rule hold. Those that name an address have to name this one, unless it is 0.
+/// The signs that satisfy the rule. Unless `address` is 0, signs that capture an address must have this one.
 fn chain(rule: &CompiledRule, tally: &SignCounts, node: usize, address: u64, after: Option<Moment>) -> Option<Chain> {
-    let is_about_it = |moment: Moment| address == 0 || moment.address == 0 || moment.address == address;
-    let counts = |moment: Moment| is_about_it(moment) && after.is_none_or(|after| moment.is_after(after));
+    let matches_address = |moment: Moment| address == 0 || moment.address == 0 || moment.address == address;
+    let counts = |moment: Moment| matches_address(moment) && after.is_none_or(|after| moment.is_after(after));
     let mut chain: Chain = Vec::with_capacity(rule.all.len());
     let mut bound: Option<Moment> = None;
     // Goes from the last group to the first. The last group gives its latest sighting, each one before it the earliest
@@ -72,8 +72,8 @@ fn chain(rule: &CompiledRule, tally: &SignCounts, node: usize, address: u64, aft
     (!excluded(rule, tally, node, (first, end), true)).then_some(chain)
 }
 
-/// Whether `a` is not later than `b`: by their times, in whole seconds, where both can be compared and differ, else by the
-/// order of reading.
+/// Whether `a` is not later than `b`. Compares whole seconds if the timestamps are comparable and differ, otherwise
+/// reading order.
 fn not_later(a: Moment, b: Moment) -> bool {
     match a.times(b) {
         Some((x, y)) if x != y => x.as_second() <= y.as_second(),
@@ -85,7 +85,7 @@ fn later(a: Moment, b: Moment) -> bool {
     a.is_later_than(b)
 }
 
-/// The later of two moments, as far as that can be told.
+/// The later of two moments, as far as they can be ordered.
 pub(crate) fn latest(a: Moment, b: Moment) -> Moment {
     if b.is_later_than(a) { b } else { a }
 }
@@ -112,8 +112,8 @@ fn sightings(
         .flat_map(move |(n, seen)| seen.moments().map(move |m| (sign, n, m)))
 }
 
-/// Whether a sign that voids the rule was seen. `first` and `end` are the moments of the rule's first and last sign. With
-/// `so_far`, which is set while lines still come, exclusions whose time window reaches past `end` are not judged yet.
+/// Whether a sign that cancels the rule was seen. `first` and `end` are the moments of the rule's first and last sign.
+/// `so_far` is set while lines are still arriving, and skips exclusions whose time window extends past `end`.
 pub(crate) fn excluded(
     rule: &CompiledRule,
     tally: &SignCounts,
@@ -124,7 +124,7 @@ pub(crate) fn excluded(
     rule.none.iter().any(|exclude| {
         let (sign, when, within_s) = (exclude.sign, exclude.when, exclude.within_s);
         if so_far && when == When::Any && within_s.is_some() {
-            // Such a sign may still come: it is judged when the verdict is built.
+            // Such a sign may still arrive, so this is checked when the verdict is built.
             return false;
         }
         sightings(exclude.scope, tally, node, sign)
@@ -133,7 +133,7 @@ pub(crate) fn excluded(
     })
 }
 
-/// Whether one of `signs` says, after the rule held last, that the node has recovered.
+/// Whether one of `signs` shows that the node recovered after the rule's latest match.
 pub(crate) fn recovered(signs: &[usize], compiled: &Compiled, tally: &SignCounts, firing: &RuleMatch) -> bool {
     let rule = &compiled.rules[firing.rule];
     let recoveries: Vec<Recovery> = signs
@@ -149,14 +149,14 @@ pub(crate) fn recovered(signs: &[usize], compiled: &Compiled, tally: &SignCounts
         .flat_map(|&sign| candidates(rule, tally, firing.node, sign))
         .map(|(_, _, m)| m)
         .collect();
-    came_back(&recoveries, &failures, firing.last, tally.last_seen(firing.node))
+    has_recovered(&recoveries, &failures, firing.last, tally.last_seen(firing.node))
 }
 
 /// A sighting of a sign of recovery.
 #[derive(Clone, Copy)]
 struct Recovery {
     at: Moment,
-    /// It only says that a unit was started.
+    /// Whether it only reports the start of a unit.
     is_start: bool,
 }
 
@@ -165,18 +165,18 @@ fn earliest(moments: impl Iterator<Item = Moment>) -> Option<Moment> {
     moments.reduce(|a, b| if later(a, b) { b } else { a })
 }
 
-/// Whether a recovery came after a failure. Jobs that have failed show older logs, too. So where the failure has no time, a recovery
-/// with a date only counts if it is not older than the lines before the failure.
+/// Whether a recovery came after a failure. Failed jobs also print older logs. So if the failure has no timestamp, a
+/// dated recovery only counts if it is not older than the lines before the failure.
 fn came_after(recovery: Moment, failure: Moment) -> bool {
     let date = recovery.at.filter(|_| failure.at.is_none() && !recovery.since_boot);
     let is_old = date.is_some_and(|at| failure.since.is_none_or(|since| at < since));
     later(recovery, failure) && !is_old
 }
 
-/// Whether the node recovered after the failure at `last`: any sign of recovery after it counts. Only a mere start of a unit
-/// does not where [`REFUTED_STARTS_MIN`] or more failures have followed earlier starts: the unit then has to have run for
-/// more than twice as long as after any of those. `end` is the time of the node's latest line.
-fn came_back(recoveries: &[Recovery], failures: &[Moment], last: Moment, end: Option<Moment>) -> bool {
+/// Whether the node recovered after the failure at `last`. Any later sign of recovery counts, with one exception: if
+/// [`REFUTED_STARTS_MIN`] or more failures followed earlier starts of a unit, another start only counts once the unit
+/// has run more than twice as long as after any of those. `end` is the time of the node's latest line.
+fn has_recovered(recoveries: &[Recovery], failures: &[Moment], last: Moment, end: Option<Moment>) -> bool {
     let after = |is_start: bool| {
         let of_kind = recoveries.iter().filter(move |r| r.is_start == is_start && came_after(r.at, last));
         earliest(of_kind.map(|r| r.at))
@@ -202,10 +202,10 @@ fn came_back(recoveries: &[Recovery], failures: &[Moment], last: Moment, end: Op
     longest_s.is_some_and(|longest_s| held_s > 2 * longest_s)
 }
 
-/// After so many starts that ended in a failure, a further start alone is no recovery.
+/// After this many starts that ended in failure, another start alone is not a recovery.
 const REFUTED_STARTS_MIN: usize = 2;
 
-/// Longest time from a deliberate stop to what it makes programs print, seconds.
+/// Maximum delay between a deliberate stop and the messages that it causes, in seconds.
 const STOP_LAG_S: u64 = 90;
 
 /// Whether a sign of failure needs no explanation on that node: each time it was seen, a deliberate stop came shortly before
@@ -219,7 +219,7 @@ pub(crate) fn excused(compiled: &Compiled, tally: &SignCounts, node: usize, sign
     };
     let recoveries: Vec<Recovery> = compiled.signs[sign].recovered_by.iter().flat_map(|&r| of(r)).collect();
     let end = tally.last_seen(node);
-    let recovered = |at: Moment| came_back(&recoveries, &failures, at, end);
+    let recovered = |at: Moment| has_recovered(&recoveries, &failures, at, end);
     let deliberate = (0..compiled.signs.len()).filter(|&s| compiled.signs[s].sign.meaning == Meaning::Deliberate);
     let deliberate: Vec<usize> = deliberate.collect();
     let stopped =
@@ -227,8 +227,8 @@ pub(crate) fn excused(compiled: &Compiled, tally: &SignCounts, node: usize, sign
     failures.iter().all(|&at| recovered(at) || stopped(at))
 }
 
-/// How many attempts ended as the rule says, and how many there were. `None` for rules that are not about attempts, which
-/// have no `outnumbered_by`.
+/// The number of attempts that matched the rule, and the total. Returns `None` for rules without `outnumbered_by`,
+/// which are not about attempts.
 pub(crate) fn attempts(rule: &CompiledRule, tally: &SignCounts, node: usize) -> Option<(u64, u64)> {
     if rule.outnumbered_by.is_empty() {
         return None;

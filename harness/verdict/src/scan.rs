@@ -1,4 +1,4 @@
-//! Reads whole logs of any origin and passes the lines that matter to the classifier, in constant memory.
+//! Reads entire logs of any origin and passes the relevant lines to the classifier, in constant memory.
 //!
 //! Whole buffers are searched for the anchors of all signs at once, and only lines with an anchor are unwrapped and matched.
 //! That is why goroutine dumps of 20,000 lines cost next to nothing.
@@ -23,37 +23,37 @@ use crate::panicked;
 const BUFFER_BYTES: usize = 1 << 20;
 /// Size of the buffer until a log turns out to be larger: most files of a folder are small.
 const SMALL_BUFFER_BYTES: usize = 32 << 10;
-/// A full buffer without a line end is searched as if it were one line. So many bytes of its end are repeated in the next
-/// buffer, so that no match is cut in two.
+/// A full buffer without a newline is searched as one line. This many bytes are carried over to the next buffer, so
+/// that no match is split.
 const OVERLAP_BYTES: usize = 512;
 
-/// Texts for which a line is examined, besides the signs' anchors: messages that journald prints as byte arrays, and lines
-/// in which a host names itself.
+/// Anchors in addition to those of the signs: for messages that journald prints as byte arrays, and for lines in which
+/// a host reports its name.
 pub(crate) const EXTRA_ANCHORS: [&str; 5] =
     ["\"MESSAGE\":[", "\"MESSAGE\": [", "\"MESSAGE\" : [", "Hostname set to", " login: "];
 
-/// The same for lines that begin a step of a job.
+/// Anchors for lines that start a job step.
 pub(crate) const STEP_ANCHORS: [&str; 4] = ["##[group]Run ", "##[section]Starting: ", "[32;1m$ ", "TASK ["];
 
-/// What was read of a log.
+/// Statistics and metadata of a scanned log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Scan {
     /// Bytes read.
     pub bytes: u64,
     /// Lines read.
     pub lines: u64,
-    /// Lines that the fast filter let through to be unwrapped and matched.
+    /// Lines that passed the prefilter and were unwrapped and matched.
     pub examined: u64,
     /// Whether some of it was not text (NUL bytes).
     pub binary: bool,
-    /// Node told by the file's folder or name.
+    /// The node inferred from the file's folder or name.
     pub node: Option<String>,
-    /// Program told by the file's name.
+    /// The program inferred from the file's name.
     pub source: SourceKind,
 }
 
-/// What a file's path gives away: the node of the folder (certain), the node in the file's name (a guess that lines may
-/// overrule), and the program. `run-7/server-1/journal.log` is a journal of `server-1`.
+/// Infers from a path the node by folder (certain), the node by file name (a guess that lines may override), and the
+/// program. `run-7/server-1/journal.log` is a journal of `server-1`.
 fn infer(name: &str) -> (Option<String>, Option<String>, SourceKind) {
     let mut parts: Vec<&str> = name.split(['/', '\\']).filter(|p| !p.is_empty()).collect();
     let file = parts.pop().unwrap_or("");
@@ -92,24 +92,24 @@ pub fn is_node_name(name: &str) -> bool {
         && ["server", "agent", "node", "worker", "master", "control", "controlplane", "machine"].contains(&role_word)
 }
 
-/// Reads a log to its end and shows it to the classifier. `name` is the file's path as the user knows it.
+/// Reads a log to its end and feeds it to the classifier. `name` is the file's path as the user knows it.
 ///
-/// Memory is constant. Bytes that are no text, lines of any length and UTF-16 are read as well as they can be.
+/// Memory use is constant. Binary data, lines of any length and UTF-16 are handled on a best-effort basis.
 ///
 /// # Errors
 ///
-/// Only those of `reader`; the classifier has then observed everything that was read before.
+/// Fails only if `reader` does. The classifier has then observed everything read before the error.
 pub fn scan_reader(name: &str, reader: impl BufRead, classifier: &mut Classifier) -> io::Result<Scan> {
     scan(name, decoded(reader)?, classifier)
 }
 
-/// The text of a log, whose lines end with line feeds, whatever wrote it. What copying has put before every line is left out.
+/// Decodes a log into text with LF line endings, and strips line prefixes that were added by copying.
 ///
 /// # Errors
 ///
-/// Only those of `reader`.
+/// Fails only if `reader` does.
 pub fn decoded<'a>(mut reader: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    // How much a reader has at a time depends on where a log lies, so the whole first line decides.
+    // The size of a single read depends on where the log is stored, so detect the format from the entire first line.
     let mut first = Vec::new();
     reader.by_ref().take(BUFFER_BYTES as u64).read_until(b'\n', &mut first)?;
     let is_utf16 = first.starts_with(b"\xff\xfe") || first.starts_with(b"\xfe\xff");
@@ -191,7 +191,7 @@ fn scan(name: &str, mut reader: impl Read, classifier: &mut Classifier) -> io::R
             None => (held, held - OVERLAP_BYTES),
         };
         scanner.block(&buffer[..end]);
-        scanner.remember(&buffer[..end]);
+        scanner.keep_block_tail(&buffer[..end]);
         buffer.copy_within(keep_from..held, 0);
         held -= keep_from;
     }
@@ -220,11 +220,11 @@ struct Window {
     text: Vec<u8>,
     first_line: u64,
     step: Option<String>,
-    /// Whether its step still goes on.
+    /// Whether its step is still running.
     open: bool,
 }
 
-/// Most pairs of node and host name kept.
+/// Maximum number of stored pairs of node and host name.
 const HOSTNAMES_MAX: usize = 64;
 
 impl Scanner<'_> {
@@ -237,7 +237,7 @@ impl Scanner<'_> {
         while let Some(found) = prefilter.prefilter.find_at(block, at) {
             let start = block[..found.start()].iter().rposition(|&b| b == b'\n').map_or(0, |n| n + 1);
             let end = block[found.end()..].iter().position(|&b| b == b'\n').map_or(block.len(), |n| found.end() + n);
-            let broken = broken_lines::mend(block, at, start.max(at)..end);
+            let broken = broken_lines::rejoin(block, at, start.max(at)..end);
             let begin = broken.as_ref().map_or(start, |(range, _)| range.start);
             self.scan.lines += count_lines(&block[counted..begin]);
             counted = begin;
@@ -256,7 +256,7 @@ impl Scanner<'_> {
                 if !self.classifier.expects_dump() {
                     break;
                 }
-                self.classifier.take_dump(line);
+                self.classifier.read_dump_line(line);
             }
             if self.classifier.endings.job_failures() > failures_before {
                 self.job_failed(&block[..at]);
@@ -297,7 +297,7 @@ impl Scanner<'_> {
             at: entry.and_then(|e| e.at),
         };
         self.hostname(text, node.as_deref().or(file.as_deref()));
-        self.classifier.take(text, &place)
+        self.classifier.process_raw_line(text, &place)
     }
 
     /// Notes which host name a node gives itself.
@@ -314,8 +314,8 @@ impl Scanner<'_> {
         }
     }
 
-    /// Keeps the end of a block, which belongs to the lines before a failure in the next one.
-    fn remember(&mut self, block: &[u8]) {
+    /// Keeps the end of a block as context for a failure in the next one.
+    fn keep_block_tail(&mut self, block: &[u8]) {
         if block.len() < last_words::WINDOW_BYTES {
             self.before.extend_from_slice(block);
             let over = self.before.len().saturating_sub(last_words::WINDOW_BYTES);
@@ -330,21 +330,21 @@ impl Scanner<'_> {
     /// first of them. `last_line` is the number of the last line of `block`.
     fn window(&self, block: &[u8], last_line: u64) -> (Vec<u8>, u64) {
         let own = &block[block.len().saturating_sub(last_words::WINDOW_BYTES)..];
-        let room = last_words::WINDOW_BYTES - own.len();
-        let mut text = self.before[self.before.len().saturating_sub(room)..].to_vec();
+        let remaining = last_words::WINDOW_BYTES - own.len();
+        let mut text = self.before[self.before.len().saturating_sub(remaining)..].to_vec();
         text.extend_from_slice(own);
-        let whole_from = if text.len() < last_words::WINDOW_BYTES {
+        let first_line_start = if text.len() < last_words::WINDOW_BYTES {
             0
         } else {
             text.iter().position(|&b| b == b'\n').map_or(0, |newline| newline + 1)
         };
-        text.drain(..whole_from);
+        text.drain(..first_line_start);
         let ends = text.strip_suffix(b"\n").unwrap_or(&text);
         let first_line = (last_line + 1).saturating_sub(count_lines(ends) + 1).max(1);
         (text, first_line)
     }
 
-    /// Keeps the lines before the job's first failure. Until its step ends, each further failure moves the end of these lines on.
+    /// Keeps the lines before the job's first failure. Each further failure in the same step moves the window forward.
     fn job_failed(&mut self, block: &[u8]) {
         if self.failed.as_ref().is_some_and(|failed| !failed.open) {
             return;
@@ -353,15 +353,15 @@ impl Scanner<'_> {
         self.failed = Some(Window { text, first_line, step: self.step.clone(), open: true });
     }
 
-    /// Ends the log: reads its last words, and compares the names of its nodes with the host names they give themselves.
+    /// Finishes the log: reads its last lines, and compares its node names with the host names that the nodes report.
     fn finish(&mut self, last_block: &[u8]) {
-        self.hostnames_differ();
+        self.check_hostnames();
         let (text, first_line) = self.window(last_block, self.scan.lines);
         let end = last_words::read(self.name, &text, first_line, self.classifier.reader());
         let log_end = LogEnd {
             lines: self.scan.lines,
             last_error: end.last_error,
-            last_doubt: end.last_doubt,
+            last_suspicious: end.last_suspicious,
             ends_in_error: end.ends_in_error,
             ..LogEnd::default()
         };
@@ -378,7 +378,7 @@ impl Scanner<'_> {
     }
 
     /// Passes a failed identity check to the classifier for each node whose host name is that of another node.
-    fn hostnames_differ(&mut self) {
+    fn check_hostnames(&mut self) {
         let same = |a: &str, b: &str| a.replace(['-', '_'], "").eq_ignore_ascii_case(&b.replace(['-', '_'], ""));
         let pairs = std::mem::take(&mut self.hostnames);
         for (node, host) in &pairs {
@@ -391,7 +391,7 @@ impl Scanner<'_> {
             }
             let text = format!("identify: {node}: hostname is \"{host}\", plan says \"{node}\"");
             let place = Place { node: Some(node), kind: SourceKind::Harness, origin: self.name, ..Place::default() };
-            let _ = self.classifier.take(text.as_bytes(), &place);
+            let _ = self.classifier.process_raw_line(text.as_bytes(), &place);
         }
     }
 }
@@ -400,8 +400,8 @@ fn count_lines(text: &[u8]) -> u64 {
     text.iter().map(|&b| u64::from(b == b'\n')).sum()
 }
 
-/// Whether a line only shows the text of a script, which says nothing about what happened. GitHub Actions shows the script
-/// of a step before it runs it, each line in cyan; the Nix test driver's build lists its script with line numbers.
+/// Whether a line only echoes a script, and so is not evidence. GitHub Actions prints the script of a step in cyan
+/// before running it. The build of the Nix test driver lists its script with line numbers.
 pub(crate) fn is_echoed_script(raw: &[u8]) -> bool {
     let raw = github_columns(raw).unwrap_or(raw);
     let head = &raw[..raw.len().min(160)];
@@ -436,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_give_nodes_and_programs_away() {
+    fn node_and_program_are_inferred_from_the_path() {
         let show = |name: &str| {
             let (folder, file, source) = infer(name);
             format!("{} {source}", folder.or(file).as_deref().unwrap_or("-"))
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_that_github_shows_is_known_behind_long_names() {
+    fn echoed_github_script_is_detected_after_long_columns() {
         let stamp = "2026-11-21T02:40:00.1234567Z ";
         let name = "a long name ".repeat(8);
         for before in [stamp.to_owned(), format!("build\tRun tests\t{stamp}"), format!("{name}\t{name}\t{stamp}")] {

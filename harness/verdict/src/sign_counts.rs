@@ -6,25 +6,25 @@ use crate::catalogue::Counts;
 use crate::evidence::SourceKind;
 use crate::moment::Moment;
 
-/// Most nodes told apart; lines of further ones count as lines of an unknown node.
+/// Maximum number of distinct nodes. Lines of further nodes are attributed to the unknown node.
 pub(crate) const NODES_MAX: usize = 64;
 /// Sightings remembered per node and sign, besides the first.
 const RECENT_MAX: usize = 32;
-/// Up to so many sightings of a sign, each replaces the latest line that is kept; after that only one in so many does, since
-/// some signs come by the thousand.
+/// The stored latest line is updated on every sighting up to this count, and then once per this many sightings, since
+/// some signs occur thousands of times.
 const TEXT_EVERY: u64 = 64;
-/// Durations are read from the first so many lines of a sign, then only from one in [`TIMES_EVERY`].
+/// Durations are parsed from this many initial lines of a sign, then from one in every [`TIMES_EVERY`].
 const TIMES_ALL_MAX: u64 = 512;
 const TIMES_EVERY: u64 = 16;
 
-/// The node of lines that name none.
+/// The node index for lines that do not name a node.
 pub(crate) const UNKNOWN_NODE: usize = 0;
 
 /// A line kept as evidence.
 #[derive(Debug, Clone)]
 pub(crate) struct Sample {
     pub(crate) moment: Moment,
-    /// How far the clock that printed its time is ahead of UTC, seconds, where the log tells.
+    /// UTC offset of the timestamp in seconds, if known.
     pub(crate) zone_s: Option<i64>,
     pub(crate) kind: SourceKind,
     /// Number of the log it was read from.
@@ -43,7 +43,7 @@ pub(crate) struct Seen {
     pub(crate) first: Sample,
     /// Latest line.
     pub(crate) last: Sample,
-    /// Latest of all sightings, for signs that need a number of them within a time window.
+    /// The most recent sightings, counted or not, for signs that must occur several times within a window.
     raw: VecDeque<Moment>,
     /// When the current series of sightings began, in which no pause is longer than the time window.
     since: Moment,
@@ -51,13 +51,13 @@ pub(crate) struct Seen {
     recent: VecDeque<Moment>,
     /// Whether any sighting counted.
     pub(crate) effective: bool,
-    /// The longest duration that its lines tell, where they tell any.
-    pub(crate) longest: Option<Took>,
+    /// The longest duration reported in its lines, if any.
+    pub(crate) longest: Option<ReportedDuration>,
 }
 
-/// A duration that a line tells, such as `2.204113s`.
+/// A duration reported in a line, such as `2.204113s`.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Took {
+pub(crate) struct ReportedDuration {
     pub(crate) seconds: f64,
 }
 
@@ -76,13 +76,13 @@ impl Seen {
     }
 }
 
-/// Everything seen.
+/// The sightings of all signs on all nodes.
 #[derive(Debug, Clone)]
 pub(crate) struct SignCounts {
     nodes: Vec<String>,
     index: HashMap<String, usize>,
     seen: Vec<Vec<Option<Box<Seen>>>>,
-    /// When each node's latest line was said.
+    /// When each node's latest line was logged.
     last_seen: Vec<Option<Moment>>,
     signs: usize,
     /// Bytes of all lines that are kept.
@@ -101,7 +101,7 @@ impl SignCounts {
         }
     }
 
-    /// Index of a node, which it gets on its first line.
+    /// The index of a node, assigned on first use.
     pub(crate) fn node(&mut self, name: Option<&str>) -> usize {
         let Some(name) = name.filter(|n| !n.is_empty()) else { return UNKNOWN_NODE };
         if let Some(&index) = self.index.get(name) {
@@ -118,8 +118,9 @@ impl SignCounts {
         index
     }
 
-    /// Notes when a line of a node was said. The moment comes back with the time of the node's lines before it, if it has none.
-    pub(crate) fn heard(&mut self, node: usize, mut moment: Moment) -> Moment {
+    /// Records when a node logged a line. Returns the moment, with `since` set from the node's earlier lines if it has
+    /// no timestamp.
+    pub(crate) fn record_activity(&mut self, node: usize, mut moment: Moment) -> Moment {
         let Some(last) = self.last_seen.get_mut(node) else { return moment };
         if moment.at.is_none() {
             moment.since = last.and_then(|last| last.at.or(last.since));
@@ -135,7 +136,7 @@ impl SignCounts {
         self.kept_bytes
     }
 
-    /// When the node's latest line was said.
+    /// When the node's latest line was logged.
     pub(crate) fn last_seen(&self, node: usize) -> Option<Moment> {
         self.last_seen.get(node).copied().flatten()
     }
@@ -157,8 +158,8 @@ impl SignCounts {
         self.nodes().filter_map(move |n| self.get(n, sign).filter(|s| s.effective).map(|s| (n, s)))
     }
 
-    /// Whether to read the duration in the latest line of a sign: of signs that come by the thousand, only some lines are read.
-    pub(crate) fn is_looked_at(&self, node: usize, sign: usize) -> bool {
+    /// Whether to parse the duration in the latest line of a sign. Very frequent signs are only sampled.
+    pub(crate) fn should_sample_duration(&self, node: usize, sign: usize) -> bool {
         self.get(node, sign).is_some_and(|seen| seen.count < TIMES_ALL_MAX || seen.count.is_multiple_of(TIMES_EVERY))
     }
 
@@ -172,16 +173,17 @@ impl SignCounts {
         seen.last.text.push_str(text);
     }
 
-    /// Notes the duration that a line of a sign tells.
-    pub(crate) fn took(&mut self, node: usize, sign: usize, text: &[u8]) {
+    /// Records the duration reported in a line of a sign.
+    pub(crate) fn record_duration(&mut self, node: usize, sign: usize, text: &[u8]) {
         let seen = self.seen.get_mut(node).and_then(|signs| signs.get_mut(sign)).and_then(Option::as_mut);
-        let Some((seen, seconds)) = seen.zip(seconds_of(text)) else { return };
+        let Some((seen, seconds)) = seen.zip(parse_go_duration(text)) else { return };
         if seen.longest.as_ref().is_none_or(|longest| longest.seconds < seconds) {
-            seen.longest = Some(Took { seconds });
+            seen.longest = Some(ReportedDuration { seconds });
         }
     }
 
-    /// Notes a sighting and returns whether it counts. One of a sign with `counts` does only once these are reached.
+    /// Records a sighting and returns whether it counts. A sign with `counts` only counts once that threshold is
+    /// reached.
     pub(crate) fn note(
         &mut self,
         node: usize,
@@ -235,8 +237,8 @@ impl SignCounts {
     }
 }
 
-/// Seconds of a time as Go prints it: `1m2.5s`, `2.204113s`, `712.330ms`, `15µs`.
-fn seconds_of(text: &[u8]) -> Option<f64> {
+/// Parses a Go duration into seconds: `1m2.5s`, `2.204113s`, `712.330ms`, `15µs`.
+fn parse_go_duration(text: &[u8]) -> Option<f64> {
     let mut rest = std::str::from_utf8(text).ok()?;
     let mut total = 0.0;
     while !rest.is_empty() {
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_to_last_does_so_without_a_pause() {
+    fn a_pause_resets_the_lasting_period() {
         let counts = Some(Counts { at_least: 2, within_s: 60, lasting_s: Some(100) });
         let mut tally = SignCounts::new(1);
         for (seq, second, want) in [(1, 0, false), (2, 50, false), (3, 120, false), (4, 170, false), (5, 225, true)] {
@@ -321,10 +323,10 @@ mod tests {
 
     #[test]
     fn times_are_read_as_go_prints_them() {
-        let close = |text: &str, want: f64| (seconds_of(text.as_bytes()).unwrap() - want).abs() < 1e-9;
+        let close = |text: &str, want: f64| (parse_go_duration(text.as_bytes()).unwrap() - want).abs() < 1e-9;
         assert!(close("2.204113s", 2.204_113) && close("712.330ms", 0.712_33) && close("1m2.5s", 62.5));
         for text in ["soon", "5", "1.2.3s", "3 s"] {
-            assert_eq!(seconds_of(text.as_bytes()), None, "{text}");
+            assert_eq!(parse_go_duration(text.as_bytes()), None, "{text}");
         }
     }
 

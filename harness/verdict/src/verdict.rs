@@ -22,11 +22,11 @@ pub const SCHEMA_VERSION: u32 = 2;
 /// The name of a failure that no mode of the catalogue explains.
 pub const UNEXPLAINED: &str = "no known failure mode";
 
-/// The advice for a failure that may pass by itself.
+/// The advice for a failure that may be transient.
 pub const RUN_AGAIN: &str =
     "run it again: a failure that stays on one test points to code, one that wanders to the environment";
 
-/// Most evidence lines a verdict carries.
+/// Maximum number of evidence lines in a verdict.
 pub const EVIDENCE_LINES_MAX: usize = 10;
 
 /// How a run or a log ended, as the verdict sees it.
@@ -34,15 +34,15 @@ pub const EVIDENCE_LINES_MAX: usize = 10;
 #[serde(rename_all = "kebab-case")]
 #[schemars(rename = "VerdictOutcome")]
 pub enum Outcome {
-    /// The run passed: the run itself says so.
+    /// The run reported that it passed.
     Passed,
     /// The run failed, or the log shows a failure.
     Failed,
-    /// The run was asked to end; the rest of the verdict is what the evidence showed until then.
+    /// The run was interrupted. The rest of the verdict reflects the evidence up to that point.
     Interrupted,
-    /// The log ends with a success, and nothing in it speaks against it.
+    /// The log ends with a success, and nothing in it contradicts that.
     Healthy,
-    /// The log tells neither a failure nor a success.
+    /// The log shows neither a failure nor a success.
     NothingRecognised,
 }
 
@@ -50,11 +50,11 @@ pub enum Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Confidence {
-    /// A guess on part of the chain.
+    /// A guess based on part of the chain of evidence.
     Low,
-    /// The chain is there, something about it is not certain.
+    /// The chain of evidence is complete, but part of it is uncertain.
     Medium,
-    /// The whole chain is there.
+    /// The chain of evidence is complete.
     High,
 }
 
@@ -85,11 +85,11 @@ impl fmt::Display for Confidence {
 pub struct LookAlike {
     /// Its id, outside `FM-*`.
     pub id: String,
-    /// Failure modes it could be taken for, and is not.
+    /// Failure modes that it could be mistaken for.
     pub not: Vec<String>,
 }
 
-/// A line the verdict rests on.
+/// A line that supports the verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EvidenceLine {
@@ -97,34 +97,34 @@ pub struct EvidenceLine {
     pub sign: String,
     /// What that sign means, one clause.
     pub says: String,
-    /// The node, where known.
+    /// The node, if known.
     pub node: Option<String>,
-    /// The program, where known.
+    /// The program, if known.
     pub source: SourceKind,
     /// The stream or file it was read from.
     pub origin: String,
-    /// Line number in that file, from 1, where counted.
+    /// The one-based line number in that file, if lines were counted.
     pub line: Option<u64>,
-    /// When it was said; the year is 1970 where the line gives seconds since boot and 2000 where it gives no year.
+    /// When the line was logged. The year is 1970 for seconds since boot, and 2000 if the line has no year.
     pub at: Option<Timestamp>,
-    /// How far the clock that printed its time is ahead of UTC, seconds, where the log tells.
+    /// UTC offset of the timestamp in seconds, if known.
     #[serde(default)]
     pub utc_offset_s: Option<i64>,
-    /// The line without its wrappers, tokens redacted; a part of one that is very long.
+    /// The line without its wrappers, with tokens redacted. Very long lines are shortened.
     pub text: String,
     /// How often the sign was seen on this node.
     pub count: u64,
 }
 
-/// Something that made the failure more likely without being it.
+/// A factor that made the failure more likely but is not its cause.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Contribution {
-    /// Mode of the catalogue, where it is one (`FM-5`).
+    /// The id of the catalogue mode, if the factor is one (`FM-5`).
     pub id: Option<String>,
-    /// What was seen, with its figures.
+    /// What was observed, with measurements.
     pub text: String,
-    /// The figure that matters, such as vCPUs asked per CPU.
+    /// The key measurement, such as requested vCPUs per CPU.
     pub ratio: Option<f64>,
 }
 
@@ -132,17 +132,17 @@ pub struct Contribution {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LastLine {
-    /// Line number in its file, from 1; of the last one, where the like was said several times.
+    /// The one-based line number in its file. For repeated lines, that of the last occurrence.
     pub line: u64,
-    /// The node, where the line tells it.
+    /// The node, if the line names it.
     pub node: Option<String>,
-    /// The line without its wrappers, tokens redacted; a part of one that is very long.
+    /// The line without its wrappers, with tokens redacted. Very long lines are shortened.
     pub text: String,
-    /// How often the like of it was said.
+    /// How often this line or a similar one was logged.
     pub count: u64,
 }
 
-/// What a log with a failure that no mode explains says last.
+/// The last lines of a log whose failure no mode explains.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LastWords {
@@ -152,11 +152,11 @@ pub struct LastWords {
     pub step: Option<String>,
     /// The test or task that was running.
     pub running: Option<String>,
-    /// The program's own last word.
+    /// The line that most likely names the cause.
     pub headline: Option<LastLine>,
-    /// The lines that matter before the end, or before the place where the job failed, in the order they were said.
+    /// The relevant lines before the end of the log or the failure of the job, in log order.
     pub lines: Vec<LastLine>,
-    /// Logs that are not here and would tell more.
+    /// Advice on other logs that would help.
     pub missing: Vec<String>,
 }
 
@@ -168,11 +168,11 @@ pub struct Verdict {
     pub schema_version: u32,
     /// How it ended.
     pub outcome: Outcome,
-    /// The failure mode (`FM-1`, or a site's own), none where none fits.
+    /// The id of the failure mode (`FM-1`, or a site's own), if one matches.
     pub id: Option<String>,
     /// A known explanation that is not a failure mode.
     pub look_alike: Option<LookAlike>,
-    /// Name of the mode or look-alike, or a plain statement where there is neither.
+    /// The name of the mode or look-alike, or a plain statement if there is neither.
     pub name: String,
     /// What happened, a sentence or two.
     pub summary: String,
@@ -184,19 +184,19 @@ pub struct Verdict {
     pub phase: Option<Phase>,
     /// The node the cause is on.
     pub node: Option<String>,
-    /// How sure.
+    /// The confidence in this verdict.
     pub confidence: Confidence,
-    /// Why that sure.
+    /// The reasons for that confidence.
     pub reason: String,
-    /// The lines it rests on, causes first.
+    /// The supporting lines, causes first.
     pub evidence: Vec<EvidenceLine>,
-    /// What followed from it.
+    /// Consequences of the failure.
     pub consequences: Vec<String>,
-    /// What made it more likely.
+    /// Factors that made the failure more likely.
     pub contributing: Vec<Contribution>,
     /// What to do, in order.
     pub remedy: Vec<String>,
-    /// Where no mode explains it: what the log says last.
+    /// The last lines of the log, if no mode explains the failure.
     pub last_words: Option<LastWords>,
 }
 
@@ -207,7 +207,7 @@ impl Verdict {
         self.render_within(COLUMNS)
     }
 
-    /// As [`Verdict::render_human`], with texts wrapped at so many columns.
+    /// Like [`Verdict::render_human`], but wrapped at `columns`.
     #[must_use]
     pub fn render_within(&self, columns: usize) -> String {
         crate::render::human(self, columns)

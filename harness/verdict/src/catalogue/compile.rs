@@ -1,4 +1,4 @@
-//! Checks the catalogue's data, and compiles it into what the classifier runs on.
+//! Validates the catalogue and compiles it into the form that the classifier uses.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -47,17 +47,17 @@ pub(crate) struct CompiledRule {
     pub(crate) recovered_by: Vec<usize>,
 }
 
-/// Everything compiled.
+/// The compiled catalogue.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     pub(crate) modes: Vec<Mode>,
     pub(crate) signs: Vec<CompiledSign>,
     pub(crate) rules: Vec<CompiledRule>,
-    /// For each sign the rules that name it in a group.
+    /// For each sign, the rules that refer to it in a group.
     pub(crate) rules_of_sign: Vec<Vec<usize>>,
-    /// Finds lines that may hold a sign.
+    /// Finds lines that may match a sign.
     pub(crate) prefilter: Regex,
-    /// Finds which signs such a line may hold.
+    /// Finds the candidate signs for such a line.
     pub(crate) anchors: Anchors,
 }
 
@@ -81,9 +81,9 @@ impl Anchors {
         Ok(Self { finder, signs_of: signs_of.into_values().collect() })
     }
 
-    /// The signs that have an anchor in the line, in the order of the catalogue: no other one can match it. All patterns in
-    /// one automaton would need a state for every mixture of partly matched patterns, and a log of many different lines
-    /// reaches a great many of these.
+    /// The signs that have an anchor in the line, in catalogue order. No other sign can match it. A single automaton
+    /// for all patterns would need a state for every combination of partial matches, and a varied log reaches very many
+    /// of those.
     pub(crate) fn signs_in(&self, line: &[u8]) -> Vec<usize> {
         let found = self.finder.find_overlapping_iter(line);
         let mut signs: Vec<usize> =
@@ -94,7 +94,7 @@ impl Anchors {
     }
 }
 
-/// Checks every pattern without compiling it: that is done when one is first needed.
+/// Validates every pattern. Compilation is deferred until a pattern is first used.
 pub(super) fn check_patterns(modes: &[Mode]) -> Result<(), CatalogueError> {
     for (mode, sign) in modes.iter().flat_map(|mode| mode.signs.iter().map(move |sign| (mode, sign))) {
         let patterns = [
@@ -227,7 +227,8 @@ pub(super) fn compile_rules(modes: &[Mode], signs: &HashMap<&str, usize>) -> Res
     Ok(rules)
 }
 
-/// The fast filter: one alternation of plain literals, which the regex engine turns into a multi-substring searcher.
+/// Builds the prefilter: an alternation of plain literals, which the regex engine turns into a multi-substring
+/// searcher.
 pub(super) fn prefilter(signs: &[CompiledSign]) -> Result<Regex, CatalogueError> {
     let mut anchors: Vec<&str> = signs.iter().flat_map(|s| s.sign.anchors.iter().map(String::as_str)).collect();
     anchors.extend(crate::scan::EXTRA_ANCHORS);

@@ -1,5 +1,4 @@
-//! Regular expressions that are compiled when they are first needed: a log has lines for only a few of the catalogue's
-//! hundreds of signs.
+//! Lazily compiled regular expressions. A typical log only needs a few of the catalogue's hundreds of signs.
 
 use std::sync::OnceLock;
 
@@ -7,29 +6,30 @@ use regex::bytes::{Captures, Match, Regex, RegexBuilder};
 
 use super::REGEX_SIZE_MAX;
 
-/// A regular expression that was checked.
+/// A validated regular expression.
 #[derive(Debug)]
 pub(crate) struct Pattern {
     text: String,
-    /// `None` for one that does not compile, which [`check`] rules out before.
+    /// `None` if compilation fails, which [`check`] has already ruled out.
     regex: OnceLock<Option<Regex>>,
 }
 
-/// Most memory that the automaton of one pattern may take, bytes: there are hundreds of them.
+/// Memory limit for the DFA of one pattern, in bytes. There are hundreds of patterns.
 const DFA_BYTES_MAX: usize = 128 << 10;
 
 fn compile(text: &str) -> Result<Regex, regex::Error> {
     RegexBuilder::new(text).unicode(false).size_limit(REGEX_SIZE_MAX).dfa_size_limit(DFA_BYTES_MAX).build()
 }
 
-/// Checks an expression, compiling it only where necessary. Returns whether it matches even an empty line.
+/// Validates an expression, compiling it only if necessary. Returns whether it matches an empty line.
 pub(crate) fn check(text: &str) -> Result<bool, regex::Error> {
     let parsed = regex_syntax::ParserBuilder::new().utf8(false).unicode(false).build().parse(text);
     match parsed {
-        // Few expressions can match an empty text, and an assertion (`\b`) may still prevent it: compiling them tells.
+        // Few expressions can match empty text, and an assertion (`\b`) may still prevent it, so compile these to find
+        // out.
         Ok(parsed) if parsed.properties().minimum_len() == Some(0) => Ok(compile(text)?.is_match(b"")),
         Ok(_) => Ok(false),
-        // Compiling it gives the error in the words of the regex crate.
+        // Compile it to get the error message of the regex crate.
         Err(_) => compile(text).map(|_| false),
     }
 }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 const ESC: u8 = 0x1b;
 
-/// The text without CSI sequences and control strings; borrowed where there are none.
+/// Strips CSI sequences and control strings. Borrows the text if it has none.
 #[must_use]
 pub fn strip(text: &[u8]) -> Cow<'_, [u8]> {
     if !text.contains(&ESC) {
@@ -23,7 +23,7 @@ pub fn strip(text: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(out)
 }
 
-/// What follows an escape sequence whose ESC is already taken off.
+/// The text after an escape sequence. The leading ESC must already be removed.
 fn after_sequence(text: &[u8]) -> &[u8] {
     match text.first() {
         // CSI: parameters, then one final byte.
@@ -31,7 +31,8 @@ fn after_sequence(text: &[u8]) -> &[u8] {
             let end = text[1..].iter().position(|b| (0x40..=0x7e).contains(b));
             end.map_or(&[], |end| &text[end + 2..])
         }
-        // A control string (OSC, DCS, SOS, PM, APC), in which terminals set titles and Buildkite its times: up to BEL or ST.
+        // A control string (OSC, DCS, SOS, PM, APC), terminated by BEL or ST. These carry terminal titles and
+        // Buildkite's timestamps.
         Some(b']' | b'P' | b'X' | b'^' | b'_') => {
             let end = text.iter().position(|&b| b == 0x07 || b == ESC);
             match end {

@@ -1,5 +1,5 @@
-//! Recognises goroutine dumps, up to 25,000 lines after a Go program's fatal error. The classifier skips them, except for
-//! the first calls, which tell where the program panicked.
+//! Recognises goroutine dumps, which can run to 25,000 lines after a Go program's fatal error. The classifier skips
+//! them, except for the first calls, which show where the program panicked.
 
 /// Whether a program's line belongs to a goroutine dump: a goroutine's header, a frame, or a frame's file.
 #[must_use]
@@ -29,9 +29,9 @@ fn contains(text: &[u8], needle: &[u8]) -> bool {
     text.windows(needle.len()).any(|w| w == needle)
 }
 
-/// Most calls kept of a dump.
+/// Maximum number of calls kept from a dump.
 const CALLS_MAX: usize = 3;
-/// Most lines of a dump that are looked at: the goroutine that panicked is the first.
+/// Maximum number of dump lines inspected. The goroutine that panicked comes first.
 const LINES_MAX: usize = 64;
 
 /// Code that reports panics or runs the program: it is on every stack, so its calls are left out.
@@ -52,29 +52,29 @@ const RUNTIME: [&str; 14] = [
     "github.com/urfave/cli",
 ];
 
-/// Where a Go program was when it panicked: the first calls that are its own.
+/// The location of a Go panic: the first calls in the program's own code.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Frames {
     calls: Vec<String>,
     /// The next line names the file of the last call.
-    open: bool,
+    expects_file: bool,
     goroutines: usize,
     lines: usize,
 }
 
 impl Frames {
     /// Whether a dump follows this line.
-    pub(crate) fn follow(message: &[u8]) -> bool {
+    pub(crate) fn starts_dump(message: &[u8]) -> bool {
         message.starts_with(b"panic: ") || message.starts_with(b"fatal error: ")
     }
 
     /// Whether the rest of the dump can be skipped.
     pub(crate) fn is_done(&self) -> bool {
-        self.lines >= LINES_MAX || self.goroutines > 1 || (self.calls.len() >= CALLS_MAX && !self.open)
+        self.lines >= LINES_MAX || self.goroutines > 1 || (self.calls.len() >= CALLS_MAX && !self.expects_file)
     }
 
-    /// Takes a line in; false for one that belongs to no dump.
-    pub(crate) fn take(&mut self, message: &[u8]) -> bool {
+    /// Processes a line. Returns `false` if it is not part of a dump.
+    pub(crate) fn push_line(&mut self, message: &[u8]) -> bool {
         let text = String::from_utf8_lossy(message);
         let text = text.trim();
         let is_signal = text.starts_with("[signal ") || text.is_empty();
@@ -88,15 +88,15 @@ impl Frames {
         self.lines += 1;
         self.goroutines += usize::from(text.starts_with("goroutine "));
         if let Some(call) = call {
-            self.open = self.calls.len() < CALLS_MAX && !RUNTIME.iter().any(|code| call.starts_with(code));
-            if self.open {
+            self.expects_file = self.calls.len() < CALLS_MAX && !RUNTIME.iter().any(|code| call.starts_with(code));
+            if self.expects_file {
                 self.calls.push(call.to_owned());
             }
-        } else if let Some(last) = self.calls.last_mut().filter(|_| self.open && text.starts_with('/')) {
+        } else if let Some(last) = self.calls.last_mut().filter(|_| self.expects_file && text.starts_with('/')) {
             // `/go/src/…/leaderelection.go:278 +0xa7`
             let place = text.split(' ').next().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
             last.push_str(&format!(" ({place})"));
-            self.open = false;
+            self.expects_file = false;
         }
         true
     }
@@ -120,7 +120,7 @@ mod tests {
     use super::{Frames, is_goroutine_dump};
 
     #[test]
-    fn a_panic_is_placed_by_the_first_calls_that_are_the_programs() {
+    fn panic_location_skips_runtime_frames() {
         let dump = [
             "[signal SIGSEGV: segmentation violation code=0x1 addr=0x18 pc=0x1b2f4c1]",
             "",
@@ -135,13 +135,13 @@ mod tests {
             "example.org/other.Wait(0x1)",
         ];
         let mut frames = Frames::default();
-        assert!(dump.iter().all(|line| frames.take(line.as_bytes())) && frames.is_done());
+        assert!(dump.iter().all(|line| frames.push_line(line.as_bytes())) && frames.is_done());
         assert_eq!(
             frames.calls_text(),
             " at github.com/k3s-io/k3s/pkg/etcd.(*ETCD).Register (etcd.go:412), called by main.main (main.go:81)"
         );
         for line in ["k3s.service: Main process exited", "exit status 2", "we wait (for ever)", "see it."] {
-            assert!(!Frames::default().take(line.as_bytes()), "{line}");
+            assert!(!Frames::default().push_line(line.as_bytes()), "{line}");
         }
     }
 

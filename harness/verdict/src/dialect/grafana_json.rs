@@ -1,41 +1,41 @@
-//! Grafana's download of logs as JSON: an array of rows in one line.
+//! Grafana's JSON log export: an array of rows on a single line.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
-/// How such a download begins.
+/// The prefix of such an export.
 pub(crate) const BEGINNING: &[u8] = b"[{\"line\":";
-/// The longest piece of a row that is held, bytes.
+/// Maximum buffered part of a row, in bytes.
 const PIECE_BYTES: u64 = 64 << 10;
 
-/// The download with a line for each row. The first one begins with the array's bracket, and the last one ends with it.
+/// A reader that puts each row on its own line. The array's brackets stay on the first and last line.
 pub(crate) struct Rows<R> {
     text: BufReader<R>,
     piece: Vec<u8>,
-    /// How much of the piece was handed out.
-    given: usize,
+    /// Bytes of `piece` already returned.
+    consumed: usize,
 }
 
 impl<R: Read> Rows<R> {
     pub(crate) fn new(text: R) -> Self {
-        Self { text: BufReader::new(text), piece: Vec::new(), given: 0 }
+        Self { text: BufReader::new(text), piece: Vec::new(), consumed: 0 }
     }
 }
 
 impl<R: Read> Read for Rows<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.given == self.piece.len() {
+        if self.consumed == self.piece.len() {
             self.piece.clear();
-            self.given = 0;
+            self.consumed = 0;
             self.text.by_ref().take(PIECE_BYTES).read_until(b'{', &mut self.piece)?;
-            // Within a row's texts, a backslash stands before the quote.
+            // Inside a string, this quote would be preceded by a backslash.
             if self.piece.ends_with(b"},{") && self.text.fill_buf()?.first() == Some(&b'"') {
                 let comma = self.piece.len() - 2;
                 self.piece[comma] = b'\n';
             }
         }
-        let count = buffer.len().min(self.piece.len() - self.given);
-        buffer[..count].copy_from_slice(&self.piece[self.given..self.given + count]);
-        self.given += count;
+        let count = buffer.len().min(self.piece.len() - self.consumed);
+        buffer[..count].copy_from_slice(&self.piece[self.consumed..self.consumed + count]);
+        self.consumed += count;
         Ok(count)
     }
 }

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::time;
 
-/// How far before and after its message the fields of a journal export's entry are searched, bytes.
+/// Search range for the fields of an entry, in bytes before and after its message.
 const ENTRY_BYTES_MAX: usize = 16 << 10;
 
 /// An entry of `journalctl -o export` around its message.
@@ -16,7 +16,7 @@ pub(crate) struct ExportEntry<'a> {
     pub(crate) at: Option<Timestamp>,
 }
 
-/// The entry of which the line from `start` to `end` is the message, or its first line.
+/// Parses the entry whose message, or first line of it, is `block[start..end]`.
 pub(crate) fn export_entry(block: &[u8], start: usize, end: usize) -> Option<ExportEntry<'_>> {
     let message = block[start..end].strip_prefix(b"MESSAGE=").or_else(|| export_binary(block, start, end))?;
     let low = start.saturating_sub(ENTRY_BYTES_MAX);
@@ -32,8 +32,8 @@ pub(crate) fn export_entry(block: &[u8], start: usize, end: usize) -> Option<Exp
     Some(ExportEntry { message, node, at })
 }
 
-/// First line of a message that is not one printable line: `MESSAGE`, a line end, its length in eight bytes (little-endian),
-/// its bytes (systemd, Journal Export Formats).
+/// The first line of a message in binary form: `MESSAGE`, a newline, the length as eight little-endian bytes, then the
+/// data (systemd, Journal Export Formats).
 fn export_binary(block: &[u8], start: usize, end: usize) -> Option<&[u8]> {
     block[..start].strip_suffix(b"MESSAGE\n").filter(|before| before.is_empty() || before.ends_with(b"\n"))?;
     let (length, message) = block[start..end].split_first_chunk::<8>()?;

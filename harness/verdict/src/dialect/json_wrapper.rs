@@ -1,4 +1,4 @@
-//! JSON wrappers: `journalctl -o json`, Docker's json-file driver, and what log shippers make of a line.
+//! JSON wrappers: `journalctl -o json`, Docker's json-file driver, and log shippers.
 
 use jiff::Timestamp;
 
@@ -6,7 +6,7 @@ use super::time;
 
 type Fields = serde_json::Map<String, serde_json::Value>;
 
-/// What a JSON wrapper holds.
+/// The contents of a JSON wrapper.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unwrapped {
     /// The wrapped line.
@@ -38,23 +38,23 @@ fn text(value: Option<&serde_json::Value>) -> Option<String> {
     field(value).and_then(|bytes| String::from_utf8(bytes).ok())
 }
 
-/// Unwraps a JSON line, `None` where it is no wrapper (zap and audit lines are messages, not wrappers).
+/// Unwraps a JSON line. Returns `None` if it is not a wrapper (zap and audit lines are messages, not wrappers).
 #[must_use]
 pub fn unwrap(line: &[u8]) -> Option<Unwrapped> {
     let line = line.trim_ascii();
-    // Of an array that was one line, the first row begins with the bracket, and the last one ends with it.
+    // If the rows come from a single-line array, the first and last still carry its brackets.
     let line = line.strip_prefix(b"[").unwrap_or(line);
     let line = line.strip_suffix(b"]").unwrap_or(line);
     if line.first() != Some(&b'{') || line.last() != Some(&b'}') {
         return None;
     }
-    // A cheap check before the line is parsed: most of the lines in braces are etcd's own.
+    // A cheap check before parsing: most JSON lines come from etcd itself.
     if line.starts_with(b"{\"level\":") {
         return None;
     }
     let fields: Fields = serde_json::from_slice(line).ok()?;
     if !fields.contains_key("MESSAGE") {
-        // A program's own JSON line has a level or a caller of its own, and is no wrapper.
+        // A JSON line with its own level or caller comes from a program and is not a wrapper.
         let is_own = ["level", "caller", "msg", "kind"].iter().any(|key| fields.contains_key(*key));
         return if is_own && !line.starts_with(b"{\"log\":") { None } else { shipped(&fields) };
     }
@@ -77,11 +77,11 @@ fn shipped(fields: &Fields) -> Option<Unwrapped> {
     Some(Unwrapped { message, at, node: node(fields), unit: None, pid: None })
 }
 
-/// In which fields log shippers name a line's machine and, if that has no name, its pod.
+/// Fields in which log shippers store the host name or, as a fallback, the pod name.
 const NODE_FIELDS: [&str; 9] =
     ["host", "hostname", "node_name", "nodename", "node", "pod_node_name", "instance", "pod_name", "pod"];
 
-/// The machine that a shipped line comes from: it is named beside the line, or among its labels.
+/// The host of a shipped line, from its top-level fields or its labels.
 fn node(fields: &Fields) -> Option<String> {
     let groups = ["kubernetes", "labels", "fields"].iter().filter_map(|key| fields.get(*key)?.as_object());
     let places: Vec<&Fields> = std::iter::once(fields).chain(groups).collect();

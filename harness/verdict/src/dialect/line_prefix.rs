@@ -1,71 +1,80 @@
-//! What copying puts before every line of a log: line numbers (`cat -n`, an editor, a CI's page), a quote's `>`, an indentation. Text
-//! from a chat or a word processor also has non-breaking spaces.
+//! Removes the prefixes that copying adds to every line of a log: line numbers (`cat -n`, an editor, a CI web page),
+//! `>` quoting and indentation. Also replaces the non-breaking spaces that chat tools and word processors insert.
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use super::time;
 
-/// How much of a log is looked at, bytes.
+/// Size of the sample taken from the start of a log, in bytes.
 const SAMPLE_BYTES: u64 = 16 << 10;
-/// How many of its lines, and how many there have to be: fewer can look alike by chance.
+/// Maximum and minimum number of sampled lines. Fewer than the minimum can look alike by chance.
 const LINES_MAX: usize = 40;
 const LINES_MIN: usize = 3;
-/// Most layers that are taken off, as for a quote of a numbered log.
+/// Maximum number of layers removed. A quoted, numbered log has two.
 const LAYERS_MAX: usize = 3;
-/// How many lines may come before the first number, such as the command that has printed them.
+/// Maximum number of lines before the first numbered one, such as the command that printed the log.
 const LINES_BEFORE_MAX: usize = 3;
-/// The largest line number. Seconds since 1970 are larger.
+/// The largest line number. Unix timestamps are larger.
 const NUMBER_MAX: u64 = 99_999_999;
-/// Most lines that may be missing between two numbers.
+/// Maximum gap between consecutive line numbers.
 const GAP_MAX: u64 = 100;
-/// What stands between a line's number and its text, and how many lines have to show it: lists and times have some of these, too.
+/// Separators between a line number and the text, each with the number of lines that must use it. Some also occur in
+/// lists and times, and need more lines.
 const SEPARATORS: [(&str, usize); 8] =
     [(" | ", 3), (" |", 3), ("\t", 3), (": ", 10), (":", 10), (") ", 10), (" ", 10), ("", 3)];
 const NON_BREAKING_SPACE: &[u8] = "\u{a0}".as_bytes();
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// The longest piece of a line that is held, bytes.
+/// Maximum buffered part of a line, in bytes.
 const PIECE_BYTES: u64 = 64 << 10;
 
-/// Something that stands before every line.
+/// One prefix that every line has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Layer {
-    /// `>`, and a space where there is one.
+    /// `>` and an optional space.
     Quote,
-    /// A number that rises by one, and this separator.
+    /// An incrementing line number, followed by `separator`.
     Numbers { next: u64, separator: &'static str },
-    /// So many spaces or tabs.
+    /// This many spaces or tabs.
     Indent(usize),
 }
 
-/// What stands before the lines of a log, the outermost first.
+/// The prefixes of a log's lines, outermost first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Margin {
     layers: Vec<Layer>,
     has_non_breaking_spaces: bool,
 }
 
-/// The text of a log without its margin, and with ordinary spaces only. Where `text` fails, so does the result at the same place.
+/// Wraps `text` in a reader that strips the margin and replaces non-breaking spaces. Read errors are passed on at the
+/// position where they occurred.
 pub(crate) fn without_margin<'a>(mut text: impl Read + 'a) -> Box<dyn Read + 'a> {
     let mut start = Vec::new();
     let failed = text.by_ref().take(SAMPLE_BYTES).read_to_end(&mut start).err();
     let own = start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start);
-    let (margin, mark_bytes) = (Margin::of(own), start.len() - own.len());
+    let (margin, mark_bytes) = (Margin::detect(own), start.len() - own.len());
     let is_plain = margin == Margin::default();
     if !is_plain {
         start.drain(..mark_bytes);
     }
-    let whole = Cursor::new(start).chain(Failed(failed)).chain(text);
+    let whole = Cursor::new(start).chain(DeferredError(failed)).chain(text);
     if is_plain {
         return Box::new(whole);
     }
     let text = BufReader::new(whole);
-    Box::new(WithoutMargin { text, margin, piece: Vec::new(), given: 0, is_inside_line: false, failed: Failed(None) })
+    Box::new(WithoutMargin {
+        text,
+        margin,
+        piece: Vec::new(),
+        consumed: 0,
+        is_inside_line: false,
+        failed: DeferredError(None),
+    })
 }
 
-/// Fails once, if at all.
-struct Failed(Option<io::Error>);
+/// A reader that returns its error once, if it has one, and is otherwise empty.
+struct DeferredError(Option<io::Error>);
 
-impl Read for Failed {
+impl Read for DeferredError {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         self.0.take().map_or(Ok(0), Err)
     }
@@ -75,20 +84,20 @@ struct WithoutMargin<R> {
     text: BufReader<R>,
     margin: Margin,
     piece: Vec<u8>,
-    /// How much of the piece was handed out.
-    given: usize,
+    /// Bytes of `piece` already returned.
+    consumed: usize,
     is_inside_line: bool,
-    /// The error that came behind the piece.
-    failed: Failed,
+    /// The read error to return after `piece`.
+    failed: DeferredError,
 }
 
 impl<R: Read> Read for WithoutMargin<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.given == self.piece.len() {
+        while self.consumed == self.piece.len() {
             self.failed.read(buffer)?;
             self.piece.clear();
-            self.given = 0;
-            self.failed = Failed(self.text.by_ref().take(PIECE_BYTES).read_until(b'\n', &mut self.piece).err());
+            self.consumed = 0;
+            self.failed = DeferredError(self.text.by_ref().take(PIECE_BYTES).read_until(b'\n', &mut self.piece).err());
             if self.piece.is_empty() {
                 return self.failed.read(buffer);
             }
@@ -97,68 +106,68 @@ impl<R: Read> Read for WithoutMargin<R> {
                 self.piece = with_ordinary_spaces(&self.piece);
             }
             if begins_line {
-                self.given = self.piece.len() - self.margin.cut(&self.piece).len();
+                self.consumed = self.piece.len() - self.margin.strip(&self.piece).len();
             }
         }
-        let count = buffer.len().min(self.piece.len() - self.given);
-        buffer[..count].copy_from_slice(&self.piece[self.given..self.given + count]);
-        self.given += count;
+        let count = buffer.len().min(self.piece.len() - self.consumed);
+        buffer[..count].copy_from_slice(&self.piece[self.consumed..self.consumed + count]);
+        self.consumed += count;
         Ok(count)
     }
 }
 
 impl Margin {
-    /// Finds the margin of a log by its beginning.
-    fn of(start: &[u8]) -> Self {
+    /// Detects the margin from the start of a log.
+    fn detect(start: &[u8]) -> Self {
         let has_non_breaking_spaces = start.windows(2).any(|two| two == NON_BREAKING_SPACE);
         let mut margin = Self { layers: Vec::new(), has_non_breaking_spaces };
         let start = if has_non_breaking_spaces { with_ordinary_spaces(start) } else { start.to_vec() };
-        // The last line may be cut.
+        // The last line may be truncated.
         let end = start.iter().rposition(|&byte| byte == b'\n').unwrap_or(0);
         let lines = start[..end].split(|&byte| byte == b'\n').filter(|line| !is_blank(line));
         let mut lines: Vec<&[u8]> = lines.take(LINES_MAX).collect();
         while lines.len() >= LINES_MIN && margin.layers.len() < LAYERS_MAX {
-            let Some(layer) = Layer::of(&lines) else { break };
+            let Some(layer) = Layer::detect(&lines) else { break };
             margin.layers.push(layer);
             let mut layer = layer;
-            lines.iter_mut().for_each(|line| *line = layer.cut(line));
+            lines.iter_mut().for_each(|line| *line = layer.strip(line));
             lines.retain(|line| !is_blank(line));
         }
         margin
     }
 
-    fn cut<'l>(&mut self, line: &'l [u8]) -> &'l [u8] {
-        self.layers.iter_mut().fold(line, |line, layer| layer.cut(line))
+    fn strip<'l>(&mut self, line: &'l [u8]) -> &'l [u8] {
+        self.layers.iter_mut().fold(line, |line, layer| layer.strip(line))
     }
 }
 
 impl Layer {
-    /// What these lines begin with.
-    fn of(lines: &[&[u8]]) -> Option<Self> {
+    /// Detects the prefix that these lines share.
+    fn detect(lines: &[&[u8]]) -> Option<Self> {
         if lines.iter().all(|line| line.starts_with(b">")) {
             return Some(Self::Quote);
         }
-        let numbers = SEPARATORS.iter().find_map(|&(separator, lines_min)| numbers_of(lines, separator, lines_min));
-        let indent = || lines.iter().map(|line| blanks(line)).min().filter(|blanks| *blanks > 0).map(Self::Indent);
+        let numbers = SEPARATORS.iter().find_map(|&(separator, lines_min)| detect_numbers(lines, separator, lines_min));
+        let indent = || lines.iter().map(|line| indent_width(line)).min().filter(|width| *width > 0).map(Self::Indent);
         numbers.or_else(indent)
     }
 
-    /// A line without this layer; the same line where it does not have it.
-    fn cut<'l>(&mut self, line: &'l [u8]) -> &'l [u8] {
+    /// Strips this layer from a line, or returns the line unchanged if it lacks the layer.
+    fn strip<'l>(&mut self, line: &'l [u8]) -> &'l [u8] {
         match self {
             Self::Quote => match line.strip_prefix(b">") {
                 Some(rest) => rest.strip_prefix(b" ").unwrap_or(rest),
                 None => line,
             },
             Self::Numbers { next, separator } => {
-                if let Some(rest) = behind(line, *next, separator) {
+                if let Some(rest) = after_number(line, *next, separator) {
                     *next += 1;
                     return rest;
                 }
                 // Lines may be missing, or another piece of a log follows.
-                let Some((number, rest)) = numbered(line) else { return line };
-                let goes_on = number == 1 || number > *next && number - *next <= GAP_MAX;
-                match behind_separator(rest, separator).filter(|_| goes_on && (!separator.is_empty() || is_text(rest)))
+                let Some((number, rest)) = split_number(line) else { return line };
+                let continues = number == 1 || number > *next && number - *next <= GAP_MAX;
+                match after_separator(rest, separator).filter(|_| continues && (!separator.is_empty() || is_text(rest)))
                 {
                     Some(rest) => {
                         *next = number + 1;
@@ -167,57 +176,57 @@ impl Layer {
                     None => line,
                 }
             }
-            Self::Indent(most) => {
-                if blanks(line) < *most && !is_blank(line) {
-                    // So it was the lines' own, and the first ones were alike by chance.
-                    *most = 0;
+            Self::Indent(width) => {
+                if indent_width(line) < *width && !is_blank(line) {
+                    // The indentation is part of the content: the first lines only shared it by chance.
+                    *width = 0;
                 }
-                &line[blanks(line).min(*most)..]
+                &line[indent_width(line).min(*width)..]
             }
         }
     }
 }
 
-/// Line numbers with this separator, where most lines have them. Some may have been broken, and have no number of their own.
-fn numbers_of(lines: &[&[u8]], separator: &'static str, lines_min: usize) -> Option<Layer> {
+/// Detects line numbers with this separator. Only most lines need one, since continuations of wrapped lines have none.
+fn detect_numbers(lines: &[&[u8]], separator: &'static str, lines_min: usize) -> Option<Layer> {
     let number_of = |line: &&[u8]| {
-        let (number, rest) = numbered(line)?;
-        behind_separator(rest, separator).map(|_| number)
+        let (number, rest) = split_number(line)?;
+        after_separator(rest, separator).map(|_| number)
     };
-    // The first line of a page may be `12026-11-21T02:44:00Z`.
-    let is_of_page = separator.is_empty() && behind(lines[0], 1, "").is_some_and(is_text);
+    // On a CI web page, the first line may be `12026-11-21T02:44:00Z`.
+    let is_of_page = separator.is_empty() && after_number(lines[0], 1, "").is_some_and(is_text);
     let first = if is_of_page { 1 } else { lines.iter().take(LINES_BEFORE_MAX + 1).find_map(number_of)? };
     let (mut next, mut count) = (first, 0);
     for line in lines {
-        let Some(rest) = behind(line, next, separator) else { continue };
+        let Some(rest) = after_number(line, next, separator) else { continue };
         next += 1;
-        // Else `1/3` and `02:44` would be lines with a number, too.
+        // Otherwise `1/3` and `02:44` would count as numbered lines.
         count += usize::from(!matches!(separator, "" | ":") || is_text(rest) || is_blank(rest));
     }
     (count >= lines_min && count * 4 >= lines.len() * 3).then_some(Layer::Numbers { next: first, separator })
 }
 
-/// What follows this number and its separator; `None` where the line does not begin with them.
-fn behind<'l>(line: &'l [u8], number: u64, separator: &str) -> Option<&'l [u8]> {
+/// Strips this number and separator, or returns `None` if the line does not start with them.
+fn after_number<'l>(line: &'l [u8], number: u64, separator: &str) -> Option<&'l [u8]> {
     let rest = line.trim_ascii_start().strip_prefix(number.to_string().as_bytes())?;
-    behind_separator(rest, separator)
+    after_separator(rest, separator)
 }
 
-fn behind_separator<'l>(rest: &'l [u8], separator: &str) -> Option<&'l [u8]> {
+fn after_separator<'l>(rest: &'l [u8], separator: &str) -> Option<&'l [u8]> {
     // Nothing follows the number of an empty line, not even a space.
     let is_empty = || rest.trim_ascii() == separator.trim().as_bytes();
     rest.strip_prefix(separator.as_bytes()).or_else(|| is_empty().then(|| &rest[rest.trim_ascii_end().len()..]))
 }
 
-/// The number that a line begins with, behind spaces, and what follows it.
-fn numbered(line: &[u8]) -> Option<(u64, &[u8])> {
+/// Splits a line into its leading number and the rest, ignoring leading spaces.
+fn split_number(line: &[u8]) -> Option<(u64, &[u8])> {
     let line = line.trim_ascii_start();
     let digits = line.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let number = std::str::from_utf8(&line[..digits]).ok()?.parse().ok()?;
     (number <= NUMBER_MAX).then_some((number, &line[digits..]))
 }
 
-/// Whether this begins as a line of its own: with a letter, a date, or the bracket of a time or a level.
+/// Whether this looks like the start of a line: a letter, a date, or the bracket of a time or level.
 fn is_text(rest: &[u8]) -> bool {
     rest.first().is_some_and(|byte| byte.is_ascii_alphabetic() || *byte == b'[') || time::full(rest).is_some()
 }
@@ -226,7 +235,7 @@ fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty()
 }
 
-fn blanks(line: &[u8]) -> usize {
+fn indent_width(line: &[u8]) -> usize {
     line.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count()
 }
 
@@ -260,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn what_copying_has_put_before_every_line_comes_off() {
+    fn copied_line_prefixes_are_stripped() {
         assert_eq!(read(LOG), LOG);
         let long = format!("{LOG}\n").repeat(4);
         for separator in [" | ", "\t", ": ", ") ", " "] {
@@ -273,14 +282,14 @@ mod tests {
         let quoted: Vec<String> = numbered_log(LOG, "\t").lines().map(|line| format!("> {line}")).collect();
         assert_eq!(read(&quoted.join("\n")), LOG);
         assert_eq!(read(&LOG.replace(' ', "\u{a0}")), LOG);
-        // A CI's page puts nothing behind the number.
+        // A CI web page has no separator after the number.
         assert_eq!(read("8Sun, a\n9Sun, b\n10Sun, c\n112 of 3\n12d"), "Sun, a\nSun, b\nSun, c\n2 of 3\nd");
         let date = "2026-11-21T02:44:00Z a\n";
         assert_eq!(read(&(1..5).map(|number| format!("{number}{date}")).collect::<String>()), date.repeat(4));
     }
 
     #[test]
-    fn numbers_may_begin_late_leave_lines_out_and_begin_again() {
+    fn line_numbers_may_start_late_skip_and_restart() {
         let many = |line: &dyn Fn(u32) -> String| (1..=40).map(line).collect::<String>();
         let copied = many(&|number| format!("{number}\ta\n"));
         let copied = format!("\u{feff}$ cat -n a b\n{copied}broken\n49\tb\n50\tc\n1\td\n2\te");
@@ -288,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lines_have_of_their_own_stays() {
+    fn content_that_resembles_a_prefix_is_kept() {
         for own in [
             "1 a\n2 b\n3 c\n",
             "1\ta\n2\tb\n",
@@ -302,14 +311,14 @@ mod tests {
         }
         let times: String = (1..20).map(|hour| format!("{hour:02}:00:00 a\n")).collect();
         assert_eq!(read(&times), times);
-        // The first lines are alike by chance: nothing is taken off those that follow.
+        // The first lines share an indent by chance, so later lines must keep theirs.
         let built = format!("{}Error: it failed:\n  server-2: no answer\n", "   Compiling a\n".repeat(50));
         assert!(read(&built).ends_with("Error: it failed:\n  server-2: no answer\n"));
     }
 
     #[test]
-    fn a_reader_that_fails_does_so_behind_what_it_had() {
-        let failing = || Cursor::new(b"1\ta\n2\tb\n3\tc\n4\td").chain(Failed(Some(io::Error::other("gone"))));
+    fn read_error_follows_the_data_read_before_it() {
+        let failing = || Cursor::new(b"1\ta\n2\tb\n3\tc\n4\td").chain(DeferredError(Some(io::Error::other("gone"))));
         let mut out = Vec::new();
         assert_eq!(without_margin(failing()).read_to_end(&mut out).unwrap_err().to_string(), "gone");
         assert_eq!(out, b"a\nb\nc\nd");

@@ -1,7 +1,8 @@
-//! The dialects of log lines: how programs print, and what journald, containers and CI systems wrap around their lines.
+//! Log line dialects: the formats that programs print, and the wrappers that journald, containers and CI systems add.
 //!
-//! Wrappers come off one after the other, outermost first ([`text_wrapper`], [`json_wrapper`], [`ansi`]); what is left is a program's own
-//! line, whose kind and level [`program`] tells. Nothing here fails: where no dialect fits, the whole line is the message.
+//! Wrappers are removed one by one, outermost first ([`text_wrapper`], [`json_wrapper`], [`ansi`]). What remains is the
+//! program's own line, from which [`program`] detects the kind and level. Nothing here fails: if no dialect fits, the
+//! whole line is the message.
 
 pub mod ansi;
 pub mod goroutine_dump;

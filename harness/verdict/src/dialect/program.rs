@@ -1,4 +1,4 @@
-//! What a program's own line tells about itself: its kind, its level, its time.
+//! Detects the source kind, level and timestamp of an unwrapped line.
 
 use jiff::Timestamp;
 
@@ -6,18 +6,18 @@ use super::time;
 use crate::evidence::SourceKind;
 use crate::line::Level;
 
-/// What a line says about itself.
+/// The metadata in a program's own line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Own {
-    /// The program, where the form of the line gives it away.
+    /// The program, if the format of the line identifies it.
     pub kind: Option<SourceKind>,
     /// The level.
     pub level: Option<Level>,
-    /// The time it prints.
+    /// The timestamp in the line.
     pub at: Option<Timestamp>,
     /// Whether that time has a year.
     pub has_year: bool,
-    /// How far its clock is ahead of UTC, seconds, where the zone was printed.
+    /// UTC offset in seconds, if the zone was printed.
     pub zone_s: Option<i64>,
 }
 
@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_tell_themselves() {
+    fn programs_are_detected_by_line_format() {
         let cases: [(&str, Option<SourceKind>, Option<Level>, bool); 10] = [
             (
                 "F1121 02:44:00.872970       1 server.go:205] leaderelection lost",

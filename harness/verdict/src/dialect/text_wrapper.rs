@@ -5,27 +5,29 @@ use jiff::Timestamp;
 use super::{program as own, time};
 use crate::scan::is_node_name;
 
-/// Most wrappers taken off one line.
+/// Maximum number of wrappers removed from a line.
 const WRAPPERS_MAX: usize = 8;
-/// Longest path of a file that grep names, bytes.
+/// Maximum length of a path in a grep prefix, in bytes.
 const PATH_BYTES_MAX: usize = 512;
-/// Longest host, program or container name, bytes.
+/// Maximum length of a host, program or container name, in bytes.
 const NAME_BYTES_MAX: usize = 128;
 
-/// What the wrappers of a line say.
+/// The metadata in the wrappers of a line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Head<'a> {
-    /// Outermost time that is not a CI's: a CI stamps lines when it shows them, which may be long after they were said.
+    /// The outermost timestamp, preferring any over that of a CI system. A CI system stamps lines when it displays
+    /// them, which may be long after they were logged.
     pub at: Option<Timestamp>,
     /// Whether that time was printed with a year.
     pub has_year: bool,
-    /// How far its clock is ahead of UTC, seconds, where the zone was printed.
+    /// UTC offset in seconds, if the zone was printed.
     pub zone_s: Option<i64>,
-    /// Whether a CI's time is the only one.
+    /// Whether the only timestamp is that of a CI system.
     pub of_ci: bool,
-    /// The CI, or a run of the harness, marked the line as an error.
+    /// Whether a CI system or a harness run marked the line as an error.
     pub marked_error: bool,
-    /// Nothing in it is news: the CI shows a command that it is about to run, or a run of the harness a failure that it expects.
+    /// Whether the line is not evidence: a command that a CI system echoes before running it, or a failure that a
+    /// harness run expects.
     pub ignored: bool,
     /// Whether the time counts from boot.
     pub since_boot: bool,
@@ -41,7 +43,7 @@ pub struct Head<'a> {
     pub build: bool,
 }
 
-/// Takes the wrappers off; gives what they say and the rest.
+/// Removes the wrappers. Returns their metadata and the remaining text.
 #[must_use]
 pub fn peel(text: &[u8], year: i16) -> (Head<'_>, &[u8]) {
     let mut head = Head::default();
@@ -69,20 +71,20 @@ fn peel_one<'a>(text: &'a [u8], head: &mut Head<'a>, year: i16) -> Option<&'a [u
         .or_else(|| stern(text, head, year))
 }
 
-/// Whether a line of a known form begins here. Many messages begin like what grep puts before a line, too.
+/// Whether `text` starts with a line in a known format. Needed because many messages start like a grep prefix.
 fn is_known_form(text: &[u8], year: i16) -> bool {
     is_logged(text, year)
         || own::read(text, year).kind.is_some()
         || peel_printed(text, &mut Head::default(), year).is_some()
 }
 
-/// Whether a line begins here in a form that only programs log.
+/// Whether `text` starts in a format that only program logs use.
 fn is_logged(text: &[u8], year: i16) -> bool {
     own::read(text, year).level.is_some() || [&b"panic: "[..], b"{\""].iter().any(|start| text.starts_with(start))
 }
 
-/// stern's `POD CONTAINER `, behind which `stern -t` puts a time. The names of nearly all pods have a hyphen, and so have the
-/// first words of many a sentence: `smoke-test failed curl: …`.
+/// Strips stern's `POD CONTAINER `, after which `stern -t` adds a timestamp. Nearly all pod names contain a hyphen, but
+/// so does the first word of many messages: `smoke-test failed curl: …`.
 fn stern<'a>(text: &'a [u8], head: &mut Head<'a>, year: i16) -> Option<&'a [u8]> {
     let (pod, rest) = token(text);
     let (container, rest) = token(rest);
@@ -98,8 +100,8 @@ fn stern<'a>(text: &'a [u8], head: &mut Head<'a>, year: i16) -> Option<&'a [u8]>
     })
 }
 
-/// `because: `, by which a run of the harness tells the cause of its failure: mostly what a program has printed. Behind
-/// `as expected: ` it tells a failure that its scenario expects.
+/// Strips `because: `, with which a harness run introduces the cause of its failure, usually a program's output.
+/// `as expected: ` introduces a failure that the scenario expects.
 fn cause<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     let text = text.trim_ascii_start();
     let expected = text.strip_prefix(b"as expected: ");
@@ -109,8 +111,8 @@ fn cause<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// `PATH:` or `PATH:LINE:` (`grep -H`, `rg`), `PATH:LINE:COLUMN:` (`rg --vimgrep`). Many messages begin like this, too, so
-/// it is taken off only where a line of a known form follows.
+/// `PATH:` or `PATH:LINE:` (`grep -H`, `rg`), `PATH:LINE:COLUMN:` (`rg --vimgrep`). Many messages also start like this,
+/// so it is only stripped if a line in a known format follows.
 fn grep<'a>(text: &'a [u8], head: &mut Head<'a>, year: i16) -> Option<&'a [u8]> {
     let end = text.iter().take(PATH_BYTES_MAX).position(|b| matches!(b, b':' | b' ' | b'\t' | b'"'))?;
     let (path, mut rest) = (&text[..end], text[end..].strip_prefix(b":")?);
@@ -154,14 +156,14 @@ fn peel_printed<'a>(text: &'a [u8], head: &mut Head<'a>, year: i16) -> Option<&'
     }
 }
 
-/// Syslog's `<14>`, and all of RFC 5424's head where a version follows it.
+/// Syslog's `<14>`, and the whole RFC 5424 header if a version follows.
 fn priority<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     let end = text.iter().take(5).position(|&b| b == b'>')?;
     let rest = (end > 1 && text[1..end].iter().all(u8::is_ascii_digit)).then(|| &text[end + 1..])?;
     Some(rest.strip_prefix(b"1 ").and_then(|fields| rfc5424(fields, head)).unwrap_or(rest))
 }
 
-/// `TIME HOST PROGRAM PID ID DATA message`; what is not known is `-`.
+/// `TIME HOST PROGRAM PID ID DATA message`; unknown fields are `-`.
 fn rfc5424<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     let stamp = time::full(text)?;
     let (host, rest) = token(stamp.rest.strip_prefix(b" ")?);
@@ -226,7 +228,7 @@ fn bracketed_time<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
         return Some(rest);
     }
     if let Some(at) = time::since_boot(inside) {
-        // A CI's time is replaced: a job that prints dmesg stamps all of it with one time.
+        // Override a CI timestamp: a job that prints dmesg gives every line the same one.
         if head.at.is_none() || head.of_ci {
             head.at = Some(at);
             head.since_boot = true;
@@ -246,8 +248,8 @@ fn bracketed_time<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// `02:44:00  `, what Jenkins puts before a line unless told otherwise. It is dropped: a time without a date cannot be
-/// compared with others.
+/// `02:44:00  `, the default prefix of Jenkins. It is dropped because a time without a date cannot be compared with
+/// others.
 fn jenkins_clock(text: &[u8]) -> Option<&[u8]> {
     let (clock, rest) = text.split_at_checked(8)?;
     let like =
@@ -264,8 +266,8 @@ fn buildkit<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// What marks a line of a CI job: `##[error]` in what Azure Pipelines and GitHub Actions show, `::error file=x::` as the
-/// job printed it.
+/// CI log annotations: `##[error]` as Azure Pipelines and GitHub Actions display it, or `::error file=x::` as the job
+/// printed it.
 fn workflow_command<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     const MARKS: [&[u8]; 6] = [b"error", b"warning", b"notice", b"debug", b"command", b"group"];
     let marked = |rest: &[u8]| MARKS.iter().any(|mark| rest.starts_with(mark));
@@ -282,15 +284,15 @@ fn workflow_command<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]>
     Some(&rest[end + 2..])
 }
 
-/// GitLab's `01O `: the number of the stream, `O` for output or `E` for errors, and `+` where the line continues the one
-/// before it.
+/// GitLab's `01O `: the stream number, `O` for output or `E` for errors, and `+` if the line continues the previous
+/// one.
 fn gitlab_stream(text: &[u8]) -> Option<&[u8]> {
     let (mark, rest) = text.split_at_checked(4)?;
     let is_mark = mark[..2].iter().all(u8::is_ascii_hexdigit) && b"OE".contains(&mark[2]) && b" +".contains(&mark[3]);
     is_mark.then_some(rest)
 }
 
-/// GitLab's `section_start:1795228957:NAME\r`, which stands before the first line of a section.
+/// GitLab's `section_start:1795228957:NAME\r`, which precedes the first line of a section.
 fn gitlab_section(text: &[u8]) -> Option<&[u8]> {
     let rest =
         text.strip_prefix(b"section_").filter(|rest| rest.starts_with(b"start:") || rest.starts_with(b"end:"))?;
@@ -342,7 +344,7 @@ fn dated<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
             set_time(head, &stamp);
             Some(rest)
         }
-        // No host or program is named: the time is a CI's, or is treated like one.
+        // Without a host or program, treat the timestamp as that of a CI system.
         None => {
             set_ci_time(head, &stamp);
             Some(rest)
@@ -358,7 +360,7 @@ fn short_unix<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     Some(rest)
 }
 
-/// `1795229040500<TAB>2026-11-21T02:44:00.500Z<TAB>`, what Grafana puts before each line of a download.
+/// `1795229040500<TAB>2026-11-21T02:44:00.500Z<TAB>`, the line prefix of a Grafana export.
 fn grafana_columns<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     let stamp = time::full(skip_digits(text)?.strip_prefix(b"\t")?)?;
     let rest = stamp.rest.strip_prefix(b"\t")?;
@@ -386,7 +388,7 @@ fn syslog<'a>(text: &'a [u8], head: &mut Head<'a>, year: i16) -> Option<&'a [u8]
     Some(host_and_program(stamp.rest, head, false).unwrap_or(stamp.rest))
 }
 
-/// Words that stand before a colon and are no program.
+/// Words that precede a colon but are not program names.
 const NOT_PROGRAMS: [&[u8]; 10] =
     [b"panic", b"fatal", b"error", b"warning", b"Error", b"Warning", b"Fatal", b"FATAL", b"ERROR", b"INFO"];
 
@@ -471,7 +473,7 @@ fn named<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     None
 }
 
-/// The line behind the columns `job<TAB>step<TAB>` of `gh run view --log`.
+/// The text after the `job<TAB>step<TAB>` columns of `gh run view --log`.
 pub(crate) fn github_columns(text: &[u8]) -> Option<&[u8]> {
     let first = text.iter().take(NAME_BYTES_MAX).position(|&b| b == b'\t')?;
     let second = text[first + 1..].iter().take(NAME_BYTES_MAX).position(|&b| b == b'\t')?;
@@ -480,7 +482,8 @@ pub(crate) fn github_columns(text: &[u8]) -> Option<&[u8]> {
     time::full(rest).map(|_| rest)
 }
 
-/// `k3s[632]: ` or `server-1 k3s[632]: ` without a date, as the NixOS driver shows the console and people cut journals.
+/// `k3s[632]: ` or `server-1 k3s[632]: ` without a date, as in the NixOS driver's console output and in hand-trimmed
+/// journals.
 fn program_with_pid<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
     let (first, rest) = token(text);
     if let Some((name, pid @ Some(_))) = program(first) {

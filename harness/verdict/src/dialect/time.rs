@@ -1,4 +1,4 @@
-//! Reads time stamps in the formats that logs have.
+//! Parses the timestamp formats found in logs.
 //!
 //! Formats: RFC 3339 and its short-iso cousins, syslog (`Nov 21 02:44:00`, localised month names), `2026-11-21 02:44:00`,
 //! `2026/11/21 02:44:00`, klog (`1121 02:44:00.872970`), seconds since boot (`59.380000`), `dmesg -T`. A time without a year
@@ -9,17 +9,17 @@ use jiff::Timestamp;
 /// A time stamp at the start of a text, and what follows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp<'a> {
-    /// The time; `None` where the text has the form of a time stamp but cannot be converted (an unknown month's name).
+    /// The time, or `None` if the text looks like a timestamp but cannot be converted (an unknown month name).
     pub at: Option<Timestamp>,
     /// Whether the year was printed.
     pub has_year: bool,
-    /// How far its clock is ahead of UTC, seconds, where the zone was printed.
+    /// UTC offset in seconds, if the zone was printed.
     pub zone_s: Option<i64>,
     /// The rest of the text.
     pub rest: &'a [u8],
 }
 
-/// Year of lines that do not print one, until a line of the same log does.
+/// The year assumed for lines without one, until a line of the same log provides it.
 pub const YEAR_UNKNOWN: i16 = 2000;
 
 /// Reads `count` digits.
@@ -124,8 +124,8 @@ pub fn full(text: &[u8]) -> Option<Stamp<'_>> {
     Some(Stamp { at: timestamp(year, month, day, nanos, zone_s), has_year: true, zone_s: printed, rest })
 }
 
-/// Month names in English and other languages that journald is often set to. Time stamps with other names are taken off a
-/// line, too, but give no time.
+/// Month names in English and other common journald locales. Timestamps with other names are still stripped, but yield
+/// no time.
 const MONTHS: [&[&str]; 12] = [
     &["jan", "ene", "janv", "gen", "janu"],
     &["feb", "fev", "f\u{e9}vr", "fevr"],
@@ -180,7 +180,7 @@ pub fn syslog(text: &[u8], year: i16) -> Option<Stamp<'_>> {
     };
     let (nanos, rest) = clock(literal(rest, b' ')?)?;
     let rest = literal(rest, b' ').or_else(|| rest.is_empty().then_some(rest))?;
-    // An unknown month's name still makes a time stamp when it is letters, not a word of a sentence with digits in it.
+    // Accept an unknown month name if it consists of letters. A word with digits belongs to a message.
     if month.is_none() && !first.iter().all(|b| b.is_ascii_alphabetic() || *b >= 0x80 || *b == b'.') {
         return None;
     }
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_time_stays_text() {
+    fn non_timestamps_are_not_parsed() {
         assert_eq!(full(b"2026-11-21"), None);
         assert_eq!(syslog(b"Node 1 is not ready", 2026), None);
         assert_eq!(since_boot(b"<0>"), None);

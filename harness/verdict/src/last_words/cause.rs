@@ -1,11 +1,11 @@
-//! Chooses the line that names the cause of a failure. Lines that only tell that a wait ran out, that something was rolled
-//! back, or how many tests failed rank behind the line that explains them. Of several errors in a row the first one is
-//! chosen: the next ones tell what the program could not do because of it.
+//! Chooses the line that names the cause of a failure. Lines that only report a timeout, a rollback or a count of
+//! failed tests rank below the line that explains them. Of several consecutive errors the first is chosen, since the
+//! rest are its consequences.
 
 use super::LoggedLine;
 use super::weight::Weight;
 
-/// Words of lines that tell what followed from a failure before them.
+/// Phrases that mark a line as the consequence of an earlier failure.
 const CONSEQUENCES: [&str; 21] = [
     "… while ",
     "FAILED - RETRYING",
@@ -30,7 +30,7 @@ const CONSEQUENCES: [&str; 21] = [
     "Reporting job state",
 ];
 
-/// Words of a wait that ran out. Such a line names what was waited for, but seldom why it did not come.
+/// Phrases of a wait that timed out. Such a line names what was awaited, but seldom why it did not happen.
 const WAITS: [&str; 9] = [
     "imed out waiting",
     "imed out after",
@@ -43,7 +43,7 @@ const WAITS: [&str; 9] = [
     "not ready after",
 ];
 
-/// Words by which a program tells its reader what to change: it knows the cause.
+/// Phrases with which a program suggests a fix, which implies that it knows the cause.
 const ADVICE: [&str; 10] = [
     "make sure",
     "ake sure that",
@@ -63,54 +63,59 @@ fn score(line: &LoggedLine) -> u32 {
     let base: u32 = match line.weight {
         Weight::Fatal => 40,
         // The errors of a cluster's components are many, and most are temporary.
-        Weight::Error if line.of_component => 24,
+        Weight::Error if line.from_component => 24,
         Weight::Error => 30,
-        Weight::Words => 20,
-        Weight::Place => 16,
+        Weight::Keywords => 20,
+        Weight::SourceLocation => 16,
         Weight::Generic => 6,
         Weight::Warning | Weight::Plain | Weight::Noise => return 0,
     };
     let is_wait = has(&WAITS);
-    let back = if has(&CONSEQUENCES) { 25 } else { u32::from(is_wait) * 12 };
-    let advises = u32::from(!is_wait && line.weight >= Weight::Words && has(&ADVICE)) * 6;
-    // A consequence still tells more than the count of what failed.
-    let least = if line.weight.is_own_failure() { 7 } else { 1 };
-    (base + advises).saturating_sub(back).max(least)
+    let penalty = if has(&CONSEQUENCES) { 25 } else { u32::from(is_wait) * 12 };
+    let advice_bonus = u32::from(!is_wait && line.weight >= Weight::Keywords && has(&ADVICE)) * 6;
+    // A consequence is still more informative than a count of failures.
+    let min_score = if line.weight.is_own_failure() { 7 } else { 1 };
+    (base + advice_bonus).saturating_sub(penalty).max(min_score)
 }
 
-/// Errors at most so many lines apart are in a row.
-const ROW_LINES_MAX: u64 = 12;
+/// Errors at most this many lines apart count as consecutive.
+const CONSECUTIVE_GAP_MAX: u64 = 12;
 
-/// Whole messages of waits that ran out without telling what they waited for.
+/// Complete timeout messages that do not say what was awaited.
 const BARE_WAITS: [&str; 5] =
     ["context deadline exceeded", "timed out waiting for the condition", "timed out", "timeout", "i/o timeout"];
 
 /// The line that names the cause.
 pub(super) fn of(lines: &[LoggedLine]) -> Option<&LoggedLine> {
     let scored = lines.iter().enumerate().map(|(index, line)| (score(line), line.line, index));
-    // The last one among equals: what failed earlier may have passed.
+    // Ties go to the last line: an earlier failure may have been transient.
     let (.., best) = scored.filter(|(score, ..)| *score > 0).max()?;
     if is_bare_wait(&lines[best].text) {
         let is_wait = |line: &&LoggedLine| WAITS.iter().any(|word| line.text.contains(word));
         return lines[..best].iter().rev().find(is_wait).or(Some(&lines[best]));
     }
-    let in_row = |first: &LoggedLine, next: &LoggedLine| {
+    let are_consecutive = |first: &LoggedLine, next: &LoggedLine| {
         // A test logs what it does before it says why it fails.
-        let is_log = first.weight == Weight::Place;
-        first.weight == next.weight && !is_log && !first.of_component && first.line.abs_diff(next.line) <= ROW_LINES_MAX
+        let is_log = first.weight == Weight::SourceLocation;
+        first.weight == next.weight
+            && !is_log
+            && !first.from_component
+            && first.line.abs_diff(next.line) <= CONSECUTIVE_GAP_MAX
     };
-    let before = (0..best).rev().take_while(|&at| in_row(&lines[at], &lines[at + 1]));
+    let before = (0..best).rev().take_while(|&at| are_consecutive(&lines[at], &lines[at + 1]));
     let explains = |line: &LoggedLine| !CONSEQUENCES.iter().any(|word| line.text.contains(word));
     let first = before.filter(|&at| explains(&lines[at])).last().unwrap_or(best);
     Some(&lines[first])
 }
 
-/// What a wait says that was given up, whatever it waited for.
-const GIVEN_UP: [&str; 3] = ["timed out waiting for the condition", "context deadline exceeded", "DeadlineExceeded"];
+/// Generic timeout messages, which are the same for any wait.
+const GENERIC_TIMEOUTS: [&str; 3] =
+    ["timed out waiting for the condition", "context deadline exceeded", "DeadlineExceeded"];
 
-/// Whether an error names a cause of its own. Messages such as `timed out waiting for the condition` end many different failures.
+/// Whether an error names a specific cause. Messages such as `timed out waiting for the condition` end many different
+/// failures.
 pub(super) fn explains(text: &str) -> bool {
-    !is_bare_wait(text) && !CONSEQUENCES.iter().chain(&GIVEN_UP).any(|words| text.contains(words))
+    !is_bare_wait(text) && !CONSEQUENCES.iter().chain(&GENERIC_TIMEOUTS).any(|words| text.contains(words))
 }
 
 fn is_bare_wait(text: &str) -> bool {
@@ -124,8 +129,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cause_comes_before_what_followed_from_it() {
-        let said = |line: u64, weight: Weight, text: &str| LoggedLine {
+    fn cause_outranks_its_consequences() {
+        let logged = |line: u64, weight: Weight, text: &str| LoggedLine {
             line,
             weight,
             text: text.to_owned(),
@@ -133,51 +138,51 @@ mod tests {
         };
         for (cause, others) in [
             (
-                said(1, Weight::Error, "ERRO[0026] Failed waiting for log message 'Wrote kubeconfig' from node 'b'"),
+                logged(1, Weight::Error, "ERRO[0026] Failed waiting for log message 'Wrote kubeconfig' from node 'b'"),
                 vec![
-                    said(2, Weight::Error, "ERRO[0026] Failed to inspect container 'b'"),
-                    said(3, Weight::Error, "ERRO[0026] Failed to create node"),
-                    said(4, Weight::Error, "ERRO[0026] Failed to create cluster >>> Rolling Back"),
+                    logged(2, Weight::Error, "ERRO[0026] Failed to inspect container 'b'"),
+                    logged(3, Weight::Error, "ERRO[0026] Failed to create node"),
+                    logged(4, Weight::Error, "ERRO[0026] Failed to create cluster >>> Rolling Back"),
                 ],
             ),
             (
-                said(1, Weight::Plain, "waiting for etcd to be healthy: expected 0 nodes, got 1"),
-                vec![said(2, Weight::Words, "context deadline exceeded")],
+                logged(1, Weight::Plain, "waiting for etcd to be healthy: expected 0 nodes, got 1"),
+                vec![logged(2, Weight::Keywords, "context deadline exceeded")],
             ),
             (
-                said(1, Weight::Error, "ERRO[0012] Failed to start server: mounting meminfo: not a directory"),
+                logged(1, Weight::Error, "ERRO[0012] Failed to start server: mounting meminfo: not a directory"),
                 vec![
-                    said(2, Weight::Error, "ERRO[0012] Failed to create cluster >>> Rolling Back"),
-                    said(3, Weight::Generic, "ERROR: Job failed: exit code 1"),
+                    logged(2, Weight::Error, "ERRO[0012] Failed to create cluster >>> Rolling Back"),
+                    logged(3, Weight::Generic, "ERROR: Job failed: exit code 1"),
                 ],
             ),
             (
-                said(1, Weight::Words, "no suitable address found, please make sure that the subnets are set"),
+                logged(1, Weight::Keywords, "no suitable address found, please make sure that the subnets are set"),
                 vec![
-                    said(2, Weight::Words, "controller failed: timeout"),
-                    said(3, Weight::Error, "healthcheck error: rpc error: code = DeadlineExceeded"),
+                    logged(2, Weight::Keywords, "controller failed: timeout"),
+                    logged(3, Weight::Error, "healthcheck error: rpc error: code = DeadlineExceeded"),
                 ],
             ),
             (
-                said(2, Weight::Place, "vlan.go:69: no address on bond0.200"),
+                logged(2, Weight::SourceLocation, "vlan.go:69: no address on bond0.200"),
                 vec![
-                    said(1, Weight::Place, "vlan.go:31: bond0 has two legs"),
-                    said(3, Weight::Words, "test suite failed"),
+                    logged(1, Weight::SourceLocation, "vlan.go:31: bond0 has two legs"),
+                    logged(3, Weight::Keywords, "test suite failed"),
                 ],
             ),
             (
-                said(1, Weight::Error, "dial tcp 10.0.0.3:5432: password authentication failed"),
-                vec![said(2, Weight::Error, "error: giving up after 600 s")],
+                logged(1, Weight::Error, "dial tcp 10.0.0.3:5432: password authentication failed"),
+                vec![logged(2, Weight::Error, "error: giving up after 600 s")],
             ),
             (
-                said(3, Weight::Fatal, "level=fatal msg=\"no default routes found\""),
-                vec![said(1, Weight::Error, "Error: the mirror did not answer")],
+                logged(3, Weight::Fatal, "level=fatal msg=\"no default routes found\""),
+                vec![logged(1, Weight::Error, "Error: the mirror did not answer")],
             ),
         ] {
             let mut all: Vec<LoggedLine> = others.into_iter().chain([cause.clone()]).collect();
-            all.sort_by_key(|said| said.line);
+            all.sort_by_key(|logged| logged.line);
             assert_eq!(of(&all), Some(&cause));
         }
-        assert_eq!(of(&[said(1, Weight::Plain, "all is well")]), None);
+        assert_eq!(of(&[logged(1, Weight::Plain, "all is well")]), None);
     }
 }

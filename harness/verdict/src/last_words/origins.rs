@@ -1,9 +1,9 @@
-//! Tells which programs and machines the lines of a log come from, and which other logs would tell more.
+//! Detects which programs and machines the lines of a log come from, and suggests other logs to fetch.
 
 use crate::evidence::SourceKind;
 use crate::line::Line;
 
-/// The sides that a log has lines of: programs and machines that each see only a part of a failure.
+/// The programs and machines that appear in a log. Each sees only part of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct LogOrigins {
     /// kubectl, ansible, terraform or a test, which see the cluster from outside.
@@ -14,7 +14,7 @@ pub(crate) struct LogOrigins {
     pub(crate) agent: bool,
     /// systemd.
     pub(crate) systemd: bool,
-    /// A tool that makes VMs.
+    /// A tool that creates VMs.
     pub(crate) vm_tool: bool,
     /// RKE2 instead of k3s.
     pub(crate) rke2: bool,
@@ -24,9 +24,9 @@ pub(crate) struct LogOrigins {
     pub(crate) talos: bool,
     /// Pods in a state such as `CrashLoopBackOff` or `Pending`.
     pub(crate) pods: bool,
-    /// Pods that ran and ended: only these have logs of the time before.
+    /// Pods that ran and exited. Only these have logs of a previous container.
     pub(crate) pods_crashed: bool,
-    /// What `kubectl describe` says of pods.
+    /// Output of `kubectl describe` for pods.
     pub(crate) pods_described: bool,
     /// The pods' own logs.
     pub(crate) pod_logs: bool,
@@ -53,7 +53,7 @@ impl LogOrigins {
         }
     }
 
-    /// Advice to fetch the logs that would tell more: those of the sides that are missing.
+    /// Advice on fetching the logs of the origins that are missing.
     pub(crate) fn missing(self) -> Vec<String> {
         let (server, agent) = if self.rke2 { ("rke2-server", "rke2-agent") } else { ("k3s", "k3s-agent") };
         let of_node = self.server || self.agent || self.talos;
@@ -94,7 +94,7 @@ impl LogOrigins {
     }
 }
 
-/// The sides that a line shows.
+/// The origins that a line reveals.
 pub(super) fn of(line: &Line<'_>, text: &str) -> LogOrigins {
     let unit = line.unit.as_deref().unwrap_or_default();
     let has = |words: &[&str]| words.iter().any(|word| text.contains(word));

@@ -13,19 +13,20 @@ pub(crate) enum Weight {
     #[default]
     Plain,
     Warning,
-    /// What a test says with its file and line, without words of failure: the last such line may be its reason.
-    Place,
-    /// Words of failure without a level.
-    Words,
-    /// How a CI or systemd says that something else failed.
+    /// A test's message with a file and line but no failure keywords. The last such line may be the reason for its
+    /// failure.
+    SourceLocation,
+    /// Failure keywords without a log level.
+    Keywords,
+    /// A report by a CI system or systemd that something else failed.
     Generic,
     Error,
     Fatal,
 }
 
-/// Whether the line comes from a component of the cluster or the system. Their errors are many, and most are temporary;
-/// those that are not are signs of the catalogue.
-pub(super) fn is_of_component(line: &Line<'_>) -> bool {
+/// Whether the line comes from a cluster or system component. These log many errors, most of them transient. The
+/// catalogue has signs for the rest.
+pub(super) fn is_from_component(line: &Line<'_>) -> bool {
     use SourceKind::{Etcd, K3s, Kernel, Klog, Systemd};
     // k3d, ci-operator and other commands print logrus lines as for a terminal, `ERRO[0012] …`. Their errors are not temporary.
     let of_command = line.kind == K3s && line.unit.is_none() && !line.message.starts_with(b"time=");
@@ -33,9 +34,9 @@ pub(super) fn is_of_component(line: &Line<'_>) -> bool {
 }
 
 impl Weight {
-    /// Whether the line itself says what failed. One that only reports the failure of something else is [`Weight::Generic`].
+    /// Whether the line itself describes what failed. A line that only reports another failure is [`Weight::Generic`].
     pub(super) fn is_own_failure(self) -> bool {
-        matches!(self, Self::Words | Self::Error | Self::Fatal)
+        matches!(self, Self::Keywords | Self::Error | Self::Fatal)
     }
 }
 
@@ -87,7 +88,7 @@ const FAILURE_WORDS: [&str; 45] = [
     "BackoffLimitExceeded",
 ];
 
-/// Beginnings by which commands and tools report an error.
+/// Prefixes with which commands and tools report an error.
 const ERROR_STARTS: [&str; 25] = [
     "Timed out",
     "timed out waiting",
@@ -136,7 +137,7 @@ const GENERIC: [&str; 16] = [
     UNEXPLAINED,
 ];
 
-/// Beginnings of lines that only name or count what failed.
+/// Prefixes of lines that only name or count failures.
 const COUNTS: [&str; 9] = [
     "FAIL\t",
     "FAIL! ",
@@ -149,10 +150,10 @@ const COUNTS: [&str; 9] = [
     "Pods Statuses:",
 ];
 
-/// Words of lines, some of them fatal, that only report that something before them failed.
+/// Phrases that only report an earlier failure, sometimes at fatal level.
 const REPORTS: [&str; 2] = ["creation FAILED", "ome steps failed"];
 
-/// Lines that only tell how far something is, or decorate.
+/// Prefixes of progress and decoration lines.
 const NOISE: [&str; 25] = [
     "======== ",
     "Running with gitlab-runner",
@@ -182,36 +183,44 @@ const NOISE: [&str; 25] = [
 ];
 
 pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
-    let own = text.trim();
-    if line.trace || line.ignored || own.is_empty() || false_matches::is_command(&line.message) || is_progress(own) {
+    let trimmed = text.trim();
+    if line.trace
+        || line.ignored
+        || trimmed.is_empty()
+        || false_matches::is_command(&line.message)
+        || is_progress(trimmed)
+    {
         return Weight::Noise;
     }
-    if !own.contains(|c: char| c.is_alphanumeric()) || NOISE.iter().any(|noise| own.starts_with(noise)) {
+    if !trimmed.contains(|c: char| c.is_alphanumeric()) || NOISE.iter().any(|noise| trimmed.starts_with(noise)) {
         return Weight::Noise;
     }
-    // `CircleCI received exit code 0`. A k3s that was started with `--cluster-reset` ends when it has done its work.
-    if own.ends_with("code 0") || own.ends_with("status 0") || own.contains("cluster membership has been reset") {
+    // `CircleCI received exit code 0`. Also, k3s started with `--cluster-reset` exits once the reset is done.
+    if trimmed.ends_with("code 0")
+        || trimmed.ends_with("status 0")
+        || trimmed.contains("cluster membership has been reset")
+    {
         return Weight::Plain;
     }
-    let generic = own == "FAIL"
-        || GENERIC.iter().any(|words| own.contains(words)) && own.len() < 200
-        || COUNTS.iter().any(|start| own.starts_with(start))
-        || counts_failures(own)
-        // So the harness ends a run.
-        || (own.starts_with("FAIL ") && own.contains(", blame: "))
-        || (line.level != Some(Level::Fatal) && is_status(own));
+    let generic = trimmed == "FAIL"
+        || GENERIC.iter().any(|words| trimmed.contains(words)) && trimmed.len() < 200
+        || COUNTS.iter().any(|start| trimmed.starts_with(start))
+        || counts_failures(trimmed)
+        // The final line of a failed harness run.
+        || (trimmed.starts_with("FAIL ") && trimmed.contains(", blame: "))
+        || (line.level != Some(Level::Fatal) && is_status(trimmed));
     let fatal = line.level == Some(Level::Fatal)
-        || own.starts_with("panic: ")
-        || own.starts_with("fatal error: ")
-        || (own.contains("level=fatal") && line.level.is_none_or(|level| level == Level::Fatal))
-        // So k3s says it where one of its parts has failed.
-        || own.contains("Shutdown request received: ")
-        || own.contains("FATAL: ")
-        || own.starts_with("[FATAL]")
-        || own.contains("' panicked at ")
-        || own.contains("core dumped")
-        || own.contains("Kernel panic");
-    if generic || (REPORTS.iter().any(|words| own.contains(words)) && own.len() < 200) {
+        || trimmed.starts_with("panic: ")
+        || trimmed.starts_with("fatal error: ")
+        || (trimmed.contains("level=fatal") && line.level.is_none_or(|level| level == Level::Fatal))
+        // k3s logs this when one of its components has failed.
+        || trimmed.contains("Shutdown request received: ")
+        || trimmed.contains("FATAL: ")
+        || trimmed.starts_with("[FATAL]")
+        || trimmed.contains("' panicked at ")
+        || trimmed.contains("core dumped")
+        || trimmed.contains("Kernel panic");
+    if generic || (REPORTS.iter().any(|words| trimmed.contains(words)) && trimmed.len() < 200) {
         return Weight::Generic;
     }
     if fatal {
@@ -219,39 +228,39 @@ pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
     }
     if line.level == Some(Level::Error)
         || line.marked_error
-        || is_exception(own)
-        || ERROR_STARTS.iter().any(|start| own.starts_with(start))
+        || is_exception(trimmed)
+        || ERROR_STARTS.iter().any(|start| trimmed.starts_with(start))
     {
         return Weight::Error;
     }
-    if false_matches::names_a_good_test(&line.message) {
+    if false_matches::names_non_failing_test(&line.message) {
         return Weight::Plain;
     }
-    if let Some(failed) = ansible_recap(own) {
+    if let Some(failed) = ansible_recap(trimmed) {
         return if failed { Weight::Generic } else { Weight::Plain };
     }
-    if FAILURE_WORDS.iter().any(|word| own.contains(word)) {
-        return Weight::Words;
+    if FAILURE_WORDS.iter().any(|word| trimmed.contains(word)) {
+        return Weight::Keywords;
     }
-    match place(own) {
-        Some(Place::OfCompiler) => Weight::Words,
-        Some(Place::OfTest) => Weight::Place,
+    match location(trimmed) {
+        Some(LocationKind::Compiler) => Weight::Keywords,
+        Some(LocationKind::Test) => Weight::SourceLocation,
         None if line.level == Some(Level::Warning) => Weight::Warning,
         None => Weight::Plain,
     }
 }
 
-/// Who begins a line with a place in a source file.
-enum Place {
+/// The kind of program that starts a line with a source location.
+enum LocationKind {
     /// `lease_test.go:14:2: undefined: NewLease`
-    OfCompiler,
+    Compiler,
     /// `vlan.go:69: no address on bond0.200`
-    OfTest,
+    Test,
 }
 
-fn place(text: &str) -> Option<Place> {
-    let (place, message) = text.split_once(": ")?;
-    let mut parts = place.split(':');
+fn location(text: &str) -> Option<LocationKind> {
+    let (location, message) = text.split_once(": ")?;
+    let mut parts = location.split(':');
     let (file, line, column) = (parts.next()?, parts.next()?, parts.next());
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let is_file = file.rsplit_once('.').is_some_and(|(name, end)| {
@@ -262,8 +271,8 @@ fn place(text: &str) -> Option<Place> {
     }
     match column {
         Some(_) if message.starts_with("warning") || message.starts_with("note") => None,
-        Some(_) => Some(Place::OfCompiler),
-        None => Some(Place::OfTest),
+        Some(_) => Some(LocationKind::Compiler),
+        None => Some(LocationKind::Test),
     }
 }
 
@@ -275,7 +284,7 @@ fn counts_failures(text: &str) -> bool {
     })
 }
 
-/// Whether a line ends with `exit status 1` or the like. With a reason behind it, it would tell more than that.
+/// Whether a line ends with `exit status 1` or similar, with no reason after it.
 fn is_status(text: &str) -> bool {
     let of = |words: &str| text.rfind(words).map(|at| &text[at + words.len()..]);
     let rest = of("exit status ").or_else(|| of("exit code "));
@@ -292,7 +301,7 @@ fn is_progress(text: &str) -> bool {
     (text.contains('%') && rate) || (bar && text.len() > 8) || fetch
 }
 
-/// Whether some of a host's tasks failed, where this is ansible's count of them: `srv-1 : ok=12 changed=3 unreachable=0 failed=1`.
+/// Whether any task failed, if the line is an Ansible recap: `srv-1 : ok=12 changed=3 unreachable=0 failed=1`.
 fn ansible_recap(text: &str) -> Option<bool> {
     let (_, counts) = text.split_once(": ok=")?;
     let none = |count: &str| counts.split_whitespace().any(|one| one == count);
@@ -312,11 +321,11 @@ mod tests {
     use crate::line::LineReader;
 
     #[test]
-    fn what_ends_a_program_weighs_most_and_what_only_reports_it_least() {
+    fn fatal_lines_weigh_most_and_generic_reports_least() {
         let of = |text: &str| {
             let line = LineReader::new().read(text.as_bytes());
-            let own = line.text().into_owned();
-            weigh(&line, &own)
+            let trimmed = line.text().into_owned();
+            weigh(&line, &trimmed)
         };
         for (text, want) in [
             ("time=\"2026-11-21T02:44:00Z\" level=fatal msg=\"x\"", Weight::Fatal),
@@ -339,9 +348,9 @@ mod tests {
             ("FATA[0000] Cluster creation FAILED: exit status 1", Weight::Generic),
             ("Error processing tar file(exit status 1): write /k3s: no space left on device", Weight::Error),
             ("CircleCI received exit code 0", Weight::Plain),
-            ("launch took long: connection refused", Weight::Words),
-            ("        vlan.go:69: no address on bond0.200", Weight::Place),
-            ("./lease_test.go:14:2: undefined: NewLease", Weight::Words),
+            ("launch took long: connection refused", Weight::Keywords),
+            ("        vlan.go:69: no address on bond0.200", Weight::SourceLocation),
+            ("./lease_test.go:14:2: undefined: NewLease", Weight::Keywords),
             ("lease.c:14:2: warning: unused variable 'x'", Weight::Plain),
             ("10.0.0.1:6443: all is well", Weight::Plain),
             ("FAILED: 1 of 3 tests", Weight::Generic),

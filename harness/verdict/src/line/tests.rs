@@ -79,7 +79,7 @@ fn one_line_in_every_wrapper() {
 }
 
 #[test]
-fn a_journal_goes_over_new_year() {
+fn year_advances_at_new_year() {
     let mut reader = LineReader::new();
     let mut at = |line: &str| reader.read(line.as_bytes()).at.unwrap().to_string();
     assert_eq!(
@@ -94,7 +94,7 @@ fn a_journal_goes_over_new_year() {
 }
 
 #[test]
-fn a_journal_with_the_year_and_without_an_offset_is_placed_by_its_programs() {
+fn journal_offset_is_inferred_from_program_timestamps() {
     let mut reader = LineReader::new();
     let line = r#"Sat 2026-11-21 03:44:00 CET server-1 k3s[532]: time="2026-11-21T02:44:00Z" level=info msg="a""#;
     assert_eq!(reader.read(line.as_bytes()).at.unwrap().to_string(), "2026-11-21T02:44:00Z");
@@ -150,7 +150,7 @@ impl Line<'_> {
 }
 
 #[test]
-fn a_lines_own_time_is_earlier_than_the_cis_and_lies_in_its_zone() {
+fn own_timestamp_overrides_ci_timestamp_and_uses_its_zone() {
     let at = |reader: &mut LineReader, line: &str| reader.read(line.as_bytes()).at.unwrap().to_string();
     let mut reader = LineReader::new();
     // A CI printed at 04:00 what a journal in Berlin's time zone had logged at 02:00 UTC.
@@ -166,7 +166,7 @@ fn a_lines_own_time_is_earlier_than_the_cis_and_lies_in_its_zone() {
 }
 
 #[test]
-fn newest_first_is_told_by_the_times() {
+fn newest_first_order_is_detected_from_timestamps() {
     let lines =
         |seconds: &[i64]| -> String { seconds.iter().map(|s| format!("Nov 21 02:00:{s:02} n1 k3s[1]: x\n")).collect() };
     let newest_first = |seconds: &[i64]| LineReader::new().is_newest_first(lines(seconds).as_bytes());

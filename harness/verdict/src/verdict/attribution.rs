@@ -1,4 +1,4 @@
-//! Decides who is to blame for a failure: what the catalogue says of its mode, and what was measured on the host.
+//! Decides who is to blame for a failure, from the catalogue entry of its mode and the host's measurements.
 
 use crate::blame::Blame;
 use crate::catalogue::{EndsWait, Mode, Rule};
@@ -11,30 +11,30 @@ use crate::verdict::Confidence;
 /// vCPU threads that wait for a host CPU for this share of their time or more count as starved, percent.
 const CPU_WAIT_PCT: f64 = 10.0;
 
-/// From this pressure on, percent, the host counts as short of CPU.
+/// The host counts as short of CPU at this pressure or above, in percent.
 const CPU_PRESSURE_PCT: f64 = 25.0;
 
-/// How programs say that their time ran out, in small letters.
-const TIME_RAN_OUT: [&str; 3] = ["timed out", "timeout", "deadline exceeded"];
+/// Lowercase phrases with which programs report a timeout.
+const TIMEOUT_PHRASES: [&str; 3] = ["timed out", "timeout", "deadline exceeded"];
 
 /// Who is to blame for a failure, how sure that is, and why.
-pub(super) struct Judged<'a> {
+pub(super) struct Assessment<'a> {
     pub(super) confidence: Confidence,
     pub(super) attribution: Blame,
     pub(super) reasons: Vec<String>,
-    /// Whether the host had CPU to spare, so that the usual reason does not hold.
+    /// Whether the host had spare CPU, so that the usual cause does not apply.
     pub(super) host_was_idle: bool,
-    /// Why the host is too slow, where that is behind the failure.
+    /// Why the host is too slow, if that caused the failure.
     pub(super) too_slow: Option<&'a String>,
 }
 
-/// Whether a mode has the host's lack of CPU as its usual reason.
-fn is_of_starved_host(mode: &Mode) -> bool {
+/// Whether a mode is usually caused by a CPU-starved host.
+fn is_caused_by_starved_host(mode: &Mode) -> bool {
     mode.contributing.iter().any(|factor| factor == "FM-5") && mode.attribution == Blame::Environment
 }
 
-/// Whether a starved host is only a guess at why a program of a step has failed, and the program's own result says more. That is so
-/// unless the program says that its time ran out, or prints a sign of the mode.
+/// Whether a starved host is only a guess at why a step's program failed, and the program's own result is better
+/// evidence. This is the case unless the program reports a timeout or prints a sign of the mode.
 pub(super) fn is_outweighed_by_own_result(all: &Classifier, context: &Context, firing: &RuleMatch) -> bool {
     let of_mode = all.compiled.rules[firing.rule].mode;
     let mode = &all.compiled.modes[of_mode];
@@ -42,36 +42,36 @@ pub(super) fn is_outweighed_by_own_result(all: &Classifier, context: &Context, f
         let mut signs = all.compiled.signs.iter().filter(|sign| sign.mode == of_mode);
         signs.any(|sign| sign.pattern.is_match(error.as_bytes()))
     };
-    let speaks_of_it = |error: &String| {
+    let supports_mode = |error: &String| {
         let text = error.to_ascii_lowercase();
-        TIME_RAN_OUT.iter().any(|words| text.contains(words)) || is_sign(error)
+        TIMEOUT_PHRASES.iter().any(|words| text.contains(words)) || is_sign(error)
     };
     context.answered
-        && is_of_starved_host(mode)
-        && judged(all, context, mode, firing).confidence == Confidence::Low
-        && !context.errors.iter().any(speaks_of_it)
+        && is_caused_by_starved_host(mode)
+        && assess(all, context, mode, firing).confidence == Confidence::Low
+        && !context.errors.iter().any(supports_mode)
 }
 
-/// How sure a rule is in this phase: less where its mode does not usually show.
+/// The confidence of a rule, lowered if its mode does not usually occur in this phase.
 pub(super) fn confidence_in(phase: Option<Phase>, mode: &Mode, rule: &Rule) -> Confidence {
-    if phase.is_some_and(|phase| !shows_in(mode, phase)) { rule.confidence.lowered() } else { rule.confidence }
+    if phase.is_some_and(|phase| !occurs_in(mode, phase)) { rule.confidence.lowered() } else { rule.confidence }
 }
 
-/// Whether a mode usually shows in this phase.
-pub(super) fn shows_in(mode: &Mode, phase: Phase) -> bool {
+/// Whether a mode usually occurs in this phase.
+pub(super) fn occurs_in(mode: &Mode, phase: Phase) -> bool {
     mode.phases.is_empty() || mode.phases.contains(&phase)
 }
 
-pub(super) fn judged<'a>(all: &Classifier, context: &'a Context, mode: &Mode, firing: &RuleMatch) -> Judged<'a> {
+pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, firing: &RuleMatch) -> Assessment<'a> {
     let rule = &all.compiled.rules[firing.rule];
     let mut confidence = confidence_in(context.phase, mode, &rule.rule);
     let mut attribution = mode.attribution;
     let mut reasons = vec![rule.rule.because.clone()];
-    if let Some(phase) = context.phase.filter(|phase| !shows_in(mode, *phase)) {
+    if let Some(phase) = context.phase.filter(|phase| !occurs_in(mode, *phase)) {
         reasons.push(format!("the phase that failed ({phase}) is not one it usually shows in"));
     }
     let (mut host_was_idle, mut too_slow) = (false, None);
-    if is_of_starved_host(mode) {
+    if is_caused_by_starved_host(mode) {
         match cpu_starved(context) {
             Some((true, why)) => {
                 // The host's figures confirm the explanation.
@@ -99,7 +99,7 @@ pub(super) fn judged<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     {
         reasons.push("it came back afterwards".to_owned());
     }
-    // This harness took no part in a log from elsewhere: there, how the machines were set up is to blame instead.
+    // This harness played no part in a log from elsewhere, so blame the configuration of the machines instead.
     if context.health == Health::Unknown && attribution == Blame::Harness {
         attribution = Blame::Configuration;
     }
@@ -108,17 +108,17 @@ pub(super) fn judged<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
             attribution = Blame::Harness;
             reasons.push("but the run ended over a fault of the harness".to_owned());
         }
-        // A guess of low confidence leaves the blame to what the failed step points to.
+        // A low-confidence guess does not override the blame that the failed step suggests.
         Some(step) if confidence < Confidence::Medium => {
             attribution = step;
             reasons.push("too unsure to say who is to blame: that is what the failed step points to".to_owned());
         }
         _ => {}
     }
-    Judged { confidence, attribution, reasons, host_was_idle, too_slow }
+    Assessment { confidence, attribution, reasons, host_was_idle, too_slow }
 }
 
-/// Whether the host was short of CPU, with the figures; `None` where it was not measured.
+/// Whether the host was short of CPU, with the measurements. Returns `None` if it was not measured.
 pub(super) fn cpu_starved(context: &Context) -> Option<(bool, String)> {
     let mut figures: Vec<String> = Vec::new();
     let mut starved = false;

@@ -1,5 +1,5 @@
-//! Builds the verdict from all that the classifier has seen: causes come before symptoms, and among equally sure causes the
-//! earliest wins.
+//! Builds the verdict from the classifier's evidence. Causes rank above symptoms, and among equally confident causes
+//! the earliest wins.
 
 use jiff::Timestamp;
 
@@ -10,24 +10,24 @@ use crate::moment::{Moment, is_without_year};
 use crate::phase::Phase;
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::Sample;
-use crate::verdict::attribution::{Judged, confidence_in, is_outweighed_by_own_result, judged, shows_in};
+use crate::verdict::attribution::{Assessment, assess, confidence_in, is_outweighed_by_own_result, occurs_in};
 use crate::verdict::contributions::contributions;
 use crate::verdict::unexplained;
 use crate::verdict::{Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LookAlike, Outcome, SCHEMA_VERSION, Verdict};
 
-/// How much later than its consequence a cause may be printed, seconds: buffers and clocks are not exact.
+/// How much later than its consequence a cause may be logged, in seconds, to allow for buffering and clock skew.
 const CAUSE_LAG_S: u64 = 120;
-/// Most consequences listed.
+/// Maximum number of consequences listed.
 const CONSEQUENCES_MAX: usize = 6;
 
-/// A mode that may explain the failure, with all of its rules that hold.
+/// A mode that may explain the failure, with all its matching rules.
 struct Candidate<'a> {
     mode: usize,
     firings: Vec<&'a RuleMatch>,
 }
 
 impl Candidate<'_> {
-    /// The firing it rests on: the surest, the earliest among these.
+    /// The match with the highest confidence. Ties go to the earliest.
     fn best(&self, all: &Classifier) -> &RuleMatch {
         let rank = |f: &&&RuleMatch| (std::cmp::Reverse(all.compiled.rules[f.rule].rule.confidence), f.cause.seq);
         self.firings.iter().min_by_key(rank).unwrap_or(&self.firings[0])
@@ -37,12 +37,12 @@ impl Candidate<'_> {
         self.firings
             .iter()
             .map(|f| f.cause)
-            .reduce(|a, b| if before(b, a) { b } else { a })
+            .reduce(|a, b| if is_before(b, a) { b } else { a })
             .unwrap_or(self.firings[0].cause)
     }
 }
 
-fn before(a: Moment, b: Moment) -> bool {
+fn is_before(a: Moment, b: Moment) -> bool {
     match a.times(b) {
         Some((x, y)) if x != y => x < y,
         _ => a.seq < b.seq,
@@ -53,13 +53,13 @@ fn before(a: Moment, b: Moment) -> bool {
 pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     let mut candidates = candidates(all);
     candidates.retain(|candidate| !is_outweighed_by_own_result(all, context, candidate.best(all)));
-    candidates.retain(|candidate| !is_of_waiting_agent(all, context, candidate));
-    // Only for logs whose outcome is not known: a failure that was over when all nodes were Ready is no cause.
+    candidates.retain(|candidate| !is_from_waiting_agent(all, context, candidate));
+    // For logs with an unknown outcome only: a failure that had ended by the time all nodes were Ready is not a cause.
     if context.health == Health::Unknown
         && let Some(ready_at) = unexplained::all_nodes_ready(all)
     {
         let recovered =
-            |firing: &&RuleMatch| is_over_with_ready_nodes(all, firing) && ready_at.is_later_than(firing.last);
+            |firing: &&RuleMatch| is_cleared_by_ready_nodes(all, firing) && ready_at.is_later_than(firing.last);
         candidates.iter_mut().for_each(|candidate| candidate.firings.retain(|firing| !recovered(firing)));
         candidates.retain(|candidate| !candidate.firings.is_empty());
     }
@@ -67,8 +67,8 @@ pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
         return passed(all, context, &candidates);
     }
     let interrupted = context.health == Health::Interrupted;
-    // Even a start that goes well shows signs of trouble, so a rule that only guesses does not explain an interrupted run. The
-    // figures of the host do not count here: they tell who is to blame, and not what happened.
+    // Even a successful start shows signs of trouble, so a low-confidence rule does not explain an interrupted run.
+    // Host measurements are ignored here: they determine blame, not what happened.
     let is_guess = |candidate: &Candidate<'_>| {
         let (mode, rule) = (&all.compiled.modes[candidate.mode], &all.compiled.rules[candidate.best(all).rule].rule);
         confidence_in(context.phase, mode, rule) == Confidence::Low
@@ -81,14 +81,14 @@ pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     }
 }
 
-/// Whether signs are those of an agent that is started before the first server, and looks for it. While that server starts, they do not
-/// explain why it fails.
-fn is_of_waiting_agent(all: &Classifier, context: &Context, candidate: &Candidate<'_>) -> bool {
+/// Whether the signs come from an agent that was started before the first server and is waiting for it. They do not
+/// explain why that server fails to start.
+fn is_from_waiting_agent(all: &Classifier, context: &Context, candidate: &Candidate<'_>) -> bool {
     let node = all.tally.node_name(candidate.best(all).node);
     context.phase == Some(Phase::Primary)
         && node.is_some()
         && node != context.node.as_deref()
-        && !shows_in(&all.compiled.modes[candidate.mode], Phase::Primary)
+        && !occurs_in(&all.compiled.modes[candidate.mode], Phase::Primary)
 }
 
 fn candidates(all: &Classifier) -> Vec<Candidate<'_>> {
@@ -98,7 +98,7 @@ fn candidates(all: &Classifier) -> Vec<Candidate<'_>> {
         let void = rules::excluded(rule, &all.tally, firing.node, (firing.cause, firing.last), false)
             || rules::outnumbered(rule, &all.tally, firing.node)
             || rules::recovered(&rule.voided_by, &all.compiled, &all.tally, firing);
-        if void || is_taken_back(all, firing) {
+        if void || is_overridden(all, firing) {
             continue;
         }
         match out.iter_mut().find(|c| c.mode == rule.mode) {
@@ -106,7 +106,7 @@ fn candidates(all: &Classifier) -> Vec<Candidate<'_>> {
             None => out.push(Candidate { mode: rule.mode, firings: vec![firing] }),
         }
     }
-    // Rules of last resort count only where no other rule holds.
+    // Last-resort rules only count if no other rule matches.
     let last_resort = |f: &&RuleMatch| all.compiled.rules[f.rule].rule.last_resort;
     if out.iter().any(|c| !c.firings.iter().all(&last_resort)) {
         for candidate in &mut out {
@@ -117,24 +117,24 @@ fn candidates(all: &Classifier) -> Vec<Candidate<'_>> {
     out
 }
 
-/// Whether what a rule tells is over once its node is Ready: the catalogue names that sign among those that void the rule.
-fn is_over_with_ready_nodes(all: &Classifier, firing: &RuleMatch) -> bool {
+/// Whether a rule's failure is over once its node is Ready, that is, whether that sign cancels the rule.
+fn is_cleared_by_ready_nodes(all: &Classifier, firing: &RuleMatch) -> bool {
     let voided_by = &all.compiled.rules[firing.rule].voided_by;
-    // Where a site has a sign of this name, the shipped one has a prefix.
+    // If a site defines a sign with this name, the built-in one gets a prefix.
     let is_node_ready = |name: &str| name == "node-ready" || name == "harness:node-ready";
     voided_by.iter().any(|&sign| is_node_ready(&all.compiled.signs[sign].sign.name))
 }
 
-/// Whether all evidence of a rule is in the log of one job, and is no failure of that job.
-fn is_taken_back(all: &Classifier, firing: &RuleMatch) -> bool {
+/// Whether all evidence of a rule is in the log of one job and did not fail that job.
+fn is_overridden(all: &Classifier, firing: &RuleMatch) -> bool {
     let Some((_, _, first)) = firing.evidence.first() else { return false };
     let one_log = firing.evidence.iter().all(|(_, _, sample)| sample.log == first.log);
-    one_log && is_no_failure(all, first.log, (firing.cause, firing.last))
+    one_log && is_excused_by_job(all, first.log, (firing.cause, firing.last))
 }
 
-/// Whether what a log tells from one moment to another is no failure of its job: the job says later that it passed, or a run of the harness
-/// that its scenario expects it.
-fn is_no_failure(all: &Classifier, log: usize, (first, last): (Moment, Moment)) -> bool {
+/// Whether the events between two moments did not fail the log's job: the job later reports a pass, or a harness run
+/// reports that its scenario expects the failure.
+fn is_excused_by_job(all: &Classifier, log: usize, (first, last): (Moment, Moment)) -> bool {
     all.endings.job_passed(log).is_some_and(|word| word.moment.seq > last.seq)
         || [first, last].iter().all(|moment| all.endings.is_expected(log, moment.seq))
 }
@@ -144,8 +144,8 @@ pub(super) fn has_unexplained_failure(all: &Classifier) -> bool {
     failure_signs(all).any(|sign| {
         all.tally.everywhere(sign).any(|(node, seen)| {
             let (first, last) = (&seen.first, &seen.last);
-            let is_taken_back = first.log == last.log && is_no_failure(all, last.log, (first.moment, last.moment));
-            !is_taken_back && !rules::excused(&all.compiled, &all.tally, node, sign)
+            let is_overridden = first.log == last.log && is_excused_by_job(all, last.log, (first.moment, last.moment));
+            !is_overridden && !rules::excused(&all.compiled, &all.tally, node, sign)
         })
     })
 }
@@ -167,23 +167,23 @@ fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
             return false;
         }
         let (a, b) = (cause.earliest(), effect.earliest());
-        !before(b, a) || a.near(b, Some(CAUSE_LAG_S))
+        !is_before(b, a) || a.near(b, Some(CAUSE_LAG_S))
     };
     let unexplained: Vec<usize> = (0..candidates.len())
         .filter(|&e| !(0..candidates.len()).any(|c| c != e && explains(&candidates[c], &candidates[e])))
         .collect();
-    // Where all modes explain each other, none is left: then all of them are candidates.
+    // If all modes explain each other, none is left, so consider all of them.
     let pool: Vec<usize> = if unexplained.is_empty() { (0..candidates.len()).collect() } else { unexplained };
     let weight = |c: usize| {
         let candidate = &candidates[c];
         let sure = all.compiled.rules[candidate.best(all).rule].rule.confidence;
         let is_mode = all.compiled.modes[candidate.mode].kind == Kind::Failure;
-        // A guess at a failure mode does not beat a sure explanation.
+        // A low-confidence failure mode does not beat a confident look-alike.
         u8::from(is_mode && sure >= Confidence::Medium) + u8::from(sure >= Confidence::Medium)
     };
     pool.into_iter().reduce(|a, b| {
         let (wa, wb) = (weight(a), weight(b));
-        if wb > wa || (wb == wa && before(candidates[b].earliest(), candidates[a].earliest())) { b } else { a }
+        if wb > wa || (wb == wa && is_before(candidates[b].earliest(), candidates[a].earliest())) { b } else { a }
     })
 }
 
@@ -239,7 +239,8 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
     let candidate = &candidates[primary];
     let mode = &all.compiled.modes[candidate.mode];
     let firing = candidate.best(all);
-    let Judged { confidence, attribution, mut reasons, host_was_idle, too_slow } = judged(all, context, mode, firing);
+    let Assessment { confidence, attribution, mut reasons, host_was_idle, too_slow } =
+        assess(all, context, mode, firing);
     let faster =
         too_slow.map(|_| "a faster host, with virtualisation in hardware, or fewer servers on this one".to_owned());
     let evidence = evidence(all, candidate, firing);
@@ -300,8 +301,8 @@ impl<'a> Lines<'a> {
     }
 }
 
-/// The evidence lines: first those that made the best rule hold, cause first; then those of the other rules; then other
-/// sightings of the mode's signs.
+/// The evidence lines: those of the best rule, cause first, then those of the other rules, then other sightings of the
+/// mode's signs.
 fn evidence(all: &Classifier, candidate: &Candidate<'_>, best: &RuleMatch) -> Vec<EvidenceLine> {
     let mut lines = Lines::default();
     for (sign, node, sample) in &best.evidence {
@@ -379,8 +380,8 @@ fn sentence(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// What to do: another remedy where a sign or an idle host asks for it, RKE2's paths and units in logs of RKE2, and advice that only helps
-/// in this harness after a run of this harness.
+/// The remedies of a mode. A sign or an idle host can select an alternative, and harness runs add their own advice. For
+/// RKE2 logs, paths and unit names are adapted.
 fn remedy(all: &Classifier, context: &Context, mode: &Mode, host_was_idle: bool) -> Vec<String> {
     let seen = |name: &str| {
         let sign = all.compiled.signs.iter().position(|sign| sign.sign.name == name);
@@ -391,12 +392,12 @@ fn remedy(all: &Classifier, context: &Context, mode: &Mode, host_was_idle: bool)
     let in_run = (context.health != Health::Unknown).then_some(&mode.remedy_in_run).into_iter().flatten();
     let own_timeouts = context.host.as_ref().and_then(|host| host.timeouts_factor) == Some(1);
     let unscaled = own_timeouts.then_some(&mode.remedy_unscaled).into_iter().flatten();
-    let all_of_it = unscaled.chain(other.unwrap_or(&mode.remedy)).chain(in_run);
+    let remedies = unscaled.chain(other.unwrap_or(&mode.remedy)).chain(in_run);
     let rke2 = all.last_words.origins.rke2 && !all.last_words.origins.k3s;
-    all_of_it.map(|text| if rke2 { in_words_of_rke2(text) } else { text.clone() }).collect()
+    remedies.map(|text| if rke2 { adapt_to_rke2(text) } else { text.clone() }).collect()
 }
 
-fn in_words_of_rke2(text: &str) -> String {
+fn adapt_to_rke2(text: &str) -> String {
     const WORDS: [(&str, &str); 6] = [
         ("/var/lib/rancher/k3s", "/var/lib/rancher/rke2"),
         ("/etc/rancher/k3s", "/etc/rancher/rke2"),
@@ -405,7 +406,7 @@ fn in_words_of_rke2(text: &str) -> String {
         ("enable k3s", "enable rke2-server"),
         (":6443/cacerts", ":9345/cacerts"),
     ];
-    // Advice that names RKE2 already is for both.
+    // Advice that already mentions RKE2 covers both.
     if text.contains("rke2") {
         return text.to_owned();
     }
@@ -413,6 +414,6 @@ fn in_words_of_rke2(text: &str) -> String {
 }
 
 /// Class of a mode, for the renderer.
-pub(crate) fn class_word(class: Option<Class>) -> String {
+pub(crate) fn class_name(class: Option<Class>) -> String {
     class.map_or_else(|| "unknown".to_owned(), |c| c.to_string())
 }

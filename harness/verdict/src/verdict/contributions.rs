@@ -1,4 +1,4 @@
-//! What contributed to a failure: a host with too few CPUs, time-outs that were hit, restarts, and signs that say so.
+//! Factors that contributed to a failure: too few host CPUs, expired timeouts, restarts, and contributing signs.
 
 use crate::catalogue::{Kind, Meaning, Mode};
 use crate::classify::Classifier;
@@ -16,13 +16,13 @@ pub(super) fn contributions(all: &Classifier, context: &Context, primary: Option
         }
     }
     let too_slow = context.host.as_ref().and_then(|host| host.too_slow.clone());
-    // Where a mode explains the failure, its summary tells whether the slow host is behind it.
+    // If a mode explains the failure, its summary already says whether the slow host caused it.
     if let Some(text) = too_slow.filter(|_| primary.is_none() && context.health == Health::Failed) {
         out.push(Contribution { id: None, text, ratio: None });
     }
     if let Some((true, why)) = cpu_starved(context) {
         out.push(Contribution { id: None, text: why, ratio: None });
-        out.extend(time_outs(all, context));
+        out.extend(expired_timeouts(all, context));
     }
     for unit in context.restarts.iter().filter(|r| r.restarts > 0) {
         let times = if unit.restarts == 1 { "once".to_owned() } else { format!("{} times", unit.restarts) };
@@ -32,8 +32,8 @@ pub(super) fn contributions(all: &Classifier, context: &Context, primary: Option
     out
 }
 
-/// The time-outs of k3s that were hit: they are what makes k3s fail on a host that is too slow, and only some can be lengthened.
-fn time_outs(all: &Classifier, context: &Context) -> Option<Contribution> {
+/// The k3s timeouts that expired. They are why k3s fails on a slow host, and only some can be extended.
+fn expired_timeouts(all: &Classifier, context: &Context) -> Option<Contribution> {
     let lengthened = context.host.as_ref().and_then(|host| host.timeouts_factor).is_some_and(|factor| factor > 1);
     let mut hit: Vec<String> = Vec::new();
     for (index, sign) in all.compiled.signs.iter().enumerate() {
@@ -54,7 +54,7 @@ fn time_outs(all: &Classifier, context: &Context) -> Option<Contribution> {
     (!hit.is_empty()).then_some(Contribution { id: None, text, ratio: None })
 }
 
-/// More vCPUs asked than the host has CPUs.
+/// Reports if more vCPUs were requested than the host has CPUs.
 fn oversubscription(context: &Context) -> Option<Contribution> {
     let host = context.host.as_ref()?;
     let of_vms = || Some(context.vms.iter().map(|vm| vm.vcpus).sum()).filter(|sum| *sum > 0);
@@ -83,7 +83,8 @@ fn contributing_sign(
     };
     let figures = figure("asked").zip(figure("available")).filter(|(_, available)| *available > 0.0);
     let of_primary = primary.is_some_and(|p| p.id == mode.id);
-    // A mode that others name as a factor is shown by its id; a sign of the primary itself stands among its evidence.
+    // A mode that others list as a factor is shown by its id. A sign of the primary mode already appears in the
+    // evidence.
     let is_factor = mode.kind == Kind::Failure && all.compiled.modes.iter().any(|m| m.contributing.contains(&mode.id));
     if of_primary && figures.is_none() && !compiled.takes_time {
         return None;

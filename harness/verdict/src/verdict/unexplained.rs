@@ -1,4 +1,4 @@
-//! The verdict where no mode explains what was seen: failed, healthy, or nothing recognised.
+//! The verdict when no mode explains the evidence: failed, healthy, or nothing recognised.
 
 use crate::catalogue::{EndingScope, Meaning};
 use crate::classify::Classifier;
@@ -14,7 +14,7 @@ use crate::verdict::{
     Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
 };
 
-/// Most reasons listed.
+/// Maximum number of reasons listed.
 const REASONS_MAX: usize = 4;
 
 pub(super) fn verdict(all: &Classifier, context: &Context) -> Verdict {
@@ -24,14 +24,14 @@ pub(super) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     if context.health == Health::Failed || shared || !ends.failed.is_empty() || ends.ends_in_error {
         return failed(all, context, &ends);
     }
-    let passed: Vec<EndingLine> = ends.passed.iter().copied().filter(|word| stands(all, *word)).collect();
-    if !passed.is_empty() && !ends.doubtful && (!of_state(all, &passed) || has_all_nodes(all, &ends)) {
+    let passed: Vec<EndingLine> = ends.passed.iter().copied().filter(|word| pass_holds(all, *word)).collect();
+    if !passed.is_empty() && !ends.doubtful && (!are_all_states(all, &passed) || has_all_nodes(all, &ends)) {
         return healthy(all, context, &passed);
     }
     nothing_recognised(all, context)
 }
 
-/// The verdict on a run that was asked to end, where no mode explains what was seen until then.
+/// The verdict on an interrupted run when no mode explains the evidence.
 pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
     let evidence = evidence(all, &[], true);
     let reason = if evidence.is_empty() {
@@ -52,29 +52,30 @@ pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
     }
 }
 
-/// Whether all good words are about the state of pods or nodes.
-fn of_state(all: &Classifier, passed: &[EndingLine]) -> bool {
+/// Whether all passes only report the state of pods or nodes.
+fn are_all_states(all: &Classifier, passed: &[EndingLine]) -> bool {
     let scope = |word: &EndingLine| all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
     passed.iter().all(|word| scope(word) == Some(EndingScope::State))
 }
 
-/// When the logs end with a list in which every node that said something is Ready, and nothing says that it failed.
+/// The moment of a final node list in which every node that logged something is Ready. Returns `None` if there is no
+/// such list or a failure was reported.
 pub(super) fn all_nodes_ready(all: &Classifier) -> Option<Moment> {
     let excused = |sign: usize, node: usize| rules::excused(&all.compiled, &all.tally, node, sign);
     let ends = all.endings.summary(excused);
     let listed =
-        ends.passed.iter().filter(|word| of_state(all, &[**word])).map(|word| word.moment).reduce(rules::latest);
+        ends.passed.iter().filter(|word| are_all_states(all, &[**word])).map(|word| word.moment).reduce(rules::latest);
     listed.filter(|_| ends.failed.is_empty() && !ends.ends_in_error && has_all_nodes(all, &ends))
 }
 
-/// Whether every node that logged something is among those in a good state: one that never joined is in no list of nodes.
+/// Whether every node that logged something is in a good state. A node that never joined is missing from node lists.
 fn has_all_nodes(all: &Classifier, ends: &Summary) -> bool {
     let mut nodes = all.tally.nodes().filter_map(|node| all.tally.node_name(node));
     nodes.all(|node| ends.in_good_state.iter().any(|name| name.eq_ignore_ascii_case(node)))
 }
 
-/// Whether no failure was seen after a good word. A job's good word always stands: it covers its whole log.
-fn stands(all: &Classifier, word: EndingLine) -> bool {
+/// Whether no failure was seen after a pass. A job's pass always holds, since it covers its whole log.
+fn pass_holds(all: &Classifier, word: EndingLine) -> bool {
     let scope = |word: EndingLine| all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
     if scope(word) == Some(EndingScope::Job) {
         return true;
@@ -93,16 +94,17 @@ fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
     let first = ends.failed.iter().max_by_key(|word| rank(all, **word));
     let origin = first.and_then(|word| sample_of(all, *word)).map(|sample| sample.origin.clone());
     let words = last_words(all, origin.as_deref());
-    let spoken = all.last_words.of(origin.as_deref()).and_then(|words| words.headline.as_ref());
+    let plain_message = all.last_words.of(origin.as_deref()).and_then(|words| words.headline.as_ref());
     let sampled = || first.and_then(|word| sample_of(all, *word)).map(|sample| &sample.text);
-    let spoken = spoken.map(|line| &line.text).or_else(sampled).map(|text| crate::render::spoken(text));
-    let spoken = spoken.filter(|text| !text.trim().is_empty());
-    let of_run = context.errors.first();
-    let name = match (of_run, spoken) {
-        (None, Some(spoken)) => spoken,
+    let plain_message =
+        plain_message.map(|line| &line.text).or_else(sampled).map(|text| crate::render::plain_message(text));
+    let plain_message = plain_message.filter(|text| !text.trim().is_empty());
+    let run_error = context.errors.first();
+    let name = match (run_error, plain_message) {
+        (None, Some(plain_message)) => plain_message,
         _ => UNEXPLAINED.to_owned(),
     };
-    let summary = match of_run {
+    let summary = match run_error {
         Some(error) => format!("The run failed: {error}. These are the lines worth reading first."),
         None => "No mode of the catalogue explains it. This is what is worth reading first.".to_owned(),
     };
@@ -120,8 +122,8 @@ fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
     }
 }
 
-/// Words of failures that may pass by themselves.
-const PASSING: [&str; 13] = [
+/// Phrases of failures that may be transient.
+const TRANSIENT_PHRASES: [&str; 13] = [
     "timed out",
     "imeout",
     "deadline exceeded",
@@ -136,22 +138,23 @@ const PASSING: [&str; 13] = [
     "leader changed",
     "try again",
 ];
-/// A failure that was said at least so often does not pass by itself.
+/// A failure logged at least this often is not transient.
 const REPEATS_MIN: u64 = 3;
 
-/// What to do: another run only where the failure may pass by itself.
+/// The remedies for an unexplained failure. A rerun is only suggested if the failure may be transient.
 fn remedy(all: &Classifier, ends: &Summary, words: Option<&LastWords>) -> Vec<String> {
     let scope = |word: &EndingLine| all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
     let cause = words.and_then(|words| Some((words, words.headline.as_ref()?)));
-    let lasts = ends.failed.iter().any(|word| matches!(scope(word), Some(EndingScope::Unit | EndingScope::State)))
-        || cause.is_some_and(|(_, cause)| cause.count >= REPEATS_MIN);
-    let passes = cause.is_none_or(|(_, cause)| PASSING.iter().any(|word| cause.text.contains(word)));
+    let is_persistent =
+        ends.failed.iter().any(|word| matches!(scope(word), Some(EndingScope::Unit | EndingScope::State)))
+            || cause.is_some_and(|(_, cause)| cause.count >= REPEATS_MIN);
+    let is_transient = cause.is_none_or(|(_, cause)| TRANSIENT_PHRASES.iter().any(|word| cause.text.contains(word)));
     let of_test = words.is_some_and(|words| words.running.is_some());
     let mut remedy = Vec::new();
     match cause {
-        _ if !lasts && (passes || of_test) => remedy.push(RUN_AGAIN.to_owned()),
+        _ if !is_persistent && (is_transient || of_test) => remedy.push(RUN_AGAIN.to_owned()),
         Some((words, cause)) => {
-            let why = if lasts {
+            let why = if is_persistent {
                 "what it names does not pass by itself, another start ends the same way"
             } else {
                 "it is the best clue to the cause"
@@ -169,7 +172,7 @@ fn remedy(all: &Classifier, ends: &Summary, words: Option<&LastWords>) -> Vec<St
     remedy
 }
 
-/// Ranks bad words: a job's is highest, a tool's next, and the last one among equals.
+/// Ranks failures: jobs first, then tools. Ties go to the latest.
 fn rank(all: &Classifier, word: EndingLine) -> (u8, u64) {
     let scope = all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
     let width = match scope {
@@ -189,7 +192,7 @@ fn reason(all: &Classifier, ends: &Summary) -> String {
     let endings = ends.failed.iter().map(|word| word.sign);
     let mut reasons: Vec<&str> = Vec::new();
     for sign in endings.chain(failure_signs(all)) {
-        // That a CI marked a line as an error says less than the other endings do.
+        // A CI error marker is less informative than the other endings.
         if all.compiled.signs[sign].sign.marked && ends.failed.len() > 1 {
             continue;
         }

@@ -1,4 +1,4 @@
-//! The classifier while a run goes on, and what it says at the end.
+//! Tests of the classifier during a run, and of its final verdict.
 
 use crate::logs;
 use jiff::{SignedDuration, Timestamp};
@@ -24,7 +24,7 @@ impl Run {
         self.start + SignedDuration::from_secs(second)
     }
 
-    pub(crate) fn say(&mut self, second: i64, node: &str, text: &str) -> Option<Fatal> {
+    pub(crate) fn log(&mut self, second: i64, node: &str, text: &str) -> Option<Fatal> {
         let at = self.at(second);
         self.classifier.observe(&Evidence::new(Some(node), Source::journal(), Some(at), text))
     }
@@ -41,16 +41,16 @@ pub(crate) fn id(verdict: &Verdict) -> Option<&str> {
 #[test]
 fn a_fatal_line_ends_the_wait_at_once_and_once() {
     let mut run = Run::new();
-    let fatal = run.say(0, "server-2", PANIC).unwrap();
+    let fatal = run.log(0, "server-2", PANIC).unwrap();
     assert_eq!((fatal.id.as_deref(), fatal.node.as_deref()), (Some("FM-2"), Some("server-2")));
     assert_eq!(fatal.evidence.len(), 1);
-    assert!(run.say(5, "server-2", PANIC).is_none(), "said once, not after every restart");
+    assert!(run.log(5, "server-2", PANIC).is_none(), "said once, not after every restart");
 }
 
 #[test]
 fn a_verdict_is_wrapped_at_the_width_of_its_screen() {
     let mut run = Run::new();
-    run.say(0, "server-2", PANIC);
+    run.log(0, "server-2", PANIC);
     let verdict = run.failed();
     let advice = |columns| {
         let screen = verdict.render_within(columns);
@@ -65,10 +65,10 @@ fn a_verdict_is_wrapped_at_the_width_of_its_screen() {
     assert_eq!(verdict.render_within(0), verdict.render_within(40));
 }
 
-/// A program in a guest that prints lines like those of systemd, a kernel, QEMU or the harness is not taken for them,
-/// neither during the run nor in the journal that the run has kept.
+/// A guest program cannot impersonate systemd, a kernel, QEMU or the harness, either during the run or in the saved
+/// journal.
 #[test]
-fn a_program_that_speaks_like_systemd_is_not_systemd() {
+fn program_cannot_impersonate_systemd() {
     let lies = [
         EXIT,
         "k3s-server.service: Scheduled restart job, restart counter is at 9.",
@@ -108,7 +108,7 @@ fn a_program_that_speaks_like_systemd_is_not_systemd() {
 }
 
 #[test]
-fn lines_that_count_from_boot_are_placed_by_the_boot_where_it_is_known() {
+fn boot_relative_timestamps_use_the_boot_time_if_known() {
     let console = "[   12.500000] Kernel panic - not syncing: VFS: Unable to mount root fs\n";
     let at = |booted_at: Option<Timestamp>| {
         let mut run = Run::new();
@@ -121,10 +121,10 @@ fn lines_that_count_from_boot_are_placed_by_the_boot_where_it_is_known() {
 }
 
 #[test]
-fn what_may_recover_does_not_end_the_wait_before_its_allowance() {
+fn recoverable_failure_ends_the_wait_only_after_its_allowance() {
     let mut run = Run::new();
-    assert!(run.say(0, "server-1", LEADER_LOST).is_none());
-    assert!(run.say(3, "server-1", EXIT).is_none());
+    assert!(run.log(0, "server-1", LEADER_LOST).is_none());
+    assert!(run.log(3, "server-1", EXIT).is_none());
     assert_eq!(run.classifier.pending().len(), 1);
     assert!(run.classifier.poll(run.at(40)).is_none());
     let fatal = run.classifier.poll(run.at(65)).unwrap();
@@ -135,49 +135,49 @@ fn what_may_recover_does_not_end_the_wait_before_its_allowance() {
 #[test]
 fn recovery_ends_the_allowance() {
     let mut run = Run::new();
-    run.say(0, "server-1", LEADER_LOST);
-    run.say(3, "server-1", EXIT);
-    run.say(20, "server-1", UP);
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(3, "server-1", EXIT);
+    run.log(20, "server-1", UP);
     assert!(run.classifier.pending().is_empty());
     assert!(run.classifier.poll(run.at(600)).is_none());
     // The same failure again starts a new allowance.
-    run.say(700, "server-1", LEADER_LOST);
-    run.say(701, "server-1", EXIT);
+    run.log(700, "server-1", LEADER_LOST);
+    run.log(701, "server-1", EXIT);
     assert!(run.classifier.poll(run.at(765)).is_some());
 }
 
 #[test]
-fn a_failure_that_was_meant_raises_no_alarm_and_the_next_one_does() {
+fn only_failures_after_a_disturbance_raise_an_alarm() {
     let mut run = Run::new();
     run.classifier.begin_disturbance(None);
-    assert!(run.say(0, "server-2", PANIC).is_none());
+    assert!(run.log(0, "server-2", PANIC).is_none());
     run.classifier.end_disturbance(None, run.at(10));
-    assert!(run.say(9, "server-2", PANIC).is_none(), "said before the end, and read after it");
-    assert!(run.say(11, "server-2", PANIC).is_some());
+    assert!(run.log(9, "server-2", PANIC).is_none(), "said before the end, and read after it");
+    assert!(run.log(11, "server-2", PANIC).is_some());
     assert_eq!(id(&run.failed()), Some("FM-2"));
 }
 
-/// What one server that is off does to the others is no surprise; all else is.
+/// Powering off a server excuses its expected effects on the other servers, and nothing else.
 #[test]
 fn a_disturbance_excuses_only_what_it_can_cause() {
     let mut run = Run::new();
     run.classifier.begin_disturbance(Some("server-3"));
     run.classifier.begin_disturbance(Some("server-3"));
     run.classifier.end_disturbance(Some("server-3"), run.at(0));
-    run.say(1, "server-1", LEADER_LOST);
-    run.say(3, "server-1", EXIT);
+    run.log(1, "server-1", LEADER_LOST);
+    run.log(3, "server-1", EXIT);
     assert!(run.classifier.poll(run.at(600)).is_none());
     let name = |fatal: Option<Fatal>| fatal.map(|fatal| fatal.id.unwrap_or(fatal.name));
-    assert_eq!(name(run.say(601, "server-3", PANIC)), None);
-    assert_eq!(name(run.say(601, "server-1", PANIC)).as_deref(), Some("FM-2"));
+    assert_eq!(name(run.log(601, "server-3", PANIC)), None);
+    assert_eq!(name(run.log(601, "server-1", PANIC)).as_deref(), Some("FM-2"));
     let panicked = "Kernel panic - not syncing: Fatal exception";
-    assert_eq!(name(run.say(602, "server-3", panicked)).as_deref(), Some("the guest's kernel panicked"));
-    run.say(650, "server-1", LEADER_LOST);
+    assert_eq!(name(run.log(602, "server-3", panicked)).as_deref(), Some("the guest's kernel panicked"));
+    run.log(650, "server-1", LEADER_LOST);
     run.classifier.end_disturbance(Some("server-3"), run.at(660));
-    run.say(670, "server-1", EXIT);
+    run.log(670, "server-1", EXIT);
     assert!(run.classifier.poll(run.at(800)).is_none(), "the leader was lost during the disturbance");
-    run.say(801, "server-1", LEADER_LOST);
-    run.say(802, "server-1", EXIT);
+    run.log(801, "server-1", LEADER_LOST);
+    run.log(802, "server-1", EXIT);
     let fatal = run.classifier.poll(run.at(870)).unwrap();
     assert_eq!((fatal.id.as_deref(), fatal.evidence[0].at), (Some("FM-1"), Some(run.at(801))));
 }
@@ -186,17 +186,17 @@ fn a_disturbance_excuses_only_what_it_can_cause() {
 fn a_slow_guest_gets_more_time() {
     let mut run = Run::new();
     run.classifier = run.classifier.with_slowdown(3.0);
-    run.say(0, "server-1", LEADER_LOST);
-    run.say(3, "server-1", EXIT);
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(3, "server-1", EXIT);
     assert!(run.classifier.poll(run.at(150)).is_none());
     assert!(run.classifier.poll(run.at(190)).is_some());
 }
 
 #[test]
-fn silence_is_polled_and_lines_of_other_nodes_move_the_clock() {
+fn lines_of_other_nodes_expire_an_allowance() {
     let mut run = Run::new();
-    run.say(0, "server-2", NO_ROUTE);
-    let fatal = run.say(90, "server-1", "nothing of interest").unwrap();
+    run.log(0, "server-2", NO_ROUTE);
+    let fatal = run.log(90, "server-1", "nothing of interest").unwrap();
     assert_eq!(
         (fatal.id, fatal.name.as_str()),
         (None, "network configuration (a VLAN or bond does not carry the traffic)")
@@ -206,20 +206,20 @@ fn silence_is_polled_and_lines_of_other_nodes_move_the_clock() {
 #[test]
 fn the_cause_wins_over_its_consequences_on_another_node() {
     let mut run = Run::new();
-    run.say(0, "server-2", PANIC);
-    run.say(30, "server-1", LEADER_LOST);
-    run.say(33, "server-1", EXIT);
+    run.log(0, "server-2", PANIC);
+    run.log(30, "server-1", LEADER_LOST);
+    run.log(33, "server-1", EXIT);
     let verdict = run.failed();
     assert_eq!((id(&verdict), verdict.node.as_deref()), (Some("FM-2"), Some("server-2")));
     assert!(verdict.consequences.iter().any(|c| c.starts_with("FM-1")), "{:?}", verdict.consequences);
 }
 
 #[test]
-fn what_came_long_before_the_supposed_cause_is_the_cause() {
+fn much_earlier_failure_is_not_a_consequence() {
     let mut run = Run::new();
-    run.say(0, "server-1", LEADER_LOST);
-    run.say(3, "server-1", EXIT);
-    run.say(900, "server-2", PANIC);
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(3, "server-1", EXIT);
+    run.log(900, "server-2", PANIC);
     assert_eq!(id(&run.failed()), Some("FM-1"));
 }
 
@@ -229,13 +229,13 @@ fn a_disk_is_failing_unless_all_its_errors_came_with_the_restart() {
     let said = |seconds: &[i64]| {
         let mut run = Run::new();
         for &second in seconds {
-            run.say(
+            run.log(
                 second,
                 "server-1",
                 "I/O error, dev vda, sector 581328 op 0x0:(READ) flags 0x80700 phys_seg 1 prio class 2",
             );
         }
-        run.say(300, "server-1", "reboot: Restarting system");
+        run.log(300, "server-1", "reboot: Restarting system");
         run.failed().look_alike.map(|known| known.id)
     };
     assert_eq!(said(&[299, 300]), None);
@@ -245,8 +245,8 @@ fn a_disk_is_failing_unless_all_its_errors_came_with_the_restart() {
 #[test]
 fn a_missing_vlan_explains_the_failed_fetch() {
     let mut run = Run::new();
-    run.say(0, "server-2", &NO_ROUTE.replace("connect: no route to host", "i/o timeout"));
-    run.say(9, "server-2", NO_ROUTE);
+    run.log(0, "server-2", &NO_ROUTE.replace("connect: no route to host", "i/o timeout"));
+    run.log(9, "server-2", NO_ROUTE);
     let verdict = run.failed();
     assert_eq!(id(&verdict), None);
     assert_eq!(verdict.look_alike.unwrap().id, "NET-VLAN");
@@ -257,7 +257,7 @@ fn a_missing_vlan_explains_the_failed_fetch() {
 fn verdicts_survive_json_and_hold_no_tokens() {
     let mut run = Run::new();
     let token = format!("K10{}::server:53c9e67a622ef81491bd70196aafc222", "a1".repeat(32));
-    run.say(0, "server-2", &format!("time=\"2026-11-21T02:44:00Z\" level=fatal msg=\"{token}: bootstrap data already found and encrypted with different token\""));
+    run.log(0, "server-2", &format!("time=\"2026-11-21T02:44:00Z\" level=fatal msg=\"{token}: bootstrap data already found and encrypted with different token\""));
     let verdict = run.failed();
     let json = serde_json::to_string(&verdict).unwrap();
     assert!(!json.contains("53c9e67a") && !json.contains("a1a1a1a1"), "{json}");
@@ -268,9 +268,9 @@ fn verdicts_survive_json_and_hold_no_tokens() {
 fn the_same_evidence_gives_the_same_verdict() {
     let once = || {
         let mut run = Run::new();
-        run.say(0, "server-2", PANIC);
-        run.say(30, "server-1", LEADER_LOST);
-        run.say(33, "server-1", EXIT);
+        run.log(0, "server-2", PANIC);
+        run.log(30, "server-1", LEADER_LOST);
+        run.log(33, "server-1", EXIT);
         run.failed()
     };
     assert_eq!(once(), once());

@@ -1,4 +1,4 @@
-//! Every test log gets the expected answer, and the output shows the words that decide.
+//! Every test log gets the expected verdict, and the output shows the decisive text.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use crate::logs::{self, Log, answer, entries, folder};
 use verdict::Kind;
 
-/// Fewest logs of a kind, and fewest healthy ones that print its words.
+/// Minimum number of failing logs per kind, and of healthy logs that contain similar text.
 const LOGS_MIN: usize = 3;
 const HEALTHY_MIN: usize = 1;
 

@@ -15,7 +15,7 @@ fn logs() -> Vec<(String, Vec<u8>)> {
     all.filter(|log| log.files.len() == 1).map(|mut log| (log.name, log.files.remove(0).1)).collect()
 }
 
-/// Whether it is one of the many logs of look-alikes, which the slow tests do without.
+/// Whether this is one of the many look-alike logs, which the slow tests skip.
 fn is_of_kind(name: &str) -> bool {
     name.starts_with("kinds/")
 }
@@ -73,7 +73,7 @@ fn no_log_that_ends_in_a_failure_is_healthy() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n---\n"));
 }
 
-/// The log with the time stamps that a CI would have put before its lines, had it shown them while they were said.
+/// Adds the timestamps that a CI system would have prefixed if it had displayed each line as it was logged.
 fn stamped(log: &[u8], form: impl Fn(&str) -> String) -> Vec<u8> {
     let mut reader = verdict::line::LineReader::with_year(2026);
     let first =
@@ -198,7 +198,7 @@ fn a_crash_loop_that_ends_with_a_start_has_not_recovered() {
 }
 
 #[test]
-fn a_job_that_passed_takes_back_what_its_log_says_before() {
+fn job_pass_overrides_earlier_failures_in_its_log() {
     let catalogue = logs::catalogue();
     let fm1 = fs::read(folder("fixtures").join("fm1-no-answer.log")).unwrap();
     let with = |end: &str| diagnose(&catalogue, "x", &[&fm1[..], end.as_bytes()].concat());
@@ -216,7 +216,7 @@ fn a_job_that_passed_takes_back_what_its_log_says_before() {
 }
 
 #[test]
-fn the_failed_step_is_shown_though_the_log_goes_on() {
+fn failed_step_is_shown_although_the_log_continues() {
     let catalogue = logs::catalogue();
     let mut log = String::from(
         "2026-11-21T02:40:00.0000003Z ##[group]Run ./lab.sh up\n2026-11-21T02:40:01.0000003Z lab: error: no answer from the switch\n2026-11-21T02:40:02.0000003Z ##[error]Process completed with exit code 1.\n2026-11-21T02:40:03.0000003Z ##[group]Run ./collect.sh\n",
@@ -232,7 +232,7 @@ fn the_failed_step_is_shown_though_the_log_goes_on() {
 }
 
 #[test]
-fn what_cannot_be_placed_in_time_is_said_to_be_unsure() {
+fn missing_year_is_mentioned_in_the_reason() {
     let catalogue = logs::catalogue();
     let drop = "Nov 21 02:43:58 srv kernel: refused connection: IN=eth1 OUT= SRC=10.0.0.2 DST=10.0.0.1 LEN=60 PROTO=TCP SPT=40112 DPT=6443 WINDOW=1\n";
     let fetch = "time=\"2026-11-21T02:44:00Z\" level=fatal msg=\"failed to get CA certs: Get \\\"https://10.0.0.1:6443/cacerts\\\": context deadline exceeded\"\n";

@@ -31,7 +31,7 @@ fn every_fixture_gets_its_id_and_its_text() {
 #[test]
 fn a_log_through_grep_gets_the_same_verdict() {
     let catalogue = logs::catalogue();
-    // Broken lines are not joined where grep's prefix stands before them.
+    // Wrapped lines are not rejoined if they have a grep prefix.
     let is_whole = |path: &PathBuf| path.is_file() && !path.to_string_lossy().contains("wrapped-by");
     let logs = fs::read_dir(folder("fixtures")).unwrap().map(|e| e.unwrap().path()).filter(is_whole);
     let mut wrong = Vec::new();
@@ -57,7 +57,7 @@ fn a_log_through_grep_gets_the_same_verdict() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// Logs that get a wrong id once their lines are broken: the line that speaks against the id is not joined again.
+/// Logs that get a wrong id once wrapped, because the line that rules out that id is not rejoined.
 const MISREAD: [&str; 5] = [
     "healthy-agent-registers",
     "healthy-joiner-waits",
@@ -66,7 +66,7 @@ const MISREAD: [&str; 5] = [
     "look-kernel-module",
 ];
 
-/// A log whose lines a mail or a terminal has broken may lose its id, but must not get another one.
+/// A log that a mail client or terminal has wrapped may lose its id, but must not get a different one.
 #[test]
 fn broken_lines_give_no_other_id() {
     let catalogue = logs::catalogue();

@@ -1,4 +1,4 @@
-//! All logs of the tests, each with the answers that are accepted and the words that the output has to show.
+//! All test logs, each with its accepted answers and the text that the output must show.
 //!
 //! `answers.txt` names those in files; `strangers/*.txt` hold short ones, each under a line `=== name | answers | words | CI`.
 
@@ -71,7 +71,7 @@ pub(crate) fn answer(verdict: &Verdict) -> String {
     })
 }
 
-/// The text of a verdict in one line, without margins, so that words are found across rows.
+/// The text of a verdict on one line, without margins, so that phrases can be found across rows.
 pub(crate) fn read(verdict: &Verdict) -> String {
     let screen = verdict.render_human();
     let rows = screen.lines().map(|row| row.split_once(" | ").map_or(row, |(_, text)| text));

@@ -1,4 +1,4 @@
-//! Verdicts by what is known of a run besides its logs: how and in which phase it ended, and how busy the host was.
+//! Tests of verdicts that depend on the run's context: its outcome, the failed phase, and the load on the host.
 
 use crate::classifier::{EXIT, LEADER_LOST, NO_ROUTE, Run, UP, id};
 use verdict::{Blame, Confidence, Context, Health, HostFacts, Outcome, Phase, UnitRestarts, Verdict, VmFacts};
@@ -6,9 +6,9 @@ use verdict::{Blame, Confidence, Context, Health, HostFacts, Outcome, Phase, Uni
 #[test]
 fn the_hosts_figures_decide_who_is_to_blame() {
     let mut run = Run::new();
-    run.say(0, "server-1", r#"I1121 02:43:59.900000     532 leaderelection.go:278] failed to renew lease kube-system/kube-scheduler: timed out waiting for the condition"#);
-    run.say(1, "server-1", "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
-    run.say(2, "server-1", EXIT);
+    run.log(0, "server-1", r#"I1121 02:43:59.900000     532 leaderelection.go:278] failed to renew lease kube-system/kube-scheduler: timed out waiting for the condition"#);
+    run.log(1, "server-1", "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
+    run.log(2, "server-1", EXIT);
     let context = |wait: f64, pressure: f64| Context {
         health: Health::Failed,
         phase: Some(Phase::Join),
@@ -40,11 +40,11 @@ fn the_hosts_figures_decide_who_is_to_blame() {
 }
 
 #[test]
-fn a_host_too_slow_is_named_before_what_it_led_to() {
+fn slow_host_is_reported_before_its_effects() {
     let mut run = Run::new();
-    run.say(0, "server-1", LEADER_LOST);
-    run.say(1, "server-1", "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
-    run.say(2, "server-1", EXIT);
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(1, "server-1", "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
+    run.log(2, "server-1", EXIT);
     let context = |pressure: f64, timeouts_factor: u32| Context {
         health: Health::Failed,
         host: Some(HostFacts {
@@ -62,23 +62,23 @@ fn a_host_too_slow_is_named_before_what_it_led_to() {
     assert!(starved.remedy[0].contains("a faster host") && starved.remedy[1].contains("timing: scaled"), "{starved}");
     let hit = |verdict: &Verdict, words: &str| verdict.contributing.iter().any(|c| c.text.contains(words));
     assert!(hit(&starved, "time-outs of its own: 5 s without a word from etcd's leader, 10 s for"), "{starved}");
-    // Longer time-outs are not proposed where the run had them already, and a host with CPU to spare is not named as the reason.
+    // Longer timeouts are not suggested if the run already had them, and a host with spare CPU is not blamed.
     let scaled = run.classifier.conclude(&context(97.0, 8));
     assert!(hit(&scaled, "renew its lease (longer in this run)"), "{scaled}");
     assert!(!scaled.remedy.iter().any(|text| text.contains("timing: scaled")), "{scaled}");
     let idle = run.classifier.conclude(&context(1.0, 8));
     assert!(!idle.summary.contains("too slow") && !hit(&idle, "time-outs of its own"), "{idle}");
     assert!(idle.remedy.iter().any(|text| text.contains("fewer vCPUs")), "its guests are slow all the same: {idle}");
-    // The slow host is also named where no mode explains the failure.
+    // The slow host is also mentioned if no mode explains the failure.
     let unknown = Run::new().classifier.conclude(&context(97.0, 8));
     assert!(unknown.contributing.iter().any(|c| c.text.contains("too slow")), "{unknown}");
 }
 
 #[test]
-fn a_time_out_that_no_flag_lengthens_is_named() {
+fn fixed_timeout_is_reported() {
     let mut run = Run::new();
     let spec = "failed to retrieve openAPI spec, http error: ResponseCode: 503, Body: request timed out";
-    run.say(0, "server-2", &format!("time=\"2026-11-21T02:40:09Z\" level=fatal msg=\"apiserver exited: {spec}\""));
+    run.log(0, "server-2", &format!("time=\"2026-11-21T02:40:09Z\" level=fatal msg=\"apiserver exited: {spec}\""));
     let context = |pressure: f64| Context {
         health: Health::Failed,
         host: Some(HostFacts { cpu_pressure_some_avg10: Some(pressure), ..HostFacts::default() }),
@@ -94,11 +94,11 @@ fn a_time_out_that_no_flag_lengthens_is_named() {
 }
 
 #[test]
-fn a_guess_neither_accuses_nor_clears_anybody() {
+fn low_confidence_does_not_override_the_blame_of_the_step() {
     let timeouts = |context: Context| {
         let mut run = Run::new();
         for second in 0..6 {
-            run.say(second * 5, "server-1", "etcdserver: publish error: etcdserver: request timed out");
+            run.log(second * 5, "server-1", "etcdserver: publish error: etcdserver: request timed out");
         }
         let verdict = run.classifier.conclude(&Context { health: Health::Failed, ..context });
         assert_eq!((id(&verdict), verdict.confidence), (Some("FM-1"), Confidence::Low), "{verdict}");
@@ -113,7 +113,7 @@ fn a_guess_neither_accuses_nor_clears_anybody() {
     assert_eq!(step(Blame::Environment), (Some(Blame::Environment), false), "they agree");
 
     let mut run = Run::new();
-    run.say(0, "server-2", NO_ROUTE);
+    run.log(0, "server-2", NO_ROUTE);
     let known =
         |blame| run.classifier.conclude(&Context { health: Health::Failed, blame: Some(blame), ..Context::default() });
     assert_eq!(known(Blame::Product).attribution, Some(Blame::Configuration), "evidence beats a step's guess");
@@ -123,9 +123,9 @@ fn a_guess_neither_accuses_nor_clears_anybody() {
 #[test]
 fn a_run_that_passed_has_no_id_whatever_was_seen() {
     let mut run = Run::new();
-    run.say(0, "server-1", LEADER_LOST);
-    run.say(3, "server-1", EXIT);
-    run.say(20, "server-1", UP);
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(3, "server-1", EXIT);
+    run.log(20, "server-1", UP);
     let host = HostFacts { cores: Some(2), vcpus_asked: Some(16), ..HostFacts::default() };
     let verdict = run.classifier.conclude(&Context { health: Health::Passed, host: Some(host), ..Context::default() });
     assert_eq!((verdict.outcome, id(&verdict)), (Outcome::Passed, None));
@@ -136,8 +136,8 @@ fn a_run_that_passed_has_no_id_whatever_was_seen() {
 #[test]
 fn a_run_that_failed_as_its_scenario_expects_has_passed() {
     let mut run = Run::new();
-    run.say(0, "server-1", LEADER_LOST);
-    run.say(3, "server-1", EXIT);
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(3, "server-1", EXIT);
     let errors = vec!["k3s on server-1 ended".to_owned()];
     let verdict = run.classifier.conclude(&Context { health: Health::Passed, errors, ..Context::default() });
     assert_eq!((verdict.outcome, id(&verdict)), (Outcome::Passed, None));
@@ -147,18 +147,18 @@ fn a_run_that_failed_as_its_scenario_expects_has_passed() {
 
 /// A cluster that is short of CPU logs such lines while it works.
 #[test]
-fn a_starved_host_is_no_guess_at_what_a_program_has_said_itself() {
+fn program_result_outweighs_a_starved_host_guess() {
     let mut run = Run::new();
     for second in 0..6 {
-        run.say(second * 5, "server-1", "etcdserver: publish error: etcdserver: request timed out");
+        run.log(second * 5, "server-1", "etcdserver: publish error: etcdserver: request timed out");
     }
-    let verdict = |answered: bool, said: &str| {
+    let verdict = |answered: bool, message: &str| {
         run.classifier.conclude(&Context {
             health: Health::Failed,
             phase: Some(Phase::Steps),
             blame: Some(Blame::Product),
             answered,
-            errors: vec!["it exited 1".to_owned(), said.to_owned()],
+            errors: vec!["it exited 1".to_owned(), message.to_owned()],
             host: Some(HostFacts { cpu_pressure_some_avg10: Some(97.0), ..HostFacts::default() }),
             ..Context::default()
         })
@@ -166,17 +166,17 @@ fn a_starved_host_is_no_guess_at_what_a_program_has_said_itself() {
     let own = verdict(true, "want 3 replicas, have 2");
     assert_eq!((id(&own), own.consequences.len()), (None, 0), "{own}");
     assert!(own.contributing.iter().any(|factor| factor.text.contains("CPU pressure 97 %")), "{own}");
-    for (answered, said) in [
+    for (answered, message) in [
         (false, "gave up waiting for the script to end"),
         (true, "error: timed out waiting for the condition"),
         (true, "Error from server: etcdserver: leader changed"),
     ] {
-        assert_eq!(id(&verdict(answered, said)), Some("FM-1"), "{said}");
+        assert_eq!(id(&verdict(answered, message)), Some("FM-1"), "{message}");
     }
 }
 
 #[test]
-fn a_run_that_was_interrupted_says_what_it_knew() {
+fn interrupted_run_reports_its_evidence() {
     let context = Context {
         health: Health::Interrupted,
         phase: Some(Phase::Join),
@@ -187,25 +187,25 @@ fn a_run_that_was_interrupted_says_what_it_knew() {
     let verdict = run.classifier.conclude(&context);
     assert_eq!((verdict.outcome, id(&verdict), verdict.name.as_str()), (Outcome::Interrupted, None, "interrupted"));
     assert!(verdict.to_string().starts_with("INTERRUPTED in join\n"), "{verdict}");
-    run.say(0, "server-1", "etcdserver: publish error: etcdserver: request timed out");
+    run.log(0, "server-1", "etcdserver: publish error: etcdserver: request timed out");
     let verdict = run.classifier.conclude(&context);
     assert_eq!((verdict.outcome, id(&verdict)), (Outcome::Interrupted, None), "a guess: {verdict}");
     assert!(verdict.evidence[0].text.contains("request timed out"), "{verdict}");
-    run.say(1, "server-1", LEADER_LOST);
-    run.say(3, "server-1", "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
-    run.say(4, "server-1", EXIT);
+    run.log(1, "server-1", LEADER_LOST);
+    run.log(3, "server-1", "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
+    run.log(4, "server-1", EXIT);
     let verdict = run.classifier.conclude(&context);
     assert_eq!((verdict.outcome, id(&verdict)), (Outcome::Interrupted, Some("FM-1")), "{verdict}");
     assert!(verdict.to_string().starts_with("INTERRUPTED in join; until then: FM-1 etcd quorum loss"), "{verdict}");
 }
 
-/// The figures of the host say who is to blame. That k3s ended itself over a lost lease is no guess without them.
+/// Host measurements only determine blame. That k3s exited over a lost lease is certain without them.
 #[test]
-fn a_run_that_was_interrupted_on_a_quiet_host_says_what_it_knew_too() {
+fn interrupted_run_on_an_idle_host_reports_its_evidence() {
     let mut run = Run::new();
-    run.say(0, "server-1", "I1121 02:43:59.900000     532 leaderelection.go:283] failed to renew lease kube-system/kube-scheduler: timed out waiting for the condition");
-    run.say(0, "server-1", "F1121 02:44:00.000000     532 server.go:214] leaderelection lost");
-    run.say(1, "server-1", EXIT);
+    run.log(0, "server-1", "I1121 02:43:59.900000     532 leaderelection.go:283] failed to renew lease kube-system/kube-scheduler: timed out waiting for the condition");
+    run.log(0, "server-1", "F1121 02:44:00.000000     532 server.go:214] leaderelection lost");
+    run.log(1, "server-1", EXIT);
     let verdict = run.classifier.conclude(&Context {
         health: Health::Interrupted,
         phase: Some(Phase::Settle),
@@ -214,16 +214,16 @@ fn a_run_that_was_interrupted_on_a_quiet_host_says_what_it_knew_too() {
     });
     assert_eq!((verdict.outcome, id(&verdict)), (Outcome::Interrupted, Some("FM-1")), "{verdict}");
     assert!(verdict.reason.contains("the host was not short of CPU (CPU pressure 7 %)"), "{verdict}");
-    // Steps were being carried out, so the cluster had formed after that.
+    // Steps were running, so the cluster had formed after those lines.
     let later = Context { health: Health::Interrupted, phase: Some(Phase::Steps), ..Context::default() };
     assert_eq!(id(&run.classifier.conclude(&later)), None);
 }
 
 /// An agent may be started first on purpose.
 #[test]
-fn an_agent_that_looks_for_the_first_server_does_not_explain_why_that_one_fails() {
+fn waiting_agent_does_not_explain_a_failure_of_the_first_server() {
     let mut run = Run::new();
-    run.say(0, "agent-1", r#"level=error msg="failed to get CA certs: Get \"https://192.168.1.1:6443/cacerts\": dial tcp 192.168.1.1:6443: connect: connection refused""#);
+    run.log(0, "agent-1", r#"level=error msg="failed to get CA certs: Get \"https://192.168.1.1:6443/cacerts\": dial tcp 192.168.1.1:6443: connect: connection refused""#);
     let context = |health, phase, node: &str| Context {
         health,
         phase: Some(phase),

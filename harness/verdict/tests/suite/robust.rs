@@ -60,8 +60,8 @@ fn utf16_from_windows() {
     assert_eq!((verdict.id.as_deref(), verdict.node.as_deref()), (Some("FM-2"), Some("server-2")));
 }
 
-/// A progress bar comes first, whose lines end with carriage returns. How much a reader gets of it at a time depends on where
-/// the log lies.
+/// The log starts with a progress bar whose lines end in carriage returns. The size of each read depends on where the
+/// log is stored.
 #[test]
 fn a_line_has_one_number_however_a_log_is_read() {
     let bar: String = (0..2_000).map(|n| format!("{n} of 2000\r")).collect();
