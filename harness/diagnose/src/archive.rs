@@ -1,6 +1,5 @@
-//! Reads zip and tar archives as trees of files. The `zip` and `tar` crates read the formats: both are maintained, both are
-//! what the ecosystem uses, and neither unpacks anything unless asked to. Nothing is ever unpacked to a path an archive
-//! names.
+//! Reads zip and tar archives as trees of files, using the `zip` and `tar` crates. Both are maintained and widely used,
+//! and neither extracts anything unless asked to. Nothing is ever written to a path from an archive.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -13,10 +12,10 @@ use crate::limits::{Limits, mib};
 use crate::notes::Notes;
 use crate::tree::{Member, Source, Tree, printable_name};
 
-/// Longest name record (GNU long name, PAX header) looked at, bytes.
+/// Maximum bytes read from a name record (GNU long name, PAX header).
 const NAME_BYTES_MAX: u64 = 64 << 10;
 
-/// Puts a stream into a temporary file without a name, because an archive's files are not read in the order they are in.
+/// Copies a stream to an anonymous temporary file, because the members of an archive are read out of order.
 pub(super) fn spool(stream: &mut dyn Read, limits: &Limits) -> io::Result<File> {
     let mut file = tempfile::tempfile()?;
     let copied = io::copy(&mut stream.take(limits.spool_bytes_max + 1), &mut file)?;
@@ -28,7 +27,7 @@ pub(super) fn spool(stream: &mut dyn Read, limits: &Limits) -> io::Result<File> 
     Ok(file)
 }
 
-/// A file of which at most `left` bytes are read: an archive's table of contents is held in memory.
+/// A file with a read limit of `left` bytes. This bounds an archive's table of contents, which is held in memory.
 struct Metered {
     file: BufReader<File>,
     left: Rc<Cell<u64>>,
@@ -51,24 +50,27 @@ impl Seek for Metered {
     }
 }
 
-/// How many entries of an archive are not read, by the reason.
+/// Counts of skipped archive entries, by reason.
 #[derive(Default)]
-struct LeftOut {
+struct Skipped {
     links: u64,
-    locked: u64,
-    odd: u64,
+    encrypted: u64,
+    unsupported: u64,
 }
 
-impl LeftOut {
-    fn say(&self, notes: &mut Notes, label: &str) {
+impl Skipped {
+    fn report(&self, notes: &mut Notes, label: &str) {
         if self.links > 0 {
-            notes.say(format!("{label}: {} links were not followed", self.links));
+            notes.add(format!("{label}: {} links were not followed", self.links));
         }
-        if self.odd > 0 {
-            notes.say(format!("{label}: {} files were not read: sparse, or of another kind than a file", self.odd));
+        if self.unsupported > 0 {
+            notes.add(format!(
+                "{label}: {} files were not read: sparse, or of another kind than a file",
+                self.unsupported
+            ));
         }
-        if self.locked > 0 {
-            notes.lose(format!("{label}: {} encrypted files were not read", self.locked));
+        if self.encrypted > 0 {
+            notes.add_lost_log(format!("{label}: {} encrypted files were not read", self.encrypted));
         }
     }
 }
@@ -87,29 +89,29 @@ impl Zip {
         let mut archive = ZipArchive::new(metered)?;
         left.set(u64::MAX);
         let mut members = Vec::new();
-        let mut out = LeftOut::default();
+        let mut skipped = Skipped::default();
         for key in 0..archive.len() {
             if members.len() >= limits.files_max {
-                notes.lose(format!("{label} has more than {} files; the rest was not read", limits.files_max));
+                notes.add_lost_log(format!("{label} has more than {} files; the rest was not read", limits.files_max));
                 break;
             }
             let Ok(entry) = archive.by_index_raw(key) else {
-                out.odd += 1;
+                skipped.unsupported += 1;
                 continue;
             };
             if entry.is_dir() {
                 continue;
             }
             if entry.is_symlink() {
-                out.links += 1;
+                skipped.links += 1;
             } else if entry.encrypted() {
-                out.locked += 1;
+                skipped.encrypted += 1;
             } else {
                 let path = printable_name(&String::from_utf8_lossy(entry.name_raw()).replace('\\', "/"));
                 members.push(Member { path, bytes: entry.size(), key });
             }
         }
-        out.say(notes, label);
+        skipped.report(notes, label);
         members.sort();
         Ok(Self { archive, members })
     }
@@ -141,18 +143,18 @@ impl Tar {
     pub(super) fn list(file: File, label: &str, limits: &Limits, notes: &mut Notes) -> io::Result<Self> {
         let mut archive = tar::Archive::new(BufReader::new(file.try_clone()?));
         let (mut members, mut offsets) = (Vec::new(), Vec::new());
-        let mut out = LeftOut::default();
+        let mut skipped = Skipped::default();
         let mut long_name: Option<String> = None;
-        // Raw: the crate would read name records of any size into memory.
+        // Use raw entries, since the crate would otherwise read name records of any size into memory.
         for entry in archive.entries_with_seek()?.raw(true) {
             if members.len() >= limits.files_max {
-                notes.lose(format!("{label} has more than {} files; the rest was not read", limits.files_max));
+                notes.add_lost_log(format!("{label} has more than {} files; the rest was not read", limits.files_max));
                 break;
             }
             let mut entry = match entry {
                 Ok(entry) => entry,
                 Err(error) => {
-                    notes.lose(format!("{label}: ends early: {error}"));
+                    notes.add_lost_log(format!("{label}: ends early: {error}"));
                     break;
                 }
             };
@@ -174,12 +176,12 @@ impl Tar {
                 members.push(Member { path, bytes: entry.header().entry_size().unwrap_or(0), key: offsets.len() });
                 offsets.push(entry.raw_file_position());
             } else if kind.is_symlink() || kind.is_hard_link() {
-                out.links += 1;
+                skipped.links += 1;
             } else if !kind.is_dir() {
-                out.odd += 1;
+                skipped.unsupported += 1;
             }
         }
-        out.say(notes, label);
+        skipped.report(notes, label);
         members.sort();
         Ok(Self { file, members, offsets })
     }

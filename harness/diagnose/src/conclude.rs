@@ -1,10 +1,11 @@
-//! The end of a diagnosis: the verdict, in the context of the run folders among the inputs, and notes about what was not read.
+//! Finishes a diagnosis: produces the verdict in the context of any run folders among the inputs, with notes on what
+//! was not read.
 
 use verdict::{Context, Health, Outcome, Verdict};
 
 use super::{Diagnosis, Error, Session};
 
-/// Most runs that a note names.
+/// Maximum number of runs listed in a note.
 const RUNS_LISTED_MAX: usize = 20;
 
 impl Session {
@@ -25,7 +26,7 @@ impl Session {
             };
             return Err(Error::NothingRead { why });
         }
-        // Reports of tests and their coverage are pages, too, and lie beside logs.
+        // Test and coverage reports are web pages too and often accompany logs, so only warn if there is nothing else.
         if self.web_pages > 0 && self.web_pages == self.logs.len() {
             notes.push(
                 "it is a web page and no log: save the raw log (a page to sign in comes where a download was not allowed)"
@@ -47,17 +48,17 @@ impl Session {
         Ok(Diagnosis { verdict, logs: self.logs, notes })
     }
 
-    /// The verdict in the context of a run. Where that passed, another log may still tell of a failure, or not be read.
+    /// The verdict in the context of a run. Even if the run passed, another log may show a failure or be unreadable.
     fn verdict(&self, context: &Context) -> Verdict {
         if context.health != Health::Passed {
             return self.classifier.conclude(context);
         }
         let others = self.classifier.conclude(&Context::default());
-        // The log of a job also tells the failures that its scenarios expect, and these do not fail the job.
+        // A job's log also contains the failures that its scenarios expect, and these do not fail the job.
         let may_be_expected =
             !self.classifier.has_failed_job() && self.runs.iter().any(|run| run.has_failed_as_expected);
         let has_failed = others.outcome == Outcome::Failed && !may_be_expected;
-        if has_failed || self.notes.has_lost_log { others } else { self.of_passed.conclude(context) }
+        if has_failed || self.notes.has_lost_log { others } else { self.passed_runs_classifier.conclude(context) }
     }
 
     /// The context from the run folders among the inputs: that of the first run that did not pass, else of the first one.
@@ -72,13 +73,13 @@ impl Session {
             if others.len() > RUNS_LISTED_MAX {
                 listed += &format!(" and {} more", others.len() - RUNS_LISTED_MAX);
             }
-            self.notes.say(format!(
+            self.notes.add(format!(
                 "several runs failed; the host, the phase and the errors are those of {}. Diagnose them one by one: {listed}",
                 chosen.id
             ));
         }
         if chosen.unfinished {
-            self.notes.say(format!("run {} has no verdict.json: it was killed, or it still goes on", chosen.id));
+            self.notes.add(format!("run {} has no verdict.json: it was killed, or it still goes on", chosen.id));
         }
         chosen.context
     }

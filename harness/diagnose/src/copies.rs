@@ -1,4 +1,4 @@
-//! Finds files that are copies of files read before: reading both would count their lines twice.
+//! Detects duplicate files, whose lines would otherwise count twice.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -11,21 +11,21 @@ use sha2::{Digest as _, Sha256};
 use super::BUFFER_BYTES;
 use super::file_type::HEAD_BYTES;
 
-/// Most files that are kept open, to be hashed only when another file has the same size and beginning. Further files are
-/// hashed at once.
+/// Maximum number of files kept open for lazy hashing, which only happens if another file has the same size and start.
+/// Further files are hashed immediately.
 const OPEN_MAX: usize = 64;
 
-/// The larger files read so far, by a hash of their size and beginning. Only where two agree in that are they read as a
-/// whole.
+/// The larger files read so far, keyed by a hash of their size and start. Files are only hashed in full if their keys
+/// match.
 pub(super) struct Seen {
-    files: HashMap<u64, Vec<First>>,
+    files: HashMap<u64, Vec<SeenFile>>,
     count: usize,
     count_max: usize,
     open: usize,
 }
 
 /// A file that was read.
-struct First {
+struct SeenFile {
     name: String,
     content: Content,
 }
@@ -41,9 +41,9 @@ impl Seen {
         Self { files: HashMap::new(), count: 0, count_max, open: 0 }
     }
 
-    /// The name of an earlier file with the same bytes as this one; where there is none, this one is remembered. Small files
-    /// are not compared: two nodes may well log the same few lines. Nor are files that cannot be read again.
-    pub(super) fn before(&mut self, name: &str, file: &File, head: &[u8]) -> Option<String> {
+    /// Returns the name of an earlier file with the same content, or else remembers this one. Small files are not
+    /// compared, since two nodes may log the same few lines. Nor are files that cannot be reread.
+    pub(super) fn find_duplicate(&mut self, name: &str, file: &File, head: &[u8]) -> Option<String> {
         let bytes = file.metadata().map_or(0, |metadata| metadata.len());
         if bytes <= HEAD_BYTES as u64 {
             return None;
@@ -75,14 +75,14 @@ impl Seen {
                 }
                 None => Content::Hashed(sha256(file, bytes).ok()?),
             };
-            alike.push(First { name: name.to_owned(), content });
+            alike.push(SeenFile { name: name.to_owned(), content });
             self.count += 1;
         }
         None
     }
 }
 
-/// The SHA-256 of a file's first so many bytes; its position stays.
+/// The SHA-256 of the first `bytes` bytes of a file. Does not move the file position.
 fn sha256(file: &File, bytes: u64) -> io::Result<[u8; 32]> {
     let mut hasher = Sha256::new();
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -113,30 +113,34 @@ mod tests {
     }
 
     #[test]
-    fn files_are_the_same_to_their_last_byte_or_not_at_all() {
+    fn duplicates_must_match_to_the_last_byte() {
         let dir = tempfile::tempdir().unwrap();
         let mut seen = Seen::new(1000);
-        let mut before = |name: &str, bytes: &[u8]| {
+        let mut find_duplicate = |name: &str, bytes: &[u8]| {
             let file = file(&dir, name, bytes);
-            seen.before(name, &file, &bytes[..HEAD_BYTES.min(bytes.len())])
+            seen.find_duplicate(name, &file, &bytes[..HEAD_BYTES.min(bytes.len())])
         };
         let mut bytes = vec![b'a'; 3 * BUFFER_BYTES + 7];
-        assert_eq!(before("a", &bytes), None);
-        assert_eq!(before("a again", &bytes), Some("a".to_owned()));
+        assert_eq!(find_duplicate("a", &bytes), None);
+        assert_eq!(find_duplicate("a again", &bytes), Some("a".to_owned()));
         *bytes.last_mut().unwrap() = b'b';
-        assert_eq!(before("b", &bytes), None, "only the last byte differs");
-        assert_eq!(before("b again", &bytes), Some("b".to_owned()));
+        assert_eq!(find_duplicate("b", &bytes), None, "only the last byte differs");
+        assert_eq!(find_duplicate("b again", &bytes), Some("b".to_owned()));
         bytes.push(b'b');
-        assert_eq!(before("c", &bytes), None);
+        assert_eq!(find_duplicate("c", &bytes), None);
         let small = vec![b'a'; HEAD_BYTES];
-        assert_eq!((before("d", &small), before("d again", &small)), (None, None), "small files are left alone");
-        // Copies are also found where more files were read than are kept open.
+        assert_eq!(
+            (find_duplicate("d", &small), find_duplicate("d again", &small)),
+            (None, None),
+            "small files are left alone"
+        );
+        // Duplicates are also found after more files were read than are kept open.
         let numbered = |n: usize| [format!("{n:06}").into_bytes(), vec![b'x'; HEAD_BYTES]].concat();
         for n in 0..2 * OPEN_MAX {
-            assert_eq!(before(&format!("n{n}"), &numbered(n)), None);
+            assert_eq!(find_duplicate(&format!("n{n}"), &numbered(n)), None);
         }
         for n in 0..2 * OPEN_MAX {
-            assert_eq!(before("again", &numbered(n)), Some(format!("n{n}")));
+            assert_eq!(find_duplicate("again", &numbered(n)), Some(format!("n{n}")));
         }
     }
 }

@@ -1,5 +1,5 @@
-//! `harness catalogue new`: makes a failure mode of a site's own from lines of a log, and writes it as a YAML file for a
-//! person to complete.
+//! `harness catalogue new`: drafts a site-specific failure mode from log lines, and writes it as a YAML file for the
+//! user to complete.
 
 use std::fmt::Write as _;
 use std::fs::{self, OpenOptions};
@@ -11,10 +11,10 @@ use verdict::{Catalogue, Meaning, Mode, decoded, draft, names_a_cause};
 
 use crate::{Input, Limits, Session, diagnose};
 
-/// Longest line that is picked, bytes.
+/// Maximum length of a picked line, in bytes.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// Why no mode was made.
+/// Why no mode could be drafted.
 #[derive(Debug, thiserror::Error)]
 pub enum DraftError {
     /// The log cannot be diagnosed.
@@ -36,25 +36,25 @@ pub enum DraftError {
         /// The line asked for.
         line: u64,
     },
-    /// There is nothing to make a mode of.
+    /// There is no line to draft a mode from.
     #[error("{why}; name a line that tells the failure with --line")]
     NothingToPick {
         /// Why there is nothing.
         why: String,
     },
-    /// The log's last word is only a consequence, which many different failures have.
+    /// The log's last error is only a consequence, common to many different failures.
     #[error("the log's last word is no cause: line {line}, {text:?}{}", says.as_ref().map_or_else(String::new, |says| format!(" ({says})")))]
     Consequence {
         /// The line's number.
         line: u64,
         /// The line.
         text: String,
-        /// What the catalogue says of it.
+        /// The catalogue's description of the line.
         says: Option<String>,
-        /// Lines before it that may tell more, with their numbers.
+        /// Earlier lines that may be more useful, with their numbers.
         others: Vec<(u64, String)>,
     },
-    /// A line has no words to find it by, or only shows a command.
+    /// A line has no distinctive text, or only echoes a command.
     #[error("line {line:?} has no words to find it by, or only shows a command")]
     NoWords {
         /// The line.
@@ -71,31 +71,31 @@ pub enum DraftError {
     Write {
         /// The file.
         path: Utf8PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// What the catalogue says of any fatal line that no other sign knows: such a line tells the cause.
+/// The description of the catch-all sign for fatal lines. Such a line does name a cause.
 const SAYS_WHY: &str = "the program ended itself, saying why";
-/// Most lines that are proposed where the user has to pick one.
+/// Maximum number of alternative lines suggested to the user.
 const OTHERS_MAX: usize = 5;
 
-/// What a mode is made of.
+/// The input for a drafted mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Picked {
-    /// What the failure would be called.
+    /// The proposed name of the failure.
     pub name: String,
     /// The lines, with their numbers in the log.
     pub lines: Vec<(u64, String)>,
 }
 
-/// Lines that are looked for by the numbers that a diagnosis shows.
+/// Lines to extract, by the line numbers that a diagnosis shows.
 #[derive(Default)]
 pub(super) struct Wanted {
     numbers: Vec<u64>,
     found: Vec<(u64, String)>,
-    /// How many logs there were. Only the first is looked through.
+    /// Number of logs found. Only the first is searched.
     logs: usize,
 }
 
@@ -123,21 +123,21 @@ impl Wanted {
     }
 }
 
-/// The lines a mode is made of: those that are picked by their numbers, else the last word of the program that failed.
+/// Selects the lines for a mode: those with the numbers in `picked`, or else the last error of the failed program.
 ///
 /// # Errors
 ///
-/// [`DraftError`] where there is no such line, or the log has an answer already.
+/// Returns [`DraftError`] if there is no such line, or the catalogue already explains the log.
 pub fn lines_of(log: &Utf8Path, picked: &[u64], catalogue: &Catalogue) -> Result<Picked, DraftError> {
     if picked.is_empty() {
-        return last_word(log, catalogue);
+        return pick_last_error(log, catalogue);
     }
     let mut session = Session::new(catalogue, &Limits::default());
     session.wanted = Some(Wanted { numbers: picked.to_vec(), ..Wanted::default() });
     session.read(&[Input::Path(log.as_std_path().to_owned())]).map_err(DraftError::Diagnose)?;
     let Wanted { found, logs, .. } = session.wanted.take().unwrap_or_default();
     match logs {
-        // This says why.
+        // `conclude` returns an error that explains why no log was read.
         0 => drop(session.conclude().map_err(DraftError::Diagnose)?),
         1 => {}
         _ => return Err(DraftError::Several { path: log.to_owned(), logs }),
@@ -149,7 +149,7 @@ pub fn lines_of(log: &Utf8Path, picked: &[u64], catalogue: &Catalogue) -> Result
     Ok(Picked { name, lines: found })
 }
 
-fn last_word(log: &Utf8Path, catalogue: &Catalogue) -> Result<Picked, DraftError> {
+fn pick_last_error(log: &Utf8Path, catalogue: &Catalogue) -> Result<Picked, DraftError> {
     let input = [Input::Path(log.as_std_path().to_owned())];
     let diagnosis = diagnose(&input, catalogue, &Limits::default()).map_err(DraftError::Diagnose)?;
     let verdict = diagnosis.verdict;
@@ -157,13 +157,14 @@ fn last_word(log: &Utf8Path, catalogue: &Catalogue) -> Result<Picked, DraftError
     if verdict.id.is_some() || verdict.look_alike.is_some() {
         return Err(nothing(&format!("it is known already: {}", verdict.headline())));
     }
-    let words = verdict.last_words.as_ref().ok_or_else(|| nothing("the log says nothing before its end"))?;
-    let line = words.headline.as_ref().ok_or_else(|| nothing("no line of the log says that anything failed"))?;
+    let tail = verdict.last_words.as_ref().ok_or_else(|| nothing("the log says nothing before its end"))?;
+    let line = tail.headline.as_ref().ok_or_else(|| nothing("no line of the log says that anything failed"))?;
     let signs = || catalogue.signs_of(&line.text).filter(|sign| sign.says != SAYS_WHY);
-    // Signs of the kind `Ending` only say that a command has failed. A line without any other sign can become a new mode.
+    // Signs of the kind `Ending` only report that a command failed. A line without any other sign can become a new
+    // mode.
     if signs().any(|sign| sign.meaning != Meaning::Ending) || !names_a_cause(&line.text) {
         let says = signs().next().map(|sign| sign.says.clone());
-        let before = words.lines.iter().filter(|other| other.line < line.line);
+        let before = tail.lines.iter().filter(|other| other.line < line.line);
         let unknown = before.filter(|other| catalogue.signs_of(&other.text).next().is_none());
         let mut others: Vec<(u64, String)> = unknown.map(|other| (other.line, other.text.clone())).collect();
         let first = others.len().saturating_sub(OTHERS_MAX);
@@ -177,7 +178,7 @@ fn last_word(log: &Utf8Path, catalogue: &Catalogue) -> Result<Picked, DraftError
     Ok(Picked { name: verdict.name.clone(), lines: vec![(line.line, line.text.clone())] })
 }
 
-/// Writes the mode as a file of its own, `DIR/id.yaml`, and returns its path.
+/// Writes the mode to `DIR/id.yaml` and returns that path.
 ///
 /// # Errors
 ///
@@ -206,7 +207,7 @@ pub fn write_draft(
     Ok(path)
 }
 
-/// A text in single quotes, in which YAML knows no escapes.
+/// Formats a text as a single-quoted YAML scalar, in which backslashes have no special meaning.
 fn quoted(text: &str) -> String {
     let text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     format!("'{}'", text.replace('\'', "''"))

@@ -1,4 +1,4 @@
-//! Detects the form of a file by its first bytes. Its name does not count: a `.log` can be gzip, a `.gz` can be text.
+//! Detects the type of a file from its first bytes. The name is ignored: a `.log` can be gzip, and a `.gz` can be text.
 
 use std::fs::File;
 use std::io;
@@ -6,23 +6,23 @@ use std::os::unix::fs::FileExt as _;
 
 use files::tarball::{Compression, is_tar};
 
-/// Bytes looked at: a tar's magic stands at 257.
+/// Number of bytes inspected. The tar magic is at offset 257.
 pub(super) const HEAD_BYTES: usize = 8 << 10;
 
-/// Share of NUL bytes from which on a file counts as no text, in percent. A console or a journal export has some, and so
-/// has a log whose machine lost its power.
+/// Percentage of NUL bytes at which a file counts as binary. Console logs and journal exports have some, as does a log
+/// from a machine that lost power.
 const NUL_PCT: usize = 30;
 
-/// Share of other control characters from which on a file counts as no text, in percent. Random bytes have 10, a console that
+/// Percentage of other control characters at which a file counts as binary. Random data has 10, and a console that
 /// draws boxes and moves its cursor has 2.
 const CONTROL_PCT: usize = 5;
 
-/// What a file is.
+/// The detected type of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileType {
     /// Lines, in whatever encoding.
     Text,
-    /// Lines in UTF-16 without the mark that says so; little-endian or not.
+    /// UTF-16 text without a byte order mark. The flag is `true` for little-endian.
     BareUtf16(bool),
     /// A page that was saved in place of a log, or of an archive.
     WebPage,
@@ -36,7 +36,7 @@ pub(super) enum FileType {
     Zip,
     /// A POSIX or GNU tar archive.
     Tar,
-    /// Something that is no log, or a log in a form that is not read: what it is, and what to do instead where that is known.
+    /// Not a log, or a log in an unsupported format: a description, and a workaround if there is one.
     Other(&'static str, Option<&'static str>),
 }
 
@@ -58,10 +58,10 @@ const MAGICS: [(&[u8], FileType); 15] = [
     (b"hsqs", FileType::Other("a squashfs image", None)),
 ];
 
-/// How a web page begins. As a line of a log, it says that a page was downloaded in place of a program.
+/// The start of a web page. As a log line, it would indicate that a page was downloaded instead of a program.
 const PAGE_BEGINNING: &str = "<!doctype";
 
-/// Tells the form of a file that begins with `head`.
+/// Detects the type of a file that starts with `head`.
 pub(super) fn of(head: &[u8]) -> FileType {
     if head.is_empty() {
         return FileType::Empty;
@@ -97,7 +97,7 @@ pub(super) fn of(head: &[u8]) -> FileType {
     FileType::Text
 }
 
-/// The first bytes of a file; its position stays at the start.
+/// Reads the first bytes of a file without moving its position.
 pub(super) fn head_of_file(file: &File) -> io::Result<Vec<u8>> {
     let mut head = vec![0; HEAD_BYTES];
     let mut held = 0;
@@ -123,13 +123,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn forms_are_told_by_their_first_bytes() {
+    fn file_types_are_detected_by_their_first_bytes() {
         let mut tar = vec![b'a'; 512];
         tar[257..262].copy_from_slice(b"ustar");
         let mut console = b"[    0.0] Linux version\n".repeat(20);
         console.extend([0; 8]);
         let bare: Vec<u8> = "leaderelection lost\n".encode_utf16().flat_map(u16::to_be_bytes).collect();
-        // Every byte as often as every other.
+        // All byte values are equally frequent.
         let noise: Vec<u8> = (0..512_u32).map(|n| u8::try_from(n * 167 % 256).unwrap_or(0)).collect();
         let drawn =
             "\u{1b}[2J\u{1b}[1;1H\u{7}\u{8}  GNU GRUB  \u{e}lqqk\u{f}\r\n[ OK ] Started x\r\n".repeat(9).into_bytes();

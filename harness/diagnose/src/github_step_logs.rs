@@ -4,9 +4,10 @@ use std::collections::HashSet;
 
 use crate::tree::Member;
 
-/// Files of GitHub's log archives that repeat others: beside `0_build.txt`, the log of the job `build`, there is a folder
-/// `build/` with a file for each step, `3_Run tests.txt`. They may be in any folder. Gives the keys of the steps' files.
-pub(super) fn steps_told_twice(members: &[Member]) -> HashSet<usize> {
+/// Returns the keys of the step logs that duplicate a job log. In GitHub's log archives, `0_build.txt` is the log of
+/// the job `build`, and the folder `build/` next to it has a file per step, such as `3_Run tests.txt`. The pair may be
+/// in any folder.
+pub(super) fn duplicate_step_logs(members: &[Member]) -> HashSet<usize> {
     let jobs = members.iter().filter_map(|one| {
         let (folder, file) = in_folder(&one.path);
         Some((folder, numbered(file)?))
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_steps_of_a_job_with_a_log_of_its_own_are_left_out() {
+    fn step_logs_are_skipped_only_if_the_job_log_exists() {
         let paths = [
             "0_build.txt",
             "build/1_Set up job.txt",
@@ -46,7 +47,7 @@ mod tests {
         ];
         let twice = |folder: &str| {
             let member = |(key, path): (usize, &&str)| Member { path: format!("{folder}{path}"), bytes: 1, key };
-            steps_told_twice(&paths.iter().enumerate().map(member).collect::<Vec<_>>())
+            duplicate_step_logs(&paths.iter().enumerate().map(member).collect::<Vec<_>>())
         };
         assert_eq!(twice(""), HashSet::from([1]));
         assert_eq!(twice("case/logs_123/"), HashSet::from([1]), "an unpacked archive");

@@ -1,4 +1,4 @@
-//! What inputs are called in a diagnosis.
+//! Display names for the inputs of a diagnosis.
 
 use std::collections::HashMap;
 use std::fs;
@@ -6,8 +6,8 @@ use std::path::{Component, Path};
 
 use crate::tree::printable_name;
 
-/// The names of inputs: a folder's own, or a file's with up to two folders above it, which may name a node. Folders farther up have
-/// nothing to do with the log, and are only added where two inputs would have one name.
+/// Returns a display name for each input: the name of a folder, or that of a file with up to two parent folders, which
+/// may name a node. Higher folders are unrelated to the log, and are only added to make names unique.
 #[must_use]
 pub fn names_of(paths: &[&Path]) -> Vec<String> {
     let parts_of = |path: &Path| -> (Vec<String>, usize) {

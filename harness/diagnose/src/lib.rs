@@ -1,8 +1,8 @@
 //! `harness diagnose`: opens logs of any origin and form, also in folders, archives and compressed files, and passes them to
 //! the classifier that runs use.
 //!
-//! Memory is constant whatever the input: streams go through one buffer, archives are listed within a bound and read in
-//! place, and what comes out of compressed files is limited in ratio and amount ([`Limits`]).
+//! Memory use is constant for any input. Streams go through one buffer, archive listings are bounded, members are read
+//! in place, and decompression is limited in ratio and size ([`Limits`]).
 //!
 //! zstd is read by the `zstd` crate (bindings to the reference library: the fastest, fuzzed by its authors for years, and
 //! a C compiler is needed for `ring` anyway), gzip by `flate2`, which `images` uses as well.
@@ -41,17 +41,17 @@ use limits::{Bound, LenientReader};
 use notes::Notes;
 use tree::{Folder, Member, Source, Tree};
 
-/// How many archives around a log are opened: a CI job's artifacts, and an archive among them.
+/// Maximum nesting of archives: a CI job's artifacts, and an archive inside them.
 const ARCHIVES_MAX: u8 = 2;
-/// Compressions around one file that are taken off.
+/// Maximum layers of compression around one file.
 const COMPRESSIONS_MAX: u8 = 2;
-/// Buffer in front of a decoder or a log, bytes.
+/// Size of the read buffer for a decoder or log, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// What to diagnose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
-    /// A file, a folder, or a pipe with a name.
+    /// A file, a folder or a named pipe.
     Path(PathBuf),
     /// Standard input.
     Stdin,
@@ -62,17 +62,17 @@ pub enum Input {
 pub struct LogRead {
     /// Its name, below the input it was found in.
     pub name: String,
-    /// Node told by the name; the lines may tell another.
+    /// The node inferred from the name. Individual lines may name another.
     pub node: Option<String>,
-    /// Program told by the name; [`SourceKind::Unknown`] where each line has to tell.
+    /// The program inferred from the name, or [`SourceKind::Unknown`] if it is detected per line.
     pub source: SourceKind,
-    /// Its size, decompressed, bytes.
+    /// Its decompressed size, in bytes.
     pub bytes: u64,
-    /// Its lines.
+    /// Its number of lines.
     pub lines: u64,
 }
 
-/// A verdict and what it was reached on.
+/// A verdict and the logs that it is based on.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Diagnosis {
     /// The verdict.
@@ -91,10 +91,10 @@ pub enum Error {
     Open {
         /// The input.
         path: PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// None of the inputs is a log with something in it.
+    /// None of the inputs is a non-empty log.
     #[error("{why}")]
     NothingRead {
         /// Why nothing was read.
@@ -106,44 +106,44 @@ pub enum Error {
 ///
 /// # Errors
 ///
-/// [`Error::Open`] where an input cannot be opened, [`Error::NothingRead`] where no log was found.
+/// Returns [`Error::Open`] if an input cannot be opened, and [`Error::NothingRead`] if no log was found.
 pub fn diagnose(inputs: &[Input], catalogue: &Catalogue, limits: &Limits) -> Result<Diagnosis, Error> {
     let mut session = Session::new(catalogue, limits);
     session.read(inputs)?;
     session.conclude()
 }
 
-/// Reads one log of unknown form that is held in memory: what the fuzz target drives.
+/// Diagnoses one in-memory input of unknown type. This is the entry point of the fuzz target.
 ///
 /// # Errors
 ///
-/// [`Error::NothingRead`] where it is no log.
+/// Returns [`Error::NothingRead`] if the input is not a log.
 pub fn diagnose_bytes(name: &str, bytes: &[u8], catalogue: &Catalogue, limits: &Limits) -> Result<Diagnosis, Error> {
     let mut session = Session::new(catalogue, limits);
-    session.member(name, Source::Stream(&mut &*bytes), Nesting::default());
+    session.read_member(name, Source::Stream(&mut &*bytes), Nesting::default());
     session.conclude()
 }
 
-/// An input by its name and its path.
-enum Found {
+/// A resolved input, with its name and path.
+enum ResolvedInput {
     Stdin,
     File(String, PathBuf),
     Pipe(String, PathBuf),
     Folder(String, PathBuf),
 }
 
-fn find(path: &Path, name: String) -> Result<Found, Error> {
+fn find(path: &Path, name: String) -> Result<ResolvedInput, Error> {
     let failed = |source| Error::Open { path: path.to_owned(), source };
     let kind = fs::metadata(path).map_err(failed)?.file_type();
     match path.to_owned() {
-        path if kind.is_dir() => Ok(Found::Folder(name, path)),
-        path if kind.is_file() => Ok(Found::File(name, path)),
-        path if kind.is_fifo() => Ok(Found::Pipe(name, path)),
+        path if kind.is_dir() => Ok(ResolvedInput::Folder(name, path)),
+        path if kind.is_file() => Ok(ResolvedInput::File(name, path)),
+        path if kind.is_fifo() => Ok(ResolvedInput::Pipe(name, path)),
         _ => Err(failed(io::Error::other("neither a file nor a folder nor a pipe"))),
     }
 }
 
-/// How far inside archives and compressions a log is.
+/// The number of archive and compression layers around a log.
 #[derive(Debug, Clone, Copy, Default)]
 struct Nesting {
     archives: u8,
@@ -152,8 +152,8 @@ struct Nesting {
 
 struct Session {
     classifier: Classifier,
-    /// What has read the logs of runs that passed: these say nothing of what failed elsewhere.
-    of_passed: Classifier,
+    /// A separate classifier for the logs of runs that passed, which are not evidence for failures elsewhere.
+    passed_runs_classifier: Classifier,
     limits: Limits,
     budget: Rc<Cell<u64>>,
     logs: Vec<LogRead>,
@@ -163,12 +163,12 @@ struct Session {
     runs: Vec<run_context::Run>,
     /// The ids of all runs that were found so far.
     run_ids: Vec<String>,
-    /// Files in archives that were looked at, read or not. Those of a folder do not count: the user has put them there.
-    looked_at: usize,
+    /// Number of archive members visited, read or not. Files in folders do not count, since the user put them there.
+    archive_members_visited: usize,
     seen: Seen,
-    /// The paths of files of folders, by their size: an archive may lie beside what was unpacked from it.
+    /// Paths of files in folders, by size. Used to detect an archive next to its extracted contents.
     on_disk: HashMap<u64, Vec<String>>,
-    /// Lines that are picked from a log, which is then not passed to the classifier.
+    /// Lines to extract from a log. If set, logs are not passed to the classifier.
     wanted: Option<Wanted>,
 }
 
@@ -176,7 +176,7 @@ impl Session {
     fn new(catalogue: &Catalogue, limits: &Limits) -> Self {
         Self {
             classifier: Classifier::new(catalogue),
-            of_passed: Classifier::new(catalogue),
+            passed_runs_classifier: Classifier::new(catalogue),
             limits: *limits,
             budget: Rc::new(Cell::new(limits.expanded_bytes_max)),
             logs: Vec::new(),
@@ -185,7 +185,7 @@ impl Session {
             web_pages: 0,
             runs: Vec::new(),
             run_ids: Vec::new(),
-            looked_at: 0,
+            archive_members_visited: 0,
             seen: Seen::new(limits.files_max),
             on_disk: HashMap::new(),
             wanted: None,
@@ -194,35 +194,35 @@ impl Session {
 
     /// Reads all inputs.
     fn read(&mut self, inputs: &[Input]) -> Result<(), Error> {
-        // Lines without a time are placed by the order of reading. So inputs are read in the order of their names, whatever
-        // order they were given in.
+        // Lines without a timestamp are ordered as read. Sort the inputs by name, so that argument order does not
+        // matter.
         let mut inputs: Vec<&Input> = inputs.iter().collect();
         inputs.sort_by_key(|input| if let Input::Path(path) = input { Some(path) } else { None });
         let paths =
             inputs.iter().filter_map(|input| if let Input::Path(path) = input { Some(path.as_path()) } else { None });
         let mut names = names_of(&paths.collect::<Vec<_>>()).into_iter();
-        // A missing one is found before any is read. They are opened one by one, since a process can only have so many open.
+        // Report a missing input before reading any. Inputs are opened one at a time to stay below the open file limit.
         let found = inputs.into_iter().map(|input| match input {
-            Input::Stdin => Ok(Found::Stdin),
+            Input::Stdin => Ok(ResolvedInput::Stdin),
             Input::Path(path) => find(path, names.next().unwrap_or_default()),
         });
         for input in found.collect::<Result<Vec<_>, _>>()? {
             match input {
-                Found::Stdin => {
-                    self.member("standard input", Source::Stream(&mut io::stdin().lock()), Nesting::default());
+                ResolvedInput::Stdin => {
+                    self.read_member("standard input", Source::Stream(&mut io::stdin().lock()), Nesting::default());
                 }
-                Found::File(name, path) => {
+                ResolvedInput::File(name, path) => {
                     let file = File::open(&path).map_err(|source| Error::Open { path, source })?;
-                    self.member(&name, Source::File(file), Nesting::default());
+                    self.read_member(&name, Source::File(file), Nesting::default());
                 }
-                Found::Pipe(name, path) => {
+                ResolvedInput::Pipe(name, path) => {
                     let mut pipe = File::open(&path).map_err(|source| Error::Open { path, source })?;
-                    self.member(&name, Source::Stream(&mut pipe), Nesting::default());
+                    self.read_member(&name, Source::Stream(&mut pipe), Nesting::default());
                 }
-                Found::Folder(name, path) => {
+                ResolvedInput::Folder(name, path) => {
                     let listed = Folder::list(&path, &self.limits, &mut self.notes);
                     let mut folder = listed.map_err(|source| Error::Open { path, source })?;
-                    self.tree(&name, &mut folder, Nesting::default());
+                    self.read_tree(&name, &mut folder, Nesting::default());
                 }
             }
         }
@@ -230,19 +230,19 @@ impl Session {
     }
 
     /// Reads a folder or an archive.
-    fn tree(&mut self, name: &str, tree: &mut dyn Tree, nesting: Nesting) {
+    fn read_tree(&mut self, name: &str, tree: &mut dyn Tree, nesting: Nesting) {
         let runs = run_context::find(tree, &self.runs);
         self.run_ids.extend(runs.iter().map(|run| run.id.clone()).filter(|id| !id.is_empty()));
         let failed = runs.iter().any(|run| !run.passed());
         for run in runs.iter().filter(|run| !failed || !run.passed()) {
-            let classifier = if run.passed() { &mut self.of_passed } else { &mut self.classifier };
+            let classifier = if run.passed() { &mut self.passed_runs_classifier } else { &mut self.classifier };
             for line in run.clocks_off() {
                 let _ = classifier.observe(&line);
             }
         }
         let passed = runs.iter().filter(|run| run.passed()).count();
         if failed && passed > 0 {
-            self.notes.say(format!("{name}: {passed} of {} runs passed and were not read", runs.len()));
+            self.notes.add(format!("{name}: {passed} of {} runs passed and were not read", runs.len()));
         }
         let members = tree.members().to_vec();
         if nesting.archives == 0 {
@@ -251,23 +251,23 @@ impl Session {
             }
         }
         let mut unpacked = 0_u64;
-        let steps = github_step_logs::steps_told_twice(&members);
+        let steps = github_step_logs::duplicate_step_logs(&members);
         if !steps.is_empty() {
-            self.notes.say(format!("{name}: the logs of single steps were not read, the jobs' logs have them too"));
+            self.notes.add(format!("{name}: the logs of single steps were not read, the jobs' logs have them too"));
         }
-        // In a pack of runs, the files beside the runs are made from them (a list, a page) and are no evidence.
+        // In a pack of runs, the files next to the runs (a list, a page) are derived from them and are not evidence.
         let is_pack = !runs.is_empty() && members.iter().any(|member| member.path == "pack.json");
         let filled =
             |path: &str| members.binary_search_by(|m| m.path.as_str().cmp(path)).is_ok_and(|n| members[n].bytes > 0);
         for member in &members {
-            if nesting.archives > 0 && self.looked_at >= self.limits.files_max {
-                self.notes.lose(format!(
+            if nesting.archives > 0 && self.archive_members_visited >= self.limits.files_max {
+                self.notes.add_lost_log(format!(
                     "{name}/{}: {} files were looked at; the rest was not",
                     member.path, self.limits.files_max
                 ));
                 break;
             }
-            self.looked_at += usize::from(nesting.archives > 0);
+            self.archive_members_visited += usize::from(nesting.archives > 0);
             let is_of_passed = runs.iter().any(|run| run.passed() && member.path.starts_with(&run.root));
             let is_beside = is_pack && !runs.iter().any(|run| member.path.starts_with(&run.root));
             if (failed && is_of_passed)
@@ -283,40 +283,41 @@ impl Session {
             }
             let label = format!("{name}/{}", member.path);
             if self.logs.len() >= self.limits.files_max {
-                self.notes.lose(format!("{label}: {} files were read; the rest was not", self.limits.files_max));
+                self.notes
+                    .add_lost_log(format!("{label}: {} files were read; the rest was not", self.limits.files_max));
                 break;
             }
             let had_lost_log = self.notes.has_lost_log;
             if is_of_passed {
-                std::mem::swap(&mut self.classifier, &mut self.of_passed);
+                std::mem::swap(&mut self.classifier, &mut self.passed_runs_classifier);
             }
             self.classifier.booted_at(runs.iter().find_map(|run| run.booted_at(&member.path)));
-            let opened = tree.open(member, &mut |source| self.member(&label, source, nesting));
+            let opened = tree.open(member, &mut |source| self.read_member(&label, source, nesting));
             self.classifier.booted_at(None);
             if let Err(error) = opened {
-                self.notes.lose(format!("{label}: not read: {error}"));
+                self.notes.add_lost_log(format!("{label}: not read: {error}"));
             }
             if is_of_passed {
-                std::mem::swap(&mut self.classifier, &mut self.of_passed);
-                // The run says itself that it passed.
+                std::mem::swap(&mut self.classifier, &mut self.passed_runs_classifier);
+                // The run itself reports that it passed, so its unreadable logs do not matter.
                 self.notes.has_lost_log = had_lost_log;
             }
         }
         if unpacked > 0 {
             self.notes
-                .say(format!("{name}: left out what is there unpacked, too: {}", text::count_of(unpacked, "file")));
+                .add(format!("{name}: left out what is there unpacked, too: {}", text::count_of(unpacked, "file")));
         }
-        self.runs.extend(runs.into_iter().map(run_context::Run::read));
+        self.runs.extend(runs.into_iter().map(run_context::Run::without_clocks));
     }
 
-    /// Whether a larger file of an archive is also in a folder, with the same path and size. As with [`Seen`], two nodes may well
-    /// log the same few lines.
+    /// Whether a larger archive member also exists in a folder with the same path and size. As with [`Seen`], small
+    /// files are exempt, since two nodes may log the same few lines.
     fn is_unpacked(&self, member: &Member) -> bool {
         let alike = self.on_disk.get(&member.bytes).filter(|_| member.bytes > HEAD_BYTES as u64);
         alike.is_some_and(|paths| paths.iter().any(|path| Path::new(path).ends_with(&member.path)))
     }
 
-    /// What a file is that begins with `head`.
+    /// The type of a file that starts with `head`.
     fn type_of(&self, head: &[u8]) -> FileType {
         if own_reports::is_report(head, &self.run_ids) {
             return FileType::Other("a report of the runs here, and quotes their logs", None);
@@ -324,30 +325,30 @@ impl Session {
         file_type::of(head)
     }
 
-    /// Reads a file of any form.
-    fn member(&mut self, name: &str, source: Source<'_>, nesting: Nesting) {
+    /// Reads a file of any type.
+    fn read_member(&mut self, name: &str, source: Source<'_>, nesting: Nesting) {
         match source {
             Source::File(file) => {
                 let head = match head_of_file(&file) {
                     Ok(head) => head,
-                    Err(error) => return self.notes.lose(format!("{name}: not read: {error}")),
+                    Err(error) => return self.notes.add_lost_log(format!("{name}: not read: {error}")),
                 };
-                if let Some(first) = self.seen.before(name, &file, &head) {
-                    return self.notes.say(format!("{name}: the same as {first}; read once"));
+                if let Some(first) = self.seen.find_duplicate(name, &file, &head) {
+                    return self.notes.add(format!("{name}: the same as {first}; read once"));
                 }
                 let form = self.type_of(&head);
                 match form {
                     // An archive that is a file on disk is read in place, without a temporary copy.
                     FileType::Zip | FileType::Tar if nesting.archives < ARCHIVES_MAX => {
-                        self.archive(name, form, file, nesting)
+                        self.read_archive(name, form, file, nesting)
                     }
-                    _ => self.stream(name, form, &mut { file }, nesting),
+                    _ => self.read_stream(name, form, &mut { file }, nesting),
                 }
             }
-            Source::Stream(stream) => self.unknown(name, &mut LenientReader::new(stream), nesting),
+            Source::Stream(stream) => self.detect_and_read(name, &mut LenientReader::new(stream), nesting),
             Source::Packed(stream, compressed) => {
                 let bound = self.bound(Rc::new(Cell::new(compressed)));
-                self.unknown(name, &mut LenientReader::bounded(stream, bound), nesting);
+                self.detect_and_read(name, &mut LenientReader::bounded(stream, bound), nesting);
             }
         }
     }
@@ -356,61 +357,61 @@ impl Session {
         Bound { compressed, budget: Rc::clone(&self.budget), limits: self.limits }
     }
 
-    /// Detects the form of a stream, and reads it.
-    fn unknown<R: Read>(&mut self, name: &str, tap: &mut LenientReader<R>, nesting: Nesting) {
-        let fault = tap.fault();
+    /// Detects the type of a stream and reads it.
+    fn detect_and_read<R: Read>(&mut self, name: &str, lenient: &mut LenientReader<R>, nesting: Nesting) {
+        let fault = lenient.fault();
         let mut head = Vec::new();
-        // A tap never fails: where its stream breaks, it ends.
-        let _ = tap.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
+        // A `LenientReader` turns read errors into EOF.
+        let _ = lenient.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
         let form = self.type_of(&head);
         let broken_at_once = form == FileType::Empty && fault.borrow().is_some();
         if !broken_at_once {
-            self.stream(name, form, &mut Cursor::new(head).chain(tap), nesting);
+            self.read_stream(name, form, &mut Cursor::new(head).chain(lenient), nesting);
         }
         if let Some(why) = fault.take() {
-            self.notes.lose(format!("{name}: {why}"));
+            self.notes.add_lost_log(format!("{name}: {why}"));
         }
     }
 
-    fn stream(&mut self, name: &str, form: FileType, stream: &mut dyn Read, nesting: Nesting) {
+    fn read_stream(&mut self, name: &str, form: FileType, stream: &mut dyn Read, nesting: Nesting) {
         match form {
             FileType::Empty => self.empty += 1,
-            FileType::Text => self.log(name, stream),
+            FileType::Text => self.read_log(name, stream),
             FileType::WebPage => {
                 self.web_pages += 1;
-                // Its first tag is no line of the log.
+                // The first tag is not a log line.
                 let mut page = BufReader::new(stream);
                 let mut tag = Vec::new();
-                // Where this fails, so does what follows.
+                // If this fails, the next read fails too.
                 let _ = page.by_ref().take(HEAD_BYTES as u64).read_until(b'>', &mut tag);
-                self.log(name, &mut page);
+                self.read_log(name, &mut page);
             }
             FileType::BareUtf16(little) => {
                 let mark: &[u8] = if little { b"\xff\xfe" } else { b"\xfe\xff" };
-                self.log(name, &mut mark.chain(stream));
+                self.read_log(name, &mut mark.chain(stream));
             }
-            FileType::Gzip | FileType::Zstd => self.compressed(name, form, stream, nesting),
+            FileType::Gzip | FileType::Zstd => self.read_compressed(name, form, stream, nesting),
             FileType::Zip | FileType::Tar if nesting.archives >= ARCHIVES_MAX => {
-                self.notes.lose(format!("{name}: not read: an archive within an archive within an archive"));
+                self.notes.add_lost_log(format!("{name}: not read: an archive within an archive within an archive"));
             }
             FileType::Zip | FileType::Tar => match archive::spool(stream, &self.limits) {
-                Ok(file) => self.archive(name, form, file, nesting),
-                Err(error) => self.notes.lose(format!("{name}: not read: {error}")),
+                Ok(file) => self.read_archive(name, form, file, nesting),
+                Err(error) => self.notes.add_lost_log(format!("{name}: not read: {error}")),
             },
             FileType::Other(what, hint) => {
-                // What may be a log has a hint.
+                // Only types that may contain a log have a hint.
                 let note = format!("{name}: not read: it is {what}");
                 match hint {
-                    Some(hint) => self.notes.lose(format!("{note}; try: {hint}")),
-                    None => self.notes.say(note),
+                    Some(hint) => self.notes.add_lost_log(format!("{note}; try: {hint}")),
+                    None => self.notes.add(note),
                 }
             }
         }
     }
 
-    fn compressed(&mut self, name: &str, form: FileType, stream: &mut dyn Read, nesting: Nesting) {
+    fn read_compressed(&mut self, name: &str, form: FileType, stream: &mut dyn Read, nesting: Nesting) {
         if nesting.compressions >= COMPRESSIONS_MAX {
-            return self.notes.lose(format!("{name}: not read: compressed more than {COMPRESSIONS_MAX} times"));
+            return self.notes.add_lost_log(format!("{name}: not read: compressed more than {COMPRESSIONS_MAX} times"));
         }
         let inner = Nesting { compressions: nesting.compressions + 1, ..nesting };
         let raw = LenientReader::new(stream);
@@ -418,15 +419,15 @@ impl Session {
         let raw = BufReader::with_capacity(BUFFER_BYTES, raw);
         if form == FileType::Gzip {
             let decoder = flate2::bufread::MultiGzDecoder::new(raw);
-            return self.unknown(name, &mut LenientReader::bounded(decoder, bound), inner);
+            return self.detect_and_read(name, &mut LenientReader::bounded(decoder, bound), inner);
         }
         match zstd::stream::read::Decoder::with_buffer(raw) {
-            Ok(decoder) => self.unknown(name, &mut LenientReader::bounded(decoder, bound), inner),
-            Err(error) => self.notes.lose(format!("{name}: not read: {error}")),
+            Ok(decoder) => self.detect_and_read(name, &mut LenientReader::bounded(decoder, bound), inner),
+            Err(error) => self.notes.add_lost_log(format!("{name}: not read: {error}")),
         }
     }
 
-    fn archive(&mut self, name: &str, form: FileType, file: File, nesting: Nesting) {
+    fn read_archive(&mut self, name: &str, form: FileType, file: File, nesting: Nesting) {
         let inner = Nesting { archives: nesting.archives + 1, compressions: 0 };
         let notes = &mut self.notes;
         let listed: io::Result<Box<dyn Tree>> = if form == FileType::Zip {
@@ -435,24 +436,26 @@ impl Session {
             archive::Tar::list(file, name, &self.limits, notes).map(|tree| Box::new(tree) as Box<dyn Tree>)
         };
         match listed {
-            Ok(mut tree) => self.tree(name, &mut *tree, inner),
-            Err(error) => self.notes.lose(format!("{name}: not read: {error}")),
+            Ok(mut tree) => self.read_tree(name, &mut *tree, inner),
+            Err(error) => self.notes.add_lost_log(format!("{name}: not read: {error}")),
         }
     }
 
     /// Passes a log to the classifier.
-    fn log(&mut self, name: &str, stream: &mut dyn Read) {
-        let tap = LenientReader::new(stream);
-        let fault = tap.fault();
-        let reader = BufReader::with_capacity(BUFFER_BYTES, tap);
+    fn read_log(&mut self, name: &str, stream: &mut dyn Read) {
+        let lenient = LenientReader::new(stream);
+        let fault = lenient.fault();
+        let reader = BufReader::with_capacity(BUFFER_BYTES, lenient);
         if let Some(wanted) = &mut self.wanted {
-            return wanted.read(reader).unwrap_or_else(|error| self.notes.lose(format!("{name}: ends early: {error}")));
+            return wanted
+                .read(reader)
+                .unwrap_or_else(|error| self.notes.add_lost_log(format!("{name}: ends early: {error}")));
         }
         match verdict::scan_reader(name, reader, &mut self.classifier) {
             Ok(scan) if scan.bytes == 0 => self.empty += 1,
             Ok(scan) => {
                 if scan.binary {
-                    self.notes.say(format!("{name}: some of it is no text"));
+                    self.notes.add(format!("{name}: some of it is no text"));
                 }
                 let log = LogRead {
                     name: name.to_owned(),
@@ -463,10 +466,10 @@ impl Session {
                 };
                 self.logs.push(log);
             }
-            Err(error) => self.notes.lose(format!("{name}: ends early: {error}")),
+            Err(error) => self.notes.add_lost_log(format!("{name}: ends early: {error}")),
         }
         if let Some(why) = fault.take() {
-            self.notes.lose(format!("{name}: {why}"));
+            self.notes.add_lost_log(format!("{name}: {why}"));
         }
     }
 }

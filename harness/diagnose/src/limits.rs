@@ -1,27 +1,27 @@
-//! Bounds what it may cost to read an input (files, memory, disk space), whatever is in it.
+//! Limits on the resources (files, memory, disk space) that reading any input may use.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
 use std::rc::Rc;
 
-/// Bounds of a diagnosis.
+/// Resource limits for a diagnosis.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Most files read of all folders and archives together, and most looked at of all archives.
+    /// Maximum number of files read from all folders and archives together. Also limits the archive members visited.
     pub files_max: usize,
-    /// Deepest folder below one that was named.
+    /// Maximum folder depth below an input.
     pub depth_max: usize,
-    /// Most bytes that come out of compressed files and archives, all inputs together.
+    /// Maximum decompressed bytes, across all inputs.
     pub expanded_bytes_max: u64,
-    /// Largest ratio of what comes out of a compressed file to what went in, checked once [`Limits::ratio_from_bytes`] have
-    /// come out. Deflate reaches 1,032 at most.
+    /// Maximum compression ratio, checked once [`Limits::ratio_from_bytes`] have been decompressed. Deflate reaches
+    /// 1,032 at most.
     pub ratio_max: u64,
     /// See [`Limits::ratio_max`].
     pub ratio_from_bytes: u64,
-    /// Most bytes of an archive that has to be put into a temporary file because it cannot be read in any order where it
-    /// is: compressed, inside another one, or on standard input.
+    /// Maximum size in bytes of an archive that must be copied to a temporary file for random access, because it is
+    /// compressed, nested or on standard input.
     pub spool_bytes_max: u64,
-    /// Most bytes an archive's table of contents may have.
+    /// Maximum size of an archive's table of contents, in bytes.
     pub index_bytes_max: u64,
 }
 
@@ -39,7 +39,7 @@ impl Default for Limits {
     }
 }
 
-/// Counts the bytes of a stream, and ends it where reading it fails: what came before the error is still a log.
+/// A reader that counts bytes and turns errors into EOF, since the data before an error is still a usable log.
 ///
 /// The reason why it ended early is kept for the notes.
 pub(super) struct LenientReader<R> {
@@ -53,13 +53,13 @@ pub(super) struct LenientReader<R> {
 pub(super) struct Bound {
     /// Bytes that went into the decoder.
     pub(super) compressed: Rc<Cell<u64>>,
-    /// Bytes that may still come out, all inputs together.
+    /// Remaining decompressed bytes allowed, across all inputs.
     pub(super) budget: Rc<Cell<u64>>,
     pub(super) limits: Limits,
 }
 
 impl Bound {
-    /// Counts `fresh` more bytes, and returns why they are too many if they are.
+    /// Accounts for `fresh` more bytes. Returns a message if they exceed a limit.
     fn excess(&self, so_far: u64, fresh: u64) -> Option<String> {
         let left = self.budget.get();
         self.budget.set(left.saturating_sub(fresh));
@@ -86,17 +86,17 @@ pub(super) fn mib(bytes: u64) -> String {
 }
 
 impl<R: Read> LenientReader<R> {
-    /// A tap without a bound.
+    /// Creates a reader without limits.
     pub(super) fn new(inner: R) -> Self {
         Self { inner, count: Rc::default(), fault: Rc::default(), bound: None }
     }
 
-    /// A tap with a bound.
+    /// Creates a reader that stops at `bound`.
     pub(super) fn bounded(inner: R, bound: Bound) -> Self {
         Self { inner, count: Rc::default(), fault: Rc::default(), bound: Some(bound) }
     }
 
-    /// Bytes that went through, readable while the stream is in use.
+    /// A shared counter of the bytes read, accessible while the reader is borrowed.
     pub(super) fn count(&self) -> Rc<Cell<u64>> {
         Rc::clone(&self.count)
     }
@@ -142,12 +142,12 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_breaks_ends_and_says_why() {
-        let mut tap = LenientReader::new(b"abc".chain(Broken));
+    fn read_error_becomes_eof_and_is_recorded() {
+        let mut lenient = LenientReader::new(b"abc".chain(Broken));
         let mut out = String::new();
-        tap.read_to_string(&mut out).unwrap();
-        assert_eq!((out.as_str(), tap.count().get()), ("abc", 3));
-        assert_eq!(tap.fault().borrow().as_deref(), Some("ends early: cut"));
+        lenient.read_to_string(&mut out).unwrap();
+        assert_eq!((out.as_str(), lenient.count().get()), ("abc", 3));
+        assert_eq!(lenient.fault().borrow().as_deref(), Some("ends early: cut"));
     }
 
     #[test]
@@ -156,9 +156,9 @@ mod tests {
         let run = |compressed: u64, budget: u64| {
             let bound =
                 Bound { compressed: Rc::new(Cell::new(compressed)), budget: Rc::new(Cell::new(budget)), limits };
-            let mut tap = LenientReader::bounded(io::repeat(b'x').take(100_000), bound);
-            let read = io::copy(&mut tap, &mut io::sink()).unwrap();
-            let fault = tap.fault().borrow().clone();
+            let mut lenient = LenientReader::bounded(io::repeat(b'x').take(100_000), bound);
+            let read = io::copy(&mut lenient, &mut io::sink()).unwrap();
+            let fault = lenient.fault().borrow().clone();
             (read, fault.unwrap_or_default())
         };
         assert_eq!(run(50_000, 1 << 20), (100_000, String::new()));

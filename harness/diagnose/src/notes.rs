@@ -1,21 +1,21 @@
-//! What a diagnosis has left out, in words for people.
+//! Notes for the user about what a diagnosis skipped.
 
-/// Most notes kept.
+/// Maximum number of notes kept.
 const NOTES_MAX: usize = 100;
 
 /// What was left out, and why.
 #[derive(Default)]
 pub(super) struct Notes {
     texts: Vec<String>,
-    /// How many more there were than are kept.
+    /// Number of notes dropped beyond the limit.
     more: u64,
-    /// Whether a log is among what was left out. It may tell of a failure that no other log tells of.
+    /// Whether a log was skipped or only partly read. It may show a failure that no other log does.
     pub(super) has_lost_log: bool,
 }
 
 impl Notes {
-    /// Notes what says nothing about the logs' outcome.
-    pub(super) fn say(&mut self, note: String) {
+    /// Adds a note that has no bearing on the outcome.
+    pub(super) fn add(&mut self, note: String) {
         if self.texts.len() < NOTES_MAX {
             self.texts.push(note);
         } else {
@@ -23,10 +23,10 @@ impl Notes {
         }
     }
 
-    /// Notes that a log was not read, or not to its end.
-    pub(super) fn lose(&mut self, note: String) {
+    /// Adds a note that a log was skipped or only partly read.
+    pub(super) fn add_lost_log(&mut self, note: String) {
         self.has_lost_log = true;
-        self.say(note);
+        self.add(note);
     }
 
     pub(super) fn into_texts(mut self) -> Vec<String> {

@@ -1,7 +1,7 @@
-//! Tells the reports that `harness report` has made of runs. They quote the runs' logs, whose lines would count twice where both
-//! are read.
+//! Detects reports written by `harness report`. They quote the logs of their runs, so reading both would count lines
+//! twice.
 
-/// How each format begins that names its first run near its beginning.
+/// Prefixes of the report formats that name their first run near the start.
 const BEGINNINGS: [&str; 5] = [
     "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites name=\"harness\" ",
     MARKDOWN,
@@ -9,9 +9,9 @@ const BEGINNINGS: [&str; 5] = [
     "{\"displayTimeUnit\":\"ms\",\"traceEvents\":[",
     "{\"resourceSpans\":[",
 ];
-/// A headline.
+/// A Markdown heading.
 const MARKDOWN: &str = "##";
-/// How a page begins, and its style sheet. It names its runs only behind that.
+/// The start of a report page, and its style sheet. Run ids only appear after them.
 const PAGE: &str = "<!DOCTYPE html><html lang=\"en\"><head>";
 const STYLE: &str = "<style>:root { color-scheme: light dark; --ground: ";
 
@@ -26,7 +26,8 @@ pub(super) fn is_report(head: &[u8], runs: &[String]) -> bool {
     }
     let Some(format) = BEGINNINGS.iter().find(|beginning| head.starts_with(**beginning)) else { return false };
     let is_named = |run: &String| match *format {
-        // Anybody's notes may name a run. A report has it in this form, in which some characters after the time are escaped.
+        // Any Markdown file may mention a run, so match the report's markup. Only the timestamp of the id is compared,
+        // because later characters are escaped.
         MARKDOWN => head.contains(&format!("</code>, run <code>{}", run.split('-').next().unwrap_or_default())),
         _ => head.contains(run.as_str()),
     };
@@ -38,11 +39,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_report_of_a_run_that_is_read_is_one() {
+    fn only_reports_of_the_given_runs_are_detected() {
         let runs = ["20261217T201500Z-smoke-aaaa15".to_owned()];
         let is = |head: &str| is_report(head.as_bytes(), &runs);
-        let junit = |name: &str, said: &str| {
-            format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites name=\"{name}\" tests=\"1\">{said}")
+        let junit = |name: &str, body: &str| {
+            format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites name=\"{name}\" tests=\"1\">{body}")
         };
         assert!(is(&junit("harness", "[run 20261217T201500Z-smoke-aaaa15]")));
         assert!(!is(&junit("harness", "lost leader")), "the tests of another harness");

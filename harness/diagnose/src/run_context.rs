@@ -1,5 +1,4 @@
-//! Reads run folders of the harness: what it knew beyond the log lines (the failed phase, the host, restarts) comes from
-//! their JSON files and is given to the classifier as context.
+//! Reads harness run folders. Their JSON files provide the classifier's context: the failed phase, the host, restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
@@ -13,7 +12,7 @@ use verdict::{Context, Evidence, Health, HostFacts, UnitRestarts, VmFacts};
 
 use crate::tree::{Member, Source, Tree, printable_name};
 
-/// Most nodes of one run whose clocks are read.
+/// Maximum number of nodes per run whose clocks are read.
 const NODES_MAX: usize = 256;
 
 /// A run folder within a tree.
@@ -23,18 +22,18 @@ pub(super) struct Run {
     pub(super) root: String,
     /// The run's id.
     pub(super) id: String,
-    /// What is known besides the log lines. It is complete for the first run and for the first that did not pass; for others
-    /// it only has whether they passed.
+    /// The context of the run. Complete for the first run and the first that did not pass; other runs keep only their
+    /// health.
     pub(super) context: Context,
     /// Its nodes' clocks.
     clocks: BTreeMap<String, GuestClock>,
-    /// Whether it has no `verdict.json`: it was killed, or it still goes on.
+    /// Whether `verdict.json` is missing, because the run was killed or is still in progress.
     pub(super) unfinished: bool,
     /// Whether it passed by a failure that its scenario expects.
     pub(super) has_failed_as_expected: bool,
 }
 
-/// `run.json`, as much as is needed.
+/// The relevant part of `run.json`.
 #[derive(Deserialize)]
 struct Header {
     run: String,
@@ -42,17 +41,17 @@ struct Header {
     lab: String,
 }
 
-/// `verdict.json`, as much as is needed; written by any version. What only a later one knows is left out.
+/// The relevant part of `verdict.json`, as written by any version. Values that only later versions know are ignored.
 #[derive(Deserialize)]
 struct Report {
     run: String,
-    /// Its presence also tells our verdict.json from another program's.
+    /// Its presence also distinguishes our verdict.json from another program's.
     passed: bool,
     #[serde(default, deserialize_with = "known_or_default")]
     failure: Option<Failure>,
     #[serde(default, deserialize_with = "known_or_default")]
     restarts: Vec<UnitRestarts>,
-    /// The whole context, where the run has kept it.
+    /// The full context, if the run saved it.
     #[serde(default, deserialize_with = "known_or_default")]
     context: Option<Context>,
 }
@@ -67,7 +66,7 @@ struct Failure {
     chain: Vec<String>,
 }
 
-/// `plan.json`, as much as is needed.
+/// The relevant part of `plan.json`.
 #[derive(Deserialize)]
 struct Plan {
     host: PlanHost,
@@ -111,9 +110,9 @@ pub(super) fn find(tree: &mut dyn Tree, before: &[Run]) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::new();
     for mut run in roots.into_iter().filter_map(|root| read_run(tree, root)) {
         let mut earlier_runs = before.iter().chain(&runs);
-        let is_asked_for = earlier_runs.clone().next().is_none() || (!run.passed() && earlier_runs.all(Run::passed));
-        if !is_asked_for {
-            // These files may come from anyone and be large: kept for every run, they could take too much memory.
+        let needs_context = earlier_runs.clone().next().is_none() || (!run.passed() && earlier_runs.all(Run::passed));
+        if !needs_context {
+            // These files are untrusted and may be large. Keeping the context of every run could use too much memory.
             run.context = Context { health: run.context.health, ..Context::default() };
         }
         runs.push(run);
@@ -138,7 +137,7 @@ fn read_run(tree: &mut dyn Tree, root: String) -> Option<Run> {
     Some(Run { root, id: printable_name(&id), context, clocks, unfinished, has_failed_as_expected })
 }
 
-/// Reads what the run has measured of its nodes' clocks, `nodes/NAME/clock.json`.
+/// Reads the run's measurements of its nodes' clocks from `nodes/NAME/clock.json`.
 fn clocks(tree: &mut dyn Tree, root: &str) -> BTreeMap<String, GuestClock> {
     let nodes = format!("{root}nodes/");
     let of_node = |path: &str| Some(path.strip_prefix(&nodes)?.strip_suffix("/clock.json")?.to_owned());
@@ -152,7 +151,7 @@ fn document<T: DeserializeOwned>(tree: &mut dyn Tree, path: &str) -> Option<T> {
     let member: Member = tree.members()[found].clone();
     let mut bytes = Vec::new();
     let mut read = |source: Source<'_>| {
-        // A file that cannot be read is treated as missing. Where that matters, it is reported when the logs are read.
+        // An unreadable file is treated as missing. If that matters, it is reported when the logs are read.
         let _ = match source {
             Source::File(file) => file.take(DOCUMENT_BYTES_MAX).read_to_end(&mut bytes),
             Source::Stream(stream) | Source::Packed(stream, _) => {
@@ -166,7 +165,7 @@ fn document<T: DeserializeOwned>(tree: &mut dyn Tree, path: &str) -> Option<T> {
 
 fn context(report: Report) -> Context {
     if let Some(mut context) = report.context {
-        // A failure that the scenario expects is a pass. A run in which no phase failed may have left something behind.
+        // An expected failure is a pass. A run in which no phase failed can still fail by leaving something behind.
         context.health = match context.health {
             _ if report.passed => Health::Passed,
             Health::Passed => Health::Failed,
@@ -201,8 +200,8 @@ fn with_plan(mut context: Context, plan: &Plan) -> Context {
 }
 
 impl Run {
-    /// Whether a file of the run is evidence: what the run's own classifier saw, and not what the harness wrote about it.
-    /// `has` tells whether the tree has a file with something in it.
+    /// Whether a file is evidence: something that the run's own classifier saw, rather than the harness's records of
+    /// the run. `has` returns whether the tree has a non-empty file at a path.
     pub(super) fn is_evidence(&self, path: &str, has: &dyn Fn(&str) -> bool) -> bool {
         let Some(below) = path.strip_prefix(&self.root) else { return true };
         let (folder, file) = split(below);
@@ -216,13 +215,13 @@ impl Run {
         }
     }
 
-    /// When the node booted whose file this is.
+    /// The boot time of the node that this file belongs to.
     pub(super) fn booted_at(&self, path: &str) -> Option<Timestamp> {
         let (node, _) = path.strip_prefix(&self.root)?.strip_prefix("nodes/")?.split_once('/')?;
         Some(self.clocks.get(node)?.booted_at)
     }
 
-    /// Evidence for the guests' clocks that were off, in the harness's words.
+    /// Evidence lines for guest clocks that were skewed, worded as the harness logs them.
     pub(super) fn clocks_off(&self) -> impl Iterator<Item = Evidence> + '_ {
         self.clocks.iter().filter_map(|(node, clock)| {
             let text = clock.off(node)?;
@@ -231,7 +230,7 @@ impl Run {
     }
 
     /// Drops the clocks, which are only needed to read the run's own files.
-    pub(super) fn read(mut self) -> Self {
+    pub(super) fn without_clocks(mut self) -> Self {
         self.clocks.clear();
         self
     }
@@ -252,7 +251,7 @@ mod tests {
     use crate::tree::Folder;
 
     #[test]
-    fn of_many_runs_only_the_one_that_is_asked_for_is_kept_whole() {
+    fn only_the_first_failed_run_keeps_its_errors() {
         let dir = tempfile::tempdir().unwrap();
         for (name, passed) in [("r1", true), ("r2", false), ("r3", false), ("r4", true)] {
             let failure = if passed { "null".to_owned() } else { format!(r#"{{"chain":["{name} failed"]}}"#) };

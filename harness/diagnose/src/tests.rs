@@ -148,7 +148,7 @@ fn a_line_of_ten_megabytes_is_read() {
 }
 
 #[test]
-fn bombs_end_early() {
+fn decompression_bombs_are_cut_off() {
     let limits = Limits {
         expanded_bytes_max: 8 << 20,
         ratio_from_bytes: 1 << 20,
@@ -177,7 +177,7 @@ fn bombs_end_early() {
     let outer = zip_of(&[("1.zip", &inner), ("2.zip", &inner), ("3.zip", &inner)]);
     let (_, notes) = run("nested.zip", &outer);
     assert!(notes.contains("2.zip/a.txt: 5 files were looked at; the rest was not"), "{notes}");
-    // Files looked at in archives do not use up the limit for the files beside them.
+    // Archive members do not use up the limit for the files next to the archive.
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("a.zip"), &outer).unwrap();
     std::fs::write(dir.path().join("b.log"), FM2).unwrap();
@@ -193,7 +193,7 @@ fn bombs_end_early() {
 }
 
 #[test]
-fn names_of_an_archive_do_no_harm() {
+fn archive_names_are_sanitized_and_links_skipped() {
     let tar = tar_of(&[("server-2/a\u{1b}[2J.log", FM2.as_bytes())]);
     let got = read("t.tar", &tar).unwrap();
     assert_eq!(got.logs[0].name, "t.tar/server-2/a?[2J.log");
@@ -245,7 +245,7 @@ fn files_that_differ_after_their_beginning_are_both_read() {
 }
 
 #[test]
-fn only_near_folders_tell_a_node() {
+fn input_names_keep_only_two_parent_folders() {
     let name_of = |path: &str| names_of(&[Path::new(path)]).remove(0);
     assert_eq!(name_of("/home/ci/agent-1/work/job/out/k3s.log"), "job/out/k3s.log");
     assert_eq!(name_of("../server-1/journal.log"), "server-1/journal.log");
@@ -253,7 +253,7 @@ fn only_near_folders_tell_a_node() {
 }
 
 #[test]
-fn inputs_that_are_called_alike_are_told_apart() {
+fn inputs_with_the_same_name_are_disambiguated() {
     let dir = tempfile::tempdir().unwrap();
     let folders = ["monday/logs", "tuesday/logs", "other"].map(|name| dir.path().join(name));
     folders.iter().for_each(|folder| fs::create_dir_all(folder).unwrap());
@@ -280,7 +280,7 @@ fn an_archive_beside_its_own_files_is_read_once() {
     );
 }
 
-/// A job says that it succeeded, beside a log that says otherwise and is not read, or not to its end.
+/// A job log reports success, next to a failing log that is skipped or only partly read.
 #[test]
 fn nothing_is_healthy_beside_a_log_that_was_not_read() {
     let failed = format!("{}leaderelection lost\nERROR: Job failed: exit code 1\n", "all is well\n".repeat(9_000));
@@ -323,16 +323,16 @@ fn a_run_that_passed_hides_no_other_log() {
     };
     assert_eq!(outcome("all is well\n"), Outcome::Passed);
     assert_eq!(outcome("the upload failed\nERROR: Job failed: exit code 1\n"), Outcome::Failed);
-    // A log that is not read may tell of a failure, but not where it is the run's own.
+    // An unread log may hide a failure, unless it belongs to the run that passed.
     fs::write(run.join("nodes/server-2/console.log"), b"\xfd7zXZ\x00").unwrap();
     assert_eq!(outcome("all is well\n"), Outcome::Passed);
     fs::write(dir.path().join("other.log"), b"\xfd7zXZ\x00").unwrap();
     assert_eq!(outcome("all is well\n"), Outcome::NothingRecognised);
 }
 
-/// The log of a job shows a failure that its scenario expects. The job may fail all the same.
+/// A job's log shows a failure that its scenario expects. The job may still fail.
 #[test]
-fn an_expected_failure_fails_no_job_and_excuses_none() {
+fn expected_failure_neither_fails_nor_excuses_a_job() {
     let expected = ("r2", r#"{"chain":["k3s ended"]}"#);
     for runs in [&[expected][..], &[("r1", "null"), expected]] {
         let dir = tempfile::tempdir().unwrap();
@@ -390,8 +390,8 @@ fn a_line_is_picked_by_the_number_that_a_diagnosis_shows() {
     assert_eq!(pick(&two, 3).unwrap_err(), "LOG has 2 logs: name the one that has the line");
 }
 
-/// 200,000 inputs (or as many hundreds as `HARNESS_FUZZ_BATCHES` says) made from real ones by a fixed sequence of damage:
-/// none of them may cause a panic or an endless loop.
+/// Mutates real inputs with a fixed seed, 200,000 times (or 100 times `HARNESS_FUZZ_BATCHES`). None may cause a panic
+/// or an endless loop.
 #[test]
 fn two_hundred_thousand_damaged_inputs_do_no_harm() {
     let batches = std::env::var("HARNESS_FUZZ_BATCHES").map_or(2_000, |text| text.parse::<u32>().unwrap());
@@ -412,7 +412,7 @@ fn two_hundred_thousand_damaged_inputs_do_no_harm() {
     let mut next = move |below: usize| random.usize(..below.max(1));
     let limits = Limits::default();
     for batch in 0..batches {
-        // A hundred inputs share a session: archives and verdicts are made rarely, lines often.
+        // A hundred inputs share a session, so that line parsing runs often, and archives and verdicts rarely.
         let mut session = Session::new(&catalogue, &limits);
         for _ in 0..100 {
             // Archives need a temporary file each: every twentieth batch has them.
@@ -432,7 +432,7 @@ fn two_hundred_thousand_damaged_inputs_do_no_harm() {
                     }
                 }
             }
-            session.member("server-1/fuzz.log", Source::Stream(&mut &*bytes), Nesting::default());
+            session.read_member("server-1/fuzz.log", Source::Stream(&mut &*bytes), Nesting::default());
         }
         let _ = session.conclude();
     }

@@ -1,4 +1,4 @@
-//! A common view of folders and archives: a list of files, made before any of them is read.
+//! A common interface to folders and archives: a list of files, built before any of them is read.
 //!
 //! Files are read in the order of their paths, so that a folder, its zip and its tar give the same verdict.
 
@@ -13,15 +13,15 @@ use nix::fcntl::OFlag;
 use crate::limits::Limits;
 use crate::notes::Notes;
 
-/// Longest path of a member, bytes; an archive could claim any.
+/// Maximum length of a member's path, in bytes. An archive could claim any length.
 const PATH_BYTES_MAX: usize = 1024;
 
 /// A file of a tree.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Member {
-    /// Its path below the tree, with `/`, fit to be printed.
+    /// Its path relative to the tree, with `/` separators, safe to print.
     pub(super) path: String,
-    /// Its size as the tree says, bytes.
+    /// Its declared size, in bytes.
     pub(super) bytes: u64,
     /// The index by which the tree finds it again.
     pub(super) key: usize,
@@ -46,7 +46,7 @@ pub(super) trait Tree {
     fn open(&mut self, member: &Member, then: &mut dyn FnMut(Source<'_>)) -> io::Result<()>;
 }
 
-/// A path of an archive or folder, fit to be shown: without control characters, and cut after [`PATH_BYTES_MAX`].
+/// Makes a member's path safe to print: replaces control characters and truncates at [`PATH_BYTES_MAX`].
 pub(super) fn printable_name(path: &str) -> String {
     let mut out: String = path.chars().map(|c| if c.is_control() { '?' } else { c }).collect();
     if out.len() > PATH_BYTES_MAX {
@@ -63,7 +63,7 @@ pub(super) struct Folder {
 }
 
 impl Folder {
-    /// Lists a folder; what is left out is said in `notes`.
+    /// Lists a folder. Skipped entries are reported in `notes`.
     pub(super) fn list(root: &Path, limits: &Limits, notes: &mut Notes) -> io::Result<Self> {
         let mut this = Self { members: Vec::new(), paths: Vec::new() };
         let (mut links, mut special, mut deep, mut visited) = (0_u64, 0_u64, 0_u64, 0_usize);
@@ -74,11 +74,11 @@ impl Folder {
                 Ok(entries) => entries,
                 Err(error) if depth == 0 => return Err(error),
                 Err(error) => {
-                    notes.lose(format!("{}: not read: {error}", printable_name(&prefix)));
+                    notes.add_lost_log(format!("{}: not read: {error}", printable_name(&prefix)));
                     continue;
                 }
             };
-            // The first by their names, so that a folder with too many gives the same answer on every disk.
+            // Keep the first entries by name, so that an oversized folder gives the same result on every file system.
             let mut first = BTreeMap::new();
             for entry in entries {
                 let entry = entry?;
@@ -90,7 +90,7 @@ impl Folder {
             for (name, entry) in first {
                 visited += 1;
                 if visited > visited_max || this.members.len() >= limits.files_max {
-                    notes.lose(format!(
+                    notes.add_lost_log(format!(
                         "{} has more than {} files; the rest was not read",
                         root.display(),
                         limits.files_max
@@ -121,11 +121,11 @@ impl Folder {
             [(links, "symbolic links were not followed"), (special, "pipes, sockets or devices were not read")]
         {
             if count > 0 {
-                notes.say(format!("{root}: {count} {what}"));
+                notes.add(format!("{root}: {count} {what}"));
             }
         }
         if deep > 0 {
-            notes.lose(format!("{root}: {deep} folders are nested too deeply and were not read"));
+            notes.add_lost_log(format!("{root}: {deep} folders are nested too deeply and were not read"));
         }
         this.members.sort();
         Ok(this)
@@ -200,7 +200,7 @@ mod tests {
         assert!(paths.len() == 3 && note.contains("nested too deeply"), "{note}");
         let (paths, note) = list(&Limits { files_max: 2, ..Limits::default() });
         assert!(paths.len() == 2 && note.contains("more than 2 files"), "{note}");
-        // Which files are read does not depend on the order that they were made in.
+        // Which files are read does not depend on their creation order.
         (0..30).rev().for_each(|n| fs::write(dir.path().join(format!("{n:02}.log")), "x").unwrap());
         assert_eq!(list(&Limits { files_max: 3, ..Limits::default() }).0, ["00.log", "01.log", "02.log"]);
     }
