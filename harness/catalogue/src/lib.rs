@@ -82,10 +82,10 @@ pub enum Error {
     Io {
         /// The folder or file.
         path: Utf8PathBuf,
-        /// What the system says.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The modes do not fit together.
+    /// The modes are inconsistent.
     #[error(transparent)]
     Catalogue(#[from] CatalogueError),
 }
@@ -93,7 +93,7 @@ pub enum Error {
 /// The shipped modes.
 ///
 /// # Errors
-/// [`Error`] where an embedded file is not valid, which a test rules out.
+/// Returns [`Error`] if an embedded file is invalid, which a test rules out.
 pub fn modes() -> Result<Vec<Mode>, Error> {
     FILES
         .iter()
@@ -101,10 +101,10 @@ pub fn modes() -> Result<Vec<Mode>, Error> {
         .collect()
 }
 
-/// The shipped catalogue, ready to classify by.
+/// The shipped catalogue, compiled for the classifier.
 ///
 /// # Errors
-/// [`Error`] where an embedded file is not valid, which a test rules out.
+/// Returns [`Error`] if an embedded file is invalid, which a test rules out.
 pub fn shipped() -> Result<Catalogue, Error> {
     Ok(Catalogue::from_modes(modes()?)?)
 }
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shipped_catalogue_is_whole() {
+    fn shipped_catalogue_is_complete() {
         let modes = modes().unwrap();
         for n in 1..=7 {
             assert!(modes.iter().any(|mode| mode.id == format!("FM-{n}")), "FM-{n} is missing");

@@ -1,6 +1,6 @@
-//! A site's own modes: a folder of YAML files beside the shipped ones, in the same form.
+//! Site-specific modes: a folder of YAML files in the same format as the shipped ones.
 //!
-//! Every release may bring new look-alikes and signs, whose names a site may have used before. Its modes go on as before.
+//! A new release may add look-alikes and signs whose names a site already uses. The site's modes keep working.
 
 use std::collections::HashSet;
 use std::io;
@@ -11,9 +11,9 @@ use verdict::{Catalogue, CatalogueError, Kind, Mode};
 
 use super::Error;
 
-/// Most files of a site's catalogue.
+/// Maximum number of files in a site's catalogue.
 const FILES_MAX: usize = 256;
-/// Longest id, bytes.
+/// Maximum length of an id, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
 /// A file and the mode in it.
@@ -23,10 +23,10 @@ struct SiteFile {
     mode: Mode,
 }
 
-/// The shipped catalogue with the modes of a folder.
+/// Loads the shipped catalogue together with the modes in `dir`.
 ///
 /// # Errors
-/// [`Error`]; what is wrong with a file is shown with its line and column.
+/// Returns [`Error`]. Errors in a file include the line and column.
 pub fn with_site(dir: &Utf8Path) -> Result<Catalogue, Error> {
     let files = read(dir)?;
     let mut shipped = super::modes()?;
@@ -34,10 +34,10 @@ pub fn with_site(dir: &Utf8Path) -> Result<Catalogue, Error> {
         check_id(file, &shipped, &files)?;
     }
     let mut own: Vec<Mode> = files.iter().map(|file| file.mode.clone()).collect();
-    set_signs_apart(&mut shipped, &own);
+    prefix_conflicting_signs(&mut shipped, &own);
     replace_look_alikes(&mut shipped, &mut own);
     let modes = shipped.into_iter().chain(own).collect();
-    let catalogue = Catalogue::from_modes(modes).map_err(|error| place(error, &files))?;
+    let catalogue = Catalogue::from_modes(modes).map_err(|error| locate_error(error, &files))?;
     // The examples are a mode's test, which runs whenever the modes are loaded.
     for (id, sign, example) in catalogue.wrong_examples() {
         let Some(file) = files.iter().find(|file| file.mode.id == id) else { continue };
@@ -49,8 +49,9 @@ pub fn with_site(dir: &Utf8Path) -> Result<Catalogue, Error> {
     Ok(catalogue)
 }
 
-/// Renames each shipped sign whose name a site's sign has, too. A site's modes then mean its own signs, and shipped modes theirs.
-fn set_signs_apart(shipped: &mut [Mode], own: &[Mode]) {
+/// Prefixes each shipped sign whose name a site also uses. Site modes then refer to the site's sign, and shipped modes
+/// to the shipped one.
+fn prefix_conflicting_signs(shipped: &mut [Mode], own: &[Mode]) {
     let taken: HashSet<&str> = own.iter().flat_map(|mode| &mode.signs).map(|sign| sign.name.as_str()).collect();
     let rename = |name: &mut String| {
         if taken.contains(name.as_str()) {
@@ -71,8 +72,8 @@ fn set_signs_apart(shipped: &mut [Mode], own: &[Mode]) {
     }
 }
 
-/// Leaves out each shipped look-alike whose id a site's mode has, too. Its signs go to that mode, since rules of other shipped
-/// modes may name them.
+/// Removes each shipped look-alike whose id a site's mode also uses. Its signs move to that mode, since rules of other
+/// shipped modes may refer to them.
 fn replace_look_alikes(shipped: &mut Vec<Mode>, own: &mut [Mode]) {
     for mode in own {
         let Some(at) = shipped.iter().position(|other| other.id.eq_ignore_ascii_case(&mode.id)) else { continue };
@@ -131,8 +132,8 @@ fn check_id(file: &SiteFile, shipped: &[Mode], files: &[SiteFile]) -> Result<(),
     }
 }
 
-/// Adds the place in the site's file to an error of the catalogue, where the error is about such a file.
-fn place(error: CatalogueError, files: &[SiteFile]) -> Error {
+/// Adds the position in the site's file to a catalogue error, if the error concerns such a file.
+fn locate_error(error: CatalogueError, files: &[SiteFile]) -> Error {
     match path_of(&error, files) {
         Some((file, path)) => Error::Yaml(Box::new(YamlError::at(&file.text, &file.name, &path, error.to_string()))),
         None => Error::Catalogue(error),
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sites_examples_are_its_test() {
+    fn site_examples_are_checked_on_load() {
         let with = |example: &str| GOOD.replace("rules:", &format!("    examples: ['{example}']\nrules:"));
         load(&[("a.yaml", &with("gi0/7: port err-disabled"))]).unwrap();
         let error = load(&[("a.yaml", &with("gi0/7: port is down"))]).unwrap_err();
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_a_new_release_leave_a_sites_modes_as_they_are() {
+    fn site_names_take_precedence_over_shipped_names() {
         let shipped = crate::modes().unwrap();
         let signs: Vec<&str> = shipped.iter().flat_map(|mode| &mode.signs).map(|sign| sign.name.as_str()).collect();
         let (head, rest) = GOOD.split_once("  - name: switch-ate-it").unwrap();
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_placed() {
+    fn errors_have_file_line_and_column() {
         let cases = [
             (GOOD.replace("id: SITE-1", "id: FM-2"), "DIR/a.yaml:1:5: FM-2 is one of the harness's own modes"),
             (GOOD.replace("id: SITE-1", "id: fm-2"), "DIR/a.yaml:1:5: fm-2 is one"),
