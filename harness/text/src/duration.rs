@@ -1,4 +1,4 @@
-//! Lengths of time, shares and counts as people read them.
+//! Human-readable durations, percentages and counts.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Milliseconds as a person reads them: `0.42 s`, `12.3 s`, `3 min 05 s`, `4 h 55 min`.
+/// Formats milliseconds for display: `0.42 s`, `12.3 s`, `3 min 05 s`, `4 h 55 min`.
 #[must_use]
 pub fn human_ms(ms: u64) -> String {
     let s = ms / 1000;
@@ -20,7 +20,7 @@ pub fn human_ms(ms: u64) -> String {
     }
 }
 
-/// A share from 0 to 1 as a person reads it: `20 %`, `0.5 %`.
+/// Formats a fraction from 0 to 1 as a percentage: `20 %`, `0.5 %`.
 #[must_use]
 pub fn percent(share: f64) -> String {
     let percent = share * 100.0;

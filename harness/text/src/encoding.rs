@@ -1,4 +1,4 @@
-//! Text files as editors and shells save them, read as UTF-8.
+//! Decodes text files, as editors and shells save them, to UTF-8.
 //!
 //! `encoding_rs` decodes and `chardetng` guesses the encoding. Firefox uses both, and they are maintained with it.
 
@@ -13,30 +13,29 @@ pub struct NotUtf8 {
     pub line: usize,
     /// Column in characters, counted from 1.
     pub column: usize,
-    /// The encoding that it probably is.
+    /// The probable encoding.
     pub looks_like: Option<&'static str>,
 }
 
-/// Decodes a file: UTF-8, or UTF-16 if its byte-order mark or its first characters show that. The mark is removed. Line
-/// ends of old Macs (a carriage return alone) become line feeds.
+/// Decodes a file as UTF-8, or as UTF-16 if its byte-order mark or first characters indicate that. Removes the mark,
+/// and converts classic Mac line endings (a lone carriage return) to line feeds.
 ///
 /// # Errors
-/// [`NotUtf8`] with the place of the first byte that does not fit.
+/// Returns [`NotUtf8`] with the position of the first invalid byte.
 pub fn decode(bytes: Vec<u8>) -> Result<String, NotUtf8> {
     let text = match encoding(&bytes) {
         (encoding, mark_bytes) if encoding != UTF_8 => {
             encoding.decode_without_bom_handling(&bytes[mark_bytes..]).0.into_owned()
         }
-        (_, 0) => {
-            String::from_utf8(bytes).map_err(|error| refusal(error.as_bytes(), error.utf8_error().valid_up_to()))?
-        }
+        (_, 0) => String::from_utf8(bytes)
+            .map_err(|error| not_utf8_error(error.as_bytes(), error.utf8_error().valid_up_to()))?,
         (_, mark_bytes) => return decode(bytes[mark_bytes..].to_vec()),
     };
     Ok(if text.contains('\r') && !text.contains('\n') { text.replace('\r', "\n") } else { text })
 }
 
-/// The encoding that a file's beginning shows, and the length of its byte-order mark. UTF-16 without a mark is known by the
-/// zero byte in each of its first two characters: other texts seldom begin like that.
+/// Detects the encoding from the start of a file, and returns it with the length of the byte-order mark. UTF-16 without
+/// a mark is recognised by a zero byte in each of its first two characters, which is rare in other text.
 fn encoding(bytes: &[u8]) -> (&'static Encoding, usize) {
     match (Encoding::for_bom(bytes), bytes) {
         (Some(found), _) => found,
@@ -46,11 +45,11 @@ fn encoding(bytes: &[u8]) -> (&'static Encoding, usize) {
     }
 }
 
-fn refusal(bytes: &[u8], at: usize) -> NotUtf8 {
+fn not_utf8_error(bytes: &[u8], at: usize) -> NotUtf8 {
     let before = String::from_utf8_lossy(&bytes[..at]);
     let line_start = before.rfind('\n').map_or(0, |newline| newline + 1);
-    // Where most characters beyond ASCII are valid UTF-8, the rest is a slip and no other encoding. A few valid ones prove
-    // nothing: some pairs of bytes in Chinese encodings look like UTF-8.
+    // If most non-ASCII characters are valid UTF-8, the rest are stray bytes rather than another encoding. A few valid
+    // ones prove nothing: some byte pairs in Chinese encodings look like UTF-8.
     let text = String::from_utf8_lossy(bytes);
     let beyond_ascii = text.chars().filter(|c| !c.is_ascii());
     let (unread, read): (Vec<char>, Vec<char>) = beyond_ascii.partition(|c| *c == char::REPLACEMENT_CHARACTER);
@@ -62,7 +61,7 @@ fn refusal(bytes: &[u8], at: usize) -> NotUtf8 {
     }
 }
 
-/// The encoding that a text is probably in, by the name that editors have for it.
+/// Guesses the encoding of a text, and returns the name that editors use for it.
 fn guess(bytes: &[u8]) -> &'static str {
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     detector.feed(bytes, true);
@@ -81,7 +80,7 @@ mod tests {
     const TEXT: &str = "name: büro\ndescription: drei Geräte für Köln\n";
 
     #[test]
-    fn marked_texts_are_read_whatever_wrote_them() {
+    fn utf8_and_utf16_are_decoded_with_or_without_bom() {
         let little: Vec<u8> = "\u{feff}".encode_utf16().chain(TEXT.encode_utf16()).flat_map(u16::to_le_bytes).collect();
         let big: Vec<u8> = "\u{feff}".encode_utf16().chain(TEXT.encode_utf16()).flat_map(u16::to_be_bytes).collect();
         for bytes in [
@@ -100,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_encoding_is_named_with_the_place_that_shows_it() {
+    fn legacy_encoding_is_reported_with_its_position() {
         let refused = |text: &str, encoding: &'static Encoding| {
             decode(encoding.encode(text).0.into_owned()).map_err(|error| error.to_string()).unwrap_err()
         };

@@ -1,5 +1,5 @@
-//! Text from people and for them: YAML ([`yaml`]) and encodings ([`encoding`]) are read, secrets are redacted ([`redact`]),
-//! what a terminal would act on is escaped ([`mod@printable`]), and durations and counts are written as people read them.
+//! Text input and output: parses YAML ([`yaml`]), decodes files ([`encoding`]), redacts secrets ([`redact`]), escapes
+//! terminal control sequences ([`mod@printable`]), and formats durations and counts.
 //!
 //! Architecture invariant: pure, and depends on no other crate of this workspace.
 
@@ -15,11 +15,11 @@ pub use duration::{count_of, human_ms, millis, percent};
 pub fn causes<'a>(
     error: &'a (dyn std::error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
-    // A bound, should an error ever name itself as its cause.
+    // Bounded in case an error lists itself as its source.
     std::iter::successors(Some(error), |error| error.source()).take(16)
 }
 
-/// The words of a text in lines of at most `columns` characters; a longer word has a line of its own.
+/// Wraps a text into lines of at most `columns` characters. A longer word gets its own line.
 #[must_use]
 pub fn wrap(text: &str, columns: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();

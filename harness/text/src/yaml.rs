@@ -1,6 +1,6 @@
-//! YAML in, typed values out, with errors a person can act on.
+//! Parses YAML into typed values, with actionable error messages.
 //!
-//! Only this file of the harness knows which YAML package is used. Every document passes three gates:
+//! This is the only file of the harness that depends on the YAML crate. Every document passes three gates:
 //!
 //! 1. a scan of the raw text (size, flow nesting), because the parser itself is quadratic in nesting depth;
 //! 2. a walk over the whole document that knows no types: duplicate keys (in free-form maps too), depth, aliases that
@@ -33,16 +33,16 @@ use visit::{Seeker, WalkState, Walker};
 pub const MAX_DOCUMENT_BYTES: usize = 128 * 1024;
 /// Deepest nesting of mappings and lists accepted.
 pub const MAX_DEPTH: usize = 32;
-/// Most keys, scalars, lists and mappings a document may hold once its aliases are expanded.
+/// Maximum number of keys, scalars, lists and mappings in a document after alias expansion.
 pub const MAX_NODES: usize = 20_000;
-/// Most steps the parser may need for flow nesting: it looks at every open `[` and `{` for every token, so an upper bound
-/// of its work is openers times separators, whichever of them are in quotes or comments. So many take some tenths of a second; a
-/// scenario with all its steps in braces needs some millions.
+/// Maximum parser steps for flow nesting. The parser checks every open `[` and `{` for every token, so openers times
+/// separators is an upper bound, even if some are in quotes or comments. This many steps take a few tenths of a second.
+/// A scenario with all its steps in braces needs a few million.
 const MAX_FLOW_STEPS: usize = 200_000_000;
 /// Widest part of a source line shown in an error, in characters.
 const MAX_SHOWN_CHARS: usize = 120;
-/// From which score of similarity on (0 to 1) a name is taken for a typo of another.
-const CLOSE: f64 = 0.75;
+/// Minimum similarity (0 to 1) for a name to count as a typo of another.
+const TYPO_SIMILARITY_MIN: f64 = 0.75;
 const PLAIN_KEY: &str = "a plain key";
 
 /// One step of a path into a document.
@@ -66,7 +66,7 @@ impl From<usize> for Segment {
     }
 }
 
-/// A path as people write it: `nodes[1].vcpus`; empty for the document itself.
+/// Formats a path as `nodes[1].vcpus`. The document root is the empty string.
 #[must_use]
 pub fn show_path(path: &[Segment]) -> String {
     let mut text = String::new();
@@ -93,11 +93,11 @@ pub struct YamlError {
     pub line: usize,
     /// Column in characters, counted from 1.
     pub column: usize,
-    /// The field's path, `nodes[0].role`; empty where the fault has none (syntax) or is the whole document.
+    /// The field's path, such as `nodes[0].role`. Empty for syntax errors and errors about the whole document.
     pub path: Box<str>,
     /// What is wrong: a lowercase fragment.
     pub message: Box<str>,
-    /// What would have been right.
+    /// What was expected instead.
     pub expected: Option<Box<str>>,
     /// The name that was probably meant.
     pub suggestion: Option<Box<str>>,
@@ -121,14 +121,14 @@ impl YamlError {
         Self::new(without_bom(text), file, line, column, String::new(), message.into())
     }
 
-    /// Adds what would have been right.
+    /// Adds what was expected instead.
     #[must_use]
     pub fn expected(mut self, expected: impl Into<String>) -> Self {
         self.expected = Some(expected.into().into_boxed_str());
         self
     }
 
-    /// Adds a did-you-mean where one of `candidates` is close to `given`.
+    /// Adds a did-you-mean suggestion if one of `candidates` is close to `given`.
     #[must_use]
     pub fn did_you_mean<'a>(mut self, given: &str, candidates: impl IntoIterator<Item = &'a str>) -> Self {
         self.suggestion = closest(given, candidates).map(String::into_boxed_str);
@@ -209,28 +209,29 @@ fn window(line: &str, column: usize) -> (String, usize, usize) {
 /// skipped.
 ///
 /// # Errors
-/// Anything that is not exactly one well-formed document of `T`; see the module's page for what else is refused.
+/// Fails unless the text is exactly one well-formed document of type `T`. The module documentation lists further
+/// checks.
 pub fn parse<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, YamlError> {
     let text = without_bom(text);
     let read = || {
         scan(text, file)?;
         walk(text, file)?;
-        // Further documents are empty: `walk` has refused any other.
+        // Any further documents are empty, or `walk` would have rejected them.
         let first = parser(text).next().unwrap_or_else(|| parser(text));
         serde_path_to_error::deserialize(Quoted(first))
             .map_err(|error| typed_error(text, file, &segments(error.path()), error.inner()))
     };
-    // Markdown fences and odd blanks from a paste are the cause, whatever the parser reports.
+    // If there are pasted Markdown fences or unusual spaces, report those instead of the parser's error.
     read().map_err(|error| paste::fault(text, file).unwrap_or(error))
 }
 
-/// As [`parse`], for a document that a program has written: every value has to stand where it is used.
+/// Like [`parse`], for a machine-generated document, in which every value must be written out in place.
 ///
 /// Anchors, aliases, merge keys, tags and directives are refused. They are recognised by their characters anywhere in the
 /// text, even in comments and quotes: Base64, addresses and names need none of these.
 ///
 /// # Errors
-/// As [`parse`], and the first such character.
+/// Fails like [`parse`], and at the first such character.
 pub fn parse_plain<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, YamlError> {
     const REFUSED: [(char, &str); 5] = [
         ('&', "an anchor (`&`)"),
@@ -260,7 +261,7 @@ pub fn locate(text: &str, path: &[Segment]) -> Option<(usize, usize)> {
     (0..=path.len()).rev().find_map(|depth| find(text, &path[..depth]))
 }
 
-/// Finds line and column (both from 1) of the value at `path`, where it is in the text.
+/// Finds the one-based line and column of the value at `path`, if it is in the text.
 #[must_use]
 pub fn find(text: &str, path: &[Segment]) -> Option<(usize, usize)> {
     let text = without_bom(text);
@@ -290,18 +291,19 @@ pub fn closest<'a>(given: &str, candidates: impl IntoIterator<Item = &'a str>) -
     let score = |candidate: &str| {
         let candidate = candidate.to_lowercase();
         let score = strsim::jaro_winkler(&given, &candidate);
-        // This score compares no letters that are swapped in a word of three, such as `rnu`.
-        if is_slip(&given, &candidate) { score.max(CLOSE) } else { score }
+        // Jaro-Winkler misses transposed letters in three-letter words such as `rnu`.
+        if is_slip(&given, &candidate) { score.max(TYPO_SIMILARITY_MIN) } else { score }
     };
     candidates
         .into_iter()
         .map(|candidate| (score(candidate), candidate))
-        .filter(|(score, _)| *score >= CLOSE)
+        .filter(|(score, _)| *score >= TYPO_SIMILARITY_MIN)
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .map(|(_, candidate)| candidate.to_owned())
 }
 
-/// Whether two words of three or more letters differ by a slip: one letter is missing, added, wrong or swapped with the next.
+/// Whether two words of three or more letters differ by one typo: a letter is missing, added, wrong or swapped with the
+/// next.
 #[must_use]
 pub fn is_slip(given: &str, meant: &str) -> bool {
     given.len().min(meant.len()) >= 3 && strsim::osa_distance(given, meant) == 1
@@ -373,10 +375,10 @@ fn walk_error(text: &str, file: &str, state: &RefCell<WalkState>, error: &serde_
     let state = state.borrow();
     match &state.problem {
         Some((message, expected)) => {
-            let made = YamlError::new(text, file, line, column, show_path(&state.path), message.clone());
+            let yaml_error = YamlError::new(text, file, line, column, show_path(&state.path), message.clone());
             match expected {
-                Some(expected) => made.expected(expected.clone()),
-                None => made,
+                Some(expected) => yaml_error.expected(expected.clone()),
+                None => yaml_error,
             }
         }
         None => {
@@ -392,7 +394,7 @@ fn walk_error(text: &str, file: &str, state: &RefCell<WalkState>, error: &serde_
 
 /// An error of the YAML parser itself.
 fn syntax_error(text: &str, file: &str, line: usize, column: usize, raw: &str) -> YamlError {
-    // An opener that is never closed is noticed at the end of the file: its start is the useful place.
+    // An unclosed bracket or quote is only noticed at the end of the file. Its start is the more useful position.
     let is_at_end = line > text.lines().count();
     let (line, column) = last_position(raw).filter(|_| is_at_end).unwrap_or((line, column));
     let source = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
@@ -406,7 +408,8 @@ fn syntax_error(text: &str, file: &str, line: usize, column: usize, raw: &str) -
         None => {
             let message = format!("not valid YAML: {}", without_positions(raw));
             let error = YamlError::new(text, file, line, column, String::new(), message);
-            // The second `: ` of a line, as in `run: curl -H "Host: a"`. The first one would be a fault of the indentation.
+            // The second `: ` of a line, as in `run: curl -H "Host: a"`. An error at the first would indicate bad
+            // indentation.
             let is_second =
                 source.char_indices().nth(column.saturating_sub(1)).is_some_and(|(at, _)| source[..at].contains(": "));
             if is_second && raw.contains("mapping values are not allowed") {
@@ -428,7 +431,7 @@ fn last_position(raw: &str) -> Option<(usize, usize)> {
     Some((line.parse().ok()?, column.parse().ok()?))
 }
 
-/// Drops the parser's ` at line 3 column 5` notes: the error's own head says it better.
+/// Removes the parser's ` at line 3 column 5` notes, since our error header already has the position.
 fn without_positions(raw: &str) -> String {
     let mut out = String::new();
     let mut rest = raw;
@@ -453,13 +456,13 @@ fn typed_error(text: &str, file: &str, path: &[Segment], error: &serde_yaml::Err
     let segments = path;
     let path = show_path(path);
     let raw = without_positions(&error.to_string());
-    // The parser prefixes its own spelling of the path, which names at most as much as ours.
+    // The parser prefixes its own form of the path, which is never more specific than ours.
     let message = match raw.split_once(": ") {
         Some((prefix, rest)) if !prefix.is_empty() && path.starts_with(prefix) => rest.to_owned(),
         _ => raw,
     };
-    // A value refused after it was read (`try_from`, `from_str`) is reported where its mapping begins. Fields that are
-    // unknown or missing are not looked up: the parser's position is the key or the mapping, as it should be.
+    // The parser reports a value that is rejected after reading (`try_from`, `from_str`) at the start of its mapping,
+    // so look up its real position. For unknown and missing fields, the parser's position is already right.
     if !message.starts_with("unknown field") && !message.starts_with("missing field") {
         (line, column) = find(text, segments).unwrap_or((line, column));
     }
@@ -468,16 +471,17 @@ fn typed_error(text: &str, file: &str, path: &[Segment], error: &serde_yaml::Err
         Some((head, expected)) => {
             let given = head.split('`').nth(1).unwrap_or_default().to_owned();
             let candidates = names(expected);
-            let made = YamlError::new(text, file, line, column, path, plain_type(head)).expected(plain_type(expected));
-            made.did_you_mean(&given, candidates.iter().map(String::as_str))
+            let yaml_error =
+                YamlError::new(text, file, line, column, path, plain_type(head)).expected(plain_type(expected));
+            yaml_error.did_you_mean(&given, candidates.iter().map(String::as_str))
         }
         None => YamlError::new(text, file, line, column, path, message),
     }
 }
 
-/// Rust's names of types in the words of a person who writes YAML.
-fn plain_type(words: &str) -> String {
-    match words {
+/// Translates Rust type names into YAML terms.
+fn plain_type(name: &str) -> String {
+    match name {
         "u8" => format!("a whole number from 0 to {}", u8::MAX),
         "u16" => format!("a whole number from 0 to {}", u16::MAX),
         "u32" => format!("a whole number from 0 to {}", u32::MAX),
@@ -487,7 +491,7 @@ fn plain_type(words: &str) -> String {
         "a boolean" => "true or false".to_owned(),
         "a sequence" => "a list".to_owned(),
         "a map" => "a mapping".to_owned(),
-        _ if words.starts_with("struct ") => "a mapping".to_owned(),
-        _ => words.replace("sequence", "list").replace("unit value", "nothing").replace(": map", ": mapping"),
+        _ if name.starts_with("struct ") => "a mapping".to_owned(),
+        _ => name.replace("sequence", "list").replace("unit value", "nothing").replace(": map", ": mapping"),
     }
 }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use text::printable::{printable, printable_json};
 use text::redact::{REDACTED, Redactor, Secret};
 
-/// Text in which keys, quotes, escapes, colours and marks meet.
+/// Text that mixes keys, quotes, escapes, colours and redaction markers.
 fn text() -> impl Strategy<Value = String> {
     let pieces = prop_oneof![
         Just("token: "),
@@ -47,7 +47,7 @@ fn secret() -> impl Strategy<Value = String> {
     prop_oneof!["[0-9a-f]{32}", "[A-Za-z0-9]{12,40}", "[ -~]{14,40}"]
 }
 
-fn knowing(secrets: &[&str]) -> Redactor {
+fn redactor_with(secrets: &[&str]) -> Redactor {
     let redactor = Redactor::new();
     for secret in secrets {
         redactor.learn(Secret::new(secret)).unwrap();
@@ -85,7 +85,7 @@ fn disguises(value: &str, lead: &str) -> Vec<String> {
         serde_json::to_string(&json).unwrap(),
         spread("\x1b[1;31m"),
         spread("\\x1b[0m"),
-        // A space where a line is broken cannot be told from the indentation.
+        // A space at a line break is indistinguishable from indentation.
         if value.contains(' ') { value.to_owned() } else { spread("\n  ") },
         spread("\0"),
         printable(&spread("\x1b[K")).into_owned(),
@@ -103,8 +103,8 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(200) })]
 
     #[test]
-    fn cleaning_twice_is_cleaning_once(text in text(), value in secret(), short in "[a-z\\[\\]\"]{6,9}") {
-        let redactor = knowing(&[&value, &short]);
+    fn cleaning_is_idempotent(text in text(), value in secret(), short in "[a-z\\[\\]\"]{6,9}") {
+        let redactor = redactor_with(&[&value, &short]);
         let text = format!("{text}{value}{text}{short}");
         let once = redactor.clean(&text).into_owned();
         prop_assert_eq!(redactor.clean(&once), once.as_str());
@@ -113,7 +113,7 @@ proptest! {
     #[test]
     fn no_disguise_hides_a_value(before in "[ -~]{0,8}", after in "[ -~]{0,8}", value in secret(), lead in "[a-z]{0,3}") {
         prop_assume!(!before.contains(['\\', '%']));
-        let redactor = knowing(&[&value]);
+        let redactor = redactor_with(&[&value]);
         for disguised in disguises(&value, &lead) {
             let text = format!("{before}{disguised}{after}");
             for text in [text.clone(), printable(&text).into_owned()] {
@@ -127,7 +127,7 @@ proptest! {
 
     #[test]
     fn json_stays_json(texts in prop::collection::vec(text(), 1..4), value in secret(), short in "[ -~]{6,9}", n in 0u64..u64::MAX) {
-        let redactor = knowing(&[&value, &short]);
+        let redactor = redactor_with(&[&value, &short]);
         let document = serde_json::json!({ "a": texts, value.clone(): [n, format!("x{value}"), value], "token": short, "n": n });
         for json in [document.to_string(), serde_json::to_string_pretty(&document).unwrap(), printable_json(&document.to_string()).into_owned()] {
             let clean = redactor.clean(&json).into_owned();
@@ -144,7 +144,7 @@ proptest! {
 
     #[test]
     fn ordinary_hex_stays(digits in "[0-9a-f]{64}", secret in "[0-9a-f]{64}") {
-        let redactor = knowing(&[&secret]);
+        let redactor = redactor_with(&[&secret]);
         let line = format!("pulled image@sha256:{digits} at {}", &digits[..40]);
         prop_assert_eq!(redactor.clean(&line), line.as_str());
     }

@@ -1,4 +1,4 @@
-//! What a person sees when a YAML file is wrong, and how quickly bad files are refused.
+//! Tests the error messages for invalid YAML, and how quickly bad files are rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,7 +44,7 @@ fn refusal(text: &str) -> String {
     let started = cpu_time();
     let error = parse(text).expect_err("must be refused");
     let took = cpu_time() - started;
-    // An optimised build needs a thousandth of this; the bound catches what grows with the square of the input.
+    // An optimised build needs a thousandth of this. The bound catches quadratic behaviour.
     assert!(took < Duration::from_secs(20), "refused only after {took:?} on a CPU: {error}");
     error.to_string()
 }
@@ -65,7 +65,7 @@ fn a_good_document_is_read() {
 }
 
 #[test]
-fn numbers_may_stand_in_quotes_and_texts_stay_texts() {
+fn quoted_numbers_are_accepted_and_strings_stay_strings() {
     let text =
         "name: \"1\"\nflag: 'true'\nnodes:\n  - {name: s1, role: server, memory_mib: \"512\"}\nlabels: {a: \"7\"}\n";
     let document = parse(text).expect("good");
@@ -78,7 +78,7 @@ fn numbers_may_stand_in_quotes_and_texts_stay_texts() {
 }
 
 #[test]
-fn what_came_along_with_a_paste_is_named() {
+fn paste_damage_is_reported() {
     for (text, expected) in [
         ("```yaml\nname: a\n```\n", "lab.yaml:1:1: this line is a Markdown fence"),
         ("name: a\nflag:\u{a0}true\n", "lab.yaml:2:6: a no-break space (U+00A0)"),
@@ -234,7 +234,7 @@ fn positions_of_fields_for_later_checks() {
 }
 
 #[test]
-fn a_plain_document_holds_nothing_that_stands_for_something_else() {
+fn parse_plain_rejects_anchors_aliases_and_tags() {
     let read = |text: &str| yaml::parse_plain::<serde_json::Value>(text, "k3s.yaml").map_err(|error| error.to_string());
     assert_eq!(read("a: b\nc: [1, 2]\n"), Ok(serde_json::json!({"a": "b", "c": [1, 2]})));
     for (text, expected) in [
@@ -251,7 +251,7 @@ fn a_plain_document_holds_nothing_that_stands_for_something_else() {
 }
 
 #[test]
-fn what_another_program_reads_may_hold_several_documents() {
+fn parse_all_accepts_several_documents() {
     let parse = |text: &str| yaml::parse_all::<Option<BTreeMap<String, String>>>(text, "a.yaml");
     let parts = parse("# one\na: 1\n---\n---\n\n  b: 2\n").unwrap().unwrap();
     let found: Vec<_> =
@@ -311,7 +311,7 @@ fn merge_keys_of_manifests_are_merged_as_kubectl_does() {
 
 /// kubectl reads YAML 1.1.
 #[test]
-fn plain_words_and_numbers_of_manifests_are_what_kubectl_takes_them_for() {
+fn manifest_scalars_follow_yaml_1_1() {
     let read = |text: &str| manifest(text).unwrap();
     let words = "[yes, On, y, no, OFF, &a yes, *a, {b: no}, 0644, -0644, 0080, 1_000, 0o17]";
     let expected =
@@ -346,7 +346,7 @@ fn files_that_kubectl_reads_are_read() {
 }
 
 #[test]
-fn empty_documents_behind_the_first_do_not_count() {
+fn trailing_empty_documents_are_ignored() {
     for end in ["---\n", "...\n", "---\n# the end\n---\n"] {
         assert_eq!(parse(&format!("name: a\n{end}")).unwrap().name, "a", "{end:?}");
     }
@@ -375,12 +375,12 @@ fn a_character_that_only_looks_like_a_space_is_named() {
 #[test]
 fn aliases_do_not_make_a_small_manifest_a_huge_one() {
     let refused = |text: String| manifest(&text).unwrap_err();
-    let said = "its aliases (`*name`) stand for too much to be read";
+    let message = "its aliases (`*name`) stand for too much to be read";
     let long = refused(format!("a: &a {}\nb: [{}]\n", "x".repeat(10_000), "*a, ".repeat(1_000)));
-    assert!(long.contains(said), "{long}");
+    assert!(long.contains(message), "{long}");
     let merged: String = (1..40).map(|n| format!("k{n}: &k{n} {{<<: *k{}, a{n}: *k{}}}\n", n - 1, n - 1)).collect();
     let doubled = refused(format!("k0: &k0 {{a: 1}}\n{merged}"));
-    assert!(doubled.contains(said) || doubled.contains("repetition limit"), "{doubled}");
+    assert!(doubled.contains(message) || doubled.contains("repetition limit"), "{doubled}");
     let pods: String = (0..500).map(|n| format!("p{n}: {{<<: *a, name: p{n}}}\n")).collect();
     let many = manifest(&format!("a: &a {{image: registry.example.org/app, args: [a, b, c]}}\n{pods}")).unwrap();
     assert_eq!(many["p499"]["args"][2], "c", "ordinary aliases are read");

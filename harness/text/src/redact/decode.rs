@@ -1,25 +1,27 @@
-//! Decodes text before it is searched for secrets, and removes what may stand between the characters of one.
+//! Decodes text before it is searched for secrets, and removes anything that may be interleaved with a secret's
+//! characters.
 //!
-//! A [`DecodedText`] is a copy of a piece of text that knows where in the original each of its bytes stands. It undoes, however often
-//! they were escaped: ANSI sequences and other control characters (also as the escapes [`mod@crate::printable`] shows them
-//! as), backslash escapes (JSON, shells, systemd's `\x2d`), percent-encoding, and line breaks with the indentation after them.
+//! A [`DecodedText`], or *view*, is a decoded copy of some text that maps each byte back to the original. At any depth
+//! of escaping, it undoes ANSI sequences and other control characters (also in the form that [`mod@crate::printable`]
+//! prints), backslash escapes (JSON, shells, systemd's `\x2d`), percent-encoding, and line breaks with the following
+//! indentation.
 
 use std::ops::Range;
 
-/// How much of a view is held at once; a view of a longer text is looked at in overlapping windows.
+/// Maximum size of a view, in bytes. Longer text is processed in overlapping windows.
 const WINDOW_BYTES: usize = 64 * 1024;
 /// Longest run of backslashes that is one escape.
 const BACKSLASHES_MAX: usize = 32;
-/// Longest CSI and OSC sequences that are taken for one.
+/// Maximum lengths of recognised CSI and OSC sequences.
 const CSI_BYTES_MAX: usize = 64;
 const OSC_BYTES_MAX: usize = 256;
 
 /// How much is decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Depth {
-    /// Only ANSI sequences and control characters are removed: words and lines stay what they are.
+    /// Removes only ANSI sequences and control characters. Words and lines are preserved.
     Colours,
-    /// All that the top of this file lists.
+    /// Applies every decoding listed in the module documentation.
     Bare,
 }
 
@@ -32,7 +34,7 @@ pub(super) struct DecodedText {
     spans: Vec<Span>,
 }
 
-/// A stretch of a view and where it stands in the original.
+/// A segment of a view and its position in the original.
 #[derive(Debug, Clone, Copy)]
 struct Span {
     at: usize,
@@ -41,13 +43,13 @@ struct Span {
     escaped_bytes: Option<usize>,
 }
 
-/// One character or escape of the original: its length there, and what it stands for.
+/// One character or escape of the original: its length there, and its decoded value.
 struct Unit {
     bytes: usize,
-    is: Is,
+    value: Decoded,
 }
 
-enum Is {
+enum Decoded {
     Itself,
     Byte(u8),
     Char(char),
@@ -56,33 +58,33 @@ enum Is {
 
 /// Whether a view would differ from the text.
 pub(super) fn needs_decoding(text: &[u8]) -> bool {
-    // A fold without early exit over small pieces, which compilers vectorise.
-    text.chunks(256).any(|piece| piece.iter().fold(false, |any, &byte| any | is_marked(byte)))
+    // A fold over small chunks without early exit, so that the compiler can vectorise it.
+    text.chunks(256).any(|piece| piece.iter().fold(false, |any, &byte| any | may_start_escape(byte)))
 }
 
 /// Whether an escape or an invisible character may begin with this byte.
 #[inline]
-fn is_marked(byte: u8) -> bool {
+fn may_start_escape(byte: u8) -> bool {
     (byte < 0x20) | (byte == b'\\') | (byte == b'%') | (byte == 0x7f) | (byte == 0xc2) | (byte == 0xe2) | (byte == 0xef)
 }
 
-/// Hands views of the text to `look`, each at most a window long, overlapping by `overlap` bytes.
-pub(super) fn windows(text: &[u8], depth: Depth, overlap: usize, mut look: impl FnMut(&DecodedText)) {
+/// Calls `visit` with views of the text, each at most a window long, overlapping by `overlap` bytes.
+pub(super) fn windows(text: &[u8], depth: Depth, overlap: usize, mut visit: impl FnMut(&DecodedText)) {
     let mut from = 0;
     loop {
         let (view, end) = DecodedText::new(text, from, depth);
-        look(&view);
+        visit(&view);
         if end >= text.len() {
             return;
         }
-        // The next window begins where the first byte of the overlap stands in the original.
+        // The next window starts at the original position of the first overlapping byte.
         let again = view.bytes.len().checked_sub(overlap).map_or(end, |at| view.original(at..at + 1).start);
         from = if again > from { again } else { end };
     }
 }
 
-/// Decodes a whole text: a value to search for, not a text to search in.
-pub(super) fn whole(text: &[u8], depth: Depth) -> Vec<u8> {
+/// Decodes an entire text without windows. Meant for secret values, not for the text to be searched.
+pub(super) fn decode_all(text: &[u8], depth: Depth) -> Vec<u8> {
     let mut all = Vec::with_capacity(text.len());
     let mut from = 0;
     while from < text.len() {
@@ -100,42 +102,42 @@ impl DecodedText {
         let mut at = from;
         while at < text.len() && view.bytes.len() < WINDOW_BYTES {
             let rest = &text[at..text.len().min(at + WINDOW_BYTES - view.bytes.len())];
-            let plain = rest.iter().position(|&byte| is_marked(byte)).unwrap_or(rest.len());
+            let plain = rest.iter().position(|&byte| may_start_escape(byte)).unwrap_or(rest.len());
             if plain > 0 {
-                view.same(&rest[..plain], at);
+                view.push_verbatim(&rest[..plain], at);
                 at += plain;
                 continue;
             }
             let unit = unit(&text[at..], depth);
-            match unit.is {
-                Is::Itself => view.same(&text[at..at + unit.bytes], at),
-                Is::Byte(byte) => view.decoded(&[byte], at, unit.bytes),
-                Is::Char(c) => view.decoded(c.encode_utf8(&mut [0; 4]).as_bytes(), at, unit.bytes),
-                Is::Nothing => {}
+            match unit.value {
+                Decoded::Itself => view.push_verbatim(&text[at..at + unit.bytes], at),
+                Decoded::Byte(byte) => view.push_decoded(&[byte], at, unit.bytes),
+                Decoded::Char(c) => view.push_decoded(c.encode_utf8(&mut [0; 4]).as_bytes(), at, unit.bytes),
+                Decoded::Nothing => {}
             }
             at += unit.bytes;
         }
         (view, at)
     }
 
-    fn same(&mut self, bytes: &[u8], original: usize) {
+    fn push_verbatim(&mut self, bytes: &[u8], original: usize) {
         let at = self.bytes.len();
-        let goes_on = self
+        let continues = self
             .spans
             .last()
             .is_some_and(|last| last.escaped_bytes.is_none() && last.original + (at - last.at) == original);
-        if !goes_on {
+        if !continues {
             self.spans.push(Span { at, original, escaped_bytes: None });
         }
         self.bytes.extend_from_slice(bytes);
     }
 
-    fn decoded(&mut self, bytes: &[u8], original: usize, escaped: usize) {
+    fn push_decoded(&mut self, bytes: &[u8], original: usize, escaped: usize) {
         self.spans.push(Span { at: self.bytes.len(), original, escaped_bytes: Some(escaped) });
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Where a range of the view, which is not empty, stands in the original, widened to whole escapes.
+    /// Maps a non-empty range of the view to the original, widened to whole escapes.
     pub(super) fn original(&self, range: Range<usize>) -> Range<usize> {
         let start = self.span(range.start).map_or(0, |span| match span.escaped_bytes {
             None => span.original + (range.start - span.at),
@@ -155,44 +157,44 @@ impl DecodedText {
     }
 }
 
-/// The first character or escape of a text that is not empty.
+/// Decodes the first character or escape of a non-empty text.
 fn unit(rest: &[u8], depth: Depth) -> Unit {
-    let nothing = |bytes| Unit { bytes, is: Is::Nothing };
+    let nothing = |bytes| Unit { bytes, value: Decoded::Nothing };
     match rest[0] {
-        0x1b => nothing(1 + sequence(&rest[1..])),
+        0x1b => nothing(1 + sequence_len(&rest[1..])),
         b'\n' if depth == Depth::Bare => nothing(1 + blanks(&rest[1..])),
-        b'\n' | b'\t' if depth == Depth::Colours => Unit { bytes: 1, is: Is::Itself },
+        b'\n' | b'\t' if depth == Depth::Colours => Unit { bytes: 1, value: Decoded::Itself },
         0..=0x1f | 0x7f => nothing(1),
-        0xc2 | 0xe2 | 0xef => unseen(rest, depth),
+        0xc2 | 0xe2 | 0xef => multibyte_unit(rest, depth),
         b'\\' => escape(rest, depth),
         b'%' if depth == Depth::Bare => match hex(rest.get(1..3)) {
             Some(code) if code < 0x20 => nothing(3),
-            Some(code) => Unit { bytes: 3, is: Is::Byte(u8::try_from(code).unwrap_or(b'?')) },
-            None => Unit { bytes: 1, is: Is::Itself },
+            Some(code) => Unit { bytes: 3, value: Decoded::Byte(u8::try_from(code).unwrap_or(b'?')) },
+            None => Unit { bytes: 1, value: Decoded::Itself },
         },
-        _ => Unit { bytes: 1, is: Is::Itself },
+        _ => Unit { bytes: 1, value: Decoded::Itself },
     }
 }
 
-/// A character of several bytes, which may be an invisible one.
-fn unseen(rest: &[u8], depth: Depth) -> Unit {
+/// Decodes a multi-byte character, which may be invisible.
+fn multibyte_unit(rest: &[u8], depth: Depth) -> Unit {
     let bytes = if rest[0] == 0xc2 { 2 } else { 3 };
     let c = rest.get(..bytes).and_then(|c| std::str::from_utf8(c).ok()).and_then(|c| c.chars().next());
     match c {
-        Some('\u{9b}') => Unit { bytes: bytes + parameters(&rest[bytes..]), is: Is::Nothing },
-        Some(c) if is_unseen(c) => Unit { bytes, is: Is::Nothing },
-        Some('\u{a0}') if depth == Depth::Bare => Unit { bytes, is: Is::Byte(b' ') },
-        _ => Unit { bytes: 1, is: Is::Itself },
+        Some('\u{9b}') => Unit { bytes: bytes + csi_len(&rest[bytes..]), value: Decoded::Nothing },
+        Some(c) if is_invisible(c) => Unit { bytes, value: Decoded::Nothing },
+        Some('\u{a0}') if depth == Depth::Bare => Unit { bytes, value: Decoded::Byte(b' ') },
+        _ => Unit { bytes: 1, value: Decoded::Itself },
     }
 }
 
 /// Controls, and characters that have no width or reverse the direction of text.
-fn is_unseen(c: char) -> bool {
+fn is_invisible(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
 }
 
-/// What a run of backslashes and what follows it stand for.
+/// Decodes a run of backslashes and the escape that follows.
 fn escape(rest: &[u8], depth: Depth) -> Unit {
     let slashes = rest.iter().take(BACKSLASHES_MAX).take_while(|&&byte| byte == b'\\').count();
     let after = &rest[slashes..];
@@ -200,30 +202,30 @@ fn escape(rest: &[u8], depth: Depth) -> Unit {
     if depth == Depth::Colours {
         return match stands_for {
             Some((bytes, code)) if code != 9 && code != 10 && is_control(code) => {
-                Unit { bytes: slashes + bytes + tail_of(code, &after[bytes..]), is: Is::Nothing }
+                Unit { bytes: slashes + bytes + sequence_tail_len(code, &after[bytes..]), value: Decoded::Nothing }
             }
-            _ => Unit { bytes: slashes, is: Is::Itself },
+            _ => Unit { bytes: slashes, value: Decoded::Itself },
         };
     }
     match (stands_for, after.first()) {
         (Some((bytes, code)), _) => {
             let end = slashes + bytes;
             match char::from_u32(code) {
-                Some('\n') => Unit { bytes: end + blanks(&rest[end..]), is: Is::Nothing },
-                Some(c) if !is_unseen(c) => Unit { bytes: end, is: Is::Char(c) },
-                _ => Unit { bytes: end + tail_of(code, &rest[end..]), is: Is::Nothing },
+                Some('\n') => Unit { bytes: end + blanks(&rest[end..]), value: Decoded::Nothing },
+                Some(c) if !is_invisible(c) => Unit { bytes: end, value: Decoded::Char(c) },
+                _ => Unit { bytes: end + sequence_tail_len(code, &rest[end..]), value: Decoded::Nothing },
             }
         }
-        (None, Some(&c)) if c.is_ascii_graphic() => Unit { bytes: slashes + 1, is: Is::Byte(c) },
-        (None, _) => Unit { bytes: slashes, is: Is::Nothing },
+        (None, Some(&c)) if c.is_ascii_graphic() => Unit { bytes: slashes + 1, value: Decoded::Byte(c) },
+        (None, _) => Unit { bytes: slashes, value: Decoded::Nothing },
     }
 }
 
 fn is_control(code: u32) -> bool {
-    char::from_u32(code).is_some_and(is_unseen)
+    char::from_u32(code).is_some_and(is_invisible)
 }
 
-/// The code point that stands escaped behind backslashes, and how many bytes that takes.
+/// Parses the escape after a run of backslashes. Returns its length in bytes and its code point.
 fn code_point(after: &[u8]) -> Option<(usize, u32)> {
     let letter = *after.first()?;
     let rest = &after[1..];
@@ -247,7 +249,7 @@ fn code_point(after: &[u8]) -> Option<(usize, u32)> {
             if !(0xd800..0xdc00).contains(&first) {
                 return Some((5, first));
             }
-            // The other half follows, behind as many backslashes.
+            // The low surrogate follows, after its own backslashes.
             let slashes = rest[4..].iter().take(BACKSLASHES_MAX).take_while(|&&byte| byte == b'\\').count();
             let second =
                 rest.get(4 + slashes..).and_then(|half| half.strip_prefix(b"u")).and_then(|half| hex(half.get(..4)));
@@ -271,34 +273,34 @@ fn hex(digits: Option<&[u8]>) -> Option<u32> {
     digits.iter().try_fold(0, |code, &digit| Some(code * 16 + char::from(digit).to_digit(16)?))
 }
 
-/// How much of what follows belongs to an escaped control character: the rest of its sequence.
-fn tail_of(code: u32, rest: &[u8]) -> usize {
+/// The length of the rest of the sequence that an escaped control character introduces.
+fn sequence_tail_len(code: u32, rest: &[u8]) -> usize {
     match code {
-        0x1b => sequence(rest),
-        0x9b => parameters(rest),
+        0x1b => sequence_len(rest),
+        0x9b => csi_len(rest),
         _ => 0,
     }
 }
 
 /// Length of the sequence that an ESC introduces, the ESC not counted.
-fn sequence(rest: &[u8]) -> usize {
+fn sequence_len(rest: &[u8]) -> usize {
     match rest.first() {
-        Some(b'[') => 1 + parameters(&rest[1..]),
-        Some(b']') => 1 + command(&rest[1..]),
+        Some(b'[') => 1 + csi_len(&rest[1..]),
+        Some(b']') => 1 + osc_len(&rest[1..]),
         Some(b'(' | b')' | b'#') if rest.len() > 1 && rest[1].is_ascii_graphic() => 2,
         Some(byte) if (0x30..0x7f).contains(byte) => 1,
         _ => 0,
     }
 }
 
-/// Length of a CSI sequence's parameters and final byte; 0 where these do not follow.
-fn parameters(rest: &[u8]) -> usize {
+/// Length of a CSI sequence's parameters and final byte, or 0 if there are none.
+fn csi_len(rest: &[u8]) -> usize {
     let end = rest.iter().take(CSI_BYTES_MAX).position(|byte| !(0x20..0x40).contains(byte));
     end.filter(|&end| (0x40..0x7f).contains(&rest[end])).map_or(0, |end| end + 1)
 }
 
-/// Length of an OSC sequence up to BEL or ST, raw or shown as an escape; 0 where none follows.
-fn command(rest: &[u8]) -> usize {
+/// Length of an OSC sequence up to a raw or escaped BEL or ST, or 0 if it is unterminated.
+fn osc_len(rest: &[u8]) -> usize {
     let rest = &rest[..rest.len().min(OSC_BYTES_MAX)];
     let Some(end) = rest.iter().position(|&byte| matches!(byte, 0x07 | 0x1b | b'\n' | b'\\')) else { return 0 };
     match rest[end] {
@@ -322,11 +324,11 @@ mod tests {
     use super::*;
 
     fn bare(text: &str) -> String {
-        String::from_utf8(whole(text.as_bytes(), Depth::Bare)).unwrap()
+        String::from_utf8(decode_all(text.as_bytes(), Depth::Bare)).unwrap()
     }
 
     #[test]
-    fn what_stands_between_characters_goes_and_what_stands_for_them_is_decoded() {
+    fn control_sequences_are_removed_and_escapes_decoded() {
         for (text, expected) in [
             ("a\x1b[31mb\x1b]0;title\x07c\u{9b}1md\0e\u{200b}f", "abcdef"),
             (r"a\x1b[31mb\u001b[0mc\033[1md\e[0me\x9b1mf\u{9b}2Jg", "abcdefg"),
@@ -339,11 +341,11 @@ mod tests {
         ] {
             assert_eq!(bare(text), expected, "{text}");
         }
-        assert_eq!(whole("a\x1b[1mb\nc\\\"d\\x1b[0m%41".as_bytes(), Depth::Colours), b"ab\nc\\\"d%41");
+        assert_eq!(decode_all("a\x1b[1mb\nc\\\"d\\x1b[0m%41".as_bytes(), Depth::Colours), b"ab\nc\\\"d%41");
     }
 
     #[test]
-    fn a_range_is_found_again_with_its_escapes_whole() {
+    fn ranges_map_back_to_complete_escapes() {
         let text = r"x ab\u003acd\x1b[1mef y";
         let (view, end) = DecodedText::new(text.as_bytes(), 0, Depth::Bare);
         assert_eq!((view.bytes.as_slice(), end), (&b"x ab:cdef y"[..], text.len()));

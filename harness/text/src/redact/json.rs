@@ -1,16 +1,16 @@
-//! Limits redaction in JSON to the content of strings, so that it stays the same document otherwise.
+//! Restricts redaction in JSON to the contents of strings, so that the document keeps its structure.
 
 use std::ops::Range;
 
 use serde::de::IgnoredAny;
 
-/// Whether a text is one JSON document or several of them, each an object or an array at its outside.
+/// Whether a text consists of one or more JSON documents and starts with an object or array.
 pub(super) fn is_json(text: &str) -> bool {
     text.trim_start().starts_with(['{', '['])
         && serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>().all(|document| document.is_ok())
 }
 
-/// The parts of ranges (sorted and apart) that are within strings, widened to whole escapes.
+/// Clips sorted, disjoint ranges to the contents of strings, and widens them to whole escapes.
 pub(super) fn within_strings(json: &str, ranges: &[Range<usize>]) -> Vec<Range<usize>> {
     let mut out: Vec<Range<usize>> = Vec::new();
     let bytes = json.as_bytes();
@@ -37,11 +37,11 @@ pub(super) fn within_strings(json: &str, ranges: &[Range<usize>]) -> Vec<Range<u
     out
 }
 
-/// Longest name of a field that is left as it is.
+/// Maximum length of a field name that is exempt from redaction.
 const NAME_BYTES_MAX: usize = 40;
 
-/// Whether the string that begins here is the name of a field, of plain words. Such names stay, so that programs can still
-/// read the document: no secret of ours is a word without a digit.
+/// Whether the string at `from` is a field name made of plain words. Such names are kept so that programs can still
+/// read the document. None of our secrets is a word without digits.
 fn is_plain_name(bytes: &[u8], from: usize) -> bool {
     let length =
         bytes[from..].iter().take(NAME_BYTES_MAX + 1).take_while(|b| b.is_ascii_lowercase() || b"_-".contains(b));
@@ -78,7 +78,7 @@ mod tests {
         let parts = |range: Range<usize>| {
             within_strings(json, std::slice::from_ref(&range)).into_iter().map(|part| &json[part]).collect::<Vec<_>>()
         };
-        // The name of a field stays where it is a plain word.
+        // A field name is kept if it is a plain word.
         assert_eq!(parts(0..json.len()), ["a1", r#"c\u0041\"d"#]);
         assert_eq!(parts(10..15), [r#"\u0041\""#]);
         assert_eq!(parts(23..26), Vec::<&str>::new());

@@ -1,8 +1,8 @@
-//! Finds known secrets in a text: any twelve characters in a row of any form that a secret may be written in.
+//! Finds known secrets in a text: any twelve consecutive characters of any encoding (*form*) of a secret.
 //!
-//! Eight bytes of a form make one number, a *gram*. Twelve characters of a form have five grams in a row, one of which
-//! begins at a multiple of five. So only every fifth place of a text is checked, first against a bitmap that excludes most
-//! numbers. The time is linear in any text's length, and small where no secret is near.
+//! Eight bytes of a form make one number, a *gram*. Twelve characters contain five consecutive grams, one of which
+//! starts at a multiple of five. So only every fifth offset is checked, first against a bitmap that rules out most
+//! grams. The search takes linear time for any text, and is fast where there is no secret.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -17,15 +17,15 @@ use super::secret::{
 const GRAM_BYTES: usize = 8;
 /// The shortest part of a secret that is redacted by itself. A form that is shorter is redacted only as a whole.
 pub(super) const PART_BYTES_MIN: usize = 12;
-/// Grams in a row that make such a run.
+/// Number of consecutive grams in such a part.
 const PART_GRAMS: usize = PART_BYTES_MIN - GRAM_BYTES + 1;
-/// Bits of the bitmap for each gram: three of a hundred other numbers pass it by chance.
+/// Bitmap bits per gram, for a false positive rate of about 3 %.
 const BITS_PER_GRAM: usize = 32;
 
 /// The grams of the public parts of secrets, sorted.
 static PUBLIC: LazyLock<Vec<u64>> = LazyLock::new(|| {
     let mut grams: Vec<u64> = public_forms()
-        .flat_map(|form| [decode::whole(&form, Depth::Bare), form])
+        .flat_map(|form| [decode::decode_all(&form, Depth::Bare), form])
         .flat_map(|form| form.windows(GRAM_BYTES).filter_map(gram).collect::<Vec<_>>())
         .collect();
     grams.sort_unstable();
@@ -36,7 +36,7 @@ static PUBLIC: LazyLock<Vec<u64>> = LazyLock::new(|| {
 #[derive(Clone, Default)]
 pub(super) struct KnownSecrets {
     values: Vec<Vec<u8>>,
-    /// Sorted, each once.
+    /// Sorted and deduplicated.
     grams: Vec<u64>,
     /// One bit for each gram, at the place of its hash. The number of words is zero or a power of two.
     bitmap: Vec<u64>,
@@ -49,7 +49,8 @@ impl KnownSecrets {
     /// Adds the values of a secret.
     pub(super) fn learn(&mut self, secret: Secret) -> Result<(), SecretRefused> {
         let mut result = Ok(());
-        // The first value is the whole secret. A part of it may be refused as too short, since the whole is known.
+        // The first value is the whole secret. It is harmless if a part is rejected as too short, since the whole is
+        // known.
         for (n, value) in secret.values.into_iter().enumerate() {
             let result_of_one = self.learn_value(value);
             if n == 0 || result_of_one == Err(SecretRefused::TooMany) {
@@ -75,7 +76,7 @@ impl KnownSecrets {
             return Err(SecretRefused::TooMany);
         }
         for form in forms(&value) {
-            let seen = decode::whole(&form, Depth::Bare);
+            let seen = decode::decode_all(&form, Depth::Bare);
             if seen != form {
                 self.add_form(&seen);
             }
@@ -104,7 +105,7 @@ impl KnownSecrets {
         let words = (self.grams.len() * BITS_PER_GRAM / 64).next_power_of_two();
         self.bitmap = if self.grams.is_empty() { Vec::new() } else { vec![0; words] };
         for n in 0..self.grams.len() {
-            let (word, bit) = place(self.grams[n], words);
+            let (word, bit) = bitmap_position(self.grams[n], words);
             self.bitmap[word] |= bit;
         }
         self.short.sort_unstable();
@@ -137,12 +138,12 @@ impl KnownSecrets {
         let last = text.len().saturating_sub(GRAM_BYTES - 1);
         let (mut at, mut seen) = (0, 0);
         while at < last && !self.grams.is_empty() {
-            if !self.has(text, at) {
+            if !self.has_gram_at(text, at) {
                 at += PART_GRAMS;
                 continue;
             }
-            let start = (seen..at).rev().take_while(|&before| self.has(text, before)).last().unwrap_or(at);
-            let end = (at + 1..last).find(|&after| !self.has(text, after)).unwrap_or(last);
+            let start = (seen..at).rev().take_while(|&before| self.has_gram_at(text, before)).last().unwrap_or(at);
+            let end = (at + 1..last).find(|&after| !self.has_gram_at(text, after)).unwrap_or(last);
             if end - start >= PART_GRAMS {
                 found(start..end + GRAM_BYTES - 1);
             }
@@ -152,9 +153,9 @@ impl KnownSecrets {
     }
 
     #[inline]
-    fn has(&self, text: &[u8], at: usize) -> bool {
+    fn has_gram_at(&self, text: &[u8], at: usize) -> bool {
         let Some(gram) = text.get(at..).and_then(gram) else { return false };
-        let (word, bit) = place(gram, self.bitmap.len());
+        let (word, bit) = bitmap_position(gram, self.bitmap.len());
         self.bitmap[word] & bit != 0 && self.grams.binary_search(&gram).is_ok()
     }
 }
@@ -166,9 +167,9 @@ fn gram(bytes: &[u8]) -> Option<u64> {
 
 /// A gram's word and bit in a bitmap of `words` words, a power of two.
 #[inline]
-fn place(gram: u64, words: usize) -> (usize, u64) {
+fn bitmap_position(gram: u64, words: usize) -> (usize, u64) {
     let hash = gram.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    // The upper half of a product is the one that depends on all of the number.
+    // Use the upper half of the product, which depends on all input bits.
     let word = (hash >> 32) as usize & (words - 1);
     (word, 1 << (hash >> 26 & 63))
 }

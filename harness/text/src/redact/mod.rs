@@ -1,7 +1,7 @@
 //! Removes secrets from text, before it gets into a record, a report or the terminal.
 //!
-//! Two things are redacted: what looks like a secret (`patterns`), and the values that a run knows to be secret (`secret`),
-//! in any form they may be written in (`known`), even with other characters between their own (`decode`).
+//! Two things are redacted: text that looks like a secret (`patterns`), and values that a run knows to be secret
+//! (`secret`). The latter are found in any encoding (`known`), even if interleaved with other characters (`decode`).
 
 mod decode;
 mod json;
@@ -18,21 +18,21 @@ use decode::Depth;
 use known::KnownSecrets;
 pub use secret::{SECRET_BYTES_MAX, SECRET_BYTES_MIN, SECRETS_BYTES_MAX, SECRETS_MAX, Secret, SecretRefused};
 
-/// What stands where a secret stood.
+/// The marker that replaces a secret.
 pub const REDACTED: &str = "[redacted]";
 
-/// The most rounds of redaction for one text. Two are enough, unless a text was made to need more.
+/// Maximum number of redaction passes over a text. Two are enough unless the text was crafted to need more.
 const ROUNDS_MAX: usize = 4;
 
-/// The text without what looks like a secret.
+/// Redacts everything that looks like a secret.
 #[must_use]
 pub fn redact(text: &str) -> Cow<'_, str> {
     clean(text, &KnownSecrets::default())
 }
 
-/// Redacts text: what looks like a secret, and what a run knows to be one.
+/// Redacts both text that looks like a secret and the known secrets of a run.
 ///
-/// Clones share what is learnt.
+/// Clones share their known secrets.
 #[derive(Clone, Default)]
 pub struct Redactor {
     secrets: Arc<RwLock<Arc<KnownSecrets>>>,
@@ -45,7 +45,7 @@ impl std::fmt::Debug for Redactor {
 }
 
 impl Redactor {
-    /// One that knows the patterns only.
+    /// Creates a redactor that only knows the built-in patterns.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -54,7 +54,7 @@ impl Redactor {
     /// Adds a secret. All clones redact it from now on, too.
     ///
     /// # Errors
-    /// [`SecretRefused`]: the secret is not redacted, and the user has to be told.
+    /// Returns [`SecretRefused`] if the secret will not be redacted. The caller must warn the user.
     pub fn learn(&self, secret: Secret) -> Result<(), SecretRefused> {
         let mut secrets = self.secrets.write().unwrap_or_else(PoisonError::into_inner);
         Arc::make_mut(&mut secrets).learn(secret)
@@ -71,7 +71,7 @@ impl Redactor {
 
 fn clean<'a>(text: &'a str, secrets: &KnownSecrets) -> Cow<'a, str> {
     let mut text = Cow::Borrowed(text);
-    // What is redacted may leave a key standing by itself. Its value is found in the next round.
+    // Redaction may expose a key as a separate word. Its value is found in the next pass.
     for _ in 0..ROUNDS_MAX {
         match clean_once(&text, secrets) {
             Some(cleaned) => text = Cow::Owned(cleaned),
@@ -81,7 +81,7 @@ fn clean<'a>(text: &'a str, secrets: &KnownSecrets) -> Cow<'a, str> {
     text
 }
 
-/// The text without the secrets that are found in it; `None` if there are none.
+/// Runs one redaction pass. Returns `None` if it finds no secrets.
 fn clean_once(text: &str, secrets: &KnownSecrets) -> Option<String> {
     let mut found = Vec::new();
     find(text, secrets, &mut found);
@@ -89,7 +89,7 @@ fn clean_once(text: &str, secrets: &KnownSecrets) -> Option<String> {
         return None;
     }
     if text.contains(REDACTED) {
-        // Earlier marks are left alone: each piece between them is searched by itself.
+        // Leave existing markers alone by searching each piece between them separately.
         found.clear();
         let mut from = 0;
         for piece in text.split(REDACTED) {
@@ -117,7 +117,7 @@ fn clean_once(text: &str, secrets: &KnownSecrets) -> Option<String> {
     Some(out)
 }
 
-/// Where secrets stand, in any order.
+/// Adds the ranges of all secrets to `found`, in no particular order.
 fn find(text: &str, secrets: &KnownSecrets, found: &mut Vec<Range<usize>>) {
     patterns::find(text, found);
     find_under_colours(text, found);
@@ -156,7 +156,7 @@ fn find_under_colours(text: &str, found: &mut Vec<Range<usize>>) {
     }
 }
 
-/// Whether something in it may be a control character, as it is or as an escape.
+/// Whether a line may contain a raw or escaped control character.
 fn has_colours(line: &[u8]) -> bool {
     decode::needs_decoding(line)
         && line.iter().zip(line.iter().skip(1).chain([&0])).any(|(byte, next)| match byte {
@@ -166,7 +166,7 @@ fn has_colours(line: &[u8]) -> bool {
         })
 }
 
-/// The ranges sorted, merged where they touch, and widened to whole characters.
+/// Sorts the ranges, merges those that touch, and widens them to whole characters.
 fn merged(text: &str, mut found: Vec<Range<usize>>) -> Vec<Range<usize>> {
     found.retain(|range| range.start < range.end);
     found.sort_unstable_by_key(|range| range.start);

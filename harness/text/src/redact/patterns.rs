@@ -1,7 +1,8 @@
 //! Finds what looks like a secret: tokens by their form, other values by the key before them.
 //!
-//! One search finds a few fixed words (the *anchors*), and the text around each shows whether a secret follows. That check ends at a
-//! white space, a quote or a slash, and reads far only from the beginning of a word, so that the time is linear in the text's length.
+//! A single search finds a few fixed words (the *anchors*), and the text around each shows whether a secret follows.
+//! That check stops at whitespace, a quote or a slash, and only scans far from the start of a word, so the total time
+//! is linear.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -10,9 +11,10 @@ use aho_corasick::{AhoCorasick, AhoCorasickKind};
 
 use super::value;
 
-/// Fewest hex digits of the CA's hash in a k3s token (`K10<64 hex>::server:<password>`), so that cut ones count, too.
+/// Minimum hex digits of the CA hash in a k3s token (`K10<64 hex>::server:<password>`), low enough to catch truncated
+/// tokens.
 const HASH_DIGITS_MIN: usize = 16;
-/// The longest key that is looked at: `"k3s-agent-token": `.
+/// Maximum length of a key such as `"k3s-agent-token": `, in bytes.
 const KEY_BYTES_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy)]
@@ -31,13 +33,13 @@ enum Anchor {
     Bearer,
     /// A JSON web token.
     Jwt,
-    /// The prefix of a token, and how many characters must follow it at least.
+    /// The prefix of a token, with the minimum number of characters after it.
     Prefix(usize),
     /// The first characters of a private key in base64, as PEM, DER or OpenSSH's own form.
     Base64Key,
 }
 
-/// The search ignores case. For anchors where it matters, [`find`] compares it.
+/// The search ignores case. [`find`] rechecks the case of anchors for which it matters.
 const ANCHORS: [(&str, Anchor); 39] = [
     ("token", Anchor::Key),
     ("password", Anchor::Key),
@@ -85,9 +87,9 @@ static FINDER: LazyLock<Option<AhoCorasick>> = LazyLock::new(|| {
     AhoCorasick::builder().ascii_case_insensitive(true).kind(Some(AhoCorasickKind::DFA)).build(words).ok()
 });
 
-/// Where something that looks like a secret stands.
+/// Adds the ranges of everything that looks like a secret to `found`.
 pub(super) fn find(text: &str, found: &mut Vec<Range<usize>>) {
-    // A finder can always be made of these constant words: a test checks it.
+    // Building the finder from these constants cannot fail, which a test checks.
     let Some(finder) = FINDER.as_ref() else { return };
     let mut covered = 0;
     for hit in finder.find_iter(text) {
@@ -97,7 +99,7 @@ pub(super) fn find(text: &str, found: &mut Vec<Range<usize>>) {
         let (word, anchor) = ANCHORS[hit.pattern().as_usize()];
         let exact = &text[hit.range()] == word;
         let range = match anchor {
-            Anchor::Key => keyed(text, hit.range()),
+            Anchor::Key => value_after_key(text, hit.range()),
             Anchor::Url => user_info(text, hit.end()),
             Anchor::Authorization => authorization(text, hit.range()),
             Anchor::Bearer => bearer(text, hit.end()),
@@ -116,8 +118,8 @@ pub(super) fn find(text: &str, found: &mut Vec<Range<usize>>) {
     }
 }
 
-/// The value behind a key.
-fn keyed(text: &str, word: Range<usize>) -> Option<Range<usize>> {
+/// The value after a key.
+fn value_after_key(text: &str, word: Range<usize>) -> Option<Range<usize>> {
     let bytes = text.as_bytes();
     let is_key_char = |&&byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     let lead = bytes[..word.start].iter().rev().take(KEY_BYTES_MAX).take_while(is_key_char).count();
@@ -138,7 +140,7 @@ fn keyed(text: &str, word: Range<usize>) -> Option<Range<usize>> {
             let spaced = if blanks > 0 { value::blanks(bytes, at + 1) } else { 0 };
             value::read(text, at + 1 + spaced)
         }
-        // `open /…/server/token: no such file`: what follows a file's name is no token, but what was wrong with it.
+        // `open /…/server/token: no such file`: a file name is followed by an error message, not a token.
         Some(b':') if start > 0 && bytes[start - 1] == b'/' => None,
         Some(b':') => {
             let from = at + 1 + value::blanks(bytes, at + 1);
@@ -161,7 +163,7 @@ fn keyed(text: &str, word: Range<usize>) -> Option<Range<usize>> {
     }
 }
 
-/// `abcdef.0123456789abcdef`, as kubeadm and newer k3s have it.
+/// `abcdef.0123456789abcdef`, the format used by kubeadm and newer k3s.
 fn bootstrap_token(bytes: &[u8], at: usize) -> Option<Range<usize>> {
     let token = bytes.get(at..at + 23)?;
     let plain = |bytes: &[u8]| bytes.iter().all(|byte| byte.is_ascii_digit() || byte.is_ascii_lowercase());
@@ -169,13 +171,13 @@ fn bootstrap_token(bytes: &[u8], at: usize) -> Option<Range<usize>> {
     (token[6] == b'.' && plain(&token[..6]) && plain(&token[7..]) && ends).then_some(at..at + 23)
 }
 
-/// A k3s token of the full form, cut or not.
+/// A k3s token in the full format, possibly truncated.
 fn k3s_token(text: &str, start: usize) -> Option<Range<usize>> {
     let digits = text.as_bytes()[start + 3..].iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
     (digits >= HASH_DIGITS_MIN).then(|| start..value::word_end(text, start))
 }
 
-/// The password before a host, or the user where that stands alone and is as long as a token.
+/// The password in a URL, or the user name if there is no password and it is as long as a token.
 fn user_info(text: &str, from: usize) -> Option<Range<usize>> {
     let ends = |byte: &u8| {
         byte.is_ascii_whitespace() || matches!(byte, b'/' | b'?' | b'#' | b'"' | b'\'' | b'<' | b'>' | b'\\' | b'`')
@@ -208,19 +210,19 @@ fn authorization(text: &str, word: Range<usize>) -> Option<Range<usize>> {
     if blanks == 0 { None } else { value::read(text, from + blanks) }
 }
 
-/// Credentials behind `bearer` alone. As prose has that word, too, they must look like a token.
+/// Credentials after a bare `bearer`. The word also occurs in prose, so they must look like a token.
 fn bearer(text: &str, from: usize) -> Option<Range<usize>> {
     let range = value::read(text, from + value::blanks(text.as_bytes(), from))?;
     let value = &text[range.clone()];
-    let like_one = value.len() >= 16 && value.bytes().any(|byte| byte.is_ascii_digit());
-    like_one.then_some(range)
+    let looks_like_token = value.len() >= 16 && value.bytes().any(|byte| byte.is_ascii_digit());
+    looks_like_token.then_some(range)
 }
 
 fn is_base64(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'-' | b'_')
 }
 
-/// How many characters of base64, of either alphabet, stand there.
+/// The number of leading base64 characters, in either alphabet.
 fn base64_run(bytes: &[u8]) -> usize {
     bytes.iter().take_while(|&&byte| is_base64(byte)).count()
 }
@@ -229,7 +231,7 @@ fn begins_word(text: &str, at: usize) -> bool {
     at == 0 || !is_base64(text.as_bytes()[at - 1]) || is_escaped_control(&text.as_bytes()[..at])
 }
 
-/// Whether the last letter is not one of a word but of an escape: `\n`, `\x0a`, `%3D`.
+/// Whether the last character belongs to an escape (`\n`, `\x0a`, `%3D`) rather than a word.
 fn is_escaped_control(before: &[u8]) -> bool {
     let ends = |len: usize, lead: &[u8]| {
         before.len().checked_sub(len).is_some_and(|at| {
@@ -241,7 +243,7 @@ fn is_escaped_control(before: &[u8]) -> bool {
     letter || ends(4, b"\\x") || ends(6, b"\\u") || ends(3, b"%")
 }
 
-/// `eyJ….eyJ….…`, the signature cut or not.
+/// A JWT, `eyJ….eyJ….…`, whose signature may be truncated.
 fn web_token(text: &str, start: usize) -> Option<Range<usize>> {
     if !begins_word(text, start) {
         return None;
@@ -272,10 +274,10 @@ fn prefixed(text: &str, prefix: Range<usize>, more: usize) -> Option<Range<usize
 /// A private key without a PEM block's lines around it.
 fn base64_key(text: &str, word: Range<usize>) -> Option<Range<usize>> {
     let bytes = text.as_bytes();
-    // An RSA key begins with its length, which stands before the anchor.
+    // An RSA key starts with its length, which precedes the anchor.
     let start = if &text[word.clone()] == "AgEAAoIBAQ" { word.start.checked_sub(6)? } else { word.start };
-    let is_whole = text.is_char_boundary(start) && bytes[start..word.start].iter().all(|&byte| is_base64(byte));
-    if !is_whole || !begins_word(text, start) {
+    let has_valid_prefix = text.is_char_boundary(start) && bytes[start..word.start].iter().all(|&byte| is_base64(byte));
+    if !has_valid_prefix || !begins_word(text, start) {
         return None;
     }
     let run = base64_run(&bytes[start..]);
@@ -283,7 +285,7 @@ fn base64_key(text: &str, word: Range<usize>) -> Option<Range<usize>> {
     (run >= 40).then(|| start..start + run + padding)
 }
 
-/// What stands below a PEM block's first line, up to its last or, where that was cut off, as far as it is base64.
+/// The body of a PEM block, up to its last line or, if truncated, as far as it is base64.
 fn pem_body(text: &str, from: usize) -> Option<Range<usize>> {
     let bytes = text.as_bytes();
     let (mut start, mut end, mut at) = (None, from, from);
@@ -294,7 +296,7 @@ fn pem_body(text: &str, from: usize) -> Option<Range<usize>> {
             .take_while(|&&byte| is_base64(byte) && byte != b'-' && byte != b'_' || byte == b'=')
             .count();
         let next = at + run + separators(&bytes[at + run..]);
-        // A line that is short is the last one.
+        // Only the last line may be short.
         if run == 0 || run < 16 && !(bytes[next..].starts_with(b"-----END") || next == bytes.len() && start.is_some()) {
             break;
         }
@@ -305,7 +307,7 @@ fn pem_body(text: &str, from: usize) -> Option<Range<usize>> {
     start.map(|start| start..end)
 }
 
-/// White space, raw or as an escape of any depth.
+/// The length of leading whitespace, raw or escaped to any depth.
 fn separators(bytes: &[u8]) -> usize {
     let mut at = 0;
     while at < bytes.len() {

@@ -1,17 +1,17 @@
-//! [`Secret`]: a value to be redacted, and every form it may be written in.
+//! [`Secret`]: a value to redact, and all its encodings.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use thiserror::Error;
 
-/// Shortest secret that is looked for: a shorter one would take ordinary words out of every text.
+/// Minimum length of a secret, in bytes. A shorter one would remove ordinary words from every text.
 pub const SECRET_BYTES_MIN: usize = 6;
-/// The most values that a redactor knows. A token counts as its parts.
+/// Maximum number of values in a redactor. Each part of a token counts as one.
 pub const SECRETS_MAX: usize = 64;
-/// Longest secret that is looked for: a key of 8,192 bits in PEM has some 6.5 KiB, and each byte of a value takes hundreds
-/// of bytes of memory.
+/// Maximum length of a secret, in bytes. An 8,192-bit key in PEM is about 6.5 KiB, and each byte of a value costs
+/// hundreds of bytes of memory.
 pub const SECRET_BYTES_MAX: usize = 8 * 1024;
-/// The most bytes that all known values have together.
+/// Maximum total size of all known values, in bytes.
 pub const SECRETS_BYTES_MAX: usize = 64 * 1024;
 
 /// Public parts of secrets. They are not redacted by themselves.
@@ -27,22 +27,23 @@ const PUBLIC: [&[u8]; 14] = [
     b"\n-----END RSA PRIVATE KEY-----\n",
     b"\n-----END PRIVATE KEY-----\n",
     b"\n-----END OPENSSH PRIVATE KEY-----\n",
-    // DER: an elliptic key's algorithm and curve, as certificates have them, too; the curve in a key; an RSA key's algorithm.
+    // DER: the algorithm and curve of an EC key, which certificates also contain; the curve inside a key; the algorithm
+    // of an RSA key.
     b"\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07",
     b"\xa0\x0a\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\xa1\x44\x03\x42\x00\x04",
     b"\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01\x05\x00",
 ];
 
-/// Why a redactor does not take a secret.
+/// Why a redactor rejects a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SecretRefused {
-    /// It would take ordinary words out of every text.
+    /// The secret is so short that ordinary words would be redacted.
     #[error("a secret shorter than {SECRET_BYTES_MIN} characters is not taken out of what is shown and kept")]
     TooShort,
     /// It is too long for a key or a token.
     #[error("a secret of more than {} KiB is not taken out of what is shown and kept", SECRET_BYTES_MAX / 1024)]
     TooLong,
-    /// The redactor knows as much as it can.
+    /// The redactor is full.
     #[error(
         "more than {SECRETS_MAX} secrets, or than {} KiB of them, are not taken out of what is shown and kept",
         SECRETS_BYTES_MAX / 1024
@@ -82,7 +83,7 @@ impl Secret {
         Self { values }
     }
 
-    /// A private key in PEM; also as a kubeconfig has it, in base64.
+    /// A private key in PEM, also in the base64 form that a kubeconfig uses.
     #[must_use]
     pub fn private_key(pem: &[u8]) -> Self {
         let mut values = vec![STANDARD.encode(pem).into_bytes()];
@@ -91,15 +92,15 @@ impl Secret {
         Self { values }
     }
 
-    /// The same without the values that would be redacted as whole words. If others can choose such a value, they could
-    /// have an ordinary word removed from everything.
+    /// Drops the values that are short enough to be redacted as whole words. An untrusted party that can choose such a
+    /// value could have an ordinary word removed from all output.
     #[must_use]
     pub fn without_short_parts(mut self) -> Self {
         self.values.retain(|value| value.len() >= super::known::PART_BYTES_MIN);
         self
     }
 
-    /// The password in a URL (or the user, where that stands alone), if there is one.
+    /// The password in a URL, or the user name if there is no password field.
     #[must_use]
     pub fn in_url(url: &str) -> Option<Self> {
         let (_, rest) = url.split_once("://")?;
@@ -113,7 +114,7 @@ impl Secret {
     }
 }
 
-/// The bytes that a PEM block has in base64.
+/// The base64-decoded body of a PEM block.
 fn der_of(pem: &[u8]) -> Option<Vec<u8>> {
     let text = std::str::from_utf8(pem).ok()?;
     let body: String = text
@@ -125,7 +126,7 @@ fn der_of(pem: &[u8]) -> Option<Vec<u8>> {
     STANDARD.decode(body.trim()).ok().filter(|der| !der.is_empty())
 }
 
-/// Every form of a value that is looked for, not counting what a [`super::decode::DecodedText`] undoes.
+/// All encodings of a value to search for, apart from those that a [`super::decode::DecodedText`] undoes.
 pub(super) fn forms(value: &[u8]) -> Vec<Vec<u8>> {
     let mut forms = vec![value.to_vec()];
     if value.iter().all(u8::is_ascii_hexdigit) {
@@ -148,13 +149,13 @@ pub(super) fn forms(value: &[u8]) -> Vec<Vec<u8>> {
     forms
 }
 
-/// The forms of what is public.
+/// All encodings of the public parts.
 pub(super) fn public_forms() -> impl Iterator<Item = Vec<u8>> {
     PUBLIC.into_iter().flat_map(forms)
 }
 
-/// The base64 of a value within a longer text, where `lead` bytes stand before it (modulo three): the characters that
-/// depend on the value alone, and the same up to the end of a text that ends with the value.
+/// The base64 encoding of a value that is preceded by `lead` bytes (modulo three). Returns the characters that depend
+/// only on the value, and the longer form for a text that ends with the value.
 fn base64_within(value: &[u8], lead: usize, encode: impl Fn(&[u8]) -> String) -> [Vec<u8>; 2] {
     let padded = [&[0; 2][..lead.min(2)], value].concat();
     let encoded = encode(&padded).into_bytes();
@@ -167,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_found_in_base64_wherever_it_stands() {
+    fn value_is_found_in_base64_at_any_offset() {
         let value = b"a value that nobody sees";
         for lead in 0..7 {
             for tail in 0..4 {

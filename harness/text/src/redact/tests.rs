@@ -20,7 +20,7 @@ fn stays(text: &str) {
 }
 
 #[test]
-fn tokens_go_and_the_rest_stays() {
+fn tokens_are_redacted_and_the_rest_is_kept() {
     let token = token();
     becomes(
         &format!("--token {token} --node-ip 10.0.0.1 K10 x \"{token}\""),
@@ -46,7 +46,7 @@ fn tokens_go_and_the_rest_stays() {
 }
 
 #[test]
-fn credentials_of_other_kinds_go() {
+fn other_credentials_are_redacted() {
     becomes("Authorization: Bearer abc", "Authorization: Bearer [redacted]");
     becomes("Authorization: Basic bm9kZTpwdw==", "Authorization: Basic [redacted]");
     becomes(r#"{"Authorization":["Bearer x.y"]}"#, r#"{"Authorization":["Bearer [redacted]"]}"#);
@@ -63,7 +63,7 @@ fn credentials_of_other_kinds_go() {
 }
 
 #[test]
-fn private_keys_go_whole_cut_and_bare() {
+fn complete_truncated_and_bare_private_keys_are_redacted() {
     let line = "MHcCAQEEIKJ5dfoA3VhkPl5FvkLXZWoTt9dK0nPq0123456789abcdefghijklmn";
     let pem = format!("-----BEGIN EC PRIVATE KEY-----\n{line}\n{line}\nAb0=\n-----END EC PRIVATE KEY-----\n");
     becomes(&pem, "-----BEGIN EC PRIVATE KEY-----\n[redacted]\n-----END EC PRIVATE KEY-----\n");
@@ -76,7 +76,7 @@ fn private_keys_go_whole_cut_and_bare() {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_of_tokens_is_shown_and_what_is_in_it_is_not() {
+fn token_file_errors_are_kept_and_contents_redacted() {
     stays("write /var/lib/rancher/k3s/server/token: No space left on device (os error 28)");
     stays("open /var/lib/rancher/k3s/server/node-token: no such file or directory");
     becomes(
@@ -103,7 +103,7 @@ fn ordinary_text_stays() {
 }
 
 #[test]
-fn colours_hide_nothing() {
+fn control_sequences_do_not_hide_secrets() {
     let (a, b) = (&token()[..20], &token()[20..]);
     for between in ["\x1b[31m", "\\x1b[31m", "\\u001b[0;1m", "\0", "\u{9b}1m", "\u{200b}", "\\033[1m"] {
         becomes(&format!("x {a}{between}{b} y"), "x [redacted] y");
@@ -112,14 +112,14 @@ fn colours_hide_nothing() {
 }
 
 #[test]
-fn the_anchors_make_a_finder() {
+fn anchor_finder_builds() {
     let mut found = Vec::new();
     patterns::find("--token abc", &mut found);
     assert_eq!(found.first(), Some(&(8..11)));
 }
 
 #[test]
-fn known_values_go_in_any_form_and_stay_known_to_clones() {
+fn known_values_are_redacted_in_any_encoding_by_all_clones() {
     let redactor = Redactor::new();
     let clone = redactor.clone();
     redactor.learn(Secret::join_token(&token())).unwrap();
@@ -144,7 +144,7 @@ fn known_values_go_in_any_form_and_stay_known_to_clones() {
 }
 
 #[test]
-fn short_values_go_whole_and_shorter_ones_are_refused() {
+fn short_values_match_exactly_and_shorter_ones_are_rejected() {
     let redactor = Redactor::new();
     redactor.learn(Secret::new("hunter")).unwrap();
     assert_eq!(redactor.clean("a hunter, hunte r aHVudGVy"), "a [redacted], hunte r [redacted]");
@@ -156,7 +156,7 @@ fn short_values_go_whole_and_shorter_ones_are_refused() {
 }
 
 #[test]
-fn what_is_known_is_bounded() {
+fn known_secrets_are_bounded() {
     let redactor = Redactor::new();
     for n in 0..SECRETS_MAX {
         redactor.learn(Secret::new(format!("secret number {n}"))).unwrap();
@@ -173,7 +173,7 @@ fn what_is_known_is_bounded() {
 }
 
 #[test]
-fn a_key_of_a_kubeconfig_goes_and_its_certificates_curve_stays() {
+fn kubeconfig_key_is_redacted_and_public_curve_is_kept() {
     use base64::Engine as _;
     use base64::engine::general_purpose::STANDARD;
     let der: Vec<u8> = [&b"\x30\x77\x02\x01\x01\x04\x20"[..], &[0x5a; 3], b"0123456789abcdefghijklmnopqrs"].concat();
@@ -212,14 +212,14 @@ fn a_guest_cannot_choose_words_to_be_taken_out_of_records() {
 }
 
 #[test]
-fn a_secret_that_is_no_key_or_token_is_not_learnt() {
+fn overlong_secret_is_rejected() {
     let error = Redactor::new().learn(Secret::new("x".repeat(SECRET_BYTES_MAX + 1))).unwrap_err();
     assert_eq!(error, SecretRefused::TooLong);
 }
 
-/// A guest chooses what it repeats. Were the time not linear in the text, this would take a quarter of an hour.
+/// A guest controls what it repeats. If the search were not linear, this test would take a quarter of an hour.
 #[test]
-fn whatever_is_repeated_is_looked_at_once() {
+fn repeated_anchors_take_linear_time() {
     for word in
         ["eyJ", "ghp_", "AKIA", "AgEAAoIBAQ", "MHcCAQEEI", "K10a", "token:", "://a", "bearer ", "PRIVATE KEY-----"]
     {

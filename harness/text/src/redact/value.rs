@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-/// A quotation mark, with the backslashes before it where the text around it is quoted itself.
+/// A quotation mark, with the backslashes that precede it if the surrounding text is itself quoted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Quote {
     mark: u8,
@@ -47,14 +47,14 @@ pub(super) fn read(text: &str, at: usize) -> Option<Range<usize>> {
     (!value.trim().is_empty() && !is_placeholder(value)).then_some(range)
 }
 
-/// Where the closing quote stands, if it is on the same line.
+/// The offset of the closing quote, if it is on the same line.
 fn closing(bytes: &[u8], start: usize, quote: Quote) -> Option<usize> {
     let mut slashes = 0;
     for (n, &byte) in bytes[start..].iter().enumerate() {
         match byte {
             b'\n' => return None,
             b'\\' => slashes += 1,
-            // A quote behind more backslashes is a part of the value; so are backslashes that escape each other.
+            // A quote with more backslashes is part of the value, as are backslashes that escape each other.
             _ if byte == quote.mark && quote.slashes == 0 && slashes % 2 == 0 => return Some(start + n),
             _ if byte == quote.mark && quote.slashes > 0 && slashes <= quote.slashes => {
                 return Some(start + n - slashes);
@@ -80,16 +80,16 @@ pub(super) fn is_placeholder(value: &str) -> bool {
         || matches!(value, "null" | "nil" | "none" | "None" | "true" | "false" | "(null)" | "(none)")
 }
 
-/// Whether the text behind `key: ` is no value: either the key was a word of a sentence that goes on, as in `failed to
-/// validate token: failed to get CA certs`, or a URL follows, as in `… token: https://…`.
+/// Whether the text after `key: ` is prose rather than a value. Either the sentence continues, as in
+/// `failed to validate token: failed to get CA certs`, or a URL follows, as in `… token: https://…`.
 pub(super) fn is_prose(text: &str, key_start: usize, value: &Range<usize>) -> bool {
     let before = text[..key_start].trim_end_matches(' ');
     let in_sentence = before.len() < key_start && before.ends_with(|c: char| c.is_ascii_lowercase());
     let word = &text[value.clone()];
-    let goes_on = text[value.end..]
+    let continues = text[value.end..]
         .trim_start_matches([',', ':', ';'])
         .strip_prefix(' ')
         .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_alphabetic()));
     let is_word = word.bytes().all(|byte| byte.is_ascii_lowercase());
-    in_sentence && (is_word && goes_on || word.starts_with("https://") || word.starts_with("http://"))
+    in_sentence && (is_word && continues || word.starts_with("https://") || word.starts_with("http://"))
 }

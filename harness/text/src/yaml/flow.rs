@@ -1,12 +1,13 @@
-//! Estimates what the brackets of a text cost the parser.
+//! Estimates the parser's cost for the brackets in a text.
 
-/// The most steps that the parser needs for flow nesting, in all documents of a text: in each, it looks at every open `[` and `{` for every
-/// token. What stands in block scalars (`key: |`) costs nothing, and dashboards, scripts and descriptions have much there.
+/// An upper bound on the parser's steps for flow nesting, summed over all documents. Within a document, the parser
+/// checks every open `[` and `{` for every token. Block scalars (`key: |`) cost nothing and are skipped, since
+/// dashboards, scripts and descriptions have many brackets there.
 pub(super) fn steps(text: &str) -> usize {
     let (mut steps, mut openers, mut separators) = (0_usize, 0_usize, 0_usize);
     let mut scalars = BlockScalars::default();
     for line in text.lines() {
-        if scalars.hold(line) {
+        if scalars.is_inside(line) {
             continue;
         }
         if line.strip_prefix("---").is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t'])) {
@@ -19,16 +20,16 @@ pub(super) fn steps(text: &str) -> usize {
     steps.saturating_add(openers.saturating_mul(separators))
 }
 
-/// Tells the lines of block scalars from others, line by line.
+/// Tracks, line by line, whether the text is inside a block scalar.
 #[derive(Default)]
 pub(super) struct BlockScalars {
-    /// The column that all lines of the current one are right of.
+    /// All lines of the current block scalar are indented beyond this column.
     column: Option<usize>,
 }
 
 impl BlockScalars {
     /// Whether the next line of the text is within a block scalar, or empty.
-    pub(super) fn hold(&mut self, line: &str) -> bool {
+    pub(super) fn is_inside(&mut self, line: &str) -> bool {
         let indent = line.bytes().take_while(|byte| *byte == b' ').count();
         if indent == line.len() || self.column.is_some_and(|column| indent > column) {
             return true;
@@ -38,7 +39,7 @@ impl BlockScalars {
     }
 }
 
-/// Where a line begins a block scalar, the column that all lines of that are right of.
+/// If a line starts a block scalar, the column beyond which its lines are indented.
 fn block_scalar(line: &str) -> Option<usize> {
     let start = line.find(|character| character != ' ' && character != '-')?;
     let (column, value) = match line[start..].rsplit_once(": ") {

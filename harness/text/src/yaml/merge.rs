@@ -1,5 +1,5 @@
-//! Reads values as kubectl does: merge keys (`<<: *common`) are replaced by what they name, and plain words and numbers are
-//! those of YAML 1.1: `yes` is true, `0644` is octal.
+//! Reads values as kubectl does: merge keys (`<<: *common`) are expanded, and plain scalars follow YAML 1.1, so `yes`
+//! is true and `0644` is octal.
 
 use std::cell::Cell;
 use std::fmt;
@@ -10,23 +10,23 @@ use serde_json::{Map, Value};
 
 const MERGE_KEY: &str = "<<";
 
-/// A value with its merge keys merged.
+/// Deserializes a value and expands its merge keys.
 #[derive(Clone, Copy)]
 pub(super) struct Merged<'s> {
     /// The text that is read.
     pub(super) text: &'s str,
-    /// How much may still be read: an alias is as much as what it names.
+    /// The remaining size budget. An alias costs as much as its target.
     pub(super) bytes_left: &'s Cell<usize>,
 }
 
 impl Merged<'_> {
-    fn take<E: Error>(self, bytes: usize) -> Result<(), E> {
+    fn consume_budget<E: Error>(self, bytes: usize) -> Result<(), E> {
         let left = self.bytes_left.get().checked_sub(bytes + 1);
         self.bytes_left.set(left.ok_or_else(|| E::custom("its aliases (`*name`) stand for too much to be read"))?);
         Ok(())
     }
 
-    /// Whether a scalar that the parser has borrowed from the text stands there without quotes.
+    /// Whether a scalar that the parser borrowed from the text is unquoted.
     fn is_plain(self, scalar: &str) -> bool {
         let start = scalar.as_ptr().addr().checked_sub(self.text.as_ptr().addr());
         let before = start.and_then(|start| self.text.get(..start));
@@ -34,7 +34,7 @@ impl Merged<'_> {
     }
 }
 
-/// What a plain word says that is `true` or `false` in YAML 1.1, as Kubernetes and k3s read it, and a text in YAML 1.2.
+/// Parses a word that is a boolean in YAML 1.1, which Kubernetes and k3s use, but a string in YAML 1.2.
 #[must_use]
 pub fn truth(word: &str) -> Option<bool> {
     match word {
@@ -44,7 +44,8 @@ pub fn truth(word: &str) -> Option<bool> {
     }
 }
 
-/// A plain scalar that is a whole number in YAML 1.1 alone: `0644` is octal, `0080` cannot be, and `1_000` has a separator.
+/// Parses a plain scalar that is an integer only in YAML 1.1: `0644` is octal, `0080` cannot be, and `1_000` has a
+/// separator.
 fn number(word: &str) -> Option<i64> {
     let digits = word.replace('_', "");
     let is_octal = digits.trim_start_matches(['-', '+']).starts_with('0');
@@ -63,7 +64,7 @@ impl<'de> DeserializeSeed<'de> for Merged<'_> {
 macro_rules! scalars {
     ($($method:ident: $kind:ty),*) => {
         $(fn $method<E: Error>(self, value: $kind) -> Result<Value, E> {
-            self.take(0)?;
+            self.consume_budget(0)?;
             Value::deserialize(value.into_deserializer())
         })*
     };
@@ -79,7 +80,7 @@ impl<'de> Visitor<'de> for Merged<'_> {
     scalars!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_i128: i128, visit_u128: u128, visit_f64: f64);
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
-        self.take(text.len())?;
+        self.consume_budget(text.len())?;
         Ok(text.into())
     }
 
@@ -87,12 +88,12 @@ impl<'de> Visitor<'de> for Merged<'_> {
         if !self.is_plain(text) {
             return self.visit_str(text);
         }
-        self.take(text.len())?;
+        self.consume_budget(text.len())?;
         Ok(truth(text).map(Value::from).or_else(|| number(text).map(Value::from)).unwrap_or_else(|| text.into()))
     }
 
     fn visit_unit<E: Error>(self) -> Result<Value, E> {
-        self.take(0)?;
+        self.consume_budget(0)?;
         Ok(Value::Null)
     }
 
@@ -101,7 +102,7 @@ impl<'de> Visitor<'de> for Merged<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Value, A::Error> {
-        self.take(0)?;
+        self.consume_budget(0)?;
         let mut values = Vec::new();
         while let Some(value) = list.next_element_seed(self)? {
             values.push(value);
@@ -110,7 +111,7 @@ impl<'de> Visitor<'de> for Merged<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        self.take(0)?;
+        self.consume_budget(0)?;
         let mut fields = Map::new();
         while let Some(key) = map.next_key_seed(self)? {
             let key = match key {
@@ -129,8 +130,8 @@ impl<'de> Visitor<'de> for Merged<'_> {
     }
 }
 
-/// Merges a mapping, or each of a list, of which the first counts most. As for kubectl, what is merged counts more than the fields before
-/// it, and less than those behind it.
+/// Merges a mapping, or a list of mappings in which earlier ones take precedence. As in kubectl, merged fields override
+/// the fields before the merge key, and are overridden by those after it.
 fn merge<E: Error>(value: Value, fields: &mut Map<String, Value>) -> Result<(), E> {
     let merged = match value {
         Value::Array(list) => list,

@@ -13,10 +13,11 @@ use super::{
     MAX_FLOW_STEPS, YamlError, flow, parser, paste, plain_type, position, syntax_error, without_bom, without_positions,
 };
 
-/// The most that the manifests of a small file may hold once their aliases are expanded. Larger files may hold twice their own size.
+/// Maximum size of a small file's manifests after alias expansion, in bytes. Larger files may expand to twice their
+/// size.
 const MAX_MANIFEST_BYTES: usize = 4 * 1024 * 1024;
 
-/// One document of several, and where its first value stands.
+/// One document of a multi-document text, and the position of its first value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part<T> {
     /// Line, counted from 1.
@@ -27,13 +28,13 @@ pub struct Part<T> {
     pub value: T,
 }
 
-/// Reads every document of a text that another program is to read. Only what is not YAML, or not a `T`, is refused: the
-/// further rules that [`parse`](super::parse) has for the harness's own files do not apply.
+/// Parses every document of a text meant for another program. Only invalid YAML and documents that are not a `T` are
+/// rejected. The stricter rules of [`parse`](super::parse) for the harness's own files do not apply.
 ///
-/// `None` where the text nests so much that reading it would take too long.
+/// Returns `None` if the text has so much flow nesting that parsing would take too long.
 ///
 /// # Errors
-/// The first document that is no well-formed `T`.
+/// Fails at the first document that is not a well-formed `T`.
 pub fn parse_all<T: DeserializeOwned>(text: &str, file: &str) -> Result<Option<Vec<Part<T>>>, YamlError> {
     parts(text, file, PhantomData::<T>)
 }
@@ -42,9 +43,9 @@ pub fn parse_all<T: DeserializeOwned>(text: &str, file: &str) -> Result<Option<V
 /// and numbers are those of YAML 1.1, and JSON objects may follow one another.
 ///
 /// # Errors
-/// As [`parse_all`], and aliases that stand for much more than the text has.
+/// Fails like [`parse_all`], and if aliases expand to much more than the size of the text.
 pub fn parse_manifests(text: &str, file: &str) -> Result<Option<Vec<Part<Value>>>, YamlError> {
-    // Each of several files that were joined may begin with a mark.
+    // In concatenated files, each part may start with a byte order mark.
     let text = &without_bom(text).replace("\n\u{feff}", "\n");
     if let Some(objects) = json_objects(text) {
         return Ok(Some(objects));
@@ -54,22 +55,22 @@ pub fn parse_manifests(text: &str, file: &str) -> Result<Option<Vec<Part<Value>>
     read.map_err(|error| paste::fault(text, file).unwrap_or(error))
 }
 
-/// The objects of a text that is JSON and nothing else.
+/// Parses a text that consists only of JSON objects.
 fn json_objects(text: &str) -> Option<Vec<Part<Value>>> {
     let mut objects = serde_json::Deserializer::from_str(text).into_iter::<Map<String, Value>>();
     let (mut parts, mut place, mut end) = (Vec::new(), (1, 1), 0);
     while let Some(object) = objects.next() {
         let start = text.len() - text[end..].trim_start().len();
-        place = behind(place, &text[end..start]);
+        place = position_after(place, &text[end..start]);
         parts.push(Part { line: place.0, column: place.1, value: Value::Object(object.ok()?) });
         end = objects.byte_offset();
-        place = behind(place, &text[start..end]);
+        place = position_after(place, &text[start..end]);
     }
     (!parts.is_empty()).then_some(parts)
 }
 
-/// The line and column behind a text that begins at the given ones.
-fn behind((line, column): (usize, usize), text: &str) -> (usize, usize) {
+/// The line and column after `text`, given those of its start.
+fn position_after((line, column): (usize, usize), text: &str) -> (usize, usize) {
     match text.rsplit_once('\n') {
         Some((before, last)) => (line + before.matches('\n').count() + 1, last.chars().count() + 1),
         None => (line, column + text.chars().count()),
@@ -81,7 +82,7 @@ where
     S: for<'de> DeserializeSeed<'de, Value = T> + Copy,
 {
     let text = without_bom(text);
-    // JSON cannot nest more than is quick to read: `serde_json` refuses that.
+    // Valid JSON is always quick to parse, because `serde_json` rejects deep nesting.
     if flow::steps(text) > MAX_FLOW_STEPS && serde_json::from_str::<Value>(text).is_err() {
         return Ok(None);
     }
@@ -97,8 +98,8 @@ where
         let value = seed.deserialize(document).map_err(|error| {
             let raw = without_positions(&error.to_string());
             let (what, expected) = raw.split_once(", expected ").unwrap_or((&raw, ""));
-            let made = YamlError::new(text, file, line, column, String::new(), plain_type(what));
-            if expected.is_empty() { made } else { made.expected(plain_type(expected)) }
+            let yaml_error = YamlError::new(text, file, line, column, String::new(), plain_type(what));
+            if expected.is_empty() { yaml_error } else { yaml_error.expected(plain_type(expected)) }
         })?;
         parts.push(Part { line, column, value });
     }

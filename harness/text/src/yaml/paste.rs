@@ -1,9 +1,9 @@
-//! Finds what breaks YAML that was pasted from a web page or a chat: Markdown fences, and blanks that only look like spaces.
+//! Detects damage in YAML pasted from a web page or chat: Markdown fences, and characters that only look like spaces.
 
 use super::YamlError;
 use super::flow::BlockScalars;
 
-/// Characters that look like a space, or like nothing, and are no blanks for YAML.
+/// Characters that look like a space or are invisible, but are not whitespace in YAML.
 const BLANKS: [(char, &str); 7] = [
     ('\u{a0}', "a no-break space"),
     ('\u{202f}', "a narrow no-break space"),
@@ -14,17 +14,17 @@ const BLANKS: [(char, &str); 7] = [
     ('\u{feff}', "a byte-order mark"),
 ];
 
-/// What a paste has broken in a text, where that is why it cannot be read, or says something else than it seems to.
+/// Finds paste damage that would make a text fail to parse or change its meaning.
 #[must_use]
 pub fn fault(text: &str, file: &str) -> Option<YamlError> {
     let mut scalars = BlockScalars::default();
-    text.lines().enumerate().filter(|(_, line)| !scalars.hold(line)).find_map(|(number, line)| {
+    text.lines().enumerate().filter(|(_, line)| !scalars.is_inside(line)).find_map(|(number, line)| {
         let (column, message, expected) = fence(line).or_else(|| blank(line))?;
         Some(YamlError::new(text, file, number + 1, column + 1, String::new(), message).expected(expected))
     })
 }
 
-/// The name of a character in a text, or in one whose odd characters are escaped, that only looks like a space.
+/// Names a character in `text` that only looks like a space, whether it is raw or escaped.
 #[must_use]
 pub fn odd_blank(text: &str) -> Option<String> {
     let is_there = |blank: char| text.contains(blank) || text.contains(&blank.escape_unicode().to_string());
@@ -35,16 +35,17 @@ fn named(blank: char, name: &str) -> String {
     format!("{name} (U+{:04X})", u32::from(blank))
 }
 
-/// A Markdown fence. YAML has no line that begins so.
+/// Detects a Markdown fence. No YAML line starts this way.
 fn fence(line: &str) -> Option<(usize, String, &'static str)> {
-    let own = line.trim_start();
-    let is_fence = own.starts_with("```") || (own.starts_with("~~~") && own.trim_end().chars().all(|c| c == '~'));
-    let column = line.chars().count() - own.chars().count();
+    let trimmed = line.trim_start();
+    let is_fence =
+        trimmed.starts_with("```") || (trimmed.starts_with("~~~") && trimmed.trim_end().chars().all(|c| c == '~'));
+    let column = line.chars().count() - trimmed.chars().count();
     is_fence
         .then(|| (column, "this line is a Markdown fence, not YAML".to_owned(), "the lines between the fences alone"))
 }
 
-/// A blank that is no space in the indentation, behind a list's dash, behind a key's colon, or behind a comma in `{…}`.
+/// Detects a false space in the indentation, or after a list's dash, a key's colon or a comma in `{…}`.
 fn blank(line: &str) -> Option<(usize, String, &'static str)> {
     let letters: Vec<char> = line.chars().collect();
     let fault = |column: usize| {
@@ -65,14 +66,14 @@ fn blank(line: &str) -> Option<(usize, String, &'static str)> {
     }
     let is_key = |letter: &&char| letter.is_alphanumeric() || "_-./\"'".contains(**letter);
     let colon = at + letters[at..].iter().take_while(is_key).count();
-    let behind_key = fault(colon + 1).filter(|_| letters[colon] == ':');
-    behind_key.or_else(|| in_braces(&letters).find_map(fault))
+    let after_key = fault(colon + 1).filter(|_| letters[colon] == ':');
+    after_key.or_else(|| in_braces(&letters).find_map(fault))
 }
 
-/// The places of a line behind the colons, commas and opening brackets of `{…}` and `[…]`, but for those within quotes.
+/// The columns after the colons, commas and opening brackets of `{…}` and `[…]`, except inside quotes.
 fn in_braces(letters: &[char]) -> impl Iterator<Item = usize> {
     let (mut quote, mut depth) = (None, 0_usize);
-    // Within a plain text, an apostrophe is no quote.
+    // In a plain scalar, an apostrophe is not a quote.
     let begins_value = |at: usize| matches!(letters[..at].iter().rev().find(|letter| **letter != ' '), Some(':' | '-'));
     letters.iter().enumerate().filter_map(move |(at, &letter)| {
         match (quote, letter) {

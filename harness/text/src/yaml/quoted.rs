@@ -1,7 +1,7 @@
 //! Accepts numbers and booleans in quotes, `settle_ms: "20000"`, as spreadsheets and templates write them.
 //!
-//! This holds only where the type asks for a number or a boolean: text stays text. [`Quoted`] wraps the parser's
-//! deserializer and all that it hands out, so that errors keep the parser's positions.
+//! This only applies if the target type is a number or boolean; strings stay strings. [`Quoted`] wraps the parser's
+//! deserializer and everything it returns, so that errors keep the parser's positions.
 
 use std::fmt;
 

@@ -1,6 +1,7 @@
-//! The two untyped walks over a document: one refuses what no type would notice, one finds a node's position.
+//! Two untyped walks over a document: one rejects problems that typed deserialisation would miss, and the other finds a
+//! node's position.
 //!
-//! Neither knows the YAML package: both are plain serde visitors.
+//! Both are plain serde visitors, independent of the YAML crate.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
