@@ -1,4 +1,4 @@
-//! Opens files below a folder, and nothing outside of it.
+//! Opens files inside a folder without allowing a path to escape it.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -7,23 +7,23 @@ use camino::Utf8Path;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
-/// Largest size in bytes of a file that a recipe or another document of a checkout names.
+/// Maximum size in bytes of a file that a recipe or another document of a checkout refers to.
 pub const MAX_NAMED_BYTES: u64 = 64 << 20;
 
-/// Opens a plain file below a folder for reading. Refuses absolute paths, and `..` and links that lead out of the
-/// folder on the way (openat2(2), `RESOLVE_BENEATH`). The kernel checks the path while it opens the file, so nothing
-/// can be exchanged in between. Does not wait for a pipe's writer.
+/// Opens a regular file inside a folder for reading. Rejects absolute paths, and any `..` or symlink that leaves the
+/// folder (openat2(2), `RESOLVE_BENEATH`). The kernel checks the path while opening it, so there is no race. Does not
+/// block on a named pipe.
 ///
 /// # Errors
-/// The operating system's error; `CrossesDevices` with an explanation where the path leads out of the folder.
+/// Returns the OS error, or `CrossesDevices` with an explanation if the path leaves the folder.
 pub fn open_beneath(folder: &Utf8Path, path: &Utf8Path) -> io::Result<File> {
     let here = if folder.as_str().is_empty() { Utf8Path::new(".") } else { folder };
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let words = |kind, words: String| io::Error::new(kind, words);
+    let io_error = |kind, message: String| io::Error::new(kind, message);
     let open = |folder: File| {
-        // Where something is renamed on this machine meanwhile, the kernel cannot tell where a `..` leads, and says EAGAIN.
+        // During a concurrent rename anywhere on the host, the kernel cannot safely resolve `..` and returns EAGAIN.
         let mut tries = (0..100).map(|_| openat2(&folder, path.as_std_path(), how));
         Ok(tries.find(|tried| !matches!(tried, Err(Errno::EAGAIN))).unwrap_or(Err(Errno::EAGAIN))?)
     };
@@ -31,24 +31,24 @@ pub fn open_beneath(folder: &Utf8Path, path: &Utf8Path) -> io::Result<File> {
     let file = match opened {
         Ok(file) => File::from(file),
         Err(error) if error.raw_os_error() == Some(Errno::EXDEV as i32) => {
-            return Err(words(io::ErrorKind::CrossesDevices, format!("it leads out of the folder {here}")));
+            return Err(io_error(io::ErrorKind::CrossesDevices, format!("it leads out of the folder {here}")));
         }
         Err(error) if error.raw_os_error() == Some(Errno::ENOSYS as i32) => {
-            return Err(words(io::ErrorKind::Unsupported, "that takes openat2(2), of Linux 5.6".to_owned()));
+            return Err(io_error(io::ErrorKind::Unsupported, "that takes openat2(2), of Linux 5.6".to_owned()));
         }
         Err(error) => return Err(error),
     };
     if file.metadata()?.is_file() {
         Ok(file)
     } else {
-        Err(words(io::ErrorKind::InvalidInput, "it is no plain file".to_owned()))
+        Err(io_error(io::ErrorKind::InvalidInput, "it is no plain file".to_owned()))
     }
 }
 
-/// The content of a file below a folder, as [`open_beneath`] finds it.
+/// Reads a file inside a folder, resolved as by [`open_beneath`].
 ///
 /// # Errors
-/// As [`open_beneath`], and where it is larger than [`MAX_NAMED_BYTES`].
+/// Fails like [`open_beneath`], and if the file is larger than [`MAX_NAMED_BYTES`].
 pub fn read_beneath(folder: &Utf8Path, path: &Utf8Path) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     open_beneath(folder, path)?.take(MAX_NAMED_BYTES + 1).read_to_end(&mut content)?;
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_outside_of_a_folder_is_opened_by_what_is_said_in_it() {
+    fn paths_cannot_escape_the_folder() {
         let dir = tempfile::tempdir().unwrap();
         let base = Utf8Path::from_path(dir.path()).unwrap();
         let folder = base.join("folder");

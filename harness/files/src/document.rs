@@ -1,4 +1,4 @@
-//! Reads YAML documents: finds them with either ending, and follows no link out of a checkout.
+//! Reads YAML documents. Accepts either file extension, and follows no symlink out of a checkout.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -9,8 +9,8 @@ use std::sync::Mutex;
 use camino::{Utf8Path, Utf8PathBuf};
 use text::yaml::MAX_DOCUMENT_BYTES;
 
-/// The name of a YAML file in a folder: `STEM.yaml`, or `STEM.yml` where only that is there. Where both are, a warning says which one is
-/// not read.
+/// The name of a YAML file in a folder: `STEM.yaml`, or `STEM.yml` if only that exists. If both exist, warns about the
+/// one that is ignored.
 #[must_use]
 pub fn yaml_name(folder: &Utf8Path, stem: &str) -> String {
     // A command may look for a file several times.
@@ -31,13 +31,13 @@ pub fn yaml_name(folder: &Utf8Path, stem: &str) -> String {
 
 /// Reads the text of a YAML document.
 ///
-/// Error messages quote documents, and a checkout can contain links to other users' files. A link is therefore followed
-/// only within the checkout; outside of a checkout, within the working folder; and elsewhere, within the document's own
-/// folder. Paths below `/dev`, such as standard input, are not restricted: the user has named them.
+/// Error messages quote documents, and a checkout can contain symlinks to other users' files. A symlink is therefore
+/// only followed within the checkout. Outside a checkout the boundary is the working folder, and outside that the
+/// document's own folder. Paths below `/dev`, such as standard input, are unrestricted because the user named them.
 ///
 /// # Errors
-/// The operating system's error; `CrossesDevices` with an explanation where a link leads out; `FileTooLarge` where the text is
-/// sure to have more than the parser takes.
+/// Returns the OS error, `CrossesDevices` with an explanation if a symlink leaves the boundary, or `FileTooLarge` if
+/// the text certainly exceeds the parser's limit.
 pub fn read_document(path: &Utf8Path) -> io::Result<String> {
     if path.starts_with("/dev") {
         return read_text(File::open(path)?);
@@ -52,26 +52,26 @@ pub fn read_document(path: &Utf8Path) -> io::Result<String> {
         None if named.starts_with(&here) => here.as_path(),
         None => named.parent().unwrap_or(&named),
     };
-    read_text(File::open(real_within(&named, folder)?)?)
+    read_text(File::open(canonicalize_within(&named, folder)?)?)
 }
 
-/// Follows all links of a path, if it leads to something in `folder`.
-fn real_within(path: &Path, folder: &Path) -> io::Result<PathBuf> {
+/// Canonicalizes a path, and fails unless the result is inside `folder`.
+fn canonicalize_within(path: &Path, folder: &Path) -> io::Result<PathBuf> {
     let real = std::fs::canonicalize(path)?;
     if !real.starts_with(std::fs::canonicalize(folder)?) {
-        let words = format!("it is a link that leads out of {}", folder.display());
-        return Err(io::Error::new(io::ErrorKind::CrossesDevices, words));
+        let message = format!("it is a link that leads out of {}", folder.display());
+        return Err(io::Error::new(io::ErrorKind::CrossesDevices, message));
     }
     Ok(real)
 }
 
-/// The absolute path of the same file without `..`. Links stay as they are, but for those before a `..`, which means the
-/// folder above their target.
+/// Makes a path absolute and removes `..`. Symlinks are kept, except before a `..`, which refers to the parent of their
+/// target.
 fn without_parents(path: &Path) -> io::Result<PathBuf> {
     let mut plain = PathBuf::new();
     for part in std::path::absolute(path)?.components() {
         if part == Component::ParentDir {
-            plain = real_within(&plain, checkout_of(&plain).unwrap_or(Path::new("/")))?;
+            plain = canonicalize_within(&plain, checkout_of(&plain).unwrap_or(Path::new("/")))?;
             plain.pop();
         } else {
             plain.push(part);
@@ -92,8 +92,8 @@ fn read_text(file: File) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > bytes_max {
-        let words = format!("it is too large: a document has at most {MAX_DOCUMENT_BYTES} bytes");
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, words));
+        let message = format!("it is too large: a document has at most {MAX_DOCUMENT_BYTES} bytes");
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     text::encoding::decode(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_document_is_no_link_to_somebody_elses_file() {
+    fn symlinks_out_of_the_checkout_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let base = Utf8Path::from_path(dir.path()).unwrap();
         let folder = base.join("folder");
@@ -139,7 +139,7 @@ mod tests {
         };
         let largest = "#".repeat(MAX_DOCUMENT_BYTES);
         assert_eq!((read(&largest, false), read(&largest, true)), (Ok(true), Ok(true)));
-        // The parser says how large it is.
+        // This size is left for the parser to reject.
         assert_eq!(read(&format!("{largest}#"), false), Ok(true));
         let refused = Err("it is too large: a document has at most 131072 bytes".to_owned());
         assert_eq!(read(&format!("{largest}#"), true), refused);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_yaml_file_has_either_ending_and_the_long_one_counts() {
+    fn yaml_extension_takes_precedence_over_yml() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Utf8Path::from_path(dir.path()).unwrap();
         assert_eq!(yaml_name(folder, "mine"), "mine.yaml");
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_is_in_the_checkout_that_it_lies_in_and_not_in_one_that_its_path_passes() {
+    fn checkout_is_determined_after_resolving_parent_components() {
         let dir = tempfile::tempdir().unwrap();
         let base = Utf8PathBuf::from_path_buf(dir.path().canonicalize().unwrap()).unwrap();
         for folder in ["app/.git", "app/ci", "scratch", "other/deep"] {

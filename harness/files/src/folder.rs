@@ -1,11 +1,12 @@
-//! Opens and removes files in the harness's own folders without following links. Every file tree is removed from here.
+//! Opens and removes files in the harness's own folders without following symlinks. All removal of file trees goes
+//! through this module.
 //!
-//! The harness removes what it has made, and nothing that has taken its place: the target of a link, a mounted file
-//! system, another user's folder. Entries are therefore reached from an open folder, name by name, without following
-//! links (openat(2), `O_NOFOLLOW`).
+//! The harness removes what it created, and nothing that has replaced it: the target of a symlink, a mounted file
+//! system or another user's folder. Entries are therefore reached from an open folder, one component at a time, without
+//! following symlinks (openat(2), `O_NOFOLLOW`).
 //!
-//! `std::fs::remove_dir_all` follows no link below the path it is given. But it follows those on the way there, and it empties
-//! whatever is mounted below. The crates that remove trees do the same, or unmount what they find.
+//! `std::fs::remove_dir_all` follows no symlink below the given path, but it follows those within the path, and it
+//! empties anything mounted below. The crates that remove trees do the same, or unmount what they find.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -21,13 +22,13 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// The deepest nesting of folders that is removed: every level keeps a file descriptor open.
+/// Maximum folder depth that is removed. Every level keeps a file descriptor open.
 const DEPTH_MAX: usize = 200;
 
 /// Flags that open a folder, but not a link to one.
 const REAL_FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// An open folder. Operations act on this folder, even if its path has come to lead elsewhere.
+/// An open folder. Operations act on this folder even if its path later points elsewhere.
 #[derive(Debug)]
 pub struct Folder {
     fd: OwnedFd,
@@ -35,7 +36,7 @@ pub struct Folder {
 }
 
 impl Folder {
-    /// Opens a folder that the user or the system names. Links on the way are followed.
+    /// Opens a folder named by the user or the system. Symlinks in the path are followed.
     ///
     /// # Errors
     /// The operating system's error.
@@ -44,12 +45,12 @@ impl Folder {
         Ok(Self { fd, path: path.to_owned() })
     }
 
-    /// Opens a folder in this one. It must not be a link, and has to belong to this user or to the owner of this folder.
+    /// Opens a subfolder. It must not be a symlink, and must belong to the current user or the owner of this folder.
     ///
     /// # Errors
-    /// The operating system's error, with an explanation where the name is that of a link or a file, or of another user's folder.
+    /// Returns the OS error, with an explanation if the entry is a symlink, a file or another user's folder.
     pub fn folder(&self, name: &str) -> io::Result<Self> {
-        let fd = open_real(self.fd.as_fd(), check_entry_name(name)?)?;
+        let fd = open_folder_nofollow(self.fd.as_fd(), check_entry_name(name)?)?;
         self.check_owner(fd.as_fd())?;
         Ok(Self { fd, path: self.path.join(name) })
     }
@@ -57,7 +58,7 @@ impl Folder {
     /// Opens a plain file in this folder for reading and writing. Follows no link and creates no file.
     ///
     /// # Errors
-    /// The operating system's error, or where it is not a plain file.
+    /// Returns the OS error, or fails if the entry is not a regular file.
     pub fn file(&self, name: &str) -> io::Result<File> {
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(openat(&self.fd, check_entry_name(name)?, flags, Mode::empty())?);
@@ -70,7 +71,7 @@ impl Folder {
         &self.path
     }
 
-    /// The names in this folder, sorted. The harness gives no names that are not UTF-8, so these are left out.
+    /// The names in this folder, sorted. Non-UTF-8 names are omitted, since the harness never creates them.
     ///
     /// # Errors
     /// The operating system's error.
@@ -96,14 +97,14 @@ impl Folder {
         Ok(changed.elapsed().unwrap_or_default())
     }
 
-    /// Removes the entry `name` of this folder, with everything below it. Of a link, only the link is removed. Another
-    /// user's folder and mounted file systems are left as they are. Succeeds if there is no such entry.
+    /// Removes the entry `name` recursively. A symlink is removed without touching its target. Another user's folder
+    /// and mounted file systems are left alone. Succeeds if the entry does not exist.
     ///
     /// # Errors
-    /// The first entry that could not be removed; all others are gone.
+    /// Returns the error for the first entry that could not be removed. All removable entries are still removed.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         let name = check_entry_name(name)?;
-        match open_real(self.fd.as_fd(), name) {
+        match open_folder_nofollow(self.fd.as_fd(), name) {
             Ok(folder) => self.check_owner(folder.as_fd())?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             // A file or a link: there is no folder whose owner has to be checked.
@@ -146,22 +147,21 @@ impl AsFd for Folder {
     }
 }
 
-/// Removes a file or a folder with everything below it, as [`Folder::remove`] does. Links in the path of the folder it lies in
-/// are followed.
+/// Removes a file or folder recursively, like [`Folder::remove`]. Symlinks in the parent path are followed.
 ///
 /// # Errors
 /// As [`Folder::remove`].
 pub fn remove_tree(path: &Utf8Path) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
-    let above = path.parent().filter(|above| !above.as_str().is_empty()).unwrap_or(Utf8Path::new("."));
-    match Folder::open(above) {
-        Ok(above) => above.remove(name),
+    let parent = path.parent().filter(|parent| !parent.as_str().is_empty()).unwrap_or(Utf8Path::new("."));
+    match Folder::open(parent) {
+        Ok(parent) => parent.remove(name),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-/// Refuses names that could lead elsewhere than to an entry of the folder itself.
+/// Rejects names that could refer to anything but a direct entry of the folder.
 fn check_entry_name(name: &str) -> io::Result<&OsStr> {
     if name.is_empty() || matches!(name, "." | "..") || name.contains(['/', '\0']) {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is no name of a file")));
@@ -169,7 +169,7 @@ fn check_entry_name(name: &str) -> io::Result<&OsStr> {
     Ok(OsStr::new(name))
 }
 
-fn open_real(folder: BorrowedFd<'_>, name: &OsStr) -> io::Result<OwnedFd> {
+fn open_folder_nofollow(folder: BorrowedFd<'_>, name: &OsStr) -> io::Result<OwnedFd> {
     openat(folder, name, REAL_FOLDER, Mode::empty()).map_err(|errno| match errno {
         Errno::LOOP | Errno::NOTDIR => {
             io::Error::new(io::ErrorKind::NotADirectory, "it is a link or a file, and no folder of its own")
@@ -178,30 +178,30 @@ fn open_real(folder: BorrowedFd<'_>, name: &OsStr) -> io::Result<OwnedFd> {
     })
 }
 
-/// Whether a folder, opened in `above`, is the root of something that is mounted there.
-fn is_mounted(above: BorrowedFd<'_>, folder: BorrowedFd<'_>) -> io::Result<bool> {
-    let asked = statx(folder, c"", AtFlags::EMPTY_PATH, StatxFlags::empty());
-    match asked.ok().filter(|stat| stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT)) {
+/// Whether a folder, opened in `parent`, is a mount point.
+fn is_mount_point(parent: BorrowedFd<'_>, folder: BorrowedFd<'_>) -> io::Result<bool> {
+    let statx_result = statx(folder, c"", AtFlags::EMPTY_PATH, StatxFlags::empty());
+    match statx_result.ok().filter(|stat| stat.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT)) {
         Some(stat) => Ok(stat.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)),
-        // Linux before 5.8 does not say. A bind mount of a folder from the same file system is not noticed then.
-        None => Ok(fstat(above)?.st_dev != fstat(folder)?.st_dev),
+        // Linux before 5.8 does not report this. The fallback misses bind mounts from the same file system.
+        None => Ok(fstat(parent)?.st_dev != fstat(folder)?.st_dev),
     }
 }
 
 /// Removes one entry of an open folder. `path` is its path below the tree that is removed.
-fn remove_entry(above: BorrowedFd<'_>, name: &OsStr, path: &Path, depth: usize) -> io::Result<()> {
+fn remove_entry(parent: BorrowedFd<'_>, name: &OsStr, path: &Path, depth: usize) -> io::Result<()> {
     let failed = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
     // `unlinkat` refuses folders, so the kind of the entry need not be looked up first.
-    match unlinkat(above, name, AtFlags::empty()) {
+    match unlinkat(parent, name, AtFlags::empty()) {
         Ok(()) | Err(Errno::NOENT) => return Ok(()),
         Err(Errno::ISDIR) => {}
         Err(errno) => return Err(failed(errno.into())),
     }
-    let folder = match open_real(above, name) {
+    let folder = match open_folder_nofollow(parent, name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened.map_err(failed)?,
     };
-    if is_mounted(above, folder.as_fd()).map_err(failed)? {
+    if is_mount_point(parent, folder.as_fd()).map_err(failed)? {
         let why = "something is mounted there, of which nothing is removed: unmount it first";
         return Err(failed(io::Error::new(io::ErrorKind::ResourceBusy, why)));
     }
@@ -219,7 +219,7 @@ fn remove_entry(above: BorrowedFd<'_>, name: &OsStr, path: &Path, depth: usize) 
         }
     }
     first?;
-    match unlinkat(above, name, AtFlags::REMOVEDIR) {
+    match unlinkat(parent, name, AtFlags::REMOVEDIR) {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(errno) => Err(failed(errno.into())),
     }

@@ -1,4 +1,4 @@
-//! Files and folders: documents are read, files below a folder are opened, and trees are removed without following links.
+//! File helpers: reading documents, opening files inside a folder, and removing trees without following symlinks.
 
 mod beneath;
 mod document;
@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 pub use beneath::{MAX_NAMED_BYTES, open_beneath, read_beneath};
 pub use document::{checkout_of, read_document, yaml_name};
 
-/// An operation on a file or folder of the harness's own failed.
+/// An operation on one of the harness's own files or folders failed.
 #[derive(Debug, thiserror::Error)]
 #[error("could not {doing} {path}: {source}")]
 pub struct FileError {

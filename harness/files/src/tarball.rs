@@ -1,4 +1,4 @@
-//! Tells tarballs by their first bytes: a name proves nothing.
+//! Detects tarballs by their first bytes, since file names are unreliable.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -23,7 +23,7 @@ impl Compression {
     pub fn of(head: &[u8]) -> Option<Self> {
         match head {
             [0x1f, 0x8b, ..] => Some(Self::Gzip),
-            // A stream may begin with a frame that is to be skipped.
+            // A stream may start with a skippable frame.
             [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Some(Self::Zstd),
             _ => None,
         }
@@ -39,7 +39,7 @@ pub fn is_tar(head: &[u8]) -> bool {
 /// Checks that a file is a tarball, plain or compressed with gzip or zstd.
 ///
 /// # Errors
-/// Where it is none, or cannot be read.
+/// Fails if the file is not a tarball or cannot be read.
 pub fn check(path: &Utf8Path) -> io::Result<()> {
     let mut head = Vec::new();
     File::open(path)?.take(HEADER_BYTES).read_to_end(&mut head)?;
