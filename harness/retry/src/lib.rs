@@ -1,6 +1,6 @@
-//! Repeats an operation that fails: policies for when to try again, and one function that follows them.
+//! Retries a failing operation according to a policy.
 //!
-//! The caller's classifier says which errors are worth another attempt: an operation is not repeated merely because it failed.
+//! The caller's classifier decides which errors are worth retrying. Failure alone does not cause a retry.
 
 use std::future::Future;
 use std::time::Duration;
@@ -15,23 +15,23 @@ pub enum Policy {
     Constant {
         /// The pause.
         interval: Duration,
-        /// Attempts in all, the first among them; at least one is made.
+        /// Total number of attempts, including the first. At least one is made.
         max_attempts: u32,
     },
-    /// Pauses that double, each varied at random by up to a half, so that several callers do not try again at the same moment.
+    /// Pauses that double, with up to 50 % random jitter so that callers do not retry in lockstep.
     Exponential {
-        /// The first pause, before it is varied.
+        /// The first pause, before jitter.
         initial: Duration,
-        /// The longest pause, before it is varied.
+        /// The longest pause, before jitter.
         max_interval: Duration,
-        /// Time from the first attempt's start after which no other attempt begins.
+        /// No attempt starts later than this after the first one.
         max_elapsed: Duration,
-        /// Attempts in all, the first among them; at least one is made.
+        /// Total number of attempts, including the first. At least one is made.
         max_attempts: u32,
     },
 }
 
-/// Whether an error may pass by itself.
+/// Whether an error is worth retrying.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// Another attempt may succeed.
@@ -40,12 +40,12 @@ pub enum Class {
     Permanent,
 }
 
-/// A success and what it took.
+/// A successful result and the number of attempts that it took.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retried<T> {
     /// The result.
     pub value: T,
-    /// Attempts made, the successful one among them.
+    /// Number of attempts, including the successful one.
     pub attempts: u32,
 }
 
@@ -56,11 +56,11 @@ pub enum GaveUp {
     Permanent,
     /// The policy allows no more attempts.
     Attempts,
-    /// The policy's time is over.
+    /// The policy's time limit has expired.
     Elapsed,
 }
 
-/// The last error and what came before it.
+/// The last error, the number of attempts, and why retrying stopped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{error} ({attempts} {}{})",
@@ -115,8 +115,8 @@ impl Pauses {
 
 /// Runs `operation` until it succeeds, its error is permanent or the policy is exhausted.
 ///
-/// `operation` gets the attempt's number, from 1. `on_retry` is told of every failed attempt that is followed by another:
-/// its number, its error and the pause. Dropping the future stops it at once.
+/// `operation` receives the attempt number, starting at 1. `on_retry` is called before each retry with the number and
+/// error of the failed attempt, and the pause. Dropping the future cancels it immediately.
 ///
 /// # Errors
 /// The last attempt's error, with the number of attempts and why it was the last.
@@ -167,16 +167,16 @@ mod tests {
 
     #[test]
     fn a_transient_error_is_tried_again_and_reported() {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         let result = runtime().block_on(retry(
             &constant(3),
             |_: &String| Class::Transient,
-            |attempt, error, pause| told.push((attempt, error.clone(), pause)),
+            |attempt, error, pause| reported.push((attempt, error.clone(), pause)),
             |attempt| async move { if attempt < 3 { Err(format!("no {attempt}")) } else { Ok(attempt) } },
         ));
         assert_eq!(result.unwrap(), Retried { value: 3, attempts: 3 });
         let pause = Duration::from_millis(1);
-        assert_eq!(told, [(1, "no 1".to_owned(), pause), (2, "no 2".to_owned(), pause)]);
+        assert_eq!(reported, [(1, "no 1".to_owned(), pause), (2, "no 2".to_owned(), pause)]);
     }
 
     #[test]
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permanent_error_ends_it() {
+    fn permanent_error_is_not_retried() {
         let error = runtime()
             .block_on(retry(&constant(9), |_| Class::Permanent, |_, _, _| {}, |n| async move { Err::<(), _>(n) }))
             .unwrap_err();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn exponential_pauses_grow_up_to_their_bound_and_end_with_the_time() {
+    fn exponential_backoff_is_capped_and_times_out() {
         let policy = Policy::Exponential {
             initial: Duration::from_millis(4),
             max_interval: Duration::from_millis(8),
