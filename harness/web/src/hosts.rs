@@ -1,4 +1,4 @@
-//! Finds the addresses of hosts with `getent(1)`.
+//! Resolves host names with `getent(1)`.
 //!
 //! `getaddrinfo(3)` loads modules of the C library (nsswitch.conf(5)), and a statically linked program may crash in those
 //! of another version. `getent(1)` comes with the host's C library and gives the same answers.
@@ -9,7 +9,7 @@ use std::process::Stdio;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::process::Command;
 
-/// The most addresses of a host that are tried.
+/// Maximum number of addresses tried per host.
 const ADDRESSES_MAX: usize = 16;
 
 /// Resolves names as this host does: by `/etc/hosts`, DNS and whatever else nsswitch.conf(5) names.
@@ -23,7 +23,7 @@ impl Resolve for GetentResolver {
 
 /// Looks a name up. `getent` ends within the time limits of resolv.conf(5), and is killed if the future is dropped.
 async fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
-    // RFC 1123, 2.1. `getent` would take a name that begins with a dash for an option.
+    // RFC 1123, 2.1. `getent` would treat a name that starts with a dash as an option.
     if !name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_') {
         return Err(format!("{name} is no name of a host"));
     }
@@ -38,8 +38,8 @@ async fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     }
 }
 
-/// Reads the output of `getent`, a line for each address and kind of socket: `192.0.2.1 STREAM host.example`. The port is
-/// 0, since the URL has it.
+/// Parses the output of `getent`, one line per address and socket type: `192.0.2.1 STREAM host.example`. The port is 0,
+/// since it comes from the URL.
 fn addresses(text: &str) -> Vec<SocketAddr> {
     let mut found: Vec<SocketAddr> = Vec::new();
     let all = text.lines().filter_map(|line| line.split_whitespace().next()?.parse::<IpAddr>().ok());
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn this_machine_knows_itself_and_no_options() {
+    async fn localhost_resolves_and_options_are_rejected() {
         assert!(look_up("localhost").await.unwrap().iter().all(|address| address.ip().is_loopback()));
         assert!(look_up("--help").await.unwrap_err().contains("no name of a host"));
         assert!(look_up("a..b").await.unwrap_err().contains("no address of a..b"));

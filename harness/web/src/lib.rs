@@ -1,6 +1,6 @@
-//! What all HTTP clients of the harness share: whom they trust, how they find hosts, and how they read `Retry-After`.
+//! Shared setup of the harness's HTTP clients: trusted certificates, name resolution, and `Retry-After` parsing.
 //!
-//! What is requested, and when a request is repeated, is up to the callers: `images` downloads, `notify` sends messages.
+//! Requests and retries are up to the callers: `images` downloads, and `notify` sends messages.
 
 mod hosts;
 
@@ -23,20 +23,20 @@ const USER_AGENT: &str = concat!("harness/", env!("CARGO_PKG_VERSION"));
 pub struct Client {
     /// Retries and redirects are switched off.
     pub builder: ClientBuilder,
-    /// Whether this host has certificate authorities: without them no https server is trusted.
+    /// Whether any certificate authority is trusted. Without one, no HTTPS server is.
     pub has_authorities: bool,
 }
 
-/// Certificates for one service, in files as PEM.
+/// PEM certificate files for one service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Certificates {
     /// Authorities that are trusted besides those of this host.
     pub authorities: Option<PathBuf>,
-    /// The client's own certificate with its chain, and its key.
+    /// The client certificate with its chain, and its key.
     pub own: Option<(PathBuf, PathBuf)>,
 }
 
-/// Why a client could not be made.
+/// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// TLS cannot be set up.
@@ -52,7 +52,7 @@ pub enum ClientError {
     },
 }
 
-/// Makes a client that trusts the authorities of this host and those in `certificates`.
+/// Creates a client that trusts the authorities of this host and those in `certificates`.
 ///
 /// # Errors
 /// [`ClientError`].
@@ -73,7 +73,7 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
         }
     }
     let (trusted, _) = roots.add_parsable_certificates(authorities);
-    // The provider is passed on, not installed for the process: that is not a library's decision.
+    // Pass the provider explicitly: a library should not install a process-wide default.
     let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
@@ -97,18 +97,18 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
     Ok(Client { builder, has_authorities: trusted > 0 })
 }
 
-/// The certificates in a file, of which there is at least one.
+/// Reads the certificates in a file. Fails if there are none.
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, pem::Error> {
     let found = CertificateDer::pem_file_iter(path)?.collect::<Result<Vec<_>, _>>()?;
     if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) }
 }
 
-/// How long a server asks to wait: in `Retry-After`, seconds or a date (RFC 9110, 10.2.3; its preferred form is one of RFC 5322's);
-/// or, where no further request is allowed, until the second of `X-RateLimit-Reset`, as GitHub has it.
+/// How long a server asks the client to wait. Reads `Retry-After` as seconds or a date (RFC 9110, 10.2.3; the preferred
+/// format is a subset of RFC 5322). Otherwise, if the rate limit is used up, reads GitHub's `X-RateLimit-Reset`.
 #[must_use]
 pub fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
     let text = |name: &str| headers.get(name)?.to_str().ok().map(str::trim);
-    // A time that has passed asks for no wait.
+    // A time in the past means no wait.
     let until = |time: Timestamp| Duration::try_from(time.duration_since(now)).unwrap_or_default();
     if let Some(text) = text(RETRY_AFTER.as_str()) {
         let date = || DateTimeParser::new().relaxed_weekday(true).parse_timestamp(text).ok().map(until);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_ends_when_github_says() {
+    fn github_rate_limit_reset_is_honoured() {
         let now = Timestamp::from_second(1_766_000_000).unwrap();
         let read = |remaining: &'static str, reset: &'static str| {
             let all = [("x-ratelimit-remaining", remaining), ("x-ratelimit-reset", reset)];
