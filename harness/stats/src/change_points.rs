@@ -1,8 +1,8 @@
 //! Finds where in a sequence of test outcomes the failure rate changed (change point detection).
 //!
-//! The method and its constants are those of LUCI, Chromium's test analysis (`analysis/internal/changepoints/bayesian`
-//! in luci-go). A sequence is split at the place where two rates explain it so much better than one that this outweighs
-//! how unlikely a change is. Each part is then split in the same way.
+//! The method and its constants come from LUCI, Chromium's test analysis (`analysis/internal/changepoints/bayesian` in
+//! luci-go). A sequence is split where two rates explain it so much better than one that this outweighs the low prior
+//! of a change. Each part is then split recursively.
 
 use std::ops::Range;
 
@@ -10,44 +10,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::Tally;
 
-/// Most outcomes that are analysed. Of a longer sequence, only the latest ones are.
+/// Maximum number of outcomes analysed. Only the latest are used from a longer sequence.
 pub const OUTCOMES_MAX: usize = 100_000;
 
-/// The prior probability of a change at any one place.
+/// The prior probability of a change at any one position.
 const CHANGE_PRIOR: f64 = 0.0001;
 
 /// The prior distribution of failure rates, a beta distribution: most tests hardly ever fail, a few always do.
 const FAILURES_PRIOR: f64 = 0.05;
 const PASSES_PRIOR: f64 = 0.5;
 
-/// The probability that a change lies before its interval, and also that it lies after it: the interval holds the
-/// change in 99 of 100 cases.
+/// The probability mass in each tail, which gives a 99 % interval for the change.
 const TAIL: f64 = 0.005;
 
-/// Most rounds of splitting. Each round looks at every outcome once, so this bounds the work.
+/// Maximum rounds of splitting. Each round visits every outcome once, so this bounds the work.
 const SPLITS_MAX: u32 = 64;
 
-/// A place where the rate of failures changed.
+/// A point at which the failure rate changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
-    /// The first outcome of the new rate, from 0: the likeliest place.
+    /// The most likely zero-based index of the first outcome with the new rate.
     pub at: usize,
-    /// The earliest place it may be.
+    /// The earliest plausible index.
     pub first: usize,
-    /// The latest place it may be. From `first` to `last`, both included, it is with a probability of 99 %.
+    /// The latest plausible index. The change is in `first..=last` with a probability of 99 %.
     pub last: usize,
-    /// The outcomes since the change before, or since the first.
+    /// The outcomes since the previous change, or since the start.
     pub before: Tally,
-    /// The outcomes up to the next change, or to the last.
+    /// The outcomes up to the next change, or to the end.
     pub after: Tally,
 }
 
-/// Finds the places where the rate of failures changed. The outcomes are in the order of time; `true` is a failure.
+/// Finds the points at which the failure rate changed. Outcomes are in chronological order, and `true` is a failure.
 ///
-/// A single failure is no change; three in a row after thirty passes are one.
+/// A single failure is not a change, but three in a row after thirty passes are.
 ///
-/// Only the latest [`OUTCOMES_MAX`] are analysed, each some 64 times at most. Where there are more changes than that,
+/// Only the latest [`OUTCOMES_MAX`] outcomes are analysed, each at most about 64 times. With more changes than that,
 /// some may be missed.
 #[must_use]
 pub fn changes(failed: &[bool]) -> Vec<Change> {
@@ -81,8 +80,8 @@ struct History {
     of_runs: Vec<f64>,
 }
 
-/// A change: its likeliest place, and the interval that holds it.
-struct Place {
+/// A change: its most likely index and its interval.
+struct ChangePoint {
     at: usize,
     first: usize,
     last: usize,
@@ -118,21 +117,20 @@ impl History {
         Tally { runs: part.len() as u64, failures: failures as u64 }
     }
 
-    /// The logarithm of how likely these outcomes are if they have one common rate, whatever it is.
-    fn likelihood(&self, start: usize, end: usize) -> f64 {
+    /// The log-likelihood of these outcomes under a single unknown rate.
+    fn log_likelihood(&self, start: usize, end: usize) -> f64 {
         let (runs, failures) = (end - start, self.failures_before[end] - self.failures_before[start]);
         self.of_failures[failures] + self.of_passes[runs - failures] - self.of_runs[runs]
     }
 
-    /// For each place in a part, the logarithm of how much likelier the part is with a change there than without one.
-    /// The part's first outcome is left out, since nothing comes before it.
+    /// For each index in a part except the first, the log-likelihood ratio of a change there against no change.
     fn gains(&self, part: &Range<usize>) -> impl Iterator<Item = (usize, f64)> {
         let (start, end) = (part.start, part.end);
-        let unchanged = self.likelihood(start, end);
-        (start + 1..end).map(move |at| (at, self.likelihood(start, at) + self.likelihood(at, end) - unchanged))
+        let unchanged = self.log_likelihood(start, end);
+        (start + 1..end).map(move |at| (at, self.log_likelihood(start, at) + self.log_likelihood(at, end) - unchanged))
     }
 
-    /// The likeliest place of a change, where there is one.
+    /// The most likely index of a change, if there is one.
     fn split(&self, part: &Range<usize>) -> Option<usize> {
         let (at, gain) = self.gains(part).max_by(|one, other| one.1.total_cmp(&other.1))?;
         (gain + CHANGE_PRIOR.ln() > 0.0).then_some(at)
@@ -158,8 +156,8 @@ impl History {
 
     /// Checks each candidate again between its neighbours. The first candidates were found before the others were
     /// known: some of them move, and some are dropped because their neighbours explain the outcomes.
-    fn confirmed(&self, candidates: &[usize]) -> Vec<Place> {
-        let mut places: Vec<Place> = Vec::new();
+    fn confirmed(&self, candidates: &[usize]) -> Vec<ChangePoint> {
+        let mut places: Vec<ChangePoint> = Vec::new();
         for index in 0..candidates.len() {
             let start = places.last().map_or(0, |place| place.at);
             let part = start..candidates.get(index + 1).copied().unwrap_or(self.len());
@@ -170,22 +168,22 @@ impl History {
         places
     }
 
-    /// Computes the interval of a change from the likelihood of a change at each place of the part.
-    fn place(&self, at: usize, part: &Range<usize>) -> Place {
-        let likeliest =
-            self.likelihood(part.start, at) + self.likelihood(at, part.end) - self.likelihood(part.start, part.end);
+    /// Computes the interval of a change from the likelihood at each index of the part.
+    fn place(&self, at: usize, part: &Range<usize>) -> ChangePoint {
+        let likeliest = self.log_likelihood(part.start, at) + self.log_likelihood(at, part.end)
+            - self.log_likelihood(part.start, part.end);
         let weights = || self.gains(part).map(|(place, gain)| (place, (gain - likeliest).exp()));
         let all: f64 = weights().map(|(_, weight)| weight).sum();
         let (mut first, mut last, mut sum) = (at, at, 0.0);
         for (place, weight) in weights() {
             let before = sum;
             sum += weight;
-            // A place that lies entirely in a tail is left out.
+            // Skip indices that are entirely within a tail.
             if sum > TAIL * all && before < (1.0 - TAIL) * all {
                 (first, last) = (first.min(place), last.max(place));
             }
         }
-        Place { at, first, last }
+        ChangePoint { at, first, last }
     }
 }
 
@@ -205,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_since_when() {
+    fn finds_the_start_and_end_of_a_regression() {
         let found = changes(&outcomes(&[(300, 0.0), (10, 1.0), (50, 0.0)], 0));
         let (good, bad, again) =
             (Tally { runs: 300, failures: 0 }, Tally { runs: 10, failures: 10 }, Tally { runs: 50, failures: 0 });
@@ -219,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_no_change_and_some_in_a_row_are() {
+    fn only_consecutive_failures_are_a_change() {
         assert!(places(&[(1000, 0.0), (1, 1.0)]).is_empty());
         assert!(places(&[(30, 0.0), (2, 1.0)]).is_empty());
         assert_eq!(places(&[(30, 0.0), (3, 1.0)]), [30]);
@@ -229,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_its_neighbours_explain_is_none() {
+    fn change_explained_by_its_neighbours_is_dropped() {
         let parts = [(11, 0.0), (19, 1.0), (11, 0.0), (3, 1.0), (19, 0.0)];
         assert_eq!(History::new(&outcomes(&parts, 0)).candidates(), [11, 30, 44]);
         assert_eq!(places(&parts), [11, 30]);
@@ -244,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_interval_holds_the_place() {
+    fn interval_contains_the_true_change() {
         let found: Vec<_> = (0..300).map(|seed| changes(&outcomes(&[(100, 0.02), (100, 0.5)], seed))).collect();
         let held = found.iter().filter(|found| found.iter().any(|change| (change.first..=change.last).contains(&100)));
         let held = held.count();

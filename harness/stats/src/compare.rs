@@ -1,17 +1,17 @@
-//! Compares two failure rates: whether a test fails more often than it did, and how sure that is.
+//! Compares two failure rates: whether a test fails more often than before, and with what significance.
 
 use serde::{Deserialize, Serialize};
 use statrs::function::factorial::ln_binomial;
 
 use crate::Tally;
 
-/// Most further runs that a comparison suggests. A difference that needs more of them is not worth settling.
+/// Maximum number of further runs that a comparison suggests. A difference that needs more is not worth settling.
 pub const FURTHER_RUNS_MAX: u64 = 10_000;
 
-/// Tolerance for rounding errors where rates are compared.
+/// Tolerance for rounding errors when rates are compared.
 const ROUNDING: f64 = 1e-9;
 
-/// What it takes to call a difference one.
+/// The criteria for a significant difference.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, schemars::JsonSchema)]
 pub struct Threshold {
     confidence: f64,
@@ -28,7 +28,7 @@ pub struct ThresholdError {
     least_effect: f64,
 }
 
-/// Which way a rate of failures went.
+/// The direction in which a failure rate changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trend {
@@ -40,20 +40,19 @@ pub enum Trend {
     NoEvidence,
 }
 
-/// A sample beside its baseline.
+/// The comparison of a sample with its baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Comparison {
-    /// Which way it went.
+    /// The direction of the change.
     pub trend: Trend,
-    /// How likely chance alone makes a difference as large as this one, in its direction; 1 where either side has no
-    /// run.
+    /// The one-sided p-value in the direction of the difference, or 1 if either side has no runs.
     pub p_value: f64,
-    /// The sample's rate less the baseline's, from -1 to 1; 0 where either side has no run.
+    /// The sample's rate minus the baseline's, from -1 to 1, or 0 if either side has no runs.
     pub effect: f64,
-    /// Further runs of the sample that would settle it if it went on failing as often as now, to within a few runs; 0
-    /// where it is settled. `None` where the difference is below the least effect, or [`FURTHER_RUNS_MAX`] runs would
-    /// not do: then the baseline is too small.
+    /// Approximate number of further runs that would settle the comparison at the sample's current rate, or 0 if it is
+    /// settled. `None` if the difference is below the least effect, or if [`FURTHER_RUNS_MAX`] runs would not suffice
+    /// because the baseline is too small.
     pub runs_to_settle: Option<u64>,
 }
 
@@ -62,7 +61,7 @@ impl Threshold {
     /// difference of rates that matters; both are from 0 to 1.
     ///
     /// # Errors
-    /// Where the confidence is not between 0.5 and 1, or the least effect is not from 0 to 1.
+    /// Fails if the confidence is not between 0.5 and 1, or the least effect is not from 0 to 1.
     pub fn new(confidence: f64, least_effect: f64) -> Result<Self, ThresholdError> {
         if 0.5 < confidence && confidence < 1.0 && (0.0..=1.0).contains(&least_effect) {
             Ok(Self { confidence, least_effect })
@@ -91,11 +90,10 @@ impl Default for Threshold {
     }
 }
 
-/// Says whether the sample fails more or less often than the baseline, by Fisher's exact test in the direction of the
-/// difference.
+/// Tests whether the sample fails more or less often than the baseline, with a one-sided Fisher's exact test.
 ///
-/// A difference counts if it is at least the least effect and unlikely to be chance. Where many tests are compared at
-/// once, some that have not changed are called worse: up to one in twenty at 95 %.
+/// A difference counts if it is at least the least effect and statistically significant. When many tests are compared,
+/// some unchanged ones are reported as worse: up to one in twenty at 95 %.
 #[must_use]
 pub fn compare(baseline: Tally, sample: Tally, threshold: &Threshold) -> Comparison {
     let (baseline, sample) = (baseline.bounded(), sample.bounded());
@@ -104,10 +102,12 @@ pub fn compare(baseline: Tally, sample: Tally, threshold: &Threshold) -> Compari
     };
     let effect = now - before;
     let worse = effect >= 0.0;
-    let p_value = |sample| if worse { chance_of_more(sample, baseline) } else { chance_of_more(baseline, sample) };
-    let unlikely = |sample| p_value(sample) <= 1.0 - threshold.confidence;
+    let p_value = |sample| {
+        if worse { upper_tail_probability(sample, baseline) } else { upper_tail_probability(baseline, sample) }
+    };
+    let is_significant = |sample| p_value(sample) <= 1.0 - threshold.confidence;
     let matters = effect.abs() > ROUNDING && effect.abs() + ROUNDING >= threshold.least_effect;
-    let settled = matters && unlikely(sample);
+    let settled = matters && is_significant(sample);
     Comparison {
         trend: match (settled, worse) {
             (false, _) => Trend::NoEvidence,
@@ -118,7 +118,7 @@ pub fn compare(baseline: Tally, sample: Tally, threshold: &Threshold) -> Compari
         effect,
         runs_to_settle: match (settled, matters) {
             (true, _) => Some(0),
-            (false, true) => further_runs(|runs| unlikely(extended(sample, runs, worse))),
+            (false, true) => further_runs(|runs| is_significant(extended(sample, runs, worse))),
             (false, false) => None,
         },
     }
@@ -129,8 +129,8 @@ pub fn compare(baseline: Tally, sample: Tally, threshold: &Threshold) -> Compari
 fn extended(sample: Tally, further: u64, worse: bool) -> Tally {
     let runs = sample.runs + further;
     let share = u128::from(sample.failures) * u128::from(runs);
-    let whole = u128::from(sample.runs);
-    let failures = if worse { share / whole } else { share.div_ceil(whole) };
+    let sample_runs = u128::from(sample.runs);
+    let failures = if worse { share / sample_runs } else { share.div_ceil(sample_runs) };
     Tally { runs, failures: u64::try_from(failures).unwrap_or(runs) }
 }
 
@@ -157,9 +157,9 @@ fn further_runs(settles: impl Fn(u64) -> bool) -> Option<u64> {
 /// The probability that `often` has at least as many failures as it has, if the failures of both sides were spread over
 /// all runs by chance: the upper tail of the hypergeometric distribution.
 ///
-/// The library's function computes every term anew. Here each term follows from the one before, and the sum ends where
-/// terms no longer change it: for millions of runs, after some thousands of terms.
-fn chance_of_more(often: Tally, seldom: Tally) -> f64 {
+/// The library function computes every term from scratch. Here each term is derived from the previous one, and the sum
+/// stops once terms no longer change it, which takes a few thousand terms for millions of runs.
+fn upper_tail_probability(often: Tally, seldom: Tally) -> f64 {
     let failures = often.failures + seldom.failures;
     let first = ln_binomial(often.runs, often.failures) + ln_binomial(seldom.runs, seldom.failures)
         - ln_binomial(often.runs + seldom.runs, failures);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_has_to_matter_and_to_be_no_chance() {
+    fn difference_must_be_large_and_significant() {
         let found = compared(tally(2, 100), tally(8, 40));
         assert_eq!((found.trend, found.runs_to_settle), (Trend::Worse, Some(0)));
         assert_eq!(compared(tally(8, 40), tally(2, 100)).trend, Trend::Better);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_comes_of_nothing() {
+    fn empty_or_equal_tallies_give_no_evidence() {
         for (baseline, sample) in [(tally(0, 0), tally(5, 5)), (tally(0, 5), tally(0, 0))] {
             let found = compared(baseline, sample);
             assert_eq!((found.trend, found.p_value, found.runs_to_settle), (Trend::NoEvidence, 1.0, None));

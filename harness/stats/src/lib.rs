@@ -1,7 +1,7 @@
 //! Statistics of test failures, as pure functions over counts and outcomes.
 //!
-//! How often something fails, and how sure that is ([`Tally`]); when enough runs were made ([`Sequential`]); whether it
-//! got worse ([`compare`]) and since when ([`changes`]); how bad it is ([`Severity`]).
+//! Provides failure rates with confidence intervals ([`Tally`]), a stopping rule ([`Sequential`]), regression tests
+//! ([`compare`]), change points ([`changes`]) and severity levels ([`Severity`]).
 //!
 //! Every method assumes that runs are independent of each other. Runs that failed because of the same outage are not:
 //! callers have to leave them out.

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::Tally;
 
-/// The smallest difference between the two rates. To tell closer ones apart would take far too many runs.
+/// Minimum difference between the two rates. Distinguishing closer rates would take far too many runs.
 const RATES_APART_MIN: f64 = 0.0001;
 
-/// What the runs so far have settled.
+/// The decision after the runs so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Decision {
@@ -26,8 +26,8 @@ pub enum Decision {
 
 /// A sequential test with the runs it has counted so far.
 ///
-/// Outcomes have to come in an order that does not depend on them, such as that of the attempts' numbers. If parallel
-/// runs were counted in the order they end, quick failures would weigh more than they should.
+/// The order of outcomes must not depend on the outcomes; attempt numbers are a suitable order. Counting parallel runs
+/// in order of completion would overweight quick failures.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Sequential {
     hypotheses: Hypotheses,
@@ -59,9 +59,9 @@ impl Sequential {
 
     /// The runs that were counted, up to and including the one that led to the decision.
     ///
-    /// Since the outcomes determine when the test ends, the tally's [`exact`](Tally::exact) interval is a little less
-    /// sure than it says. With the default hypotheses 95 % remain 95 %; with 10 % against 30 % and α = 1 %, β = 10 %,
-    /// they are 92 % at worst.
+    /// Because the outcomes determine when the test stops, the tally's [`exact`](Tally::exact) interval can have
+    /// slightly less than its nominal coverage. With the default hypotheses, 95 % remains 95 %. With 10 % against 30 %,
+    /// α = 1 % and β = 10 %, it is 92 % at worst.
     #[must_use]
     pub fn tally(&self) -> Tally {
         self.tally
@@ -74,7 +74,7 @@ impl Sequential {
     }
 }
 
-/// Two rates of failures, and how often the test may take one for the other.
+/// Two failure rates, and the accepted probabilities of mistaking one for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(try_from = "Written")]
 pub struct Hypotheses {
@@ -84,7 +84,7 @@ pub struct Hypotheses {
     beta: f64,
 }
 
-/// Hypotheses that no test can settle.
+/// Invalid hypotheses.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 pub enum HypothesesError {
     /// The rates are not between 0 and 1, not in order, or too close to each other.
@@ -92,45 +92,44 @@ pub enum HypothesesError {
         "a sound rate of {sound_rate} against a flaky rate of {flaky_rate}: expected rates between 0 and 1, the flaky one higher by {RATES_APART_MIN} or more"
     )]
     Rates {
-        /// The rate given for something sound.
+        /// The given sound rate.
         sound_rate: f64,
-        /// The rate given for something flaky.
+        /// The given flaky rate.
         flaky_rate: f64,
     },
     /// An error rate is not between 0 and 0.5.
     #[error("error rates of {alpha} and {beta}: expected both above 0 and below 0.5")]
     Errors {
-        /// How often something sound may be called flaky.
+        /// The accepted probability of calling a sound test flaky.
         alpha: f64,
-        /// How often something flaky may be called sound.
+        /// The accepted probability of calling a flaky test sound.
         beta: f64,
     },
 }
 
-/// Hypotheses as people write them: what they leave out is the default.
+/// Hypotheses as written in a configuration. Omitted fields have their defaults.
 #[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 struct Written {
-    /// Up to this rate of failures it is sound.
+    /// The highest failure rate of a sound test.
     sound_rate: f64,
-    /// From this rate on it is flaky.
+    /// The lowest failure rate of a flaky test.
     flaky_rate: f64,
-    /// How often something sound may be called flaky.
+    /// The accepted probability of calling a sound test flaky.
     alpha: f64,
-    /// How often something flaky may be called sound.
+    /// The accepted probability of calling a flaky test sound.
     beta: f64,
 }
 
-/// How strongly each outcome speaks for "flaky" against "sound", and where the test ends. All values are logarithms of
-/// likelihood ratios.
+/// The weight of each outcome in favour of "flaky", and the decision thresholds. All values are log-likelihood ratios.
 struct Evidence {
     /// What a failure adds; above 0.
     failure: f64,
     /// What a pass adds; below 0.
     pass: f64,
-    /// The test says "flaky" from this sum on; above 0.
+    /// The decision is "flaky" at or above this sum; above 0.
     flaky: f64,
-    /// The test says "sound" from this sum down; below 0.
+    /// The decision is "sound" at or below this sum; below 0.
     sound: f64,
 }
 
@@ -139,8 +138,8 @@ impl Hypotheses {
     /// is how often a sound test may be called flaky, `beta` how often a flaky test may be called sound.
     ///
     /// # Errors
-    /// Where the rates are not between 0 and 1, not in order or too close to each other, or an error rate is not
-    /// between 0 and 0.5.
+    /// Fails if the rates are not between 0 and 1, out of order or too close, or if an error rate is not between 0 and
+    /// 0.5.
     pub fn new(sound_rate: f64, flaky_rate: f64, alpha: f64, beta: f64) -> Result<Self, HypothesesError> {
         let rates = 0.0 < sound_rate && sound_rate + RATES_APART_MIN <= flaky_rate && flaky_rate < 1.0;
         let errors = [alpha, beta].iter().all(|error| 0.0 < *error && *error < 0.5);
@@ -163,13 +162,13 @@ impl Hypotheses {
         self.flaky_rate
     }
 
-    /// How often something sound may be called flaky.
+    /// The accepted probability of calling a sound test flaky.
     #[must_use]
     pub fn alpha(&self) -> f64 {
         self.alpha
     }
 
-    /// How often something flaky may be called sound.
+    /// The accepted probability of calling a flaky test sound.
     #[must_use]
     pub fn beta(&self) -> f64 {
         self.beta
@@ -190,10 +189,10 @@ impl Hypotheses {
     fn decide(&self, tally: Tally) -> Decision {
         let evidence = self.evidence();
         let passes = tally.runs.saturating_sub(tally.failures);
-        let found = tally.failures as f64 * evidence.failure + passes as f64 * evidence.pass;
-        if found >= evidence.flaky {
+        let log_ratio = tally.failures as f64 * evidence.failure + passes as f64 * evidence.pass;
+        if log_ratio >= evidence.flaky {
             Decision::Flaky
-        } else if found <= evidence.sound {
+        } else if log_ratio <= evidence.sound {
             Decision::Sound
         } else {
             Decision::Undecided

@@ -4,23 +4,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::Tally;
 
-/// How bad it is that something fails as often as it does.
+/// The severity of a failure rate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Severity {
-    /// No run failed, or there was none.
+    /// No run failed, or there were no runs.
     None,
     /// It fails now and then.
     Low,
-    /// From 10 % of the runs on, where nobody says otherwise.
+    /// At least 10 % of runs fail, by default.
     Medium,
-    /// From 50 % on.
+    /// At least 50 % of runs fail, by default.
     High,
-    /// From 90 % on: a bug, not a flake.
+    /// At least 90 % of runs fail, by default: a bug, not a flake.
     Critical,
 }
 
-/// The rates from which on failures are medium, high and critical. Any rate above 0 is at least low.
+/// The lowest failure rates that count as medium, high and critical. Any rate above 0 is at least low.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(try_from = "Written")]
 pub struct SeverityLimits {
@@ -40,15 +40,15 @@ pub struct SeverityLimitsError {
     critical: f64,
 }
 
-/// Limits as people write them: what they leave out is the default.
+/// Limits as written in a configuration. Omitted fields have their defaults.
 #[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 struct Written {
-    /// The rate from which on failures are of medium severity.
+    /// The lowest failure rate of medium severity.
     medium: f64,
-    /// The rate from which on it is high.
+    /// The lowest failure rate of high severity.
     high: f64,
-    /// The rate from which on it is critical.
+    /// The lowest failure rate of critical severity.
     critical: f64,
 }
 
@@ -56,7 +56,7 @@ impl SeverityLimits {
     /// Limits as rates, from 0 to 1.
     ///
     /// # Errors
-    /// Where they are not above 0, not up to 1, or not each above the one before.
+    /// Fails unless the limits are strictly increasing, above 0 and at most 1.
     pub fn new(medium: f64, high: f64, critical: f64) -> Result<Self, SeverityLimitsError> {
         if 0.0 < medium && medium < high && high < critical && critical <= 1.0 {
             Ok(Self { medium, high, critical })
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_belong_to_what_they_begin() {
+    fn limits_are_inclusive_lower_bounds() {
         let of = |failures, runs| SeverityLimits::default().of(Tally { runs, failures });
         assert_eq!(of(0, 0), Severity::None);
         assert_eq!(of(0, 1000), Severity::None);

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use statrs::function::beta::beta_reg;
 use statrs::function::erf::erfc_inv;
 
-/// Most runs that intervals and comparisons compute with. A larger tally is scaled down to this many runs with the same
-/// rate, which makes the answer less sure than it could be, never surer.
+/// Maximum number of runs used in intervals and comparisons. A larger tally is scaled down to this size at the same
+/// rate, which can only make the result more conservative.
 pub const RUNS_MAX: u64 = 10_000_000;
 
 /// Steps of the binary search for a rate, which is then known to 18 decimals.
@@ -13,23 +13,23 @@ const HALVINGS: u32 = 60;
 
 /// Failures out of runs.
 ///
-/// More failures than runs count as every run failed.
+/// If there are more failures than runs, every run counts as failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Tally {
-    /// Runs that count, failed ones among them.
+    /// Number of runs, including failed ones.
     pub runs: u64,
     /// Runs that failed.
     pub failures: u64,
 }
 
-/// The rates that are not ruled out, from 0 to 1.
+/// A confidence interval for a rate, within 0 to 1.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Interval {
-    /// The lowest.
+    /// The lower bound.
     pub low: f64,
-    /// The highest.
+    /// The upper bound.
     pub high: f64,
 }
 
@@ -45,17 +45,16 @@ impl Tally {
         self.failures = self.failures.saturating_add(u64::from(failed));
     }
 
-    /// The share of runs that failed, from 0 to 1; `None` where there is no run.
+    /// The fraction of runs that failed, from 0 to 1, or `None` if there are no runs.
     #[must_use]
     pub fn rate(self) -> Option<f64> {
         (self.runs > 0).then(|| self.failures.min(self.runs) as f64 / self.runs as f64)
     }
 
-    /// Wilson's score interval: it holds the true rate as often as `confidence` says on average over all rates, and is
-    /// narrower than [`exact`](Self::exact). It is the one to show beside a rate.
+    /// The Wilson score interval. Its coverage matches `confidence` on average over all rates, and it is narrower than
+    /// [`exact`](Self::exact). Use it for display next to a rate.
     ///
-    /// `confidence` lies between 0 and 1, like 0.95. Without a run, or with an invalid confidence, no rate is ruled
-    /// out.
+    /// `confidence` is between 0 and 1, such as 0.95. With no runs or an invalid confidence, returns 0 to 1.
     #[must_use]
     pub fn wilson(self, confidence: f64) -> Interval {
         let Some((tally, error)) = self.with_error(confidence) else { return Interval::WHOLE };
@@ -72,11 +71,10 @@ impl Tally {
         }
     }
 
-    /// The exact interval of Clopper and Pearson: it holds the true rate at least as often as `confidence` says,
-    /// whatever that rate is. It is the one to use where the confidence has to be guaranteed.
+    /// The exact Clopper-Pearson interval. Its coverage is at least `confidence` for every true rate. Use it when the
+    /// confidence must be guaranteed.
     ///
-    /// `confidence` lies between 0 and 1, like 0.95. Without a run, or with an invalid confidence, no rate is ruled
-    /// out.
+    /// `confidence` is between 0 and 1, such as 0.95. With no runs or an invalid confidence, returns 0 to 1.
     #[must_use]
     pub fn exact(self, confidence: f64) -> Interval {
         let Some((tally, error)) = self.with_error(confidence) else { return Interval::WHOLE };
@@ -103,15 +101,14 @@ impl Tally {
         Self { runs: RUNS_MAX, failures: scaled as u64 }
     }
 
-    /// The bounded tally, and how often the interval may be wrong; `None` without a run or with an invalid confidence.
+    /// The bounded tally and the error probability, or `None` if there are no runs or the confidence is invalid.
     fn with_error(self, confidence: f64) -> Option<(Self, f64)> {
         let error = 1.0 - confidence;
         (self.runs > 0 && error > 0.0 && error < 1.0).then(|| (self.bounded(), error))
     }
 }
 
-/// The value below which a beta distribution has `share` of its mass. The library has this function too, but looks for
-/// the value in a loop without a bound.
+/// The quantile of a beta distribution at `share`. The library's version searches in an unbounded loop.
 fn beta_quantile(a: f64, b: f64, share: f64) -> f64 {
     let (mut low, mut high) = (0.0, 1.0);
     for _ in 0..HALVINGS {
@@ -195,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn intervals_hold_the_true_rate_as_often_as_they_say() {
+    fn intervals_have_their_nominal_coverage() {
         for runs in [5, 15, 40, 100] {
             let of = |interval: fn(Tally, f64) -> Interval| -> Vec<f64> {
                 let intervals: Vec<_> = (0..=runs).map(|failures| interval(Tally { runs, failures }, 0.95)).collect();
@@ -206,7 +203,8 @@ mod tests {
             let wilson = of(Tally::wilson);
             let mean = wilson.iter().sum::<f64>() / wilson.len() as f64;
             assert!((0.945..0.965).contains(&mean), "Wilson, {runs} runs: {mean} on average");
-            // For some rates near 0 and 1 it is known to hold less: Brown, Cai and DasGupta, Statistical Science 16 (2001).
+            // Its coverage is known to be lower for some rates near 0 and 1: Brown, Cai and DasGupta, Statistical
+            // Science 16 (2001).
             let least = wilson.into_iter().fold(1.0, f64::min);
             assert!(least >= 0.83, "Wilson, {runs} runs: {least}");
         }

@@ -1,9 +1,9 @@
-//! No number makes a function panic or answer nonsense.
+//! Property tests: no input causes a panic or a nonsensical result.
 
 use proptest::prelude::*;
 use stats::{Decision, FURTHER_RUNS_MAX, Hypotheses, Sequential, SeverityLimits, Tally, Threshold, changes, compare};
 
-/// Tallies of any size, impossible ones among them.
+/// Tallies of any size, including impossible ones.
 fn tally() -> impl Strategy<Value = Tally> {
     let count = || prop_oneof![0..40_u64, 0..100_000_u64, any::<u64>()];
     (count(), count()).prop_map(|(runs, failures)| Tally { runs, failures })

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use stats::{Decision, Hypotheses, Sequential, Tally};
 
 const CAMPAIGNS: u32 = 10_000;
-/// Most runs that a campaign takes on average, whatever the true rate: `harness detect` makes 100 at most.
+/// Upper bound on the mean number of runs per campaign, for any true rate. `harness detect` makes at most 100.
 const RUNS_ON_AVERAGE_MAX: f64 = 40.0;
 
 /// The seed is fixed because the true error rate at 20 % is 4.7 %, close to the 5 % promised: with random seeds, ten
@@ -29,10 +29,10 @@ fn campaigns(hypotheses: Hypotheses, true_rate: f64) -> Ends {
 }
 
 /// The share of campaigns whose end meets a condition.
-fn share(ends: &Ends, such: impl Fn(Decision, Tally) -> bool) -> f64 {
+fn share(ends: &Ends, predicate: impl Fn(Decision, Tally) -> bool) -> f64 {
     let counts = ends
         .iter()
-        .filter(|((decision, runs, failures), _)| such(*decision, Tally { runs: *runs, failures: *failures }));
+        .filter(|((decision, runs, failures), _)| predicate(*decision, Tally { runs: *runs, failures: *failures }));
     f64::from(counts.map(|(_, count)| count).sum::<u32>()) / f64::from(CAMPAIGNS)
 }
 
