@@ -1,4 +1,4 @@
-//! Runs the attempts of a campaign side by side until there are enough results.
+//! Runs the attempts of a campaign in parallel until there are enough results.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,24 +13,23 @@ use super::launch::{Attempted, Launcher};
 /// The limits of a campaign.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Attempts side by side; the host's ledger may admit fewer of them at a time.
+    /// Maximum number of parallel attempts. The host's ledger may admit fewer.
     pub parallel: usize,
-    /// How often attempts are run again.
+    /// Limits on reruns.
     pub reruns: Reruns,
 }
 
-/// How often attempts are run again after their environment has failed.
+/// Limits on rerunning attempts after an environment failure.
 #[derive(Debug, Clone, Copy)]
 pub struct Reruns {
-    /// For one attempt.
+    /// Maximum reruns of a single attempt.
     pub each_max: u32,
-    /// For all attempts together. More failures than that are an outage.
+    /// Maximum reruns of all attempts together. More failures than that indicate an outage.
     pub all_max: u32,
 }
 
 impl Reruns {
-    /// Whether an attempt may be run again that was run again `each` times before, where all attempts
-    /// together were run again `all` times.
+    /// Whether an attempt may be rerun, given `each` earlier reruns of it and `all` reruns in the whole campaign.
     #[must_use]
     pub const fn allow(self, each: u32, all: u32) -> bool {
         each < self.each_max && all < self.all_max
@@ -42,18 +41,18 @@ impl Reruns {
 pub struct TryEnded<'a> {
     /// The attempt.
     pub unit: &'a PlannedAttempt,
-    /// How the try went.
+    /// The outcome of the try.
     pub ended: &'a Try,
-    /// All attempts with a result until now, this one included.
+    /// All attempts with a result so far, including this one.
     pub results: &'a [AttemptResult],
-    /// Whether the attempt is run again.
+    /// Whether the attempt will be rerun.
     pub again: bool,
 }
 
 /// The results of all attempts.
 #[derive(Debug)]
 pub struct AttemptsMade {
-    /// The attempts that were tried, in the order of their numbers.
+    /// The attempts that were tried, sorted by number.
     pub results: Vec<AttemptResult>,
     /// Why the campaign ended before there were enough results, if it did.
     pub cut: Option<EarlyEnd>,
@@ -64,19 +63,19 @@ pub struct AttemptsMade {
 pub enum EarlyEnd {
     /// The test cannot be run. The text is the harness's error message.
     Refused(String),
-    /// An attempt tested something else than the first one. The text says what.
+    /// An attempt tested something different from the first one. The text describes the difference.
     Changed(String),
-    /// The environment fails again and again.
+    /// The environment keeps failing.
     Outage,
-    /// A signal asked the campaign to end.
+    /// A signal interrupted the campaign.
     Interrupted(String),
 }
 
-/// What the attempts have told so far.
+/// The results of the campaign so far.
 #[derive(Default)]
 struct Progress {
     tries: BTreeMap<PlannedAttempt, Vec<Try>>,
-    /// What the first try of each test was made of, and the number of its attempt.
+    /// For each test, the number of the first attempt that reported what it tested, and what that was.
     tested: BTreeMap<String, (u32, Tested)>,
     cut: Option<EarlyEnd>,
     /// Whether no more attempts are wanted.
@@ -91,27 +90,27 @@ impl Progress {
         }
     }
 
-    /// Takes what was left by an attempt. Returns its try if that counts.
-    fn take(&mut self, unit: &PlannedAttempt, attempted: Attempted) -> Option<Try> {
+    /// Processes the outcome of an attempt. Returns its try if the try counts.
+    fn accept_try(&mut self, unit: &PlannedAttempt, attempted: Attempted) -> Option<Try> {
         let (one, tested) = match attempted {
             Attempted::Ended(one, tested) => (one, tested),
-            Attempted::Refused(words) => {
-                self.end_early(EarlyEnd::Refused(words));
+            Attempted::Refused(message) => {
+                self.end_early(EarlyEnd::Refused(message));
                 return None;
             }
         };
-        if let Some(what) = tested.and_then(|tested| self.changed(unit, tested)) {
+        if let Some(what) = tested.and_then(|tested| self.describe_change(unit, tested)) {
             self.end_early(EarlyEnd::Changed(what));
             return None;
         }
-        // Attempts that were ended because there was enough do not count.
+        // Attempts that were stopped because there were enough results do not count.
         let is_dropped = self.done && self.cut.is_none() && matches!(one.end, End::Interrupted | End::SetAside);
         (!is_dropped).then_some(one)
     }
 
-    /// What an attempt tested that the first one did not. Each attempt reads its scenario and its k3s anew, and somebody may have
-    /// changed them: a rate over two builds is that of neither.
-    fn changed(&mut self, unit: &PlannedAttempt, tested: Tested) -> Option<String> {
+    /// Describes how an attempt's inputs differ from those of the first attempt. Each attempt rereads its scenario and
+    /// k3s binary, which may have changed in between. A rate that mixes two builds describes neither.
+    fn describe_change(&mut self, unit: &PlannedAttempt, tested: Tested) -> Option<String> {
         let (first, before) = self.tested.entry(unit.test.clone()).or_insert_with(|| (unit.number, tested.clone()));
         let what = match (before.digest == tested.digest, before.k3s_sha256 == tested.k3s_sha256) {
             (true, true) => return None,
@@ -127,23 +126,23 @@ impl Progress {
     }
 }
 
-/// Runs `units` in their order until all have ended, `enough` returns true, or `interrupted` completes. Attempts that still run
-/// then are ended. They are dropped if there was enough, and else count as interrupted.
+/// Runs `units` in order until all have finished, `enough` returns true, or `interrupted` completes. Attempts that are
+/// still running are then stopped. They are dropped if there were enough results, and otherwise count as interrupted.
 pub async fn drive(
     launcher: &Launcher,
     units: Vec<PlannedAttempt>,
     policy: Limits,
     mut enough: impl FnMut(&[AttemptResult]) -> bool,
-    mut tell: impl FnMut(TryEnded<'_>),
+    mut on_try_ended: impl FnMut(TryEnded<'_>),
     interrupted: impl Future<Output = String>,
 ) -> AttemptsMade {
     let (stop, stopping) = watch::channel(false);
     let mut waiting: VecDeque<(PlannedAttempt, u32)> = units.into_iter().map(|unit| (unit, 0)).collect();
-    let (mut so_far, mut reruns) = (Progress::default(), 0);
+    let (mut progress, mut reruns) = (Progress::default(), 0);
     let mut running = JoinSet::new();
     tokio::pin!(interrupted);
     loop {
-        while !so_far.done && running.len() < policy.parallel.max(1) {
+        while !progress.done && running.len() < policy.parallel.max(1) {
             let Some((unit, rerun)) = waiting.pop_front() else { break };
             let (launcher, stopping) = (launcher.clone(), stopping.clone());
             running.spawn(async move {
@@ -152,47 +151,47 @@ pub async fn drive(
             });
         }
         let ended = tokio::select! {
-            signal = &mut interrupted, if !so_far.done => {
-                so_far.end_early(EarlyEnd::Interrupted(signal));
+            signal = &mut interrupted, if !progress.done => {
+                progress.end_early(EarlyEnd::Interrupted(signal));
                 let _ = stop.send(true);
                 continue;
             }
             ended = running.join_next() => ended,
         };
-        // Nothing runs, and nothing is to be run.
+        // No attempt is running or waiting to run.
         let Some(ended) = ended else { break };
-        // An attempt's task only waits: it neither panics nor is it cancelled.
+        // An attempt's task only waits, so it never panics and is never cancelled.
         let Ok((unit, rerun, attempted)) = ended else { continue };
-        if let Some(one) = so_far.take(&unit, attempted) {
-            let again = one.end == End::SetAside && !so_far.done && policy.reruns.allow(rerun, reruns);
-            so_far.tries.entry(unit.clone()).or_default().push(one.clone());
-            let results = so_far.results();
-            tell(TryEnded { unit: &unit, ended: &one, results: &results, again });
+        if let Some(one) = progress.accept_try(&unit, attempted) {
+            let again = one.end == End::SetAside && !progress.done && policy.reruns.allow(rerun, reruns);
+            progress.tries.entry(unit.clone()).or_default().push(one.clone());
+            let results = progress.results();
+            on_try_ended(TryEnded { unit: &unit, ended: &one, results: &results, again });
             if again {
                 reruns += 1;
-                // Run before the attempts that have not begun, since results count in the attempts' order.
+                // Results count in attempt order, so the rerun goes before attempts that have not started.
                 waiting.push_front((unit, rerun + 1));
             }
             if is_outage(&results) {
-                so_far.end_early(EarlyEnd::Outage);
+                progress.end_early(EarlyEnd::Outage);
             }
-            so_far.done |= enough(&results);
+            progress.done |= enough(&results);
         }
-        if so_far.done {
+        if progress.done {
             let _ = stop.send(true);
         }
     }
-    AttemptsMade { results: so_far.results(), cut: so_far.cut }
+    AttemptsMade { results: progress.results(), cut: progress.cut }
 }
 
-/// Whether the environment fails so often that the campaign is given up.
+/// Whether the environment fails so often that the campaign is aborted.
 fn is_outage(results: &[AttemptResult]) -> bool {
     let tries: Vec<&Try> = results.iter().flat_map(|result| &result.tries).collect();
     let count = |ends: &[End]| tries.iter().filter(|one| ends.contains(&one.end)).count() as u64;
     campaign::is_outage(count(&[End::SetAside]), count(&[End::Passed, End::Failed]))
 }
 
-/// About how long the rest will take, judged by the attempts so far; `None` before one has ended.
+/// Estimates the remaining time from the tries so far. Returns `None` until one has finished.
 #[must_use]
 pub fn time_left(results: &[AttemptResult], left: usize, parallel: usize) -> Option<Duration> {
     let mut times: Vec<u64> = results.iter().flat_map(|result| &result.tries).map(|one| one.elapsed_ms).collect();
@@ -219,31 +218,31 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_of_something_else_ends_the_campaign_and_enters_no_rate() {
+    fn changed_inputs_end_the_campaign_and_do_not_count() {
         for (digest, k3s, what) in [
             ("d1", "k2", "another k3s binary"),
             ("d2", "k1", "another version of the scenario, or of a file that it uses"),
         ] {
-            let mut so_far = Progress::default();
-            assert!(so_far.take(&unit(2), ended(End::Passed, "d1", "k1")).is_some());
-            assert!(so_far.take(&unit(1), ended(End::Failed, "d1", "k1")).is_some());
-            assert_eq!(so_far.take(&unit(3), ended(End::Failed, digest, k3s)), None);
-            assert_eq!(so_far.cut, Some(EarlyEnd::Changed(format!("attempt 3 of mine had {what} than attempt 2"))));
-            // Attempts that had begun before the change still count.
-            assert!(so_far.take(&unit(4), ended(End::Passed, "d1", "k1")).is_some());
+            let mut progress = Progress::default();
+            assert!(progress.accept_try(&unit(2), ended(End::Passed, "d1", "k1")).is_some());
+            assert!(progress.accept_try(&unit(1), ended(End::Failed, "d1", "k1")).is_some());
+            assert_eq!(progress.accept_try(&unit(3), ended(End::Failed, digest, k3s)), None);
+            assert_eq!(progress.cut, Some(EarlyEnd::Changed(format!("attempt 3 of mine had {what} than attempt 2"))));
+            // Attempts that started before the change still count.
+            assert!(progress.accept_try(&unit(4), ended(End::Passed, "d1", "k1")).is_some());
             let other = PlannedAttempt { test: "other".to_owned(), ..unit(1) };
-            assert!(so_far.take(&other, ended(End::Passed, digest, k3s)).is_some(), "another test");
+            assert!(progress.accept_try(&other, ended(End::Passed, digest, k3s)).is_some(), "another test");
         }
     }
 
     #[test]
-    fn a_refusal_ends_only_what_goes_on() {
+    fn a_refusal_is_ignored_once_the_campaign_is_done() {
         let refused = || Attempted::Refused("mine.yaml:3:1: no such field".to_owned());
-        let mut so_far = Progress::default();
-        assert_eq!(so_far.take(&unit(1), refused()), None);
-        assert!(so_far.done && matches!(so_far.cut, Some(EarlyEnd::Refused(_))));
-        // There was enough before it came.
-        let mut so_far = Progress { done: true, ..Progress::default() };
-        assert_eq!((so_far.take(&unit(9), refused()), so_far.cut), (None, None));
+        let mut progress = Progress::default();
+        assert_eq!(progress.accept_try(&unit(1), refused()), None);
+        assert!(progress.done && matches!(progress.cut, Some(EarlyEnd::Refused(_))));
+        // There were enough results before the refusal arrived.
+        let mut progress = Progress { done: true, ..Progress::default() };
+        assert_eq!((progress.accept_try(&unit(9), refused()), progress.cut), (None, None));
     }
 }

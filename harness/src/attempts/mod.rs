@@ -1,8 +1,8 @@
-//! Makes the attempts of a campaign (`harness detect`). Each is a run in a process of its own. They run side by side, are set aside
-//! where their environment has failed, and are ended when there are enough results.
+//! Runs the attempts of a campaign (`harness detect`). Attempts run in parallel, are set aside if their environment
+//! fails, and are stopped once there are enough results.
 //!
-//! So a run that crashes or is killed does not affect the others. The result of an attempt is read from the records that it leaves,
-//! as the history and `harness merge` do.
+//! Each attempt is a separate process, so one that crashes or is killed does not affect the others. Its result is read
+//! from its records, which the history and `harness merge` also use.
 
 mod drive;
 mod launch;
