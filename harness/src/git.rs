@@ -1,4 +1,4 @@
-//! Runs the `git` program: to read the state of a work tree, and to fetch a repository and make work trees of it.
+//! Runs the `git` program to read the state of a work tree, to fetch a repository, and to create work trees from it.
 //!
 //! git runs without prompts, without locks that could disturb another git, and without hooks.
 
@@ -20,22 +20,23 @@ use crate::secrets;
 
 /// Limit on the output of git; more is an error.
 pub(crate) const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
-/// How long a repository may take to be fetched.
-const FETCH_MAX: Duration = Duration::from_secs(600);
-/// How long a work tree may take to be made or removed.
-const WORK_TREE_MAX: Duration = Duration::from_secs(120);
+/// Timeout for fetching a repository.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
+/// Timeout for creating a work tree, and for other short git commands.
+const WORK_TREE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The token of a private repository.
+/// The variable that holds the token for a private repository.
 const TOKEN_ENV: &str = "HARNESS_GIT_TOKEN";
 /// How many redirects of a repository are followed.
-const MOVES_MAX: usize = 3;
-/// Limit on what is read of git's trace of its exchange with a server.
+const REDIRECTS_MAX: usize = 3;
+/// Maximum number of bytes read from git's HTTP trace.
 const TRACE_BYTES_MAX: u64 = 256 * 1024;
 
 /// Runs git in a folder.
 ///
 /// # Errors
-/// The last line of git's standard error where git fails; else why it was not started, took too long or printed too much.
+/// Returns the last line of git's standard error if git fails. Also fails if git cannot be started, times out or prints
+/// too much.
 pub(crate) async fn git(
     supervisor: &Supervisor,
     folder: &Utf8Path,
@@ -43,8 +44,8 @@ pub(crate) async fn git(
     env: &[(&str, &str)],
     limit: Duration,
 ) -> Result<String, String> {
-    // git sets these for hooks and aliases. If one of them has started the harness, they name its repository and not the one in
-    // `folder`: git-rev-parse(1), --local-env-vars.
+    // git sets these for hooks and aliases. If one of those started the harness, they point to its repository rather
+    // than the one in `folder`. See `--local-env-vars` in git-rev-parse(1).
     let foreign = [
         "GIT_DIR",
         "GIT_WORK_TREE",
@@ -90,13 +91,13 @@ impl std::str::FromStr for RepoUrl {
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("ssh://"));
         let (place, is_scp) = match (rest, text.split_once(':')) {
             (Some(rest), _) => (rest, false),
-            // scp's form: git takes what is before the colon as a host.
+            // scp syntax: git treats the part before the colon as the host.
             (None, Some((host, path))) if !path.starts_with('/') && !path.starts_with(':') && host.contains('@') => {
                 (host, true)
             }
             _ => return Err("expected https://HOST/PATH, ssh://HOST/PATH or USER@HOST:PATH"),
         };
-        // A name that begins with a dash would be an option of ssh.
+        // ssh would parse a name that starts with a dash as an option.
         let host = place.split('/').next().unwrap_or_default();
         let (user, host) = host.rsplit_once('@').map_or((None, host), |(user, host)| (Some(user), host));
         if !plain || host.is_empty() || host.starts_with('-') || text.starts_with('-') {
@@ -124,7 +125,7 @@ impl std::str::FromStr for RefName {
     }
 }
 
-/// One commit of a repository, of which every attempt has a work tree of its own.
+/// One commit of a repository, from which each attempt gets its own work tree.
 #[derive(Debug, Clone)]
 pub struct Checkout {
     supervisor: Supervisor,
@@ -135,10 +136,11 @@ pub struct Checkout {
 }
 
 impl Checkout {
-    /// Fetches one commit into a new repository in `folder`. The socket through which git asks for the token is made in `sockets`.
+    /// Fetches one commit into a new repository in `folder`. The socket through which git asks for the token is created
+    /// in `sockets`.
     ///
     /// # Errors
-    /// The last line of git's error output, or why the harness could not offer it the token.
+    /// Fails with the last line of git's error output, or if the token could not be offered to git.
     pub async fn fetch(
         supervisor: &Supervisor,
         (folder, sockets): (&Utf8Path, &Utf8Path),
@@ -158,7 +160,7 @@ impl Checkout {
             env.extend([("GIT_ASKPASS", this_program.as_str()), (askpass::SOCKET_ENV, askpass.socket().as_str())]);
         }
         let what = (url.0.as_str(), reference.0.as_str());
-        Self::fetch_from(supervisor, folder, what, &env).await.map_err(|why| not_fetched(what, why))
+        Self::fetch_from(supervisor, folder, what, &env).await.map_err(|why| fetch_error(what, why))
     }
 
     async fn fetch_from(
@@ -169,45 +171,45 @@ impl Checkout {
     ) -> Result<Self, String> {
         let repository = folder.join("repository");
         let run = |at: Utf8PathBuf, args: Vec<&'static str>| async move {
-            git(supervisor, &at, &args, &[], WORK_TREE_MAX).await
+            git(supervisor, &at, &args, &[], WORK_TREE_TIMEOUT).await
         };
-        // No template: it could bring hooks.
+        // No template, since it could contain hooks.
         run(folder.to_owned(), vec!["init", "--quiet", "--bare", "--template=", "repository"]).await?;
-        // git asks the user's credential helpers for a password first, and has them store one that worked. They
-        // must not get the harness's token.
+        // git asks the user's credential helpers first, and stores working passwords in them. They must not get the
+        // harness's token.
         let has_token = env.iter().any(|(name, _)| *name == askpass::SOCKET_ENV);
         let stored: &[&str] = if has_token { &["-c", "credential.helper="] } else { &[] };
         let mut url = url.to_owned();
-        let mut moves = 0;
+        let mut redirects = 0;
         loop {
             let what = ["--no-tags", "--depth=1", "--no-recurse-submodules", "--", url.as_str(), reference];
             let fetch = [stored, &NO_REDIRECTS, &["fetch", "--quiet"], &what].concat();
-            let Err(why) = git(supervisor, &repository, &fetch, env, FETCH_MAX).await else { break };
-            match moved(supervisor, folder, &url, env).await {
-                Some(there) if moves < MOVES_MAX && is_same_host(&url, &there) => url = there,
+            let Err(why) = git(supervisor, &repository, &fetch, env, FETCH_TIMEOUT).await else { break };
+            match find_redirect(supervisor, folder, &url, env).await {
+                Some(there) if redirects < REDIRECTS_MAX && is_same_host(&url, &there) => url = there,
                 Some(there) => {
                     return Err(format!("{why}: it redirects to {there}, which is not followed; name that URL"));
                 }
                 None => return Err(why),
             }
-            moves += 1;
+            redirects += 1;
         }
         let commit = run(repository.clone(), vec!["rev-parse", "--verify", "FETCH_HEAD^{commit}"]).await?;
         Ok(Self { supervisor: supervisor.clone(), repository, commit: commit.trim().to_owned() })
     }
 
-    /// Makes a new work tree beside the repository.
+    /// Creates a new work tree next to the repository.
     pub(crate) async fn work_tree(&self, name: &str) -> Result<Utf8PathBuf, String> {
         let path = self.repository.with_file_name(format!("work-{name}"));
         let add = ["worktree", "add", "--quiet", "--force", "--detach", path.as_str(), self.commit.as_str()];
-        git(&self.supervisor, &self.repository, &add, &[], WORK_TREE_MAX).await?;
+        git(&self.supervisor, &self.repository, &add, &[], WORK_TREE_TIMEOUT).await?;
         Ok(path)
     }
 }
 
-/// The error for a commit that cannot be fetched. `why` is what git says.
-fn not_fetched((url, reference): (&str, &str), why: String) -> CommandError {
-    // A server says this only to those who may read the repository.
+/// The error for a commit that cannot be fetched. `why` is git's message.
+fn fetch_error((url, reference): (&str, &str), why: String) -> CommandError {
+    // A server only reports this to clients that may read the repository.
     let is_unknown = ["couldn't find remote ref", "not our ref"].iter().any(|words| why.contains(words));
     let (blame, hint) = if is_unknown {
         (Blame::Configuration, "--ref takes a branch, a tag, or all 40 digits of a commit")
@@ -217,18 +219,18 @@ fn not_fetched((url, reference): (&str, &str), why: String) -> CommandError {
     CommandError { blame, chain: vec![format!("fetching {reference} of {url}"), why], hint: Some(hint.to_owned()) }
 }
 
-/// Turns off redirects: git would follow one to any host, and take what it finds there for the repository that was asked for.
+/// Turns off redirects: git would follow one to any host, and treat what it finds there as the requested repository.
 const NO_REDIRECTS: [&str; 2] = ["-c", "http.followRedirects=false"];
 
-/// The URL that a server redirects to, for a repository that was renamed or named without its `.git`. The request carries no token,
-/// since git writes the whole exchange into a trace file.
-async fn moved(supervisor: &Supervisor, folder: &Utf8Path, url: &str, env: &[(&str, &str)]) -> Option<String> {
+/// Returns the URL that a server redirects to, as it does for a repository that was renamed or named without `.git`.
+/// The request carries no token, since git writes the whole exchange to a trace file.
+async fn find_redirect(supervisor: &Supervisor, folder: &Utf8Path, url: &str, env: &[(&str, &str)]) -> Option<String> {
     let trace = folder.join("exchange");
     let anonymous = [("GIT_ASKPASS", ""), ("GIT_TRACE_CURL", trace.as_str()), ("GIT_TRACE_CURL_NO_DATA", "1")];
     let env: Vec<_> = env.iter().copied().filter(|(name, _)| *name != askpass::SOCKET_ENV).chain(anonymous).collect();
     let ask = [&["-c", "credential.helper="][..], &NO_REDIRECTS, &["ls-remote", "--quiet", "--", url, "HEAD"]].concat();
     // This request fails as the fetch did. Only the redirect in its trace matters.
-    let _ = git(supervisor, folder, &ask, &env, WORK_TREE_MAX).await;
+    let _ = git(supervisor, folder, &ask, &env, WORK_TREE_TIMEOUT).await;
     let read = move || {
         let mut exchange = String::new();
         let read =
@@ -239,7 +241,7 @@ async fn moved(supervisor: &Supervisor, folder: &Utf8Path, url: &str, env: &[(&s
     location(&blocking(read).await.ok()?, url)
 }
 
-/// The repository that the last redirect of an exchange leads to.
+/// Extracts the repository URL from the last redirect in a trace.
 fn location(exchange: &str, url: &str) -> Option<String> {
     let headers = exchange.lines().filter_map(|line| line.split_once("<= Recv header: ")?.1.split_once(':'));
     let (_, to) = headers.rev().find(|(name, _)| name.eq_ignore_ascii_case("location"))?;
@@ -258,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_https_and_ssh_without_a_secret_are_fetched_from() {
+    fn only_https_and_ssh_urls_without_secrets_are_accepted() {
         for good in ["https://github.com/a/b", "ssh://git@host/a", "git@github.com:a/b.git", "https://host:8443/a"] {
             assert!(good.parse::<RepoUrl>().is_ok(), "{good}");
         }
@@ -298,7 +300,7 @@ mod tests {
         std::fs::write(at.join("a"), "1").unwrap();
         let theirs = async |args: &[&str]| {
             let named = [&["-c", "user.name=a", "-c", "user.email=a@b"], args].concat();
-            git(&supervisor, &at, &named, &[], WORK_TREE_MAX).await.unwrap()
+            git(&supervisor, &at, &named, &[], WORK_TREE_TIMEOUT).await.unwrap()
         };
         theirs(&["init", "--quiet", "--initial-branch=trunk"]).await;
         theirs(&["add", "."]).await;
@@ -317,7 +319,7 @@ mod tests {
         ] {
             let what = (from.as_str(), reference);
             let why = Checkout::fetch_from(&supervisor, &trees[0], what, &[]).await.unwrap_err();
-            assert_eq!(not_fetched(what, why.clone()).blame, blame, "{why}");
+            assert_eq!(fetch_error(what, why.clone()).blame, blame, "{why}");
         }
     }
 }

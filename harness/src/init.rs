@@ -1,5 +1,5 @@
-//! What `harness init` writes into a repository: a scenario, `harness.yaml`, and the jobs that run both in CI. The files for CI are
-//! those of `ci/`, with another scenario in them. This module only composes texts; it writes no file.
+//! The files that `harness init` writes into a repository: a scenario, `harness.yaml`, and the CI jobs that use them.
+//! The CI files are those in `ci/` with the scenario name replaced. This module only builds the texts; it does no I/O.
 
 mod github_enterprise;
 
@@ -11,7 +11,7 @@ pub const SCENARIO: &str = "cluster";
 /// The scenario that the files of `ci/` name.
 const SCENARIO_OF_CI: &str = "bonding-vlans";
 
-/// Where a repository may have the k3s it builds, the likeliest first.
+/// Paths at which a repository may build its k3s, most likely first.
 pub const K3S_PLACES: [&str; 4] = ["dist/artifacts/k3s", "bin/k3s", "build/k3s", "k3s"];
 
 /// A CI service.
@@ -20,7 +20,7 @@ pub enum Service {
     /// GitHub Actions.
     GitHub,
     /// GitHub Actions on a GitHub Enterprise Server.
-    OwnGitHub {
+    GitHubEnterprise {
         /// The server's name.
         host: String,
     },
@@ -59,7 +59,7 @@ pub fn services(has: impl Fn(&str) -> bool, remotes: &str) -> Vec<Service> {
 /// Parts of host names that belong to services other than GitHub.
 const OTHER_SERVICES: [&str; 6] = ["gitlab", "bitbucket", "codeberg", "forgejo", "gitea", "sr.ht"];
 
-/// Which GitHub a repository with these remotes is on: the first host that can be a GitHub decides.
+/// Determines which GitHub hosts a repository. The first remote whose host could be a GitHub decides.
 #[must_use]
 pub fn github_of(remotes: &str) -> Service {
     // A host without a dot, or one like `github.com-work`, is an alias from ssh's configuration for github.com.
@@ -69,11 +69,11 @@ pub fn github_of(remotes: &str) -> Service {
             || host.starts_with("github.com-")
             || [".github.com", ".ghe.com"].iter().any(|end| host.ends_with(end))
     };
-    // The host's name is written into a workflow, so it may have no other characters.
+    // The host name is written into a workflow, so only these characters are allowed.
     let is_name = |host: &str| host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
     let is_elsewhere = |host: &str| OTHER_SERVICES.iter().any(|name| host.contains(name));
     match hosts(remotes).find(|host| is_name(host) && !is_elsewhere(host)) {
-        Some(host) if !is_cloud(host) => Service::OwnGitHub { host: host.to_owned() },
+        Some(host) if !is_cloud(host) => Service::GitHubEnterprise { host: host.to_owned() },
         _ => Service::GitHub,
     }
 }
@@ -90,7 +90,7 @@ fn host(address: &str) -> Option<&str> {
     (!rest.starts_with(['/', '.'])).then(|| place.rsplit('@').next().unwrap_or(place))
 }
 
-/// The files for a repository that builds its k3s at `k3s`, if it does.
+/// The files to write. `k3s` is the path at which the repository builds its k3s, if any.
 #[must_use]
 pub fn starters(services: &[Service], k3s: Option<&Utf8Path>) -> Vec<Starter> {
     let mut config = include_str!("init/harness.yaml").to_owned();
@@ -104,15 +104,15 @@ pub fn starters(services: &[Service], k3s: Option<&Utf8Path>) -> Vec<Starter> {
     for service in services {
         all.extend(match service {
             Service::GitHub => github(),
-            Service::OwnGitHub { host } => own_github(host),
+            Service::GitHubEnterprise { host } => own_github(host),
             Service::GitLab => gitlab(),
         });
     }
     all
 }
 
-/// What the files of `ci/` tell people who copy them, and what replaces it in a file that `harness init` has written.
-const IN_PLACE: [(&str, &str); 2] = [
+/// The copying instructions in the files of `ci/`, and their replacements in the files that `harness init` writes.
+const INSTRUCTION_REPLACEMENTS: [(&str, &str); 2] = [
     (
         "Copy this folder's `action.yml` and `step` to .github/actions/harness/ of your\n# repository, and write your package's address",
         "Write the address of your package (`ci/package` in the\n# harness's sources makes it)",
@@ -123,8 +123,8 @@ const IN_PLACE: [(&str, &str); 2] = [
     ),
 ];
 
-fn in_place(text: &str) -> String {
-    IN_PLACE.iter().fold(text.to_owned(), |text, (found, written)| text.replace(found, written))
+fn replace_instructions(text: &str) -> String {
+    INSTRUCTION_REPLACEMENTS.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
 }
 
 fn github() -> Vec<Starter> {
@@ -149,7 +149,7 @@ fn github() -> Vec<Starter> {
         Starter::new(
             ".github/actions/harness/action.yml",
             "the action it uses",
-            in_place(include_str!("../../ci/github/action.yml")),
+            replace_instructions(include_str!("../../ci/github/action.yml")),
         ),
         Starter { program: true, ..Starter::new(".github/actions/harness/step", "the action's steps", step) },
     ]
@@ -168,7 +168,7 @@ fn own_github(host: &str) -> Vec<Starter> {
 }
 
 fn gitlab() -> Vec<Starter> {
-    let jobs = in_place(include_str!("../../ci/gitlab/harness.yml")).replace(SCENARIO_OF_CI, SCENARIO);
+    let jobs = replace_instructions(include_str!("../../ci/gitlab/harness.yml")).replace(SCENARIO_OF_CI, SCENARIO);
     vec![
         Starter::new("ci/harness.yml", "runs it for every merge request", jobs),
         Starter::new(".gitlab-ci.yml", "includes that", "include: {local: ci/harness.yml}\n"),
@@ -180,13 +180,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_is_known_by_its_files_and_by_where_the_repository_comes_from() {
+    fn services_are_detected_by_files_and_remotes() {
         let of = |file: &str, remotes| services(|path| path == file, remotes);
         assert_eq!(of(".github", ""), [Service::GitHub]);
         assert_eq!(of(".github", "https://codeberg.org/me/mine"), [Service::GitHub]);
         assert_eq!(of(".gitlab-ci.yml", "git@github.com:me/mine.git"), [Service::GitHub, Service::GitLab]);
         assert_eq!(of("", "https://me@gitlab.example.org/github/mine"), [Service::GitLab]);
-        let own = |host: &str| Service::OwnGitHub { host: host.to_owned() };
+        let own = |host: &str| Service::GitHubEnterprise { host: host.to_owned() };
         assert_eq!(of("", "ssh://git@github.company.org:22/me/mine"), [own("github.company.org")]);
         assert_eq!(of(".github", "https://git.example.org/me/mine git@github.com:you/mine"), [own("git.example.org")]);
         for cloud in [
@@ -202,24 +202,24 @@ mod tests {
 
     #[test]
     fn ci_runs_the_scenario_that_is_written() {
-        let own = Service::OwnGitHub { host: "github.example.org".to_owned() };
+        let own = Service::GitHubEnterprise { host: "github.example.org".to_owned() };
         for service in [Service::GitHub, own, Service::GitLab] {
             let named = starters(std::slice::from_ref(&service), None);
             let ci = named.iter().skip(2).filter(|starter| starter.text.contains(SCENARIO));
             assert!(ci.count() > 0 && named[2].text.contains(&format!(": {SCENARIO}\n")), "{service:?}");
             let of_another = named.iter().skip(2).find(|starter| starter.text.contains(SCENARIO_OF_CI));
             assert_eq!(of_another.map(|starter| starter.path), None, "{service:?}");
-            // A file that is written to its place must not tell its reader to copy it there.
+            // A file that is already in place must not tell its reader to copy it there.
             let told_to_copy = named.iter().find(|starter| starter.text.contains("Copy this"));
             assert_eq!(told_to_copy.map(|starter| starter.path), None);
         }
     }
 
-    /// Sources: GitHub's documentation of Enterprise Server 3.21 ("find and customize actions", "about using actions in your
-    /// enterprise") and the READMEs of actions/upload-artifact and actions/download-artifact ("GHES Support").
+    /// Sources: GitHub's documentation of Enterprise Server 3.21 ("find and customize actions", "about using actions in
+    /// your enterprise") and the READMEs of actions/upload-artifact and actions/download-artifact ("GHES Support").
     #[test]
-    fn a_github_enterprise_server_gets_nothing_that_it_lacks() {
-        let own = Service::OwnGitHub { host: "github.example.org".to_owned() };
+    fn github_enterprise_files_use_only_supported_features() {
+        let own = Service::GitHubEnterprise { host: "github.example.org".to_owned() };
         let written = starters(&[own], None);
         for starter in written.iter().filter(|starter| starter.path.starts_with(".github")) {
             for lacking in ["$/", "actions/cache", "actions/download-artifact", "runs-on: ubuntu"] {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_commented_out_is_right_too() {
+    fn commented_out_examples_are_valid() {
         for starter in starters(&[], None) {
             let bare = |line: &str| match line.strip_prefix('#') {
                 Some(rest) if !rest.starts_with(' ') || rest.starts_with("  ") => rest.to_owned(),
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_k3s_that_is_built_here_is_what_is_tested() {
+    fn a_locally_built_k3s_is_configured_for_runs() {
         let written = starters(&[], Some("dist/artifacts/k3s".into()));
         let project = config::Project::parse(written[1].text.clone(), "/repo/harness.yaml".into()).unwrap();
         assert_eq!(project.config().run.options(), [("k3s", "file:/repo/dist/artifacts/k3s".to_owned())]);

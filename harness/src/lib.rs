@@ -1,7 +1,7 @@
 //! VM-based integration tests of k3s clusters on QEMU/KVM.
 //!
-//! The flow goes one way: scenario YAML → [`plan`] → [`lab`] → [`formation`] phases → verdict → report.
-//! All that comes before the phases is in crates of its own. See ARCHITECTURE.md for the map and the invariants.
+//! The flow goes one way: scenario YAML → [`plan`] → [`lab`] → [`formation`] phases → verdict → report. Everything
+//! before the phases is in separate crates. See ARCHITECTURE.md for the map and the invariants.
 
 pub mod attempts;
 pub mod cli;

@@ -1,7 +1,8 @@
 //! Finds out where a run comes from: the work tree it is started in, the CI job it is part of, the machine, and
 //! which attempt of a campaign it is.
 //!
-//! These facts are for the records and decide no verdict. What cannot be found out within a few seconds is left out.
+//! These facts are only recorded and never affect a verdict. Anything that cannot be determined within a few seconds is
+//! left out.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -17,15 +18,16 @@ use scenario::{Loaded, NodeFile, Scenario, WarmStart};
 use sha2::{Digest as _, Sha256};
 use text::hex;
 
-/// How long git may take to compare the work tree with its last commit.
-const GIT_MAX: Duration = Duration::from_secs(3);
-/// Limit on the total size of the changed files that are read to tell two states of a work tree apart.
+/// Timeout for git to compare the work tree with its last commit.
+const GIT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum total size of the changed files that are hashed to distinguish states of a work tree.
 const CHANGES_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Limit on the size of one changed file that is read. Of a larger one, only the size counts.
+/// Maximum size of a changed file that is hashed. For a larger file, only the size is used.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Limit on the size of a file of a step that is read in each run. It has room for a k3s; of a larger file, only the size counts.
+/// Maximum size of a step's file that is hashed in each run, enough for a k3s binary. For a larger file, only the size
+/// is used.
 const STEP_FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
-/// Longest value of a variable that is kept.
+/// Maximum length of a variable's value; longer values are truncated.
 const VALUE_CHARS_MAX: usize = 256;
 
 /// Environment variables that `harness detect` sets for each attempt. Users may set the seed themselves.
@@ -36,29 +38,30 @@ pub mod variable {
     pub const ATTEMPT: &str = "HARNESS_ATTEMPT";
     /// The attempt's seed.
     pub const SEED: &str = "HARNESS_SEED";
-    /// How often the attempt was run again.
+    /// How many times the attempt has been rerun.
     pub const RERUN: &str = "HARNESS_RERUN";
     /// The shard.
     pub const SHARD: &str = "HARNESS_SHARD";
-    /// The sources of a campaign's attempts, as JSON. They are looked at once, before the first attempt writes anything.
+    /// The sources of a campaign's attempts, as JSON. They are inspected once, before the first attempt writes
+    /// anything.
     pub const SOURCES: &str = "HARNESS_SOURCES";
 }
 
-/// Looks up an environment variable; `None` where it is unset or empty.
+/// Looks up an environment variable. Returns `None` if it is unset or empty.
 type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 
-/// The value of an environment variable of this process, cut to a sensible length; `None` where it is unset or empty.
+/// Reads an environment variable of this process, truncating long values. Returns `None` if it is unset or empty.
 #[must_use]
 pub fn variables(name: &str) -> Option<String> {
     let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
     Some(value.chars().take(VALUE_CHARS_MAX).collect())
 }
 
-/// What is tested: the scenario with all it is made of, and the k3s.
+/// Identifies what is tested: the scenario with all its inputs, and the k3s.
 #[must_use]
 pub fn tested(loaded: &Loaded, recipe: &images::recipe::Recipe, k3s: &K3sBinary) -> Tested {
     let mut scenario = loaded.scenario.clone();
-    // The paths of these files are not part of what is tested. Their digests stand for their content.
+    // The paths of these files are not part of what is tested. Their content is covered by digests.
     scenario.k3s = K3sSource::Standin;
     scenario.airgap_images = images::AirgapImages::default();
     let mut parts = vec![
@@ -66,21 +69,22 @@ pub fn tested(loaded: &Loaded, recipe: &images::recipe::Recipe, k3s: &K3sBinary)
         serde_json::to_vec(&loaded.profile).unwrap_or_default(),
         serde_json::to_vec(recipe).unwrap_or_default(),
     ];
-    // The serialized scenario only names a file that is read from its folder, so the content is added here.
+    // For a file that is read from the scenario's folder, the serialized scenario only has the name, so add the
+    // content.
     let of_nodes = scenario.nodes.iter().flat_map(|node| &node.files);
     parts.extend(scenario.files.iter().chain(of_nodes).map(|file| file.bytes.clone()));
     let steps = scenario.before_k3s.iter().chain(&scenario.steps).flat_map(Step::with_inner);
-    // A program of this machine may make the files of later steps, in each run anew.
-    parts.extend(steps.take_while(|step| !matches!(step.action, Action::Host(_))).flat_map(used_by));
+    // Stop at the first `host` step: it may regenerate the files of later steps in every run.
+    parts.extend(steps.take_while(|step| !matches!(step.action, Action::Host(_))).flat_map(step_inputs));
     parts.extend(k3s.airgap_images.iter().map(|images| images.sha256.clone().into_bytes()));
     let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
     let k3s_sha256 = k3s.sha256.clone();
     Tested { kind: TestKind::Scenario, digest: digest(&parts), k3s_sha256, ..Tested::default() }
 }
 
-/// The content of the files that a step uses, which the serialized scenario only names: the objects of manifests, and a digest of each
-/// other file.
-fn used_by(step: &Step) -> Vec<Vec<u8>> {
+/// The content of the files that a step uses, which the serialized scenario only names: the objects of manifests, and a
+/// fingerprint of every other file.
+fn step_inputs(step: &Step) -> Vec<Vec<u8>> {
     let files: Vec<&Utf8Path> = match &step.action {
         Action::Files(files) => files.iter().filter_map(|file| file.from.as_deref()).collect(),
         Action::Images(tarballs) => tarballs.iter().map(Utf8PathBuf::as_path).collect(),
@@ -89,19 +93,20 @@ fn used_by(step: &Step) -> Vec<Vec<u8>> {
     };
     let manifests = step.read_manifests().unwrap_or_default();
     let objects = manifests.iter().map(|manifest| manifest.object.to_string().into_bytes());
-    objects.chain(files.into_iter().map(|file| content(file).into_bytes())).collect()
+    objects.chain(files.into_iter().map(|file| fingerprint(file).into_bytes())).collect()
 }
 
-/// What tells two contents of a file apart, on every machine: its digest, or the size of a large one. The step that uses a file which cannot
-/// be read says so.
-fn content(file: &Utf8Path) -> String {
+/// A machine-independent fingerprint of a file: its digest, or its size if it is large. An unreadable file is reported
+/// later, by the step that uses it.
+fn fingerprint(file: &Utf8Path) -> String {
     match std::fs::metadata(file) {
         Ok(meta) if meta.len() > STEP_FILE_BYTES_MAX => format!("{} bytes", meta.len()),
         _ => files::sha256_file(file).unwrap_or_default(),
     }
 }
 
-/// One digest of several texts. The length of each goes into it, so that moving bytes from one text to the next changes it.
+/// Hashes several byte strings together. Each length is included, so that moving bytes from one part to the next
+/// changes the digest.
 #[must_use]
 pub fn digest(parts: &[&[u8]]) -> String {
     let mut sha = Sha256::new();
@@ -112,7 +117,7 @@ pub fn digest(parts: &[&[u8]]) -> String {
     hex(&sha.finalize())
 }
 
-/// Which attempt of a campaign this run is; `None` where no variable says so.
+/// Which attempt of a campaign this run is, or `None` if no variable says so.
 #[must_use]
 pub fn attempt(variables: Variables<'_>) -> Option<Attempt> {
     let number = |name: &str| variables(name)?.parse::<u64>().ok();
@@ -129,12 +134,13 @@ pub fn attempt(variables: Variables<'_>) -> Option<Attempt> {
     })
 }
 
-/// Passes the attempt's number and seed to the guests: in k3s's environment, and in the file [`NodePlan::ATTEMPT_PATH`]. Machines
-/// that are frozen for other attempts have neither: they get the file when they go on, and k3s's environment follows from it.
+/// Passes the attempt's number and seed to the guests, in k3s's environment and in the file [`NodePlan::ATTEMPT_PATH`].
+/// Machines that are frozen for reuse by other attempts have neither: they get the file when they resume, and k3s's
+/// environment is derived from it.
 pub fn tell_guests(scenario: &mut Scenario, attempt: &Attempt, warm: WarmStart) {
     let pairs = [(variable::ATTEMPT, attempt.number.to_string()), (variable::SEED, attempt.seed.to_string())];
     let content: String = pairs.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
-    // A cluster is not frozen where steps come before k3s.
+    // A cluster is not frozen if any steps run before k3s.
     let is_frozen = warm == WarmStart::Booted || warm == WarmStart::Formed && scenario.before_k3s.is_empty();
     if !is_frozen {
         for (name, value) in pairs {
@@ -158,15 +164,15 @@ pub async fn find(supervisor: &Supervisor, folder: &Utf8Path) -> Origin {
     Origin { sources, ci: ci_job(&variables), runner: runner(&variables) }
 }
 
-/// The state of the work tree that a folder is in; `None` where there is none and the CI's variables name no commit either.
-/// `campaign` is the file of the campaign whose attempts are to be made there: it is no part of the sources.
+/// The state of the work tree that contains `folder`. Returns `None` if there is none and the CI variables name no
+/// commit either. `campaign` is the file of the campaign that runs there, which does not count as a source.
 pub async fn sources(supervisor: &Supervisor, folder: &Utf8Path, campaign: Option<&Utf8Path>) -> Option<Sources> {
-    let found = match tokio::time::timeout(GIT_MAX, work_tree(supervisor, folder, campaign)).await {
+    let found = match tokio::time::timeout(GIT_TIMEOUT, work_tree(supervisor, folder, campaign)).await {
         Ok(found) => found,
         // Comparing a large work tree can take too long; reading its commit does not.
         Err(_) => at_commit(supervisor, folder).await,
     };
-    named_by_ci(found, &variables)
+    fill_from_ci(found, &variables)
 }
 
 fn runner(variables: Variables<'_>) -> Runner {
@@ -177,7 +183,7 @@ fn runner(variables: Variables<'_>) -> Runner {
     Runner { name: name.unwrap_or_default(), kind: machine_kind(&cpuinfo, facts.cores, facts.memory_total_mib) }
 }
 
-/// The machine's kind in words: `AMD EPYC 7763, 4 cores, 16 GiB`.
+/// Describes the type of machine: `AMD EPYC 7763, 4 cores, 16 GiB`.
 fn machine_kind(cpuinfo: &str, cores: u32, memory_mib: u64) -> String {
     let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     let model = model.map_or("unknown processor", |(_, model)| model.trim());
@@ -205,8 +211,9 @@ fn ci_job(variables: Variables<'_>) -> Option<CiJob> {
     })
 }
 
-/// Adds what only the CI's variables tell: the branch, as a CI job checks out a bare commit, and the commit where git knows none.
-fn named_by_ci(found: Option<Sources>, variables: Variables<'_>) -> Option<Sources> {
+/// Fills in what only the CI variables know: the branch, since CI jobs check out a detached commit, and the commit if
+/// git knows none.
+fn fill_from_ci(found: Option<Sources>, variables: Variables<'_>) -> Option<Sources> {
     let branch = ["GITHUB_HEAD_REF", "GITHUB_REF_NAME", "CI_COMMIT_REF_NAME", "BRANCH_NAME"];
     let branch = || branch.iter().find_map(|name| variables(name));
     match found {
@@ -218,17 +225,17 @@ fn named_by_ci(found: Option<Sources>, variables: Variables<'_>) -> Option<Sourc
     }
 }
 
-/// What git prints in a folder; `None` where it fails, takes too long or prints too much.
+/// Runs git in a folder and returns its output, or `None` if it fails, times out or prints too much.
 async fn git(supervisor: &Supervisor, folder: &Utf8Path, args: &[&str]) -> Option<String> {
-    crate::git::git(supervisor, folder, args, &[], GIT_MAX).await.ok()
+    crate::git::git(supervisor, folder, args, &[], GIT_TIMEOUT).await.ok()
 }
 
-/// The state of the work tree that a folder is in; `None` where it is in none, or git is missing.
+/// The state of the work tree that contains `folder`. Returns `None` outside a work tree, or if git is missing.
 async fn work_tree(supervisor: &Supervisor, folder: &Utf8Path, campaign: Option<&Utf8Path>) -> Option<Sources> {
-    // A repository's own configuration can name filters: programs that git runs to compare files (gitattributes(5)). Where it does,
-    // git is only asked for the commit.
+    // A repository's own configuration can name filters, which are programs that git runs to compare files
+    // (gitattributes(5)). If it does, only ask git for the commit.
     let configured = git(supervisor, folder, &["config", "--list", "--show-scope", "--name-only", "-z"]).await?;
-    if runs_programs(&configured) {
+    if has_filters(&configured) {
         return at_commit(supervisor, folder).await;
     }
     let status = ["status", "--porcelain=v2", "--branch", "--untracked-files=all", "--ignore-submodules=all", "-z"];
@@ -245,15 +252,15 @@ async fn work_tree(supervisor: &Supervisor, folder: &Utf8Path, campaign: Option<
     parsed.await.ok().flatten()
 }
 
-/// The commit alone: nothing is known of changes.
+/// Reads only the commit, without any information about changes.
 async fn at_commit(supervisor: &Supervisor, folder: &Utf8Path) -> Option<Sources> {
     let head = git(supervisor, folder, &["rev-parse", "--verify", "HEAD"]).await?;
     Some(Sources { commit: head.trim().to_owned(), ..Sources::default() })
 }
 
-/// Whether a repository's own configuration has filters: `git config --list --show-scope --name-only -z` gives pairs of scope
-/// and name.
-fn runs_programs(configured: &str) -> bool {
+/// Whether a repository's own configuration has filters: `git config --list --show-scope --name-only -z` gives pairs of
+/// scope and name.
+fn has_filters(configured: &str) -> bool {
     let fields: Vec<&str> = configured.split('\0').collect();
     fields.chunks(2).any(|pair| {
         let [scope, name] = pair else { return false };
@@ -261,7 +268,7 @@ fn runs_programs(configured: &str) -> bool {
     })
 }
 
-/// Reads the output of `git status --porcelain=v2 --branch -z`.
+/// Parses the output of `git status --porcelain=v2 --branch -z`.
 fn parse_status(status: &str, top: &Utf8Path, campaign: Option<&Utf8Path>) -> Option<Sources> {
     let is_of_campaign = |path: &str| is_of_campaign(&top.join(path), campaign);
     let mut sources = Sources::default();
@@ -274,7 +281,7 @@ fn parse_status(status: &str, top: &Utf8Path, campaign: Option<&Utf8Path>) -> Op
             sources.branch = (branch != "(detached)").then(|| branch.to_owned());
         } else if !field.starts_with('#') && !field.strip_prefix("? ").is_some_and(is_of_campaign) {
             entries.push(field);
-            // How many fields stand before the path: see git-status(1).
+            // The number of fields before the path: see git-status(1).
             let before = match field.as_bytes().first() {
                 Some(b'1') => 8,
                 Some(b'2') => 9,
@@ -297,9 +304,9 @@ fn parse_status(status: &str, top: &Utf8Path, campaign: Option<&Utf8Path>) -> Op
     Some(sources)
 }
 
-/// Whether an untracked file is a campaign's and no part of the sources: its own file, or the pack that a shard has left.
+/// Whether an untracked file belongs to a campaign rather than the sources: the campaign file, or a shard's pack.
 fn is_of_campaign(path: &Utf8Path, campaign: Option<&Utf8Path>) -> bool {
-    // Only what begins as an archive is searched for a pack's list.
+    // Only files that start with the zip signature are searched for a pack's list.
     let is_archive = || {
         let mut magic = [0; 2];
         let file = record::read_back::open(path).ok().flatten();
@@ -308,19 +315,19 @@ fn is_of_campaign(path: &Utf8Path, campaign: Option<&Utf8Path>) -> bool {
     campaign == Some(path) || is_archive() && history::pack::is_pack(path).unwrap_or(false)
 }
 
-/// One digest of all changes in a work tree; `None` where they cannot all be read, or are too much to read.
+/// A digest of all changes in a work tree. Returns `None` if they cannot all be read, or are too large.
 fn changes(entries: &[&str], paths: &[&str], top: &Utf8Path) -> Option<String> {
     let mut parts: Vec<Vec<u8>> = entries.iter().map(|entry| entry.as_bytes().to_vec()).collect();
-    let mut left = CHANGES_BYTES_MAX;
+    let mut bytes_left = CHANGES_BYTES_MAX;
     for path in paths {
         let path = top.join(path);
         match std::fs::symlink_metadata(&path) {
-            // A repository within this one: what is in it is not read, so that its states cannot be told apart.
+            // A nested repository. Its contents are not read, so its states cannot be distinguished.
             Ok(meta) if meta.is_dir() => return None,
-            // So large a file is usually a build result, such as the k3s under test, which has a digest of its own.
+            // A file this large is usually a build result, such as the k3s under test, which has its own digest.
             Ok(meta) if meta.is_file() && meta.len() > FILE_BYTES_MAX => parts.push(meta.len().to_le_bytes().to_vec()),
             Ok(meta) if meta.is_file() => {
-                left = left.checked_sub(meta.len())?;
+                bytes_left = bytes_left.checked_sub(meta.len())?;
                 let mut content = Vec::new();
                 std::fs::File::open(&path).ok()?.take(meta.len()).read_to_end(&mut content).ok()?;
                 parts.push(content);
@@ -357,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_states_of_a_dirty_work_tree_are_told_apart() {
+    async fn two_states_of_a_dirty_work_tree_are_distinguished() {
         let (dir, run) = repository();
         let clean = seen(&dir).await;
         assert_eq!((clean.branch.as_deref(), clean.dirty, &clean.changes), (Some("trunk"), Some(false), &None));
@@ -380,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_repository_runs_no_program_of_its_own() {
+    async fn programs_configured_in_a_repository_are_not_run() {
         let (dir, run) = repository();
         let marker = dir.path().join("marker");
         let program = format!("touch {}; cat", marker.display());
@@ -413,7 +420,7 @@ mod tests {
         let job = ci_job(&github).unwrap();
         assert_eq!((job.run.as_str(), job.job.as_str()), ("7.1", "vm"));
         assert_eq!(job.url.as_deref(), Some("https://github.example/a/b/actions/runs/7"));
-        let sources = named_by_ci(None, &github).unwrap();
+        let sources = fill_from_ci(None, &github).unwrap();
         assert_eq!((sources.commit.as_str(), sources.branch.as_deref()), ("abc", Some("feature")));
         assert_eq!(ci_job(&|_| None), None);
     }
@@ -426,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_is_what_the_variables_say() {
+    fn the_attempt_is_read_from_variables() {
         assert_eq!(attempt(&|_| None), None);
         let seeded = attempt(&|name| (name == variable::SEED).then(|| "7".to_owned())).unwrap();
         assert_eq!((seeded.number, seeded.seed, seeded.campaign.as_str()), (1, 7, ""));
@@ -457,7 +464,7 @@ steps:
         write("x.yaml", text);
         let used = || {
             let scenario = scenario::load(folder.join("x.yaml").as_str(), folder).unwrap().scenario;
-            scenario.steps.iter().flat_map(Step::with_inner).flat_map(used_by).collect::<Vec<_>>()
+            scenario.steps.iter().flat_map(Step::with_inner).flat_map(step_inputs).collect::<Vec<_>>()
         };
         let before = used();
         assert_eq!(before, used());
@@ -470,8 +477,8 @@ steps:
     }
 
     #[test]
-    fn what_is_frozen_knows_no_attempt() {
-        let told = |warm, before_k3s: &str| {
+    fn frozen_machines_have_no_attempt_in_their_environment() {
+        let environment_keys = |warm, before_k3s: &str| {
             let text =
                 format!("name: x\ndescription: x\nprofile: simple\nnodes: [{{name: a, role: server}}]\n{before_k3s}");
             let dir = tempfile::tempdir().unwrap();
@@ -484,11 +491,11 @@ steps:
             scenario.environment.into_keys().collect::<Vec<_>>()
         };
         let both = [variable::ATTEMPT, variable::SEED];
-        assert_eq!(told(WarmStart::No, ""), both);
-        assert_eq!(told(WarmStart::Booted, ""), [""; 0]);
-        assert_eq!(told(WarmStart::Formed, ""), [""; 0]);
+        assert_eq!(environment_keys(WarmStart::No, ""), both);
+        assert_eq!(environment_keys(WarmStart::Booted, ""), [""; 0]);
+        assert_eq!(environment_keys(WarmStart::Formed, ""), [""; 0]);
         let step = "before_k3s: [{run: a}]\n";
-        assert_eq!(told(WarmStart::Booted, step), [""; 0]);
-        assert_eq!(told(WarmStart::Formed, step), both, "such a cluster is not frozen");
+        assert_eq!(environment_keys(WarmStart::Booted, step), [""; 0]);
+        assert_eq!(environment_keys(WarmStart::Formed, step), both, "such a cluster is not frozen");
     }
 }

@@ -1,5 +1,5 @@
-//! JSON schemas of the documents that people write and programs read. They are generated from the harness's own types, so they
-//! cannot disagree with what it does.
+//! JSON schemas of the documents that people write and programs read. They are generated from the harness's own types,
+//! so they cannot disagree with what it does.
 
 use std::fmt;
 use std::str::FromStr;
@@ -63,28 +63,28 @@ impl Document {
         }
     }
 
-    /// The document's schema (JSON Schema, draft 2020-12). For a document that people write, it describes what the harness accepts;
-    /// for one that the harness writes, what it puts out.
+    /// The document's schema (JSON Schema, draft 2020-12). For a document that people write, it describes what the
+    /// harness accepts. For one that the harness writes, it describes the output.
     #[must_use]
     pub fn schema(self) -> Schema {
-        let written = || SchemaGenerator::new(SchemaSettings::draft2020_12());
-        let printed = || SchemaGenerator::new(SchemaSettings::draft2020_12().for_serialize());
+        let for_input = || SchemaGenerator::new(SchemaSettings::draft2020_12());
+        let for_output = || SchemaGenerator::new(SchemaSettings::draft2020_12().for_serialize());
         match self {
-            Self::Scenario => written().into_root_schema_for::<Scenario>(),
-            Self::Profile => written().into_root_schema_for::<Profile>(),
-            Self::Recipe => images::recipe::schema(written()),
-            Self::Config => written().into_root_schema_for::<Config>(),
-            Self::Mode => written().into_root_schema_for::<Mode>(),
-            Self::Plan => printed().into_root_schema_for::<Plan>(),
-            Self::Events => printed().into_root_schema_for::<Event>(),
-            Self::Verdict => printed().into_root_schema_for::<RunReport>(),
+            Self::Scenario => for_input().into_root_schema_for::<Scenario>(),
+            Self::Profile => for_input().into_root_schema_for::<Profile>(),
+            Self::Recipe => images::recipe::schema(for_input()),
+            Self::Config => for_input().into_root_schema_for::<Config>(),
+            Self::Mode => for_input().into_root_schema_for::<Mode>(),
+            Self::Plan => for_output().into_root_schema_for::<Plan>(),
+            Self::Events => for_output().into_root_schema_for::<Event>(),
+            Self::Verdict => for_output().into_root_schema_for::<RunReport>(),
         }
     }
 
     /// The schema as it is printed.
     ///
     /// # Errors
-    /// Where the schema cannot be encoded, which is a bug.
+    /// Fails if the schema cannot be encoded, which is a bug.
     pub fn schema_text(self) -> Result<String, serde_json::Error> {
         Ok(serde_json::to_string_pretty(&self.schema())? + "\n")
     }
@@ -96,7 +96,7 @@ impl fmt::Display for Document {
     }
 }
 
-/// A text that names no document.
+/// The error for an unknown document name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no document {0:?}: expected scenario, profile, recipe, config, mode, plan, events or verdict")]
 pub struct UnknownDocument(pub String);

@@ -1,4 +1,4 @@
-//! `harness annotate`: records what a person has found out about a run.
+//! `harness annotate`: records the root cause of a run's failure, and its fix.
 
 use record::error::CommandError;
 
@@ -15,12 +15,12 @@ use crate::cli::{Global, print, print_value, redactor};
 `harness history` shows both. An empty text removes what was there.")]
 #[command(group = clap::ArgGroup::new("said").required(true).multiple(true).args(["cause", "fix"]))]
 pub(super) struct Args {
-    /// The run, which has to be in this machine's history: its id, the beginning or the end of it, or `last`
+    /// The run, which must be in this machine's history: its id, a prefix or suffix of the id, or `last`
     run: String,
     /// The root cause
     #[arg(long, value_name = "TEXT")]
     cause: Option<String>,
-    /// What mended it
+    /// What fixed it
     #[arg(long, value_name = "TEXT")]
     fix: Option<String>,
     /// Print JSON
@@ -29,7 +29,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
-    // The texts get into the records, which contain no secrets.
+    // The texts are stored in the records, which must not contain secrets.
     let clean = |value: &Option<String>| value.as_deref().map(|text| redactor().clean(text).into_owned());
     let (cause, fix) = (clean(&args.cause), clean(&args.fix));
     let id = NamedRun::find(global, &args.run)?.id_here(global)?;

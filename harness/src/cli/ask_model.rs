@@ -9,7 +9,7 @@ use record::exit::Blame;
 use crate::cli::{plain, print, redactor, runtime};
 use crate::secrets;
 
-/// Prints a guess at the cause of what the verdict says, or why there is none. The exit code does not depend on it.
+/// Prints a guess at the cause behind the verdict, or why there is no guess. The exit code is not affected.
 pub(super) fn show(verdict: &str) {
     match ask(verdict) {
         Ok(guess) => print(&guess_text(&guess)),
@@ -28,7 +28,7 @@ fn ask(verdict: &str) -> Result<Guess, CommandError> {
     guessed.map_err(|error| CommandError::new(Blame::Environment, "asking the model", &error))
 }
 
-/// The guess as it is printed. Each line is marked, so that none can be taken for one of the verdict.
+/// Formats the guess. Each line is marked so that it cannot be mistaken for part of the verdict.
 fn guess_text(guess: &Guess) -> String {
     let tokens = guess.tokens.map_or_else(
         || "it does not say how many tokens that took".to_owned(),

@@ -28,19 +28,19 @@ use crate::formation::judge::health;
 use crate::origin::{self, variable};
 use crate::reporter::{self, Format, RecordReporter, Reporter};
 
-/// How long a command may take to end once it is told to.
+/// Time allowed for a command to exit after it is asked to terminate.
 const GRACE: Duration = Duration::from_secs(10);
-/// Largest output that is kept and read.
+/// Maximum amount of output that is kept and read.
 const OUTPUT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// How much of the output is read at a time while it is copied.
 const LINES_BYTES: u64 = 1024 * 1024;
-/// Where in its output a command's last line is looked for.
+/// How much of the end of the output is searched for the failure reason.
 const TAIL_BYTES: u64 = 16 * 1024;
-/// Longest last line that is quoted.
-const LAST_WORDS_CHARS: usize = 200;
+/// Maximum length of the quoted failure reason.
+const REASON_CHARS_MAX: usize = 200;
 /// The name of the file with the command's output.
 const OUTPUT: &str = "output.log";
-/// The name of the file in which the guard says why it could not start the command.
+/// The name of the file in which the guard reports why it could not start the command.
 const START_ERROR: &str = "start-error";
 
 mod junit;
@@ -50,13 +50,13 @@ mod start_error;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness attempt --name unit --time-limit 5m -- go test ./...")]
 pub(super) struct Args {
-    /// What the command is called in records and reports
+    /// The command's name in records and reports
     #[arg(long)]
     name: String,
-    /// When it is given up: 10m, 90s
+    /// Time after which the command is terminated: 10m, 90s
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     time_limit: Duration,
-    /// The JUnit report it leaves
+    /// The JUnit report that the command writes
     #[arg(long, value_name = "PATH")]
     junit: Option<Utf8PathBuf>,
     /// The command and its arguments
@@ -82,16 +82,16 @@ async fn attempt(args: Args, folders: record::Folders) -> Result<u8, CommandErro
     let supervisor = Supervisor::new()
         .map_err(|error| CommandError::new(Blame::Environment, "preparing to start processes", &error))?;
     let (sink, events) = EventSink::new();
-    let words: Vec<&[u8]> = args.command.iter().map(|word| word.as_bytes()).collect();
-    let asked = RunSubject {
+    let argv: Vec<&[u8]> = args.command.iter().map(|word| word.as_bytes()).collect();
+    let subject = RunSubject {
         name: args.name.clone(),
         k3s: "none: a command".to_owned(),
-        tested: Tested { kind: TestKind::Command, digest: origin::digest(&words), ..Tested::default() },
+        tested: Tested { kind: TestKind::Command, digest: origin::digest(&argv), ..Tested::default() },
         options: Vec::new(),
         attempt: origin::attempt(&origin::variables),
     };
     let RunSetup { began, lab, header, record } =
-        RunSetup::lay_unless_stopped(asked, &supervisor, &folders, &sink, &mut signals).await?;
+        RunSetup::lay_unless_stopped(subject, &supervisor, &folders, &sink, &mut signals).await?;
     let recorders: Vec<Box<dyn Reporter>> = vec![Box::new(RecordReporter::new(record.events()))];
     let driven =
         tokio::spawn(reporter::drive(events, reporter::for_format(Format::Json, redactor().clone()), recorders));
@@ -104,14 +104,14 @@ async fn attempt(args: Args, folders: record::Folders) -> Result<u8, CommandErro
         run_dir: record.path().to_string(),
     });
     let output = lab.disks().join(OUTPUT);
-    let end = carry_out(&args, &supervisor, &output, &mut signals).await;
-    // What the harness finds out about a failure is no part of the test.
+    let end = run_command(&args, &supervisor, &output, &mut signals).await;
+    // Time spent analysing a failure does not count as test time.
     let elapsed_ms = millis(began.elapsed());
     let mut failure = failure(end, &args);
     if let Some(failure) = failure.as_mut().filter(|failure| failure.blame == Blame::Product) {
         let (report, output) = (args.junit.clone(), output.clone());
         let since = header.started.into();
-        failure.chain.extend(blocking(move || last_words(report.as_deref(), since, &output)).await);
+        failure.chain.extend(blocking(move || failure_reasons(report.as_deref(), since, &output)).await);
     }
     let blame = failure.as_ref().map(|failure| failure.blame);
     let attribution = blame.and_then(Blame::somebody);
@@ -121,10 +121,10 @@ async fn attempt(args: Args, folders: record::Folders) -> Result<u8, CommandErro
         errors: failure.as_ref().map_or_else(Vec::new, |failure| failure.chain.clone()),
         ..Context::default()
     };
-    // The evidence does not change who is to blame: a test of what happens on a full disk prints that, too.
+    // The evidence does not change the blame: a test of full-disk handling also prints full-disk errors.
     let (output_path, run_context) = (output.clone(), context.clone());
-    let (verdict, caveat) = blocking(move || classified(&output_path, &run_context)).await?;
-    keep_output(&record, &output).await;
+    let (verdict, caveat) = blocking(move || classify_output(&output_path, &run_context)).await?;
+    save_output(&record, &output).await;
     let report = RunReport {
         schema_version: SCHEMA_VERSION,
         run: header.run.clone(),
@@ -154,20 +154,20 @@ async fn attempt(args: Args, folders: record::Folders) -> Result<u8, CommandErro
     not_kept.map_or(Ok(report.exit_code), |why| Err(CommandError::plain(Blame::Environment, why)))
 }
 
-/// Runs the command to its end, its time limit, or a signal.
-async fn carry_out(
+/// Runs the command until it exits, its time limit passes, or a signal arrives.
+async fn run_command(
     args: &Args,
     supervisor: &Supervisor,
     output: &Utf8Path,
     signals: &mut Signals,
 ) -> Result<End, kvm::Error> {
-    // The command is started by `harness guard`, which ends everything that the command has started if this process ends in any way.
+    // `harness guard` starts the command, and kills all its descendants if this process exits for any reason.
     let start_error = output.with_file_name(START_ERROR);
     let guarded = ["guard", "--start-error", start_error.as_str(), "--"].into_iter();
     let guarded = guarded.chain(args.command.iter().map(String::as_str));
     let mut spec = CommandSpec::new(args.name.as_str(), "/proc/self/exe").args(guarded);
     spec.stdin = Stdin::HeldOpen;
-    // A harness that the command starts may work in another checkout, so it does not get the sources of the campaign.
+    // A harness started by the command may work in another checkout, so it does not inherit the campaign's sources.
     spec.env = vec![(variable::SOURCES.to_owned(), String::new())];
     let sink = Sink::FileAndTail { path: output.to_owned(), file_max_bytes: OUTPUT_BYTES_MAX, tail_bytes: 0 };
     (spec.stdout, spec.stderr) = (sink.clone(), sink);
@@ -177,17 +177,17 @@ async fn carry_out(
         () = tokio::time::sleep(args.time_limit) => End::TimedOut,
         signal = signals.next() => End::Interrupted(signal.to_string()),
     };
-    // Also ends the processes that the command has left running.
+    // Also terminates any processes that the command left running.
     if let Err(survivor) = process.terminate(GRACE).await {
         tracing::error!(%survivor, "a process of the command is left behind");
     }
-    // The exit code would not tell: it may be the command's own.
+    // The exit code cannot show a failed start, because the command may exit with the same code.
     let (name, program) = (args.name.clone(), args.command.first().cloned().unwrap_or_default());
     let not_started = blocking(move || start_error::read(&start_error, &name, &program)).await;
     Ok(not_started.map_or(end, End::NotStarted))
 }
 
-/// Why the attempt did not pass; `None` where it did.
+/// Why the attempt failed, or `None` if it passed.
 fn failure(end: Result<End, kvm::Error>, args: &Args) -> Option<Failure> {
     let name = &args.name;
     match end {
@@ -207,13 +207,13 @@ fn failure(end: Result<End, kvm::Error>, args: &Args) -> Option<Failure> {
     }
 }
 
-/// The command's own reason for its failure: the failed tests of its report, or the line of its output that names the cause, else the
-/// last one.
-fn last_words(report: Option<&Utf8Path>, since: SystemTime, output: &Utf8Path) -> Vec<String> {
-    let mut words = Vec::new();
+/// Returns the command's own reason for failing: the failed tests in its report, else the output line that names the
+/// cause, else the last line.
+fn failure_reasons(report: Option<&Utf8Path>, since: SystemTime, output: &Utf8Path) -> Vec<String> {
+    let mut reasons = Vec::new();
     match report.map(|report| junit::failed_tests(report, since)) {
         Some(Ok(Some(failed))) => return vec![failed],
-        Some(Err(why)) => words.push(why),
+        Some(Err(why)) => reasons.push(why),
         _ => {}
     }
     let mut end = String::new();
@@ -225,21 +225,21 @@ fn last_words(report: Option<&Utf8Path>, since: SystemTime, output: &Utf8Path) -
         end = String::from_utf8_lossy(&bytes).into_owned();
         Ok(())
     });
-    // A command that has printed nothing has no last words.
+    // Without output there is no line to quote.
     if tail.is_ok() {
         let last = || end.lines().rfind(|line| !line.trim().is_empty()).map(str::to_owned);
         let reason = verdict::cause_in(&end).or_else(last);
-        // The redactor would not know a part of a secret.
-        words.extend(reason.map(|line| redactor().clean(line.trim()).chars().take(LAST_WORDS_CHARS).collect()));
+        // Redact before truncating: the redactor would not recognise part of a secret.
+        reasons.extend(reason.map(|line| redactor().clean(line.trim()).chars().take(REASON_CHARS_MAX).collect()));
     }
-    words
+    reasons
 }
 
-/// Classifies what the command has printed. If the project's own failure modes cannot be read, the shipped ones are used, and the caveat
-/// says so: without a verdict, the attempt would be made again as if it had not failed.
-fn classified(output: &Utf8Path, context: &Context) -> Result<(Verdict, Option<String>), CommandError> {
-    // Loading all modes takes longer than many a test. They are loaded only where there is a failure to
-    // explain, and output to explain it.
+/// Classifies the command's output. If the project's failure modes cannot be read, uses the shipped ones and returns a
+/// caveat. Without a verdict, the attempt would be rerun as if it had not failed.
+fn classify_output(output: &Utf8Path, context: &Context) -> Result<(Verdict, Option<String>), CommandError> {
+    // Loading all modes takes longer than many tests do, so load them only if there is a failure and output to explain
+    // it.
     let has_lines = output.metadata().is_ok_and(|meta| meta.len() > 0);
     let mut caveat = None;
     let catalogue = if context.health == Health::Passed || !has_lines {
@@ -254,21 +254,22 @@ fn classified(output: &Utf8Path, context: &Context) -> Result<(Verdict, Option<S
     };
     let mut classifier = Classifier::new(&catalogue);
     if let Ok(file) = File::open(output) {
-        // What was read before an error counts.
+        // Lines read before an error still count.
         let _ = scan_reader(OUTPUT, BufReader::new(file.take(OUTPUT_BYTES_MAX)), &mut classifier);
     }
     Ok((classifier.conclude(context), caveat))
 }
 
-/// Copies the output into the run folder: line by line, so that no secret stays in it, and no faster than the disk takes it.
-async fn keep_output(record: &RunDir, output: &Utf8Path) {
+/// Copies the output into the run folder. It is copied line by line so that secrets are redacted, and no faster than
+/// the disk can write it.
+async fn save_output(record: &RunDir, output: &Utf8Path) {
     let log = record.log(OUTPUT, OUTPUT_BYTES_MAX);
     let output = output.to_owned();
     let Ok(file) = blocking(move || File::open(output)).await else { return };
     let mut lines = BufReader::new(file.take(OUTPUT_BYTES_MAX));
     loop {
         let (rest, read) = blocking(move || {
-            let read = some_lines(&mut lines);
+            let read = read_line_batch(&mut lines);
             (lines, read)
         })
         .await;
@@ -285,8 +286,8 @@ async fn keep_output(record: &RunDir, output: &Utf8Path) {
     }
 }
 
-/// The next lines, about a mebibyte of them; none at the end.
-fn some_lines(from: &mut impl BufRead) -> Vec<String> {
+/// Reads about one MiB of lines. Returns an empty list at the end of the input.
+fn read_line_batch(from: &mut impl BufRead) -> Vec<String> {
     let (mut lines, mut bytes) = (Vec::new(), 0);
     while bytes < LINES_BYTES {
         let mut line = Vec::new();

@@ -1,4 +1,4 @@
-//! `harness bundle`: packs a run into one file, and the lab that it has left frozen into another. Also unpacks bundles for other
+//! `harness bundle`: packs a run into one file, and its frozen lab into another. Also unpacks bundles for other
 //! commands.
 
 use std::fmt::Write as _;
@@ -45,21 +45,21 @@ pub(super) struct Args {
     /// The file to write [default: the run's id with .zip, in the working folder]
     #[arg(long, value_name = "FILE")]
     out: Option<Utf8PathBuf>,
-    /// Also write the lab that the run has left frozen (`--keep-on-failure=frozen`), or the one that was frozen under this name, into a
-    /// file of its own beside the bundle. It has the cluster's keys, and every secret that its machines know
+    /// Also write the run's frozen lab (`--keep-on-failure=frozen`), or the lab frozen under this name, to a separate
+    /// file next to the bundle. That file contains the cluster's keys and every secret on its machines
     #[arg(long, value_name = "NAME", num_args = 0..=1, require_equals = true)]
     with_lab: Option<Option<String>>,
 }
 
-/// How the name of a file with a frozen lab ends.
+/// File name suffix of an exported frozen lab.
 const LAB_FILE: &str = ".lab.tar.zst";
-/// How hard zstd tries: more takes several times as long, for a file that is little smaller.
+/// The zstd compression level. Higher levels take several times as long and save little space.
 const ZSTD_LEVEL: i32 = 1;
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let named = NamedRun::find(global, &args.run)?;
     let folder = &named.folder;
-    // The id is read by `history`, which checks that it can be the name of a file.
+    // `history` reads the id and checks that it is a valid file name.
     let id = history::read_run(folder).map_err(|error| failed("reading the run", &error))?.id;
     let page = html(&[read(&args.run, folder, PAGE_LOGS_BYTES_MAX)?]);
     let path = args.out.unwrap_or_else(|| format!("{id}.zip").into());
@@ -76,7 +76,8 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Writes a frozen lab into a file that only its owner can read, and that gets its name when it is complete. Returns its size.
+/// Writes a frozen lab to a file that only its owner can read. The file appears at `path` once it is complete. Returns
+/// its size.
 fn write_lab(lab: FrozenLab, path: &Utf8Path) -> Result<u64, CommandError> {
     let doing = format!("writing the frozen lab into {path}");
     let failed =
@@ -93,16 +94,16 @@ fn write_lab(lab: FrozenLab, path: &Utf8Path) -> Result<u64, CommandError> {
     Ok(bytes)
 }
 
-/// A file that gets its name when it is complete. Dropping this removes it, also while a thread still writes.
+/// A file that gets its final name once it is complete. Dropping this removes it, even while a thread is writing.
 enum Unfinished {
-    /// It has no name until then, so that nothing of it stays when this process is killed.
+    /// An unnamed file, which leaves nothing behind if this process is killed.
     Unnamed(File),
-    /// It has a temporary name, since its file system (NFS, for example) has no files without one.
+    /// A file with a temporary name, for file systems without unnamed files, such as NFS.
     Named(tempfile::TempPath),
 }
 
 impl Unfinished {
-    /// Opens one that only its owner can read, in the folder that `path` is in.
+    /// Creates a file that only its owner can read, in the same folder as `path`.
     fn beside(path: &Utf8Path) -> io::Result<(File, Self)> {
         let folder = folder_of(path);
         let unnamed = File::options().write(true).mode(0o600).custom_flags(OFlag::O_TMPFILE.bits()).open(folder);
@@ -113,15 +114,16 @@ impl Unfinished {
         Ok((file, Self::Named(name)))
     }
 
-    /// Gives the file its name. A file that has it already is replaced.
+    /// Gives the file its final name, replacing any existing file.
     fn finish(self, path: &Utf8Path) -> io::Result<()> {
         match self {
             Self::Unnamed(file) => {
-                // A link does not replace a file, but a renaming does: open(2), O_TMPFILE.
-                let own = format!("/proc/self/fd/{}", file.as_raw_fd());
+                // Linking cannot replace a file, so link to a temporary name and then rename. See `O_TMPFILE` in
+                // open(2).
+                let fd_path = format!("/proc/self/fd/{}", file.as_raw_fd());
                 let link = |name: &std::path::Path| {
                     let linked =
-                        nix::unistd::linkat(AT_FDCWD, own.as_str(), AT_FDCWD, name, AtFlags::AT_SYMLINK_FOLLOW);
+                        nix::unistd::linkat(AT_FDCWD, fd_path.as_str(), AT_FDCWD, name, AtFlags::AT_SYMLINK_FOLLOW);
                     linked.map_err(io::Error::from)
                 };
                 tempfile::Builder::new().make_in(folder_of(path), link)?.persist(path).map_err(|error| error.error)

@@ -1,4 +1,4 @@
-//! `harness catalogue`: shows the failure modes, and makes new ones from the lines of a log.
+//! `harness catalogue`: shows the failure modes, and creates new ones from log lines.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ use record::error::CommandError;
 use record::exit::Blame;
 use text::wrap;
 
-/// The columns that a mode's texts are wrapped at where no terminal says otherwise.
+/// Width at which a mode's texts are wrapped if the terminal does not determine it.
 const COLUMNS: usize = 100;
 
 /// `harness catalogue`
@@ -52,37 +52,37 @@ enum CatalogueCommand {
         #[command(flatten)]
         shared: Shared,
     },
-    /// Print the patterns of all signs, one a line
+    /// Print the patterns of all signs, one per line
     #[command(
         after_help = "Example:\n    harness catalogue patterns | grep -Ef - server-1.log\n    harness catalogue patterns --anchors | grep -Ff - server-1.log"
     )]
     Patterns {
-        /// The literal texts of which every match has one, instead of the regular expressions
+        /// Print literal strings instead of regular expressions; every match contains one of them
         #[arg(long)]
         anchors: bool,
         #[command(flatten)]
         shared: Shared,
     },
-    /// Make a mode of your own of lines of a log, with its test
+    /// Create your own mode, and its test, from lines of a log
     ///
-    /// What varies in the lines (numbers, addresses, ids) is generalised. The lines are the mode's examples, and every
-    /// command that reads the folder tests them.
+    /// Variable parts of the lines (numbers, addresses, ids) are generalised. The lines become the mode's examples, and
+    /// every command that reads the folder tests them.
     #[command(
         after_help = "Examples:\n    harness catalogue new SITE-1 --from job.log --name 'the switch refused the trunk'\n    harness catalogue new SITE-2 --from job.log --line 812 --line 815 --catalogue ci/failures\n    harness diagnose --catalogue ci/failures job.log"
     )]
     New {
-        /// The mode's id, one of your own
+        /// An id of your choice for the mode
         id: String,
         /// The log
         #[arg(long, value_name = "LOG")]
         from: Utf8PathBuf,
-        /// A line of it that tells the failure, from 1; the program's own last word where none is named
+        /// Number of a log line that shows the failure, from 1; by default, the program's own last message
         #[arg(long, value_name = "N")]
         line: Vec<u64>,
-        /// What it is called
+        /// The mode's name
         #[arg(long)]
         name: Option<String>,
-        /// Folder it is written to [default: `catalogue` of harness.yaml, else `failures`]
+        /// Folder to write it to [default: `catalogue` of harness.yaml, else `failures`]
         #[arg(long, value_name = "DIR")]
         catalogue: Option<Utf8PathBuf>,
     },
@@ -100,11 +100,11 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         }
         CatalogueCommand::Show { id, shared } => {
             let catalogue = load_catalogue(shared.catalogue.as_deref())?;
-            let mode = catalogue.get(&id).ok_or_else(|| unknown(&id, &catalogue))?;
+            let mode = catalogue.get(&id).ok_or_else(|| unknown_mode_error(&id, &catalogue))?;
             if shared.json {
                 print_value(mode)?;
             } else {
-                print(&page(mode, catalogue.modes()));
+                print(&render_mode(mode, catalogue.modes()));
             }
         }
         CatalogueCommand::Patterns { anchors, shared } => {
@@ -112,7 +112,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
             let lines: Vec<String> = if anchors {
                 catalogue.anchors().into_iter().map(str::to_owned).collect()
             } else {
-                catalogue.patterns().into_iter().map(extended).collect()
+                catalogue.patterns().into_iter().map(to_grep_pattern).collect()
             };
             if shared.json {
                 print_value(&lines)?;
@@ -124,7 +124,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
             let of_project = project()?.config().catalogue.clone();
             let is_of_project = catalogue.is_none() && of_project.is_some();
             let dir = catalogue.or(of_project).unwrap_or_else(|| "failures".into());
-            let path = new(&id, &from, &line, name, &dir)?;
+            let path = write_new_mode(&id, &from, &line, name, &dir)?;
             let with = if is_of_project { String::new() } else { format!(" --catalogue {dir}") };
             print(&format!(
                 "{path}\nIs that the cause, and not what followed from it? Then give it a class, say what to do, and:\n  harness diagnose{with} {from}\n"
@@ -137,8 +137,8 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Writes the mode. Returns in words where it is, and of which lines it is made.
-fn new(
+/// Writes a new mode. Returns a message with its path and the lines it was built from.
+fn write_new_mode(
     id: &str,
     from: &camino::Utf8Path,
     picked: &[u64],
@@ -152,11 +152,11 @@ fn new(
         };
         let without_hint = CommandError::new(blame, format!("making {id} of {from}"), error);
         match error {
-            DraftError::Consequence { others, .. } => without_hint.hint(which_line(others)),
+            DraftError::Consequence { others, .. } => without_hint.hint(pick_line_hint(others)),
             _ => without_hint,
         }
     };
-    // It would take the place of the shipped one.
+    // A mode with this id would replace the shipped one.
     if catalogue::shipped().is_ok_and(|shipped| shipped.get(id).is_some()) {
         return Err(CommandError::plain(Blame::Configuration, format!("{id} is one of the harness's own modes"))
             .hint("give an id of your own, such as SITE-1"));
@@ -165,7 +165,7 @@ fn new(
     let Picked { name: proposed_name, lines } = lines_of(from, picked, &catalogue).map_err(|error| failed(&error))?;
     let name = name.unwrap_or(proposed_name);
     let path = write_draft(dir, id, &name, &lines, from).map_err(|error| failed(&error))?;
-    // Loaded as every command loads it, which tests the examples.
+    // Load it the way every command does, which tests the examples.
     if let Err(error) = load_catalogue(Some(dir)) {
         // A mode that cannot be loaded would stop every later command.
         let _ = std::fs::remove_file(&path);
@@ -176,14 +176,14 @@ fn new(
     Ok(format!("{path} was written: {of} of the log{list}"))
 }
 
-/// What to do where the last line of a log is no cause.
-fn which_line(others: &[(u64, String)]) -> String {
+/// The hint for a log whose last line is a consequence rather than the cause.
+fn pick_line_hint(others: &[(u64, String)]) -> String {
     let list: String = others.iter().map(|(number, line)| format!("\n  {number}: {line}")).collect();
     let of_these = if others.is_empty() { "" } else { "; lines before it are" };
     format!("name the line that tells the cause with --line N{of_these}{list}")
 }
 
-fn unknown(id: &str, catalogue: &Catalogue) -> CommandError {
+fn unknown_mode_error(id: &str, catalogue: &Catalogue) -> CommandError {
     let ids = catalogue.modes().iter().map(|mode| mode.id.as_str());
     let error = CommandError::plain(Blame::Configuration, format!("the catalogue has no mode {id:?}"));
     match text::yaml::closest(&id.to_ascii_uppercase(), ids) {
@@ -192,8 +192,8 @@ fn unknown(id: &str, catalogue: &Catalogue) -> CommandError {
     }
 }
 
-/// A pattern as `grep -E` (GNU) takes it: groups have no names, no repetition is lazy.
-fn extended(pattern: &str) -> String {
+/// Converts a pattern to GNU `grep -E` syntax, which has no named groups and no lazy repetition.
+fn to_grep_pattern(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len());
     let mut rest = pattern;
     while let Some(c) = rest.chars().next() {
@@ -220,7 +220,7 @@ fn extended(pattern: &str) -> String {
                 }
             }
             '[' => {
-                // Within brackets grep knows no escapes.
+                // grep has no escapes inside brackets.
                 let end = class_end(rest);
                 out.push('[');
                 out.push_str(&class(&rest[..end]));
@@ -233,7 +233,7 @@ fn extended(pattern: &str) -> String {
     out
 }
 
-/// Where the bracket expression that was opened just before `text` ends.
+/// Returns the index of the `]` that closes the bracket expression opened just before `text`.
 fn class_end(text: &str) -> usize {
     let mut escaped = false;
     for (at, c) in text.char_indices() {
@@ -247,7 +247,7 @@ fn class_end(text: &str) -> usize {
     text.len()
 }
 
-/// The inside of a bracket expression without escapes: `]` goes first, `-` last.
+/// Rewrites the contents of a bracket expression without escapes: `]` goes first, `-` last.
 fn class(inside: &str) -> String {
     let (negated, inside) = inside.strip_prefix('^').map_or(("", inside), |rest| ("^", rest));
     let (mut first, mut middle, mut last) = (String::new(), String::new(), String::new());
@@ -286,8 +286,8 @@ fn table(modes: &[Mode]) -> String {
     out
 }
 
-fn page(mode: &Mode, all: &[Mode]) -> String {
-    // In a log from elsewhere this harness has no part.
+fn render_mode(mode: &Mode, all: &[Mode]) -> String {
+    // This harness cannot be to blame for a log that it did not produce.
     let elsewhere = if mode.attribution == Blame::Harness { " (in logs from elsewhere: configuration)" } else { "" };
     let blame = format!("{}{elsewhere}", mode.attribution);
     let mut out = format!("{} {}\n{}, class {}, blame: {blame}\n\n", mode.id, mode.name, kind(mode), mode.class);
@@ -359,14 +359,14 @@ fn list(out: &mut String, text: &str) {
 
 #[cfg(test)]
 mod tests {
-    use super::extended;
+    use super::to_grep_pattern;
 
     #[test]
-    fn patterns_become_what_grep_takes() {
-        assert_eq!(extended(r"cpus \((?P<asked>[0-9]+)\)"), r"cpus \(([0-9]+)\)");
-        assert_eq!(extended(r".*?(?:a|b)\d+"), ".*(a|b)[0-9]+");
-        assert_eq!(extended(r"k3s[\w@.-]*\.service"), r"k3s[[:alnum:]_@.-]*\.service");
-        assert_eq!(extended(r"(^|[ \]])level="), "(^|[] ])level=");
-        assert_eq!(extended(r"[^\s]x{2,}"), "[^[:space:]]x{2,}");
+    fn patterns_are_converted_to_grep_syntax() {
+        assert_eq!(to_grep_pattern(r"cpus \((?P<asked>[0-9]+)\)"), r"cpus \(([0-9]+)\)");
+        assert_eq!(to_grep_pattern(r".*?(?:a|b)\d+"), ".*(a|b)[0-9]+");
+        assert_eq!(to_grep_pattern(r"k3s[\w@.-]*\.service"), r"k3s[[:alnum:]_@.-]*\.service");
+        assert_eq!(to_grep_pattern(r"(^|[ \]])level="), "(^|[] ])level=");
+        assert_eq!(to_grep_pattern(r"[^\s]x{2,}"), "[^[:space:]]x{2,}");
     }
 }

@@ -1,4 +1,4 @@
-//! `harness check`: compares the recorded runs with rules, and raises alerts, for a scheduled job.
+//! `harness check`: checks the recorded runs against rules and raises alerts. Meant for a scheduled job.
 
 use config::{Age, Check, Rate};
 use jiff::Timestamp;
@@ -26,22 +26,22 @@ pub(super) struct Args {
     /// How far to look back [default: 7d]
     #[arg(long = "since", alias = "window", value_name = "AGE")]
     window: Option<Age>,
-    /// A test with fewer runs raises no alert by a rate [default: 5]
+    /// Minimum number of runs before a test's rates can raise an alert [default: 5]
     #[arg(long, value_name = "N")]
     min_runs: Option<u32>,
     /// The highest share of a test's runs that may fail because of the product or the test
     #[arg(long, value_name = "RATE")]
     max_failure_rate: Option<Rate>,
-    /// The highest share that may fail because of the product or the test where the same sources also pass
+    /// The highest share that may fail because of the product or the test while the same sources also pass
     #[arg(long, value_name = "RATE")]
     max_flaky_rate: Option<Rate>,
-    /// The highest share that may fail of their environment, or of the harness
+    /// The highest share that may fail because of the environment or the harness
     #[arg(long, value_name = "RATE")]
     max_environment_rate: Option<Rate>,
-    /// The most outages there may be
+    /// The highest number of outages allowed
     #[arg(long, value_name = "N")]
     max_outages: Option<u32>,
-    /// Raise an alert for what leaves the quarantine within so many days
+    /// Raise an alert for quarantine entries that expire within this many days
     #[arg(long, value_name = "DAYS")]
     quarantine_days: Option<u16>,
     #[command(flatten)]
@@ -52,7 +52,7 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// The rules of the command line, and those of the project where it has none.
+    /// The rules from the command line, falling back to the project's.
     fn rules(&self, project: &Check) -> Check {
         Check {
             window: self.window.unwrap_or(project.window),

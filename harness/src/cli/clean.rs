@@ -1,4 +1,4 @@
-//! `harness clean`: removes what killed runs have left, and ends kept labs whose time is over. It leaves all other living labs alone.
+//! `harness clean`: removes the leftovers of killed runs and stops expired kept labs. Other live labs are not touched.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use record::RecordError;
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// How long the owner of a lab whose time is over may take to end the lab by itself.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Time allowed for the owner of an expired lab to stop the lab itself.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `harness clean`
 #[derive(Debug, clap::Args)]
@@ -32,9 +32,9 @@ pub(super) fn run(global: &Global, _args: Args) -> Result<u8, CommandError> {
     let mut out = String::new();
     let mut failed = Vec::new();
     for lab in living(&folders).into_iter().filter(|lab| lab.expired(Timestamp::now())) {
-        // An owner that was suspended goes on, sees that the time is over, and takes its lab down in order.
+        // A suspended owner resumes, notices that the lab has expired, and tears it down cleanly.
         let woken = lab.signal(Signal::SIGCONT);
-        let ended = match woken.and_then(|_| lab.wait_gone(PATIENCE)) {
+        let ended = match woken.and_then(|_| lab.wait_gone(OWNER_TIMEOUT)) {
             Ok(true) => Ok(()),
             Ok(false) => stop::end(&lab),
             Err(error) => Err(lookup(&error)),
@@ -65,7 +65,7 @@ pub(super) fn run(global: &Global, _args: Args) -> Result<u8, CommandError> {
     Ok(report(&failed))
 }
 
-/// The error where the folders of a lab whose owner was killed cannot be removed.
+/// The error for a killed run's lab folders that cannot be removed.
 pub(super) fn left(lab: &str, error: &RecordError) -> CommandError {
     CommandError::new(Blame::Environment, format!("removing the folders of lab {lab}"), error)
 }

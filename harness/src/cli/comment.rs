@@ -1,4 +1,4 @@
-//! `harness comment`: writes a run's report into its pull or merge request. A failure is reported, and changes the
+//! `harness comment`: posts a run's report to its pull or merge request. A failure to post is reported, but changes the
 //! exit code only with `--strict`.
 
 use notify::ReviewComment;
@@ -9,7 +9,7 @@ use crate::cli::common::failure_rate::how_often;
 use crate::cli::common::find_run::{self, NamedRun};
 use crate::cli::common::redaction::redactor;
 use crate::cli::common::test_filter::project;
-use crate::cli::notify::ended;
+use crate::cli::notify::report_errors;
 use crate::cli::report::add_recent;
 use crate::cli::{Global, runtime};
 use crate::secrets;
@@ -30,20 +30,20 @@ pub(super) struct Args {
     /// The number of the pull or merge request [default: that of the job]
     #[arg(long, value_name = "N")]
     number: Option<u32>,
-    /// Change the comment that is there, and make none: for a run that passed
+    /// Update an existing comment, but do not create one; meant for a run that passed
     #[arg(long)]
     only_update: bool,
-    /// Exit with 2 or 3 where the comment was not written
+    /// Exit with 2 or 3 if the comment was not written
     #[arg(long)]
     strict: bool,
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
-    let errors: Vec<CommandError> = tell(global, &args).err().into_iter().collect();
-    Ok(ended(&errors, args.strict))
+    let errors: Vec<CommandError> = post_comment(global, &args).err().into_iter().collect();
+    Ok(report_errors(&errors, args.strict))
 }
 
-fn tell(global: &Global, args: &Args) -> Result<(), CommandError> {
+fn post_comment(global: &Global, args: &Args) -> Result<(), CommandError> {
     let review = ReviewComment::find(secrets::variable, args.number)
         .map_err(|error| CommandError::new(Blame::Configuration, "finding where to comment", &error))?
         .only_update(args.only_update);

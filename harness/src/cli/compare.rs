@@ -1,4 +1,4 @@
-//! `harness compare`: what differs between two runs, and what differed first.
+//! `harness compare`: shows how two runs differ, and where they first diverged.
 
 use std::fmt::Write as _;
 
@@ -16,9 +16,10 @@ use crate::cli::{Global, print, print_value};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness compare ekxm88 last")]
 pub(super) struct Args {
-    /// The first run, best one that passed: its id, the beginning or the end of it, `last`, the path of a run folder, or a bundle
+    /// The first run, ideally one that passed: its id, a prefix or suffix of the id, `last`, the path of a run folder,
+    /// or a bundle
     first: String,
-    /// The second run, by any of the same names
+    /// The second run, in any of the same forms
     second: String,
     /// Print JSON
     #[arg(long)]
@@ -28,17 +29,17 @@ pub(super) struct Args {
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let [first, second] = [&args.first, &args.second].map(|named| NamedRun::find(global, named)?.listed(global));
     let ((first, _), (second, _)) = (first?, second?);
-    let found = compare(&first.run, &second.run);
+    let comparison = compare(&first.run, &second.run);
     if args.json {
-        let value = serde_json::json!({ "first": first.run.id, "second": second.run.id, "comparison": found });
+        let value = serde_json::json!({ "first": first.run.id, "second": second.run.id, "comparison": comparison });
         print_value(&value)?;
     } else {
-        print(&page((&first, &second), &found));
+        print(&render_comparison((&first, &second), &comparison));
     }
     Ok(0)
 }
 
-fn page((first, second): (&Listed, &Listed), found: &Comparison) -> String {
+fn render_comparison((first, second): (&Listed, &Listed), comparison: &Comparison) -> String {
     let mut out = String::new();
     for (which, listed) in [("A", first), ("B", second)] {
         let _ = writeln!(out, "{which}: {} {}  ({})", result(listed), listed.run.name, listed.run.id);
@@ -47,40 +48,40 @@ fn page((first, second): (&Listed, &Listed), found: &Comparison) -> String {
         }
     }
     out.push('\n');
-    let of_phases = if found.inputs.is_empty() {
+    let of_phases = if comparison.inputs.is_empty() {
         "what differs first"
     } else {
-        let inputs: Vec<&str> = found.inputs.iter().map(|one| one.what).collect();
+        let inputs: Vec<&str> = comparison.inputs.iter().map(|one| one.what).collect();
         let _ = writeln!(out, "what differs first is what was tested: {}", inputs.join(", "));
-        match &found.first {
+        match &comparison.first {
             Some(pair) if !pair.ends_differ() => "the first phase that took much longer in one of them",
             _ => "the first phase with another outcome",
         }
     };
-    if found.first.is_none() && !found.phases.is_empty() {
+    if comparison.first.is_none() && !comparison.phases.is_empty() {
         out.push_str("every phase had the same outcome\n");
     }
-    let firsts = [(of_phases, &found.first), ("what ended otherwise first", &found.first_end)];
+    let firsts = [(of_phases, &comparison.first), ("what ended otherwise first", &comparison.first_end)];
     for (what, pair) in firsts.into_iter().filter_map(|(what, pair)| Some((what, pair.as_ref()?))) {
         let on = pair.nodes().map_or_else(String::new, |nodes| format!(" of {nodes}"));
         let (a, b) = (took(pair.first.as_ref()), took(pair.second.as_ref()));
         let _ = writeln!(out, "{what} is {}{on}: {a} in A, {b} in B", pair.phase);
     }
-    if !found.conditions.is_empty() {
+    if !comparison.conditions.is_empty() {
         let mut table = Table::new(["NOT THE SAME", "A", "B"]);
-        for one in &found.conditions {
+        for one in &comparison.conditions {
             table.row([one.what.to_owned(), one.first.clone(), one.second.clone()]);
         }
         let _ = write!(out, "\n{}", table.render());
     }
-    for (which, signs) in [("A", &found.only_first), ("B", &found.only_second)] {
+    for (which, signs) in [("A", &comparison.only_first), ("B", &comparison.only_second)] {
         if !signs.is_empty() {
             let _ = writeln!(out, "\nonly {which}'s evidence has: {}", signs.join("; "));
         }
     }
-    if !found.phases.is_empty() {
+    if !comparison.phases.is_empty() {
         let mut table = Table::new(["PHASE", "NODE", "A", "B", ""]);
-        for pair in &found.phases {
+        for pair in &comparison.phases {
             let PhasePair { phase, first, second, differs, .. } = pair;
             let mark = if *differs { "<" } else { "" };
             let nodes = pair.nodes().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `harness completions`: prints the script with which a shell completes command lines, and answers that script's questions.
+//! `harness completions`: prints a shell's completion script, and answers that script's requests.
 
 mod candidates;
 
@@ -10,8 +10,8 @@ use record::exit::Blame;
 
 use crate::cli::{Cli, print_exactly};
 
-/// The variable that names the shell that asks. The words to be completed are arguments, behind `--`.
-const ASKS: &str = "HARNESS_COMPLETE";
+/// The variable that names the requesting shell. The words to complete follow `--` in the arguments.
+const COMPLETE_VAR: &str = "HARNESS_COMPLETE";
 
 /// `harness completions`
 #[derive(Debug, clap::Args)]
@@ -41,12 +41,12 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
 fn script(shell: &dyn EnvCompleter) -> std::io::Result<String> {
     let mut script = Vec::new();
     let name = Cli::command().get_name().to_owned();
-    shell.write_registration(ASKS, &name, &name, &name, &mut script)?;
-    // Where there are no candidates, bash is to complete paths: it takes `file:./k3s` for three words.
+    shell.write_registration(COMPLETE_VAR, &name, &name, &name, &mut script)?;
+    // Make bash fall back to completing paths if there are no candidates: it splits `file:./k3s` into three words.
     Ok(String::from_utf8_lossy(&script).replace("-o bashdefault", "-o bashdefault -o default"))
 }
 
-/// Answers a shell that asks how a command line could go on, and exits. Returns where no shell asks.
+/// Answers a shell's completion request and exits. Returns if there is no request.
 pub(super) fn answer() {
-    CompleteEnv::with_factory(|| candidates::with_candidates(Cli::command())).var(ASKS).complete();
+    CompleteEnv::with_factory(|| candidates::with_candidates(Cli::command())).var(COMPLETE_VAR).complete();
 }

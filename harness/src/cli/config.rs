@@ -27,7 +27,7 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum ConfigCommand {
-    /// Show every value that commands go by here, and who says it: an option, a variable, harness.yaml, or nobody
+    /// Show every setting in effect here, and its source: an option, a variable, harness.yaml, or the default
     #[command(after_help = "Examples:
     harness config show
     harness config show --accel kvm --json
@@ -46,7 +46,7 @@ struct Show {
     json: bool,
 }
 
-/// The options of `harness run` that a project can say once, under `run:`.
+/// The options of `harness run` that a project can set under `run:`.
 #[derive(Debug, clap::Args)]
 struct RunOptions {
     #[command(flatten)]
@@ -81,7 +81,7 @@ struct Setting {
     from: Layer,
     /// The line of the file, the variable or the option that sets the value.
     place: Option<String>,
-    /// What applies where the setting has no value, in words.
+    /// Description of the default that applies if the setting has no value.
     #[serde(skip)]
     by_default: Option<String>,
 }
@@ -101,9 +101,10 @@ pub(super) fn run(global: &Global, args: Args, matches: &ArgMatches) -> Result<u
         show_matches.ok_or_else(|| CommandError::plain(Blame::Harness, "the command line has no `config show`"))?;
     let mut values = folders(global, matches)?;
     let options = RunOptions::augment_args(clap::Command::new("run"));
-    values
-        .extend(options.get_arguments().map(|arg| of_option(&format!("run.{}", arg.get_id()), arg, matches, project)));
-    values.extend(of_file(project)?);
+    values.extend(
+        options.get_arguments().map(|arg| option_setting(&format!("run.{}", arg.get_id()), arg, matches, project)),
+    );
+    values.extend(file_settings(project)?);
     let is_known = |name: &String| values.iter().any(|setting| setting.place.as_ref() == Some(name));
     let secrets: Vec<Setting> =
         set_secrets(std::env::vars_os().chain(secrets::taken())).filter(|name| !is_known(name)).map(secret).collect();
@@ -123,7 +124,7 @@ fn folders(global: &Global, matches: &ArgMatches) -> Result<Vec<Setting>, Comman
     let options = Global::augment_args(clap::Command::new("harness"));
     let setting = |id: &str, path: &str| {
         let arg = options.get_arguments().find(|arg| arg.get_id() == id)?;
-        Some(Setting { value: path.into(), ..of_option(id, arg, matches, &Project::default()) })
+        Some(Setting { value: path.into(), ..option_setting(id, arg, matches, &Project::default()) })
     };
     Ok([setting("state_dir", folders.state.as_str()), setting("cache_dir", folders.cache.as_str())]
         .into_iter()
@@ -131,12 +132,12 @@ fn folders(global: &Global, matches: &ArgMatches) -> Result<Vec<Setting>, Comman
         .collect())
 }
 
-/// The setting of an option, with the value that clap has decided on.
-fn of_option(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project) -> Setting {
+/// The setting for an option, with the value that clap resolved.
+fn option_setting(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project) -> Setting {
     let id = arg.get_id().as_str();
     let value = matches.get_raw(id).and_then(|mut values| values.next()).map(|value| value.to_string_lossy());
-    let written = project.line_of(&["run".into(), id.into()]);
-    let (line, ignored) = if DECIDED_BY_CHECKOUT.contains(&id) { (written, None) } else { (None, written) };
+    let file_line = project.line_of(&["run".into(), id.into()]);
+    let (line, ignored) = if DECIDED_BY_CHECKOUT.contains(&id) { (file_line, None) } else { (None, file_line) };
     let (from, place) = match matches.value_source(id) {
         Some(ValueSource::CommandLine) => (Layer::Option, arg.get_long().map(|long| format!("--{long}"))),
         Some(ValueSource::EnvVariable) => {
@@ -149,15 +150,15 @@ fn of_option(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project) -> 
         Some(url) if Secret::in_url(&url).is_some() => "set".into(),
         Some(value) => value.into(),
     };
-    let by_default = default_in_words(arg).map(|words| match ignored {
+    let by_default = described_default(arg).map(|words| match ignored {
         Some(line) => format!("{words}, not that of {}", self::place(project, line)),
         None => words,
     });
     Setting { name: name.to_owned(), value, from, place, by_default }
 }
 
-/// What an option's help says of its default, where that is no value: `[default: the scenario's]`.
-fn default_in_words(arg: &Arg) -> Option<String> {
+/// Extracts a default that is only described in an option's help: `[default: the scenario's]`.
+fn described_default(arg: &Arg) -> Option<String> {
     let help = arg.get_help()?.to_string();
     let (_, words) = help.split_once("[default: ")?;
     Some(words.split(']').next()?.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -168,18 +169,18 @@ fn place(project: &Project, line: usize) -> String {
 }
 
 /// All other settings of `harness.yaml`.
-fn of_file(project: &Project) -> Result<Vec<Setting>, CommandError> {
+fn file_settings(project: &Project) -> Result<Vec<Setting>, CommandError> {
     let config = serde_json::to_value(project.config())
         .map_err(|error| CommandError::new(Blame::Harness, "encoding the configuration", &error))?;
     let mut settings = Vec::new();
-    let mut left = vec![(Vec::<Segment>::new(), config)];
-    while let Some((path, value)) = left.pop() {
+    let mut pending = vec![(Vec::<Segment>::new(), config)];
+    while let Some((path, value)) = pending.pop() {
         match value {
             // The options cover these settings.
             Value::Object(_) if show_path(&path) == "run" => {}
             Value::Object(fields) => {
                 let below = fields.into_iter().rev();
-                left.extend(below.map(|(key, value)| ([&path[..], &[Segment::Key(key)]].concat(), value)));
+                pending.extend(below.map(|(key, value)| ([&path[..], &[Segment::Key(key)]].concat(), value)));
             }
             value => {
                 let line = project.line_of(&path);
@@ -222,9 +223,9 @@ mod tests {
     use super::*;
     use crate::schema::Document;
 
-    /// A value that is added to one of them has to be added to the other.
+    /// A setting that is added to one of the two must also be added to the other.
     #[test]
-    fn what_a_file_says_of_runs_are_options_and_variables_of_the_same_name() {
+    fn run_settings_in_the_file_match_options_and_variables() {
         let schema = Document::Config.schema().to_value();
         let properties = schema["$defs"]["Run"]["properties"].as_object().unwrap();
         let in_file: BTreeSet<&str> = properties.keys().map(String::as_str).collect();
@@ -235,7 +236,7 @@ mod tests {
             let name = arg.get_id().as_str();
             assert_eq!(arg.get_long().unwrap().replace('-', "_"), name);
             assert_eq!(arg.get_env().unwrap().to_str().unwrap(), format!("HARNESS_{}", name.to_uppercase()));
-            assert!(!arg.get_default_values().is_empty() || default_in_words(arg).is_some(), "{name} has no default");
+            assert!(!arg.get_default_values().is_empty() || described_default(arg).is_some(), "{name} has no default");
         }
     }
 }

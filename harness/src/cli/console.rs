@@ -50,7 +50,7 @@ async fn follow(path: &Utf8Path, lab: &LivingLab) -> Result<u8, CommandError> {
     let mut file = File::open(path).map_err(|error| reading(&error))?;
     let mut out = FilteredWriter::new(io::stdout(), super::redactor().clone());
     loop {
-        // Asked before the read, so that everything written before the lab's end is still read.
+        // Check before reading, so that everything written before the lab ended is still read.
         let over = !lab.lives();
         match copy_rest(&mut file, &mut out) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(0),
@@ -66,7 +66,7 @@ async fn follow(path: &Utf8Path, lab: &LivingLab) -> Result<u8, CommandError> {
     }
 }
 
-/// Copies what has been added since the last time.
+/// Copies the bytes appended since the last call.
 fn copy_rest(file: &mut File, to: &mut impl io::Write) -> io::Result<()> {
     let mut chunk = [0; 16 * 1024];
     loop {
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_added_is_copied_once() {
+    fn appended_output_is_copied_once() {
         let base = tempfile::tempdir().unwrap();
         let path = base.path().join("console.log");
         std::fs::write(&path, "one\n").unwrap();

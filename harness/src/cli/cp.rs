@@ -19,10 +19,10 @@ use record::exit::Blame;
 use tokio::io::{AsyncWriteExt as _, Empty};
 use tokio::net::UnixStream;
 
-/// Limit on what is kept of a failed command's output.
-const SAID_MAX_BYTES: usize = 4096;
-/// How long the guest may take to look at a path, on hardware.
-const LOOK_LIMIT: Duration = Duration::from_secs(10);
+/// Maximum amount of a failed command's error output that is kept.
+const STDERR_MAX_BYTES: usize = 4096;
+/// Timeout for `stat` in the guest, before scaling for slow hosts.
+const STAT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `harness cp`
 #[derive(Debug, clap::Args)]
@@ -36,7 +36,7 @@ device, such as /dev/stdout, is written to.")]
 pub(super) struct Args {
     /// What to copy: NODE:PATH or a local path
     from: String,
-    /// Where to: a local path or NODE:PATH
+    /// The destination: a local path or NODE:PATH
     to: String,
     #[command(flatten)]
     which: LabChoice,
@@ -74,7 +74,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         let guest = in_lab::connect(&lab, &node).await?;
         let mut signals = Signals::open()?;
         let copied = tokio::select! {
-            copied = copy.carry_out(&guest) => copied,
+            copied = copy.execute(&guest) => copied,
             // Closing the connection also ends the command in the guest.
             _ = signals.next() => return Ok(Blame::Interrupted.exit_code()),
         };
@@ -88,14 +88,14 @@ enum Copy {
 }
 
 impl Copy {
-    async fn carry_out(&self, guest: &Guest) -> Result<(), CommandError> {
+    async fn execute(&self, guest: &Guest) -> Result<(), CommandError> {
         match self {
-            Self::Out { path, local } => match look(guest, path).await? {
+            Self::Out { path, local } => match stat_path(guest, path).await? {
                 PathKind::Folder => {
-                    let to = below(local, path);
+                    let to = destination(local, path);
                     folder_out(guest, path, &to).await
                 }
-                PathKind::File { mode } => file_out(guest, path, mode, &below(local, path)).await,
+                PathKind::File { mode } => file_out(guest, path, mode, &destination(local, path)).await,
                 PathKind::Other => {
                     Err(CommandError::plain(Blame::Configuration, format!("{path} is neither a file nor a folder")))
                 }
@@ -117,37 +117,37 @@ fn failed(what: impl std::fmt::Display, error: &(dyn std::error::Error + 'static
     CommandError::new(Blame::Environment, format!("copying {what}"), error)
 }
 
-/// Where a copy of `path` goes: to `local`, or into it under the same name where it is a folder.
-fn below(local: &Path, path: &str) -> PathBuf {
+/// Returns the destination for a copy of `path`: `local` itself, or the same name inside it if it is a folder.
+fn destination(local: &Path, path: &str) -> PathBuf {
     match Path::new(path).components().next_back() {
         Some(Component::Normal(name)) if local.is_dir() => local.join(name),
         _ => local.to_owned(),
     }
 }
 
-/// The last part of a local path's name, `.` and `..` resolved.
+/// The last component of a local path, with `.` and `..` resolved.
 fn local_name(local: &Path) -> Result<String, CommandError> {
-    let whole = local.canonicalize().map_err(|error| failed(local.display(), &error))?;
-    let named = local.file_name().or(whole.file_name());
+    let canonical = local.canonicalize().map_err(|error| failed(local.display(), &error))?;
+    let named = local.file_name().or(canonical.file_name());
     Ok(named.map_or_else(String::new, |name| name.to_string_lossy().into_owned()))
 }
 
-async fn look(guest: &Guest, path: &str) -> Result<PathKind, CommandError> {
+async fn stat_path(guest: &Guest, path: &str) -> Result<PathKind, CommandError> {
     let command = format!("exec stat -L -c '{}' -- {}", guest_answers::path::FORMAT, quote(path));
-    let limit = guest.target().scaled(LOOK_LIMIT);
+    let limit = guest.target().scaled(STAT_TIMEOUT);
     let output = guest.exec_ok(&command, limit).await.map_err(|error| failed(path, &error))?;
     guest_answers::path::kind(&output.stdout)
         .map_err(|refused| failed(path, &GuestError::malformed(guest.node(), "stat", &refused)))
 }
 
 async fn file_out(guest: &Guest, path: &str, mode: u32, to: &Path) -> Result<(), CommandError> {
-    let unwritten = |error: std::io::Error| failed(to.display(), &error);
+    let write_error = |error: std::io::Error| failed(to.display(), &error);
     let target = to.to_owned();
-    let out = blocking(move || OutFile::open(&target)).await.map_err(unwritten)?;
-    let mut file = tokio::fs::File::from_std(out.file().try_clone().map_err(unwritten)?);
-    ran(guest, &format!("exec cat -- {}", quote(path)), None::<Empty>, &mut file, path).await?;
-    file.shutdown().await.map_err(unwritten)?;
-    out.finish(to, mode).map_err(unwritten)
+    let out = blocking(move || OutFile::open(&target)).await.map_err(write_error)?;
+    let mut file = tokio::fs::File::from_std(out.file().try_clone().map_err(write_error)?);
+    run_in_guest(guest, &format!("exec cat -- {}", quote(path)), None::<Empty>, &mut file, path).await?;
+    file.shutdown().await.map_err(write_error)?;
+    out.finish(to, mode).map_err(write_error)
 }
 
 async fn file_in(
@@ -167,7 +167,7 @@ async fn file_in(
         len = meta.len(),
         mode = meta.permissions().mode() & 0o777,
     );
-    ran(guest, &command, Some(file), &mut tokio::io::sink(), local.display()).await
+    run_in_guest(guest, &command, Some(file), &mut tokio::io::sink(), local.display()).await
 }
 
 async fn folder_out(guest: &Guest, path: &str, to: &Path) -> Result<(), CommandError> {
@@ -181,13 +181,14 @@ async fn folder_out(guest: &Guest, path: &str, to: &Path) -> Result<(), CommandE
     });
     let sent = async {
         let sent =
-            ran(guest, &format!("exec tar -C {} -cf - .", guest_path(path)), None::<Empty>, &mut ours, path).await;
+            run_in_guest(guest, &format!("exec tar -C {} -cf - .", guest_path(path)), None::<Empty>, &mut ours, path)
+                .await;
         drop(ours);
         sent
     };
     let (sent, unpacked) = tokio::join!(sent, unpacked);
     let unpacked = unpacked.map_err(|error| failed(to.display(), &error))?;
-    // If both have failed, the unpacking is the cause: only it can break the other's pipe.
+    // If both fail, report the unpacking error: only unpacking can break the sender's pipe.
     unpacked.map_err(|error| failed(to.display(), &error)).and(sent)
 }
 
@@ -205,28 +206,29 @@ async fn folder_in(guest: &Guest, local: &Path, name: &str, path: &str) -> Resul
         target = guest_path(path),
         name = quote(name),
     );
-    let sent = ran(guest, &command, Some(ours), &mut tokio::io::sink(), local.display()).await;
+    let sent = run_in_guest(guest, &command, Some(ours), &mut tokio::io::sink(), local.display()).await;
     let packed = packed.await.map_err(|error| failed(local.display(), &error))?;
-    // If both have failed, the guest's command is the cause: it has broken the pipe of the packing.
+    // If both fail, report the guest's error: it broke the packer's pipe.
     sent.and(packed.map_err(|error| failed(local.display(), &error)))
 }
 
-/// A connection between asynchronous code, which gets the first end, and a thread that blocks, which gets the second.
+/// Creates a socket pair: the first end is for async code, the second for a blocking thread.
 fn pipe(what: &Path) -> Result<(UnixStream, std::fs::File), CommandError> {
-    let made = StdUnixStream::pair().and_then(|(ours, theirs)| {
+    let pair = StdUnixStream::pair().and_then(|(ours, theirs)| {
         ours.set_nonblocking(true)?;
         Ok((UnixStream::from_std(ours)?, std::fs::File::from(OwnedFd::from(theirs))))
     });
-    made.map_err(|error| failed(what.display(), &error))
+    pair.map_err(|error| failed(what.display(), &error))
 }
 
-/// A path that the guest's tools cannot take for an option.
+/// Quotes a path so that the guest's tools cannot mistake it for an option.
 fn guest_path(path: &str) -> String {
     if path.starts_with('-') { quote(&format!("./{path}")) } else { quote(path) }
 }
 
-/// Runs a command in the guest with these streams. Anything but exit status 0 is an error with the command's error output.
-async fn ran<I, O>(
+/// Runs a command in the guest with these streams. A non-zero exit status is an error that includes the command's error
+/// output.
+async fn run_in_guest<I, O>(
     guest: &Guest,
     command: &str,
     input: Option<I>,
@@ -245,7 +247,7 @@ where
         Ok(end) => {
             let code = end.as_ref().map_or(u8::MAX, in_lab::exit_code);
             let mut error = CommandError::plain(Blame::Environment, format!("copying {what}"));
-            let message = stderr.0.tail(SAID_MAX_BYTES);
+            let message = stderr.0.tail(STDERR_MAX_BYTES);
             error.chain.push(if message.is_empty() {
                 format!("the guest's command ended with {code}")
             } else {
@@ -257,7 +259,7 @@ where
     }
 }
 
-/// Keeps the beginning of what is written to it.
+/// A writer that keeps only the first bytes written to it.
 #[derive(Default)]
 struct FirstOutput(GuestOutput);
 
@@ -267,8 +269,8 @@ impl tokio::io::AsyncWrite for FirstOutput {
         _: &mut std::task::Context<'_>,
         bytes: &[u8],
     ) -> std::task::Poll<std::io::Result<usize>> {
-        // What is beyond the limit is dropped.
-        self.0.add(bytes, SAID_MAX_BYTES);
+        // Bytes beyond the limit are dropped.
+        self.0.add(bytes, STDERR_MAX_BYTES);
         std::task::Poll::Ready(Ok(bytes.len()))
     }
 

@@ -37,9 +37,9 @@ use crate::formation;
 use crate::git::{Checkout, RefName, RepoUrl};
 use crate::origin::{self, variable};
 
-/// The most attempts of a campaign that goes on until the result is clear, where `--runs` sets no limit.
+/// Maximum number of attempts for a campaign that runs until it is confident, if `--runs` is not given.
 const RUNS_UNTIL_CONFIDENT: u32 = 100;
-/// An attempt waits for other labs on the same machine as long as it takes; a week is the limit.
+/// Attempts wait for other labs on the same machine practically forever: up to a week.
 const WAIT_FOR_HOST: &str = "--wait-for-host=168h";
 
 /// `harness detect`
@@ -62,25 +62,25 @@ pub(super) struct Args {
     /// A scenario's name, or the path of its file
     #[arg(required_unless_present_any = ["command", "campaign"], conflicts_with = "command")]
     scenario: Option<String>,
-    /// A command instead of a scenario: no shell, its words split as a shell would
+    /// A command instead of a scenario; it is split into words as a shell would, but no shell runs it
     #[arg(long, value_name = "COMMAND")]
     command: Option<String>,
-    /// What the command is called in records and reports [default: made of all its words]
+    /// The command's name in records and reports [default: made of all its words]
     #[arg(long, requires = "command", value_parser = super::name)]
     name: Option<String>,
-    /// When one attempt of a command is given up: 10m, 90s
+    /// Time after which an attempt of a command is terminated: 10m, 90s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::duration, requires = "command")]
     time_limit: Duration,
-    /// How many attempts; with --until-confident at most so many [default: as many as it takes, 100 at most]
+    /// Number of attempts; with --until-confident, the maximum [default: as many as it takes, 100 at most]
     #[arg(long, alias = "attempts", value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: Option<u32>,
-    /// End as soon as it is settled whether the test is sound; so it is without --runs
+    /// Stop as soon as it is clear whether the test is sound; this is the behaviour without --runs
     #[arg(long)]
     until_confident: bool,
     /// A test that fails no more often than this is sound
     #[arg(long, value_name = "RATE", default_value_t = 0.02)]
     sound_rate: f64,
-    /// One that fails at least this often is flaky
+    /// A test that fails at least this often is flaky
     #[arg(long, value_name = "RATE", default_value_t = 0.2)]
     flaky_rate: f64,
     /// How often a sound test may be called flaky
@@ -89,23 +89,23 @@ pub(super) struct Args {
     /// How often a flaky test may be called sound
     #[arg(long, value_name = "RATE", default_value_t = 0.05)]
     beta: f64,
-    /// How many attempts side by side; labs wait where the machine has no room for them
+    /// Number of parallel attempts; labs wait if the machine lacks the capacity for them
     #[arg(long, value_name = "1-50", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=50))]
     parallel: u32,
-    /// Makes the attempts' seeds, which they find in HARNESS_SEED, in the guests too [default: a new one]
+    /// Generates the attempts' seeds, which are available in HARNESS_SEED, also in the guests [default: a new one]
     #[arg(long)]
     seed: Option<u64>,
-    /// How often one attempt is run again after its environment or the harness failed
+    /// How many times an attempt is rerun after its environment or the harness failed
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(..=10))]
     reruns: u32,
-    /// Run in a repository's sources, each attempt in a work tree of its own: https or ssh; a token is taken from
+    /// Run in a repository's sources, each attempt in a separate work tree: https or ssh; a token is read from
     /// HARNESS_GIT_TOKEN
     #[arg(long, value_name = "URL")]
     repo: Option<RepoUrl>,
     /// The branch, tag or commit of --repo
     #[arg(long = "ref", value_name = "REF", default_value = "HEAD", requires = "repo")]
     reference: RefName,
-    /// The JUnit report that --command leaves, relative to where it runs: its failed tests are named
+    /// The JUnit report that --command writes, relative to where it runs; its failed tests are listed
     #[arg(long, value_name = "PATH", requires = "command")]
     junit: Option<Utf8PathBuf>,
     #[command(flatten)]
@@ -134,11 +134,11 @@ impl Args {
         Ok(Rules { goal, reruns_max: self.reruns, severity })
     }
 
-    /// The test's name, and what an attempt of it does. Everything that is wrong with it is found before anything is started.
+    /// Returns the test's name and what an attempt runs. Validates the test before anything is started.
     fn test(&self) -> Result<(String, What), CommandError> {
         if let Some(scenario) = &self.scenario {
             let name = if self.repo.is_some() {
-                // The scenario is in the sources of the repository, which are not fetched yet.
+                // The scenario is in the repository, which has not been fetched yet.
                 let file = scenario.rsplit('/').next().unwrap_or(scenario);
                 command::name_of(&[file.trim_end_matches(".yaml").trim_end_matches(".yml").to_owned()])
             } else {
@@ -158,20 +158,20 @@ impl Args {
     }
 }
 
-/// How attempts are made.
+/// Options for running attempts.
 pub(super) struct AttemptOptions<'a> {
     pub(super) subject: &'a Subject,
     pub(super) parallel: u32,
     pub(super) json: bool,
 }
 
-/// The arguments of the harness that makes one attempt of a test.
-fn one_run(subject: &Subject, junit: Option<&Utf8Path>, name: &str, what: &What) -> Vec<String> {
+/// The harness arguments for one attempt of a test.
+fn attempt_args(subject: &Subject, junit: Option<&Utf8Path>, name: &str, what: &What) -> Vec<String> {
     match what {
         What::Scenario(scenario) => {
             let mut args = ["run", "--format=json", WAIT_FOR_HOST].map(str::to_owned).to_vec();
             args.extend(subject.argv());
-            // Behind `--`, the scenario's name cannot be taken for an option.
+            // After `--`, the scenario's name cannot be mistaken for an option.
             args.extend(["--".to_owned(), scenario.clone()]);
             args
         }
@@ -186,8 +186,8 @@ fn one_run(subject: &Subject, junit: Option<&Utf8Path>, name: &str, what: &What)
     }
 }
 
-/// The variables of each run besides those of its attempt. `sources` are those of this folder, if the runs use them.
-fn env_of(subject: &Subject, folders: &Folders, sources: Option<&Option<Sources>>) -> Vec<(String, String)> {
+/// The environment variables shared by all attempts. `sources` describes this folder, if the attempts run in it.
+fn attempt_env(subject: &Subject, folders: &Folders, sources: Option<&Option<Sources>>) -> Vec<(String, String)> {
     let mut env = subject.env();
     env.push(("HARNESS_STATE_DIR".to_owned(), folders.state.to_string()));
     env.push(("HARNESS_CACHE_DIR".to_owned(), folders.cache.to_string()));
@@ -196,7 +196,7 @@ fn env_of(subject: &Subject, folders: &Folders, sources: Option<&Option<Sources>
     env
 }
 
-/// The report that is printed at the end, and kept.
+/// The report that is printed and saved at the end.
 #[derive(Debug, Serialize)]
 struct Report<'a> {
     schema_version: u32,
@@ -205,7 +205,7 @@ struct Report<'a> {
     rules: &'a Rules,
     conclusion: &'a Conclusion,
     attempts: &'a [AttemptResult],
-    /// The entry of the quarantine, where all failures are known ones.
+    /// The quarantine entry, if all failures are known.
     #[serde(skip_serializing_if = "Option::is_none")]
     quarantined: Option<Quarantined>,
 }
@@ -213,7 +213,7 @@ struct Report<'a> {
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let project = project()?;
     if project.config().catalogue.is_some() {
-        // Loaded here so that a mistake in it is reported once, and not by every attempt.
+        // Load it here so that an error in it is reported once rather than by every attempt.
         load_catalogue(None)?;
     }
     if args.part.is_wanted() {
@@ -223,7 +223,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let severity = project.config().detect.severity;
     let (rules, (test, what)) = (args.rules(severity)?, args.test()?);
     let quarantine = known_failures(&test, matches!(what, What::Command { .. }))?;
-    let argv = one_run(&args.subject, args.junit.as_deref(), &test, &what);
+    let argv = attempt_args(&args.subject, args.junit.as_deref(), &test, &what);
     let folders = global.folders()?;
     block_on(campaign(&args, folders, rules, (test, argv), &quarantine))
 }
@@ -234,7 +234,7 @@ struct CampaignSetup {
     seed: u64,
     /// The folder for the campaign's report.
     folder: Utf8PathBuf,
-    /// Temporary folders, removed with the campaign. If that is killed, the next run removes them.
+    /// Temporary folders, removed with the campaign. If the campaign is killed, the next run removes them.
     scratch: LabDirs,
     supervisor: Supervisor,
 }
@@ -262,13 +262,13 @@ async fn campaign(
     quarantine: &[Quarantine],
 ) -> Result<u8, CommandError> {
     let setup = CampaignSetup::prepare(args.seed, &folders, &test).await?;
-    // Not before: until then, nobody would act on a signal.
+    // Catch signals only now: nothing would have handled them earlier.
     let stop_signal = StopSignal::listen(Signals::open()?, setup.supervisor.clone());
-    let driven = attempts(args, &folders, &rules, &setup, (&test, argv), stop_signal.clone()).await;
-    // Told before the folders are removed: a signal that ends the removal then takes nothing from the result.
+    let driven = run_attempts(args, &folders, &rules, &setup, (&test, argv), stop_signal.clone()).await;
+    // Report before removing the folders, so that a signal during the removal cannot lose the result.
     let ended = driven.and_then(|driven| {
         let conclude = if driven.cut.is_some() { conclude_early } else { conclude };
-        tell_result(args, &setup, &driven, conclude(&test, &driven.results, &rules), (rules, quarantine))
+        report_result(args, &setup, &driven, conclude(&test, &driven.results, &rules), (rules, quarantine))
     });
     drop(stop_signal);
     if let Err(left) = formation::remove(setup.scratch).await {
@@ -277,19 +277,19 @@ async fn campaign(
     ended
 }
 
-/// Keeps and prints what follows from the attempts, and returns the exit code.
-fn tell_result(
+/// Saves and prints the campaign's result, and returns the exit code.
+fn report_result(
     args: &Args,
     setup: &CampaignSetup,
     driven: &AttemptsMade,
     conclusion: Conclusion,
     (rules, quarantine): (Rules, &[Quarantine]),
 ) -> Result<u8, CommandError> {
-    // A test that could not be run from the start has no result.
-    if let Some(EarlyEnd::Refused(words)) = &driven.cut
+    // A test that could never be run has no result.
+    if let Some(EarlyEnd::Refused(message)) = &driven.cut
         && driven.results.iter().all(|result| result.failed().is_none())
     {
-        return Err(refused("the test cannot be run", words));
+        return Err(refused("the test cannot be run", message));
     }
     let tries = driven.results.iter().flat_map(|result| result.tries.iter().map(|one| (result.unit.number, one)));
     let (quarantined, excused) = excuse(quarantine, &conclusion, tries);
@@ -305,7 +305,7 @@ fn tell_result(
     };
     let text = serde_json::to_string_pretty(&report)
         .map_err(|error| CommandError::new(Blame::Harness, "encoding the report", &error))?;
-    keep(&setup.folder, &text);
+    save_report(&setup.folder, &text);
     if args.json {
         print_json(&format!("{text}\n"));
     } else {
@@ -316,8 +316,8 @@ fn tell_result(
     Ok(if is_excused { 0 } else { code })
 }
 
-/// Makes the attempts until there are enough, or a signal ends the campaign.
-async fn attempts(
+/// Runs attempts until there are enough results or a signal stops the campaign.
+async fn run_attempts(
     args: &Args,
     folders: &Folders,
     rules: &Rules,
@@ -336,12 +336,12 @@ async fn attempts(
         },
         None => None,
     };
-    // Looked at once: what a test writes into the checkout does not count as a change of the sources.
+    // Inspect the sources only once, so that files a test writes into the checkout do not count as changes.
     let sources = if checkout.is_none() { Some(origin::sources(supervisor, &base(), None).await) } else { None };
     let launcher = Launcher {
         supervisor: supervisor.clone(),
         args: [(test.to_owned(), argv)].into(),
-        env: env_of(&args.subject, folders, sources.as_ref()),
+        env: attempt_env(&args.subject, folders, sources.as_ref()),
         campaign: setup.id.clone(),
         shard: None,
         folder: scratch.to_owned(),
@@ -360,26 +360,26 @@ async fn attempts(
     let settles = matches!(rules.goal, Goal::Confidence(_));
     let enough = |results: &[AttemptResult]| settles && conclude(test, results, rules).reached;
     let units = (1..=runs).map(unit).collect();
-    Ok(drive(&launcher, units, policy, enough, |try_ended| lines.tell(&try_ended), stop_signal.received()).await)
+    Ok(drive(&launcher, units, policy, enough, |try_ended| lines.print_try(&try_ended), stop_signal.received()).await)
 }
 
-/// A seed that is short enough to be typed again.
+/// Generates a seed that is short enough to type.
 pub(super) fn new_seed() -> u64 {
     use std::hash::{BuildHasher as _, Hasher as _};
-    // The system's random numbers, which the standard library keys its maps with.
+    // The standard library seeds its hash maps with random numbers from the OS.
     std::collections::hash_map::RandomState::new().build_hasher().finish() >> 32
 }
 
-/// The id of a campaign that begins now.
+/// Generates the id of a campaign that starts now.
 pub(super) fn new_id(name: &str) -> String {
     format!("{}-{name}-{:06x}", Timestamp::now().strftime("%Y%m%dT%H%M%SZ"), new_seed() & 0xff_ffff)
 }
 
-/// Keeps the report beside the runs. If the disk is full, there is only a warning.
-fn keep(folder: &Utf8PathBuf, text: &str) {
+/// Saves the report in the campaign's folder. A failure, such as a full disk, is only a warning.
+fn save_report(folder: &Utf8PathBuf, text: &str) {
     let path = folder.join("campaign.json");
-    let made = make_private_dir(folder).map_err(|error| std::io::Error::other(chain_of(&error).join(": ")));
-    let file = made.and_then(|()| record::private_file(&path));
+    let created = make_private_dir(folder).map_err(|error| std::io::Error::other(chain_of(&error).join(": ")));
+    let file = created.and_then(|()| record::private_file(&path));
     let written = file.and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()));
     if let Err(error) = written {
         tracing::warn!(%path, %error, "the report is not kept");
@@ -387,12 +387,12 @@ fn keep(folder: &Utf8PathBuf, text: &str) {
 }
 
 /// The error for a test that the harness refuses to run.
-fn refused(what: &str, words: &str) -> CommandError {
-    let chain = vec![what.to_owned(), words.trim().to_owned()];
+fn refused(what: &str, message: &str) -> CommandError {
+    let chain = vec![what.to_owned(), message.trim().to_owned()];
     CommandError { blame: Blame::Configuration, chain, hint: None }
 }
 
-/// The error for a test that somebody has changed between its attempts.
+/// The error for a test that changed between attempts.
 fn changed(what: &str) -> CommandError {
     let chain = vec![
         "the test was changed meanwhile, so that one rate cannot hold for all attempts".to_owned(),
@@ -409,13 +409,13 @@ fn exit_code(driven: &AttemptsMade, conclusion: &Conclusion) -> Result<u8, Comma
             Err(CommandError::plain(Blame::Environment, "the environment fails too often to say anything")
                 .hint("harness doctor says what this machine lacks; harness show RUN what happened"))
         }
-        Some(EarlyEnd::Refused(words)) => Err(refused("the test cannot be run any more", words)),
+        Some(EarlyEnd::Refused(message)) => Err(refused("the test cannot be run any more", message)),
         Some(EarlyEnd::Changed(what)) => Err(changed(what)),
         None => Ok(exit_code_of(&[conclusion])),
     }
 }
 
-/// The exit code that follows from all attempts of some tests, whether one machine has made them or many.
+/// The exit code for the conclusions about some tests, whether the attempts ran on one machine or many.
 pub(super) fn exit_code_of(conclusions: &[&Conclusion]) -> u8 {
     if conclusions.iter().any(|one| one.fails()) {
         Blame::Product.exit_code()
@@ -433,7 +433,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_campaign_that_settles_nothing_is_no_success() {
+    fn an_inconclusive_campaign_does_not_succeed() {
         let rules =
             Rules { goal: Goal::Confidence(Hypotheses::default()), reruns_max: 0, severity: SeverityLimits::default() };
         let mut driven = AttemptsMade { results: Vec::new(), cut: None };

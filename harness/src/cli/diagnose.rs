@@ -1,4 +1,4 @@
-//! `harness diagnose`: finds out from logs, wherever they come from, why something has failed.
+//! `harness diagnose`: finds the cause of a failure in logs from any source.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use record::error::CommandError;
 use record::exit::{self, Blame};
 use text::{count_of, millis};
 
-/// How many logs, and how many notes, are listed for a person.
+/// Maximum number of logs, and of notes, listed in the text output.
 const LISTED_MAX: usize = 8;
 
 const HELP: &str = "PATH is a log, plain or compressed (gzip, zstd), in any dialect: k3s, etcd, systemd, kernel, QEMU, curl, as journald
@@ -57,7 +57,8 @@ pub(super) struct Args {
     /// Print the verdict as JSON
     #[arg(long)]
     json: bool,
-    /// Folder of YAML files with a site's own failure modes, besides the shipped ones [default: `catalogue` of harness.yaml]
+    /// Folder of YAML files with a site's own failure modes, besides the shipped ones [default: `catalogue` of
+    /// harness.yaml]
     #[arg(long, value_name = "DIR")]
     catalogue: Option<Utf8PathBuf>,
     /// Ask a language model for a guess as well
@@ -69,7 +70,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let catalogue = load_catalogue(args.catalogue.as_deref())?;
     let mut inputs = Vec::with_capacity(args.paths.len());
     for path in args.paths {
-        inputs.push(match run_called(global, &path)? {
+        inputs.push(match find_run_folder(global, &path)? {
             Some(folder) => Input::Path(folder.into_std_path_buf()),
             None if path.as_os_str() == "-" => Input::Stdin,
             None => Input::Path(path),
@@ -90,13 +91,13 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     tracing::info!(bytes, elapsed_ms = millis(began.elapsed()), peak_rss_kib = peak_rss_kib(), "read");
     if args.json {
         for note in &diagnosis.notes {
-            // Standard error may be closed; the verdict is what counts.
+            // Standard error may be closed; only the verdict matters.
             let _ = std::io::Write::write_all(&mut std::io::stderr(), plain(&format!("note: {note}\n")).as_bytes());
         }
         print_value(&diagnosis.verdict)?;
     } else {
         name_by_path(&mut diagnosis, &inputs);
-        print(&screen(&diagnosis));
+        print(&render_diagnosis(&diagnosis));
         let went_well = matches!(diagnosis.verdict.outcome, Outcome::Passed | Outcome::Healthy);
         if args.ask_model && !went_well {
             ask_model::show(&diagnosis.verdict.render_human());
@@ -105,11 +106,11 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     Ok(exit_code(&diagnosis))
 }
 
-/// The shipped catalogue with the modes of a folder: the one that is named, else that of the project.
+/// Loads the shipped catalogue plus the modes in the named folder, or else in the project's folder.
 pub(super) fn load_catalogue(named: Option<&Utf8Path>) -> Result<Catalogue, CommandError> {
     let of_project = || match project() {
         Ok(project) => project.config().catalogue.clone().zip(project.file().map(ToOwned::to_owned)),
-        // A wrong `harness.yaml` does not keep logs from being read.
+        // An invalid `harness.yaml` must not prevent reading logs.
         Err(error) => {
             tracing::warn!("the project's own failure modes are not known: {}", error.chain.join(": "));
             None
@@ -126,7 +127,7 @@ pub(super) fn load_catalogue(named: Option<&Utf8Path>) -> Result<Catalogue, Comm
     }
 }
 
-/// The verdict from the logs of a run folder, with paths that can be opened; `None` where there are no logs.
+/// Diagnoses the logs of a run folder, using paths that can be opened. Returns `None` if there are no logs.
 pub(super) fn of_run(folder: &Utf8Path) -> Result<Option<Verdict>, CommandError> {
     let inputs = [Input::Path(folder.as_std_path().to_owned())];
     let diagnosis = diagnose(&inputs, &load_catalogue(None)?, &Limits::default());
@@ -135,7 +136,8 @@ pub(super) fn of_run(folder: &Utf8Path) -> Result<Option<Verdict>, CommandError>
     Ok(Some(diagnosis.verdict))
 }
 
-/// Names logs by paths that can be opened here: a diagnosis only has the part of a path that may name a node.
+/// Replaces log names with paths that can be opened here. A diagnosis only keeps the part of a path that may name a
+/// node.
 fn name_by_path(diagnosis: &mut Diagnosis, inputs: &[Input]) {
     let paths =
         inputs.iter().filter_map(|input| if let Input::Path(path) = input { Some(path.as_path()) } else { None });
@@ -161,8 +163,8 @@ fn name_by_path(diagnosis: &mut Diagnosis, inputs: &[Input]) {
     diagnosis.logs.iter_mut().for_each(|log| by_path(&mut log.name));
 }
 
-/// The folder of the run with this name; `None` where there is a file of this name, or no such run.
-fn run_called(global: &Global, path: &Path) -> Result<Option<Utf8PathBuf>, CommandError> {
+/// Returns the folder of the run with this name. Returns `None` if a file has this name, or there is no such run.
+fn find_run_folder(global: &Global, path: &Path) -> Result<Option<Utf8PathBuf>, CommandError> {
     let name = path.to_str().filter(|name| is_run_id(name) && path.symlink_metadata().is_err());
     let runs = name
         .and_then(|_| Some(global.folders().ok()?.state.join("runs")))
@@ -188,8 +190,8 @@ fn exit_code(diagnosis: &Diagnosis) -> u8 {
     }
 }
 
-/// The verdict as `run` prints it, and the logs that it is based on.
-fn screen(diagnosis: &Diagnosis) -> String {
+/// Renders the verdict as `run` prints it, followed by the logs that it is based on.
+fn render_diagnosis(diagnosis: &Diagnosis) -> String {
     let mut out = diagnosis.verdict.render_within(text_columns(0, verdict::COLUMNS));
     let bytes = diagnosis.logs.iter().map(|log| log.bytes).sum();
     let lines: u64 = diagnosis.logs.iter().map(|log| log.lines).sum();
@@ -203,24 +205,24 @@ fn screen(diagnosis: &Diagnosis) -> String {
         };
         let _ = writeln!(out, "  {}  {node}{source}, {}", log.name, size(log.bytes));
     }
-    more(&mut out, diagnosis.logs.len());
+    note_omitted(&mut out, diagnosis.logs.len());
     if !diagnosis.notes.is_empty() {
         out.push_str("notes\n");
     }
     for note in diagnosis.notes.iter().take(LISTED_MAX) {
         let _ = writeln!(out, "  {note}");
     }
-    more(&mut out, diagnosis.notes.len());
+    note_omitted(&mut out, diagnosis.notes.len());
     out
 }
 
-fn more(out: &mut String, total: usize) {
+fn note_omitted(out: &mut String, total: usize) {
     if total > LISTED_MAX {
         let _ = writeln!(out, "  and {} more", total - LISTED_MAX);
     }
 }
 
-/// A size for a person.
+/// Formats a size for display.
 pub(super) fn size(bytes: u64) -> String {
     match bytes {
         0..=9_999 => format!("{bytes} bytes"),
@@ -229,7 +231,7 @@ pub(super) fn size(bytes: u64) -> String {
     }
 }
 
-/// Most memory the process has held at once, KiB; 0 where the kernel does not say.
+/// Peak resident memory of this process in KiB, or 0 if the kernel does not report it.
 fn peak_rss_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));

@@ -1,9 +1,9 @@
-//! `harness doctor`: what this machine has and lacks.
+//! `harness doctor`: checks whether this machine has what a run needs.
 
 use std::fmt::Write as _;
 
 use crate::cli::{Global, base, print, print_value, runtime};
-use crate::doctor::{Diagnosis, Level, RunnerSeen, diagnose, look};
+use crate::doctor::{Diagnosis, Level, RunnerSeen, diagnose, probe};
 use record::error::CommandError;
 use record::exit::Blame;
 
@@ -16,7 +16,7 @@ use record::exit::Blame;
 
 Exits with 0 where a run is possible, warnings or not, and with 3 where it is not. Changes nothing.")]
 pub(super) struct Args {
-    /// Look also at what a machine needs that runs the jobs of a CI service, as this user
+    /// Also check what this user needs to run the jobs of a CI service on this machine
     #[arg(long)]
     ci: bool,
     /// Print JSON, with all figures
@@ -27,9 +27,9 @@ pub(super) struct Args {
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let folders = global.folders()?;
     let mut seen = runtime()?
-        .block_on(look(&folders, &base()))
+        .block_on(probe(&folders, &base()))
         .map_err(|error| CommandError::new(Blame::Environment, "looking at this machine", &error))?;
-    seen.runner = args.ci.then(|| RunnerSeen::look("/".into(), &seen.user, &groups()));
+    seen.runner = args.ci.then(|| RunnerSeen::probe("/".into(), &seen.user, &groups()));
     let diagnosis = diagnose(seen);
     if args.json {
         print_value(&diagnosis)?;
@@ -46,7 +46,7 @@ fn groups() -> Vec<u32> {
     groups.into_iter().map(nix::unistd::Gid::as_raw).collect()
 }
 
-/// The report for a person: the answer first, then what was found, then what to do.
+/// Renders the text report: the answer first, then the findings, then the fixes.
 #[must_use]
 pub(crate) fn render(diagnosis: &Diagnosis) -> String {
     let (problems, warnings) = (diagnosis.count(Level::Problem), diagnosis.count(Level::Warning));

@@ -26,7 +26,7 @@ pub(super) struct Args {
     node: String,
     #[command(flatten)]
     which: LabChoice,
-    /// Give the command our standard input; it is empty otherwise
+    /// Forward standard input to the command; otherwise its input is empty
     #[arg(short = 'i', long)]
     stdin: bool,
     /// The command
@@ -34,18 +34,18 @@ pub(super) struct Args {
     command: Vec<String>,
 }
 
-/// The exit code where the command could not be run, so that 0 to 254 are the command's own.
+/// The exit code if the command could not be run, which leaves 0 to 254 for the command's own codes.
 const NOT_RUN: u8 = 255;
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
-    Ok(block_on(joined(global, args)).unwrap_or_else(|error| {
-        // Standard error may be closed; the exit code still says it.
+    Ok(block_on(exec_in_guest(global, args)).unwrap_or_else(|error| {
+        // Standard error may be closed; the exit code still reports the error.
         let _ = std::io::stderr().write_all(super::plain(&error.render()).as_bytes());
         NOT_RUN
     }))
 }
 
-async fn joined(global: &Global, args: Args) -> Result<u8, CommandError> {
+async fn exec_in_guest(global: &Global, args: Args) -> Result<u8, CommandError> {
     let (lab, node) = args.which.node(global, &args.node)?;
     let guest = in_lab::connect(&lab, &node).await?;
     let mut signals = Signals::open()?;
@@ -61,13 +61,13 @@ async fn joined(global: &Global, args: Args) -> Result<u8, CommandError> {
     match ended {
         Ok(Some(end)) => Ok(in_lab::exit_code(&end)),
         Ok(None) => Ok(Blame::Interrupted.exit_code()),
-        // As a shell reports a program that a closed pipe has ended: 128 and SIGPIPE.
-        Err(error) if in_lab::reader_went(&error) => Ok(141),
+        // 128 + SIGPIPE, as a shell reports a program killed by a closed pipe.
+        Err(error) if in_lab::is_broken_pipe(&error) => Ok(141),
         Err(error) => Err(CommandError::new(Blame::Environment, format!("running it on {}", node.name), &error)),
     }
 }
 
-/// One argument as it is, several as words.
+/// Uses a single argument verbatim, and quotes several as separate words.
 fn command_line(command: &[String]) -> String {
     match command {
         [line] => line.clone(),

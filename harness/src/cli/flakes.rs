@@ -1,4 +1,4 @@
-//! `harness flakes`: how often each test fails, and of what.
+//! `harness flakes`: shows how often each test fails, and why.
 
 use config::Age;
 use jiff::Timestamp;

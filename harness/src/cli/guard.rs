@@ -1,16 +1,17 @@
-//! `harness guard`: runs a command for another process of the harness, and ends everything that the command has started, except labs that
-//! it has asked to keep: when the command has ended, and when that process is gone.
+//! `harness guard`: runs a command for another harness process. When the command exits or that process dies, it
+//! terminates everything that the command started, except labs that the command asked to keep.
 //!
-//! The kernel can end a child with its parent, but not what the child has started. A process that is killed with SIGKILL cannot end
-//! anything itself. So there are two processes, each a `harness guard`:
+//! The kernel can kill a child when its parent dies, but not the child's descendants, and a process killed with SIGKILL
+//! cannot clean up. So there are two processes, each a `harness guard`:
 //!
 //! | process | group | what it does |
 //! |---|---|---|
 //! | the front | its own | passes on the command's exit code; the harness signals its group |
-//! | the sweeper, its child | its own | starts the command in the front's group; ends what is left |
+//! | the sweeper, its child | its own | starts the command in the front's group; kills what is left |
 //!
-//! The sweeper is a child subreaper: what the command has started stays below it, also in a session of its own. No signal to the
-//! command's group reaches the sweeper. It notices the harness's end by its standard input, a pipe that the harness holds open.
+//! The sweeper is a child subreaper, so the command's descendants stay below it even if they start a new session.
+//! Signals to the command's group do not reach the sweeper. It detects the harness's exit through its standard input, a
+//! pipe that the harness holds open.
 
 use std::collections::BTreeSet;
 use std::io::Read as _;
@@ -32,9 +33,9 @@ use crate::cli::block_on;
 use crate::cli::common::signals::Signals;
 use crate::cli::keep;
 
-/// What a shell adds to the number of a signal that has ended a program.
+/// The offset that a shell adds to the number of the signal that killed a program.
 const SIGNALLED: i32 = 128;
-/// How long the processes that a command has left may take to end after SIGTERM, and after SIGKILL.
+/// Time allowed for the command's leftover processes to exit after SIGTERM, and after SIGKILL.
 const GRACE: Duration = Duration::from_secs(3);
 const KILL_WAIT: Duration = Duration::from_secs(5);
 
@@ -66,9 +67,11 @@ fn failed(doing: &str, error: &(dyn std::error::Error + 'static)) -> CommandErro
 
 async fn front(args: &Args) -> Result<u8, CommandError> {
     let starting = |error: std::io::Error| failed("starting a guard", &error);
-    // Caught, so that signals do not end this process. The command gets them, too, and the sweeper ends when the command does.
+    // Catch signals so that they do not kill this process. The command gets them too, and the sweeper exits when the
+    // command does.
     let mut signals = Signals::open()?;
-    // The harness has asked the kernel to kill this process when the harness ends. The command's group needs its number until then.
+    // The harness set a parent-death signal for this process. Clear it: the command's group needs this process's id
+    // until the sweeper is done.
     prctl::set_pdeathsig(None).map_err(|error| failed("outliving the harness", &error))?;
     let mut sweeper = tokio::process::Command::new("/proc/self/exe");
     sweeper.arg("guard").arg(format!("--group={}", getpgrp()));
@@ -102,11 +105,11 @@ async fn sweeper(args: &Args, group: i32) -> Result<u8, CommandError> {
     // Nothing is ever written to standard input, so this returns when the process that holds the pipe open is gone.
     let gone = tokio::task::spawn_blocking(|| std::io::stdin().read(&mut [0]));
     let is_orphan = tokio::select! {
-        () = children.program_ends() => false,
+        () = children.wait_for_program() => false,
         _ = gone => true,
     };
-    let all_ended = !is_orphan && children.end_all(Signal::SIGTERM, GRACE).await;
-    if !all_ended && !children.end_all(Signal::SIGKILL, KILL_WAIT).await {
+    let all_ended = !is_orphan && children.terminate_all(Signal::SIGTERM, GRACE).await;
+    if !all_ended && !children.terminate_all(Signal::SIGKILL, KILL_WAIT).await {
         let left = children.running().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         tracing::error!(%left, "processes that the command has started cannot be ended");
     }
@@ -117,12 +120,12 @@ async fn sweeper(args: &Args, group: i32) -> Result<u8, CommandError> {
     })
 }
 
-/// Tells the harness why the command could not be started.
+/// Reports to the harness why the command could not be started.
 fn not_started(args: &Args, error: &std::io::Error) -> Result<u8, CommandError> {
     let Some(path) = &args.start_error else {
         return Err(failed(&format!("starting {}", args.command.join(" ")), error));
     };
-    // The number comes first: who is to blame follows from it.
+    // The errno comes first, because it determines the blame.
     let message = format!("{}\n{error}", error.raw_os_error().unwrap_or_default());
     std::fs::write(path, message).map_err(|error| failed(&format!("writing {path}"), &error))?;
     Ok(Blame::Environment.exit_code())
@@ -133,18 +136,18 @@ fn exit_code(code: Option<i32>, signal: Option<i32>) -> u8 {
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
-/// The command's program, and the processes that have lost their parent below it. Only this waits for them, so their numbers stay
-/// theirs until then.
+/// The command's process and its orphaned descendants. Only this type reaps them, so their pids cannot be reused before
+/// then.
 struct Children {
     program: Pid,
-    /// How the program has ended.
+    /// The exit status of the command's process.
     status: Option<WaitStatus>,
-    /// Fires when a child has ended.
+    /// Fires when a child has exited.
     ended: tokio::signal::unix::Signal,
 }
 
 impl Children {
-    /// Waits for those that have ended. Returns whether any is left.
+    /// Reaps the children that have exited. Returns whether any remain.
     fn reap(&mut self) -> bool {
         loop {
             match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
@@ -156,14 +159,14 @@ impl Children {
         }
     }
 
-    async fn program_ends(&mut self) {
+    async fn wait_for_program(&mut self) {
         while self.reap() && self.status.is_none() {
             self.ended.recv().await;
         }
     }
 
-    /// Sends each of them a signal, also those that lose their parent meanwhile. Returns whether all have ended in time.
-    async fn end_all(&mut self, signal: Signal, limit: Duration) -> bool {
+    /// Signals every child, including those that are orphaned in the meantime. Returns whether all exited in time.
+    async fn terminate_all(&mut self, signal: Signal, limit: Duration) -> bool {
         let all_ended = async {
             let mut signalled = BTreeSet::new();
             while self.reap() {
@@ -182,7 +185,7 @@ impl Children {
         tokio::time::timeout(limit, all_ended).await.is_ok()
     }
 
-    /// The children of this process that end with the command: all but owners of kept labs, which somebody has asked for.
+    /// The children to terminate with the command: all except the owners of kept labs.
     fn running(&self) -> Vec<Pid> {
         let (own, owner) = (std::process::id().to_string(), keep::OWNER_NAME.to_str().ok());
         let processes = std::fs::read_dir("/proc").into_iter().flatten().filter_map(Result::ok);

@@ -1,4 +1,5 @@
-//! `harness history`: lists the recorded runs, takes over runs of other machines, removes old ones, and sums up lost time.
+//! `harness history`: lists the recorded runs, imports runs from other machines, removes old ones, and sums up lost
+//! time.
 
 mod page;
 
@@ -21,8 +22,8 @@ use crate::cli::common::table::Table;
 use crate::cli::common::unknown_names;
 use crate::cli::{Global, print, print_value};
 
-/// How long the end of a run waits for its row in the index.
-const ROW_MAX: Duration = Duration::from_secs(3);
+/// Timeout for adding a finished run to the index.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `harness history`
 #[derive(Debug, clap::Args)]
@@ -51,7 +52,7 @@ pub(super) struct Args {
     json: bool,
 }
 
-/// Which runs.
+/// Selects the runs to show.
 #[derive(Debug, clap::Args)]
 pub(super) struct RunFilter {
     /// Only runs of this scenario
@@ -69,15 +70,15 @@ pub(super) struct RunFilter {
     /// Only runs started on this branch
     #[arg(long)]
     branch: Option<String>,
-    /// Only failures that this is to blame for: product, configuration, environment or harness
+    /// Only failures with this blame: product, configuration, environment or harness
     #[arg(long, value_name = "WHO", value_parser = blame)]
     blame: Option<Blame>,
     /// Only attempts of this campaign
     #[arg(long, value_name = "ID")]
     campaign: Option<String>,
-    /// Only runs that ended so: passed, failed, flaky, interrupted or unfinished
+    /// Only runs with this result: passed, failed, flaky, interrupted or unfinished
     #[arg(long, value_name = "HOW", value_parser = ended)]
-    result: Option<Ended>,
+    result: Option<ResultFilter>,
 }
 
 impl RunFilter {
@@ -103,29 +104,29 @@ impl RunFilter {
 
 #[derive(Debug, clap::Subcommand)]
 enum HistoryCommand {
-    /// Make the index again from the run folders
+    /// Rebuild the index from the run folders
     #[command(after_help = "Example:\n    harness history rebuild")]
     Rebuild {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Take over runs of other machines: run folders, folders of them, zip archives, packs
+    /// Import runs from other machines: run folders, folders of them, zip archives, packs
     ///
-    /// The same run twice is one run; another run with the id of one that is here is an error.
+    /// A run that is imported twice is stored once; a different run with the id of an existing one is an error.
     #[command(after_help = "Example:\n    harness history import harness-runs.zip ~/other/state/runs")]
     Import {
-        /// Where they are
+        /// The paths to import
         #[arg(required = true, value_name = "PATH")]
         paths: Vec<Utf8PathBuf>,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Remove the logs of old runs: first of those that passed, then of failures, last of those with an annotation
+    /// Remove the logs of old runs: passed runs first, then failures, annotated runs last
     ///
-    /// What a run resulted in stays, so that no rate changes: of the latest 100,000 runs, and within --max-gib.
-    /// To remove a run wholly, delete its folder in `runs` of the state folder.
+    /// Results are kept so that no rate changes: those of the latest 100,000 runs, within --max-gib. To remove a run
+    /// completely, delete its folder in `runs` of the state folder.
     #[command(after_help = "Examples:
     harness history gc --max-age 30d --dry-run
     harness history gc --max-runs 5000 --max-gib 20")]
@@ -142,7 +143,7 @@ enum HistoryCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Draw how the tests do over time: one HTML file, for a browser
+    /// Chart the tests over time in a single HTML file
     #[command(after_help = "Examples:
     harness history page --out history.html
     harness history page --since 30d --branch main --out history.html")]
@@ -152,16 +153,16 @@ enum HistoryCommand {
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("bounds").required(true).multiple(true).args(["max_age", "max_runs", "max_gib"]))]
 struct Gc {
-    /// Remove the logs of runs older than this; of failures when they are four times as old, and of none with an annotation
+    /// Remove the logs of runs older than this; failures are kept four times as long, and annotated runs do not expire
     #[arg(long, value_name = "AGE", value_parser = age)]
     max_age: Option<Duration>,
     /// Keep the logs of at most this many runs
     #[arg(long, value_name = "N")]
     max_runs: Option<usize>,
-    /// Keep at most this much of all records, GiB
+    /// Maximum total size of all records, in GiB
     #[arg(long, value_name = "GIB")]
     max_gib: Option<u32>,
-    /// Only say what would go
+    /// Only show what would be removed
     #[arg(long)]
     dry_run: bool,
     /// Print JSON
@@ -182,8 +183,8 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     }
 }
 
-/// Adds a run that has its verdict to the history. Returns why that was not possible, if so; the run's result stays the same.
-pub(super) async fn keep_row(run_dir: &Utf8Path) -> Option<String> {
+/// Adds a finished run to the history. Returns a warning if that fails; the run's result is not affected.
+pub(super) async fn record_run(run_dir: &Utf8Path) -> Option<String> {
     let folder = run_dir.to_owned();
     let written = blocking(move || {
         let state = folder.parent().and_then(Utf8Path::parent).unwrap_or(&folder).to_owned();
@@ -191,10 +192,10 @@ pub(super) async fn keep_row(run_dir: &Utf8Path) -> Option<String> {
         Store::with(&state, |store| store.record(&run))
     });
     let lacks = "the history lacks this run until it is next asked for";
-    match tokio::time::timeout(ROW_MAX, written).await {
+    match tokio::time::timeout(RECORD_TIMEOUT, written).await {
         Ok(Ok(((), note))) => note,
         Ok(Err(error)) => Some(format!("{lacks}: {}", chain_of(&error).join(": "))),
-        Err(_) => Some(format!("{lacks}: it could not be written within {} s", ROW_MAX.as_secs())),
+        Err(_) => Some(format!("{lacks}: it could not be written within {} s", RECORD_TIMEOUT.as_secs())),
     }
 }
 
@@ -221,7 +222,7 @@ fn list(global: &Global, filter: &Filter, limit: usize, json: bool) -> Result<u8
     Ok(0)
 }
 
-/// The list of runs for a person.
+/// Renders the runs as a table.
 fn table(runs: &[Listed]) -> String {
     let mut table = Table::new(["RUN", "ID", "RESULT", "FAILED", "ROOT CAUSE", "FIX"]);
     for listed in runs {
@@ -242,24 +243,24 @@ fn table(runs: &[Listed]) -> String {
     table.render()
 }
 
-/// The short name of a run for people: the end of its id.
+/// The short form of a run id: its last component.
 pub(super) fn short_id(id: &str) -> &str {
     id.rsplit('-').next().filter(|end| end.len() >= 4).unwrap_or(id)
 }
 
-/// The word for how a run ended: the one that `--result` takes.
+/// The name of a run's result, as `--result` accepts it.
 pub(super) fn result(listed: &Listed) -> &'static str {
     if listed.flaky { FLAKY } else { listed.run.outcome.as_str() }
 }
 
-/// Why a run has failed: what a person has found out, else what the evidence shows, else what the run itself has reported.
+/// Why a run failed: the annotated cause, else what the evidence shows, else what the run itself reported.
 pub(super) fn root_cause(listed: &Listed) -> String {
     let run = &listed.run;
-    let found_out = run.annotation.as_ref().and_then(|annotation| annotation.cause.clone());
-    // A step that is the cause is its own reason.
+    let annotated = run.annotation.as_ref().and_then(|annotation| annotation.cause.clone());
+    // If a step is at fault, its own message is the reason.
     let evidence = || run.details.finding.clone().or_else(|| run.details.last_words.clone());
     let evidence_unless_step = || evidence().filter(|_| run.step_at_fault().is_none());
-    let why = found_out.or_else(evidence_unless_step).unwrap_or_else(|| run.details.headline.clone());
+    let why = annotated.or_else(evidence_unless_step).unwrap_or_else(|| run.details.headline.clone());
     run.blame.map_or_else(|| why.clone(), |blame| format!("{blame}: {why}"))
 }
 
@@ -393,7 +394,7 @@ fn minutes(ms: u64) -> f64 {
     ms as f64 / 60_000.0
 }
 
-/// A time as a person writes it, for clap: how long ago (`14d`, `2h`), a day or a time.
+/// Parses a point in time for clap: an age (`14d`, `2h`), a date or a timestamp.
 pub(super) fn when(text: &str) -> Result<Timestamp, String> {
     if let Ok(ago) = age(text) {
         return Timestamp::now().checked_sub(ago).map_err(|error| error.to_string());
@@ -403,7 +404,7 @@ pub(super) fn when(text: &str) -> Result<Timestamp, String> {
     parsed.ok_or_else(|| "expected how long ago (14d, 2h), a day (2026-12-01) or a time".to_owned())
 }
 
-/// A length of time of any size (`14d`, `2h 30m`, `4w`), for clap.
+/// Parses a duration of any length (`14d`, `2h 30m`, `4w`) for clap.
 pub(super) fn age(text: &str) -> Result<Duration, String> {
     let parse = || {
         let span: Span = text.parse().ok()?;
@@ -418,22 +419,22 @@ fn blame(text: &str) -> Result<Blame, String> {
     parsed.ok_or_else(|| "expected product, configuration, environment or harness".to_owned())
 }
 
-/// The word for a run that failed where the same test of the same sources also passed.
+/// The result name for a run that failed although the same test of the same sources also passed.
 const FLAKY: &str = "flaky";
 
-/// The value of `--result`: how the wanted runs have ended.
+/// The value of `--result`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Ended {
+struct ResultFilter {
     outcome: Outcome,
     is_flaky: bool,
 }
 
-fn ended(text: &str) -> Result<Ended, String> {
+fn ended(text: &str) -> Result<ResultFilter, String> {
     let word = text.to_ascii_lowercase();
     let is_flaky = word == FLAKY;
     let outcome = if is_flaky { Some(Outcome::Failed) } else { serde_json::from_value(word.into()).ok() };
     let outcome = outcome.ok_or_else(|| "expected passed, failed, flaky, interrupted or unfinished".to_owned())?;
-    Ok(Ended { outcome, is_flaky })
+    Ok(ResultFilter { outcome, is_flaky })
 }
 
 fn price(text: &str) -> Result<f64, String> {

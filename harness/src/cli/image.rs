@@ -42,7 +42,8 @@ enum ImageCommand {
         /// The k3s to put into it: file:/path/to/k3s, release:VERSION or standin
         #[arg(long, value_name = "SOURCE", required_unless_present = "packages_only")]
         k3s: Option<K3sSource>,
-        /// Install the recipe's packages, and make no image: a run then makes one of them within seconds, with any real k3s; the stand-in needs `--k3s standin` here
+        /// Install the recipe's packages without building an image; a run then builds one within seconds, with any real
+        /// k3s; the stand-in needs `--k3s standin` here
         #[arg(long, conflicts_with = "json")]
         packages_only: bool,
         #[command(flatten)]
@@ -61,13 +62,14 @@ enum ImageCommand {
     /// Read every byte of every image and frozen cluster, and compare it with what was registered
     #[command(after_help = "Example:\n    harness image verify")]
     Verify,
-    /// Remove leftovers of ended builds, and images, frozen clusters and downloads that were not used for a while
+    /// Remove leftovers of earlier builds, and images, frozen clusters and downloads that have not been used for a
+    /// while
     #[command(after_help = "Examples:\n    harness image gc --unused-days 0\n    harness image gc --max-gib 40")]
     Gc {
         /// Keep what was used within this many days
         #[arg(long, default_value_t = 14)]
         unused_days: u32,
-        /// The most that images, frozen clusters and frozen labs may take: those used longest ago go first
+        /// Maximum total size of images, frozen clusters and frozen labs; the least recently used are removed first
         #[arg(long)]
         max_gib: Option<u32>,
     },
@@ -96,7 +98,7 @@ fn store_error(context: &str, error: &images::Error) -> CommandError {
     CommandError { hint: failed.hint.clone().or_else(|| hint(error).map(str::to_owned)), ..failed }
 }
 
-/// The recipes below the working folder, and those that are part of the binary.
+/// The recipes in the project's folder, and those built into the binary.
 pub(super) fn recipes() -> Recipes {
     Recipes::new(Some(base().join("images/recipes")))
 }
@@ -117,7 +119,7 @@ fn build(
     let binaries = [k3s.guest_binary()];
     let built = runtime
         .block_on(with_tools(signals, async |tools, on_event| store.ensure(&recipe, &binaries, tools, on_event).await));
-    // After a signal, a thread may still read or write a large file. It is not waited for.
+    // After a signal, a thread may still be reading or writing a large file. Do not wait for it.
     runtime.shutdown_background();
     let image = built?;
     if json {
@@ -128,7 +130,7 @@ fn build(
     Ok(0)
 }
 
-/// Installs the packages of a recipe's images, and those that `k3s` needs besides.
+/// Installs the packages for a recipe's images, plus those that `k3s` needs.
 fn packages(store: &Store, recipe: &str, k3s: Option<&K3sSource>) -> Result<u8, CommandError> {
     let recipe = recipe_named(recipe)?;
     let more = k3s.map(K3sSource::packages).unwrap_or_default();
@@ -140,7 +142,7 @@ fn packages(store: &Store, recipe: &str, k3s: Option<&K3sSource>) -> Result<u8, 
     Ok(0)
 }
 
-/// Calls `work` with external tools, and prints its events. A signal ends the work and the tools.
+/// Calls `work` with external tools, and prints its events. A signal cancels the work and terminates the tools.
 async fn with_tools<T>(
     mut signals: Signals,
     work: impl AsyncFnOnce(&OwnedTools, &(dyn Fn(BuildEvent) + Send + Sync)) -> Result<T, images::Error>,
@@ -149,7 +151,7 @@ async fn with_tools<T>(
         .map_err(|error| CommandError::new(Blame::Environment, "preparing to start processes", &error))?;
     let tools = OwnedTools::new(supervisor.clone());
     let began = std::time::Instant::now();
-    // Standard error may be closed: the image is built all the same.
+    // Standard error may be closed; the image is built anyway.
     let print_event = |event: BuildEvent| {
         let _ = writeln!(std::io::stderr(), "[{:6.1} s] {}", began.elapsed().as_secs_f64(), words(&event));
     };
@@ -175,14 +177,14 @@ fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError
         return Ok(0);
     }
     let mut out = String::new();
-    let mut say = |info: &ImageInfo, what: &str| {
+    let mut add_line = |info: &ImageInfo, what: &str| {
         let fault = info.fault.as_ref().map_or_else(String::new, |fault| format!("  UNUSABLE: {fault}"));
         let id = info.id.get(..12).unwrap_or(&info.id);
         let (name, mib) = (&info.name, info.disk_bytes / (1024 * 1024));
         let _ = writeln!(out, "{id}  {what}{name}  {mib} MiB on disk  used {}  {}{fault}", info.last_used, info.k3s);
     };
-    images.iter().for_each(|info| say(info, ""));
-    clusters.iter().for_each(|info| say(info, "frozen cluster of "));
+    images.iter().for_each(|info| add_line(info, ""));
+    clusters.iter().for_each(|info| add_line(info, "frozen cluster of "));
     if images.is_empty() {
         out.push_str("no images; `harness image build` makes one, and so does a run\n");
     }

@@ -17,9 +17,9 @@ use crate::git::git;
 use crate::init::{K3S_PLACES, SCENARIO, Service, Starter, github_of, services, starters};
 
 /// How long git may take to answer.
-const GIT_MAX: Duration = Duration::from_secs(10);
+const GIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The command that makes a machine a runner.
+/// The command that sets up a machine as a runner.
 const RUNNER_SETUP: &str = "sudo ci/runner/setup --harness FILE USER";
 
 /// `harness init`
@@ -45,12 +45,12 @@ enum Ci {
     None,
 }
 
-/// What was done about a file.
+/// What happened to a file.
 #[derive(Debug, PartialEq, Eq)]
 enum Done {
     Written,
     /// The file was not written, for this reason.
-    Left(&'static str),
+    Skipped(&'static str),
 }
 
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
@@ -66,32 +66,33 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     };
     let k3s = K3S_PLACES.into_iter().find(|path| root.join(path).is_file()).map(Utf8Path::new);
     let mut table = Table::new(["", "FILE", ""]);
-    let mut left = Vec::new();
+    let mut skipped = Vec::new();
     for starter in starters(&services, k3s) {
         let done =
             write(&root, &starter).map_err(|error| failed(format!("writing {}", root.join(starter.path)), &error))?;
         let (word, why) = match done {
             Done::Written => ("wrote", starter.what),
-            Done::Left(why) => {
-                left.push(starter.path);
+            Done::Skipped(why) => {
+                skipped.push(starter.path);
                 ("left", why)
             }
         };
         table.row([word.to_owned(), starter.path.to_owned(), why.to_owned()]);
     }
-    print(&format!("{root}\n{}\n{}", table.render(), next((&folder, &root), &services, k3s, &left)));
+    print(&format!("{root}\n{}\n{}", table.render(), next_steps((&folder, &root), &services, k3s, &skipped)));
     Ok(0)
 }
 
-/// The root of the repository that a folder is in, and the URLs of its remotes; the folder itself where it is in none.
+/// Returns the root of the repository that contains `folder`, and the URLs of its remotes. Outside a repository, the
+/// root is `folder` itself.
 fn repository(folder: &Utf8Path) -> Result<(Utf8PathBuf, String), CommandError> {
     runtime()?.block_on(async {
         let supervisor = kvm::Supervisor::new()
             .map_err(|error| CommandError::new(Blame::Environment, "preparing to ask git", &error))?;
-        let top = git(&supervisor, folder, &["rev-parse", "--show-toplevel"], &[], GIT_MAX).await;
+        let top = git(&supervisor, folder, &["rev-parse", "--show-toplevel"], &[], GIT_TIMEOUT).await;
         let urls = ["config", "--get-regexp", r"^remote\..*\.url$"];
-        // git fails where there is no remote, which is no error here.
-        let remotes = git(&supervisor, folder, &urls, &[], GIT_MAX).await.unwrap_or_default();
+        // git fails if there is no remote, which is not an error here.
+        let remotes = git(&supervisor, folder, &urls, &[], GIT_TIMEOUT).await.unwrap_or_default();
         supervisor.shutdown(Duration::from_secs(1)).await;
         let root = top.ok().map(|top| Utf8PathBuf::from(top.trim_end_matches('\n')));
         let addresses = remotes.lines().filter_map(|line| line.split_once(' ')).map(|(_, url)| url);
@@ -103,15 +104,15 @@ fn repository(folder: &Utf8Path) -> Result<(Utf8PathBuf, String), CommandError> 
 fn write(root: &Utf8Path, starter: &Starter) -> io::Result<Done> {
     let path = root.join(starter.path);
     if path.symlink_metadata().is_ok() {
-        return Ok(Done::Left("it is there already"));
+        return Ok(Done::Skipped("it is there already"));
     }
     if starter.path == ::config::FILE_NAME && ::config::Project::is_in(root) {
-        return Ok(Done::Left("harness.yml is there already"));
+        return Ok(Done::Skipped("harness.yml is there already"));
     }
     let folder = path.parent().unwrap_or(root);
     let existing = folder.ancestors().find(|folder| folder.exists()).unwrap_or(root);
     if !existing.canonicalize_utf8()?.starts_with(root.canonicalize_utf8()?) {
-        return Ok(Done::Left("its folder is a link that leads out of the repository"));
+        return Ok(Done::Skipped("its folder is a link that leads out of the repository"));
     }
     fs::create_dir_all(folder)?;
     let mode = if starter.program { 0o755 } else { 0o644 };
@@ -120,8 +121,13 @@ fn write(root: &Utf8Path, starter: &Starter) -> io::Result<Done> {
     Ok(Done::Written)
 }
 
-/// What to do next.
-fn next((folder, root): (&Utf8Path, &Utf8Path), services: &[Service], k3s: Option<&Utf8Path>, left: &[&str]) -> String {
+/// Renders the list of next steps.
+fn next_steps(
+    (folder, root): (&Utf8Path, &Utf8Path),
+    services: &[Service],
+    k3s: Option<&Utf8Path>,
+    skipped: &[&str],
+) -> String {
     let mut out = "Next\n".to_owned();
     let mut step = |command: &str, what: &str| {
         let _ = writeln!(out, "  {command:40}  {what}");
@@ -132,7 +138,7 @@ fn next((folder, root): (&Utf8Path, &Utf8Path), services: &[Service], k3s: Optio
     step(&format!("harness plan {SCENARIO}"), "everything a run would do");
     step("harness doctor", "what this machine lacks for it");
     if let Some(k3s) = k3s {
-        // The file may have been there before, and is then left as it was.
+        // The file may have existed already, in which case it was not changed.
         let source = Some(K3sSource::File(root.join(k3s)));
         let is_named = ::config::Project::find(root).is_ok_and(|project| project.config().run.k3s == source);
         if !is_named {
@@ -151,12 +157,12 @@ fn next((folder, root): (&Utf8Path, &Utf8Path), services: &[Service], k3s: Optio
                 ".github/actions/harness/action.yml",
                 "write in where your package of the harness is, which `ci/package` in its sources makes (`url`, `sha256`)",
             ),
-            Service::OwnGitHub { host } => {
+            Service::GitHubEnterprise { host } => {
                 step(RUNNER_SETUP, &format!("in the harness's sources: makes a machine a runner for {host}"));
                 step("sudo apt-get install gh jq", "there, for the comments on pull requests");
             }
             Service::GitLab => {
-                if left.contains(&".gitlab-ci.yml") {
+                if skipped.contains(&".gitlab-ci.yml") {
                     step(
                         ".gitlab-ci.yml",
                         "add: include: {local: ci/harness.yml}; where your `stages:` have no `test`, see that file",

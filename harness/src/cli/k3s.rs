@@ -1,4 +1,4 @@
-//! Finds the k3s that a command needs, or downloads it, with plain lines about the download.
+//! Finds or downloads the k3s that a command needs, printing download progress as plain lines.
 
 use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};
@@ -19,29 +19,30 @@ use record::error::CommandError;
 use record::exit::Blame;
 use scenario::{Scenario, Timing};
 
-/// The shortest time between two lines about how far a download is.
+/// Minimum interval between two lines of download progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where what k3s needs is fetched from, and what goes with it.
+/// Options for where k3s releases and air-gap images come from.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct K3sArgs {
-    /// What releases are fetched from: a mirror of k3s's releases, http or https [default: k3s's own]
+    /// Where releases are fetched from: a mirror of k3s's releases, http or https [default: k3s's own]
     #[arg(long, value_name = "URL", value_parser = base_url, env = BASE_URL_ENV, hide_env_values = true)]
     k3s_base_url: Option<String>,
-    /// Tarballs of images laid into every node for k3s to import: release, release:VERSION, file:/path/to/images.tar.zst, several
-    /// of these with commas between them, or none [default: the scenario's, else none]
+    /// Image tarballs copied into every node for k3s to import: release, release:VERSION, file:/path/to/images.tar.zst,
+    /// a comma-separated list of these, or none [default: the scenario's, else none]
     #[arg(long, value_name = "SOURCE", value_parser = AirgapImages::listed, env = "HARNESS_AIRGAP_IMAGES")]
     airgap_images: Option<AirgapImages>,
 }
 
-/// How k3s is run, where the command line says so and not the scenario.
+/// Command-line overrides for how the scenario runs k3s.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct Tuning {
-    /// Whether k3s's own time-outs are lengthened: `auto` does where guests are slow [default: the scenario's, else auto]
+    /// Whether k3s's own timeouts are extended; `auto` extends them if guests are slow [default: the scenario's, else
+    /// auto]
     #[arg(long, value_name = "auto|off|scaled", env = "HARNESS_TIMING")]
     timing: Option<Timing>,
-    /// k3s without what forming a cluster does not need, for slow hosts: no cloud controller, network policy or helm controller
-    /// [default: the scenario's, else false]
+    /// For slow hosts, disable the parts of k3s that forming a cluster does not need: cloud controller, network policy
+    /// and helm controller [default: the scenario's, else false]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", env = "HARNESS_LEAN")]
     lean: Option<bool>,
 }
@@ -70,7 +71,7 @@ impl K3sArgs {
         self.k3s_base_url.as_deref()
     }
 
-    /// These options as arguments of another harness, without the URL, which may have a password in it.
+    /// These options as arguments of another harness, without the URL, which may contain a password.
     pub(super) fn argv(&self) -> Option<String> {
         let mut images = self.airgap_images.clone()?;
         for source in images.each_mut() {
@@ -81,12 +82,12 @@ impl K3sArgs {
         Some(format!("--airgap-images={images}"))
     }
 
-    /// How releases are fetched. The URL of these options wins over that of the environment.
+    /// How releases are fetched. The URL from these options overrides the one from the environment.
     pub(super) fn options(&self) -> Options {
         options_from_env().with_base_url(self.k3s_base_url.as_deref())
     }
 
-    /// The air-gap images for `k3s`. This option wins over `scenario`.
+    /// The air-gap images for `k3s`. The option overrides `scenario`.
     pub(super) fn airgap_images(&self, k3s: &K3sSource, scenario: &AirgapImages) -> Result<AirgapImages, CommandError> {
         let chosen = self.airgap_images.as_ref().unwrap_or(scenario);
         chosen.version(k3s).map_err(|error| command_error("choosing the air-gap images", &error))?;
@@ -94,14 +95,15 @@ impl K3sArgs {
     }
 }
 
-/// How releases are fetched by a command without an option for it. A URL with a password is no longer in the environment.
+/// Download options for a command that has no URL option. The URL is read through `secrets`, because one with a
+/// password has been removed from the environment.
 pub(super) fn options_from_env() -> Options {
     let base_url = secrets::variable(BASE_URL_ENV).filter(|url| !url.is_empty());
     Options::from_env().with_base_url(base_url.as_deref())
 }
 
-/// How the k3s that is wanted is fetched. Where `harness.yaml` names a mirror that whoever has started the command did not confirm, it may
-/// only be taken from what that mirror has left in the cache.
+/// Download options for the requested k3s. If `harness.yaml` names a mirror that the user has not confirmed, only files
+/// already cached from that mirror may be used.
 pub(super) fn options_for(wanted: &K3sRequest<'_>) -> Result<Options, CommandError> {
     let options = wanted.options.clone();
     let has_images = wanted.airgap_images.version(wanted.source).is_ok_and(|version| version.is_some());
@@ -124,25 +126,25 @@ pub(super) struct K3sRequest<'a> {
     pub(super) options: &'a Options,
 }
 
-/// The k3s of a command, and the signals and the runtime with which the command goes on.
+/// A command's k3s binary, plus the signal listener and the runtime that the command continues with.
 pub(super) struct ResolvedK3s {
     /// The binary.
     pub(super) binary: K3sBinary,
-    /// Opened before the binary was looked for, so that a signal is not lost that comes between that and the command's own work.
+    /// Opened before the binary was resolved, so that no signal is lost between that and the command's own work.
     pub(super) signals: Signals,
     /// The runtime that the signals belong to.
     pub(super) runtime: tokio::runtime::Runtime,
 }
 
-/// Finds the binary that is wanted, or fetches it into `cache`. Nothing else has been started yet; SIGINT, SIGTERM and SIGHUP
-/// end it at once.
+/// Finds the requested binary, or downloads it into `cache`. Nothing else has been started yet, so SIGINT, SIGTERM and
+/// SIGHUP abort this immediately.
 pub(super) fn resolve(wanted: &K3sRequest<'_>, cache: &Utf8Path) -> Result<ResolvedK3s, CommandError> {
     let options = &options_for(wanted)?;
     let runtime = runtime()?;
     match runtime.block_on(interruptible(&K3sRequest { options, ..*wanted }, cache)) {
         Ok((binary, signals)) => Ok(ResolvedK3s { binary, signals, runtime }),
         Err(error) => {
-            // A host name may still be looked up. Waiting for that would hold up an interrupted command.
+            // A DNS lookup may still be running, and waiting for it would delay an interrupted command.
             runtime.shutdown_background();
             Err(error)
         }
@@ -153,18 +155,18 @@ async fn interruptible(wanted: &K3sRequest<'_>, cache: &Utf8Path) -> Result<(K3s
     let mut signals = Signals::open()?;
     let (source, airgap_images) = (wanted.source.clone(), wanted.airgap_images.clone());
     let (options, cache) = (wanted.options.clone(), cache.to_owned());
-    // The cache's disk may stall. On a thread of its own, that does not keep a signal from being heard.
+    // The cache's disk may stall. A separate thread keeps that from blocking signal handling.
     let resolved = aside(move || async move {
-        let lines = Lines::default();
-        let print_event = |event| lines.tell(&event);
-        let found = source.resolve_with(&airgap_images, &cache, &options, &print_event).await;
-        found.map_err(|error| command_error(&format!("getting k3s from {source}"), &error))
+        let printer = DownloadPrinter::default();
+        let print_event = |event| printer.print(&event);
+        let binary = source.resolve_with(&airgap_images, &cache, &options, &print_event).await;
+        binary.map_err(|error| command_error(&format!("getting k3s from {source}"), &error))
     });
-    let found = tokio::select! {
-        found = resolved => found,
+    let binary = tokio::select! {
+        binary = resolved => binary,
         signal = signals.next() => Err(CommandError::plain(Blame::Interrupted, format!("interrupted by {signal}"))),
     }?;
-    Ok((found, signals))
+    Ok((binary, signals))
 }
 
 pub(super) fn command_error(doing: &str, error: &K3sError) -> CommandError {
@@ -181,7 +183,7 @@ pub(super) fn command_error(doing: &str, error: &K3sError) -> CommandError {
     }
 }
 
-/// What to do about the error.
+/// Returns a hint for fixing the error.
 pub(super) fn hint(error: &K3sError) -> Option<String> {
     let (K3sError::Read { path, .. } | K3sError::Elf(ElfError::Read { path, .. })) = error else { return error.hint() };
     let mut parts = path.components();
@@ -193,32 +195,32 @@ pub(super) fn hint(error: &K3sError) -> Option<String> {
     is_missing_here.then(|| format!("this path begins in the working folder, {}", working_folder()))
 }
 
-/// Events as lines on standard error.
+/// Prints download events as lines on standard error.
 #[derive(Default)]
-struct Lines {
+struct DownloadPrinter {
     last_progress: Mutex<Option<Instant>>,
 }
 
-impl Lines {
-    fn tell(&self, event: &DownloadEvent) {
+impl DownloadPrinter {
+    fn print(&self, event: &DownloadEvent) {
         if matches!(event, DownloadEvent::Progress { .. }) {
             let mut last = self.last_progress.lock().unwrap_or_else(PoisonError::into_inner);
-            // The first line comes after a second, so that a short download has none.
+            // The first line is printed after a second, so short downloads print none.
             let since = last.get_or_insert_with(Instant::now);
             if since.elapsed() < PROGRESS_INTERVAL {
                 return;
             }
             *last = Some(Instant::now());
         }
-        if let Some(line) = words(event) {
-            // Standard error may be closed; the download goes on.
+        if let Some(line) = describe_event(event) {
+            // Standard error may be closed; the download continues.
             let _ = writeln!(std::io::stderr(), "k3s: {}", super::plain(&line));
         }
     }
 }
 
-/// One line for an event; `None` where there is nothing to say.
-fn words(event: &DownloadEvent) -> Option<String> {
+/// Formats an event as one line. Returns `None` for events that are not shown.
+fn describe_event(event: &DownloadEvent) -> Option<String> {
     use DownloadEvent as E;
     Some(match event {
         E::Cached { .. } => return None,
@@ -258,7 +260,7 @@ mod tests {
     use crate::cli::common::signals;
 
     #[test]
-    fn a_signal_between_the_download_and_the_run_is_heard_by_the_run() {
+    fn a_signal_between_the_download_and_the_run_reaches_the_run() {
         let own = std::env::current_exe().unwrap();
         let source = K3sSource::File(own.try_into().unwrap());
         let (airgap_images, options) = (&AirgapImages::None, &Options::from_env());
@@ -279,25 +281,25 @@ mod tests {
     }
 
     #[test]
-    fn downloads_are_told_in_words() {
+    fn download_events_are_formatted() {
         let total = Some(73_400_320);
         let url = "https://mirror/k3s".to_owned();
-        let told = |event| words(&event).unwrap();
+        let describe = |event| describe_event(&event).unwrap();
         assert_eq!(
-            told(DownloadEvent::Started { url: url.clone(), resumed_from: 0, total }),
+            describe(DownloadEvent::Started { url: url.clone(), resumed_from: 0, total }),
             "fetching https://mirror/k3s, 70.0 MiB"
         );
         assert_eq!(
-            told(DownloadEvent::Started { url: url.clone(), resumed_from: 36_700_160, total: None }),
+            describe(DownloadEvent::Started { url: url.clone(), resumed_from: 36_700_160, total: None }),
             "fetching https://mirror/k3s, going on after 35.0 MiB"
         );
-        assert_eq!(told(DownloadEvent::Progress { received: 36_700_160, total }), "35.0 MiB of 70.0 MiB (50 %)");
-        assert_eq!(told(DownloadEvent::Progress { received: 0, total: Some(0) }), "0.0 MiB of 0.0 MiB (100 %)");
+        assert_eq!(describe(DownloadEvent::Progress { received: 36_700_160, total }), "35.0 MiB of 70.0 MiB (50 %)");
+        assert_eq!(describe(DownloadEvent::Progress { received: 0, total: Some(0) }), "0.0 MiB of 0.0 MiB (100 %)");
         let error = "https://mirror/k3s answered 503 Service Unavailable".to_owned();
         assert_eq!(
-            told(DownloadEvent::Retrying { url, attempt: 1, error, pause: Duration::from_millis(1_500) }),
+            describe(DownloadEvent::Retrying { url, attempt: 1, error, pause: Duration::from_millis(1_500) }),
             "attempt 1 failed: https://mirror/k3s answered 503 Service Unavailable; again in 1.5 s"
         );
-        assert_eq!(words(&DownloadEvent::Cached { path: "/cache/k3s".into() }), None);
+        assert_eq!(describe_event(&DownloadEvent::Cached { path: "/cache/k3s".into() }), None);
     }
 }

@@ -1,13 +1,13 @@
-//! Keeps a lab alive after the command that made it: by a second process, the *owner*, and a *relay* that
-//! stands in for it in the terminal.
+//! Keeps a lab alive after the command that created it exits. This takes two processes: the *owner* of the lab, and a
+//! *relay* that represents it in the terminal.
 //!
-//! VMs end with the process that has started them, so a lab that is kept is owned by the process that ran its
-//! formation. `harness run --keep` therefore starts itself a second time, in a session of its own, as the owner. The
-//! process that the user has started stays as the relay: it passes signals on, and exits with the run's exit code when
-//! the owner reports that the run is over.
+//! VMs die with the process that started them, so a kept lab must be owned by the process that formed it.
+//! `harness run --keep` therefore starts a second copy of itself, in a new session, as the owner. The process that the
+//! user started becomes the relay: it forwards signals, and exits with the run's exit code when the owner reports that
+//! the run is over.
 //!
-//! A socket pair connects the two; the owner has its end as standard input. Each notices the other's death when the connection
-//! ends. An owner that loses its relay before it has reported takes the lab down.
+//! A socket pair connects the two, with the owner's end as its standard input. Each detects the other's death when the
+//! connection closes. An owner that loses its relay before it has reported tears the lab down.
 
 use std::ffi::CStr;
 use std::fmt::Write as _;
@@ -40,17 +40,19 @@ use record::exit::Blame;
 use record::{RecordLog, RunDir};
 use text::{human_ms, millis};
 
-/// The variable that makes a process an owner. Only a relay may set it, and no program inherits it: an owner's step may start a harness.
+/// The variable that makes a process an owner. Only a relay may set it. Children do not inherit it, because an owner's
+/// step may start another harness.
 pub(super) const OWNER_ENV: &str = "HARNESS_LAB_OWNER";
-/// The name of an owner's process, by which `harness guard` knows it: nobody can read the variables of a harness.
+/// The process name of an owner. `harness guard` identifies owners by it, since other processes cannot read a harness's
+/// environment.
 pub(super) const OWNER_NAME: &CStr = c"harness-owner";
-/// How long the record of a lab may take to be changed.
-const MARK_MAX: Duration = Duration::from_secs(5);
-/// How long a lab that is being frozen may outlive its time before `harness clean` ends it.
+/// Timeout for updating a lab's record.
+const MARK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a lab that is being frozen may stay past its expiry before `harness clean` stops it.
 const FREEZING_MAX: Duration = Duration::from_secs(3600);
-/// How long the last line of an owner that is told to end at once may take.
-const LAST_WORDS: Duration = Duration::from_millis(200);
-/// Largest `owner.log`: an owner has a few lines to say.
+/// Time allowed for flushing the log when an owner is aborted.
+const ABORT_FLUSH_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum size of `owner.log`. An owner only logs a few lines.
 const LOG_MAX_BYTES: u64 = 1024 * 1024;
 /// The longest line of `owner.log`.
 const LINE_MAX_BYTES: u64 = 8 * 1024;
@@ -60,22 +62,22 @@ const REPORT_MAX_BYTES: u64 = 4096;
 /// How a lab is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum KeptAs {
-    /// Its machines go on running, until the time of `--keep-for` is over
+    /// Its machines keep running until `--keep-for` expires
     Running,
-    /// Its machines are written to the disk, and go on with `harness thaw`, days later if need be
+    /// Its machines are saved to disk, and can be resumed with `harness thaw`, even days later
     Frozen,
 }
 
 /// Whether a lab is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keep {
-    /// Never: it is taken down with its run.
+    /// Never: it is torn down with its run.
     Never,
     /// Whatever the run's outcome.
     Always(KeptAs),
-    /// Where the run did not pass.
+    /// If the run did not pass.
     OnFailure(KeptAs),
-    /// Frozen, where the run passed.
+    /// Frozen, if the run passed.
     FrozenIfPassed,
 }
 
@@ -95,13 +97,13 @@ impl Keep {
         }
     }
 
-    /// Whether the lab may outlive its run, with a process of its own.
+    /// Whether the lab may outlive its run, and so needs an owner process.
     pub(super) fn needs_owner(self) -> bool {
         matches!(self, Self::Always(KeptAs::Running) | Self::OnFailure(KeptAs::Running))
     }
 }
 
-/// What the owner tells the relay when the run is over and the lab is kept.
+/// The message from the owner to the relay when the run is over and the lab is kept.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Report {
     exit_code: u8,
@@ -112,15 +114,15 @@ pub(super) fn is_owner() -> bool {
     secrets::variable(OWNER_ENV).is_some()
 }
 
-/// Starts this very command again as the owner of its lab, and passes signals on to it until the run is over.
+/// Starts this command again as the owner of its lab, and forwards signals to it until the run is over.
 ///
 /// # Errors
-/// Where the owner cannot be started or is killed.
+/// Fails if the owner cannot be started or is killed.
 pub(super) fn relay() -> Result<u8, CommandError> {
-    super::block_on(relayed())
+    super::block_on(run_relay())
 }
 
-async fn relayed() -> Result<u8, CommandError> {
+async fn run_relay() -> Result<u8, CommandError> {
     let failed = |what: &str, error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, format!("starting the owner of the lab: {what}"), error)
     };
@@ -130,8 +132,8 @@ async fn relayed() -> Result<u8, CommandError> {
     let ours = UnixStream::from_std(ours).map_err(|error| failed("the socket", &error))?;
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_else(|| "harness".into());
-    // Not started by the supervisor, whose children end with this process: the owner has to outlive it. The link leads to this very
-    // program even where its file has been replaced.
+    // The owner must outlive this process, so it is not started by the supervisor, whose children die with it. This
+    // link points to the running program even if its file has been replaced.
     let mut command = tokio::process::Command::new("/proc/self/exe");
     command.arg0(name).args(args).env(OWNER_ENV, "1").envs(secrets::taken()).stdin(OwnedFd::from(theirs));
     let mut owner = command.spawn().map_err(|error| failed("this program", &error))?;
@@ -152,28 +154,28 @@ async fn relayed() -> Result<u8, CommandError> {
                         .map_err(|error| CommandError::new(Blame::Harness, "reading the report of the lab's owner", &error))?;
                     return Ok(report.exit_code);
                 }
-                // Without a report, no lab is kept. Then the owner's exit code tells how the run went.
+                // No report means that no lab is kept. The owner's exit code is then the run's result.
                 reporting = false;
             }
             status = owner.wait(), if !reporting => {
-                return status.map_err(|error| failed("waiting for it", &error)).and_then(owner_ended);
+                return status.map_err(|error| failed("waiting for it", &error)).and_then(owner_exit_code);
             }
             signal = signals.next() => {
-                // If the owner has just ended, its exit code tells how.
+                // If the owner has just exited, its exit code is picked up above.
                 let _ = process.send(signal);
             }
         }
     }
 }
 
-/// The exit code of a relay whose owner ended without a report.
-fn owner_ended(status: ExitStatus) -> Result<u8, CommandError> {
+/// The exit code of a relay whose owner exited without a report.
+fn owner_exit_code(status: ExitStatus) -> Result<u8, CommandError> {
     if let Some(code) = status.code() {
         return u8::try_from(code)
             .map_err(|_| CommandError::plain(Blame::Harness, format!("the owner of the lab ended with {status}")));
     }
     match status.signal().and_then(|signal| Sig::try_from(signal).ok()) {
-        // An owner that does not catch signals yet is killed by those that were passed on.
+        // An owner that has no signal handlers yet is killed by the forwarded signals.
         Some(Sig::SIGINT | Sig::SIGTERM | Sig::SIGHUP) => Ok(Blame::Interrupted.exit_code()),
         _ => Err(CommandError::plain(
             Blame::Environment,
@@ -190,10 +192,10 @@ pub(super) struct RelayLink {
 }
 
 impl RelayLink {
-    /// Makes this process an owner: it leaves its relay's session, and the alarm is rung when the relay dies.
+    /// Makes this process an owner: it leaves its relay's session, and rings the alarm if the relay dies.
     ///
     /// # Errors
-    /// Where standard input is not the relay's socket.
+    /// Fails if standard input is not the relay's socket.
     pub(super) fn take(bell: AlarmBell, sink: EventSink) -> Result<Self, CommandError> {
         let failed = |what: &str, error: &(dyn std::error::Error + 'static)| {
             CommandError::new(Blame::Configuration, format!("owning a lab for another process: {what}"), error)
@@ -208,15 +210,16 @@ impl RelayLink {
             UnixStream::from_std(socket).map_err(|error| failed("standard input", &error))?.into_split();
         let null = std::fs::File::open("/dev/null").map_err(|error| failed("/dev/null", &error))?;
         nix::unistd::dup2_stdin(&null).map_err(|error| failed("standard input", &error))?;
-        // The terminal sends its signals to the relay, which passes them on. The owner has to survive the terminal's end.
+        // The terminal sends its signals to the relay, which forwards them. The owner must survive the terminal
+        // closing.
         nix::unistd::setsid().map_err(|error| failed("a session of its own", &error))?;
-        // This is the main thread, whose name is that of the process.
+        // This is the main thread, so its name is the process name.
         nix::sys::prctl::set_name(OWNER_NAME).map_err(|error| failed("a name for the process", &error))?;
         let watch = tokio::spawn(watch_relay(from_relay, bell, sink));
         Ok(Self { to_relay, watch })
     }
 
-    /// Tells the relay that the run is over. Returns `false` if the relay is gone.
+    /// Notifies the relay that the run is over. Returns `false` if the relay is gone.
     async fn report(mut self, exit_code: u8) -> bool {
         self.watch.abort();
         let Ok(mut line) = serde_json::to_string(&Report { exit_code }) else { return false };
@@ -236,7 +239,7 @@ async fn watch_relay(mut from_relay: OwnedReadHalf, bell: AlarmBell, sink: Event
 
 /// What the command prints, and exits with, when the run is over.
 pub(super) struct FinalReport<'a> {
-    /// The summary for a person; empty where the output is for programs.
+    /// The human-readable summary. Empty if the output is machine-readable.
     pub(super) summary: &'a str,
     /// The run's exit code.
     pub(super) exit_code: u8,
@@ -244,10 +247,11 @@ pub(super) struct FinalReport<'a> {
     pub(super) record: &'a RunDir,
 }
 
-/// Prints the summary and lets the relay exit. Then keeps the lab until it expires, is frozen, gets a signal, or its last machine ends.
+/// Prints the summary and lets the relay exit. Then keeps the lab until it expires, is frozen, gets a signal, or its
+/// last machine stops.
 ///
 /// # Errors
-/// Why the lab could not be kept, or what could not be removed at its end.
+/// Fails if the lab could not be kept, or if parts of it could not be removed at the end.
 pub(super) async fn hold(
     mut lab: StartedLab,
     relay: RelayLink,
@@ -257,7 +261,7 @@ pub(super) async fn hold(
 ) -> Result<(), CommandError> {
     lab.disconnect().await;
     let expires = Timestamp::now() + keep_for;
-    let (mut requests, record) = match open_to_others(&lab, expires).await {
+    let (mut requests, record) = match publish_kept_lab(&lab, expires).await {
         Ok(open) => open,
         Err(error) => {
             super::print(closing.summary);
@@ -268,22 +272,22 @@ pub(super) async fn hold(
     if !closing.summary.is_empty() {
         super::print(&format!("{}{}", closing.summary, notice(&record, keep_for)));
     }
-    // From here on, this process must not write to the terminal, or to the pipe, of the command.
+    // From here on, this process must not write to the command's terminal or pipe.
     let log = closing.record.log("owner.log", LOG_MAX_BYTES);
     if let Err(error) = leave_terminal(log.clone()) {
         let _ = lab.teardown().await;
         return Err(CommandError::new(Blame::Environment, "leaving the terminal", &error));
     }
-    let say = |text: String| log.line(format!("{} {text}", Timestamp::now()));
-    say(format!("lab {} is kept until {expires}", lab.id()));
+    let log_line = |text: String| log.line(format!("{} {text}", Timestamp::now()));
+    log_line(format!("lab {} is kept until {expires}", lab.id()));
     if relay.report(closing.exit_code).await {
         let socket = requests.socket().to_owned();
         let freeze = async |name: Option<&str>| {
-            // `harness clean` ends a lab whose time is over.
+            // Extend the expiry, so that `harness clean` does not stop the lab while it is being frozen.
             let _ = mark_kept(&lab, &socket, expires.max(Timestamp::now() + FREEZING_MAX)).await;
-            let frozen = lab.freeze(name, &|waits| say(waits.to_owned())).await;
+            let frozen = lab.freeze(name, &|waits| log_line(waits.to_owned())).await;
             if let Err(why) = &frozen {
-                say(format!("the lab is not frozen: {why}"));
+                log_line(format!("the lab is not frozen: {why}"));
                 let _ = mark_kept(&lab, &socket, expires).await;
             }
             frozen
@@ -296,54 +300,54 @@ pub(super) async fn hold(
             signal = signals.next() => format!("{signal}: it is to end"),
             () = lab.emptied() => "none of its machines runs any more".to_owned(),
         };
-        say(why);
+        log_line(why);
     } else {
-        say("the command that started it died before it could be told how the run went".to_owned());
+        log_line("the command that started it died before it could be told how the run went".to_owned());
     }
-    take_down(lab, signals, closing.record, say).await
+    take_down(lab, signals, closing.record, log_line).await
 }
 
-/// Ends a kept lab, and writes down what is left of it.
+/// Tears down a kept lab, and logs anything that is left behind.
 async fn take_down(
     lab: StartedLab,
     mut signals: Signals,
     record: &RunDir,
-    say: impl Fn(String),
+    log_line: impl Fn(String),
 ) -> Result<(), CommandError> {
     let supervisor = lab.supervisor().clone();
-    // Records in the lab's folder are removed with it. Another line would make the folder again.
+    // Records inside the lab's folder are removed with it, and logging another line would recreate the folder.
     let records_stay = !record.path().starts_with(lab.dir());
     let _ = record.flush().await;
     let remains = tokio::select! {
         remains = lab.teardown() => remains,
         signal = signals.next() => {
-            say(format!("{signal}: it is to end at once"));
+            log_line(format!("{signal}: it is to end at once"));
             supervisor.kill_all_now();
-            let _ = tokio::time::timeout(LAST_WORDS, record.flush()).await;
+            let _ = tokio::time::timeout(ABORT_FLUSH_TIMEOUT, record.flush()).await;
             std::process::exit(i32::from(Blame::Interrupted.exit_code()));
         }
     };
-    let say = |text: String| {
+    let log_line = |text: String| {
         if records_stay {
-            say(text);
+            log_line(text);
         }
     };
     for abandoned in &remains.abandoned {
-        say(format!("left behind: {abandoned}"));
+        log_line(format!("left behind: {abandoned}"));
     }
     let leftovers = remains.leftovers.join("; ");
     if !leftovers.is_empty() {
-        say(format!("left behind: {leftovers}"));
+        log_line(format!("left behind: {leftovers}"));
         return Err(CommandError::plain(Blame::Harness, format!("left behind: {leftovers}")));
     }
     if remains.abandoned.is_empty() {
-        say("nothing of it is left".to_owned());
+        log_line("nothing of it is left".to_owned());
     }
     Ok(())
 }
 
-/// Listens for requests to freeze the lab, and notes in the lab's record until when it is kept.
-async fn open_to_others(
+/// Listens for requests to freeze the lab, and writes the expiry time to the lab's record.
+async fn publish_kept_lab(
     lab: &StartedLab,
     expires: Timestamp,
 ) -> Result<(FreezeRequests, inventory::LabRecord), CommandError> {
@@ -354,22 +358,23 @@ async fn open_to_others(
     Ok((requests, record))
 }
 
-/// Notes in the lab's record until when it is kept.
+/// Writes the expiry time to the lab's record.
 async fn mark_kept(
     lab: &StartedLab,
     socket: &Utf8Path,
     expires: Timestamp,
 ) -> Result<inventory::LabRecord, CommandError> {
     let (dir, socket) = (lab.dir().to_owned(), Some(socket.to_owned()));
-    let marked = tokio::time::timeout(MARK_MAX, blocking(move || inventory::mark_kept(&dir, expires, socket))).await;
+    let marked =
+        tokio::time::timeout(MARK_TIMEOUT, blocking(move || inventory::mark_kept(&dir, expires, socket))).await;
     let marked = marked.map_err(|_| {
         CommandError::plain(Blame::Environment, "keeping the lab: the disk of its folder does not answer")
     })?;
     marked.map_err(|error| CommandError::new(Blame::Environment, "keeping the lab", &error))
 }
 
-/// Redirects the output of this process into a log, since the terminal is not its own any more. There is a pipe in between, so that
-/// writing does not wait for the log's disk.
+/// Redirects this process's output to a log, since it no longer owns the terminal. A pipe in between keeps writes from
+/// blocking on the log's disk.
 fn leave_terminal(log: RecordLog) -> io::Result<()> {
     let (reader, writer) = io::pipe()?;
     std::thread::Builder::new().name("owner log".to_owned()).spawn(move || {
@@ -385,7 +390,7 @@ fn leave_terminal(log: RecordLog) -> io::Result<()> {
     Ok(())
 }
 
-/// What a person can do with the lab now.
+/// Lists the commands for using the kept lab.
 fn notice(record: &inventory::LabRecord, keep_for: Duration) -> String {
     let lab = &record.lab;
     let node = record.nodes.first().map_or("NODE", |node| node.name.as_str());
@@ -401,7 +406,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_and_what_never() {
+    fn keeping_depends_on_the_outcome_and_never_follows_an_interruption() {
         let (always, on_failure) = (Keep::Always(KeptAs::Running), Keep::OnFailure(KeptAs::Frozen));
         assert_eq!([true, false].map(|passed| always.afterwards(passed, false)), [Afterwards::Kept; 2]);
         assert_eq!(on_failure.afterwards(false, false), Afterwards::Frozen);
@@ -417,9 +422,9 @@ mod tests {
 
     #[test]
     fn an_owner_that_is_killed_is_never_a_pass() {
-        assert_eq!(owner_ended(ExitStatus::from_raw(3 << 8)).unwrap(), 3);
-        assert_eq!(owner_ended(ExitStatus::from_raw(Sig::SIGINT as i32)).unwrap(), 130);
-        let error = owner_ended(ExitStatus::from_raw(Sig::SIGKILL as i32)).unwrap_err();
+        assert_eq!(owner_exit_code(ExitStatus::from_raw(3 << 8)).unwrap(), 3);
+        assert_eq!(owner_exit_code(ExitStatus::from_raw(Sig::SIGINT as i32)).unwrap(), 130);
+        let error = owner_exit_code(ExitStatus::from_raw(Sig::SIGKILL as i32)).unwrap_err();
         assert_eq!(error.blame, Blame::Environment);
         assert!(error.render().contains("harness clean"), "{}", error.render());
     }
@@ -443,12 +448,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_relay_that_was_told_may_go() {
+    async fn a_relay_may_exit_after_the_report() {
         let (link, mut relay, guard) = relay();
         assert!(link.report(1).await);
-        let mut said = String::new();
-        relay.read_to_string(&mut said).await.unwrap();
-        assert_eq!(serde_json::from_str::<Report>(&said).unwrap(), Report { exit_code: 1 });
+        let mut received = String::new();
+        relay.read_to_string(&mut received).await.unwrap();
+        assert_eq!(serde_json::from_str::<Report>(&received).unwrap(), Report { exit_code: 1 });
         drop(relay);
         assert!(guard.alarm().is_none());
     }

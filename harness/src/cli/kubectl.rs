@@ -1,4 +1,4 @@
-//! `harness kubectl` and `harness kubeconfig`: give programs on this machine access to the API of a living lab.
+//! `harness kubectl` and `harness kubeconfig`: give local programs access to the API of a live lab.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -18,10 +18,10 @@ use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on, step};
 use crate::steps::ApiPort;
 
-/// Where k3s leaves the administrator's kubeconfig.
+/// Where k3s writes the administrator's kubeconfig.
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
-/// How long reading it may take, on hardware.
-const READ: Duration = Duration::from_secs(10);
+/// Timeout for reading the kubeconfig, before scaling for slow hosts.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `harness kubectl`
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ Runs the kubectl of this machine. Without one there is `harness exec server-1 --
 pub(super) struct KubectlArgs {
     #[command(flatten)]
     which: LabChoice,
-    /// What kubectl is given
+    /// Arguments for kubectl
     #[arg(last = true, required = true)]
     arguments: Vec<String>,
 }
@@ -57,12 +57,12 @@ pub(super) fn kubectl(global: &Global, args: &KubectlArgs) -> Result<u8, Command
     })?;
     let lab = args.which.lab(global)?;
     block_on(async {
-        let (way, config) = open(&lab).await?;
+        let (api, config) = forward_api(&lab).await?;
         let starting =
             |error: &(dyn std::error::Error + 'static)| CommandError::new(Blame::Environment, "running kubectl", error);
-        // Caught, so that a signal ends kubectl, and this command removes the file.
+        // Catch signals, so that they only terminate kubectl and this command can still remove the file.
         let mut signals = Signals::open()?;
-        // Readable by its owner only, and gone with this command.
+        // The file is readable only by its owner, and is removed when this command exits.
         let mut file = tempfile::NamedTempFile::new().map_err(|error| starting(&error))?;
         file.write_all(config.as_bytes()).map_err(|error| starting(&error))?;
         let mut command = tokio::process::Command::new(kubectl);
@@ -72,12 +72,12 @@ pub(super) fn kubectl(global: &Global, args: &KubectlArgs) -> Result<u8, Command
             tokio::select! {
                 status = child.wait() => break status.map_err(|error| starting(&error))?,
                 signal = signals.next() => {
-                    // If kubectl has just ended, its exit code tells how.
+                    // If kubectl has just exited, its exit code is picked up above.
                     let _ = child.id().and_then(|id| i32::try_from(id).ok()).map(|id| kill(Pid::from_raw(id), signal));
                 }
             }
         };
-        drop(way);
+        drop(api);
         let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
         Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
     })
@@ -86,15 +86,15 @@ pub(super) fn kubectl(global: &Global, args: &KubectlArgs) -> Result<u8, Command
 pub(super) fn kubeconfig(global: &Global, args: &KubeconfigArgs) -> Result<u8, CommandError> {
     let lab = args.which.lab(global)?;
     block_on(async {
-        let (way, config) = open(&lab).await?;
-        // Not before: a signal ends this process while it connects.
+        let (api, config) = forward_api(&lab).await?;
+        // Catch signals only now, so that a signal still kills this process while it connects.
         let mut signals = Signals::open()?;
         // Not redacted: the kubeconfig is a secret, but the user has asked for it.
         let mut out = std::io::stdout();
         let written = writeln!(out, "{config}").and_then(|()| out.flush());
         written.map_err(|error| CommandError::new(Blame::Environment, "writing the kubeconfig", &error))?;
         if std::io::stderr().is_terminal() {
-            let _ = writeln!(std::io::stderr(), "127.0.0.1:{} leads to the cluster until Ctrl-C", way.port);
+            let _ = writeln!(std::io::stderr(), "127.0.0.1:{} leads to the cluster until Ctrl-C", api.port);
         }
         tokio::select! {
             _ = signals.next() => {}
@@ -110,12 +110,13 @@ async fn read_admin(server: &Guest) -> Result<AdminIdentity, CommandError> {
         CommandError::new(Blame::Environment, format!("reading the kubeconfig of {}", server.node()), error)
     };
     let files = [(KUBECONFIG.to_owned(), KUBECONFIG_MAX_BYTES)];
-    let [text] = server.read_texts(&files, server.target().scaled(READ)).await.map_err(|error| reading(&error))?;
+    let [text] =
+        server.read_texts(&files, server.target().scaled(READ_TIMEOUT)).await.map_err(|error| reading(&error))?;
     AdminIdentity::parse(&text).map_err(|refused| reading(&refused))
 }
 
-/// Opens a port that leads to the API, and makes the kubeconfig for it.
-async fn open(lab: &LivingLab) -> Result<(ApiPort, String), CommandError> {
+/// Forwards a local port to the API, and generates a kubeconfig for it.
+async fn forward_api(lab: &LivingLab) -> Result<(ApiPort, String), CommandError> {
     let changes = step::changes_of(lab).await?;
     let nodes = lab.record.nodes.iter().filter(|node| node.role == Role::Server && !node.is_without_api);
     let nodes = nodes.filter(|node| changes.may_lead_to_cluster(&node.name));
@@ -131,7 +132,7 @@ async fn open(lab: &LivingLab) -> Result<(ApiPort, String), CommandError> {
         }
     }
     let admin = admin?;
-    let way = ApiPort::open(servers).await?;
-    let config = admin.kubeconfig(&format!("https://127.0.0.1:{}", way.port));
-    Ok((way, config))
+    let api = ApiPort::open(servers).await?;
+    let config = admin.kubeconfig(&format!("https://127.0.0.1:{}", api.port));
+    Ok((api, config))
 }

@@ -30,7 +30,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// The recipes that `--image` can name, described by what is in them: they have no description of their own.
+/// Lists the recipes that `--image` accepts. Recipes have no description, so their contents are summarised.
 fn list_recipes(folder: &Utf8Path) -> Vec<Listed> {
     let recipes = Recipes::new(Some(folder.to_owned()));
     let listed = recipes.names().into_iter().map(|name| {
@@ -54,7 +54,7 @@ fn table(listed: &[Listed]) -> String {
         let flag = if one.valid { "" } else { "INVALID: " };
         let source = match &one.source {
             FileOrigin::Shipped => String::new(),
-            // Below the working folder, as a person there would write it.
+            // Paths below the working folder are shown relative to it.
             FileOrigin::File(path) => match path.strip_prefix(working_folder()) {
                 Ok(below) => format!(" (./{below})"),
                 Err(_) => format!(" ({path})"),

@@ -1,4 +1,4 @@
-//! `harness logs`: a guest's journal, from the guest while it lives and from the run's records afterwards.
+//! `harness logs`: prints a guest's journal, from the guest while it runs and from the run's records afterwards.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use lab::inventory::{LivingLab, NodeEntry};
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// How long a lab may take to be gone after its first guest has ended.
+/// Time allowed for a lab to disappear after its first guest has stopped.
 const TEARDOWN_MAX: Duration = Duration::from_secs(10);
 
 /// `harness logs`
@@ -56,13 +56,14 @@ async fn from_guest(args: &Args, (lab, node): (LivingLab, NodeEntry)) -> Result<
     match ended {
         Ok(Some(StreamEnd::Exited { status: Some(0), .. })) => Ok(0),
         Ok(None) => Ok(if args.log.follow { 0 } else { Blame::Interrupted.exit_code() }),
-        Err(error) if in_lab::reader_went(&error) => Ok(0),
+        Err(error) if in_lab::is_broken_pipe(&error) => Ok(0),
         Ok(Some(end)) => {
             let what = format!("journalctl on {} ended with {}", node.name, in_lab::exit_code(&end));
             Err(CommandError::plain(Blame::Environment, what))
         }
         Err(error) => {
-            // The log of a lab ends with the lab, which is no error. Its guests end a moment before its owner does.
+            // Losing the connection because the lab ends is not an error. Its guests stop shortly before its owner
+            // does.
             if args.log.follow && matches!(error, GuestError::ConnectionLost { .. }) && is_ending(lab).await? {
                 return Ok(0);
             }
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_unit_cannot_be_more_than_a_word() {
+    fn the_unit_name_is_shell_quoted() {
         assert!(command_line(true, None).ends_with("--follow --lines=all"));
         assert!(command_line(false, Some("a; reboot")).ends_with(" --unit='a; reboot'"));
     }

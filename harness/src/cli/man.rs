@@ -1,4 +1,4 @@
-//! `harness man`: writes the manual pages, made of the texts of `--help`.
+//! `harness man`: generates the manual pages from the `--help` texts.
 
 use std::fmt::Write as _;
 
@@ -13,7 +13,7 @@ use record::exit::Blame;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness man ~/.local/share/man/man1 && man harness-run")]
 pub(super) struct Args {
-    /// The folder to write them to; made where it is missing
+    /// The folder to write them to; created if it is missing
     dir: Utf8PathBuf,
 }
 
@@ -32,15 +32,15 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// One page per command: file name and text. A command within a command is called `harness-image-build`.
+/// Returns the file name and text of each command's page. Nested commands are named like `harness-image-build`.
 fn pages(command: clap::Command) -> std::io::Result<Vec<(String, Vec<u8>)>> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
     let mut pages = Vec::new();
-    let mut left = vec![command];
-    while let Some(command) = left.pop() {
+    let mut pending = vec![command];
+    while let Some(command) = pending.pop() {
         let display_name = command.get_display_name().unwrap_or_else(|| command.get_name()).to_owned();
-        left.extend(command.get_subcommands().filter(|sub| !sub.is_hide_set()).cloned());
+        pending.extend(command.get_subcommands().filter(|sub| !sub.is_hide_set()).cloned());
         let man = clap_mangen::Man::new(command).source(format!("harness {}", env!("CARGO_PKG_VERSION")));
         let mut page = Vec::new();
         man.render(&mut page)?;

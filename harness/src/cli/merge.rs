@@ -1,4 +1,4 @@
-//! `harness merge`: puts the parts of a campaign together.
+//! `harness merge`: combines the results of a campaign's shards.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -18,9 +18,9 @@ use crate::cli::quarantine::{excuse, from_campaign};
 use crate::cli::shards::read_manifest;
 use crate::cli::{print, print_value};
 
-/// The exit code of a campaign of which a part is missing.
+/// The exit code if part of the campaign is missing.
 const EXIT_INCOMPLETE: u8 = 6;
-/// How many missing attempts are named in text.
+/// Maximum number of missing attempts listed in the text output.
 const MISSING_SHOWN: usize = 10;
 
 /// `harness merge`
@@ -36,10 +36,10 @@ Exit codes:
     5  not settled
     6  incomplete: a part is missing")]
 pub(super) struct Args {
-    /// The campaign's file, as `harness shards` has written it
+    /// The campaign file that `harness shards` wrote
     #[arg(long, value_name = "FILE")]
     campaign: Utf8PathBuf,
-    /// What the shards have left, or folders with it; none is a campaign of which everything is missing
+    /// The shards' packs, or folders that contain them; with none, the whole campaign counts as missing
     #[arg(value_name = "PACK")]
     packs: Vec<Utf8PathBuf>,
     /// Print JSON
@@ -51,14 +51,14 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let manifest = read_manifest(&args.campaign)?;
     let mut returned = Vec::new();
     let mut seen: BTreeMap<String, (Run, &Utf8Path)> = BTreeMap::new();
-    let packs = listed(&args.packs)?;
+    let packs = find_packs(&args.packs)?;
     for (path, named) in &packs {
         let pack = pack::read(path).map_err(|error| {
             CommandError::new(Blame::Configuration, format!("reading the pack {path}"), &error)
                 .hint("copy it again from where its shard has left it, or run that shard again")
         })?;
         if !named && pack.list.campaign != manifest.campaign {
-            // A folder may also have packs of earlier campaigns. A pack that the user has named has to be of this campaign.
+            // A folder may also contain packs of earlier campaigns. A pack that the user named must belong to this one.
             tracing::warn!(%path, "left out: it is of campaign {}", pack.list.campaign);
             continue;
         }
@@ -95,13 +95,13 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
 struct Report<'a> {
     #[serde(flatten)]
     merged: &'a Merged,
-    /// By test, the entry of the quarantine, where all its failures are known ones.
+    /// The quarantine entry of each test whose failures are all known.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     quarantined: BTreeMap<&'a str, Quarantined>,
 }
 
-/// The packs, those of a folder in the order of their names, and whether each is named itself.
-fn listed(named: &[Utf8PathBuf]) -> Result<Vec<(Utf8PathBuf, bool)>, CommandError> {
+/// Expands folders to the packs in them, sorted by name. Each pack comes with whether the user named it directly.
+fn find_packs(named: &[Utf8PathBuf]) -> Result<Vec<(Utf8PathBuf, bool)>, CommandError> {
     let mut packs = Vec::new();
     for path in named {
         if !path.is_dir() {
@@ -111,7 +111,7 @@ fn listed(named: &[Utf8PathBuf]) -> Result<Vec<(Utf8PathBuf, bool)>, CommandErro
         let is_pack = |path: &Utf8Path| path.extension().is_some_and(|end| end.eq_ignore_ascii_case("zip"));
         let mut inside = entries(path)?;
         if !inside.iter().any(|path| is_pack(path)) {
-            // GitHub's `download-artifact` makes a folder for each of several artifacts.
+            // GitHub's `download-artifact` creates one folder per artifact if there are several.
             for folder in inside.clone().iter().filter(|path| path.is_dir()) {
                 match entries(folder) {
                     Ok(more) => inside.extend(more),
@@ -134,7 +134,7 @@ fn entries(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, CommandError> {
     listed.map_err(|error| CommandError::new(Blame::Configuration, format!("listing {folder}"), &error))
 }
 
-/// The result of a run's attempt; `None` where the run was interrupted, so that its attempt counts as missing.
+/// The result of a run's attempt. Returns `None` for an interrupted run, so that its attempt counts as missing.
 fn as_returned(run: &Run) -> Option<Returned> {
     let attempt = run.attempt.clone()?;
     Some(Returned {
@@ -151,7 +151,7 @@ fn exit_code(merged: &Merged, quarantined: &BTreeMap<&str, Quarantined>) -> u8 {
     if !merged.missing.is_empty() {
         return EXIT_INCOMPLETE;
     }
-    // A test that only fails as is known has its answer.
+    // A test with only known failures does not affect the exit code.
     let is_excused = |one: &Conclusion| one.fails() && quarantined.contains_key(one.test.as_str());
     let counted: Vec<&Conclusion> = merged.conclusions.iter().filter(|one| !is_excused(one)).collect();
     exit_code_of(&counted)
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_code_blames_the_environment_where_it_took_nearly_all_of_a_test() {
+    fn the_environment_is_blamed_if_nearly_all_attempts_were_set_aside() {
         let code = |tests: &[&[End]]| {
             let result = |(number, end): (u32, &End)| AttemptResult {
                 unit: PlannedAttempt { test: "t".to_owned(), number, seed: 0 },
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn packs_are_found_as_downloads_lay_them_out() {
+    fn packs_are_found_in_downloaded_artifact_folders() {
         let dir = tempfile::tempdir().unwrap();
         let top = Utf8Path::from_path(dir.path()).unwrap();
         for file in ["part-1/A.ZIP", "part-2/a.zip", "part-2/deep/c.zip", "README"].map(|file| top.join(file)) {
@@ -219,7 +219,7 @@ mod tests {
             std::fs::write(file, "").unwrap();
         }
         let found = || -> Vec<(String, bool)> {
-            let found = listed(&[top.to_owned(), top.join("README")]).unwrap();
+            let found = find_packs(&[top.to_owned(), top.join("README")]).unwrap();
             found.iter().map(|(path, named)| (path.strip_prefix(top).unwrap().to_string(), *named)).collect()
         };
         let (first, second, readme) = ("part-1/A.ZIP".to_owned(), "part-2/a.zip".to_owned(), "README".to_owned());

@@ -1,4 +1,4 @@
-//! `harness metrics`: the history as metrics of Prometheus.
+//! `harness metrics`: exports the history as Prometheus metrics.
 
 use camino::Utf8PathBuf;
 use record::error::CommandError;
@@ -16,14 +16,14 @@ use crate::cli::{Global, plain, write_out};
 
 All runs of the history are counted, also those that `harness history gc` has removed.")]
 pub(super) struct Args {
-    /// Write them into this file, for node_exporter's textfile collector: a reader sees the old one or the new one
+    /// Write to this file, for node_exporter's textfile collector; it is replaced atomically
     #[arg(long, value_name = "FILE")]
     out: Option<Utf8PathBuf>,
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let mut totals = with_history(global, |store| store.totals())?;
-    // Runs of other machines can have any names. They are made plain before they are counted, so that no series is there twice.
+    // Imported runs can have arbitrary names. Sanitise them before counting, so that no series appears twice.
     for total in &mut totals {
         total.name = plain(&total.name);
         total.mode = total.mode.as_deref().map(plain);
@@ -31,7 +31,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let text = trends::metrics(&totals);
     match &args.out {
         None => write_out(&text),
-        // Everybody may read it, since node_exporter runs as another user.
+        // The file is world-readable, since node_exporter runs as another user.
         Some(path) => out_file::write(path.as_std_path(), 0o644, &text)
             .map_err(|error| CommandError::new(Blame::Environment, format!("writing {path}"), &error))?,
     }

@@ -92,7 +92,7 @@ struct Global {
     /// Folder for images and downloads [default: $XDG_CACHE_HOME/harness]
     #[arg(long, global = true, value_name = "DIR", env = "HARNESS_CACHE_DIR")]
     cache_dir: Option<Utf8PathBuf>,
-    /// Say more on standard error; twice for everything
+    /// Log more on standard error; twice for everything
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     verbose: u8,
 }
@@ -108,47 +108,47 @@ impl Global {
 enum Command {
     /// Form the cluster of a scenario in VMs, check it, and take it down
     Run(run::Args),
-    /// Run a scenario, or somebody's command, until it is known how often it fails
+    /// Run a scenario, or any command, until it is known how often it fails
     Detect(Box<detect::Args>),
     /// Divide a campaign among machines
     Shards(shards::Args),
-    /// Put the parts of a campaign together
+    /// Combine the parts of a campaign
     Merge(merge::Args),
-    /// One attempt of a command, as `detect --command` makes it
+    /// Run one attempt of a command, for `detect --command`
     #[command(hide = true)]
     Attempt(attempt::Args),
-    /// Ends a command with whoever has started it
+    /// Run a command, and terminate it when its caller exits
     #[command(hide = true)]
     Guard(guard::Args),
-    /// Show how often each test fails, and of what
+    /// Show how often each test fails, and why
     Flakes(flakes::Args),
-    /// Say what fails more often than it did, and since which commit
+    /// Show what fails more often than before, and since which commit
     Regress(regress::Args),
-    /// Raise an alert where tests fail more often than they may
+    /// Raise an alert if tests fail more often than allowed
     Check(check::Args),
-    /// Count all runs for Prometheus
+    /// Export metrics of all runs for Prometheus
     Metrics(metrics::Args),
-    /// Show the known failures that block nobody, and what else could be one
+    /// Show the known failures that do not block, and suggest new entries
     Quarantine(quarantine::Args),
     /// Print everything a run would do, without doing it
     Plan(plan::Args),
-    /// Say why a run failed, from its logs, wherever they come from
+    /// Explain why a run failed, from logs of any origin
     Diagnose(diagnose::Args),
-    /// Show the runs there were; take over those of other machines, remove old ones, count the time lost
+    /// List past runs; import runs from other machines, remove old ones, count the time lost
     History(history::Args),
-    /// Show everything that is known of a run
+    /// Show everything that is known about a run
     Show(show::Args),
     /// Write a report of runs: for a CI service, a browser, a pull request
     Report(report::Args),
-    /// Write a run into one file, without secrets, to be looked at elsewhere
+    /// Pack a run into one file, without secrets, to inspect it elsewhere
     Bundle(bundle::Args),
-    /// Tell people of a run: in Slack, in Discord, by a webhook or a mail
+    /// Send a notification about a run: to Slack, to Discord, by webhook or by mail
     Notify(notify::Args),
-    /// Write what came of a run into the one comment that a pull or merge request has for it
+    /// Post a run's result to a pull or merge request, in a single comment that is kept up to date
     Comment(comment::Args),
     /// Show what differs between two runs, and what differed first
     Compare(compare::Args),
-    /// Write down what was found out about a run: its root cause, what mended it
+    /// Record the root cause of a run's failure, and its fix
     Annotate(annotate::Args),
     /// List and show the failure modes the harness knows
     Catalogue(catalogue::Args),
@@ -156,47 +156,47 @@ enum Command {
     List(list::Args),
     /// Build, list, verify and collect guest images
     Image(image::Args),
-    /// List the labs that live
+    /// List the running labs
     Ps(ps::Args),
-    /// Open a shell in a node of a living lab
+    /// Open a shell in a node of a running lab
     Shell(shell::Args),
-    /// Run a command in a node of a living lab
+    /// Run a command in a node of a running lab
     Exec(exec::Args),
-    /// Go through steps of a scenario on a lab that is kept
+    /// Run steps of a scenario on a kept lab
     Step(step::Args),
-    /// Run kubectl against the cluster of a living lab
+    /// Run kubectl against the cluster of a running lab
     Kubectl(kubectl::KubectlArgs),
-    /// Print a kubeconfig for the cluster of a living lab, and keep the way there open
+    /// Print a kubeconfig for the cluster of a running lab, and keep its API port forwarded
     Kubeconfig(kubectl::KubeconfigArgs),
     /// Print a node's journal
     Logs(logs::Args),
-    /// Print what a node says on its serial console
+    /// Print a node's serial console output
     Console(console::Args),
-    /// Copy files into a node of a living lab, or out of it
+    /// Copy files into or out of a node of a running lab
     Cp(cp::Args),
-    /// Write a lab that is kept to the disk, to go on later
+    /// Save a kept lab to disk, to resume it later
     Freeze(freeze::Args),
-    /// Have a frozen lab go on
+    /// Resume a frozen lab
     Thaw(thaw::Args),
-    /// End a living lab
+    /// Stop a running lab
     Stop(stop::Args),
-    /// Remove what killed runs left
+    /// Remove the leftovers of killed runs
     Clean(clean::Args),
-    /// Look at this machine: what a run needs, what is lacking, what mends it
+    /// Check this machine: what a run needs, what is missing, and how to fix it
     Doctor(doctor::Args),
-    /// Write a scenario, harness.yaml and what runs them in CI into a repository
+    /// Write a scenario, harness.yaml and CI jobs into a repository
     Init(init::Args),
-    /// Show what commands go by here: options, variables, harness.yaml
+    /// Show the settings in effect here: options, variables, harness.yaml
     Config(config::Args),
     /// Print the JSON schema of a document
     Schema(schema::Args),
-    /// Print what a shell needs to complete the command line
+    /// Print a shell completion script
     Completions(completions::Args),
     /// Write the manual pages
     Man(man::Args),
 }
 
-/// Parses the command line and carries it out.
+/// Parses the command line and runs the command.
 #[must_use]
 pub fn main() -> ExitCode {
     secrets::hide_process();
@@ -211,9 +211,10 @@ pub fn main() -> ExitCode {
         Err(Refused::Line(error)) => return refused(&error),
         Err(Refused::Project(error)) => return ExitCode::from(report(&[error])),
     };
-    redaction::learn_surroundings(std::env::vars_os(), &cli.command);
+    redaction::learn_command_secrets(std::env::vars_os(), &cli.command);
     secrets::take(|name, value| name == keep::OWNER_ENV || redaction::is_own_secret(name, value));
-    // The exit code of these commands is a test's result, even if the output could not be written: the records have it, too.
+    // These commands exit with the test's result even if their output could not be written, since the records also have
+    // the result.
     let is_of_test =
         matches!(cli.command, Command::Run(_) | Command::Detect(_) | Command::Attempt(_) | Command::Guard(_));
     let result = match cli.command {
@@ -261,8 +262,8 @@ pub fn main() -> ExitCode {
         Command::Completions(args) => completions::run(args),
         Command::Man(args) => man::run(args),
     };
-    let unwritten = UNWRITTEN.get().filter(|_| !is_of_test);
-    match (result, unwritten) {
+    let stdout_error = STDOUT_ERROR.get().filter(|_| !is_of_test);
+    match (result, stdout_error) {
         (Ok(code), None) => ExitCode::from(code),
         (Ok(_), Some(why)) => {
             ExitCode::from(report(&[CommandError::new(Blame::Environment, "writing the answer", why)]))
@@ -271,13 +272,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Prints why the command line is refused, without the secrets in it, or the help that was asked for.
+/// Prints why the command line was rejected, with secrets redacted, or the requested help.
 fn refused(error: &clap::Error) -> ExitCode {
     if !error.use_stderr() {
         error.exit();
     }
     let text = parse_args::error_text(error, std::io::stderr().is_terminal());
-    // Standard error may be closed; the exit code still says it.
+    // Standard error may be closed; the exit code still reports the error.
     let _ = std::io::stderr().write_all(text.as_bytes());
     ExitCode::from(Blame::Configuration.exit_code())
 }
@@ -285,14 +286,14 @@ fn refused(error: &clap::Error) -> ExitCode {
 /// Prints all errors. Returns the highest of their exit codes.
 fn report(errors: &[CommandError]) -> u8 {
     for error in errors {
-        // Standard error may be closed; the exit code still says it.
+        // Standard error may be closed; the exit code still reports the error.
         let _ = std::io::stderr().write_all(plain(&error.render()).as_bytes());
     }
     errors.iter().map(|error| error.blame.exit_code()).max().unwrap_or(0)
 }
 
-/// The crates whose diagnostics are always shown. Those of libraries are shown only with `-vv`: what a library calls an
-/// error is often what a wait expects.
+/// The crates whose diagnostics are always shown. Library diagnostics need `-vv`, because a library often logs errors
+/// that are expected while the harness waits.
 const OWN_CRATES: [&str; 10] =
     ["harness", "cluster", "config", "files", "guest", "images", "kvm", "lab", "notify", "web"];
 
@@ -311,7 +312,7 @@ fn init_tracing(verbose: u8) {
     let filter = tracing_subscriber::EnvFilter::try_from_env("HARNESS_LOG")
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new(log_filter(verbose)));
     let has_colours = reporter::has_colours(&std::io::stderr());
-    // A second initialisation (in tests) is no error.
+    // A second initialisation (in tests) is not an error.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(has_colours)
@@ -319,17 +320,17 @@ fn init_tracing(verbose: u8) {
         .try_init();
 }
 
-/// Prints to standard output, as [`plain`] text. It is no error if the reader has gone.
+/// Prints to standard output as [`plain`] text. A broken pipe is ignored.
 fn print(text: &str) {
     write_out(&plain(text));
 }
 
-/// Prints a text for a program. Unlike `print`, it leaves commands to a CI's runner as they are: a pattern may match one.
+/// Prints machine-readable text. Unlike `print`, it leaves CI runner commands intact, since a pattern may match one.
 fn print_exactly(text: &str) {
     write_out(&printable(&redactor().clean(text)));
 }
 
-/// Like [`print`], but on a thread of its own, so that a blocked terminal does not keep the harness from reacting to signals.
+/// Like [`print`], but on a separate thread, so that a blocked terminal does not block signal handling.
 async fn print_from_thread(text: String) {
     let (printed, done) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
@@ -352,19 +353,19 @@ fn print_value(value: &impl serde::Serialize) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Why the output could not be written, unless its reader has gone.
-static UNWRITTEN: OnceLock<std::io::Error> = OnceLock::new();
+/// The first error in writing standard output, other than a broken pipe.
+static STDOUT_ERROR: OnceLock<std::io::Error> = OnceLock::new();
 
 fn write_out(text: &str) {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => drop(UNWRITTEN.set(error)),
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => drop(STDOUT_ERROR.set(error)),
         _ => {}
     }
 }
 
-/// The folder scenarios, profiles and recipes are looked for in before the shipped ones: the working folder, or the nearest one
-/// above it in its repository that has any of a project's own.
+/// The folder that is searched for scenarios, profiles and recipes before the shipped ones. It is the nearest folder
+/// with project files, from the working folder up to the repository's root, or else the working folder.
 fn base() -> Utf8PathBuf {
     const OWN: [&str; 2] = ["scenarios", "images/recipes"];
     let here = working_folder();
@@ -378,17 +379,17 @@ fn working_folder() -> Utf8PathBuf {
     std::env::current_dir().ok().and_then(|dir| Utf8PathBuf::from_path_buf(dir).ok()).unwrap_or_else(|| ".".into())
 }
 
-/// A duration as a person writes it (`10m`, `90s`, `1h 30m`), for clap.
+/// Parses a duration (`10m`, `90s`, `1h 30m`) for clap.
 fn duration(text: &str) -> Result<std::time::Duration, String> {
     text.parse().map(::config::Wait::get)
 }
 
-/// The name of a test or an image, for clap.
+/// Validates the name of a test or an image for clap.
 fn name(text: &str) -> Result<String, String> {
     if scenario::is_name(text) { Ok(text.to_owned()) } else { Err(format!("expected {}", scenario::NAME)) }
 }
 
-/// The runtime every command that waits runs on.
+/// Creates the runtime for async commands.
 fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -397,7 +398,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
         .map_err(|error| CommandError::new(Blame::Environment, "starting the runtime", &error))
 }
 
-/// Runs `work` to its end. Then nothing is waited for that still blocks the runtime, such as a read of standard input.
+/// Runs `work` to completion. Does not wait for remaining blocking tasks, such as a read of standard input.
 fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
     let runtime = runtime()?;
     let result = runtime.block_on(work);
@@ -405,7 +406,7 @@ fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T,
     result
 }
 
-/// An error of a scenario, a profile or a recipe.
+/// Builds a configuration error, such as for an invalid scenario, profile or recipe.
 fn usage(context: &str, error: &(dyn std::error::Error + 'static)) -> CommandError {
     CommandError::new(Blame::Configuration, context, error)
 }
@@ -422,9 +423,9 @@ mod tests {
     }
 
     #[test]
-    fn a_library_is_heard_only_where_everything_is_asked_for() {
-        let said = |verbose| {
-            let seen = reporter::testing::Seen::default();
+    fn library_logs_need_the_highest_verbosity() {
+        let logged = |verbose| {
+            let seen = reporter::testing::CapturedOutput::default();
             let writer = seen.clone();
             let subscriber = tracing_subscriber::fmt()
                 .with_env_filter(tracing_subscriber::EnvFilter::new(log_filter(verbose)))
@@ -438,12 +439,12 @@ mod tests {
             });
             seen.text()
         };
-        let count = |verbose| (said(verbose).matches("status 500").count(), said(verbose).matches("ours").count());
+        let count = |verbose| (logged(verbose).matches("status 500").count(), logged(verbose).matches("ours").count());
         assert_eq!([count(0), count(1), count(2)], [(0, 1), (0, 2), (2, 2)]);
     }
 
     #[test]
-    fn every_crate_of_ours_with_diagnostics_is_heard() {
+    fn every_workspace_crate_that_logs_is_in_the_filter() {
         let (_, members) = include_str!("../../../Cargo.toml").split_once("members = [").unwrap();
         for member in members.split_once(']').unwrap().0.split('"').skip(1).step_by(2) {
             let manifest = format!("{}/../{member}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));
@@ -452,7 +453,7 @@ mod tests {
         }
     }
 
-    /// The words of the harness's own command in a line for a shell.
+    /// Splits a shell line into the arguments of its harness command.
     fn words(line: &str) -> Vec<String> {
         let mut words = Vec::new();
         for (n, part) in line.split('\'').enumerate() {
@@ -471,11 +472,11 @@ mod tests {
     }
 
     #[test]
-    fn every_command_shows_examples_that_it_takes() {
-        let mut left: Vec<clap::Command> = Cli::command().get_subcommands().cloned().collect();
-        assert!(left.len() > 5);
-        while let Some(command) = left.pop() {
-            left.extend(command.get_subcommands().cloned());
+    fn every_command_has_examples_that_parse() {
+        let mut pending: Vec<clap::Command> = Cli::command().get_subcommands().cloned().collect();
+        assert!(pending.len() > 5);
+        while let Some(command) = pending.pop() {
+            pending.extend(command.get_subcommands().cloned());
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             let examples: Vec<&str> = help.lines().filter(|line| line.starts_with("    harness ")).collect();
             assert!(!examples.is_empty(), "{} has none", command.get_name());

@@ -1,4 +1,5 @@
-//! `harness notify`: tells people how a run has ended. A failure to do so is reported, and changes the exit code only with `--strict`.
+//! `harness notify`: sends notifications about a run's result. A failure to send is reported, but changes the exit code
+//! only with `--strict`.
 
 use std::io::Write as _;
 
@@ -34,29 +35,29 @@ Which runs are told stands in harness.yaml:
 pub(super) struct Args {
     #[arg(value_name = "RUN", help = find_run::RUN)]
     run: String,
-    /// Tell an incoming webhook of Slack
+    /// Post to a Slack incoming webhook
     #[arg(long)]
     slack: bool,
-    /// Tell a webhook of Discord
+    /// Post to a Discord webhook
     #[arg(long)]
     discord: bool,
-    /// Send it as JSON to a program of yours
+    /// Post JSON to your own webhook
     #[arg(long)]
     webhook: bool,
-    /// Write it into this file as a mail, for a program that sends it
+    /// Write a mail to this file, for another program to send
     #[arg(long, value_name = "FILE")]
     email_file: Option<Utf8PathBuf>,
-    /// Exit with 2 or 3 where somebody was not told
+    /// Exit with 2 or 3 if a notification was not sent
     #[arg(long)]
     strict: bool,
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
-    Ok(ended(&tell(global, &args).unwrap_or_else(|error| vec![error]), args.strict))
+    Ok(report_errors(&send_notifications(global, &args).unwrap_or_else(|error| vec![error]), args.strict))
 }
 
 /// Prints a line for each error. Returns the exit code, which is 0 unless `is_strict` is set.
-pub(super) fn ended(errors: &[CommandError], is_strict: bool) -> u8 {
+pub(super) fn report_errors(errors: &[CommandError], is_strict: bool) -> u8 {
     for error in errors {
         let line = error.chain.iter().flat_map(|part| part.lines()).map(str::trim).collect::<Vec<_>>().join(": ");
         // Standard error may be closed.
@@ -66,18 +67,18 @@ pub(super) fn ended(errors: &[CommandError], is_strict: bool) -> u8 {
     if is_strict { code } else { 0 }
 }
 
-/// Tells everybody who is to be told. Returns an error for each one who could not be told.
-fn tell(global: &Global, args: &Args) -> Result<Vec<CommandError>, CommandError> {
+/// Sends all requested notifications. Returns an error for each one that failed.
+fn send_notifications(global: &Global, args: &Args) -> Result<Vec<CommandError>, CommandError> {
     let project = project_with_quarantine()?;
     let named = NamedRun::find(global, &args.run)?;
     let run = named.listed(global)?.0.run;
-    // A failure of the test is compared with earlier failures of the test only: after a full disk yesterday, it would seem to be old.
+    // Compare a test failure only with earlier test failures. Otherwise a full disk yesterday would make it look old.
     let is_of_test = run.outcome == Outcome::Failed && blames_test(run.blame);
     let (passed_before, compared_with) = with_history(global, |store| {
         let earlier = Filter { until: Some(run.started), ..store.same_test(&run)? };
-        let latest = passed_in(store, &earlier)?;
+        let latest = latest_passed(store, &earlier)?;
         let of_test = Filter { is_of_test: true, ..earlier };
-        Ok((latest, if is_of_test { passed_in(store, &of_test)? } else { latest }))
+        Ok((latest, if is_of_test { latest_passed(store, &of_test)? } else { latest }))
     })?;
     let alerts = new_alerts(global, project.config(), &run, passed_before)?;
     if !project.config().notify.is_reported(passed(&run), compared_with) && alerts.is_empty() {
@@ -105,7 +106,7 @@ fn tell(global: &Global, args: &Args) -> Result<Vec<CommandError>, CommandError>
     Ok(results.into_iter().filter_map(Result::err).collect())
 }
 
-/// What the project wants to be told of a test besides how its run ended.
+/// Returns the configured alerts that this run newly raises for its test.
 fn new_alerts(
     global: &Global,
     config: &Config,
@@ -131,8 +132,8 @@ fn new_alerts(
     Ok(trends::new_alerts(&points[..until_then], &rules, &config.quarantine, &latest))
 }
 
-/// Whether the latest of these runs that passed or failed has passed; none where there is none.
-fn passed_in(store: &Store, runs: &Filter) -> Result<Option<bool>, history::Error> {
+/// Whether the latest of these runs that passed or failed was a pass. Returns `None` if there is no such run.
+fn latest_passed(store: &Store, runs: &Filter) -> Result<Option<bool>, history::Error> {
     let mut latest = Vec::new();
     for outcome in [Outcome::Passed, Outcome::Failed] {
         latest.extend(store.runs(&Filter { outcome: Some(outcome), ..runs.clone() }, 1)?);
@@ -141,7 +142,7 @@ fn passed_in(store: &Store, runs: &Filter) -> Result<Option<bool>, history::Erro
     Ok(latest.as_ref().and_then(passed))
 }
 
-/// Whether a run passed; `None` where it tells nothing about its test.
+/// Whether a run passed. Returns `None` if it says nothing about its test.
 fn passed(run: &Run) -> Option<bool> {
     match run.outcome {
         Outcome::Passed => Some(true),

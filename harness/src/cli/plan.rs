@@ -1,4 +1,4 @@
-//! `harness plan`: everything a run would do. Works without KVM, image or root.
+//! `harness plan`: prints everything a run would do. Works without KVM, an image or root.
 
 use images::K3sSource;
 use kvm::{AccelChoice, Calibration};
@@ -41,13 +41,13 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let scenario = &loaded.scenario;
     let recipe = args.subject.recipe(&loaded).map(drop);
     for refused in [quarantine::in_force(&scenario.name).map(drop), recipe, check_variables(scenario, |_| true)] {
-        // The first line of a cause has its place. The next ones show it.
+        // The first line of a cause has its location. The remaining lines only quote the source.
         let causes = |error: CommandError| {
             error.chain.iter().flat_map(|cause| cause.lines().next()).collect::<Vec<_>>().join(": ")
         };
         warnings.extend(refused.err().map(|error| format!("a run would be refused: {}", causes(error))));
     }
-    warnings.extend(look_at_files(&source, scenario)?);
+    warnings.extend(check_files(&source, scenario)?);
     let (airgap_images, options) = (&scenario.airgap_images, &args.subject.options());
     let options_for = |source| options_for(&K3sRequest { source, airgap_images, options });
     for source in std::iter::once(&source).chain(scenario.upgrades()) {
@@ -77,9 +77,9 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Checks the files that a run would take k3s and its images from, also those that steps upgrade to. A missing file is only a warning: it
-/// may still have to be built. The same goes for the other files of steps.
-fn look_at_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, CommandError> {
+/// Checks the k3s and air-gap image files that a run would use, including upgrades in steps, and the other files that
+/// steps use. A missing file is only a warning, since it may not have been built yet.
+fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, CommandError> {
     let (mut warnings, images) = (Vec::new(), &scenario.airgap_images);
     let each_k3s = std::iter::once(k3s).chain(scenario.upgrades());
     let each_k3s = each_k3s.map(|source| (source.to_string(), "k3s", source.check()));
@@ -102,7 +102,7 @@ fn look_at_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, Co
     Ok(warnings)
 }
 
-/// The speed of this host where it can be measured, and what is assumed otherwise, said in the plan.
+/// Measures the speed of this host if possible. Otherwise returns assumed figures, which the plan marks as such.
 fn calibration(choice: AccelChoice, measure: bool) -> Result<Calibration, CommandError> {
     let assumed = match choice {
         AccelChoice::Kvm => Calibration::assumed(kvm::Accel::Kvm),
@@ -117,7 +117,7 @@ fn calibration(choice: AccelChoice, measure: bool) -> Result<Calibration, Comman
             .map_err(|error| CommandError::new(Blame::Environment, "preparing to measure this host", &error))?;
         let (report, measured) = kvm::measure(report, &supervisor).await;
         supervisor.shutdown(std::time::Duration::from_secs(1)).await;
-        // A plan is also made where nothing can be run; it says that its figures are assumed.
+        // Planning also works on a host that cannot run guests. The plan then states that its figures are assumed.
         Ok(measured.unwrap_or_else(|_| Calibration::assumed(report.accel)))
     })
 }

@@ -1,4 +1,4 @@
-//! `harness ps`: lists the living labs.
+//! `harness ps`: lists the live labs.
 
 use std::fmt::Write as _;
 
@@ -33,7 +33,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// A lab as JSON, with its age and the time that is left.
+/// A lab in the JSON output, with its age and remaining time.
 #[derive(Serialize)]
 struct Listed<'a> {
     #[serde(flatten)]

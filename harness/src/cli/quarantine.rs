@@ -37,16 +37,16 @@ enum QuarantineCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Print entries for what fails now and then, to be pasted into harness.yaml
+    /// Print entries for intermittent failures, to paste into harness.yaml
     #[command(after_help = "Example:\n    harness quarantine suggest --branch main --owner anna --tracker '#12'")]
     Suggest {
         /// How far to look back
         #[arg(long, value_name = "AGE", default_value = "30d")]
         since: Age,
-        /// Who mends it
+        /// Who is responsible for the fix
         #[arg(long, value_name = "WHO")]
         owner: Option<String>,
-        /// Where the work on it is followed
+        /// Where the fix is tracked
         #[arg(long, value_name = "WHERE")]
         tracker: Option<String>,
         /// For how many days
@@ -76,16 +76,16 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
             }
         }
         QuarantineCommand::Suggest { since, owner, tracker, days, which, json } => {
-            let found = trends::suggest(&which.points(global, since.before(now))?, quarantine);
+            let suggestions = trends::suggest(&which.points(global, since.before(now))?, quarantine);
             let expires = day(now).saturating_add(jiff::Span::new().days(days));
             if json {
-                print_value(&found)?;
-            } else if found.is_empty() {
+                print_value(&suggestions)?;
+            } else if suggestions.is_empty() {
                 print(&format!(
                     "# nothing to suggest: no failure came twice in {since} where the same sources also pass\n"
                 ));
             } else {
-                print(&trends::suggestions_yaml(&found, owner.as_deref(), tracker.as_deref(), expires));
+                print(&trends::suggestions_yaml(&suggestions, owner.as_deref(), tracker.as_deref(), expires));
             }
         }
     }
@@ -97,7 +97,8 @@ fn day(now: Timestamp) -> Date {
     now.to_zoned(TimeZone::UTC).date()
 }
 
-/// The known failures of a scenario. An expired entry is an error. An attempt of a campaign has none, since it is to measure failures.
+/// Returns the known failures of a scenario. An expired entry is an error. A campaign attempt has none, since its
+/// purpose is to measure failures.
 pub(super) fn in_force(scenario: &str) -> Result<Vec<Quarantine>, CommandError> {
     if origin::attempt(&origin::variables).is_some_and(|attempt| !attempt.campaign.is_empty()) {
         return Ok(Vec::new());
@@ -106,8 +107,8 @@ pub(super) fn in_force(scenario: &str) -> Result<Vec<Quarantine>, CommandError> 
     entries.map_err(|error| usage("looking at the quarantine", &error))
 }
 
-/// The known failures of a scenario or a command, for a campaign. An expired entry is only a warning: its failures are measured
-/// all the same, and count.
+/// Returns the known failures of a scenario or a command, for a campaign. An expired entry is only a warning: its
+/// failures are still measured, and count.
 pub(super) fn known_failures(test: &str, is_command: bool) -> Result<Vec<Quarantine>, CommandError> {
     let (project, today) = (project_with_quarantine()?, day(Timestamp::now()));
     if let Err(error) = project.quarantine_of(test, is_command, today) {
@@ -116,9 +117,9 @@ pub(super) fn known_failures(test: &str, is_command: bool) -> Result<Vec<Quarant
     Ok(project.quarantine_in_force(test, is_command, today))
 }
 
-/// Excuses a run that failed in a way that the quarantine names: it has not passed, but its exit code is 0.
+/// Excuses a run whose failure is in quarantine: it still has not passed, but its exit code is 0.
 pub(super) fn excused(quarantine: &[Quarantine], report: RunReport) -> RunReport {
-    // Failures of the harness and interruptions are no failures of a test.
+    // Harness failures and interruptions are not test failures.
     if report.passed || matches!(report.blame, None | Some(Blame::Harness | Blame::Interrupted)) {
         return report;
     }
@@ -129,26 +130,26 @@ pub(super) fn excused(quarantine: &[Quarantine], report: RunReport) -> RunReport
     RunReport { exit_code: 0, quarantined: Some(quarantined(entry)), ..report }
 }
 
-/// An entry as reports have it.
+/// Converts an entry to its form in reports.
 fn quarantined(entry: &Quarantine) -> Quarantined {
     let Quarantine { owner, reason, tracker, expires, .. } = entry.clone();
     Quarantined { until: expires, owner, reason, tracker }
 }
 
-/// An entry as the file of a campaign has it.
+/// Converts an entry to its form in a campaign file.
 pub(super) fn to_campaign(entry: &Quarantine) -> KnownFailure {
     KnownFailure { test: entry.name().to_owned(), mode: entry.mode.clone(), entry: quarantined(entry) }
 }
 
-/// An entry from the file of a campaign.
+/// Converts an entry from a campaign file.
 pub(super) fn from_campaign(failure: &KnownFailure) -> Quarantine {
     let Quarantined { until, owner, reason, tracker } = failure.entry.clone();
     let (test, mode) = (Some(failure.test.clone()), failure.mode.clone());
     Quarantine { scenario: None, test, mode, owner, reason, tracker, expires: until }
 }
 
-/// The entry that excuses the failures of a test in a campaign, if all of them are known ones, and a line for people. `tries` are all of
-/// that test: failures that came after the rate was settled count here, too, as they may be new.
+/// Returns the entry that excuses a test's failures in a campaign, if all are known, and a line to print. `tries` holds
+/// all tries of the test: failures after the rate was settled count too, since they may be new.
 pub(super) fn excuse<'a>(
     quarantine: &[Quarantine],
     conclusion: &Conclusion,
@@ -202,12 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn a_known_failure_is_told_and_does_not_block() {
+    fn a_known_failure_is_reported_and_does_not_block() {
         let report = excused(&[entry(Some("FM-2"))], failed(Blame::Product));
         assert_eq!((report.exit_code, report.passed, report.blame), (0, false, Some(Blame::Product)));
-        let told = summary(&report);
+        let text = summary(&report);
         let lines: Vec<&str> =
-            told.lines().filter(|line| line.contains("quarantine") || line.contains("block")).collect();
+            text.lines().filter(|line| line.contains("quarantine") || line.contains("block")).collect();
         assert_eq!(
             lines,
             [

@@ -1,4 +1,4 @@
-//! `harness regress`: what fails more often than it did, and since which commit.
+//! `harness regress`: shows what fails more often than before, and since which commit.
 
 use config::{Age, Rate};
 use jiff::Timestamp;
@@ -21,16 +21,16 @@ Exit codes:
     1  something got worse that is not in quarantine
     5  there are no runs to compare")]
 pub(super) struct Args {
-    /// How far back the baseline goes, from where the sample begins
+    /// How far back the baseline goes, counted from the start of the sample
     #[arg(long, value_name = "AGE", default_value = "14d")]
     baseline: Age,
     /// How far back the sample goes
     #[arg(long, value_name = "AGE", default_value = "2d")]
     sample: Age,
-    /// The least difference of rates that matters
+    /// The smallest difference between rates that matters
     #[arg(long, value_name = "RATE", default_value = "0.05")]
     least_effect: Rate,
-    /// How sure a report has to be: with 0.95, at most one report in 20 names a test that did not get worse
+    /// Required confidence: with 0.95, at most one report in 20 names a test that did not get worse
     #[arg(long, value_name = "RATE", default_value = "0.95", value_parser = confidence)]
     confidence: f64,
     #[command(flatten)]
@@ -51,13 +51,13 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let windows = Windows { now: Timestamp::now(), sample, baseline, confidence, least_effect };
     let project = project_with_quarantine()?;
     let points = which.points(global, windows.since())?;
-    let found = trends::regress(&points, &windows, &project.config().quarantine);
+    let regressions = trends::regress(&points, &windows, &project.config().quarantine);
     if json {
-        print_value(&found)?
+        print_value(&regressions)?
     } else {
-        print(&found.render())
+        print(&regressions.render())
     }
-    Ok(match (found.is_worse(), found.is_known()) {
+    Ok(match (regressions.is_worse(), regressions.is_known()) {
         (true, _) => 1,
         (false, true) => 0,
         (false, false) => exit::UNKNOWN,

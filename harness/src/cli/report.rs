@@ -17,9 +17,9 @@ use crate::cli::common::redaction::redactor;
 use crate::cli::common::telemetry;
 use crate::cli::{Global, write_out};
 
-/// Most runs in one report.
+/// Maximum number of runs in one report.
 const RUNS_MAX: usize = 5000;
-/// Runs of the same test that the report of a run shows, itself among them.
+/// Maximum number of recent runs of the same test in a run's report, including the run itself.
 const RECENT_MAX: usize = 30;
 
 /// `harness report`
@@ -30,16 +30,16 @@ const RECENT_MAX: usize = 30;
     harness report last --format markdown --comment
     harness report last --format junit --out junit.xml")]
 pub(super) struct Args {
-    /// The runs: an id, the beginning or the end of one, `last`, the path of a run folder, or a bundle
+    /// The runs: an id, a prefix or suffix of one, `last`, the path of a run folder, or a bundle
     #[arg(required = true, value_name = "RUN")]
     runs: Vec<String>,
-    /// In which form
+    /// The report's format
     #[arg(long, value_enum)]
     format: Format,
     /// Markdown that is short enough for a comment on a pull request
     #[arg(long)]
     comment: bool,
-    /// Write it into this file instead of standard output
+    /// Write to this file instead of standard output
     #[arg(long, value_name = "FILE")]
     out: Option<Utf8PathBuf>,
 }
@@ -54,7 +54,7 @@ enum Format {
     Junit,
     /// A trace that opens in Perfetto (ui.perfetto.dev)
     Trace,
-    /// A trace for OpenTelemetry: what OTLP takes over HTTP
+    /// An OpenTelemetry trace, as OTLP accepts it over HTTP
     Otlp,
     /// JSON, for a program
     Json,
@@ -94,8 +94,8 @@ pub(super) fn deliver(text: &str, out: Option<&Utf8Path>) -> Result<(), CommandE
     std::fs::write(path, text).map_err(|error| CommandError::new(Blame::Environment, format!("writing {path}"), &error))
 }
 
-/// Adds the earlier runs of the same test with the same k3s on the same branch. A run that is not in this machine's history stays as it
-/// is, and an error of the history is only a warning.
+/// Adds the earlier runs of the same test with the same k3s on the same branch. Does nothing for a run that is not in
+/// this machine's history. A history error is only a warning.
 pub(super) fn add_recent(global: &Global, run: &mut Run) {
     let Ok(folders) = global.folders() else { return };
     if !is_run_id(&run.id) || !folders.state.join("runs").join(&run.id).is_dir() {
@@ -103,7 +103,7 @@ pub(super) fn add_recent(global: &Global, run: &mut Run) {
     }
     let found = with_history(global, |store| {
         let reported = store.run(&run.id)?.run;
-        // All runs up to this one, and this one.
+        // All runs up to and including this one.
         let until = reported.started.checked_add(SignedDuration::from_millis(1)).ok();
         let same = Filter { until, ..store.same_test(&reported)? };
         Ok(trends::recent(&store.runs(&same, RECENT_MAX)?, same.branch.as_deref()))
@@ -115,11 +115,11 @@ pub(super) fn add_recent(global: &Global, run: &mut Run) {
 }
 
 /// Run folders, each with the name that the user has given.
-type Found<'a> = Vec<(&'a str, Utf8PathBuf)>;
+type NamedFolders<'a> = Vec<(&'a str, Utf8PathBuf)>;
 
 /// Finds the runs. The folders of unpacked archives exist as long as the second value.
-fn find<'a>(global: &Global, named: &'a [String]) -> Result<(Found<'a>, Vec<Unpacked>), CommandError> {
-    let (mut folders, mut unpacked) = (Found::new(), Vec::new());
+fn find<'a>(global: &Global, named: &'a [String]) -> Result<(NamedFolders<'a>, Vec<Unpacked>), CommandError> {
+    let (mut folders, mut unpacked) = (NamedFolders::new(), Vec::new());
     for name in named {
         if Utf8Path::new(name).is_file() {
             let archive = unpack(Utf8Path::new(name))?;
@@ -132,25 +132,26 @@ fn find<'a>(global: &Global, named: &'a [String]) -> Result<(Found<'a>, Vec<Unpa
     Ok((folders, unpacked))
 }
 
-/// Reads a run folder, with at most so many bytes of its logs.
+/// Reads a run folder, with at most `logs_bytes_max` bytes of its logs.
 pub(super) fn read(named: &str, folder: &Utf8Path, logs_bytes_max: u64) -> Result<Run, CommandError> {
-    report::read(folder, logs_bytes_max, redactor()).map_err(|error| not_read(named, &error))
+    report::read(folder, logs_bytes_max, redactor()).map_err(|error| read_error(named, &error))
 }
 
-fn not_read(named: &str, error: &ReadError) -> CommandError {
+fn read_error(named: &str, error: &ReadError) -> CommandError {
     CommandError::new(Blame::Configuration, format!("reading the run {named}"), error)
 }
 
-/// Reads the runs. An HTML page has the logs of a single run, or those of several runs that did not pass, each with an equal share of the
-/// space. One of several runs that cannot be read has no verdict in the report, and costs no other its own.
-fn read_all(folders: &Found<'_>, with_logs: bool) -> Result<Vec<Run>, CommandError> {
+/// Reads the runs. An HTML page includes the logs of a single run, or of those among several runs that did not pass,
+/// with an equal share of the space each. Among several runs, an unreadable one is reported without a verdict and does
+/// not affect the others.
+fn read_all(folders: &NamedFolders<'_>, with_logs: bool) -> Result<Vec<Run>, CommandError> {
     if let [(named, folder)] = &folders[..] {
         return Ok(vec![read(named, folder, if with_logs { PAGE_LOGS_BYTES_MAX } else { 0 })?]);
     }
     let read_one = |(named, folder): &(&str, Utf8PathBuf), logs_bytes_max: u64| {
         let run = report::read(folder, logs_bytes_max, redactor());
         let run = run.or_else(|error| report::unreadable(folder, error, redactor()));
-        run.map_err(|error| not_read(named, &error))
+        run.map_err(|error| read_error(named, &error))
     };
     let mut runs = folders.iter().map(|found| read_one(found, 0)).collect::<Result<Vec<Run>, _>>()?;
     let is_wanted = |run: &Run| with_logs && run.outcome != Outcome::Passed;

@@ -18,29 +18,29 @@ use crate::cli::{Global, print};
 use crate::origin;
 use crate::reporter::Format;
 
-/// What a run counts as that failed of its environment and passed when it was made again.
+/// How to count a run that failed because of its environment and passed on a rerun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(super) enum FlakyResult {
     /// It passed
     Pass,
-    /// It failed, as the first time, so that somebody mends the environment
+    /// It failed, as it did the first time, so that the environment gets fixed
     #[default]
     Fail,
 }
 
-/// When a run is made again.
+/// Options for rerunning a run.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Reruns {
-    /// Make a run again whose environment failed, at most so many times; a failure of what is tested stands
+    /// Rerun at most this many times if the environment failed; a failure of what is tested is final
     #[arg(long = "reruns", alias = "rerun-fails", value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=10), conflicts_with_all = ["keep", "keep_on_failure"])]
     rerun_fails: u32,
-    /// Make none again after more than so many failures: that is an outage
+    /// Stop rerunning after more than this many failures, which indicate an outage
     #[arg(long, value_name = "M", default_value_t = 10, requires = "rerun_fails")]
     rerun_fails_max_failures: u32,
-    /// Write down what was made again, and why
+    /// Write what was rerun, and why, to this file
     #[arg(long, value_name = "FILE", requires = "rerun_fails")]
     rerun_fails_report: Option<Utf8PathBuf>,
-    /// The result where a test failed first and passed when repeated
+    /// The result if a test failed first and passed on a rerun
     #[arg(long, value_enum, default_value = "fail", requires = "rerun_fails")]
     flaky_result: FlakyResult,
 }
@@ -51,22 +51,22 @@ impl Reruns {
     }
 }
 
-/// How one of the runs went.
+/// The outcome of one of the runs.
 struct Tried {
-    /// `None` where the run ended before it was judged.
+    /// `None` if the run ended before it was judged.
     report: Option<RunReport>,
     blame: Option<Blame>,
     exit_code: u8,
     words: String,
 }
 
-/// Makes the run, and makes it again while its environment fails.
+/// Performs the run, and repeats it while its environment fails.
 pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
     let reruns = &args.reruns;
     let given = origin::attempt(&origin::variables);
     let campaign = new_id("reruns");
     let first = given.unwrap_or_else(|| Attempt { campaign, number: 1, ..Attempt::default() });
-    let tries = make_runs(args, |rerun, stop_requests| {
+    let tries = run_with_reruns(args, |rerun, stop_requests| {
         once(global, args.clone(), Some(Attempt { rerun, ..first.clone() }), || stop_requests.any())
     })?;
     let exit_code = exit_code(&tries, reruns.flaky_result);
@@ -76,14 +76,15 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
             print(&summary);
         }
         if let Some(path) = &reruns.rerun_fails_report {
-            keep(path, &summary);
+            save_report(path, &summary);
         }
     }
     Ok(exit_code)
 }
 
-/// Makes runs until one stands, there were enough, or a signal has come. Where there is no k3s to be run, there is only one.
-fn make_runs(
+/// Repeats the run until its result is final, the limit is reached, or a signal arrives. If there is no k3s to run, it
+/// is not repeated.
+fn run_with_reruns(
     args: &Args,
     mut once: impl FnMut(u32, &mut StopRequests) -> Result<RunReport, CommandError>,
 ) -> Result<Vec<Tried>, CommandError> {
@@ -94,10 +95,10 @@ fn make_runs(
     loop {
         let rerun = u32::try_from(tries.len()).unwrap_or(u32::MAX);
         let ended = once(rerun, &mut stop_requests);
-        // Only after a failure of the environment: a disk that stalls must not hold up a result that stands.
+        // Evaluated only after an environment failure, so that a stalled disk cannot delay a final result.
         let mut again = || limits.allow(rerun, rerun) && !stop_requests.any() && args.has_k3s();
         match ended {
-            // Nothing was run, since the command line or the scenario is wrong; or there is no rerun.
+            // Either nothing ran because the command line or the scenario is invalid, or there is no rerun.
             Err(error) if error.blame != Blame::Environment || !again() => {
                 if tries.is_empty() || error.blame == Blame::Interrupted {
                     return Err(error);
@@ -111,9 +112,9 @@ fn make_runs(
                 tries.push(Tried::of_error(&error));
             }
             Ok(report) => {
-                let failed_of_environment = report.blame == Some(Blame::Environment) && report.exit_code != 0;
+                let is_environment_failure = report.blame == Some(Blame::Environment) && report.exit_code != 0;
                 tries.push(Tried::of_report(report));
-                if !failed_of_environment || !again() {
+                if !is_environment_failure || !again() {
                     return Ok(tries);
                 }
             }
@@ -139,8 +140,8 @@ impl Tried {
     }
 }
 
-/// The exit code of the last run. If that run passed after a failure, or failed in a way that the quarantine excuses, and this is not
-/// to count as passed, it is that of the first run.
+/// Returns the last run's exit code. If that is 0 (a pass or a quarantined failure) and flaky results count as
+/// failures, returns the first run's instead.
 fn exit_code(tries: &[Tried], flaky: FlakyResult) -> u8 {
     let (first, last) = (tries.first(), tries.last());
     match (first, last) {
@@ -169,7 +170,7 @@ fn summary_text(tries: &[Tried], flaky: FlakyResult) -> String {
     text
 }
 
-fn keep(path: &Utf8Path, text: &str) {
+fn save_report(path: &Utf8Path, text: &str) {
     if let Err(error) = std::fs::write(path, text.trim_start()) {
         tracing::warn!(%path, %error, "the report of what was made again is not kept");
     }
@@ -199,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_passes_at_the_second_try_counts_as_asked_for() {
+    fn a_pass_on_rerun_follows_the_flaky_result_option() {
         assert_eq!(exit_code(&tried(&[3, 0]), FlakyResult::Fail), 3);
         assert_eq!(exit_code(&tried(&[3, 0]), FlakyResult::Pass), 0);
         assert_eq!(exit_code(&tried(&[3, 1]), FlakyResult::Pass), 1, "a failure of what is tested stands");
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_in_quarantine_hides_no_environment_that_failed_before_it() {
+    fn a_quarantined_failure_does_not_hide_an_earlier_environment_failure() {
         let mut tries = tried(&[3, 1]);
         tries[1].exit_code = 0;
         assert_eq!(exit_code(&tries, FlakyResult::Fail), 3);
@@ -219,14 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_made_again_after_a_request_to_end() {
+    fn nothing_is_rerun_after_a_signal() {
         let line = ["harness", "run", "smoke", "--reruns=2", "--k3s=release:v1.35.0+k3s1"];
         let Command::Run(args) = Cli::try_parse_from(line).unwrap().command else { panic!("{line:?}") };
         let made = |request: Option<Signal>| {
             let mut count = 0;
-            let ended = make_runs(&args, |_, _| {
+            let ended = run_with_reruns(&args, |_, _| {
                 count += 1;
-                // It comes at the end of a run that has failed.
+                // The signal arrives at the end of a failed run.
                 request.map(raise).transpose().unwrap();
                 Err(CommandError::plain(Blame::Environment, "QEMU was killed"))
             });
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn every_try_is_told() {
+    fn the_summary_lists_every_try() {
         let text = summary_text(&tried(&[3, 0]), FlakyResult::Fail);
         assert_eq!(
             text,

@@ -18,16 +18,16 @@ use crate::cli::detect::{command, new_id, new_seed};
 use crate::cli::quarantine::{known_failures, to_campaign};
 use crate::cli::{Global, base, print, usage};
 
-/// How many runs, the newest ones, a test's time is taken from.
-const RUNS_LOOKED_AT: usize = 50;
+/// Number of recent runs used to estimate a test's duration.
+const RUNS_SAMPLED: usize = 50;
 
-/// The most jobs that GitLab makes of one by `parallel:matrix`.
+/// Maximum number of jobs that GitLab's `parallel:matrix` can create.
 const GITLAB_MAX: u32 = 200;
 
-/// What starts the shards.
+/// The system that starts the shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Engine {
-    /// For people
+    /// Human-readable text
     Plain,
     /// The value of `strategy.matrix`, for fromJSON
     Github,
@@ -50,34 +50,34 @@ pub(super) struct Args {
     /// Scenarios, by name or by path
     #[arg(required_unless_present = "command", value_name = "SCENARIO")]
     scenarios: Vec<String>,
-    /// A command: no shell, its words split as a shell would
+    /// A command; it is split into words as a shell would, but no shell runs it
     #[arg(long, value_name = "COMMAND")]
     command: Option<String>,
-    /// What the command is called in records and reports [default: made of all its words]
+    /// The command's name in records and reports [default: made of all its words]
     #[arg(long, requires = "command", value_parser = super::name)]
     name: Option<String>,
-    /// When one attempt of the command is given up: 10m, 90s
+    /// Time after which an attempt of the command is terminated: 10m, 90s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::duration, requires = "command")]
     time_limit: Duration,
-    /// How many attempts of each
+    /// Number of attempts per test
     #[arg(long = "runs", alias = "attempts", value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
     attempts: u32,
-    /// Among how many machines
+    /// Number of machines
     #[arg(long, value_name = "1-256", value_parser = clap::value_parser!(u32).range(1..=256))]
     shards: u32,
-    /// Judge whether each test is sound, with the usual rates, instead of asking that no attempt fails
+    /// Judge whether each test is sound, using the default rates, instead of requiring that no attempt fails
     #[arg(long)]
     until_confident: bool,
-    /// Makes the attempts' seeds [default: a new one]
+    /// Generates the attempts' seeds [default: a new one]
     #[arg(long)]
     seed: Option<u64>,
-    /// How often one attempt is run again after its environment or the harness failed
+    /// How many times an attempt is rerun after its environment or the harness failed
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(..=10))]
     reruns: u32,
     /// The campaign's file, which every shard and the merge need
     #[arg(long, value_name = "FILE", default_value = "campaign.json")]
     out: Utf8PathBuf,
-    /// What is printed
+    /// The output format
     #[arg(long, value_enum, default_value = "plain")]
     engine: Engine,
 }
@@ -94,11 +94,11 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         tests.push(Test { name: loaded.scenario.name, what, expected_ms: 0 });
     }
     if let Some(line) = &args.command {
-        // The program has to exist where the shards run, and not here.
+        // The program has to exist where the shards run, but not on this machine.
         let (name, what) = command(line, args.name.as_deref(), args.time_limit, false)?;
         tests.push(Test { name, what, expected_ms: 0 });
     }
-    let all_have_times = expect_times(global, &mut tests)?;
+    let all_have_times = estimate_durations(global, &mut tests)?;
     let goal = if args.until_confident { Goal::Confidence(Hypotheses::default()) } else { Goal::Runs(args.attempts) };
     let least = Hypotheses::default().passes_to_sound();
     if args.until_confident && u64::from(args.attempts) < least {
@@ -124,14 +124,14 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Fills in how long each test takes, by the history. Returns whether the history knows all of them.
-fn expect_times(global: &Global, tests: &mut [Test]) -> Result<bool, CommandError> {
+/// Fills in each test's expected duration from the history. Returns whether the history has one for every test.
+fn estimate_durations(global: &Global, tests: &mut [Test]) -> Result<bool, CommandError> {
     let mut all_known = true;
     let state = global.folders()?.state;
     for test in tests {
         let filter = Filter { name: Some(test.name.clone()), outcome: Some(Outcome::Passed), ..Filter::default() };
-        // A history that cannot be read makes the shards less even, and nothing else.
-        let runs = match Store::with(&state, |store| store.runs(&filter, RUNS_LOOKED_AT)) {
+        // An unreadable history only makes the shards less balanced.
+        let runs = match Store::with(&state, |store| store.runs(&filter, RUNS_SAMPLED)) {
             Ok((runs, _)) => runs,
             Err(error) => {
                 tracing::warn!(error = chain_of(&error).join(": "), "the history says nothing of how long tests take");
@@ -178,7 +178,7 @@ fn plain(manifest: &Manifest, out: &Utf8Path, all_have_times: bool) -> String {
 
 /// Reads the file of a campaign.
 pub(super) fn read_manifest(path: &Utf8Path) -> Result<Manifest, CommandError> {
-    /// Largest file that is read; 100,000 attempts take a tenth of it.
+    /// Maximum file size. 100,000 attempts take a tenth of it.
     const BYTES_MAX: u64 = 128 * 1024 * 1024;
     let refused = |error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Configuration, format!("reading the campaign {path}"), error)

@@ -28,7 +28,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         CommandError::plain(Blame::Environment, "missing on this machine: ssh")
             .hint("apt-get install openssh-client, or use `harness exec`")
     })?;
-    // ssh replaces this process, so that it ends with the terminal. `exec` returns only if it fails.
+    // ssh replaces this process, so that it exits with the terminal. `exec` returns only on failure.
     let error = std::process::Command::new(ssh).args(arguments(&lab, &node)).exec();
     Err(CommandError::new(Blame::Environment, "starting ssh", &error))
 }

@@ -1,4 +1,4 @@
-//! `harness show`: everything that is known of one run, on one screen.
+//! `harness show`: shows everything that is known about one run, on one screen.
 
 use std::fmt::Write as _;
 
@@ -45,68 +45,69 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
     let (run, details) = (&listed.run, &listed.run.details);
     let time = run.elapsed_ms.map_or_else(String::new, |ms| format!(" in {}", human_ms(ms)));
     let mut out = format!("{} {}{time}  ({})\n", result(listed), run.name, run.id);
-    let mut say = |what: &str, text: &str| {
+    let mut field = |what: &str, text: &str| {
         if !text.is_empty() {
             let _ = writeln!(out, "  {what}: {text}");
         }
     };
     if run.outcome == Outcome::Unfinished {
-        say("no verdict", "the run goes on, or was killed");
+        field("no verdict", "the run goes on, or was killed");
     }
-    say("to blame", &run.blame.map(|blame| blame.to_string()).unwrap_or_default());
-    say("failed", &format!("{}{}", failed_step(run), details.headline));
-    // The reason of a step comes first, and stays the cause.
+    field("to blame", &run.blame.map(|blame| blame.to_string()).unwrap_or_default());
+    field("failed", &format!("{}{}", failed_step(run), details.headline));
+    // A step's own failure reason comes first and remains the cause.
     let shows = if run.step_at_fault().is_some() { "what may explain it" } else { "evidence shows" };
-    say(shows, details.finding.as_deref().unwrap_or_default());
-    // Where no mode explains the run, the lines of the logs that are worth reading first.
+    field(shows, details.finding.as_deref().unwrap_or_default());
+    // If no mode explains the run, show the log lines that are worth reading first.
     match verdict.and_then(|verdict| verdict.last_words.as_ref()).filter(|words| !words.lines.is_empty()) {
         Some(words) => {
             for line in &words.lines {
-                say("said last", &format!("{}:{}: {}", words.origin, line.line, line.text));
+                field("said last", &format!("{}:{}: {}", words.origin, line.line, line.text));
             }
         }
-        None => say("last words", details.last_words.as_deref().unwrap_or_default()),
+        None => field("last words", details.last_words.as_deref().unwrap_or_default()),
     }
     if let Some(annotation) = &run.annotation {
-        say("root cause", annotation.cause.as_deref().unwrap_or_default());
-        say("fix", annotation.fix.as_deref().unwrap_or_default());
+        field("root cause", annotation.cause.as_deref().unwrap_or_default());
+        field("fix", annotation.fix.as_deref().unwrap_or_default());
     }
     let on = |node: Option<&str>| node.map_or_else(String::new, |node| format!("{node}: "));
-    // What is found in the logs comes with its file and line. The run's own verdict has none: it was reached while the logs were written.
-    let found = verdict.map(|verdict| &verdict.evidence).filter(|evidence| !evidence.is_empty());
-    for line in found.into_iter().flatten() {
-        say("seen", &format!("{}{}", on(line.node.as_deref()), line.says));
-        say("  in", &line.line.map_or_else(|| line.origin.clone(), |number| format!("{}:{number}", line.origin)));
-        // Alone on its line: behind "token:" it would be taken for one, and be redacted.
-        say("  line", &line.text);
+    // Evidence found in the logs has a file and a line number. The run's own verdict has neither, because it was
+    // reached while the logs were being written.
+    let log_evidence = verdict.map(|verdict| &verdict.evidence).filter(|evidence| !evidence.is_empty());
+    for line in log_evidence.into_iter().flatten() {
+        field("seen", &format!("{}{}", on(line.node.as_deref()), line.says));
+        field("  in", &line.line.map_or_else(|| line.origin.clone(), |number| format!("{}:{number}", line.origin)));
+        // On a separate line: after "token:" the text would be mistaken for a token and redacted.
+        field("  line", &line.text);
     }
-    for line in details.evidence.iter().filter(|_| found.is_none()) {
-        say("seen", &format!("{}{}", on(line.node.as_deref()), line.says));
-        say("  line", &line.text);
+    for line in details.evidence.iter().filter(|_| log_evidence.is_none()) {
+        field("seen", &format!("{}{}", on(line.node.as_deref()), line.says));
+        field("  line", &line.text);
     }
     let was_run_again = episode.is_some_and(|episode| episode.runs > 1);
     let advice = verdict.iter().flat_map(|verdict| &verdict.remedy);
     for advice in advice.filter(|advice| !was_run_again || *advice != RUN_AGAIN) {
-        say("what to do", advice);
+        field("what to do", advice);
     }
-    say("contributing", &details.contributing.join("; "));
-    say("note", &details.caveats.join("; "));
+    field("contributing", &details.contributing.join("; "));
+    field("note", &details.caveats.join("; "));
     if let Some(episode) = episode.filter(|episode| episode.runs > 1) {
         let Episode { runs, passed, failed, .. } = episode;
-        say("the same test", &format!("{runs} runs from these sources: {passed} passed, {failed} failed"));
+        field("the same test", &format!("{runs} runs from these sources: {passed} passed, {failed} failed"));
     }
-    say("started", &format!("{}{}", run.started.strftime("%F %T UTC"), from_where(listed)));
-    say("k3s", &run.k3s);
-    say("image", run.image.as_deref().unwrap_or_default());
-    say("host", &host(listed));
+    field("started", &format!("{}{}", run.started.strftime("%F %T UTC"), describe_sources(listed)));
+    field("k3s", &run.k3s);
+    field("image", run.image.as_deref().unwrap_or_default());
+    field("host", &host(listed));
     if let Some(attempt) = &run.attempt {
         let shard = attempt.shard.as_deref().map_or_else(String::new, |shard| format!(", shard {shard}"));
         let (number, campaign, seed) = (attempt.number, &attempt.campaign, attempt.seed);
-        say("attempt", &format!("{number} of campaign {campaign}{shard}, seed {seed}"));
+        field("attempt", &format!("{number} of campaign {campaign}{shard}, seed {seed}"));
     }
-    say("CI", run.origin.ci.as_ref().and_then(|ci| ci.url.as_deref()).unwrap_or_default());
+    field("CI", run.origin.ci.as_ref().and_then(|ci| ci.url.as_deref()).unwrap_or_default());
     let lacking = if run.is_only_result() { " (its logs were removed)" } else { "" };
-    say("records", &format!("{records}{lacking}"));
+    field("records", &format!("{records}{lacking}"));
     if !details.phases.is_empty() {
         let mut table = Table::new(["PHASE", "NODE", "TOOK", ""]);
         for phase in &details.phases {
@@ -119,12 +120,12 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
     out
 }
 
-/// The step that failed, to be put before its reason, which does not name it; empty where none did.
+/// A prefix that names the failed step, since its reason does not. Empty if no step failed.
 fn failed_step(run: &Run) -> String {
     run.phase.as_deref().filter(|part| is_step(part)).map_or_else(String::new, |step| format!("{step}: "))
 }
 
-fn from_where(listed: &Listed) -> String {
+fn describe_sources(listed: &Listed) -> String {
     let Some(sources) = &listed.run.origin.sources else { return String::new() };
     let branch = sources.branch.as_deref().map_or_else(String::new, |branch| format!(" on {branch}"));
     let changed = if sources.dirty == Some(true) { " with changes" } else { "" };

@@ -1,4 +1,4 @@
-//! `harness step`: carries out steps of a scenario on a kept lab, as often as needed while they are being written.
+//! `harness step`: runs steps of a scenario on a kept lab, as often as needed while they are being written.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -34,8 +34,8 @@ use crate::formation::members::read_access_and_members;
 use crate::reporter::{self, Format};
 use crate::steps::{self, Changes, HostContext, Steps};
 
-/// How long other guests may take to answer once one has, on hardware.
-const OTHERS_MAX: Duration = Duration::from_secs(2);
+/// Time allowed for the other guests to answer once one has, before scaling for slow hosts.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `harness step`
 #[derive(Debug, clap::Args)]
@@ -55,19 +55,19 @@ pub(super) struct Args {
     which: Option<Numbers>,
     #[command(flatten)]
     lab: LabChoice,
-    /// How the steps show themselves
+    /// The output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
 }
 
 impl Args {
-    /// The numbers of the steps that are wanted, where the first ones are carried out before k3s starts.
+    /// The numbers of the selected steps, given that the first `before_k3s` steps run before k3s starts.
     fn which(&self, before_k3s: usize) -> RangeInclusive<usize> {
         self.which.as_ref().map_or(before_k3s + 1..=usize::MAX, |numbers| numbers.0.clone())
     }
 }
 
-/// Numbers of steps, from 1.
+/// A range of step numbers, starting at 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Numbers(RangeInclusive<usize>);
 
@@ -91,26 +91,26 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
     let mut loaded = load(&args.scenario, &base()).map_err(|error| usage("reading the scenario", &error))?;
     learn_scenario(&loaded.scenario);
     let lab = args.lab.lab(global)?;
-    let formed_by = formed_by(&lab, &loaded)?;
-    // The run may have had them from its command line, or from `harness.yaml`.
-    loaded.scenario.airgap_images = formed_by.airgap_images.clone();
+    let original_plan = original_plan(&lab, &loaded)?;
+    // The original run may have taken these from its command line or from `harness.yaml`.
+    loaded.scenario.airgap_images = original_plan.airgap_images.clone();
     let which = args.which(loaded.scenario.before_k3s.len());
     let is_wanted = |number: usize| which.contains(&number);
     let _leases = run::provide_for_steps(&mut loaded.scenario, is_wanted, &global.folders()?, &options_from_env())?;
-    let plan = with_steps(formed_by, &loaded, args)?;
-    block_on(carry_out(args, &lab, plan, loaded))
+    let plan = with_steps(original_plan, &loaded, args)?;
+    block_on(run_on_lab(args, &lab, plan, loaded))
 }
 
-/// The plan by which the lab has formed.
-fn formed_by(lab: &LivingLab, loaded: &Loaded) -> Result<Plan, CommandError> {
+/// Reads the plan that the lab was formed from.
+fn original_plan(lab: &LivingLab, loaded: &Loaded) -> Result<Plan, CommandError> {
     let path = lab.record.run_dir.join("plan.json");
     let reading = |error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, format!("reading {path}"), error)
     };
     let text = std::fs::read(&path).map_err(|error| reading(&error))?;
     let plan: Plan = serde_json::from_slice(&text).map_err(|error| reading(&error))?;
-    let stranger = loaded.scenario.nodes.iter().find(|node| plan.node(&node.name).is_none());
-    if let Some(node) = stranger {
+    let unknown_node = loaded.scenario.nodes.iter().find(|node| plan.node(&node.name).is_none());
+    if let Some(node) = unknown_node {
         let message =
             format!("lab {} has no node {}: it was formed by scenario {}", lab.record.lab, node.name, plan.scenario);
         return Err(CommandError::plain(Blame::Configuration, message));
@@ -118,7 +118,7 @@ fn formed_by(lab: &LivingLab, loaded: &Loaded) -> Result<Plan, CommandError> {
     Ok(plan)
 }
 
-/// The plan with the steps as they are written now.
+/// Replaces the plan's steps with those currently in the scenario.
 fn with_steps(plan: Plan, loaded: &Loaded, args: &Args) -> Result<Plan, CommandError> {
     let plan = plan.with_steps(&loaded.scenario);
     let which = args.which(plan.steps_before_k3s());
@@ -129,11 +129,11 @@ fn with_steps(plan: Plan, loaded: &Loaded, args: &Args) -> Result<Plan, CommandE
     Ok(plan)
 }
 
-async fn carry_out(args: &Args, lab: &LivingLab, plan: Plan, loaded: Loaded) -> Result<u8, CommandError> {
+async fn run_on_lab(args: &Args, lab: &LivingLab, plan: Plan, loaded: Loaded) -> Result<u8, CommandError> {
     let environment = |context: &str, error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, context, error)
     };
-    // Where a step's k3s was fetched, a signal does not end this process by itself any more.
+    // If a step's k3s was fetched, signal handlers are already installed, so a signal no longer kills this process.
     let mut signals = Signals::open()?;
     let supervisor = Supervisor::new().map_err(|error| environment("preparing to start processes", &error))?;
     let (sink, events) = EventSink::new();
@@ -141,7 +141,7 @@ async fn carry_out(args: &Args, lab: &LivingLab, plan: Plan, loaded: Loaded) -> 
         tokio::spawn(reporter::drive(events, reporter::for_format(args.format, redactor().clone()), Vec::new()));
     let changes = changes_of(lab).await?;
     let (record, guests) = tokio::select! {
-        ready = reach(lab, &plan, &sink, &changes) => ready?,
+        ready = connect_guests(lab, &plan, &sink, &changes) => ready?,
         signal = signals.next() => return Err(Alarm::Interrupted { signal: signal.to_string() }.to_failure().into()),
     };
     let catalogue = load_catalogue(None)?;
@@ -154,11 +154,11 @@ async fn carry_out(args: &Args, lab: &LivingLab, plan: Plan, loaded: Loaded) -> 
     let cx = Context::new(plan, sink.clone(), guard, record.clone(), pump.recorder());
     let listener = signals::listen(signals, bell, sink.clone(), supervisor.clone(), |_, _| async {});
     let which = args.which(cx.plan.steps_before_k3s());
-    let mut ended = through(&cx, &guests, &surroundings(lab, &loaded, supervisor.clone()), which, changes).await;
+    let mut ended = run_steps(&cx, &guests, &host_context(lab, &loaded, supervisor.clone()), which, changes).await;
     if ended.is_ok()
         && let Some(alarm) = cx.guard.alarm()
     {
-        // It was raised during a step with `always`, which it does not end.
+        // The alarm was raised during a step with `always`, which alarms do not abort.
         ended = Err(alarm.to_failure());
     }
     listener.abort();
@@ -173,33 +173,33 @@ async fn carry_out(args: &Args, lab: &LivingLab, plan: Plan, loaded: Loaded) -> 
     }
 }
 
-/// What steps have changed in a lab.
+/// Reads what earlier steps have changed in a lab.
 pub(super) async fn changes_of(lab: &LivingLab) -> Result<Changes, CommandError> {
     let folder = lab.dir.clone();
     let changes = blocking(move || Changes::of_lab(&folder)).await;
     changes.map_err(|error| CommandError::new(Blame::Environment, "reading what earlier steps have changed", &error))
 }
 
-/// Connects to these nodes at once, and returns the guests that answer, in the order of the nodes. Once one has answered, the others have
-/// a moment left: a machine that is dead must not hold up each command.
+/// Connects to these nodes concurrently, and returns the guests that answer, in node order. Once one has answered, the
+/// others only get a short grace period, so that a dead machine does not delay every command.
 ///
 /// # Errors
-/// That of one node, where none answers.
+/// Returns one node's error if no node answers.
 pub(super) async fn connect_any(lab: &LivingLab, nodes: &[&NodeEntry]) -> Result<Vec<Guest>, CommandError> {
     if nodes.is_empty() {
         return Ok(Vec::new());
     }
     let (first, others) = select_ok(nodes.iter().map(|node| Box::pin(in_lab::connect(lab, node)))).await?;
-    let limit = first.target().scaled(OTHERS_MAX);
+    let limit = first.target().scaled(OTHERS_TIMEOUT);
     let others = join_all(others.into_iter().map(|other| timeout(limit, other))).await;
     let mut guests: Vec<Guest> = others.into_iter().flatten().flatten().chain([first]).collect();
     guests.sort_by_key(|guest| nodes.iter().position(|node| node.name == guest.node()));
     Ok(guests)
 }
 
-/// Begins the records, and connects to all guests that are on. Those that do not answer are there, too: each step that is about one of
-/// them tries again.
-async fn reach(
+/// Creates the records, and connects to all guests that are powered on. Guests that do not answer are included too:
+/// each step that uses one tries to connect again.
+async fn connect_guests(
     lab: &LivingLab,
     plan: &Plan,
     sink: &EventSink,
@@ -225,16 +225,16 @@ async fn reach(
     Ok((record, guests))
 }
 
-async fn through(
+async fn run_steps(
     cx: &Context,
     guests: &BTreeMap<String, Guest>,
-    surroundings: &HostContext,
+    host_context: &HostContext,
     which: RangeInclusive<usize>,
     changes: Changes,
 ) -> Result<(), Failure> {
-    let steps = Steps::new(cx, None, guests, surroundings, changes.clone());
+    let steps = Steps::new(cx, None, guests, host_context, changes.clone());
     if cx.plan.members().next().is_some() {
-        // The credentials of a guest that does not answer would be waited for.
+        // Skip guests that did not answer: reading their credentials would block.
         let answering = guests.iter().filter(|(_, guest)| guest.connections() > 0);
         let answering = answering.map(|(name, guest)| (name.clone(), guest.clone())).collect();
         let found = read_access_and_members(cx, &answering, &changes);
@@ -245,13 +245,13 @@ async fn through(
 }
 
 async fn follow(record: &RunDir, pump: &mut EvidencePump, guest: &Guest) {
-    // An error is reported with the first line that is to go there.
+    // An error is reported when the first line is written to that folder.
     let _ = record.make_node(guest.node()).await;
-    // Earlier entries of the journal have nothing to do with these steps.
+    // Earlier journal entries are unrelated to these steps.
     pump.follow_journal(guest.clone(), Since::Now, std::future::ready(()));
 }
 
-fn surroundings(lab: &LivingLab, loaded: &Loaded, supervisor: Supervisor) -> HostContext {
+fn host_context(lab: &LivingLab, loaded: &Loaded, supervisor: Supervisor) -> HostContext {
     HostContext { supervisor, lab_folder: lab.dir.clone(), folder: loaded.folder() }
 }
 
@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn commands_go_on_without_a_machine_that_is_dead() {
+    async fn commands_continue_without_a_dead_machine() {
         let (dead, alive, folder) = (Sshd::start(), Sshd::start(), tempfile::tempdir().unwrap());
         dead.set(Door::Silent);
         let folder = Utf8Path::from_path(folder.path()).unwrap();
@@ -280,7 +280,7 @@ mod tests {
         assert_eq!(servers.iter().map(Guest::node).collect::<Vec<_>>(), ["server-2"]);
 
         let (sink, _events) = EventSink::new();
-        let (_record, guests) = reach(&lab, &plan, &sink, &Changes::default()).await.unwrap();
+        let (_record, guests) = connect_guests(&lab, &plan, &sink, &Changes::default()).await.unwrap();
         assert_eq!(guests.values().map(Guest::connections).collect::<Vec<_>>(), [0, 1]);
         dead.set(Door::Open);
         std::fs::write(dead.dir.path().join("authorized"), &alive.identity.public_openssh).unwrap();

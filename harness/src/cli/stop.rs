@@ -1,4 +1,4 @@
-//! `harness stop`: ends labs that live.
+//! `harness stop`: stops live labs.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use lab::inventory::{LivingLab, living, pick_lab};
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// The signals that the lab's owner gets, and how long the lab may take to be gone after each. The first one takes it down in
-/// order, the second one at once. What is left after the third one is removed here.
+/// The signals sent to the lab's owner, and how long to wait for the lab to disappear after each. The first requests an
+/// orderly teardown, the second an immediate one. Whatever remains after the third is removed here.
 const STEPS: [(Signal, Duration); 3] = [
     (Signal::SIGTERM, Duration::from_secs(20)),
     (Signal::SIGTERM, Duration::from_secs(5)),
@@ -33,7 +33,7 @@ pub(super) struct Args {
     /// The lab (`harness ps` lists them)
     #[arg(conflicts_with = "all")]
     lab: Option<String>,
-    /// Every lab that lives under this state folder, those whose runs are going on included
+    /// Stop every lab under this state folder, including those whose runs are still in progress
     #[arg(long)]
     all: bool,
 }
@@ -48,7 +48,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     } else {
         labs = vec![pick_lab(labs, args.lab.as_deref(), &folders.state).map_err(|error| lookup(&error))?];
     }
-    // All labs end at the same time, so that a slow one holds up no other.
+    // Stop all labs in parallel, so that a slow one does not delay the others.
     let mut failed = Vec::new();
     std::thread::scope(|scope| {
         let ends: Vec<_> = labs.iter().map(|lab| (lab, scope.spawn(|| end(lab)))).collect();
@@ -60,17 +60,17 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
             }
         }
     });
-    // Removes what a killed owner has left. The folders of other labs are left to `harness clean`, unless `--all` was given.
+    // Remove the leftovers of killed owners. Other labs' folders are left to `harness clean`, unless `--all` was given.
     let asked = |lab: &str| args.all || labs.iter().any(|asked| asked.record.lab == lab);
     let reaped = dirs::reap(&folders).into_iter().filter(|(lab, _)| asked(lab));
     failed.extend(reaped.filter_map(|(lab, removed)| Some(clean::left(&lab, &removed.err()?))));
     Ok(report(&failed))
 }
 
-/// Ends one lab.
+/// Stops one lab.
 ///
 /// # Errors
-/// Where the lab does not end.
+/// Fails if the lab does not stop.
 pub(super) fn end(lab: &LivingLab) -> Result<(), CommandError> {
     let (id, pid) = (&lab.record.lab, lab.record.owner.pid);
     let warn = |signal: Signal, limit: Duration| {

@@ -1,4 +1,4 @@
-//! Judges what was seen of this machine: what is wrong, what that means for a run, and what mends it. Pure.
+//! Judges the probe results: what is wrong, what that means for a run, and how to fix it. Pure.
 
 use images::k3s_properties::Slowest;
 
@@ -7,19 +7,20 @@ use crate::formation::preflight::{DISK_MIB_PER_NODE, install_hint};
 use lab::host_limits::{CLOCK, INOTIFY, LIMITS};
 use lab::ledger::{AdmissionPolicy, Claim, Decision, Host, Obstacle, decide};
 
-/// Share of time in which some task waited for a CPU, in percent, above which a run is disturbed by what else runs.
+/// CPU pressure above which other workloads disturb a run, as the percentage of time in which some task waited for a
+/// CPU.
 const CPU_PRESSURE_HIGH: f64 = 40.0;
 
-/// A sync that takes longer than this means that virtual disks wait for the host's.
+/// A slower sync means that the guests' virtual disks will wait for the host's disk.
 const SYNC_SLOW_MS: u64 = 3_000;
 
-/// What an image build needs besides the image itself, which takes some 400 MiB: root file system, scratch.
+/// Space that an image build needs for the root file system and scratch files, on top of the image's 400 MiB or so.
 const BUILD_DISK_MIB: u64 = 3_072;
 
-/// What a lab's longest socket name may take (a switch's folder and what vde2 adds to it).
+/// Length of a lab's longest socket name (a switch's folder plus what vde2 appends).
 const SOCKET_NAME_BYTES: usize = 40;
 
-/// Judges what was seen.
+/// Turns the probe results into findings.
 #[must_use]
 pub fn diagnose(seen: Seen) -> Diagnosis {
     let mut findings: Vec<Finding> = seen.tools.iter().map(|tool| tool_finding(tool, &seen)).collect();
@@ -33,10 +34,16 @@ pub fn diagnose(seen: Seen) -> Diagnosis {
     findings.extend(runner::findings(&seen));
     findings.sort_by_key(|finding| finding.area);
     let run_possible = findings.iter().all(|finding| finding.level != Level::Problem);
-    Diagnosis { schema_version: SCHEMA_VERSION, run_possible, mend: mends(&findings, &seen), findings, figures: seen }
+    Diagnosis {
+        schema_version: SCHEMA_VERSION,
+        run_possible,
+        mend: fix_commands(&findings, &seen),
+        findings,
+        figures: seen,
+    }
 }
 
-/// How bad it is that images cannot be built. Runs are still possible on images in the store.
+/// The severity and consequence of not being able to build images. Runs can still use images in the store.
 fn build_level(seen: &Seen) -> (Level, String) {
     if seen.images > 0 {
         (
@@ -52,7 +59,7 @@ fn sudo(seen: &Seen, command: &str) -> String {
     if seen.root { command.to_owned() } else { format!("sudo {command}") }
 }
 
-/// The command that installs these packages, or what to do where there is no `apt-get`.
+/// The command that installs these packages, or instructions if there is no `apt-get`.
 fn install(seen: &Seen, packages: &str) -> String {
     let how = install_hint(packages, seen.has_apt);
     if seen.has_apt { sudo(seen, &how) } else { how }
@@ -63,9 +70,9 @@ fn tool_finding(tool: &ToolSeen, seen: &Seen) -> Finding {
         Purpose::Run => (Area::RunTools, (Level::Problem, "every run needs it".to_owned())),
         Purpose::Build => (Area::BuildTools, build_level(seen)),
     };
-    let mend = install(seen, tool.tool.package);
+    let fix = install(seen, tool.tool.package);
     let Some(path) = &tool.path else {
-        let mut finding = Finding::ok(area, tool.tool.name, "not on this machine").bad(level, means, mend);
+        let mut finding = Finding::ok(area, tool.tool.name, "not on this machine").bad(level, means, fix);
         finding.package = Some(tool.tool.package.to_owned());
         return finding;
     };
@@ -106,7 +113,7 @@ fn containment(seen: &Seen) -> Finding {
     }
     let (level, means) = build_level(seen);
     let finding = Finding::ok(area, name, one_line(fault));
-    // An older unshare says that it does not know the option.
+    // An older unshare reports the option as unknown.
     let lacks_map_auto = fault.contains("--map-auto");
     let by_root = || {
         let cache = seen.folders.iter().find(|folder| folder.chosen_by == "--cache-dir");
@@ -114,7 +121,7 @@ fn containment(seen: &Seen) -> Finding {
         let build = format!("sudo \"$(command -v harness)\" image build --k3s SOURCE --cache-dir {cache}");
         format!("build each image as root, and take it over: `{build} && sudo chown -R {}: {cache}`", seen.user)
     };
-    let mend = if !has("unshare") {
+    let fix = if !has("unshare") {
         install(seen, "util-linux")
     } else if lacks_map_auto {
         by_root()
@@ -132,7 +139,7 @@ fn containment(seen: &Seen) -> Finding {
         by_root()
     };
     let why = if lacks_map_auto { ": that takes util-linux 2.38 or later" } else { "" };
-    finding.bad(level, format!("{means} ({who}){why}"), mend)
+    finding.bad(level, format!("{means} ({who}){why}"), fix)
 }
 
 fn guests(seen: &Seen) -> Vec<Finding> {
@@ -142,7 +149,7 @@ fn guests(seen: &Seen) -> Vec<Finding> {
         other => {
             let reason = other.as_ref().map(|report| report.kvm.reason.as_str());
             let reason = reason.or(accel.report_fault.as_deref()).unwrap_or("not known");
-            let mend = match accel.device {
+            let fix = match accel.device {
                 KvmDevice::Absent => {
                     "modprobe kvm_intel (or kvm_amd); on a real machine switch on virtualisation in its firmware, \
                      on a virtual one nested virtualisation"
@@ -160,7 +167,7 @@ fn guests(seen: &Seen) -> Vec<Finding> {
                 }
             };
             Finding::ok(Area::Guests, "KVM", format!("not usable: {reason}"))
-                .warning("guests are emulated (TCG); deadlines for work in guests are lengthened to suit", mend)
+                .warning("guests are emulated (TCG); deadlines for work in guests are lengthened to suit", fix)
         }
     };
     let speed = match (&accel.calibration, &accel.calibration_fault) {
@@ -194,8 +201,8 @@ fn guests(seen: &Seen) -> Vec<Finding> {
             let qemu = seen.tools.iter().find(|tool| tool.tool.name == "qemu-system-x86_64");
             let finding = Finding::ok(Area::Guests, "speed", format!("not measured: {}", one_line(fault)));
             if qemu.is_some_and(|qemu| qemu.path.is_some()) {
-                let mend = accel.calibration_mend.as_deref().unwrap_or("see what QEMU said above");
-                finding.problem("no guest runs here, not even one of a few instructions", mend)
+                let fix = accel.calibration_mend.as_deref().unwrap_or("see what QEMU said above");
+                finding.problem("no guest runs here, not even one of a few instructions", fix)
             } else {
                 finding.problem("there is no QEMU to measure it with", install(seen, "qemu-system-x86"))
             }
@@ -296,16 +303,16 @@ fn memory(seen: &Seen) -> Finding {
     if too_large.is_empty() {
         return finding.warning(means.join("; "), "wait, or end labs of yours: `harness ps` shows them");
     }
-    let mend = "end what else runs, or lower memory_mib in a scenario of your own";
+    let fix = "end what else runs, or lower memory_mib in a scenario of your own";
     if too_large.len() == planned {
-        finding.problem("no scenario has room", mend)
+        finding.problem("no scenario has room", fix)
     } else {
-        finding.warning(means.join("; "), mend)
+        finding.warning(means.join("; "), fix)
     }
 }
 
-/// Findings on open files, tasks, inotify, cgroups and the clock. A shortage only makes a run worse, since the
-/// nodes have kernels of their own.
+/// Findings on open files, tasks, inotify, cgroups and the clock. Shortages are only warnings, since the nodes have
+/// their own kernels.
 fn limits(seen: &Seen) -> Vec<Finding> {
     let limits = &seen.limits;
     let figure_text = |figure: Option<u64>| match figure {
@@ -365,7 +372,7 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
         flag => format!("choose a folder on a local disk with {flag}"),
     };
     if let Some(fault) = folder.file_system_fault.as_ref().or(folder.sync_fault.as_ref()) {
-        // The file system is tried with the program `sync`. Where that is missing, nothing was found out about the folder.
+        // The file system is probed with the `sync` program. If that is missing, nothing is known about the folder.
         let sync_missing = seen.tools.iter().any(|tool| tool.tool.name == "sync" && tool.path.is_none());
         if sync_missing && fault.contains("not found") {
             return finding.warning("its file system could not be tried", install(seen, "coreutils"));
@@ -389,11 +396,11 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
         };
         if free_mib < wanted {
             let means = format!("{what} may need {wanted} MiB");
-            let mend = format!(
+            let fix = format!(
                 "free some space (`harness image gc --unused-days 0` removes all images and frozen labs that no run uses, \
                  `harness history gc --max-gib 1` old records), or {choose}"
             );
-            return if free_mib < least { finding.problem(means, mend) } else { finding.warning(means, mend) };
+            return if free_mib < least { finding.problem(means, fix) } else { finding.warning(means, fix) };
         }
     }
     let slow = match (&folder.sync_fault, folder.sync_ms) {
@@ -413,17 +420,17 @@ fn socket_names(seen: &Seen) -> Finding {
     let room = kvm::UNIX_PATH_MAX_BYTES.saturating_sub(seen.socket_folder_bytes + 1);
     let text = format!("{room} of {} bytes are left for a socket's name", kvm::UNIX_PATH_MAX_BYTES);
     let finding = Finding::ok(Area::Folders, "socket paths", text);
-    let mend = "set XDG_RUNTIME_DIR to a shorter path";
+    let fix = "set XDG_RUNTIME_DIR to a shorter path";
     let unplanned: Vec<String> = (seen.needs.iter())
         .filter_map(|need| Some(format!("{}: {}", need.scenario, one_line(need.fault.as_ref()?))))
         .collect();
     if !unplanned.is_empty() {
         let level = if unplanned.len() == seen.needs.len() { Level::Problem } else { Level::Warning };
         let is_of_machine = seen.needs.iter().any(|need| need.is_of_machine);
-        let mend = if is_of_machine { mend } else { "correct the scenario: `harness plan` says where it is wrong" };
-        finding.bad(level, format!("no plan for {}", unplanned.join("; ")), mend)
+        let fix = if is_of_machine { fix } else { "correct the scenario: `harness plan` says where it is wrong" };
+        finding.bad(level, format!("no plan for {}", unplanned.join("; ")), fix)
     } else if room < SOCKET_NAME_BYTES {
-        finding.warning("scenarios with long names of nodes or switches have no room", mend)
+        finding.warning("scenarios with long names of nodes or switches have no room", fix)
     } else {
         finding
     }
@@ -444,8 +451,9 @@ fn k3s(seen: &Seen) -> Finding {
     }
 }
 
-/// The commands that make a run possible: one that installs all missing packages, then those that mend other problems or set up a runner.
-fn mends(findings: &[Finding], seen: &Seen) -> Vec<String> {
+/// The commands that make a run possible: one that installs all missing packages, then those that fix other problems or
+/// set up a runner.
+fn fix_commands(findings: &[Finding], seen: &Seen) -> Vec<String> {
     let mut packages: Vec<&str> = findings.iter().filter_map(|finding| finding.package.as_deref()).collect();
     packages.sort_unstable();
     packages.dedup();
@@ -453,8 +461,8 @@ fn mends(findings: &[Finding], seen: &Seen) -> Vec<String> {
     if !packages.is_empty() {
         all.push(install(seen, &packages.join(" ")));
     }
-    let is_meant = |finding: &&Finding| finding.level == Level::Problem || finding.area == Area::Runner;
-    let others = findings.iter().filter(is_meant).filter(|finding| finding.package.is_none());
+    let is_listed = |finding: &&Finding| finding.level == Level::Problem || finding.area == Area::Runner;
+    let others = findings.iter().filter(is_listed).filter(|finding| finding.package.is_none());
     for mend in others.filter_map(|finding| finding.mend.as_ref()) {
         let installed = mend.strip_prefix(&install(seen, "")).is_some_and(|package| packages.contains(&package));
         if !installed && !all.contains(mend) {

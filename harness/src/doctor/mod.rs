@@ -1,7 +1,7 @@
-//! `harness doctor`: what this machine has and lacks, what that means for a run, and what mends it.
+//! `harness doctor`: what this machine has and lacks, what that means for a run, and how to fix it.
 //!
-//! [`look`] asks the machine and judges nothing; [`diagnose()`] judges what was seen and asks nothing, so that every
-//! judgement can be tested on figures of other machines.
+//! [`probe()`] inspects the machine without judging it, and [`diagnose()`] judges the results without any I/O. Every
+//! judgement can therefore be tested on figures from other machines.
 
 mod judge;
 mod probe;
@@ -16,20 +16,20 @@ use std::fmt;
 use serde::Serialize;
 
 pub use judge::diagnose;
-pub use probe::{AccelSeen, FolderSeen, KvmDevice, Need, Seen, UserNamespaces, look};
+pub use probe::{AccelSeen, FolderSeen, KvmDevice, Need, Seen, UserNamespaces, probe};
 pub use runner_probe::RunnerSeen;
 pub use tools::{Purpose, Tool, ToolSeen};
 
 /// Version of [`Diagnosis`]'s JSON form.
 pub const SCHEMA_VERSION: u32 = 1;
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Level {
-    /// As it should be.
+    /// Nothing is wrong.
     Ok,
-    /// Runs are possible, and something about them will be worse than it has to be.
+    /// Runs are possible, but degraded in some way.
     Warning,
     /// No run is possible.
     Problem,
@@ -51,7 +51,7 @@ pub enum Area {
     Folders,
     /// Where k3s comes from.
     K3s,
-    /// What a runner of a CI service needs besides.
+    /// Additional requirements for a CI runner.
     Runner,
 }
 
@@ -69,22 +69,22 @@ impl fmt::Display for Area {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// What the finding is about.
     pub area: Area,
-    /// What was looked at, in a word or two.
+    /// What was checked, in a word or two.
     pub name: String,
-    /// How bad it is.
+    /// The severity.
     pub level: Level,
-    /// What was seen, with figures.
+    /// What was observed, with figures.
     pub seen: String,
-    /// What that means for a run, where it is not as it should be.
+    /// The consequence for a run, if something is wrong.
     pub means: Option<String>,
-    /// The command, or the change, that mends it.
+    /// The command or change that fixes it.
     pub mend: Option<String>,
-    /// The Debian package that is missing, where that is what is wrong.
+    /// The missing Debian package, if that is the problem.
     pub package: Option<String>,
 }
 
@@ -93,40 +93,40 @@ impl Finding {
         Self { area, name: name.into(), level: Level::Ok, seen: seen.into(), means: None, mend: None, package: None }
     }
 
-    fn bad(mut self, level: Level, means: impl Into<String>, mend: impl Into<String>) -> Self {
+    fn bad(mut self, level: Level, means: impl Into<String>, fix: impl Into<String>) -> Self {
         self.level = level;
         self.means = Some(means.into());
-        self.mend = Some(mend.into());
+        self.mend = Some(fix.into());
         self
     }
 
-    fn warning(self, means: impl Into<String>, mend: impl Into<String>) -> Self {
-        self.bad(Level::Warning, means, mend)
+    fn warning(self, means: impl Into<String>, fix: impl Into<String>) -> Self {
+        self.bad(Level::Warning, means, fix)
     }
 
-    fn problem(self, means: impl Into<String>, mend: impl Into<String>) -> Self {
-        self.bad(Level::Problem, means, mend)
+    fn problem(self, means: impl Into<String>, fix: impl Into<String>) -> Self {
+        self.bad(Level::Problem, means, fix)
     }
 }
 
 /// All findings, and what follows from them.
 #[derive(Debug, Clone, Serialize)]
 pub struct Diagnosis {
-    /// Version of this form.
+    /// Version of the JSON format.
     pub schema_version: u32,
     /// Whether a run is possible: no finding is a problem.
     pub run_possible: bool,
-    /// What was found, in the order of a report.
+    /// The findings, in report order.
     pub findings: Vec<Finding>,
-    /// One command that installs all missing packages, then those that mend other problems or make the machine a runner. What mends
-    /// any other warning is with its finding.
+    /// One command that installs all missing packages, then those that fix other problems or set up a runner. Fixes for
+    /// other warnings are only listed with their findings.
     pub mend: Vec<String>,
     /// The figures behind the findings.
     pub figures: Seen,
 }
 
 impl Diagnosis {
-    /// How many findings are this bad.
+    /// The number of findings at this level.
     #[must_use]
     pub fn count(&self, level: Level) -> usize {
         self.findings.iter().filter(|finding| finding.level == level).count()

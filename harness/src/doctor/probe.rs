@@ -1,4 +1,4 @@
-//! Looks at this machine: asks and measures, and judges nothing.
+//! Probes this machine: queries and measures, without judging the results.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
@@ -25,14 +25,14 @@ use scenario::{WarmStart, list_scenarios, load};
 /// How long reading the ledger of labs may take.
 const LEDGER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// Everything that was seen.
+/// All probe results.
 #[derive(Debug, Clone, Serialize)]
 pub struct Seen {
     /// Whether the harness runs as root.
     pub root: bool,
     /// The user's name.
     pub user: String,
-    /// The kernel, as `uname -r` says it.
+    /// The kernel release, as `uname -r` prints it.
     pub kernel: String,
     /// The programs a run and an image build start.
     pub tools: Vec<ToolSeen>,
@@ -40,11 +40,11 @@ pub struct Seen {
     pub accel: AccelSeen,
     /// Whether `apt-get` installs packages here.
     pub has_apt: bool,
-    /// Why the namespaces of an image build cannot be entered; `None` where they can.
+    /// Why the namespaces of an image build cannot be entered, or `None` if they can.
     pub containment_fault: Option<String>,
     /// Debian's archive keys, with which an image build checks packages.
     pub archive_keyring: Option<Utf8PathBuf>,
-    /// What the system says of user namespaces.
+    /// The system's settings for user namespaces.
     pub namespaces: UserNamespaces,
     /// Cores, memory, load.
     pub host: HostFacts,
@@ -53,19 +53,19 @@ pub struct Seen {
     pub memory_groups: Vec<MemoryGroup>,
     /// Other limits of the kernel, and the clock.
     pub limits: HostLimits,
-    /// The labs that live on this machine.
+    /// The live labs on this machine.
     pub labs: Vec<Entry>,
-    /// Why the labs could not be found out.
+    /// Why the labs could not be listed.
     pub labs_fault: Option<String>,
     /// Which claims of other users' labs were ignored.
     pub labs_warnings: Vec<String>,
     /// The folders the harness works in.
     pub folders: Vec<FolderSeen>,
-    /// The length of a lab's socket folder in bytes, against the most a socket's path can have.
+    /// The length in bytes of a lab's socket folder, which counts towards the limit on socket paths.
     pub socket_folder_bytes: usize,
     /// How many usable images are in the store.
     pub images: usize,
-    /// What the scenarios ask for.
+    /// The resources that the scenarios need.
     pub needs: Vec<Need>,
     /// The stand-in's file.
     pub standin: Option<StandinPlace>,
@@ -73,7 +73,7 @@ pub struct Seen {
     pub standin_fault: Option<String>,
     /// Whether a variable names a stand-in.
     pub standin_named: bool,
-    /// What there is for the jobs of a CI service, where that is asked for.
+    /// The setup for CI jobs, if that check was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runner: Option<RunnerSeen>,
 }
@@ -83,7 +83,7 @@ pub struct Seen {
 pub struct AccelSeen {
     /// Whether KVM is usable, and which acceleration follows from that.
     pub report: Option<AccelReport>,
-    /// Why that could not be found out.
+    /// Why that could not be determined.
     pub report_fault: Option<String>,
     /// `/dev/kvm`.
     pub device: KvmDevice,
@@ -91,7 +91,7 @@ pub struct AccelSeen {
     pub calibration: Option<Calibration>,
     /// Why their speed could not be measured.
     pub calibration_fault: Option<String>,
-    /// What mends that, where it is known.
+    /// How to fix that, if known.
     pub calibration_mend: Option<String>,
 }
 
@@ -99,15 +99,15 @@ pub struct AccelSeen {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KvmDevice {
-    /// The device is not there.
+    /// The device does not exist.
     Absent,
-    /// The device is there, and this user may not use it.
+    /// The device exists, but this user may not use it.
     Forbidden,
     /// This user may use the device.
     Accessible,
 }
 
-/// What the system says of user namespaces.
+/// The system's settings for user namespaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct UserNamespaces {
     /// `user.max_user_namespaces`; 0 forbids them.
@@ -129,7 +129,7 @@ pub struct FolderSeen {
     pub chosen_by: &'static str,
     /// The folder.
     pub path: Utf8PathBuf,
-    /// The folder itself, or the nearest one above it that exists.
+    /// The folder itself, or its nearest existing ancestor.
     pub looked_at: Utf8PathBuf,
     /// The name of its file system.
     pub file_system: String,
@@ -137,7 +137,7 @@ pub struct FolderSeen {
     pub write_fault: Option<String>,
     /// Why its file system cannot be used, for example because it is not local and does not complete a sync.
     pub file_system_fault: Option<String>,
-    /// Why a local file system has not completed a sync. Runs need none there.
+    /// Why a sync did not complete on a local file system. Runs do not need to sync those.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_fault: Option<String>,
     /// How long a sync took.
@@ -148,16 +148,16 @@ pub struct FolderSeen {
     pub disks: bool,
 }
 
-/// What a scenario asks for on this machine.
+/// The resources that a scenario needs on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Need {
     /// The scenario.
     pub scenario: String,
     /// How many nodes it has.
     pub nodes: usize,
-    /// vCPUs over all nodes.
+    /// Total vCPUs of all nodes.
     pub vcpus: u32,
-    /// Memory over all nodes.
+    /// Total memory of all nodes.
     pub memory_mib: u64,
     /// Why there is no plan for it.
     pub fault: Option<String>,
@@ -166,16 +166,16 @@ pub struct Need {
     pub is_of_machine: bool,
 }
 
-/// Looks at this machine, and changes nothing. That takes some seconds; every part of it has a deadline.
+/// Probes this machine without changing it. This takes a few seconds, and every part has a deadline.
 ///
 /// # Errors
-/// Where no process can be started at all.
-pub async fn look(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Error> {
+/// Fails if no process can be started at all.
+pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Error> {
     let supervisor = Supervisor::new()?;
     let runner = OwnedTools::new(supervisor.clone());
     let root = nix::unistd::geteuid().is_root();
     let user = user_name(&runner).await;
-    // Alone, so that nothing else of ours slows the guest whose speed is measured.
+    // Runs first and alone, so that the other probes do not slow the guest whose speed is measured.
     let accel = accel(&supervisor).await;
     let needed = tools::needed(root);
     let tools = futures::future::join_all(needed.into_iter().map(|tool| tools::find(tool, &runner))).await;
@@ -186,7 +186,7 @@ pub async fn look(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Error
         survey.labs = survey.labs.into_iter().map(|lab| lab.placed(&memory_groups)).collect();
         survey
     });
-    let folders_seen = folders_seen(folders, &runner).await;
+    let folders_seen = probe_folders(folders, &runner).await;
     let needs = needs(base, &host, &accel, folders);
     let (standin, standin_fault) = standin();
     let seen = Seen {
@@ -214,14 +214,14 @@ pub async fn look(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Error
         standin_named: std::env::var(images::k3s::STANDIN_ENV).is_ok_and(|path| !path.is_empty()),
         runner: None,
     };
-    // A sync that a busy disk holds up ends by itself.
+    // A sync that is held up by a busy disk exits by itself.
     for survivor in supervisor.shutdown(Duration::from_secs(2)).await.iter().filter(|survivor| !survivor.is_held_up()) {
         tracing::error!(%survivor, "a tool is left behind");
     }
     Ok(seen)
 }
 
-/// Where the stand-in is, or why there is none that can be used. The one inside this program needs no check.
+/// Returns where the stand-in is, or why there is no usable one. The embedded stand-in needs no check.
 fn standin() -> (Option<StandinPlace>, Option<String>) {
     let found = images::standin::find().and_then(|place| {
         if let StandinPlace::File(path) = &place {
@@ -303,19 +303,19 @@ fn read_line(path: &str) -> Option<String> {
     Some(std::fs::read_to_string(path).ok()?.trim().to_owned())
 }
 
-async fn folders_seen(folders: &Folders, runner: &dyn ToolRunner) -> Vec<FolderSeen> {
+async fn probe_folders(folders: &Folders, runner: &dyn ToolRunner) -> Vec<FolderSeen> {
     let sockets = sockets_folder(folders, "abcdef");
     let sockets = sockets.parent().unwrap_or(&sockets).to_owned();
-    let three = [
+    let targets = [
         ("records and labs", "--state-dir", &folders.state, true),
         ("images", "--cache-dir", &folders.cache, true),
         ("sockets", "XDG_RUNTIME_DIR", &sockets, false),
     ];
-    // A file system that hangs should hang once, not once per folder.
+    // Sync each device only once, so that a hanging file system does not hang once per folder.
     let mut synced: Vec<(u64, Result<u64, String>)> = Vec::new();
     let mut seen = Vec::new();
-    for (holds, chosen_by, path, disks) in three {
-        let looked_at = existing(path);
+    for (holds, chosen_by, path, disks) in targets {
+        let looked_at = nearest_existing(path);
         let device = std::fs::metadata(&looked_at).map(|meta| meta.dev()).ok();
         let earlier =
             synced.iter().find(|(synced_device, _)| Some(*synced_device) == device).map(|(_, result)| result.clone());
@@ -355,8 +355,8 @@ async fn folders_seen(folders: &Folders, runner: &dyn ToolRunner) -> Vec<FolderS
     seen
 }
 
-/// The folder itself, or the nearest one above it that exists.
-fn existing(path: &Utf8Path) -> Utf8PathBuf {
+/// Returns the folder itself, or its nearest existing ancestor.
+fn nearest_existing(path: &Utf8Path) -> Utf8PathBuf {
     path.ancestors().find(|folder| folder.is_dir()).unwrap_or(Utf8Path::new("/")).to_owned()
 }
 
@@ -364,7 +364,7 @@ fn file_system(path: &Utf8Path) -> String {
     FileSystem::of(path).map_or_else(|_| "unknown".to_owned(), FileSystem::name)
 }
 
-/// Why a folder's file system cannot be used, and what else was wrong with a sync of it.
+/// Returns why a folder's file system is unusable, and any sync error that does not make it unusable.
 fn faults(folder: &Utf8Path, sync: Option<String>) -> (Option<String>, Option<String>) {
     use images::file_system::{can_hang, check_folder_kind};
     match check_folder_kind(folder).and_then(|()| can_hang(folder)) {
@@ -374,7 +374,7 @@ fn faults(folder: &Utf8Path, sync: Option<String>) -> (Option<String>, Option<St
     }
 }
 
-/// Usable images, without making a store where there is none.
+/// Counts the usable images, without creating the store if it is missing.
 fn images_in_store(cache: &Utf8Path) -> usize {
     let folder = cache.join("images");
     if !folder.is_dir() {

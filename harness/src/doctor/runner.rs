@@ -1,11 +1,12 @@
-//! Judges whether the machine can be a runner of a CI service. Pure.
+//! Judges whether the machine can be a CI runner. Pure.
 
 use super::{Area, Finding, KvmDevice, RunnerSeen, Seen};
 
-/// How much the records of runs may take by default before the hourly cleaning removes old ones: `--keep-gib` of `ci/runner/setup`.
+/// Default size limit for run records, above which the hourly cleanup removes old ones: `--keep-gib` of
+/// `ci/runner/setup`.
 pub(super) const KEEP_GIB: u64 = 20;
 
-/// Judges what was seen of the runner, where that was asked for.
+/// Judges the runner probe's results, if that probe was requested.
 pub(super) fn findings(seen: &Seen) -> Vec<Finding> {
     let Some(runner) = &seen.runner else { return Vec::new() };
     let setup = setup(seen, runner);
@@ -22,11 +23,11 @@ pub(super) fn findings(seen: &Seen) -> Vec<Finding> {
         services(runner, &setup),
         ledger(runner, &setup),
         cleaning(seen, runner, &setup),
-        room(seen, runner, &setup),
+        disk_space(seen, runner, &setup),
     ]
 }
 
-/// How much is free where records are kept.
+/// Free space in the folder that holds the records.
 fn free_mib(seen: &Seen) -> Option<u64> {
     seen.folders.iter().find(|folder| folder.chosen_by == "--state-dir")?.free_mib
 }
@@ -35,7 +36,7 @@ fn keep_gib(runner: &RunnerSeen) -> u64 {
     runner.keep_gib.unwrap_or(KEEP_GIB)
 }
 
-/// A lower limit on records, where the present one is more than the disk has room for.
+/// Suggests a lower limit on records if the current one exceeds the free disk space.
 fn lower_keep_gib(seen: &Seen, runner: &RunnerSeen) -> Option<u64> {
     let free_mib = free_mib(seen)?;
     // Half of the free space, since labs and images have to fit as well.
@@ -43,7 +44,7 @@ fn lower_keep_gib(seen: &Seen, runner: &RunnerSeen) -> Option<u64> {
     (free_mib / 1024 < keep_gib(runner) && half_gib < keep_gib(runner)).then_some(half_gib)
 }
 
-/// The one command that mends everything here.
+/// The single command that fixes all findings in this module.
 fn setup(seen: &Seen, runner: &RunnerSeen) -> String {
     let mut command = "sudo ci/runner/setup ".to_owned();
     if runner.harness.is_none() {
@@ -109,14 +110,14 @@ fn cleaning(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
     }
 }
 
-fn room(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
+fn disk_space(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
     let Some(free_mib) = free_mib(seen) else { return ok("room", "not known") };
-    let room = ok("room", format!("{free_mib} MiB free for records"));
+    let disk_space = ok("room", format!("{free_mib} MiB free for records"));
     if lower_keep_gib(seen, runner).is_none() {
-        return room;
+        return disk_space;
     }
     let limit_mib = keep_gib(runner) * 1024;
-    room.warning(
+    disk_space.warning(
         format!("records are removed only when they take more than {limit_mib} MiB: the disk is full before"),
         setup,
     )

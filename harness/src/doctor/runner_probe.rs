@@ -1,36 +1,36 @@
-//! Looks at what a machine has for the jobs of a CI service. Judges nothing.
+//! Probes how a machine is set up for CI jobs, without judging the results.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use serde::Serialize;
 
-/// Limit on the services that are looked at.
+/// Maximum number of services that are inspected.
 const SERVICES_MAX: usize = 100;
 
-/// What `ci/runner/setup` sets up, as far as it is there for this user.
+/// Which parts of `ci/runner/setup` are in place for this user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RunnerSeen {
     /// Whether the machine is a hosted runner, which exists for one job only.
     pub hosted: bool,
     /// The `harness` on the PATH.
     pub harness: Option<Utf8PathBuf>,
-    /// Whether this user is in the group `kvm`; `None` where there is no such group.
+    /// Whether this user is in the group `kvm`, or `None` if there is no such group.
     pub in_kvm_group: Option<bool>,
     /// Whether `/tmp` is private to one service.
     pub private_tmp: bool,
-    /// Whether the cleaning of `/tmp` leaves the ledger of labs alone.
+    /// Whether the ledger of labs is exempt from the cleanup of `/tmp`.
     pub ledger_kept: bool,
-    /// Services of runners that `ci/runner/setup` has not configured: they have the limits and the `/tmp` of any service.
+    /// Runner services that `ci/runner/setup` has not configured, and that have the default limits and `/tmp`.
     pub plain_services: Vec<String>,
-    /// Whether a timer removes what this user's runs leave.
+    /// Whether a timer cleans up after this user's runs.
     pub cleaned: bool,
-    /// How much the records of a user's runs may take before old ones are removed: `--keep-gib` of `ci/runner/setup`.
+    /// Size limit for a user's run records, above which old ones are removed: `--keep-gib` of `ci/runner/setup`.
     pub keep_gib: Option<u64>,
 }
 
 impl RunnerSeen {
-    /// Looks at the machine whose files lie below `root`, for a user who has these groups.
+    /// Probes the file system below `root`, for a user with these groups.
     #[must_use]
-    pub fn look(root: &Utf8Path, user: &str, groups: &[u32]) -> Self {
+    pub fn probe(root: &Utf8Path, user: &str, groups: &[u32]) -> Self {
         let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_default();
         let units = root.join("etc/systemd/system");
         let timer = units.join(format!("timers.target.wants/harness-clean@{user}.timer"));
@@ -41,21 +41,21 @@ impl RunnerSeen {
             private_tmp: is_private(&read("proc/self/mountinfo")),
             ledger_kept: read("etc/tmpfiles.d/harness.conf").contains("/tmp/harness-ledger-"),
             plain_services: plain_services(&units),
-            // Not followed: the timer is a link to an absolute path, which is not below `root`.
+            // Do not follow the link: it points to an absolute path, which is not below `root`.
             cleaned: timer.symlink_metadata().is_ok(),
             keep_gib: keep_gib(&read("etc/systemd/system/harness-clean@.service")),
         }
     }
 }
 
-/// The limit on records in the service that removes old ones.
+/// Extracts the size limit on records from the cleanup service's unit file.
 fn keep_gib(unit: &str) -> Option<u64> {
     let line = unit.lines().find(|line| line.contains("harness history gc "))?;
     line.split_once("--max-gib ")?.1.split_whitespace().next()?.parse().ok()
 }
 
-/// Whether a user is in a group of `/etc/group`: named there, or in it by other ways (a main group, a directory service). `None`
-/// where there is no such group.
+/// Whether a user is in a group of `/etc/group`, either listed there or through a primary group or a directory service.
+/// Returns `None` if there is no such group.
 fn in_group(group_file: &str, group: &str, (user, groups): (&str, &[u32])) -> Option<bool> {
     let rest = group_file.lines().find_map(|line| line.strip_prefix(group)?.strip_prefix(':'))?;
     let mut fields = rest.split(':').skip(1);
@@ -64,7 +64,7 @@ fn in_group(group_file: &str, group: &str, (user, groups): (&str, &[u32])) -> Op
     Some(is_named || id.is_some_and(|id| groups.contains(&id)))
 }
 
-/// Whether `/tmp` is mounted from the folder that systemd makes for a service with `PrivateTmp=`.
+/// Whether `/tmp` is mounted from the folder that systemd creates for a service with `PrivateTmp=`.
 fn is_private(mounts: &str) -> bool {
     let mut fields = mounts.lines().map(|line| line.split(' ').skip(3));
     fields.any(|mut line| {
@@ -72,7 +72,7 @@ fn is_private(mounts: &str) -> bool {
     })
 }
 
-/// The services of GitHub's and GitLab's runners that `ci/runner/setup` has written nothing for.
+/// The GitHub and GitLab runner services that have no drop-in from `ci/runner/setup`.
 fn plain_services(units: &Utf8Path) -> Vec<String> {
     let Ok(entries) = units.read_dir_utf8() else { return Vec::new() };
     let is_runner = |name: &str| name.starts_with("actions.runner.") || name.starts_with("gitlab-runner");
@@ -88,9 +88,9 @@ fn plain_services(units: &Utf8Path) -> Vec<String> {
 mod tests {
     use super::*;
 
-    /// The files that are looked for here are those that the script writes.
+    /// The probe checks the same files that the script writes.
     #[test]
-    fn setup_writes_what_is_looked_for() {
+    fn setup_writes_the_files_that_are_probed() {
         let setup = include_str!("../../../ci/runner/setup");
         for written in [
             "/etc/tmpfiles.d/harness.conf",
@@ -103,14 +103,14 @@ mod tests {
     }
 
     #[test]
-    fn limits_stay_until_others_are_set() {
+    fn setup_keeps_previously_set_limits() {
         let setup = include_str!("../../../ci/runner/setup");
         let line = |start: &str| setup.lines().find(|line| line.starts_with(start)).unwrap();
         let written = line("ExecStart=-/usr/local/bin/harness history gc");
         let written = written.replace("${keep_days}", "7").replace("$keep_gib", "5") + "\n";
         assert_eq!(keep_gib(&written), Some(5));
 
-        // The script takes its defaults from there.
+        // The script reads its defaults from this unit.
         let unit = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(unit.path(), written).unwrap();
         let script = format!("cleaning={}\n{}\nkept max-age; kept max-gib", unit.path().display(), line("kept()"));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_is_seen_as_setup_leaves_it() {
+    fn the_probe_detects_what_setup_writes() {
         let dir = tempfile::tempdir().unwrap();
         let root = Utf8Path::from_path(dir.path()).unwrap();
         let write = |path: &str, text: &str| {
@@ -131,7 +131,7 @@ mod tests {
         write("etc/systemd/system/actions.runner.org.one.service", "");
         write("etc/systemd/system/ssh.service", "");
         write("proc/self/mountinfo", "36 25 8:1 /tmp/systemd-private-1a2b-x.service/tmp /tmp rw - ext4 /dev/sda1 rw\n");
-        let seen = RunnerSeen::look(root, "ci", &[]);
+        let seen = RunnerSeen::probe(root, "ci", &[]);
         assert_eq!(
             (seen.in_kvm_group, seen.private_tmp, seen.ledger_kept, seen.cleaned),
             (Some(true), true, false, false)
@@ -142,10 +142,10 @@ mod tests {
         write("etc/systemd/system/timers.target.wants/harness-clean@ci.timer", "");
         write("etc/tmpfiles.d/harness.conf", "x /tmp/harness-ledger-*\n");
         write("proc/self/mountinfo", "36 25 8:1 / / rw - ext4 /dev/sda1 rw\n37 36 0:40 / /tmp rw - tmpfs tmpfs rw\n");
-        let seen = RunnerSeen::look(root, "ci", &[]);
+        let seen = RunnerSeen::probe(root, "ci", &[]);
         assert_eq!((seen.private_tmp, seen.ledger_kept, seen.cleaned), (false, true, true));
         assert!(seen.plain_services.is_empty());
-        assert_eq!(RunnerSeen::look(root, "ada", &[100]).in_kvm_group, Some(false));
-        assert_eq!(RunnerSeen::look(root, "ada", &[104]).in_kvm_group, Some(true), "her main group, say");
+        assert_eq!(RunnerSeen::probe(root, "ada", &[100]).in_kvm_group, Some(false));
+        assert_eq!(RunnerSeen::probe(root, "ada", &[104]).in_kvm_group, Some(true), "her main group, say");
     }
 }

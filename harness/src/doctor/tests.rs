@@ -1,4 +1,4 @@
-//! Judgements on figures of other machines, and how they read.
+//! Tests the findings, and their rendering, on figures from other machines.
 
 use camino::Utf8PathBuf;
 use jiff::Timestamp;
@@ -38,7 +38,7 @@ fn need(scenario: &str, nodes: usize, vcpus: u32, memory_mib: u64) -> Need {
     Need { scenario: scenario.to_owned(), nodes, vcpus, memory_mib, fault: None, is_of_machine: false }
 }
 
-/// A lab of 4096 MiB that lives, and has taken so much of them.
+/// A live lab of 4096 MiB that currently uses `memory_used_mib`.
 fn lab(memory_used_mib: u64) -> Entry {
     Entry {
         claim: Claim { lab: "k3v9xa".to_owned(), scenario: "vlans".to_owned(), vcpus: 2, memory_mib: 4096 },
@@ -52,7 +52,7 @@ fn lab(memory_used_mib: u64) -> Entry {
     }
 }
 
-/// What a kernel allows by default.
+/// A kernel's default limits.
 fn limits() -> HostLimits {
     HostLimits {
         open_files: Some(1_024),
@@ -65,7 +65,7 @@ fn limits() -> HostLimits {
     }
 }
 
-/// A machine with everything.
+/// A machine that meets all requirements.
 fn good() -> Seen {
     let probe = KvmProbe {
         usable: true,
@@ -234,7 +234,7 @@ fn warnings_alone_leave_a_run_possible() {
 }
 
 #[test]
-fn a_disk_that_others_keep_busy_is_a_warning() {
+fn a_busy_disk_is_a_warning() {
     let mut seen = good();
     let fault = "the file system of /home does not complete a sync: sync -f was not back after 20 s";
     (seen.folders[0].sync_ms, seen.folders[0].sync_fault) = (None, Some(fault.to_owned()));
@@ -297,7 +297,7 @@ fn memory_is_judged_by_what_scenarios_ask_for() {
 }
 
 #[test]
-fn memory_that_another_lab_has_for_now_is_waited_for() {
+fn memory_held_by_another_lab_is_only_a_warning() {
     let mut seen = good();
     (seen.host.memory_available_mib, seen.host.machine_available_mib) = (1_000, 1_000);
     assert!(!diagnose(seen.clone()).run_possible);
@@ -308,7 +308,7 @@ fn memory_that_another_lab_has_for_now_is_waited_for() {
 }
 
 #[test]
-fn what_the_kernel_allows_and_the_clock_are_warnings() {
+fn kernel_limits_and_the_clock_are_warnings() {
     let bad = diagnose(bad());
     for name in ["files and tasks", "inotify", "clock"] {
         assert_eq!((level(&diagnose(good()), name), level(&bad, name)), (Level::Ok, Level::Warning), "{name}");
@@ -331,7 +331,7 @@ fn the_json_form_has_what_a_script_needs() {
 }
 
 #[test]
-fn a_qemu_that_cannot_be_confined_is_a_problem_with_what_mends_it() {
+fn a_qemu_that_cannot_be_confined_is_a_problem_with_a_fix() {
     let mut seen = good();
     seen.accel.calibration = None;
     seen.accel.calibration_fault = Some("QEMU cannot be confined: seccomp is not compiled into this build".to_owned());
@@ -370,7 +370,7 @@ fn a_prepared_runner_lacks_nothing() {
 }
 
 #[test]
-fn a_disk_has_room_for_the_records_that_may_be_kept() {
+fn the_limit_on_records_must_fit_on_the_disk() {
     let room = |free_mib, keep_gib| {
         let mut seen = Seen { runner: Some(RunnerSeen { keep_gib: Some(keep_gib), ..runner() }), ..good() };
         seen.folders[0].free_mib = Some(free_mib);

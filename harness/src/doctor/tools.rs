@@ -8,13 +8,13 @@ use serde::Serialize;
 
 use crate::formation::preflight::RUN_TOOLS;
 
-/// How long a program may take to say its version.
+/// Time allowed for a program to print its version.
 pub(super) const VERSION_DEADLINE: Duration = Duration::from_secs(15);
 
-/// Folders in which an image build looks besides `PATH`: that of an unprivileged user has no `sbin`.
+/// Folders that an image build searches in addition to `PATH`, which lacks `sbin` for unprivileged users.
 const SBIN: [&str; 2] = ["/usr/sbin", "/sbin"];
 
-/// Programs that the check of a run's folders starts besides [`RUN_TOOLS`], where these are behind a network.
+/// Programs needed in addition to [`RUN_TOOLS`] to check a run's folders on network file systems.
 const MORE_RUN_TOOLS: [(&str, &str); 1] = [("sync", "coreutils")];
 
 /// Programs an image build starts, and the Debian package each is in.
@@ -27,7 +27,7 @@ const BUILD_TOOLS: [(&str, &str); 6] = [
     ("apt-config", "apt"),
 ];
 
-/// Programs that an image build by an unprivileged user needs besides.
+/// Additional programs that an unprivileged user needs to build an image.
 const USER_BUILD_TOOLS: [(&str, &str); 2] = [("newuidmap", "uidmap"), ("newgidmap", "uidmap")];
 
 /// What a program is needed for.
@@ -56,11 +56,11 @@ pub struct Tool {
 pub struct ToolSeen {
     /// The program.
     pub tool: Tool,
-    /// Its path; `None` where it was not found.
+    /// Its path, or `None` if it was not found.
     pub path: Option<Utf8PathBuf>,
-    /// The version that it prints; `None` where it has no option for that.
+    /// The version that it prints, or `None` if it has no option for that.
     pub version: Option<String>,
-    /// Why it has not printed its version.
+    /// Why it failed to print its version.
     pub fault: Option<String>,
 }
 
@@ -72,12 +72,12 @@ pub(super) fn needed(root: bool) -> Vec<Tool> {
     run.chain(build).map(|(purpose, &(name, package))| Tool { name, package, purpose }).collect()
 }
 
-/// Looks for a program and asks for its version.
+/// Locates a program and queries its version.
 pub(super) async fn find(tool: Tool, runner: &dyn ToolRunner) -> ToolSeen {
     let Some(path) = locate(tool) else { return ToolSeen { tool, path: None, version: None, fault: None } };
     let (version, fault) = match version_option(tool.name) {
         None => (None, None),
-        Some(option) => match ask(tool.name, &path, option, runner).await {
+        Some(option) => match query_version(tool.name, &path, option, runner).await {
             Ok(version) => (Some(version), None),
             Err(fault) => (None, Some(fault)),
         },
@@ -93,7 +93,7 @@ fn locate(tool: Tool) -> Option<Utf8PathBuf> {
     Utf8PathBuf::from_path_buf(found).ok()
 }
 
-/// The option that makes a program say its version and end; `None` where it has none.
+/// The option that makes a program print its version and exit, if it has one.
 fn version_option(name: &str) -> Option<&'static str> {
     match name {
         "newuidmap" | "newgidmap" => None,
@@ -102,7 +102,12 @@ fn version_option(name: &str) -> Option<&'static str> {
     }
 }
 
-async fn ask(name: &str, path: &Utf8PathBuf, option: &str, runner: &dyn ToolRunner) -> Result<String, String> {
+async fn query_version(
+    name: &str,
+    path: &Utf8PathBuf,
+    option: &str,
+    runner: &dyn ToolRunner,
+) -> Result<String, String> {
     let command = ToolCommand::new(format!("{name} version"), path.as_str()).args([option]).deadline(VERSION_DEADLINE);
     match runner.run(command).await {
         Ok(exit) if exit.success() => Ok(first_line(&exit.output_tail)),
@@ -114,10 +119,10 @@ async fn ask(name: &str, path: &Utf8PathBuf, option: &str, runner: &dyn ToolRunn
     }
 }
 
-/// The first line that is not empty, without the brackets behind a version.
+/// The first non-empty line, without any parenthesis after the version.
 fn first_line(text: &str) -> String {
     let line = text.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    // A bracket behind the version is the distribution's; one before it is part of the name.
+    // A parenthesis after the version comes from the distribution; one before it is part of the name.
     let line = line
         .split_once(" (")
         .map_or(line, |(head, _)| if head.contains(|c: char| c.is_ascii_digit()) { head } else { line });

@@ -1,8 +1,8 @@
 //! Gives git the token of a private repository.
 //!
-//! git starts this program (`GIT_ASKPASS`) with each question for a user name or a password. The program passes the question to
-//! the harness that has started git, which answers for the token's own host only. git also asks for other hosts: for a proxy,
-//! and for the target of a redirect.
+//! git starts this program (`GIT_ASKPASS`) for each user name or password prompt. The program forwards the prompt to
+//! the harness that started git, which answers only for the token's own host. git also prompts for other hosts, such as
+//! a proxy or the target of a redirect.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
@@ -14,14 +14,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 
-/// The variable that names the socket of the harness that has started git, for the program that git starts.
+/// The variable that tells the askpass program where the socket of the parent harness is.
 pub(super) const SOCKET_ENV: &str = "HARNESS_ASKPASS";
-/// How long one question may take.
-const QUESTION_MAX: Duration = Duration::from_secs(10);
-/// Longest question, and longest answer.
+/// Timeout for answering one prompt.
+const PROMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum size of a prompt, and of an answer.
 const BYTES_MAX: u64 = 16 * 1024;
 
-/// Answers git's questions until it is dropped.
+/// Answers git's prompts until it is dropped.
 #[derive(Debug)]
 pub(super) struct Askpass {
     socket: Utf8PathBuf,
@@ -29,14 +29,14 @@ pub(super) struct Askpass {
 }
 
 impl Askpass {
-    /// Listens in a folder that is this user's alone. Must be called within a tokio runtime.
+    /// Listens in `folder`, which must be private to this user. Must be called within a tokio runtime.
     pub(super) fn listen(folder: &Utf8Path, host: String, token: String) -> io::Result<Self> {
         let socket = folder.join("askpass");
         let listener = UnixListener::bind(&socket)?;
         let server = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // On an error, the program that asks gets an empty answer.
-                let _ = tokio::time::timeout(QUESTION_MAX, answer_one(stream, &host, &token)).await;
+                // On an error, the askpass program gets an empty answer.
+                let _ = tokio::time::timeout(PROMPT_TIMEOUT, answer_one(stream, &host, &token)).await;
             }
         });
         Ok(Self { socket, server })
@@ -51,7 +51,7 @@ impl Askpass {
 impl Drop for Askpass {
     fn drop(&mut self) {
         self.server.abort();
-        // Where this fails, the socket is removed with its folder.
+        // If this fails, the socket is removed with its folder.
         let _ = std::fs::remove_file(&self.socket);
     }
 }
@@ -72,23 +72,24 @@ async fn answer_one(mut stream: UnixStream, host: &str, token: &str) -> io::Resu
     Ok(())
 }
 
-/// The host of `Password for 'https://user@host:port': `; none where git asks for anything else than an HTTPS server.
+/// Extracts the host from `Password for 'https://user@host:port': `. Returns `None` unless the prompt is for an HTTPS
+/// server.
 fn host_of(question: &str) -> Option<&str> {
     let (_, url) = question.split_once('\'')?;
     host_of_url(url.rsplit_once('\'')?.0)
 }
 
-/// The host of an HTTPS URL, with its port where that is not the usual one.
+/// The host of an HTTPS URL, including the port unless it is the default.
 pub(super) fn host_of_url(url: &str) -> Option<&str> {
     let host = url.strip_prefix("https://")?.split(['/', '?', '#']).next()?;
     let host = host.rsplit_once('@').map_or(host, |(_, host)| host);
     Some(host.strip_suffix(":443").unwrap_or(host)).filter(|host| !host.is_empty())
 }
 
-/// Answers the question with which git has started this program; `None` where git has not started it.
+/// Answers the prompt that git passed to this program. Returns `None` if git did not start it.
 ///
 /// # Errors
-/// Where there is no answer.
+/// Fails if there is no answer.
 #[must_use]
 pub fn answer() -> Option<io::Result<String>> {
     let socket = std::env::var_os(SOCKET_ENV)?;
@@ -98,7 +99,7 @@ pub fn answer() -> Option<io::Result<String>> {
 
 fn ask(stream: io::Result<StdUnixStream>, question: &str) -> io::Result<String> {
     let mut stream = stream?;
-    stream.set_read_timeout(Some(QUESTION_MAX))?;
+    stream.set_read_timeout(Some(PROMPT_TIMEOUT))?;
     stream.write_all(question.as_bytes())?;
     stream.shutdown(Shutdown::Write)?;
     let mut answer = String::new();

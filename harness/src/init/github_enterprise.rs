@@ -1,26 +1,28 @@
-//! Adapts the files for GitHub Actions to a GitHub Enterprise Server, which lacks some of what github.com has. Pure.
+//! Adapts the GitHub Actions files to a GitHub Enterprise Server, which lacks some features of github.com. Pure.
 //!
 //! | github.com | GitHub Enterprise Server |
 //! |---|---|
 //! | `$/` names an action of the workflow's commit | the sources are checked out first, and `./` names it |
 //! | artifact actions from version 4 on | version 3, which fetches nothing of another run: `gh` does |
-//! | every version of GitHub's actions | those that the server comes with: here, versions of 2024, which all supported servers have |
+//! | every version of GitHub's actions | those that the server comes with: here, versions of 2024, which all supported
+//! servers have |
 //! | hosted runners, and a cache for their images | self-hosted runners, which keep their images |
 
-/// The actions that a server comes with, and the versions that work there.
+/// The actions that are bundled with a server, and the versions that work there.
 const BUNDLED: [(&str, &str); 2] = [
     ("actions/checkout@", "11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2"),
     ("actions/upload-artifact@", "c24449f33cd45d4826c6702db7e49f7cdb9b551d # v3.2.1-node20"),
 ];
 
-/// What begins each step of a workflow.
+/// The prefix of each workflow step.
 const STEP: &str = "\n      - ";
 
 const CHECKOUT: &str = "uses: actions/checkout@
         with:
           persist-credentials: false";
 
-/// The step that fetches the records of another run. It does not fail where there are none: the run's failure is reported all the same.
+/// The step that downloads the records of another run. It succeeds even if there are none, so that the run's failure is
+/// still reported.
 const DOWNLOAD: &str = r#"name: Fetch the records
         env:
           GITHUB_TOKEN: ${{ github.token }}
@@ -32,19 +34,19 @@ const DOWNLOAD: &str = r#"name: Fetch the records
 
 /// Adapts a workflow to the server at `host`.
 pub(super) fn workflow(text: &str, host: &str) -> String {
-    let mut written: Vec<String> = Vec::new();
+    let mut steps: Vec<String> = Vec::new();
     for step in text.split(STEP) {
-        let is_first = written.last().is_some_and(|before| before.ends_with("steps:"));
+        let is_first = steps.last().is_some_and(|before| before.ends_with("steps:"));
         if is_first && step.contains("uses: $/") {
-            written.push(CHECKOUT.to_owned());
+            steps.push(CHECKOUT.to_owned());
         }
         let fetches = step.starts_with("uses: actions/download-artifact@");
-        written.push(if fetches { DOWNLOAD.to_owned() } else { step.replace("uses: $/", "uses: ./") });
+        steps.push(if fetches { DOWNLOAD.to_owned() } else { step.replace("uses: $/", "uses: ./") });
     }
     let token = "          GITHUB_TOKEN: ${{ github.token }}\n";
     let for_gh = format!("{token}          GH_ENTERPRISE_TOKEN: ${{{{ github.token }}}}\n          GH_HOST: {host}\n");
-    let text = written.join(STEP).replace(token, &for_gh);
-    bundled(&text).replace("runs-on: ubuntu-24.04", "runs-on: self-hosted")
+    let text = steps.join(STEP).replace(token, &for_gh);
+    pin_bundled_versions(&text).replace("runs-on: ubuntu-24.04", "runs-on: self-hosted")
 }
 
 /// Adapts the action: leaves out the cache, which only hosted runners need.
@@ -53,10 +55,10 @@ pub(super) fn action(text: &str) -> String {
     let parts: Vec<&str> = text.split("\n\n").filter(|part| !of_hosted(part)).collect();
     let text = parts.join("\n\n");
     let lines = text.lines().filter(|line| !line.starts_with("# They name it by `$/"));
-    bundled(&lines.collect::<Vec<_>>().join("\n"))
+    pin_bundled_versions(&lines.collect::<Vec<_>>().join("\n"))
 }
 
-fn bundled(text: &str) -> String {
+fn pin_bundled_versions(text: &str) -> String {
     let line = |line: &str| {
         let found = BUNDLED.iter().find_map(|(action, version)| Some((line.find(action)? + action.len(), version)));
         found.map_or_else(|| line.to_owned(), |(end, version)| format!("{}{version}", &line[..end]))

@@ -1,4 +1,4 @@
-//! Live phases on a terminal: one spinner per phase and node that is going on, a line for each that ended.
+//! Live terminal output: one spinner per running phase and node, and a line for each that has finished.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::{Reporter, has_colours, line, mark, part_name, scope, step_name};
 /// Draws on standard error.
 pub(super) struct LiveReporter {
     screen: MultiProgress,
-    going_on: HashMap<Part, ProgressBar>,
+    spinners: HashMap<Part, ProgressBar>,
     style: ProgressStyle,
     redactor: Redactor,
     colours: bool,
@@ -26,11 +26,11 @@ impl LiveReporter {
         let style = ProgressStyle::with_template("{spinner} {prefix:<21} {elapsed:>5}  {wide_msg}")
             .unwrap_or_else(|_| ProgressStyle::default_spinner());
         let colours = has_colours(&std::io::stderr());
-        Self { screen: MultiProgress::new(), going_on: HashMap::new(), style, redactor, colours }
+        Self { screen: MultiProgress::new(), spinners: HashMap::new(), style, redactor, colours }
     }
 
-    fn say(&self, text: &str) {
-        // A terminal that went away is no reason to end a run.
+    fn print_line(&self, text: &str) {
+        // A closed terminal must not end the run.
         let _ = self.screen.println(text);
     }
 }
@@ -44,12 +44,12 @@ impl Reporter for LiveReporter {
                 let name = step_name(step.as_deref());
                 bar.set_message(format!("{name}{waits_for} (at most {})", human_ms(*deadline_ms)));
                 bar.enable_steady_tick(Duration::from_millis(120));
-                self.going_on.insert(Part { phase: *phase, node: node.clone(), step: step.clone() }, bar);
+                self.spinners.insert(Part { phase: *phase, node: node.clone(), step: step.clone() }, bar);
             }
             EventKind::PhaseProgress { phase, node, step, message } => {
                 let bar_of =
-                    |node: Option<String>| self.going_on.get(&Part { phase: *phase, node, step: step.clone() });
-                // Some steps are one part for all of their nodes.
+                    |node: Option<String>| self.spinners.get(&Part { phase: *phase, node, step: step.clone() });
+                // Some steps have a single spinner for all their nodes.
                 if let Some(bar) = bar_of(node.clone()).or_else(|| bar_of(None)) {
                     bar.set_message(printable(&self.redactor.clean(message)).into_owned());
                 }
@@ -58,7 +58,7 @@ impl Reporter for LiveReporter {
                 phase, node, step, outcome, phase_elapsed_ms, attempts, note, restarts, ..
             } => {
                 let part = Part { phase: *phase, node: node.clone(), step: step.clone() };
-                if let Some(bar) = self.going_on.remove(&part) {
+                if let Some(bar) = self.spinners.remove(&part) {
                     bar.finish_and_clear();
                     self.screen.remove(&bar);
                 }
@@ -77,17 +77,17 @@ impl Reporter for LiveReporter {
                     format!("{}{note}{}", step_name(step.as_deref()), meanwhile(node.as_deref(), *outcome, restarts));
                 let note = self.redactor.clean(&note);
                 let note = printable(&note);
-                self.say(&format!("{sign} {who:<21} {:>9}  {word}{note}{tries}", human_ms(*phase_elapsed_ms)));
+                self.print_line(&format!("{sign} {who:<21} {:>9}  {word}{note}{tries}", human_ms(*phase_elapsed_ms)));
             }
             EventKind::RunFinished { .. } => {
-                for (_, bar) in self.going_on.drain() {
+                for (_, bar) in self.spinners.drain() {
                     bar.finish_and_clear();
                 }
                 let _ = self.screen.clear();
             }
             other => {
                 if let Some(text) = line(other) {
-                    self.say(&printable(&self.redactor.clean(&text)));
+                    self.print_line(&printable(&self.redactor.clean(&text)));
                 }
             }
         }

@@ -20,11 +20,11 @@ pub use summary::summary;
 
 /// Turns events into output, one by one.
 pub trait Reporter: Send {
-    /// Takes the next event. Must not fail: a reader that went away is no reason to end a run.
+    /// Handles the next event. Must not fail: losing a reader must not end the run.
     fn event(&mut self, event: &Event);
 }
 
-/// How a run shows itself.
+/// The output format of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
     /// Live phases on a terminal, plain lines elsewhere
@@ -36,12 +36,12 @@ pub enum Format {
     Json,
 }
 
-/// Whether a stream is shown in colours: only a terminal is, and none where `NO_COLOR` is set (<https://no-color.org>).
+/// Whether to use colours on a stream: only on a terminal, and not if `NO_COLOR` is set (<https://no-color.org>).
 pub fn has_colours(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// The columns of the terminal that standard output is; `None` where it is a file or a pipe.
+/// The width of the terminal on standard output, or `None` for a file or a pipe.
 #[must_use]
 pub fn terminal_columns() -> Option<usize> {
     terminal_size::terminal_size_of(std::io::stdout()).map(|(width, _)| usize::from(width.0))
@@ -50,13 +50,14 @@ pub fn terminal_columns() -> Option<usize> {
 /// Longer lines of text are hard to read.
 const TEXT_COLUMNS_MAX: usize = 160;
 
-/// The columns that text on standard output is wrapped at: on a terminal what it has beside the indentation, else `elsewhere`.
+/// The width at which text on standard output is wrapped: the terminal's width minus the indentation, or `elsewhere` if
+/// it is not a terminal.
 #[must_use]
 pub fn text_columns(indentation: usize, elsewhere: usize) -> usize {
     terminal_columns().map_or(elsewhere, |columns| columns.min(TEXT_COLUMNS_MAX).saturating_sub(indentation))
 }
 
-/// The reporter for a format and the present standard output.
+/// Creates the reporter for a format and the current standard output.
 #[must_use]
 pub fn for_format(format: Format, redactor: Redactor) -> Box<dyn Reporter> {
     match format {
@@ -70,8 +71,8 @@ pub fn for_format(format: Format, redactor: Redactor) -> Box<dyn Reporter> {
 
 /// Feeds every event to the reporters until the run has finished.
 ///
-/// `printer` is for a person, and runs on a thread of its own: a stopped terminal, or a pager that nobody scrolls, holds up neither
-/// the run nor its records. The queue of that thread is bounded like that of the events.
+/// `printer` writes the user-facing output on a separate thread, so that a stopped terminal or an idle pager blocks
+/// neither the run nor its records. That thread's queue is bounded like the event queue.
 pub async fn drive(mut events: Events, mut printer: Box<dyn Reporter>, mut recorders: Vec<Box<dyn Reporter>>) {
     let (show, mut to_show) = EventSink::new();
     let (finished, done) = tokio::sync::oneshot::channel();
@@ -79,7 +80,7 @@ pub async fn drive(mut events: Events, mut printer: Box<dyn Reporter>, mut recor
         while let Some(event) = to_show.recv_blocking() {
             printer.event(&event);
         }
-        // The caller may have given up waiting.
+        // The caller may have stopped waiting.
         let _ = finished.send(());
     });
     while let Some(event) = events.recv().await {
@@ -96,7 +97,7 @@ pub async fn drive(mut events: Events, mut printer: Box<dyn Reporter>, mut recor
     let _ = done.await;
 }
 
-/// `server-1` or the lab as a whole.
+/// The node's name, or `lab` for the lab as a whole.
 fn scope(node: Option<&str>) -> &str {
     node.unwrap_or("lab")
 }
@@ -107,18 +108,18 @@ fn part_name(phase: Phase, step: Option<&str>) -> String {
     number.map_or_else(|| phase.to_string(), |number| format!("step {number}"))
 }
 
-/// The two first columns of a line: `boot       server-1  `.
+/// The first two columns of a line: `boot       server-1  `.
 fn title(phase: Phase, node: Option<&str>, step: Option<&str>) -> String {
     format!("{:<10} {:<10}", part_name(phase, step), scope(node))
 }
 
-/// The name of a step, as the beginning of a message about it; empty for a phase.
+/// A step's name as a message prefix. Empty for a phase.
 fn step_name(step: Option<&str>) -> String {
     let name = step.and_then(|step| step.split_once(' ')).map(|(_, name)| format!("{name}: "));
     name.unwrap_or_default()
 }
 
-/// One line for an event, or `None` where a person needs none.
+/// Formats an event as a line. Returns `None` for events that are not shown.
 fn line(event: &EventKind) -> Option<String> {
     Some(match event {
         EventKind::RunStarted { run, scenario, profile, k3s, nodes, run_dir } => {
@@ -167,7 +168,7 @@ fn line(event: &EventKind) -> Option<String> {
             let id = id.as_ref().map_or_else(String::new, |id| format!("{id} "));
             format!("sign       {:<10}   {id}{name}: {line}", scope(node.as_deref()))
         }
-        // A clock that is off causes a warning of its own, and the note of the phase names the bond's active leg.
+        // Clock skew raises a separate warning, and the phase's note names the bond's active leg.
         EventKind::ClockMeasured { .. } | EventKind::BondActive { .. } => return None,
         EventKind::MachineEvent { machine, message } => format!("machine    {machine:<10}   {message}"),
         EventKind::Interrupted { signal } => {

@@ -16,7 +16,7 @@ pub struct NdjsonReporter {
 }
 
 impl NdjsonReporter {
-    /// A reporter onto a stream.
+    /// Creates a reporter that writes to a stream.
     #[must_use]
     pub fn new(out: Box<dyn Write + Send>, redactor: Redactor) -> Self {
         Self { out: Some(out), redactor }
@@ -38,13 +38,13 @@ impl Reporter for NdjsonReporter {
     }
 }
 
-/// Keeps every event as one line of JSON in the run folder.
+/// Records every event as one line of JSON in the run folder.
 pub struct RecordReporter {
     log: RecordLog,
 }
 
 impl RecordReporter {
-    /// A reporter into a file of the run folder.
+    /// Creates a reporter that writes to a file in the run folder.
     #[must_use]
     pub fn new(log: RecordLog) -> Self {
         Self { log }

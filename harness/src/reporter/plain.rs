@@ -30,7 +30,7 @@ impl Reporter for PlainReporter {
         #[expect(clippy::cast_precision_loss, reason = "milliseconds of a run are far below 2^52")]
         let seconds = event.elapsed_ms as f64 / 1000.0;
         if writeln!(out, "[{seconds:7.1} s] {text}").and_then(|()| out.flush()).is_err() {
-            // The reader went away (`| head`): the run goes on, its records are complete.
+            // The reader closed the pipe (`| head`). The run continues, and its records stay complete.
             self.out = None;
         }
     }
@@ -39,19 +39,19 @@ impl Reporter for PlainReporter {
 #[cfg(test)]
 mod tests {
     use super::super::NdjsonReporter;
-    use super::super::testing::Seen;
+    use super::super::testing::CapturedOutput;
     use super::*;
     use record::event::EventKind;
 
     #[test]
-    fn what_a_guest_says_reaches_no_reader_as_an_order() {
+    fn guest_output_cannot_inject_terminal_or_ci_commands() {
         let message = "k3s \u{1b}]0;owned\u{7}\u{9b}2J exited\0\n::error::x\n##vso[task]".to_owned();
         let event = Event {
             at: jiff::Timestamp::UNIX_EPOCH,
             elapsed_ms: 1_000,
             event: EventKind::Warning { message: message.clone() },
         };
-        let (plain, json) = (Seen::default(), Seen::default());
+        let (plain, json) = (CapturedOutput::default(), CapturedOutput::default());
         PlainReporter::new(Box::new(plain.clone()), Redactor::new()).event(&event);
         NdjsonReporter::new(Box::new(json.clone()), Redactor::new()).event(&event);
         assert_eq!(

@@ -1,10 +1,10 @@
-//! Restarts of units in words: how many, how far apart, and whether it got worse.
+//! Describes unit restarts: how many, how far apart, and whether they are speeding up or slowing down.
 
 use record::event::PhaseOutcome;
 use text::human_ms;
 use verdict::UnitRestarts;
 
-/// How many times between restarts are written out: the last ones, if there are more.
+/// Maximum number of intervals between restarts that are listed. The most recent ones are shown.
 const GAPS_MAX: usize = 4;
 
 /// `the third restart, 6 min 10 s after the one before`.
@@ -31,7 +31,7 @@ pub fn counted(unit: &UnitRestarts) -> String {
 fn pace(apart_ms: &[u64]) -> Option<String> {
     let last = &apart_ms[apart_ms.len().saturating_sub(GAPS_MAX)..];
     let gaps = last.iter().map(|ms| human_ms(*ms)).collect::<Vec<_>>().join(", ");
-    // A tenth more or less is no trend.
+    // A change of up to 10 % is not a trend.
     let all = |worse: fn(u64, u64) -> bool| last.len() > 1 && last.windows(2).all(|two| worse(two[0], two[1]));
     let trend = if all(|before, after| after.saturating_mul(10) < before.saturating_mul(9)) {
         ": sooner each time"
@@ -43,7 +43,8 @@ fn pace(apart_ms: &[u64]) -> Option<String> {
     (!last.is_empty()).then(|| format!("{gaps} apart{trend}"))
 }
 
-/// The restarts of units during a phase, as the end of its line. Where the phase went well, its note already tells those of its own node.
+/// Describes the unit restarts during a phase, as a suffix for its line. If the phase succeeded, its note already
+/// covers the restarts on its own node.
 pub(super) fn meanwhile(node: Option<&str>, outcome: PhaseOutcome, restarts: &[UnitRestarts]) -> String {
     let is_listed = |unit: &&UnitRestarts| outcome != PhaseOutcome::Ok || node != Some(unit.node.as_str());
     let units = restarts.iter().filter(is_listed).map(counted).collect::<Vec<_>>().join("; ");
@@ -60,24 +61,24 @@ mod tests {
     }
 
     #[test]
-    fn restarts_are_told_with_their_pace() {
+    fn restarts_are_reported_with_their_pace() {
         assert_eq!(nth(1, None), "the first restart");
         assert_eq!(nth(3, Some(370_000)), "the third restart, 6 min 10 s after the one before");
         assert_eq!(nth(11, None), "restart 11");
         assert_eq!(counted(&unit("server-1", 1, &[])), "k3s-server.service on server-1 once");
-        for (gaps, words) in [
+        for (gaps, expected) in [
             (&[370_000_u64][..], "6 min 10 s apart"),
             (&[40_000, 20_000, 10_000], "40.0 s, 20.0 s, 10.0 s apart: sooner each time"),
             (&[60_000, 120_000], "60.0 s, 2 min 00 s apart: later each time"),
             (&[60_000, 62_000], "60.0 s, 62.0 s apart"),
             (&[1, 1, 10_000, 10_000, 10_000, 10_000], "10.0 s, 10.0 s, 10.0 s, 10.0 s apart"),
         ] {
-            assert_eq!(pace(gaps).unwrap(), words);
+            assert_eq!(pace(gaps).unwrap(), expected);
         }
     }
 
     #[test]
-    fn a_phase_is_told_with_what_it_cost() {
+    fn a_phase_line_lists_restarts_during_the_phase() {
         let restarts = [unit("server-1", 3, &[60_000]), unit("server-2", 1, &[])];
         let of = |outcome| meanwhile(Some("server-2"), outcome, &restarts);
         assert_eq!(of(PhaseOutcome::Ok), "; restarted meanwhile: k3s-server.service on server-1 3 times, 60.0 s apart");

@@ -10,7 +10,7 @@ use verdict::UNEXPLAINED;
 
 use crate::reporter::{restarts, text_columns};
 
-/// The summary a run ends with: verdict, time per phase, where the records are.
+/// Renders the summary of a run: the verdict, the time per phase, and where the records are.
 #[must_use]
 pub fn summary(report: &RunReport) -> String {
     let mut out = format!("\n{}\n  k3s: {}\n", report.headline(), report.k3s);
@@ -33,7 +33,7 @@ pub fn summary(report: &RunReport) -> String {
             (None, None) => String::new(),
         };
         let ended = if failure.blame == Blame::Interrupted { "ended" } else { "failed" };
-        // `harness diagnose` takes no line for a failure that begins so.
+        // `harness diagnose` does not treat lines with this prefix as failures.
         let expected = if report.passed { "as expected: " } else { "" };
         let (step, what) = (step.unwrap_or_default(), first_line(failure.chain.first()));
         let _ = writeln!(out, "  {expected}{ended}{step}{place}: {what}");
@@ -93,7 +93,7 @@ pub fn summary(report: &RunReport) -> String {
     out
 }
 
-/// The worst figures that were seen of the host; `None` where there are none.
+/// The worst figures observed on the host, or `None` if there are none.
 fn host(report: &RunReport) -> Option<String> {
     let host = report.context.host.as_ref()?;
     let mut seen = Vec::new();
@@ -129,7 +129,7 @@ mod tests {
     use crate::formation::judge::before_plan;
 
     #[test]
-    fn a_step_is_the_cause_and_every_one_that_failed_is_told_with_its_node() {
+    fn a_step_is_the_cause_and_later_failures_name_their_node() {
         let mut classifier = Classifier::new(&catalogue::shipped().unwrap());
         let text = "panic: bootstrap data already found and encrypted with different token";
         let _ = classifier.observe(&Evidence::new(Some("server-2"), Source::journal(), None, text));
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expected_failure_is_told_and_not_taken_for_one() {
+    fn an_expected_failure_is_reported_but_not_diagnosed_as_one() {
         let catalogue = catalogue::shipped().unwrap();
         let mut error = CommandError::plain(Blame::Product, "it exited 7");
         error.chain.push("curl: (7) Failed to connect\nexit status 7".to_owned());
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_run_is_told_with_what_was_known() {
+    fn an_interrupted_run_reports_what_was_known() {
         let mut classifier = Classifier::new(&catalogue::shipped().unwrap());
         let error = CommandError::plain(Blame::Interrupted, "interrupted by SIGTERM");
         let report = |classifier: &Classifier| {

@@ -1,19 +1,19 @@
-//! A writer for tests that look at what was written.
+//! A writer for tests that inspect output.
 
 use std::io::Write;
 use std::sync::{Arc, Mutex};
 
-/// Keeps what is written to it; clones share it.
+/// Captures everything written to it. Clones share the buffer.
 #[derive(Clone, Default)]
-pub(crate) struct Seen(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct CapturedOutput(Arc<Mutex<Vec<u8>>>);
 
-impl Seen {
+impl CapturedOutput {
     pub(crate) fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }
 
-impl Write for Seen {
+impl Write for CapturedOutput {
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())

@@ -1,4 +1,4 @@
-//! Reads which tests have failed from the JUnit report that a command leaves.
+//! Reads the failed tests from a command's JUnit report.
 
 use std::time::SystemTime;
 
@@ -10,15 +10,15 @@ use crate::steps::junit_report::{Case, cases};
 /// How many failed tests are named.
 const NAMED_MAX: usize = 5;
 
-/// The failed tests in one line; `None` where none has failed. A report from before `since` is an earlier attempt's, and an error.
+/// Lists the failed tests in one line, or returns `None` if none failed.
 ///
 /// # Errors
-/// Why it cannot be read, in words.
+/// Returns a message if the report cannot be read, or predates `since` and so belongs to an earlier attempt.
 pub(super) fn failed_tests(path: &Utf8Path, since: SystemTime) -> Result<Option<String>, String> {
-    cases(path, since, "command").map(named)
+    cases(path, since, "command").map(list_failed)
 }
 
-fn named(cases: Vec<Case>) -> Option<String> {
+fn list_failed(cases: Vec<Case>) -> Option<String> {
     let failed = cases.into_iter().filter(|case| case.outcome == PhaseOutcome::Failed);
     let mut names: Vec<String> = failed.map(|case| case.name).collect();
     names.sort();

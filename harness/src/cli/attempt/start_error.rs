@@ -1,4 +1,5 @@
-//! A command that could not be started. What the system says of a script is often about its interpreter, which it does not name.
+//! Explains why a command could not be started. For a script, the OS error is often about the interpreter but does not
+//! name it.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -8,39 +9,39 @@ use nix::errno::Errno;
 use record::exit::Blame;
 use record::failure::Failure;
 
-/// How much of a program is looked at: more than the kernel reads of a script's first line.
+/// How much of a program is inspected. This is more than the kernel reads of a script's first line.
 const HEAD_BYTES: u64 = 1024;
 
-/// The failure of a command that the guard could not start; `None` where it has started.
+/// Returns the failure of a command that the guard could not start, or `None` if it started.
 pub(super) fn read(start_error: &Utf8Path, name: &str, program: &str) -> Option<Failure> {
-    let written = std::fs::read_to_string(start_error).ok()?;
-    let (number, message) = written.split_once('\n').unwrap_or(("", &written));
+    let content = std::fs::read_to_string(start_error).ok()?;
+    let (number, message) = content.split_once('\n').unwrap_or(("", &content));
     let errno = Errno::from_raw(number.parse().unwrap_or_default());
     let failed =
         |blame| Failure::new(blame, format!("{name} could not be started")).because(format!("{program}: {message}"));
-    if !is_of_program(errno) {
-        // Too many processes, too little memory, or a program that is being written: another attempt may start.
+    if !is_permanent(errno) {
+        // Too many processes, too little memory, or the program is being written: a later attempt may succeed.
         return Some(failed(Blame::Environment));
     }
     let failure = failed(Blame::Configuration);
     let mut head = Vec::new();
     let opened = which::which(program).ok().and_then(|path| std::fs::File::open(path).ok());
     let is_read = opened.is_some_and(|file| file.take(HEAD_BYTES).read_to_end(&mut head).is_ok());
-    Some(match explained(errno, &head).filter(|_| is_read) {
+    Some(match explain(errno, &head).filter(|_| is_read) {
         Some((why, hint)) => failure.because(why).hint(hint),
         None => failure,
     })
 }
 
-/// Whether the command itself cannot be run here, however often it is tried: its program is missing, is none for this machine, or may
-/// not be run, or its arguments are too long.
-fn is_of_program(errno: Errno) -> bool {
+/// Whether retrying cannot help: the program is missing, is built for another machine or is not executable, or its
+/// arguments are too long.
+fn is_permanent(errno: Errno) -> bool {
     use Errno::{E2BIG, EACCES, ELOOP, ENAMETOOLONG, ENOENT, ENOEXEC, ENOTDIR};
     matches!(errno, ENOENT | ENOEXEC | EACCES | ENOTDIR | ELOOP | ENAMETOOLONG | E2BIG)
 }
 
-/// Why a file that begins like this cannot be run, and what to do about it.
-fn explained(errno: Errno, head: &[u8]) -> Option<(String, &'static str)> {
+/// Explains why a file starting with `head` cannot be run. Returns the reason and a hint.
+fn explain(errno: Errno, head: &[u8]) -> Option<(String, &'static str)> {
     if head.starts_with(b"\x7fELF") {
         let why = match errno {
             Errno::ENOEXEC => "it is a program for another machine",
@@ -72,31 +73,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_beginning_of_a_file_tells_why_it_cannot_be_run() {
-        let why = |errno, head: &[u8]| explained(errno, head).map(|(why, _)| why).unwrap_or_default();
+    fn the_file_header_explains_why_it_cannot_be_run() {
+        let why = |errno, head: &[u8]| explain(errno, head).map(|(why, _)| why).unwrap_or_default();
         assert!(why(Errno::ENOENT, b"#!/bin/sh\r\necho\r\n").contains("Windows"));
         assert_eq!(why(Errno::ENOENT, b"#! /no/such/python -u\n"), "its interpreter \"/no/such/python\" is missing");
         assert!(why(Errno::ENOEXEC, b"\x7fELF\x02").contains("another machine"));
         assert!(why(Errno::ENOENT, b"\x7fELF\x02").contains("loader"));
         assert!(why(Errno::ENOEXEC, b"echo hello\n").contains("names its interpreter"));
         for sound in [&b"\x7fELF\x02"[..], b"#!/bin/sh\n", b"echo hello\n"] {
-            assert_eq!(explained(Errno::EACCES, sound), None);
+            assert_eq!(explain(Errno::EACCES, sound), None);
         }
     }
 
     #[test]
-    fn a_start_that_may_succeed_later_is_no_mistake_of_the_test() {
+    fn transient_start_errors_are_blamed_on_the_environment() {
         let dir = tempfile::tempdir().unwrap();
-        let said = Utf8Path::from_path(dir.path()).unwrap().join("start-error");
-        assert!(read(&said, "mine", "sh").is_none(), "it has started");
+        let path = Utf8Path::from_path(dir.path()).unwrap().join("start-error");
+        assert!(read(&path, "mine", "sh").is_none(), "it has started");
         for (errno, blame) in [
             (Errno::EAGAIN, Blame::Environment),
             (Errno::ENOMEM, Blame::Environment),
             (Errno::ETXTBSY, Blame::Environment),
             (Errno::ENOENT, Blame::Configuration),
         ] {
-            std::fs::write(&said, format!("{}\n{}", errno as i32, errno.desc())).unwrap();
-            let failure = read(&said, "mine", "sh").unwrap();
+            std::fs::write(&path, format!("{}\n{}", errno as i32, errno.desc())).unwrap();
+            let failure = read(&path, "mine", "sh").unwrap();
             assert_eq!(failure.blame, blame, "{errno}");
             assert!(failure.chain[1].ends_with(errno.desc()), "{failure:?}");
         }

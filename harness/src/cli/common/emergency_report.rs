@@ -1,4 +1,4 @@
-//! The report of a run that is ended at once, by a second signal: what was known until then.
+//! Reports what is known about a run when a second signal aborts it.
 
 use std::time::Instant;
 
@@ -15,14 +15,14 @@ use crate::formation::PartialResult;
 use crate::formation::judge::{before_plan, judge};
 use crate::reporter::{Format, summary};
 
-/// Completes when the reporters have had the last event.
+/// Completes when the reporters have received the last event.
 pub(in crate::cli) type EventsDelivered = Shared<BoxFuture<'static, ()>>;
 
-/// What the report is made of, and where it goes.
+/// The inputs and destinations of the report.
 pub(in crate::cli) struct EmergencyReport {
     pub(in crate::cli) header: RunHeader,
     pub(in crate::cli) record: RunDir,
-    /// For a run that has no evidence yet.
+    /// Used if the run has no evidence yet.
     pub(in crate::cli) classifier: Classifier,
     pub(in crate::cli) partial_result: PartialResult,
     pub(in crate::cli) sink: EventSink,
@@ -33,7 +33,7 @@ pub(in crate::cli) struct EmergencyReport {
 
 impl EmergencyReport {
     /// Writes the verdict, emits the last event and prints the summary.
-    pub(in crate::cli) async fn say(self, first: String, second: String) {
+    pub(in crate::cli) async fn publish(self, first: String, second: String) {
         let failure = Failure::new(Blame::Interrupted, format!("interrupted by {first}"))
             .because(format!("and again by {second}: ended at once"));
         let elapsed_ms = text::millis(self.began.elapsed());
@@ -46,7 +46,7 @@ impl EmergencyReport {
             }
         };
         let written = report.clone();
-        // A run that already has a verdict keeps it. An error is ignored: the process is about to end.
+        // An existing verdict is not overwritten. Errors are ignored because the process is about to exit.
         let verdict = self.record.write_verdict(true, move |records_lost| RunReport { records_lost, ..written });
         let last_output = async {
             self.sink.emit(report.finished());

@@ -1,5 +1,5 @@
-//! Tells how often the test of a run fails, by the runs from the same sources that the history has. The conclusion is the one that
-//! `harness detect` would reach from them.
+//! Computes how often a run's test fails, from the runs of the same sources in the history. The conclusion is the one
+//! that `harness detect` would reach from those runs.
 
 use std::collections::HashSet;
 
@@ -16,23 +16,23 @@ use crate::cli::common::open_history::with_history;
 /// Limit on the runs that are read.
 const RUNS_MAX: usize = 1000;
 
-/// What was tested: equal for runs of the same test, the same k3s and the same sources.
+/// Returns a key that is equal for runs of the same test, the same k3s and the same sources.
 pub(in crate::cli) fn tested(run: &Run) -> String {
     let sources = run.origin.sources.clone().unwrap_or_default();
     let tested = [&run.tested.digest, &run.tested.k3s_sha256, &sources.commit, &sources.changes.unwrap_or_default()];
     tested.map(String::as_str).join(" ")
 }
 
-/// What a run tells about its test; `None` for a run that was interrupted.
+/// Converts a run to a try of its test. Returns `None` for an interrupted run.
 pub(in crate::cli) fn try_of(run: &Run) -> Option<Try> {
     let end = match run.outcome {
         Outcome::Passed => End::Passed,
-        // As in a campaign on one machine, a run without a verdict tells nothing about its test.
+        // As in a campaign on one machine, a run without a verdict says nothing about its test.
         Outcome::Unfinished => End::SetAside,
         Outcome::Failed => End::of(Some(run.blame.unwrap_or(Blame::Product))),
         Outcome::Interrupted => return None,
     };
-    // As in a campaign, a failure of a step is counted by the message of the step, and not by a failure mode.
+    // As in a campaign, step failures are grouped by the step's message rather than by failure mode.
     let is_of_step = run.step_at_fault().is_some();
     let finding = run.details.finding.clone().filter(|_| !is_of_step);
     Some(Try {
@@ -45,7 +45,8 @@ pub(in crate::cli) fn try_of(run: &Run) -> Option<Try> {
     })
 }
 
-/// What the history tells about the test of the run `id`; `None` where that was its only run, or is not in this history.
+/// Computes how often the test of run `id` fails. Returns `None` if that is the test's only run, or if the run is not
+/// in this history.
 pub(in crate::cli) fn how_often(
     global: &Global,
     id: &str,
@@ -61,14 +62,14 @@ pub(in crate::cli) fn how_often(
     })?;
     let Some((same, name)) = runs_and_name else { return Ok(None) };
     let same = representative(same.into_iter().rev().map(|listed| listed.run).collect());
-    Ok(concluded(&name, same.iter().filter_map(try_of), severity))
+    Ok(conclude_from_tries(&name, same.iter().filter_map(try_of), severity))
 }
 
-/// All runs, but where there are campaigns, none that began before their first attempt. Attempts are often made only because such a run has
-/// failed: if it counted with them, the rate would always be too high.
+/// Drops the runs that started before the first attempt of any campaign. A campaign is often started only because such
+/// a run failed, so counting that run would bias the rate upwards.
 fn representative(runs: Vec<Run>) -> Vec<Run> {
     let attempts = || runs.iter().filter_map(|run| Some((run.attempt.as_ref()?, run.started)));
-    // `harness run --reruns` makes its first attempt again, and no second one.
+    // `harness run --reruns` only repeats attempt 1, so it does not count as a campaign.
     let campaigns: HashSet<&str> =
         attempts().filter(|(attempt, _)| attempt.number > 1).map(|(attempt, _)| attempt.campaign.as_str()).collect();
     let of_campaigns = attempts().filter(|(attempt, _)| campaigns.contains(attempt.campaign.as_str()));
@@ -76,7 +77,7 @@ fn representative(runs: Vec<Run>) -> Vec<Run> {
     runs.into_iter().filter(|run| run.started >= first).collect()
 }
 
-fn concluded(name: &str, tries: impl Iterator<Item = Try>, severity: SeverityLimits) -> Option<Conclusion> {
+fn conclude_from_tries(name: &str, tries: impl Iterator<Item = Try>, severity: SeverityLimits) -> Option<Conclusion> {
     let unit = |number| PlannedAttempt { test: name.to_owned(), number, seed: 0 };
     let results: Vec<AttemptResult> =
         (1..).zip(tries).map(|(n, one)| AttemptResult { unit: unit(n), tries: vec![one] }).collect();
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn the_run_for_which_others_were_made_does_not_count_with_them() {
+    fn the_run_that_prompted_a_campaign_is_not_counted() {
         let at =
             |minute: u32, run: Run| Run { started: format!("2026-12-17T18:{minute:02}:00Z").parse().unwrap(), ..run };
         let attempt = |campaign: &str, number, outcome| {
@@ -112,7 +113,8 @@ mod tests {
             let others = (1..=others).map(|number| attempt("again", number, Outcome::Passed));
             let runs = [first].into_iter().chain(others).chain(later.iter().cloned());
             let runs = representative((0..).zip(runs).map(|(minute, run)| at(minute, run)).collect());
-            let tally = concluded("smoke", runs.iter().filter_map(try_of), SeverityLimits::default()).unwrap().tally;
+            let tally =
+                conclude_from_tries("smoke", runs.iter().filter_map(try_of), SeverityLimits::default()).unwrap().tally;
             (tally.failures, tally.runs)
         };
         assert_eq!(rate(run("product"), 5, &[]), (0, 5));
@@ -127,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_is_the_cause_is_told_by_its_own_words() {
+    fn a_step_at_fault_is_reported_with_its_own_message() {
         let told = |blame: &str| {
             let told = try_of(&run(blame)).unwrap();
             assert_eq!(told.k3s.as_deref(), Some("k"));
@@ -147,7 +149,8 @@ mod tests {
             words: "k3s left".to_owned(),
             elapsed_ms: 1,
         };
-        let of = |ends: &[End]| concluded("smoke", ends.iter().map(|end| one(*end)), SeverityLimits::default());
+        let of =
+            |ends: &[End]| conclude_from_tries("smoke", ends.iter().map(|end| one(*end)), SeverityLimits::default());
         assert!(of(&[End::Failed]).is_none());
         let told = of(&[End::Failed, End::Passed, End::Failed, End::SetAside]).unwrap();
         insta::assert_snapshot!(told.render(), @r"

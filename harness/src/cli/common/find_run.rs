@@ -1,4 +1,4 @@
-//! Finds a run by any of its names. All commands take the same ones.
+//! Finds a run by any of its names. All commands accept the same forms.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use history::{Episode, Listed, Run, Store};
@@ -17,12 +17,12 @@ pub(in crate::cli) const RUN: &str =
 pub(in crate::cli) struct NamedRun {
     /// The run's folder.
     pub(in crate::cli) folder: Utf8PathBuf,
-    /// The bundle that the folder was unpacked from, and what removes the folder again.
+    /// The bundle that the folder was unpacked from, and the guard that removes the folder on drop.
     unpacked: Option<(Utf8PathBuf, Unpacked)>,
 }
 
 impl NamedRun {
-    /// Finds a run: by its path if there is something at this path, else by its id in the history.
+    /// Finds a run by path if `named` is one, and otherwise by its id in the history.
     pub(in crate::cli) fn find(global: &Global, named: &str) -> Result<Self, CommandError> {
         let path = Utf8Path::new(named);
         if path.is_file() {
@@ -46,7 +46,8 @@ impl NamedRun {
         Ok(Self { folder: global.folders()?.state.join("runs").join(id), unpacked: None })
     }
 
-    /// A text about the run, with places that are there when this command has ended: in the bundle, not in the folder it was unpacked to.
+    /// Replaces the temporary unpack folder in `text` with the bundle's path, which still exists after this command
+    /// exits.
     pub(in crate::cli) fn with_lasting_paths(&self, text: String) -> String {
         match &self.unpacked {
             Some((bundle, _)) => text.replace(self.folder.as_str(), bundle.as_str()),
@@ -54,7 +55,7 @@ impl NamedRun {
         }
     }
 
-    /// What the history knows of the run; where it has no such run, what the run's folder tells.
+    /// Returns the run's entry in the history, or reads the run folder if the history has no such run.
     pub(in crate::cli) fn listed(&self, global: &Global) -> Result<(Listed, Option<Episode>), CommandError> {
         let run = history::read_run(&self.folder).map_err(|error| failed("reading the run", &error))?;
         let runs = global.folders()?.state.join("runs");
@@ -62,7 +63,7 @@ impl NamedRun {
             return Ok((Listed { run, flaky: false }, None));
         }
         let from_history = with_history(global, |store: &mut Store| match store.run(&run.id) {
-            // Another run may have the same id elsewhere.
+            // A run from another machine may have the same id.
             Ok(listed) if listed.run.record == run.record => Ok(Some((listed, store.episode_of(&run.id)?))),
             Ok(_) | Err(history::Error::NoSuchRun(_)) => Ok(None),
             Err(error) => Err(error),
@@ -81,7 +82,7 @@ impl NamedRun {
     }
 }
 
-/// The error of a command that needs the logs of a run, where `harness history gc` has removed them.
+/// Returns the error for a command that needs a run's logs, if `harness history gc` has removed them.
 pub(in crate::cli) fn logs_removed(folder: &Utf8Path) -> Option<CommandError> {
     let run = history::read_run(folder).ok().filter(Run::is_only_result)?;
     let why = format!("the logs of run {} were removed, and only its result was kept", run.id);

@@ -1,4 +1,4 @@
-//! What the commands that look inside a lab have in common: finding it, reaching its guests, streams.
+//! Shared code of the commands that work inside a lab: finding the lab, connecting to its guests, and standard streams.
 
 use std::io::{IsTerminal, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,15 +22,15 @@ use record::exit::Blame;
 use record::origin::{Origin, Tested};
 use record::{Folders, RunDir, RunHeader};
 
-/// How long a guest of a living lab may take to answer, on hardware: it may still be booting.
+/// Connection timeout for a guest of a live lab, before scaling for slow hosts. The guest may still be booting.
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
-/// How long the last bytes of an output may take.
+/// Timeout for flushing the remaining output.
 const FLUSH_LIMIT: Duration = Duration::from_secs(1);
 
-/// Begins records of what is done with a lab after its run. They are in the lab's folder, and are removed with it.
+/// Creates records for work on a lab after its run. They are stored in the lab's folder and removed with it.
 ///
 /// # Errors
-/// Where the folder cannot be made.
+/// Fails if the folder cannot be created.
 pub(in crate::cli) async fn records(
     folder: &Utf8Path,
     what: &str,
@@ -53,23 +53,23 @@ pub(in crate::cli) async fn records(
         origin: Origin::default(),
         attempt: None,
     };
-    let made = RunDir::create(folder, &header, redactor(), sink).await;
-    made.map_err(|error| CommandError::new(Blame::Environment, "making the folder of records", &error))
+    let created = RunDir::create(folder, &header, redactor(), sink).await;
+    created.map_err(|error| CommandError::new(Blame::Environment, "making the folder of records", &error))
 }
 
-/// The option that names one of several living labs.
+/// The option that selects one of several live labs.
 #[derive(Debug, Clone, clap::Args)]
 pub(in crate::cli) struct LabChoice {
-    /// The lab, where several live (`harness ps` lists them)
+    /// The lab, if several are running (`harness ps` lists them)
     #[arg(long, value_name = "ID")]
     lab: Option<String>,
 }
 
 impl LabChoice {
-    /// The lab that the user means, which has machines.
+    /// Returns the selected lab, which must have machines.
     ///
     /// # Errors
-    /// Where it is not clear which lab is meant. The error names the choices.
+    /// Fails if it is not clear which lab is meant. The error names the choices.
     pub(in crate::cli) fn lab(&self, global: &Global) -> Result<LivingLab, CommandError> {
         let folders = global.folders()?;
         inventory::pick_lab(inventory::living(&folders), self.lab.as_deref(), &folders.state)
@@ -77,20 +77,20 @@ impl LabChoice {
             .map_err(|error| lookup(&error))
     }
 
-    /// The lab and its node of that name.
+    /// Returns the node with this name, and its lab.
     ///
     /// # Errors
-    /// Where it is not clear which node is meant. The error names the choices.
+    /// Fails if it is not clear which node is meant. The error names the choices.
     pub(in crate::cli) fn node(&self, global: &Global, node: &str) -> Result<(LivingLab, NodeEntry), CommandError> {
         let folders = global.folders()?;
         inventory::pick_node(inventory::living(&folders), self.lab.as_deref(), node, &folders.state)
             .map_err(|error| lookup(&error))
     }
 
-    /// The node of a living lab; `None` where there is none, in which case the records of a run may still have it.
+    /// Finds the node in a live lab. Returns `None` if there is none; the records of a run may still have it.
     ///
     /// # Errors
-    /// Where a lab was named, or several have such a node.
+    /// Fails if the lab that was named has no such node, or if several labs have one.
     fn node_if_living(&self, folders: &Folders, node: &str) -> Result<Option<(LivingLab, NodeEntry)>, CommandError> {
         match inventory::pick_node(inventory::living(folders), self.lab.as_deref(), node, &folders.state) {
             Ok(found) => Ok(Some(found)),
@@ -102,36 +102,37 @@ impl LabChoice {
     }
 }
 
-/// Whose log is asked for, and where it is read: from the guest while it lives, else from the records of a run.
+/// Selects a node's log and its source: the guest while it is running, and otherwise the records of a run.
 #[derive(Debug, Clone, clap::Args)]
 pub(in crate::cli) struct LogChoice {
     /// The node
     pub(in crate::cli) node: String,
     #[command(flatten)]
     which: LabChoice,
-    /// Go on with what is said from now on, until Ctrl-C or the lab's end
+    /// Keep printing new output until Ctrl-C or until the lab ends
     #[arg(short, long, conflicts_with = "run")]
     pub(in crate::cli) follow: bool,
-    /// The records of this run, also while a lab lives: its id, the beginning or the end of it, `last`, the path of a run folder,
-    /// or a bundle
+    /// Read the records of this run, even while a lab is running: its id, a prefix or suffix of the id, `last`, the
+    /// path of a run folder, or a bundle
     #[arg(long, value_name = "RUN", conflicts_with = "lab")]
     run: Option<String>,
 }
 
 /// Where a log is.
 pub(in crate::cli) enum LogPlace {
-    /// A lab that lives, and its node.
+    /// A live lab and its node.
     Living(Box<(LivingLab, NodeEntry)>),
-    /// The node's folder in the records of a run. If the user has named the run, this also keeps an unpacked bundle in place.
+    /// The node's folder in the records of a run. If the user has named the run, this also keeps an unpacked bundle in
+    /// place.
     Records(Utf8PathBuf, Option<NamedRun>),
 }
 
 impl LogChoice {
-    /// Finds the log. If it is in the records of a run that the user has not named, prints which run that is. `what` is the
-    /// kind of log: a journal, a console.
+    /// Finds the log. If it is in the records of a run that the user did not name, prints which run that is. `what` is
+    /// the kind of log, such as "journal" or "console".
     ///
     /// # Errors
-    /// Where there is no log, or it cannot be followed.
+    /// Fails if there is no log, or it cannot be followed.
     pub(in crate::cli) fn find(&self, global: &Global, what: &str) -> Result<LogPlace, CommandError> {
         let folders = global.folders()?;
         if self.run.is_none()
@@ -140,7 +141,7 @@ impl LogChoice {
             return Ok(LogPlace::Living(Box::new((lab, node))));
         }
         let named = self.run.as_deref().map(|run| NamedRun::find(global, run)).transpose()?;
-        let dir = recorded(&folders, named.as_ref().map(|named| named.folder.as_path()), &self.node)?;
+        let dir = find_run_folder(&folders, named.as_ref().map(|named| named.folder.as_path()), &self.node)?;
         if self.follow {
             let message = format!("no lab with a node {} lives to be followed", self.node);
             return Err(CommandError::plain(Blame::Configuration, message));
@@ -154,10 +155,10 @@ impl LogChoice {
     }
 }
 
-/// Copies a file of records to standard output.
+/// Copies a file from the records to standard output.
 ///
 /// # Errors
-/// Where the file cannot be read.
+/// Fails if the file cannot be read.
 pub(in crate::cli) fn print_file(path: &Utf8Path) -> Result<u8, CommandError> {
     let reading = |error: &(dyn std::error::Error + 'static)| {
         CommandError::new(Blame::Environment, format!("reading {path}"), error)
@@ -170,7 +171,7 @@ pub(in crate::cli) fn print_file(path: &Utf8Path) -> Result<u8, CommandError> {
     }
 }
 
-/// A lab or a node that could not be found, with what to do about it.
+/// Converts a failed lab or node lookup to a command error with a hint.
 pub(in crate::cli) fn lookup(error: &InventoryError) -> CommandError {
     let (blame, hint) = match error {
         InventoryError::SeveralLabs { .. } | InventoryError::SeveralNodes { .. } => {
@@ -193,38 +194,38 @@ pub(in crate::cli) fn lookup(error: &InventoryError) -> CommandError {
     command_error
 }
 
-fn unreached(lab: &LivingLab, node: &NodeEntry, error: &(dyn std::error::Error + 'static)) -> CommandError {
+fn unreachable_error(lab: &LivingLab, node: &NodeEntry, error: &(dyn std::error::Error + 'static)) -> CommandError {
     CommandError::new(Blame::Environment, format!("reaching {} of lab {}", node.name, lab.record.lab), error)
 }
 
-/// Where a guest of a living lab is, and how it is known.
+/// Returns the SSH address and keys for a guest of a live lab.
 ///
 /// # Errors
-/// The environment's, where the lab has no keys that can be used.
+/// Fails, blaming the environment, if the lab has no usable keys.
 pub(in crate::cli) fn target(lab: &LivingLab, node: &NodeEntry) -> Result<SshTarget, CommandError> {
-    let key = std::fs::read_to_string(lab.client_key()).map_err(|error| unreached(lab, node, &error))?;
+    let key = std::fs::read_to_string(lab.client_key()).map_err(|error| unreachable_error(lab, node, &error))?;
     Ok(SshTarget {
         node: node.name.clone(),
         addr: SocketAddr::from((Ipv4Addr::LOCALHOST, node.ssh_port)),
         user: node.user.clone(),
-        host_key: parse_public(&node.host_key).map_err(|error| unreached(lab, node, &error))?,
-        identity: Arc::new(parse_private(&key).map_err(|error| unreached(lab, node, &error))?),
+        host_key: parse_public(&node.host_key).map_err(|error| unreachable_error(lab, node, &error))?,
+        identity: Arc::new(parse_private(&key).map_err(|error| unreachable_error(lab, node, &error))?),
         slowdown: lab.record.slowdown,
         events: SshEventSink::none(),
     })
 }
 
-/// Opens a new SSH connection to a guest of a living lab.
+/// Opens a new SSH connection to a guest of a live lab.
 ///
 /// # Errors
-/// The environment's, where the guest does not answer as the lab's record says.
+/// Fails, blaming the environment, if the guest does not answer at the recorded address with the recorded key.
 pub(in crate::cli) async fn connect(lab: &LivingLab, node: &NodeEntry) -> Result<Guest, CommandError> {
     let target = target(lab, node)?;
     let limit = target.scaled(CONNECT_LIMIT);
     tokio::select! {
         biased;
-        guest = Guest::connect(target, limit) => guest.map_err(|error| unreached(lab, node, &error)),
-        // The port of a guest that is gone refuses connections, just as that of a booting one.
+        guest = Guest::connect(target, limit) => guest.map_err(|error| unreachable_error(lab, node, &error)),
+        // A refused connection does not distinguish a stopped guest from a booting one.
         () = lab.ended() => {
             let message = format!("lab {} ended before {} was reached", lab.record.lab, node.name);
             Err(CommandError::plain(Blame::Environment, message))
@@ -232,7 +233,7 @@ pub(in crate::cli) async fn connect(lab: &LivingLab, node: &NodeEntry) -> Result
     }
 }
 
-/// How a joined command ended, as an exit code: its own, or 128 and the number of the signal that killed it.
+/// Returns the exit code for a remote command: its own, or 128 plus the number of the signal that killed it.
 pub(in crate::cli) fn exit_code(end: &StreamEnd) -> u8 {
     match end {
         StreamEnd::Exited { status: Some(status), .. } => u8::try_from(*status).unwrap_or(u8::MAX),
@@ -243,15 +244,15 @@ pub(in crate::cli) fn exit_code(end: &StreamEnd) -> u8 {
     }
 }
 
-/// Whether a command ended because the reader of its output has gone (`| head`).
-pub(in crate::cli) fn reader_went(error: &GuestError) -> bool {
+/// Whether a command ended because the reader of its output closed the pipe (`| head`).
+pub(in crate::cli) fn is_broken_pipe(error: &GuestError) -> bool {
     matches!(error, GuestError::Local { source, .. } if source.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// One of this process's standard streams, unbuffered.
+/// Returns an unbuffered handle to one of this process's standard streams.
 ///
 /// # Errors
-/// The system's error.
+/// Returns the underlying I/O error.
 pub(in crate::cli) fn stream(of: &impl AsFd) -> Result<tokio::fs::File, CommandError> {
     fn duplicate(fd: BorrowedFd<'_>) -> std::io::Result<tokio::fs::File> {
         Ok(tokio::fs::File::from_std(std::fs::File::from(fd.try_clone_to_owned()?)))
@@ -260,35 +261,35 @@ pub(in crate::cli) fn stream(of: &impl AsFd) -> Result<tokio::fs::File, CommandE
         .map_err(|error| CommandError::new(Blame::Environment, "using a standard stream of this process", &error))
 }
 
-/// One of this process's standard streams, for a guest's output. If it is a terminal, secrets and control sequences are taken out.
+/// Wraps a standard stream for a guest's output. On a terminal, secrets and control sequences are removed.
 ///
 /// # Errors
-/// The system's error.
+/// Returns the underlying I/O error.
 pub(in crate::cli) fn terminal_safe(
     of: &(impl AsFd + IsTerminal),
 ) -> Result<FilteredStream<tokio::fs::File>, CommandError> {
     Ok(FilteredStream::new(stream(of)?, of.is_terminal(), redactor().clone()))
 }
 
-/// Like [`terminal_safe`], but secrets and commands to a terminal or a CI's runner are taken out wherever the stream leads.
+/// Like [`terminal_safe`], but always removes secrets and commands to a terminal or a CI runner.
 ///
 /// # Errors
-/// The system's error.
+/// Returns the underlying I/O error.
 pub(in crate::cli) fn filtered(of: &(impl AsFd + IsTerminal)) -> Result<FilteredStream<tokio::fs::File>, CommandError> {
     Ok(FilteredStream::filtered(stream(of)?, of.is_terminal(), redactor().clone()))
 }
 
-/// Writes what the filters of two streams have held back. A closed stream is ignored, and a blocked one is not waited for.
+/// Flushes what the filters of both streams have buffered. Ignores a closed stream and times out on a blocked one.
 pub(in crate::cli) async fn finish([stdout, stderr]: [&mut FilteredStream<tokio::fs::File>; 2]) {
     let finished = async { (stdout.shutdown().await, stderr.shutdown().await) };
     let _ = tokio::time::timeout(FLUSH_LIMIT, finished).await;
 }
 
-/// The folder of a run's records that has this node in it: the one named, or the newest.
+/// Returns the folder of the given run, or else of the newest run that has records of this node.
 ///
 /// # Errors
-/// Where there is none.
-fn recorded(folders: &Folders, run: Option<&Utf8Path>, node: &str) -> Result<Utf8PathBuf, CommandError> {
+/// Fails if there is no such run, or it has no records of the node.
+fn find_run_folder(folders: &Folders, run: Option<&Utf8Path>, node: &str) -> Result<Utf8PathBuf, CommandError> {
     let none = |message: String| CommandError::plain(Blame::Configuration, message);
     let plain = |name: &str| !name.is_empty() && !name.contains('/') && !name.starts_with('.');
     if !plain(node) {
@@ -302,7 +303,7 @@ fn recorded(folders: &Folders, run: Option<&Utf8Path>, node: &str) -> Result<Utf
         return if has_node(run) { Ok(run.to_owned()) } else { Err(lacks()) };
     }
     let entries = runs.read_dir_utf8().into_iter().flatten().filter_map(Result::ok);
-    // A run's id begins with its time.
+    // Run ids start with a timestamp, so the greatest is the newest.
     entries
         .map(|entry| entry.into_path())
         .filter(|dir| has_node(dir))
@@ -329,14 +330,14 @@ mod tests {
         let base = tempfile::tempdir().unwrap();
         let state = Utf8Path::from_path(base.path()).unwrap();
         let folders = Folders { state: state.to_owned(), cache: state.join("c"), runtime: state.join("r") };
-        assert!(recorded(&folders, None, "server-1").is_err());
+        assert!(find_run_folder(&folders, None, "server-1").is_err());
         for run in ["20260101T000000Z-a-x", "20260102T000000Z-b-y"] {
             std::fs::create_dir_all(state.join("runs").join(run).join("nodes/server-1")).unwrap();
         }
         std::fs::create_dir_all(state.join("runs/20260103T000000Z-c-z")).unwrap();
         let name = |run: Option<&str>, node| {
             let run = run.map(|run| state.join("runs").join(run));
-            recorded(&folders, run.as_deref(), node).map(|dir| dir.file_name().unwrap().to_owned())
+            find_run_folder(&folders, run.as_deref(), node).map(|dir| dir.file_name().unwrap().to_owned())
         };
         assert_eq!(name(None, "server-1").unwrap(), "20260102T000000Z-b-y");
         assert_eq!(name(Some("20260101T000000Z-a-x"), "server-1").unwrap(), "20260101T000000Z-a-x");

@@ -1,4 +1,4 @@
-//! A run while it goes on: its events and who receives them, the signals that end it, and the evidence for its verdict.
+//! A run in progress: its events and reporters, the signals that stop it, and the evidence for its verdict.
 
 use std::time::{Duration, Instant};
 
@@ -29,8 +29,8 @@ use crate::formation::judge::{self, EndedRun};
 use crate::formation::{self, LabSetup, PartialResult, RunInputs, StartedLab};
 use crate::reporter::{self, Format, RecordReporter, Reporter};
 
-/// How long the summary may take once a signal has come.
-const LAST_LINES: Duration = Duration::from_millis(200);
+/// Time allowed for printing the summary after a signal.
+const SUMMARY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The parts of a run that exist from before its plan until its end.
 pub(in crate::cli) struct LiveRun {
@@ -48,19 +48,20 @@ pub(in crate::cli) struct LiveRun {
     relay: Option<RelayLink>,
 }
 
-/// How a run came to its end.
+/// How a run ended.
 pub(in crate::cli) struct RunEnd {
     report: RunReport,
     /// Why there was no plan.
     error: Option<CommandError>,
-    /// The lab, where it is kept.
+    /// The lab, if it is kept.
     kept_lab: Option<StartedLab>,
-    /// Whether the lab is frozen, and can go on.
+    /// Whether the lab is frozen and can be resumed.
     is_frozen: bool,
 }
 
 impl LiveRun {
-    /// Starts to report events and to react to signals. From here on, a run that is ended has a verdict. Also returns the lab's folders.
+    /// Starts reporting events and handling signals. From here on, an interrupted run gets a verdict. Also returns the
+    /// lab's folders.
     pub(in crate::cli) fn set(
         args: &Args,
         run_setup: RunSetup,
@@ -90,8 +91,8 @@ impl LiveRun {
             format: args.format,
             began,
         };
-        let last_words = move |first, second| emergency_report.say(first, second);
-        let listener = signals::listen(signals, bell.clone(), sink.clone(), supervisor.clone(), last_words);
+        let on_abort = move |first, second| emergency_report.publish(first, second);
+        let listener = signals::listen(signals, bell.clone(), sink.clone(), supervisor.clone(), on_abort);
         // If the lab may be kept, this process is already the one that owns it.
         let needs_owner = args.keep().needs_owner();
         let relay = needs_owner.then(|| RelayLink::take(bell.clone(), sink.clone())).transpose()?;
@@ -129,7 +130,7 @@ impl LiveRun {
         judge::judge(ended, &self.header.run, millis(self.began.elapsed()))
     }
 
-    /// Carries out the plan, and judges what came of it.
+    /// Executes the plan and judges the result.
     pub(in crate::cli) async fn form(&self, args: &Args, plan: Plan, job: Job, dirs: LabDirs) -> RunEnd {
         let policy = AdmissionPolicy { wait_max: args.patience.wait_for_host, ..AdmissionPolicy::default() };
         let lab = LabSetup {
@@ -144,7 +145,7 @@ impl LiveRun {
             guard: self.guard.clone(),
             sink: self.sink.clone(),
         };
-        let ingredients = RunInputs {
+        let inputs = RunInputs {
             lab,
             recipe: job.recipe,
             k3s: job.k3s,
@@ -156,12 +157,12 @@ impl LiveRun {
         let wanted = |ended: &EndedRun| {
             let report = self.judge(ended);
             if self.guard.interrupted() {
-                // Whoever has asked a run to end may kill it before its lab is taken down, so the verdict is written now.
+                // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
                 self.record.keep_json("verdict.json", &report);
             }
             args.keep().afterwards(report.passed, self.guard.interrupted())
         };
-        let (ended, kept_lab) = formation::run(ingredients, wanted).await;
+        let (ended, kept_lab) = formation::run(inputs, wanted).await;
         RunEnd { report: self.judge(&ended), error: None, kept_lab, is_frozen: ended.is_frozen }
     }
 
@@ -177,14 +178,14 @@ impl LiveRun {
         RunEnd { report: RunReport { abandoned, ..report }, error: Some(error), kept_lab: None, is_frozen: false }
     }
 
-    /// Writes the verdict, prints the summary, and, if the lab is kept, holds it until its end.
+    /// Writes the verdict and prints the summary. If the lab is kept, holds it until it is stopped or expires.
     pub(in crate::cli) async fn close(self, args: &Args, end: RunEnd) -> Result<RunReport, CommandError> {
         let Self { record, sink, listener, driven, relay, guard, .. } = self;
         let RunEnd { report, error, kept_lab, is_frozen } = end;
-        // Opened before there is a verdict: whoever sees the verdict may ask this process to end, and by then
-        // the run's own listener is gone.
+        // Listen before writing the verdict: a process that sees the verdict may signal this one, and by then the run's
+        // own listener is gone.
         let until_stopped = Signals::open()?;
-        // A run that ended with an error tells nothing about what was tested, so no quarantine excuses it.
+        // A run that ended with an error says nothing about what was tested, so the quarantine does not apply.
         let report = if error.is_none() { quarantine::excused(&args.quarantine, report) } else { report };
         let (report, not_kept) = end_records(&record, &sink, report, || listener.abort(), driven).await;
         let exit_code = report.exit_code;
@@ -214,19 +215,19 @@ impl LiveRun {
             }
             Ok(report)
         };
-        // Both at the same time: the summary does not wait for the collector's answer.
+        // Run both concurrently, so that the summary does not wait for the collector.
         tokio::join!(print_and_hold, telemetry::send(record.path())).0
     }
 }
 
-/// The error of `harness freeze` where the cluster has formed, and is not frozen.
+/// The error of `harness freeze` if the cluster formed but was not frozen.
 fn not_frozen(guard: &Guard) -> CommandError {
     let why = "the cluster has formed, but is not frozen: a warning above says why";
     guard.interrupted_failure().map_or_else(|| CommandError::plain(Blame::Environment, why), CommandError::from)
 }
 
-/// The last steps of every run: writes the verdict, adds the run to the history, calls `concluded`, and tells the reporters that
-/// the run has ended. Also returns why the verdict could not be written, if so.
+/// Finishes a run: writes the verdict, adds the run to the history, calls `concluded`, and notifies the reporters. Also
+/// returns the reason if the verdict could not be written.
 pub(in crate::cli) async fn end_records(
     record: &RunDir,
     sink: &EventSink,
@@ -234,24 +235,25 @@ pub(in crate::cli) async fn end_records(
     concluded: impl FnOnce(),
     driven: impl Future,
 ) -> (RunReport, Option<String>) {
-    let (report, not_kept) = keep_verdict(record, report).await;
-    let lacks = if not_kept.is_none() { history::keep_row(record.path()).await } else { None };
-    for warning in not_kept.iter().chain(&lacks) {
+    let (report, not_kept) = save_verdict(record, report).await;
+    let history_warning = if not_kept.is_none() { history::record_run(record.path()).await } else { None };
+    for warning in not_kept.iter().chain(&history_warning) {
         sink.warn(warning.clone());
     }
     concluded();
     sink.emit(report.finished());
-    // The reporters end with that event; should one hang on a blocked terminal, the run does not.
+    // The reporters exit on that event. The timeout keeps a blocked terminal from hanging the run.
     let _ = tokio::time::timeout(Duration::from_secs(5), driven).await;
     if not_kept.is_none() {
-        // Waits for the last event to be written. If the verdict could not be written, the disk does not answer.
+        // Wait for the last event to be written. Skipped if writing the verdict failed, since the disk is then
+        // unresponsive.
         let _ = record.flush().await;
     }
     (report, not_kept)
 }
 
-/// Writes the verdict, with what was lost of the records until then; says why it could not be, if so.
-async fn keep_verdict(record: &RunDir, report: RunReport) -> (RunReport, Option<String>) {
+/// Writes the verdict, including which records were lost so far. Also returns the reason if that fails.
+async fn save_verdict(record: &RunDir, report: RunReport) -> (RunReport, Option<String>) {
     let written = report.clone();
     match record.write_verdict(false, move |records_lost| RunReport { records_lost, ..written }).await {
         Ok(records_lost) => (RunReport { records_lost, ..report }, None),
@@ -269,8 +271,8 @@ async fn print_unless_stopped(text: String, mut signals: Signals) {
     tokio::select! {
         () = &mut printing => {}
         _ = signals.next() => {
-            // A terminal that is not blocked takes the text at once.
-            let _ = tokio::time::timeout(LAST_LINES, printing).await;
+            // A terminal that is not blocked accepts the text immediately.
+            let _ = tokio::time::timeout(SUMMARY_TIMEOUT, printing).await;
         }
     }
 }
@@ -282,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_freezing_that_is_interrupted_is_no_fault_of_the_environment() {
+    fn an_interrupted_freeze_is_not_blamed_on_the_environment() {
         let (bell, guard) = alarm::alarm();
         assert_eq!(not_frozen(&guard).blame, Blame::Environment);
         bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });

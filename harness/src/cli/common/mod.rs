@@ -1,4 +1,4 @@
-//! What the commands have in common: options, the setup of a run, signals, tables, and taking secrets out of all output.
+//! Code shared by the commands: options, run setup, signals, tables, and redaction of all output.
 
 pub(in crate::cli) mod emergency_report;
 pub(in crate::cli) mod failure_rate;

@@ -22,7 +22,7 @@ pub(in crate::cli) fn with_history<T>(
             }
             Ok(_) => {}
             Err(error) if error.is_damage() => return Err(error),
-            // What is known until now can still be shown.
+            // The runs that are already indexed can still be shown.
             Err(error) => tracing::warn!("the history may lack the latest runs: {}", chain_of(&error).join(": ")),
         }
         work(store)
@@ -34,7 +34,7 @@ pub(in crate::cli) fn with_history<T>(
     Ok(value)
 }
 
-/// An error of the history, with what to do about it.
+/// Converts a history error to a command error with a hint.
 pub(in crate::cli) fn failed(context: &str, error: &history::Error) -> CommandError {
     use history::Error::{Conflict, Document, NoSuchRun};
     match error {

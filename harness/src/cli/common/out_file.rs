@@ -7,41 +7,41 @@ use std::path::Path;
 
 use tempfile::NamedTempFile;
 
-/// A file that the user has named, while it is written.
+/// A user-named output file that is being written.
 pub(in crate::cli) enum OutFile {
-    /// Gets its name when it is complete: a reader sees the old file or the new one.
+    /// A temporary file, renamed when complete so that readers see either the old file or the new one.
     New(NamedTempFile),
-    /// A pipe, a device or an output of this process. It is written to where it is.
-    There(File),
+    /// A pipe, a device or an output stream of this process, which is written in place.
+    InPlace(File),
 }
 
 impl OutFile {
-    /// Begins to write. Opening a pipe waits for its reader.
+    /// Opens the file for writing. Opening a pipe blocks until it has a reader.
     ///
     /// # Errors
-    /// The system's error.
+    /// Returns the underlying I/O error.
     pub(in crate::cli) fn open(path: &Path) -> io::Result<Self> {
-        // `/dev/stdout` may lead to a regular file, and must not be replaced all the same.
+        // `/dev/stdout` may resolve to a regular file, but must still not be replaced.
         let is_output = fs::read_link(path).is_ok_and(|to| to.starts_with("/proc"));
         if is_output || fs::metadata(path).is_ok_and(|meta| !meta.is_file()) {
-            return File::options().append(true).open(path).map(Self::There);
+            return File::options().append(true).open(path).map(Self::InPlace);
         }
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         NamedTempFile::new_in(folder).map(Self::New)
     }
 
-    /// The file, to be written to.
+    /// The file to write to.
     pub(in crate::cli) fn file(&self) -> &File {
         match self {
             Self::New(file) => file.as_file(),
-            Self::There(file) => file,
+            Self::InPlace(file) => file,
         }
     }
 
-    /// Gives a new file its permissions and its name.
+    /// Sets the permissions of a new file and renames it to `path`.
     ///
     /// # Errors
-    /// The system's error.
+    /// Returns the underlying I/O error.
     pub(in crate::cli) fn finish(self, path: &Path, mode: u32) -> io::Result<()> {
         if let Self::New(file) = self {
             file.as_file().set_permissions(Permissions::from_mode(mode))?;
@@ -51,10 +51,10 @@ impl OutFile {
     }
 }
 
-/// Writes a text into the file that the user has named.
+/// Writes `text` to a user-named file.
 ///
 /// # Errors
-/// The system's error.
+/// Returns the underlying I/O error.
 pub(in crate::cli) fn write(path: &Path, mode: u32, text: &str) -> io::Result<()> {
     let out = OutFile::open(path)?;
     out.file().write_all(text.as_bytes())?;
@@ -76,7 +76,7 @@ mod tests {
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o644);
-        // As a shell redirects an output into a file.
+        // Simulate a shell that redirects standard output to a file.
         let redirected = File::create(&path).unwrap();
         std::os::unix::fs::symlink(format!("/proc/self/fd/{}", redirected.as_raw_fd()), &stdout).unwrap();
         write(&stdout, 0o644, "output").unwrap();

@@ -1,5 +1,5 @@
-//! Filters a guest's output before a person sees it: takes out secrets (see [`text::redact`]) and sequences that control a
-//! terminal (see [`text::printable`]).
+//! Filters a guest's output for display: removes secrets (see [`text::redact`]) and terminal control sequences (see
+//! [`text::printable`]).
 
 use std::io::{IsTerminal, Write};
 use std::pin::Pin;
@@ -12,12 +12,12 @@ use tokio::io::AsyncWrite;
 /// The longest piece of a line that is filtered at once.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
-/// Filters bytes line by line: only a whole line shows whether there is a secret in it.
+/// Filters bytes line by line, because secrets can only be recognised in a complete line.
 #[derive(Debug)]
 struct Lines {
     redactor: Redactor,
     for_terminal: bool,
-    /// The line that has not ended yet; at most [`LINE_BYTES_MAX`] after a push.
+    /// The incomplete last line. At most [`LINE_BYTES_MAX`] long after a push.
     held: Vec<u8>,
 }
 
@@ -26,27 +26,27 @@ impl Lines {
         Self { redactor, for_terminal, held: Vec::new() }
     }
 
-    /// Takes in bytes. Returns what can be shown by now.
+    /// Appends bytes, and returns the filtered output that is ready.
     fn push(&mut self, bytes: &[u8]) -> Vec<u8> {
         self.held.extend_from_slice(bytes);
-        let whole = match self.held.iter().rposition(|&byte| byte == b'\n') {
+        let ready_len = match self.held.iter().rposition(|&byte| byte == b'\n') {
             Some(end) => end + 1,
-            // A last `#` is held back: two of them begin a command to a CI's runner, and have to be filtered together.
+            // Hold back a trailing `#`: `##` starts a CI runner command and has to be filtered as a whole.
             None if self.held.len() > LINE_BYTES_MAX => self.held.len() - usize::from(self.held.ends_with(b"#")),
             None => 0,
         };
-        let rest = self.held.split_off(whole);
+        let rest = self.held.split_off(ready_len);
         let lines = std::mem::replace(&mut self.held, rest);
         self.clean(lines)
     }
 
-    /// Returns the last line, which has no end.
+    /// Returns the unterminated last line.
     fn finish(&mut self) -> Vec<u8> {
         let rest = std::mem::take(&mut self.held);
         self.clean(rest)
     }
 
-    /// Lines without a secret and without a command to a CI's runner stay the same byte for byte, unless a terminal shows them.
+    /// Unless the output is a terminal, lines without secrets or CI runner commands pass through byte for byte.
     fn clean(&self, lines: Vec<u8>) -> Vec<u8> {
         let text = String::from_utf8_lossy(&lines);
         let clean = self.redactor.clean(&text);
@@ -58,7 +58,7 @@ impl Lines {
     }
 }
 
-/// A stream that is filtered line by line, or passed on as it is.
+/// A stream that is either filtered line by line or passed through unchanged.
 #[derive(Debug)]
 pub(in crate::cli) struct FilteredStream<W> {
     to: W,
@@ -68,12 +68,12 @@ pub(in crate::cli) struct FilteredStream<W> {
 }
 
 impl<W: AsyncWrite + Unpin> FilteredStream<W> {
-    /// A stream that is filtered where it is a terminal.
+    /// Creates a stream that is filtered only if it is a terminal.
     pub(in crate::cli) fn new(to: W, is_terminal: bool, redactor: Redactor) -> Self {
         Self { filter: is_terminal.then(|| Lines::new(redactor, true)), ..Self::raw(to) }
     }
 
-    /// A stream that is always filtered.
+    /// Creates a stream that is always filtered.
     pub(in crate::cli) fn filtered(to: W, is_terminal: bool, redactor: Redactor) -> Self {
         Self { filter: Some(Lines::new(redactor, is_terminal)), ..Self::raw(to) }
     }
@@ -123,7 +123,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for FilteredStream<W> {
     }
 }
 
-/// Like [`FilteredStream`], for blocking writes. Secrets are always taken out.
+/// Like [`FilteredStream`], for blocking writes. Secrets are always redacted.
 #[derive(Debug)]
 pub(in crate::cli) struct FilteredWriter<W> {
     to: W,
@@ -131,16 +131,16 @@ pub(in crate::cli) struct FilteredWriter<W> {
 }
 
 impl<W: Write + IsTerminal> FilteredWriter<W> {
-    /// A stream whose control characters are escapes where it is a terminal.
+    /// Creates a writer that also escapes control characters if `to` is a terminal.
     pub(in crate::cli) fn new(to: W, redactor: Redactor) -> Self {
         let filter = Lines::new(redactor, to.is_terminal());
         Self { to, filter }
     }
 
-    /// Writes what was held back.
+    /// Writes any buffered bytes.
     ///
     /// # Errors
-    /// The system's error.
+    /// Returns the underlying I/O error.
     pub(in crate::cli) fn finish(&mut self) -> std::io::Result<()> {
         let rest = self.filter.finish();
         self.to.write_all(&rest).and_then(|()| self.to.flush())
@@ -164,17 +164,18 @@ mod tests {
 
     use super::*;
 
-    /// A colour, a title, the C1 form of CSI, a bell, a backspace, NUL, DEL, a lone return, text turned around.
-    const LIES: &str = "a\x1b[31mred\x1b]0;title\x07 \u{9b}2J \x08\0\x7f over\rwritten \u{202e}cod.exe\r\nnext\tline\n";
+    /// A colour, a title, the C1 form of CSI, a bell, a backspace, NUL, DEL, a lone CR, and a right-to-left override.
+    const HOSTILE: &str =
+        "a\x1b[31mred\x1b]0;title\x07 \u{9b}2J \x08\0\x7f over\rwritten \u{202e}cod.exe\r\nnext\tline\n";
     const SHOWN: &str =
         "a\\x1b[31mred\\x1b]0;title\\x07 \\x9b2J \\x08\\x00\\x7f over\\x0dwritten \\u{202e}cod.exe\nnext\tline\n";
 
     #[tokio::test]
     async fn a_stream_is_filtered_only_for_a_terminal() {
-        for (is_terminal, expected) in [(true, SHOWN), (false, LIES)] {
+        for (is_terminal, expected) in [(true, SHOWN), (false, HOSTILE)] {
             let mut out = std::io::Cursor::new(Vec::new());
             let mut shown = FilteredStream::new(&mut out, is_terminal, Redactor::new());
-            for piece in LIES.as_bytes().chunks(3) {
+            for piece in HOSTILE.as_bytes().chunks(3) {
                 shown.write_all(piece).await.unwrap();
             }
             shown.shutdown().await.unwrap();
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tokens_and_orders_to_a_runner_are_taken_out_and_nothing_else_changes() {
+    async fn only_tokens_and_runner_commands_are_removed() {
         let token = format!("K10{}::server:{}", "a1".repeat(32), "0f".repeat(16));
         let mut out = std::io::Cursor::new(Vec::new());
         let mut shown = FilteredStream::filtered(&mut out, false, Redactor::new());
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_comes_in_pieces_goes_and_other_bytes_stay() {
+    fn a_secret_split_across_writes_is_redacted() {
         let mut file = Lines::new(Redactor::new(), false);
         let mut out = Vec::new();
         for piece in [&b"\xff\x1b[1m\nK3S_TO"[..], b"KEN=abc", b"def x\n", b"##[x]\n", b"--token l", b"ast"] {

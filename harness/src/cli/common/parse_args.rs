@@ -1,5 +1,5 @@
-//! Reads the command line, with the environment, `harness.yaml` and the defaults below it, in this order. clap decides which of
-//! them counts, so commands and `harness config show` cannot disagree.
+//! Parses the command line, falling back to the environment, `harness.yaml` and the defaults, in that order. clap
+//! applies the precedence, so commands and `harness config show` cannot disagree.
 
 use std::ffi::{OsStr, OsString};
 
@@ -11,14 +11,15 @@ use record::error::CommandError;
 use crate::cli::common::test_filter::project;
 use crate::cli::{Cli, Global, init_tracing, redactor};
 
-/// The commands with options that `run:` of `harness.yaml` can set. For all others, the file is not read here, and may be wrong.
-const OF_RUNS: [&str; 5] = ["run", "detect", "plan", "freeze", "config"];
+/// The commands with options that `run:` in `harness.yaml` can set. For other commands the file is not read here, so it
+/// may be invalid.
+const COMMANDS_WITH_RUN_OPTIONS: [&str; 5] = ["run", "detect", "plan", "freeze", "config"];
 
-/// Why no command is carried out.
+/// Why no command is executed.
 pub(in crate::cli) enum Refused {
-    /// The command line is wrong, or help was asked for.
+    /// The command line is invalid, or help was requested.
     Line(Box<clap::Error>),
-    /// `harness.yaml` is wrong.
+    /// `harness.yaml` is invalid.
     Project(CommandError),
 }
 
@@ -28,26 +29,28 @@ impl From<clap::Error> for Refused {
     }
 }
 
-/// Reads a command line, with everything that is below it. Diagnostics are shown from here on: reading `harness.yaml` can give some.
+/// Parses a command line with all its fallbacks. Also initialises tracing, because reading `harness.yaml` can log
+/// diagnostics.
 pub(in crate::cli) fn parse(args: &[OsString]) -> Result<(Cli, ArgMatches), Refused> {
     let command = without_empty_variables(Cli::command());
-    let mut matches = matched(command.clone(), args)?;
+    let mut matches = match_args(command.clone(), args)?;
     init_tracing(Global::from_arg_matches(&matches)?.verbose);
-    // A lab that lives can be frozen whatever the file has.
-    let is_of_run =
-        |(name, own): (&str, &ArgMatches)| OF_RUNS.contains(&name) && (name != "freeze" || own.contains_id("name"));
-    if matches.subcommand().is_some_and(is_of_run) {
+    // Freezing a live lab does not depend on the file.
+    let has_run_options = |(name, own): (&str, &ArgMatches)| {
+        COMMANDS_WITH_RUN_OPTIONS.contains(&name) && (name != "freeze" || own.contains_id("name"))
+    };
+    if matches.subcommand().is_some_and(has_run_options) {
         let options = project().map_err(Refused::Project)?.config().run.options();
         if !options.is_empty() {
-            matches = matched(with_defaults(command, &options), args)?;
+            matches = match_args(with_defaults(command, &options), args)?;
         }
     }
     Ok((Cli::from_arg_matches(&matches)?, matches))
 }
 
-/// Reads a command line. Where it is wrong, the usage shows no option that only a variable has set: clap lists these among those that
-/// have to be typed.
-fn matched(command: Command, args: &[OsString]) -> Result<ArgMatches, clap::Error> {
+/// Matches a command line. On an error, the usage omits options that were only set by environment variables, which clap
+/// would list as required.
+fn match_args(command: Command, args: &[OsString]) -> Result<ArgMatches, clap::Error> {
     command.clone().try_get_matches_from(args).map_err(|mut error| {
         let typed = without_variables(command, &|_| true).try_get_matches_from(args).err();
         let usage =
@@ -65,19 +68,19 @@ fn matched(command: Command, args: &[OsString]) -> Result<ArgMatches, clap::Erro
     })
 }
 
-/// Ignores variables without a value: CI services set such ones, too.
+/// Ignores empty environment variables, which CI services also set.
 fn without_empty_variables(command: Command) -> Command {
     without_variables(command, &|name| std::env::var_os(name).is_some_and(|value| value.is_empty()))
 }
 
-/// The command line without those variables whose names `is_ignored` accepts.
+/// Removes the environment variables for which `is_ignored` returns true from the command's definition.
 fn without_variables(command: Command, is_ignored: &dyn Fn(&OsStr) -> bool) -> Command {
     command
         .mut_args(|arg| if arg.get_env().is_some_and(is_ignored) { arg.env(Resettable::Reset) } else { arg })
         .mut_subcommands(|command| without_variables(command, is_ignored))
 }
 
-/// The command line with these options as its defaults.
+/// Sets `options` as the command's default values.
 fn with_defaults(command: Command, options: &[(&'static str, String)]) -> Command {
     command
         .mut_args(|arg| match options.iter().find(|(name, _)| arg.get_id() == name) {
@@ -87,19 +90,19 @@ fn with_defaults(command: Command, options: &[(&'static str, String)]) -> Comman
         .mut_subcommands(|command| with_defaults(command, options))
 }
 
-/// The text of an error. If a variable has caused it, the text names the variable, as nobody would look for it from the command line.
+/// Formats an error. If an environment variable caused it, names the variable, since the command line gives no clue.
 pub(in crate::cli) fn error_text(error: &clap::Error, is_terminal: bool) -> String {
     let text = error.render();
     let text = if is_terminal { text.ansi().to_string() } else { text.to_string() };
     let mut command = Cli::command();
     command.build();
-    let variable = culprit(&command, error);
+    let variable = rejected_variable(&command, error);
     let variable = variable.map_or_else(String::new, |name| format!("\n{name} in the environment says so\n"));
     redactor().clean(&(text + &variable)).into_owned()
 }
 
-/// The variable whose value is refused.
-fn culprit(command: &Command, error: &clap::Error) -> Option<String> {
+/// Returns the environment variable whose value was rejected.
+fn rejected_variable(command: &Command, error: &clap::Error) -> Option<String> {
     let text_of = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.as_str()),
         _ => None,
@@ -109,5 +112,5 @@ fn culprit(command: &Command, error: &clap::Error) -> Option<String> {
         let name = definition.get_env()?;
         (std::env::var_os(name)?.to_str()? == value).then(|| name.to_string_lossy().into_owned())
     });
-    of_this.or_else(|| command.get_subcommands().find_map(|command| culprit(command, error)))
+    of_this.or_else(|| command.get_subcommands().find_map(|command| rejected_variable(command, error)))
 }

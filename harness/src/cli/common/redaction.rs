@@ -1,5 +1,5 @@
-//! Takes secrets out of everything that this process prints and records. There is one redactor. Only the command line knows it; all
-//! other code gets it as a value.
+//! Removes secrets from everything that this process prints and records. There is a single redactor. Only the CLI
+//! accesses it directly; all other code receives it as a value.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -17,14 +17,13 @@ pub(in crate::cli) fn redactor() -> &'static Redactor {
     &REDACTOR
 }
 
-/// A text of this process as it can be shown anywhere: without secrets, and without anything that a terminal
-/// or a CI's runner would act on.
+/// Makes text safe to show anywhere: removes secrets and anything that a terminal or a CI runner would act on.
 pub(in crate::cli) fn plain(text: &str) -> String {
     defuse_ci_commands(&printable(&redactor().clean(text))).into_owned()
 }
 
-/// Learns the secrets a command is given: in the URL releases come from, in that of a proxy, in variables of the harness.
-pub(in crate::cli) fn learn_surroundings(variables: impl Iterator<Item = (OsString, OsString)>, command: &Command) {
+/// Registers a command's secrets with the redactor: those in the release URL, proxy URLs and the harness's variables.
+pub(in crate::cli) fn learn_command_secrets(variables: impl Iterator<Item = (OsString, OsString)>, command: &Command) {
     let base_url = match command {
         Command::Run(args) => args.base_url(),
         Command::Detect(args) => args.base_url(),
@@ -46,7 +45,7 @@ pub(in crate::cli) fn learn_surroundings(variables: impl Iterator<Item = (OsStri
     }
 }
 
-/// Learns the secrets of a scenario: its token, and the password of its datastore.
+/// Registers a scenario's secrets with the redactor: its token and its datastore password.
 pub(in crate::cli) fn learn_scenario(scenario: &Scenario) {
     let token = scenario.token.as_ref().map(|token| Secret::join_token(token.expose()));
     let password = scenario.datastore.endpoint().and_then(Secret::in_url);
@@ -57,7 +56,7 @@ pub(in crate::cli) fn learn_scenario(scenario: &Scenario) {
     }
 }
 
-/// The names of the variables that have a secret in them.
+/// Returns the names of the variables that contain a secret.
 pub(in crate::cli) fn set_secrets(
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> impl Iterator<Item = String> {
@@ -67,7 +66,8 @@ pub(in crate::cli) fn set_secrets(
     })
 }
 
-/// Whether a variable has a secret in it that only the harness needs. Others, such as that of a proxy, are for its tools as well.
+/// Whether a variable contains a secret that only the harness needs. Others, such as a proxy's, are also needed by the
+/// tools that it runs.
 pub(in crate::cli) fn is_own_secret(name: &str, value: &str) -> bool {
     name.starts_with("HARNESS_") && secret_of(name, value).is_some()
 }
@@ -80,7 +80,7 @@ fn secret_of(name: &str, value: &str) -> Option<Secret> {
     if is_url {
         return Secret::in_url(value);
     }
-    // The URL of a webhook is secret: it is all it takes to write to it.
+    // A webhook URL is a secret, because the URL alone grants write access.
     if matches!(upper.as_str(), "HARNESS_SLACK_URL" | "HARNESS_DISCORD_URL" | "HARNESS_WEBHOOK_URL") {
         return Some(Secret::new(value.trim())).filter(|_| !value.trim().is_empty());
     }
@@ -90,7 +90,8 @@ fn secret_of(name: &str, value: &str) -> Option<Secret> {
     (is_secret && !value.is_empty()).then(|| Secret::join_token(value))
 }
 
-/// The secrets in the headers for a collector of traces. Any header may be a key, but a short value is more likely a word.
+/// Returns the secrets in the headers for a trace collector. Any header may hold a key, but a short value is more
+/// likely an ordinary word.
 fn secrets_of_headers(name: &str, value: &str) -> Vec<Secret> {
     if !matches!(name, "OTEL_EXPORTER_OTLP_HEADERS" | "OTEL_EXPORTER_OTLP_TRACES_HEADERS") {
         return Vec::new();
@@ -101,7 +102,8 @@ fn secrets_of_headers(name: &str, value: &str) -> Vec<Secret> {
     keys.map(|key| Secret::new(key).without_short_parts()).collect()
 }
 
-/// Standard error without secrets: each event of `tracing` comes in one write. Without colours, it is plain text.
+/// Standard error with secrets redacted. Each `tracing` event arrives in one write. Without colours, the output is also
+/// passed through [`plain`].
 pub(in crate::cli) struct CleanStderr {
     pub(in crate::cli) has_colours: bool,
 }
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_secret_in_the_environment_is_learnt() {
+    fn only_secret_variables_are_redacted() {
         let cleaned = |name: &str, value: &str, text: &str| {
             let redactor = Redactor::new();
             for secret in secret_of(name, value).into_iter().chain(secrets_of_headers(name, value)) {

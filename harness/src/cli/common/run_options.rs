@@ -27,19 +27,19 @@ pub(in crate::cli) struct Subject {
     image: Option<String>,
     #[command(flatten)]
     tuning: Tuning,
-    /// How guests are run; `auto` tries whether KVM is usable and says what it found [default: auto]
+    /// How guests are run; `auto` checks whether KVM is usable and reports the result [default: auto]
     #[arg(long, value_name = "auto|kvm|tcg", env = "HARNESS_ACCEL")]
     accel: Option<AccelChoice>,
-    /// Go on with a cluster that an earlier run has formed and frozen, or with machines that have booted; where there are none that
-    /// fit, freeze this run's own [default: false]
+    /// Resume a cluster, or booted machines, that an earlier run froze; if none match, freeze this run's own [default:
+    /// false]
     #[arg(long, value_name = "true|booted|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", env = "HARNESS_WARM")]
     warm: Option<WarmStart>,
 }
 
-/// How long a run waits for others.
+/// How long a run waits for other labs.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(in crate::cli) struct Patience {
-    /// How long to wait for other labs on this machine to end where there is no room beside them: 10m, 90s, 0s
+    /// How long to wait for other labs to end if this machine lacks the capacity for another: 10m, 90s, 0s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::duration, env = "HARNESS_WAIT_FOR_HOST")]
     pub(in crate::cli) wait_for_host: Duration,
 }
@@ -50,19 +50,19 @@ impl Subject {
         self.accel.unwrap_or_default()
     }
 
-    /// From which frozen state a run may go on.
+    /// Which frozen state a run may resume from.
     pub(in crate::cli) fn warm(&self) -> WarmStart {
         self.warm.unwrap_or_default()
     }
 
-    /// The recipe of the guests' image. An error has the place in the scenario, unless an option has named the image.
+    /// Loads the recipe of the guests' image. An error points into the scenario, unless an option named the image.
     ///
     /// # Errors
-    /// Where there is none of that name, or it is wrong.
+    /// Fails if there is no such recipe, or it is invalid.
     pub(in crate::cli) fn recipe(&self, loaded: &Loaded) -> Result<Recipe, CommandError> {
         let (recipes, image) = (recipes(), &loaded.scenario.image);
         recipes.load(image).map_err(|error| match error {
-            // A recipe may also extend one that there is not.
+            // The missing recipe may instead be one that this recipe extends.
             RecipeError::NotFound { ref name, searched: Some(ref folder), .. }
                 if self.image.is_none() && name == image =>
             {
@@ -82,7 +82,8 @@ impl Subject {
         self.k3s_args.options()
     }
 
-    /// Applies these options to the scenario. Returns where k3s comes from, and warnings of settings that this k3s may not use.
+    /// Applies these options to the scenario. Returns the k3s source, and warnings about settings that this k3s may not
+    /// use.
     pub(in crate::cli) fn lay_over(&self, loaded: &mut Loaded) -> Result<(K3sSource, Vec<String>), CommandError> {
         let scenario = &mut loaded.scenario;
         learn_scenario(scenario);
@@ -113,7 +114,7 @@ impl Subject {
         argv
     }
 
-    /// The options that are passed as variables: every user of the machine can read an argv, and a URL may have a password in it.
+    /// The options passed as environment variables, because any user can read an argv and a URL may contain a password.
     pub(in crate::cli) fn env(&self) -> Vec<(String, String)> {
         self.base_url().map(|url| (BASE_URL_ENV.to_owned(), url.to_owned())).into_iter().collect()
     }

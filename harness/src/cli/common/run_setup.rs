@@ -1,4 +1,4 @@
-//! What a run needs before anything of it is started: the folders of its lab, and its records.
+//! Creates what a run needs before it starts anything: its lab's folders and its records.
 
 use std::time::{Duration, Instant};
 
@@ -16,25 +16,25 @@ use crate::cli::common::signals::Signals;
 use crate::cli::{base, redactor};
 use crate::{formation, origin};
 
-/// How long preparing the state folder may take, which includes removing what killed runs have left.
+/// Timeout for preparing the state folder, including removing the leftovers of killed runs.
 const SETUP_MAX: Duration = Duration::from_secs(60);
 
-/// How long the disk of the image store is waited for. Phase preflight waits longer, and names a disk that does not answer.
+/// Timeout for the image store's disk. The preflight phase waits longer, and reports an unresponsive disk.
 const STORE_MAX: Duration = Duration::from_secs(10);
 
 /// What is run, as the records name it.
 pub(in crate::cli) struct RunSubject {
     /// The scenario's name, or the command's.
     pub(in crate::cli) name: String,
-    /// Which k3s, in words.
+    /// Label of the k3s under test.
     pub(in crate::cli) k3s: String,
     pub(in crate::cli) tested: Tested,
-    /// The options that say what is tested and how, wherever they come from: a report repeats the run by them.
+    /// The options that define what is tested and how, from any source. Reports use them to show how to repeat the run.
     pub(in crate::cli) options: Vec<String>,
     pub(in crate::cli) attempt: Option<Attempt>,
 }
 
-/// What a run has before anything of it is started.
+/// The folders and records of a run that has not started yet.
 pub(in crate::cli) struct RunSetup {
     /// When the run began.
     pub(in crate::cli) began: Instant,
@@ -44,9 +44,9 @@ pub(in crate::cli) struct RunSetup {
 }
 
 impl RunSetup {
-    /// Claims a lab's folders and begins the records.
+    /// Claims a lab's folders and creates the records.
     async fn prepare(
-        asked: RunSubject,
+        subject: RunSubject,
         supervisor: &Supervisor,
         folders: &Folders,
         sink: &EventSink,
@@ -55,7 +55,7 @@ impl RunSetup {
             CommandError::new(Blame::Environment, context, error)
         };
         let began = Instant::now();
-        // Half an image, or half a frozen cluster, may take the room that the records need.
+        // A partial image or frozen cluster may occupy disk space that the records need.
         let store = formation::image::store_folder(folders);
         let swept = tokio::time::timeout(STORE_MAX, blocking(move || Store::remove_leftovers(&store))).await;
         if let Ok(Err(error)) = swept {
@@ -79,18 +79,18 @@ impl RunSetup {
         let started = record::run_clock::now();
         let header = RunHeader {
             schema_version: 1,
-            run: format!("{}-{}-{}", started.strftime("%Y%m%dT%H%M%SZ"), asked.name, lab.id()),
+            run: format!("{}-{}-{}", started.strftime("%Y%m%dT%H%M%SZ"), subject.name, lab.id()),
             lab: lab.id().to_owned(),
-            scenario: asked.name,
-            k3s: asked.k3s,
+            scenario: subject.name,
+            k3s: subject.k3s,
             started,
             command: std::env::args().collect(),
-            options: asked.options,
+            options: subject.options,
             harness_version: env!("CARGO_PKG_VERSION").to_owned(),
             pid: std::process::id(),
-            tested: asked.tested,
+            tested: subject.tested,
             origin,
-            attempt: asked.attempt,
+            attempt: subject.attempt,
         };
         match RunDir::create(&folders.state, &header, redactor(), sink).await {
             Ok(record) => Ok(Self { began, lab, header, record }),
@@ -101,27 +101,27 @@ impl RunSetup {
         }
     }
 
-    /// Like [`RunSetup::prepare`], but gives up on a signal, and when the state folder does not answer in time.
+    /// Like [`RunSetup::prepare`], but aborts on a signal or if the state folder does not respond in time.
     pub(in crate::cli) async fn lay_unless_stopped(
-        asked: RunSubject,
+        subject: RunSubject,
         supervisor: &Supervisor,
         folders: &Folders,
         sink: &EventSink,
         signals: &mut Signals,
     ) -> Result<Self, CommandError> {
         let state = &folders.state;
-        let given_up = |blame, why: String| {
+        let aborted = |blame, why: String| {
             CommandError::plain(blame, format!("{why}, before anything was started")).hint(format!(
                 "what was being made in {state} is removed by the next run; --state-dir names another folder"
             ))
         };
         tokio::select! {
             biased;
-            laid = Self::prepare(asked, supervisor, folders, sink) => laid,
-            signal = signals.next() => Err(given_up(Blame::Interrupted, format!("interrupted by {signal}"))),
+            prepared = Self::prepare(subject, supervisor, folders, sink) => prepared,
+            signal = signals.next() => Err(aborted(Blame::Interrupted, format!("interrupted by {signal}"))),
             () = tokio::time::sleep(SETUP_MAX) => {
                 let limit = SETUP_MAX.as_secs();
-                Err(given_up(Blame::Environment, format!("the disk of {state} did not answer within {limit} s")))
+                Err(aborted(Blame::Environment, format!("the disk of {state} did not answer within {limit} s")))
             }
         }
     }

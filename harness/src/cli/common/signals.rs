@@ -1,7 +1,7 @@
-//! Signals: the first one ends a run in order, the second one at once.
+//! Signal handling: the first signal stops a run gracefully, the second one aborts it.
 //!
-//! One interruption may come as several signals: GNU `timeout` signals its child and then the child's whole group. So signals
-//! closer together than [`APART`] count as one.
+//! One interruption may arrive as several signals: GNU `timeout` signals its child and then the child's process group.
+//! Signals less than [`DEBOUNCE`] apart therefore count as one.
 
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use record::error::CommandError;
 use record::event::{EventKind, EventSink};
 use record::exit::Blame;
 
-/// Signals closer together than this count as one request to end.
-const APART: Duration = Duration::from_secs(1);
+/// Signals closer together than this count as one stop request.
+const DEBOUNCE: Duration = Duration::from_secs(1);
 
-/// The three signals that ask a program to end.
+/// The three signals that ask a program to terminate.
 pub(in crate::cli) struct Signals {
     int: Signal,
     term: Signal,
@@ -28,17 +28,17 @@ pub(in crate::cli) struct Signals {
     echoes: EchoFilter,
 }
 
-/// Tells a second request to end from a repetition of the first.
+/// Distinguishes a second stop request from a duplicate of the first.
 #[derive(Debug, Default)]
 struct EchoFilter {
-    /// When the last request was heard.
+    /// When the last request was received.
     last: Option<Instant>,
 }
 
 impl EchoFilter {
-    /// Whether a signal that is heard now is a new request.
+    /// Whether a signal received at `now` is a new request.
     fn is_new(&mut self, now: Instant) -> bool {
-        let new = self.last.is_none_or(|last| now.duration_since(last) >= APART);
+        let new = self.last.is_none_or(|last| now.duration_since(last) >= DEBOUNCE);
         if new {
             self.last = Some(now);
         }
@@ -47,10 +47,10 @@ impl EchoFilter {
 }
 
 impl Signals {
-    /// Listens from now on.
+    /// Starts listening for signals.
     ///
     /// # Errors
-    /// Where the system refuses to hand out signals.
+    /// Fails if the signal handlers cannot be installed.
     pub(in crate::cli) fn open() -> Result<Self, CommandError> {
         let open =
             |kind| signal(kind).map_err(|error| CommandError::new(Blame::Environment, "listening for signals", &error));
@@ -62,7 +62,7 @@ impl Signals {
         })
     }
 
-    /// The next signal that is at least [`APART`] from the last one. Cancel-safe.
+    /// Waits for the next signal that arrives at least [`DEBOUNCE`] after the last one. Cancel-safe.
     pub(in crate::cli) async fn next(&mut self) -> Sig {
         loop {
             let signal = tokio::select! {
@@ -78,49 +78,49 @@ impl Signals {
     }
 }
 
-/// Notices signals that come while no run acts on them: before it listens, and when its result is known.
+/// Catches signals that arrive while no run handles them: before the run listens, and after its result is known.
 pub(in crate::cli) struct StopRequests {
     runtime: Runtime,
     signals: Signals,
 }
 
 impl StopRequests {
-    /// Listens from now on.
+    /// Starts listening for signals.
     ///
     /// # Errors
-    /// Where the system refuses to hand out signals.
+    /// Fails if the signal handlers cannot be installed.
     pub(in crate::cli) fn open() -> Result<Self, CommandError> {
-        // It needs no thread, since it works only while it is asked.
+        // The runtime needs no worker thread, since it only runs when polled.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| CommandError::new(Blame::Environment, "starting the runtime", &error))?;
         let signals = runtime.block_on(async { Signals::open() })?;
         Ok(Self { runtime, signals })
     }
 
-    /// Whether there was a signal since this was opened, or was last asked.
+    /// Whether a signal has arrived since this was opened or last polled.
     pub(in crate::cli) fn any(&mut self) -> bool {
         let Self { runtime, signals } = self;
         runtime.block_on(async {
-            // Meanwhile, the runtime looks for what has come.
+            // Yield so that the runtime picks up pending signals.
             tokio::task::yield_now().await;
             signals.next().now_or_never().is_some()
         })
     }
 }
 
-/// Limit on what a run does after a second signal. GitHub kills a cancelled job 2.5 s after its second signal.
-const LAST_WORDS: Duration = Duration::from_millis(1500);
+/// Time allowed for reporting after a second signal. GitHub kills a cancelled job 2.5 s after its second signal.
+const ABORT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Reacts to the signals of a run.
 ///
-/// The first one rings the alarm. The second one kills every process of the run, runs `last_words` with the names of both signals,
-/// and exits with 130. That takes no longer than [`LAST_WORDS`], even if a disk hangs.
+/// The first signal rings the alarm. The second kills every process of the run, calls `on_abort` with the names of both
+/// signals, and exits with 130. That takes at most [`ABORT_TIMEOUT`], even if a disk hangs.
 pub(in crate::cli) fn listen<F>(
     mut signals: Signals,
     bell: AlarmBell,
     sink: EventSink,
     supervisor: Supervisor,
-    last_words: impl FnOnce(String, String) -> F + Send + 'static,
+    on_abort: impl FnOnce(String, String) -> F + Send + 'static,
 ) -> tokio::task::JoinHandle<()>
 where
     F: Future<Output = ()> + Send,
@@ -131,7 +131,7 @@ where
         bell.ring(Alarm::Interrupted { signal: first.clone() });
         let second = signals.next().await.to_string();
         supervisor.kill_all_now();
-        let _ = tokio::time::timeout(LAST_WORDS, last_words(first, second)).await;
+        let _ = tokio::time::timeout(ABORT_TIMEOUT, on_abort(first, second)).await;
         std::process::exit(i32::from(Blame::Interrupted.exit_code()));
     })
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_of_one_moment_are_one_wish() {
+    fn signals_close_together_count_as_one() {
         let (mut echoes, began) = (EchoFilter::default(), Instant::now());
         let heard_ms = [0, 1, 400, 999, 1_000, 1_001, 1_999, 7_500, 10_000];
         let new: Vec<_> = heard_ms.into_iter().filter(|ms| echoes.is_new(began + Duration::from_millis(*ms))).collect();

@@ -1,8 +1,8 @@
-//! Tables for people: columns as wide as what is in them, and no wider together than the terminal.
+//! Text tables whose columns fit their contents and, together, the terminal's width.
 
 use crate::reporter::terminal_columns;
 
-/// A column is not made narrower than this.
+/// Columns are not shrunk below this width.
 const COLUMN_MIN: usize = 8;
 
 /// Rows under a heading.
@@ -12,22 +12,22 @@ pub(in crate::cli) struct Table<const COLUMNS: usize> {
 }
 
 impl<const COLUMNS: usize> Table<COLUMNS> {
-    /// A table without rows.
+    /// Creates an empty table.
     pub(in crate::cli) fn new(heading: [&'static str; COLUMNS]) -> Self {
         Self { heading, rows: Vec::new() }
     }
 
-    /// Adds a row; a cell is one line.
+    /// Adds a row. Each cell must be a single line.
     pub(in crate::cli) fn row(&mut self, cells: [String; COLUMNS]) {
         self.rows.push(cells);
     }
 
-    /// The table, fitted to the width of the terminal. For a file or a program, it is not shortened.
+    /// Renders the table to fit the terminal. Output to a file or a pipe is not truncated.
     pub(in crate::cli) fn render(&self) -> String {
         self.fitted(terminal_columns().unwrap_or(usize::MAX))
     }
 
-    /// Shortens the widest columns until the table is at most so wide.
+    /// Renders the table, shrinking the widest columns until it fits in `width_max`.
     fn fitted(&self, width_max: usize) -> String {
         let heading = self.heading.map(str::to_owned);
         let all = || std::iter::once(&heading).chain(&self.rows);
@@ -59,12 +59,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_widest_column_gives_way() {
+    fn the_widest_column_is_truncated_first() {
         let mut table = Table::new(["ID", "CAUSE", "FIX"]);
         table.row(["abc".to_owned(), "the disk of the runner was slow".to_owned(), String::new()]);
         table.row(["defghi".to_owned(), "another".to_owned(), "none".to_owned()]);
-        let whole = "ID      CAUSE                            FIX\nabc     the disk of the runner was slow\ndefghi  another                          none\n";
-        assert_eq!(table.fitted(usize::MAX), whole);
+        let untruncated = "ID      CAUSE                            FIX\nabc     the disk of the runner was slow\ndefghi  another                          none\n";
+        assert_eq!(table.fitted(usize::MAX), untruncated);
         assert_eq!(
             table.fitted(30),
             "ID      CAUSE             FIX\nabc     the disk of the…\ndefghi  another           none\n"

@@ -1,4 +1,5 @@
-//! Sends the trace of a run that has ended to the collector that OpenTelemetry's variables name. This does not affect the run's result.
+//! Sends the trace of a finished run to the collector named by the OpenTelemetry variables. This does not affect the
+//! run's result.
 
 use std::time::Duration;
 
@@ -13,9 +14,9 @@ use crate::cli::common::signals::Signals;
 use crate::cli::redactor;
 
 /// How long sending may hold up the end of a run.
-const SENT_MAX: Duration = Duration::from_secs(5);
+const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The trace that this run belongs to, by the environment. Variables with wrong values are ignored, with a warning.
+/// Reads the run's trace context from the environment. Invalid variables are ignored with a warning.
 pub(in crate::cli) fn context() -> TraceContext {
     let (context, ignored) = TraceContext::find(variable);
     for error in ignored {
@@ -28,7 +29,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Sends the trace of a run, where that is asked for; where it fails, there is a warning.
+/// Sends the trace of a run if a collector is configured. Logs a warning on failure.
 pub(in crate::cli) async fn send(run_dir: &Utf8Path) {
     let stopped = async {
         match Signals::open() {
@@ -37,8 +38,8 @@ pub(in crate::cli) async fn send(run_dir: &Utf8Path) {
         }
     };
     let ended = tokio::select! {
-        ended = tokio::time::timeout(SENT_MAX, tell(run_dir)) => {
-            ended.unwrap_or_else(|_| Err(format!("it was not taken within {} s", SENT_MAX.as_secs())))
+        ended = tokio::time::timeout(SEND_TIMEOUT, export_trace(run_dir)) => {
+            ended.unwrap_or_else(|_| Err(format!("it was not taken within {} s", SEND_TIMEOUT.as_secs())))
         }
         signal = stopped => Err(format!("interrupted by {signal}")),
     };
@@ -47,7 +48,7 @@ pub(in crate::cli) async fn send(run_dir: &Utf8Path) {
     }
 }
 
-async fn tell(run_dir: &Utf8Path) -> Result<(), String> {
+async fn export_trace(run_dir: &Utf8Path) -> Result<(), String> {
     let Some(collector) = Collector::find(variable).map_err(|error| chain_of(&error).join(": "))? else {
         return Ok(());
     };
@@ -65,7 +66,7 @@ async fn tell(run_dir: &Utf8Path) -> Result<(), String> {
         policy: Policy::Exponential {
             initial: Duration::from_millis(200),
             max_interval: Duration::from_secs(1),
-            max_elapsed: SENT_MAX,
+            max_elapsed: SEND_TIMEOUT,
             max_attempts: 3,
         },
     };

@@ -1,4 +1,4 @@
-//! What the commands about many runs have in common: the choice of runs, and reading `harness.yaml`.
+//! Shared code of the commands that analyse many runs: selecting the runs, and reading `harness.yaml`.
 
 use std::sync::{Once, OnceLock};
 
@@ -11,7 +11,7 @@ use crate::cli::common::open_history::with_history;
 use crate::cli::common::unknown_names;
 use crate::cli::{Global, base, usage};
 
-/// Which runs are looked at.
+/// Selects the runs to analyse.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct TestFilter {
     /// Only this scenario, or this command by its name
@@ -23,12 +23,12 @@ pub(in crate::cli) struct TestFilter {
 }
 
 impl TestFilter {
-    /// The runs of this filter since a time.
+    /// The runs that match this filter since the given time.
     pub(in crate::cli) fn series(self, since: Timestamp) -> Series {
         Series { name: self.scenario, branch: self.branch, since: Some(since) }
     }
 
-    /// The runs since a time that passed or failed, oldest first.
+    /// The passed and failed runs since the given time, oldest first.
     pub(in crate::cli) fn points(self, global: &Global, since: Timestamp) -> Result<Vec<Point>, CommandError> {
         let series = self.series(since);
         let points = with_history(global, |store| store.points(&series))?;
@@ -39,7 +39,7 @@ impl TestFilter {
     }
 }
 
-/// The project's `harness.yaml`. It is read once, so that all parts of a command go by the same text.
+/// The project's `harness.yaml`. It is read once, so that all parts of a command see the same contents.
 pub(in crate::cli) fn project() -> Result<&'static Project, CommandError> {
     static PROJECT: OnceLock<Project> = OnceLock::new();
     if let Some(already_read) = PROJECT.get() {

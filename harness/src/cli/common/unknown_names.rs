@@ -1,4 +1,4 @@
-//! Warns of names that do not exist.
+//! Warns about names that do not exist.
 
 use history::{Filter, Series};
 use record::error::CommandError;
@@ -10,7 +10,7 @@ use crate::cli::common::open_history::with_history;
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::{Global, base};
 
-/// The names that runs were asked for by.
+/// The names used to filter runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::cli) struct Names<'a> {
     test: Option<&'a str>,
@@ -36,15 +36,15 @@ impl<'a> From<&'a Series> for Names<'a> {
     }
 }
 
-/// Warns of names that no recorded run has, with what may be meant. To be called where no run was found, so that a typo is
-/// noticed. It is no error: a test, a branch or a campaign may be too new to have a run.
+/// Warns about names that no recorded run has, and suggests close matches. Call this if no run was found, so that typos
+/// are noticed. It is not an error: a test, branch or campaign may be too new to have runs.
 pub(in crate::cli) fn warn<'a>(global: &Global, names: impl Into<Names<'a>>) {
-    if let Err(error) = look_up(global, names.into()) {
+    if let Err(error) = check_names(global, names.into()) {
         tracing::warn!("the names of recorded runs are not known: {}", error.chain.join(": "));
     }
 }
 
-fn look_up(global: &Global, names: Names<'_>) -> Result<(), CommandError> {
+fn check_names(global: &Global, names: Names<'_>) -> Result<(), CommandError> {
     if names == Names::default() {
         return Ok(());
     }
@@ -56,7 +56,7 @@ fn look_up(global: &Global, names: Names<'_>) -> Result<(), CommandError> {
     if mode.is_some() {
         existing.modes.extend(modes()?);
     }
-    // The case of a failure mode does not matter.
+    // Failure mode ids are case-insensitive.
     let as_known = |mode| existing.modes.iter().find(|id| id.eq_ignore_ascii_case(mode)).map_or(mode, String::as_str);
     for (what, name, candidates) in [
         ("test", test, &existing.tests),
@@ -77,14 +77,14 @@ fn scenarios() -> impl Iterator<Item = String> {
     list_scenarios(&base()).into_iter().map(|listed| listed.name)
 }
 
-/// The ids that a verdict can have.
+/// The mode ids that a verdict can have.
 fn modes() -> Result<Vec<String>, CommandError> {
     let catalogue = load_catalogue(None)?;
     Ok(catalogue.modes().iter().filter(|mode| mode.kind != Kind::Shared).map(|mode| mode.id.clone()).collect())
 }
 
-/// Warns of entries of the quarantine that excuse nothing, as there is no such scenario or failure mode. It is no error: a
-/// scenario may lie in any folder, and a wrong entry is no reason to test nothing.
+/// Warns about quarantine entries that name an unknown scenario or failure mode. It is not an error: a scenario may be
+/// stored in any folder, and a wrong entry should not prevent testing.
 pub(in crate::cli) fn check_quarantine(project: &config::Project) {
     let entries = &project.config().quarantine;
     if entries.iter().any(|entry| entry.scenario.is_some()) {

@@ -1,4 +1,4 @@
-//! Tests which side of a copy is the guest's, and copies files and folders there and back over a real sshd on loopback.
+//! Tests parsing the sides of a copy, and round trips of files and folders over a real sshd on loopback.
 
 use super::*;
 use guest::testing::Sshd;
@@ -15,7 +15,7 @@ fn a_guests_side_has_a_node_before_the_colon() {
 }
 
 #[tokio::test]
-async fn files_and_folders_come_back_as_they_went() {
+async fn files_and_folders_survive_a_round_trip() {
     let sshd = Sshd::start();
     let guest = Guest::connect_once(sshd.target(), Duration::from_secs(20)).await.unwrap();
     let base = tempfile::tempdir().unwrap();
@@ -31,15 +31,15 @@ async fn files_and_folders_come_back_as_they_went() {
 
     let remote = |name: &str| there.join(name).to_str().unwrap().to_owned();
     // Into a folder that exists, under its own name.
-    Copy::In { local: file.clone(), path: there.to_str().unwrap().to_owned() }.carry_out(&guest).await.unwrap();
+    Copy::In { local: file.clone(), path: there.to_str().unwrap().to_owned() }.execute(&guest).await.unwrap();
     assert_eq!(std::fs::read(there.join("it's a file")).unwrap(), bytes);
     let back = here.join("back");
-    Copy::Out { path: remote("it's a file"), local: back.clone() }.carry_out(&guest).await.unwrap();
+    Copy::Out { path: remote("it's a file"), local: back.clone() }.execute(&guest).await.unwrap();
     assert_eq!(std::fs::read(&back).unwrap(), bytes);
     assert_eq!(std::fs::metadata(&back).unwrap().permissions().mode() & 0o777, 0o640);
 
-    Copy::In { local: here.join("tree"), path: remote("new") }.carry_out(&guest).await.unwrap();
-    Copy::Out { path: remote("new"), local: here.join("again") }.carry_out(&guest).await.unwrap();
+    Copy::In { local: here.join("tree"), path: remote("new") }.execute(&guest).await.unwrap();
+    Copy::Out { path: remote("new"), local: here.join("again") }.execute(&guest).await.unwrap();
     assert_eq!(std::fs::read_to_string(here.join("again/deep/x")).unwrap(), "x");
     assert_eq!(std::fs::read_link(here.join("again/link")).unwrap(), Path::new("deep/x"));
 
@@ -47,17 +47,17 @@ async fn files_and_folders_come_back_as_they_went() {
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     let from = pipe.clone();
     let reader = std::thread::spawn(move || std::fs::read(from).unwrap());
-    Copy::Out { path: remote("it's a file"), local: pipe.clone() }.carry_out(&guest).await.unwrap();
+    Copy::Out { path: remote("it's a file"), local: pipe.clone() }.execute(&guest).await.unwrap();
     assert!(!pipe.is_file(), "the pipe was replaced");
     assert!(reader.join().unwrap() == bytes);
 
-    // A copy that fails says why, and leaves nothing half done.
-    let error = Copy::Out { path: remote("none"), local: here.join("n") }.carry_out(&guest).await.unwrap_err();
+    // A failed copy reports why, and leaves no partial file.
+    let error = Copy::Out { path: remote("none"), local: here.join("n") }.execute(&guest).await.unwrap_err();
     assert!(error.render().contains("No such file"), "{}", error.render());
     let missing = remote("no/such/folder");
-    let error = Copy::In { local: file, path: missing }.carry_out(&guest).await.unwrap_err();
+    let error = Copy::In { local: file, path: missing }.execute(&guest).await.unwrap_err();
     assert!(error.render().contains("no/such/folder"), "{}", error.render());
-    let error = Copy::In { local: here.join("tree"), path: "/proc/x".to_owned() }.carry_out(&guest).await.unwrap_err();
+    let error = Copy::In { local: here.join("tree"), path: "/proc/x".to_owned() }.execute(&guest).await.unwrap_err();
     assert!(error.render().contains("/proc/x"), "{}", error.render());
     assert!(!here.join("n").exists());
 }

@@ -1,4 +1,4 @@
-//! The progress output of a campaign: a line for each attempt that ends.
+//! The progress output of a campaign: one line per finished attempt.
 
 use campaign::{AttemptResult, End, Try};
 use text::{human_ms, millis};
@@ -6,10 +6,10 @@ use text::{human_ms, millis};
 use crate::attempts::{TryEnded, time_left};
 use crate::cli::{plain, print};
 
-/// A line for each attempt that ends, while a campaign goes on.
+/// Prints a line for each attempt as it finishes.
 pub(super) struct AttemptLines {
-    /// Whether the lines go to standard error, since standard output is for the report alone.
-    aside: bool,
+    /// Whether the lines go to standard error, because standard output is reserved for the report.
+    to_stderr: bool,
     parallel: usize,
     expected: Expected,
 }
@@ -18,12 +18,12 @@ pub(super) struct AttemptLines {
 pub(super) enum Expected {
     /// Exactly this many.
     All(usize),
-    /// As many as it takes, which is this many if none fails.
+    /// As many as needed, which is this many if none fails.
     WithoutFailure(u64),
 }
 
 impl AttemptLines {
-    pub(super) fn new((aside, parallel): (bool, u32), title: &str, expected: Expected) -> Self {
+    pub(super) fn new((to_stderr, parallel): (bool, u32), title: &str, expected: Expected) -> Self {
         let until = match expected {
             Expected::All(1) => "1 attempt".to_owned(),
             Expected::All(count) => format!("{count} attempts"),
@@ -31,14 +31,14 @@ impl AttemptLines {
                 format!("until it is settled: {passes} attempts without a failure, or two early ones")
             }
         };
-        let this = Self { aside, parallel: parallel as usize, expected };
+        let this = Self { to_stderr, parallel: parallel as usize, expected };
         this.line(&format!("{title}: {until}"));
         this
     }
 
     fn line(&self, text: &str) {
-        if self.aside {
-            // Standard error may be closed; the report is what counts.
+        if self.to_stderr {
+            // Standard error may be closed; only the report matters.
             let text = plain(&format!("{text}\n"));
             let _ = std::io::Write::write_all(&mut std::io::stderr(), text.as_bytes());
         } else {
@@ -46,7 +46,7 @@ impl AttemptLines {
         }
     }
 
-    pub(super) fn tell(&self, try_ended: &TryEnded<'_>) {
+    pub(super) fn print_try(&self, try_ended: &TryEnded<'_>) {
         let TryEnded { unit, ended: one, results, again } = try_ended;
         let with_this_k3s = results.iter().flat_map(|result| &result.tries).filter(|other| other.k3s == one.k3s);
         if let (Some(k3s), 1) = (&one.k3s, with_this_k3s.count()) {
@@ -59,7 +59,7 @@ impl AttemptLines {
             Expected::WithoutFailure(passes) if failures == 0 => {
                 usize::try_from(passes).unwrap_or(usize::MAX).saturating_sub(runs)
             }
-            // After a failure, the number is not known.
+            // After a failure, the number of remaining attempts is unknown.
             Expected::WithoutFailure(_) => 0,
         };
         let left = time_left(results, left, self.parallel).filter(|left| !left.is_zero());

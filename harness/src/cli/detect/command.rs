@@ -1,4 +1,4 @@
-//! Makes a test of any command: splits it into words without a shell, and gives it a name.
+//! Turns any command into a test: splits it into words without a shell, and names it.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -11,26 +11,26 @@ use sha2::{Digest as _, Sha256};
 
 use crate::cli::{plain, redactor, usage};
 
-/// Longest name that is made of a command. It is part of the ids of its runs.
+/// Maximum length of a name derived from a command. The name is part of its run ids.
 const NAME_BYTES_MAX: usize = 60;
-/// What is kept of a longer name: its beginning, its end, and enough of a digest to tell it from others.
+/// A longer name is shortened to its start, its end, and enough of a digest to keep it unique.
 const HEAD_BYTES: usize = 20;
 const TAIL_BYTES: usize = 32;
 const DIGEST_BYTES: usize = 6;
 
-/// The command's name, and the command itself. With `here`, its program has to exist on this machine. A variable or a pattern is only
-/// warned of: some programs expand them themselves.
+/// Parses a command line into the test's name and the command. If `here` is set, the program must exist on this
+/// machine. Variables and globs only cause a warning, since some programs expand them themselves.
 pub(in crate::cli) fn command(
     line: &str,
     name: Option<&str>,
     time_limit: Duration,
     here: bool,
 ) -> Result<(String, What), CommandError> {
-    let (for_shell, expandable) = of_a_shell(line);
+    let (for_shell, expandable) = find_shell_syntax(line);
     if let Some(found) = for_shell {
         let why = format!("--command: no shell runs it, and {found:?} is for a shell to act on");
         return Err(CommandError::plain(Blame::Configuration, why)
-            .hint(format!("with a shell: --command {}; as it stands: put {found:?} in quotes", in_a_shell(line))));
+            .hint(format!("with a shell: --command {}; as it stands: put {found:?} in quotes", wrap_in_shell(line))));
     }
     let words = shell_words::split(line).map_err(|error| usage("splitting --command into words", &error))?;
     let Some(program) = words.first() else {
@@ -44,8 +44,8 @@ pub(in crate::cli) fn command(
     }
     if let Some(found) = expandable {
         let warning = format!("warning: --command: no shell runs it, so that the program gets {found:?} as it stands");
-        let warning = plain(&format!("{warning}; with a shell: --command {}", in_a_shell(line)));
-        // Standard error may be closed: the command is run all the same.
+        let warning = plain(&format!("{warning}; with a shell: --command {}", wrap_in_shell(line)));
+        // Standard error may be closed; the command runs anyway.
         let _ = writeln!(std::io::stderr(), "{warning}");
     }
     let time_limit_ms = text::millis(time_limit);
@@ -53,9 +53,10 @@ pub(in crate::cli) fn command(
     Ok((name, What::Command { words, time_limit_ms }))
 }
 
-/// The name of a command to which the user has given none. It has all of the command's words, since each can make another test of it.
+/// Derives a name for an unnamed command. It uses all the words, since changing any of them can make it a different
+/// test.
 pub(super) fn name_of(words: &[String]) -> String {
-    // The name is also that of folders, and these are not redacted.
+    // The name is also used for folders, whose names are not redacted.
     let line = redactor().clean(&words.join(" ")).into_owned();
     let line = match line.split_once(' ') {
         // The program's folder is left out, since it differs from machine to machine.
@@ -80,9 +81,10 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// What a shell would act on outside of quotes: the first thing that only a shell understands, such as an operator or somebody's home, and
-/// a variable, or a pattern that files here fit. A program may expand these two itself, as `mocha test/*.js` does.
-fn of_a_shell(line: &str) -> (Option<&str>, Option<&str>) {
+/// Finds unquoted shell syntax. Returns the first construct that only a shell understands, such as an operator or `~/`,
+/// and a variable or a glob that matches files here. A program may expand the latter two itself, as `mocha test/*.js`
+/// does.
+fn find_shell_syntax(line: &str) -> (Option<&str>, Option<&str>) {
     const OPERATORS: [char; 5] = ['|', '&', ';', '<', '>'];
     let (mut quote, mut expandable) = (None, None);
     let mut chars = line.char_indices();
@@ -94,7 +96,7 @@ fn of_a_shell(line: &str) -> (Option<&str>, Option<&str>) {
             (Some(_), _) => {}
             (None, '\'' | '"') => quote = Some(c),
             (None, '`') => return (Some("`"), expandable),
-            (None, _) if OPERATORS.contains(&c) && is_between_words(line, at) => {
+            (None, _) if OPERATORS.contains(&c) && is_shell_operator(line, at) => {
                 let rest = &line[at..];
                 let end = rest.find(|c| !OPERATORS.contains(&c)).unwrap_or(rest.len());
                 return (Some(&rest[..end]), expandable);
@@ -116,7 +118,7 @@ fn of_a_shell(line: &str) -> (Option<&str>, Option<&str>) {
                 let start = line[..at].rfind(char::is_whitespace).map_or(0, |before| before + 1);
                 let end = line[at..].find(char::is_whitespace).map_or(line.len(), |after| at + after);
                 let word = &line[start..end];
-                if fits_files(word) {
+                if matches_files(word) {
                     expandable = Some(word);
                 }
             }
@@ -126,9 +128,10 @@ fn of_a_shell(line: &str) -> (Option<&str>, Option<&str>) {
     (None, expandable)
 }
 
-/// Whether an operator is one for a shell: `&&` and `||` anywhere, others at the beginning of a word (`>log`, `2>&1`), and the `;` also
-/// at its end. Within a word, as in `http://localhost/x?a=1&b=2`, it is as good as a letter.
-fn is_between_words(line: &str, at: usize) -> bool {
+/// Whether the character at `at` is meant as a shell operator: `&&` and `||` anywhere, others at the start of a word
+/// (`>log`, `2>&1`), and `;` also at the end of one. Inside a word, as in `http://localhost/x?a=1&b=2`, it is an
+/// ordinary character.
+fn is_shell_operator(line: &str, at: usize) -> bool {
     let word = if line[at..].starts_with(['<', '>']) {
         line[..at].trim_end_matches(|c: char| c.is_ascii_digit()).len()
     } else {
@@ -143,8 +146,8 @@ fn is_first_of_word(line: &str, at: usize) -> bool {
     line[..at].chars().next_back().is_none_or(char::is_whitespace)
 }
 
-/// Whether a shell would put names of files in the place of this word. Where none fits, it leaves the word as it is, as is done here.
-fn fits_files(word: &str) -> bool {
+/// Whether a shell would expand this word to file names. If no file matches, a shell also leaves the word unchanged.
+fn matches_files(word: &str) -> bool {
     let (folder, pattern) = word
         .rsplit_once('/')
         .map_or((".", word), |(folder, name)| (if folder.is_empty() { "/" } else { folder }, name));
@@ -159,8 +162,9 @@ fn fits_files(word: &str) -> bool {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).any(|name| fits(&name))
 }
 
-/// The same command run by a shell, as it can be typed behind `--command`. With `pipefail`, a pipe fails where its first program does.
-fn in_a_shell(line: &str) -> String {
+/// Wraps the command in a shell invocation, quoted for use after `--command`. With `pipefail`, a pipeline fails if its
+/// first program does.
+fn wrap_in_shell(line: &str) -> String {
     let shell: &[&str] = if line.contains('|') { &["bash", "-o", "pipefail", "-c", line] } else { &["sh", "-c", line] };
     let command = shell_words::join(shell);
     if command.contains(['"', '$', '`', '\\', '!']) {
@@ -179,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_differ_in_a_word_have_names_of_their_own() {
+    fn commands_that_differ_in_a_word_get_distinct_names() {
         for (line, name) in [
             ("go", "go"),
             ("/usr/bin/pytest-3 tests/test_a.py", "pytest-3-tests-test-a-py"),
@@ -201,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_shell_understands_is_refused_with_the_line_for_a_shell() {
+    fn shell_syntax_is_rejected_with_a_working_hint() {
         let refused = |line: &str| command(line, None, Duration::ZERO, false).unwrap_err();
         for (line, found) in [
             ("true && false", "&&"),
@@ -217,7 +221,7 @@ mod tests {
             let error = refused(line);
             assert_eq!(error.blame, Blame::Configuration);
             assert!(error.chain[0].contains(&format!("{found:?} is for a shell")), "{line}: {error:?}");
-            // The command in the hint can be typed as it is, and runs the same line.
+            // The command in the hint can be typed verbatim, and runs the same line.
             let hint = error.hint.unwrap();
             let typed = hint.strip_prefix("with a shell: --command ").unwrap();
             let typed = &typed[..typed.find("; as it stands").unwrap()];
@@ -237,19 +241,19 @@ mod tests {
             r#"sh -c "a && b""#,
         ] {
             assert!(command(fine, None, Duration::ZERO, false).is_ok(), "{fine}");
-            assert_eq!(of_a_shell(fine), (None, None), "{fine}");
+            assert_eq!(find_shell_syntax(fine), (None, None), "{fine}");
         }
     }
 
     #[test]
-    fn what_a_program_may_expand_itself_is_passed_on() {
+    fn variables_and_globs_are_passed_through() {
         for (line, found) in [
             ("pytest --seed $HARNESS_SEED", "$HARNESS_SEED"),
             ("a $(b)", "$("),
             ("a ${b}", "${"),
             ("cat src/*.rs", "src/*.rs"),
         ] {
-            assert_eq!(of_a_shell(line), (None, Some(found)), "{line}");
+            assert_eq!(find_shell_syntax(line), (None, Some(found)), "{line}");
             let (_, what) = command(line, None, Duration::ZERO, false).unwrap();
             let words = line.split(' ').map(str::to_owned).collect();
             assert_eq!(what, What::Command { words, time_limit_ms: 0 });

@@ -1,4 +1,4 @@
-//! A shard's part of a campaign: the attempts that `harness shards` gave to this machine.
+//! Runs one shard of a campaign: the attempts that `harness shards` assigned to this machine.
 
 use std::fmt::Write as _;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use record::error::CommandError;
 use record::exit::Blame;
 use text::count_of;
 
-use super::{AttemptOptions, CampaignSetup, changed, env_of, one_run, refused};
+use super::{AttemptOptions, CampaignSetup, attempt_args, attempt_env, changed, refused};
 use crate::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
 use crate::cli::common::signals::Signals;
 use crate::cli::detect::attempt_lines::{AttemptLines, Expected};
@@ -25,7 +25,7 @@ use crate::origin;
 /// The variable that numbers the pods of a Kubernetes Indexed Job, from 0.
 const INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
 
-/// Most files that are named which the records lack.
+/// Maximum number of omitted files that are listed.
 const LEFT_OUT_SHOWN: usize = 20;
 
 /// How a shard is named.
@@ -66,25 +66,26 @@ impl ShardName {
 /// A part of a campaign that `harness shards` has divided.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(in crate::cli) struct Part {
-    /// Make a shard's attempts of a campaign that `harness shards` has divided
+    /// Run one shard of a campaign that `harness shards` has divided
     #[arg(long, value_name = "FILE", requires = "shard", conflicts_with = "scenario")]
     campaign: Option<Utf8PathBuf>,
     /// Which shard: 3/10; or `index`, as a Kubernetes Indexed Job numbers its pods
     #[arg(long, value_name = "N/M", requires = "campaign")]
     shard: Option<ShardName>,
-    /// Where the shard's records are left for `harness merge`: a file, or a folder for CAMPAIGN-N-of-M.zip [default: the working folder]
+    /// Where to write the shard's records for `harness merge`: a file, or a folder for CAMPAIGN-N-of-M.zip [default:
+    /// the working folder]
     #[arg(long, value_name = "PATH", requires = "campaign")]
     pack: Option<Utf8PathBuf>,
 }
 
 impl Part {
-    /// Whether this machine is to make a shard's part of a campaign, and no test of its own.
+    /// Whether this machine runs a shard of a campaign rather than its own test.
     pub(in crate::cli) fn is_wanted(&self) -> bool {
         self.campaign.is_some()
     }
 }
 
-/// Makes the attempts of a shard, and packs their records into a file.
+/// Runs the attempts of a shard, and packs their records into a file.
 pub(in crate::cli) fn run(global: &Global, part: &Part, how: &AttemptOptions<'_>) -> Result<u8, CommandError> {
     let (Some(path), Some(shard)) = (&part.campaign, part.shard) else {
         return Err(CommandError::plain(Blame::Configuration, "a part of a campaign needs --campaign and --shard"));
@@ -92,10 +93,10 @@ pub(in crate::cli) fn run(global: &Global, part: &Part, how: &AttemptOptions<'_>
     let manifest = read_manifest(path)?;
     let shard = shard.of(&manifest, std::env::var(INDEX_ENV).ok().as_deref())?;
     let folders = global.folders()?;
-    block_on(made(part, how, &folders, (&manifest, shard)))
+    block_on(run_shard(part, how, &folders, (&manifest, shard)))
 }
 
-async fn made(
+async fn run_shard(
     part: &Part,
     how: &AttemptOptions<'_>,
     folders: &Folders,
@@ -108,10 +109,10 @@ async fn made(
         Some(file) => file.clone(),
         None => name.into(),
     };
-    // Found out before the attempts are made, which can take hours.
-    make_folder_of(&path)?;
+    // Check this before running the attempts, which can take hours.
+    ensure_pack_folder(&path)?;
     let setup = CampaignSetup::prepare(None, folders, &format!("shard-{}", shard.number)).await?;
-    // Not before: until then, nobody would act on a signal.
+    // Catch signals only now: nothing would have handled them earlier.
     let stop_signal = StopSignal::listen(Signals::open()?, setup.supervisor.clone());
     let sources = origin::sources(&setup.supervisor, &base(), part.campaign.as_deref()).await;
     let launcher = Launcher {
@@ -119,9 +120,9 @@ async fn made(
         args: manifest
             .tests
             .iter()
-            .map(|test| (test.name.clone(), one_run(how.subject, None, &test.name, &test.what)))
+            .map(|test| (test.name.clone(), attempt_args(how.subject, None, &test.name, &test.what)))
             .collect(),
-        env: env_of(how.subject, folders, Some(&sources)),
+        env: attempt_env(how.subject, folders, Some(&sources)),
         campaign: manifest.campaign.clone(),
         shard: Some(shard.to_string()),
         folder: setup.scratch.disks().to_owned(),
@@ -132,21 +133,27 @@ async fn made(
     let policy = Limits { parallel: how.parallel as usize, reruns };
     let title = format!("shard {shard} of {}", manifest.campaign);
     let lines = AttemptLines::new((how.json, how.parallel), &title, Expected::All(units.len()));
-    // Never ended early: only `harness merge` knows the results of all shards.
-    let driven =
-        drive(&launcher, units, policy, |_| false, |try_ended| lines.tell(&try_ended), stop_signal.clone().received())
-            .await;
-    // Written before the folders are removed: a signal that ends the removal then takes no record away.
+    // Never stop early: only `harness merge` knows the results of all shards.
+    let driven = drive(
+        &launcher,
+        units,
+        policy,
+        |_| false,
+        |try_ended| lines.print_try(&try_ended),
+        stop_signal.clone().received(),
+    )
+    .await;
+    // Write the pack before removing the folders, so that a signal during the removal cannot lose records.
     let written = write_pack(&path, folders, manifest, shard, &driven.results);
     drop(stop_signal);
     if let Err(left) = formation::remove(setup.scratch).await {
         tracing::warn!("left behind: {left}");
     }
     print(&records_text(&path, &written?));
-    ended(&driven)
+    shard_exit_code(&driven)
 }
 
-/// Where the records are, and what they lack.
+/// Describes where the records are, and which files were left out.
 fn records_text(path: &Utf8Path, list: &PackList) -> String {
     let mut text = format!("the shard's records: {path}\n");
     let files = list.units.iter().flat_map(|unit| unit.left_out.iter().map(|file| (&unit.run, file)));
@@ -160,8 +167,8 @@ fn records_text(path: &Utf8Path, list: &PackList) -> String {
     text
 }
 
-/// Makes the folder in which a pack is to be written, where it is missing, and checks that it takes new files.
-fn make_folder_of(pack: &Utf8Path) -> Result<(), CommandError> {
+/// Creates the pack's parent folder if it is missing, and checks that it is writable.
+fn ensure_pack_folder(pack: &Utf8Path) -> Result<(), CommandError> {
     let folder = pack.parent().filter(|folder| !folder.as_str().is_empty()).unwrap_or(Utf8Path::new("."));
     let may_write = || nix::unistd::access(folder.as_std_path(), AccessFlags::W_OK | AccessFlags::X_OK);
     std::fs::create_dir_all(folder).and_then(|()| may_write().map_err(Into::into)).map_err(|error| {
@@ -185,8 +192,8 @@ fn write_pack(
     })
 }
 
-/// The exit code of a shard. It has done its part when all attempts were made, however they went: `harness merge` judges them.
-fn ended(driven: &AttemptsMade) -> Result<u8, CommandError> {
+/// The exit code of a shard. It succeeds if all attempts ran, whatever their results: `harness merge` judges them.
+fn shard_exit_code(driven: &AttemptsMade) -> Result<u8, CommandError> {
     match &driven.cut {
         None => Ok(0),
         Some(EarlyEnd::Interrupted(_)) => Ok(Blame::Interrupted.exit_code()),
@@ -194,7 +201,7 @@ fn ended(driven: &AttemptsMade) -> Result<u8, CommandError> {
             Err(CommandError::plain(Blame::Environment, "the environment fails too often to go on")
                 .hint("run this shard again on another machine"))
         }
-        Some(EarlyEnd::Refused(words)) => Err(refused("a test cannot be run", words)),
+        Some(EarlyEnd::Refused(message)) => Err(refused("a test cannot be run", message)),
         Some(EarlyEnd::Changed(what)) => Err(changed(what)),
     }
 }

@@ -1,4 +1,4 @@
-//! How a signal ends a campaign.
+//! Signal handling for a campaign.
 
 use kvm::Supervisor;
 use record::exit::Blame;
@@ -6,9 +6,9 @@ use tokio::sync::watch;
 
 use crate::cli::common::signals::Signals;
 
-/// The first signal asks a campaign to end. A second one ends every process at once; what is known until then is still told. A third
-/// one ends this process, which may be waiting for a disk. Once the last clone of this is dropped, any signal does so: hold one until
-/// the result is kept.
+/// The first signal asks the campaign to stop. The second kills every child process; the results so far are still
+/// reported. The third exits this process, which may be blocked on a disk. Once the last clone is dropped, any signal
+/// exits the process, so hold one until the result is saved.
 #[derive(Clone)]
 pub(super) struct StopSignal(watch::Receiver<Option<String>>);
 
@@ -17,7 +17,7 @@ impl StopSignal {
         let (sender, receiver) = watch::channel(None);
         tokio::spawn(async move {
             let first = signals.next().await.to_string();
-            // All clones are dropped once the result is kept.
+            // All clones are dropped once the result is saved.
             if sender.send(Some(first)).is_ok() {
                 signals.next().await;
                 supervisor.kill_all_now();
@@ -30,7 +30,7 @@ impl StopSignal {
         Self(receiver)
     }
 
-    /// Completes when a signal asks the campaign to end.
+    /// Completes when a signal asks the campaign to stop.
     pub(super) async fn received(mut self) -> String {
         match self.0.wait_for(Option::is_some).await {
             Ok(signal) => signal.clone().unwrap_or_default(),

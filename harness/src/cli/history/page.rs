@@ -22,7 +22,7 @@ pub(super) struct Args {
     since: Age,
     #[command(flatten)]
     which: TestFilter,
-    /// Write it into this file instead of standard output
+    /// Write to this file instead of standard output
     #[arg(long, value_name = "FILE")]
     out: Option<Utf8PathBuf>,
 }
