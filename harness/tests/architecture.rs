@@ -1,4 +1,5 @@
-//! Checks which crates depend on which, by a list and by the picture in ARCHITECTURE.md, and which files write to disk.
+//! Checks the dependencies between crates against a list and the diagram in ARCHITECTURE.md, and checks which files
+//! write to disk.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -7,8 +8,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Every crate of the workspace, and those of them that it depends on. A new dependency is entered here, and in the picture in
-/// ARCHITECTURE.md, or it is a mistake.
+/// Every workspace crate and the workspace crates that it depends on. A new dependency must be added here and to the
+/// diagram in ARCHITECTURE.md.
 const DEPENDENCIES: &[(&str, &[&str])] = &[
     ("text", &[]),
     ("retry", &[]),
@@ -63,7 +64,7 @@ const DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The dependencies that a crate is built with, and those that only its tests have.
+/// A crate's regular dependencies and its dev-dependencies.
 #[derive(Default)]
 struct Declared {
     built: BTreeSet<String>,
@@ -74,7 +75,7 @@ fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// What `cargo metadata` says of the crates of this workspace.
+/// The dependencies of each workspace crate, according to `cargo metadata`.
 fn declared() -> BTreeMap<String, Declared> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
@@ -87,7 +88,7 @@ fn declared() -> BTreeMap<String, Declared> {
     for package in metadata["packages"].as_array().unwrap() {
         let mut declared = Declared::default();
         for dependency in package["dependencies"].as_array().unwrap() {
-            // Only crates of the workspace are named by a path.
+            // Only workspace crates are path dependencies.
             if dependency["path"].is_null() {
                 continue;
             }
@@ -112,7 +113,7 @@ fn crates_depend_one_way() {
         assert!(wrong.is_empty(), "{name} must not depend on {wrong:?}");
     }
     assert_eq!(found, allowed, "what is allowed here and not used any more has to go");
-    // Cargo refuses circular dependencies, except those through what only tests need.
+    // Cargo rejects dependency cycles, except those through dev-dependencies.
     for (name, of) in &declared {
         let mut reached: BTreeSet<&str> = of.tests.iter().map(String::as_str).collect();
         while let Some(next) = reached.iter().flat_map(|one| &found[one]).copied().find(|one| !reached.contains(one)) {
@@ -122,7 +123,7 @@ fn crates_depend_one_way() {
     }
 }
 
-/// How far to the right each crate is in the picture in ARCHITECTURE.md.
+/// The column of each crate in the diagram in ARCHITECTURE.md.
 fn picture() -> BTreeMap<String, usize> {
     let page = fs::read_to_string(workspace().join("ARCHITECTURE.md")).unwrap();
     let line = page.lines().find(|line| line.contains(" ► ")).unwrap();
@@ -131,7 +132,7 @@ fn picture() -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn the_picture_has_each_crate_to_the_right_of_those_that_it_depends_on() {
+fn the_diagram_has_each_crate_to_the_right_of_its_dependencies() {
     let (picture, mut declared) = (picture(), declared());
     // No crate depends on the stand-in, and it depends on none.
     declared.remove("k3s-standin");
@@ -144,7 +145,8 @@ fn the_picture_has_each_crate_to_the_right_of_those_that_it_depends_on() {
     }
 }
 
-/// Lists the files that open others for writing. Only `record` writes into the run folder, so a new file on the list has to be reviewed.
+/// Lists the source files that write to disk. Only `record` may write into the run folder, so every addition to the
+/// list needs review.
 #[test]
 fn one_file_writes_into_the_run_folder() {
     const WRITERS: &[(&str, &str)] = &[

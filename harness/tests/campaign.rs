@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-/// Fails with every third seed, and says so.
+/// A script that fails with a message for every third seed.
 const FLAKY: &str =
     "#!/bin/sh\n[ $((HARNESS_SEED % 3)) = 0 ] || exit 0\necho \"lease expired after $HARNESS_ATTEMPT s\"\nexit 1\n";
 
@@ -65,7 +65,7 @@ fn conclusion(text: &str) -> Value {
     told
 }
 
-/// The arguments of a manifest's container, with its volumes on this machine.
+/// The arguments of a manifest's container, with its volume paths mapped to this machine.
 fn container_args(manifest: &str, machine: &Machine) -> Vec<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/kubernetes").join(manifest);
     let text = fs::read_to_string(path).unwrap();
@@ -77,7 +77,7 @@ fn container_args(manifest: &str, machine: &Machine) -> Vec<String> {
 }
 
 #[test]
-fn shards_say_together_what_one_machine_says_and_a_lost_one_is_missed() {
+fn merged_shards_match_one_machine_and_a_lost_shard_is_reported() {
     let machine = Machine::new();
     let flaky = machine.path().join("flaky");
     let flaky = flaky.to_str().unwrap();
@@ -86,7 +86,7 @@ fn shards_say_together_what_one_machine_says_and_a_lost_one_is_missed() {
         machine.run(&["shards", "--command", flaky, "--attempts", "6", "--shards", "3", "--seed", "5"]);
     assert_eq!(code, Some(0), "{stderr}");
 
-    // The container of ci/kubernetes once for each index, as a process; the second waits for its end, and is killed.
+    // Run the container of ci/kubernetes as a process, once per index. The second one hangs and is killed.
     let args = container_args("campaign.yaml", &machine);
     let shard = |index: &str| {
         let mut command = machine.harness(&args.iter().map(String::as_str).collect::<Vec<_>>());
@@ -119,10 +119,10 @@ fn shards_say_together_what_one_machine_says_and_a_lost_one_is_missed() {
     assert_eq!(conclusion(&told), conclusion(&alone));
 }
 
-/// GitLab makes at most 200 jobs of one (`PARALLEL_LIMIT`), and refuses a job that needs more than 50 (`ci_needs_size_limit`), each of a matrix
-/// counted.
+/// GitLab expands a job into at most 200 (`PARALLEL_LIMIT`), and rejects a job that needs more than 50 others
+/// (`ci_needs_size_limit`), counting each job of a matrix.
 #[test]
-fn gitlab_takes_a_campaign_of_as_many_shards_as_are_printed_for_it() {
+fn shard_counts_stay_within_gitlab_limits() {
     let machine = Machine::new();
     let shards = |count: &str| {
         let args = ["shards", "--command", "./flaky", "--attempts", "300", "--engine", "gitlab", "--shards", count];
@@ -145,7 +145,7 @@ fn gitlab_takes_a_campaign_of_as_many_shards_as_are_printed_for_it() {
 }
 
 #[test]
-fn a_part_of_another_campaign_and_a_cut_one_are_refused_by_name() {
+fn foreign_and_truncated_packs_are_rejected_by_name() {
     let machine = Machine::new();
     for out in ["a.json", "b.json"] {
         machine.run(&[
@@ -169,8 +169,8 @@ fn a_part_of_another_campaign_and_a_cut_one_are_refused_by_name() {
     assert_eq!(code, Some(2));
     assert!(stderr.contains("is of campaign"), "{stderr}");
 
-    let whole = fs::read(machine.path().join("a.json.zip")).unwrap();
-    fs::write(machine.path().join("cut.zip"), &whole[..whole.len() - 100]).unwrap();
+    let intact = fs::read(machine.path().join("a.json.zip")).unwrap();
+    fs::write(machine.path().join("cut.zip"), &intact[..intact.len() - 100]).unwrap();
     let (code, _, stderr) = machine.run(&["merge", "--campaign", "a.json", "cut.zip"]);
     assert_eq!(code, Some(2));
     assert!(stderr.contains("cut.zip"), "{stderr}");
@@ -192,7 +192,7 @@ fn a_report_names_the_tests_that_failed() {
 }
 
 #[test]
-fn an_attempt_that_is_ended_because_there_was_enough_is_not_missed() {
+fn an_attempt_stopped_after_enough_results_is_dropped() {
     let machine = Machine::new();
     machine.script("hangs-last", "#!/bin/sh\n[ $HARNESS_ATTEMPT -lt 9 ] || exec sleep 600\nsleep 0.5\nexit 1\n");
     let args =
@@ -210,7 +210,7 @@ fn a_quarantine_excuses_no_other_failure_that_came_after_the_rate_was_settled() 
     machine.run(&["catalogue", "new", "SITE-1", "--from", "job.log", "--catalogue", "ci"]);
     let entry = "{test: lab, mode: SITE-1, owner: a, reason: b, tracker: c, expires: 2999-01-31}";
     fs::write(machine.path().join("harness.yaml"), format!("catalogue: ci\nquarantine:\n  - {entry}\n")).unwrap();
-    // The third attempt ends first. The two before it settle the rate, so that it does not count.
+    // The third attempt finishes first. The two before it settle the rate, so it does not count towards it.
     let waits = "until ls state/runs/*/verdict.json > list 2>&1; do sleep 0.02; done";
     let third = "[ $HARNESS_ATTEMPT != 3 ] || { echo 'error: a new bug'; exit 1; }";
     machine.script("lab", &format!("#!/bin/sh\n{third}\n{waits}\necho '{known}'\nexit 1\n"));
@@ -222,7 +222,7 @@ fn a_quarantine_excuses_no_other_failure_that_came_after_the_rate_was_settled() 
 }
 
 #[test]
-fn a_quarantine_goes_with_a_campaign_that_is_divided() {
+fn a_sharded_campaign_carries_its_quarantine() {
     let machine = Machine::new();
     machine.script("fails", "#!/bin/sh\nexit 1\n");
     let entry = |mode: &str| {
@@ -236,7 +236,7 @@ fn a_quarantine_goes_with_a_campaign_that_is_divided() {
         let (alone, told, stderr) = machine.run(&["detect", "--command", "./fails", "--runs", "2"]);
         assert!(alone == Some(code) && told.contains(said), "{told}{stderr}");
         machine.run(&["shards", "--command", "./fails", "--runs", "2", "--shards", "2"]);
-        // Who makes the attempts and who merges them may not have the project.
+        // The machines that run and merge the attempts may not have the project.
         fs::remove_file(project).unwrap();
         for shard in ["1/2", "2/2"] {
             let part = ["detect", "--campaign", "campaign.json", "--shard", shard, "--pack", "packs"];
@@ -249,7 +249,7 @@ fn a_quarantine_goes_with_a_campaign_that_is_divided() {
         let told: Value = serde_json::from_str(&told).unwrap();
         assert_eq!(told["quarantined"]["fails"]["owner"].as_str(), (code == 0).then_some("a"), "{told:#}");
 
-        // A file of an earlier version has no quarantine, and an earlier version reads the rules without it.
+        // Files from an earlier version have no quarantine, and an earlier version reads the rules without it.
         let path = machine.path().join("campaign.json");
         let mut file: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         serde_json::from_value::<campaign::Rules>(file["rules"].clone()).unwrap();
@@ -260,7 +260,7 @@ fn a_quarantine_goes_with_a_campaign_that_is_divided() {
 }
 
 #[test]
-fn a_command_that_hangs_is_given_up_with_all_it_has_started() {
+fn a_hanging_command_is_killed_with_its_children() {
     let machine = Machine::new();
     machine.script("hangs", "#!/bin/sh\nsleep 601 &\necho $! > pid\nwait\n");
     let (code, told, _) = machine.run(&["detect", "--command", "./hangs", "--time-limit", "5s", "--runs", "1"]);
@@ -279,12 +279,12 @@ fn a_command_that_cannot_be_started_is_no_failure_of_the_product() {
     assert_eq!(code, Some(2), "{told}{stderr}");
     assert!(stderr.contains("could not be started") && stderr.contains("end as on Windows"), "{told}{stderr}");
 
-    // For `--repo`, nobody can look for the program before.
+    // With `--repo`, the program cannot be checked in advance.
     let attempt = ["attempt", "--name=gone", "--time-limit=1m", "--", "./gone"];
     let (code, told, stderr) = machine.run(&attempt);
     assert_eq!(code, Some(2), "{told}{stderr}");
 
-    // As long as a program is being written, nobody can start it.
+    // A program cannot be executed while it is open for writing.
     fs::copy("/bin/true", machine.path().join("written")).unwrap();
     let _being_written = fs::OpenOptions::new().append(true).open(machine.path().join("written")).unwrap();
     let (code, told, stderr) = machine.run(&["detect", "--command", "./written", "--runs", "1", "--reruns", "1"]);
@@ -293,7 +293,7 @@ fn a_command_that_cannot_be_started_is_no_failure_of_the_product() {
 }
 
 #[test]
-fn what_a_command_prints_excuses_none_of_its_failures() {
+fn command_output_does_not_shift_the_blame() {
     let machine = Machine::new();
     machine.script("full", "#!/bin/sh\necho 'write /data/x: no space left on device'\nexit 1\n");
     let (code, told, _) = machine.run(&["detect", "--command", "./full", "--runs", "2"]);
@@ -307,7 +307,7 @@ fn git(machine: &Machine, args: &[&str]) {
 }
 
 #[test]
-fn what_a_test_writes_is_no_other_source_of_it() {
+fn files_written_by_a_test_do_not_change_its_sources() {
     let machine = Machine::new();
     machine.script("logs", &FLAKY.replace("[ $((", "echo $HARNESS_ATTEMPT > log\n[ $(("));
     git(&machine, &["init", "--quiet"]);
@@ -325,7 +325,7 @@ fn what_a_test_writes_is_no_other_source_of_it() {
 #[test]
 fn an_attempt_without_records_says_why() {
     let machine = Machine::new();
-    // A file in place of the folder has the same effect as a disk that cannot be written to, even for root.
+    // A file in place of the folder acts like an unwritable disk, even for root.
     fs::create_dir(machine.path().join("state")).unwrap();
     fs::write(machine.path().join("state/runs"), "").unwrap();
     let (code, told, stderr) = machine.run(&["detect", "--command", "true", "--runs", "1", "--reruns", "0"]);
@@ -353,7 +353,7 @@ fn commands_of_one_program_are_several_tests() {
 }
 
 #[test]
-fn what_would_only_show_at_the_end_is_found_out_before_the_first_attempt() {
+fn setup_errors_are_found_before_the_first_attempt() {
     let machine = Machine::new();
     machine.run(&["shards", "--command", "./flaky", "--attempts", "2", "--shards", "1"]);
     let shard = |pack| machine.run(&["detect", "--campaign", "campaign.json", "--shard", "1/1", "--pack", pack]);
@@ -401,7 +401,7 @@ fn parts_that_tested_different_things_are_not_merged() {
 }
 
 #[test]
-fn parts_that_one_checkout_makes_after_each_other_are_merged() {
+fn shards_run_in_turn_in_one_checkout_are_merged() {
     let machine = Machine::new();
     git(&machine, &["init", "--quiet"]);
     fs::write(machine.path().join(".gitignore"), "state\ncache\n").unwrap();
@@ -426,7 +426,7 @@ fn parts_that_one_checkout_makes_after_each_other_are_merged() {
 }
 
 #[test]
-fn a_shard_without_an_attempt_leaves_a_part_all_the_same() {
+fn a_shard_without_attempts_still_writes_a_pack() {
     let machine = Machine::new();
     machine.run(&["shards", "--command", "true", "--attempts", "1", "--shards", "2"]);
     for shard in ["1/2", "2/2"] {
@@ -439,9 +439,9 @@ fn a_shard_without_an_attempt_leaves_a_part_all_the_same() {
 }
 
 #[test]
-fn a_campaign_that_is_told_twice_to_end_keeps_what_it_knows() {
+fn a_campaign_keeps_its_results_after_a_second_signal() {
     let machine = Machine::new();
-    // The second attempt takes its time to end.
+    // The second attempt is slow to exit.
     let waits = "trap 'echo > told' INT TERM\necho > begun\nwhile :; do sleep 0.1; done";
     machine.script("slow", &format!("#!/bin/sh\n[ $HARNESS_ATTEMPT = 1 ] && exit 1\n{waits}\n"));
     machine.run(&["shards", "--command", "./slow", "--attempts", "2", "--shards", "1"]);
@@ -457,8 +457,8 @@ fn a_campaign_that_is_told_twice_to_end_keeps_what_it_knows() {
             fs::remove_file(machine.path().join(file)).unwrap();
         };
         wait_for("begun");
-        // As GitHub cancels a job. The campaign has heard the first signal once its attempt is told. Signals less than a second
-        // apart would count as one.
+        // Signal the campaign the way GitHub cancels a job. It has handled the first signal once its attempt is
+        // signalled. Signals less than a second apart would count as one.
         kill(pid, Signal::SIGINT).unwrap();
         wait_for("told");
         std::thread::sleep(std::time::Duration::from_millis(1100));

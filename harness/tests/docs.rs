@@ -1,12 +1,12 @@
-//! Checks the documentation: links lead somewhere, commands run, and YAML is what its reader expects.
+//! Checks the documentation: links resolve, commands run, and YAML blocks are valid.
 //!
-//! The pages keep to this:
+//! Code blocks follow these conventions:
 //!
 //! | block | |
 //! |---|---|
-//! | `sh` | every line is a command; all are run but those of [`NOT_RUN`], page by page, in a folder with what a reader would have |
-//! | `yaml` | the first line is a comment with the file's path, which says what kind of file it is |
-//! | without a language | output, or a picture: not looked at |
+//! | `sh` | one command per line; all except [`NOT_RUN`] are run, page by page, in a folder with a reader's files |
+//! | `yaml` | the first line is a comment with the file's path, which determines the kind of file |
+//! | without a language | output or a diagram: not checked |
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -22,8 +22,7 @@ use jiff::{SignedDuration, Timestamp};
 use pulldown_cmark::{CodeBlockKind, Event, Options, Parser, Tag, TagEnd};
 use records::{Failed, Run};
 
-/// Commands that are not run, by how they begin, and why. Those of the harness have to be right all the same: their options
-/// are parsed.
+/// Prefixes of commands that are not run, with the reason. The options of harness commands are still parsed.
 const NOT_RUN: &[(&str, &str)] = &[
     ("ci/demo", "boots VMs"),
     ("ci/test", "is what runs this test"),
@@ -50,7 +49,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("journalctl ", "needs a journal"),
 ];
 
-/// Exit codes that are right besides 0, by how the command begins, and why.
+/// Non-zero exit codes that are allowed, by command prefix, with the reason.
 const OTHER_EXIT_CODES: &[(&str, i32, &str)] =
     &[("harness doctor", 3, "this machine may lack something"), ("harness merge ", 6, "no shard has run")];
 
@@ -65,17 +64,17 @@ steps: [{include: NAME}]
 /// What the reader applies to the cluster.
 const APP: &str = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: app}}";
 
-/// Most lines of README.md: it gets people running, and `docs/` has the rest.
+/// Maximum length of README.md. It only gets people started; `docs/` has the rest.
 const README_LINES_MAX: usize = 120;
 
 /// A page of the documentation.
 struct Page {
-    /// Its path below the repository.
+    /// Its path relative to the repository.
     path: Utf8PathBuf,
     text: String,
-    /// Where its links and pictures lead.
+    /// The targets of its links and images.
     links: Vec<String>,
-    /// The anchors of its headings, as GitHub makes them.
+    /// The anchors of its headings, as GitHub generates them.
     anchors: BTreeSet<String>,
     /// The language and the text of its code blocks that have a language.
     blocks: Vec<(String, String)>,
@@ -115,7 +114,7 @@ impl Page {
     }
 }
 
-/// The part of a link behind `#` that leads to a heading on GitHub.
+/// The URL fragment that GitHub generates for a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.to_lowercase().chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c)).collect::<String>();
     kept.replace(' ', "-")
@@ -137,7 +136,7 @@ fn pages() -> BTreeMap<Utf8PathBuf, Page> {
     paths.into_iter().map(|path| (path.clone(), Page::read(path))).collect()
 }
 
-/// The file that a page's link names, below the repository.
+/// Resolves a page's link to a path relative to the repository.
 fn target(page: &Utf8Path, link: &str) -> Utf8PathBuf {
     let mut path = page.parent().unwrap().to_owned();
     for part in Utf8Path::new(link).components() {
@@ -195,7 +194,7 @@ impl Reader {
         let mut failed = Run::new("20261217T194843Z-smoke-wryr8b", "smoke", hours_ago(1));
         failed.failed = Some(Failed { blame: "product", mode: Some("FM-2"), phase: "join", took_s: 9.0, note: panic });
         for run in [passed, failed] {
-            run.write_whole(state.as_std_path(), None, b"{}", &[("server-1/journal.log", format!("{panic}\n"))]);
+            run.write_all_files(state.as_std_path(), None, b"{}", &[("server-1/journal.log", format!("{panic}\n"))]);
         }
         // A failure that only the reader's own catalogue can name.
         let refused = "level=fatal msg=\"access-a port 3: trunk refused\"\n";
@@ -205,7 +204,7 @@ impl Reader {
         for name in ["registries.yaml", "images.tar", "server-ca.crt", "server-ca.key"] {
             reader.write(name, "");
         }
-        // Any program will do: it is looked at, and not run.
+        // Any program will do: it is inspected but not run.
         fs::copy("/bin/true", reader.folder().join("k3s")).unwrap();
         reader.write("packs/README", "no shard has run");
         let prepared = "gzip --stdout server-1.log > server-2.log.gz
@@ -225,7 +224,7 @@ impl Reader {
         fs::write(path, text).unwrap();
     }
 
-    /// Runs a line of a shell: its exit code, and what it says on standard error.
+    /// Runs a shell line. Returns its exit code and standard error.
     fn run(&self, line: &str) -> (i32, String) {
         let harness = assert_cmd::cargo::cargo_bin!("harness").parent().unwrap().to_str().unwrap().to_owned();
         let path = format!("{harness}:{}", std::env::var("PATH").unwrap());
@@ -236,7 +235,7 @@ impl Reader {
         (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    /// What is wrong with a command of a page.
+    /// Checks a command from a page. Returns the problem, if any.
     fn try_command(&self, line: &str) -> Option<String> {
         if NOT_RUN.iter().any(|(start, _)| line.starts_with(start)) {
             let line = with_help(line)?;
@@ -249,7 +248,7 @@ impl Reader {
         (!is_right).then(|| format!("{line}: exit code {code}: {error}"))
     }
 
-    /// Writes a file of a page, and has a command read it: what is wrong with it.
+    /// Writes a YAML block to its file and has a command read it. Returns the problem, if any.
     fn try_yaml(&self, text: &str) -> Option<String> {
         let path = text.lines().next().and_then(|line| line.strip_prefix("# ")?.split(',').next()).unwrap_or_default();
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
@@ -263,7 +262,7 @@ impl Reader {
             }
             "scenarios/profiles" | "images/recipes" => "! harness list | grep INVALID >&2".to_owned(),
             "failures" => "harness catalogue list --catalogue failures".to_owned(),
-            // A part of a file; `ci/lint` checks whole ones.
+            // These blocks are fragments; `ci/lint` checks the complete files.
             ".github/workflows" => return None,
             _ => return Some(format!("a yaml block whose first line names no file that is known here: {path:?}")),
         };
@@ -272,7 +271,7 @@ impl Reader {
     }
 }
 
-/// The harness's own command in a line, asked for its help: it refuses options that it does not have.
+/// Extracts the harness command from a line and appends `--help`, so that it only rejects unknown options.
 fn with_help(line: &str) -> Option<String> {
     let words = shell_words::split(&line.split(" #").next()?.replace(';', " ;")).unwrap();
     let start = words.iter().position(|word| word == "harness")?;
@@ -285,7 +284,7 @@ fn with_help(line: &str) -> Option<String> {
 fn commands_run_and_files_are_read() {
     let pages = pages();
     let mut wrong = Vec::new();
-    // The commands of the fuzz target need tools of their own.
+    // The commands for the fuzz target need extra tools.
     for page in pages.values().filter(|page| !page.blocks.is_empty() && !page.path.starts_with("fuzz")) {
         let reader = Reader::new();
         for (language, text) in &page.blocks {

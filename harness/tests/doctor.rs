@@ -1,4 +1,4 @@
-//! `harness doctor`, and the ledger of labs, as a user meets them: no VM, no network, no privileges.
+//! Tests of `harness doctor` and the ledger of labs, as a user sees them: no VM, no network, no privileges.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -9,7 +9,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use lab::ledger::{AdmissionPolicy, Claim, Host, LEDGER_ENV, Ledger};
 use predicates::prelude::*;
 
-/// A harness in an empty folder, with nothing of the host's configuration.
+/// A harness in an empty folder, isolated from the host's configuration.
 fn harness(dir: &tempfile::TempDir) -> Command {
     let mut command = Command::cargo_bin("harness").unwrap();
     command
@@ -22,13 +22,13 @@ fn harness(dir: &tempfile::TempDir) -> Command {
     command
 }
 
-/// The ledger that the test shares with the harnesses it starts, and with no others.
+/// A ledger that only this test and the harnesses it starts use.
 fn ledger_of(dir: &tempfile::TempDir) -> Utf8PathBuf {
     Utf8Path::from_path(dir.path()).unwrap().join("ledger")
 }
 
 #[test]
-fn a_machine_without_tools_is_told_the_packages() {
+fn missing_tools_are_reported_with_their_packages() {
     let dir = tempfile::tempdir().unwrap();
     let out = harness(&dir).env("PATH", "/nonexistent").arg("doctor").assert().code(3);
     let out = out.stdout(predicate::str::contains("No run is possible here"));
@@ -40,16 +40,16 @@ fn a_machine_without_tools_is_told_the_packages() {
 }
 
 #[test]
-fn what_a_runner_lacks_is_told_where_it_is_asked_for() {
+fn runner_findings_need_the_ci_flag() {
     let dir = tempfile::tempdir().unwrap();
-    let told = |args: &[&str]| {
+    let stdout_of = |args: &[&str]| {
         let out =
             harness(&dir).env("PATH", "/nonexistent").env("RUNNER_ENVIRONMENT", "self-hosted").args(args).output();
         String::from_utf8(out.unwrap().stdout).unwrap()
     };
-    let text = told(&["doctor", "--ci"]);
+    let text = stdout_of(&["doctor", "--ci"]);
     assert!(text.contains("a job finds no `harness`") && text.contains("ci/runner/setup --harness FILE"), "{text}");
-    assert!(!told(&["doctor"]).contains("ci/runner/setup"), "not every machine is a runner");
+    assert!(!stdout_of(&["doctor"]).contains("ci/runner/setup"), "not every machine is a runner");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn the_answer_and_the_exit_code_agree() {
         diagnosis["findings"].as_array().unwrap().iter().filter(|finding| finding["level"] == "problem").collect();
     assert_eq!(diagnosis["run_possible"], problems.is_empty());
     assert_eq!(out.status.code(), Some(if problems.is_empty() { 0 } else { 3 }), "{problems:?}");
-    // A machine that can run VMs has a measured speed. On others, it is among the problems why not.
+    // A machine that can run VMs has a measured speed. On other machines, the reason is listed as a problem.
     let calibration = &diagnosis["figures"]["accel"]["calibration"];
     assert!(calibration["iterations_per_s"].as_f64().is_some_and(|speed| speed > 0.0) || !problems.is_empty());
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "looking changes nothing");
@@ -70,7 +70,7 @@ fn the_answer_and_the_exit_code_agree() {
 #[test]
 fn a_folder_that_cannot_be_used_is_a_problem_with_its_remedy() {
     let dir = tempfile::tempdir().unwrap();
-    // /proc cannot be written to, and is no file system for disks.
+    // /proc is not writable, and cannot hold disk images.
     harness(&dir)
         .args(["doctor", "--state-dir", "/proc/harness"])
         .assert()
@@ -80,7 +80,7 @@ fn a_folder_that_cannot_be_used_is_a_problem_with_its_remedy() {
 
 /// The ledger has a lab that takes the whole machine, as if another harness had started it.
 #[test]
-fn a_run_beside_a_lab_that_takes_the_machine_says_which_it_is() {
+fn a_waiting_run_names_the_lab_that_blocks_it() {
     let dir = tempfile::tempdir().unwrap();
     let claim = Claim { lab: "k3v9xa".into(), scenario: "vlans".into(), vcpus: 1000, memory_mib: 0 };
     let runtime_of_test = tokio::runtime::Runtime::new().unwrap();
@@ -89,7 +89,7 @@ fn a_run_beside_a_lab_that_takes_the_machine_says_which_it_is() {
     let ticket = runtime_of_test.block_on(ledger.admit(claim, AdmissionPolicy::default(), host, |_| ())).unwrap();
 
     harness(&dir).arg("doctor").assert().stdout(predicate::str::contains("lab k3v9xa (vlans, 1000 vCPUs"));
-    // Any program can stand for k3s, as long as nothing is built or booted.
+    // Any program can stand in for k3s, as long as nothing is built or booted.
     let k3s = dir.path().join("k3s");
     std::fs::copy(assert_cmd::cargo::cargo_bin("harness"), &k3s).unwrap();
     let source = format!("file:{}", k3s.display());
@@ -107,9 +107,9 @@ fn a_run_beside_a_lab_that_takes_the_machine_says_which_it_is() {
     assert!(ledger.living().unwrap().is_empty());
 }
 
-/// The same, but the other lab ends: this wakes the run that waits, and the run goes on.
+/// As above, but the other lab ends, which wakes the waiting run.
 #[test]
-fn a_run_that_waits_goes_on_when_the_other_lab_ends() {
+fn a_waiting_run_continues_when_the_other_lab_ends() {
     let dir = tempfile::tempdir().unwrap();
     let ledger = Ledger::at(&ledger_of(&dir));
     let claim = Claim { lab: "k3v9xa".into(), scenario: "vlans".into(), vcpus: 1000, memory_mib: 0 };
@@ -145,7 +145,7 @@ fn a_run_that_waits_goes_on_when_the_other_lab_ends() {
         let finished = &event["event"]["phase-finished"];
         if finished["phase"] == "preflight" {
             preflight = Some(finished["outcome"].clone());
-            // The run would build an image next, so it is ended here.
+            // The run would build an image next, so interrupt it here.
             nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
         }
     }

@@ -1,6 +1,7 @@
-//! Tests of what another user of the host can do to a run: make it go on without the ledger, and say so, but no more. No VM, no network.
+//! Tests that the worst another user of the host can do to a run is make it continue without the ledger, with a
+//! warning. No VM, no network.
 //!
-//! Tests with a second user need root. Without root, they say so and do nothing.
+//! Tests with a second user need root. Without root, they print a note and are skipped.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 use camino::{Utf8Path, Utf8PathBuf};
 use lab::ledger::{AdmissionPolicy, Claim, ClaimProgress, Host, LEDGER_ENV, Ledger, Ticket};
 
-/// Two user ids that no person has: systemd gives those of this range only to services, for as long as they run.
+/// Two user ids that belong to no person: systemd only assigns this range to services, while they run.
 const MALLORY: u32 = 64_871;
 const ADA: u32 = 64_872;
 
@@ -23,7 +24,7 @@ struct Testbed {
 }
 
 impl Testbed {
-    /// None if the test does not run as root.
+    /// Returns `None` if the test does not run as root.
     fn new() -> Option<Self> {
         if !nix::unistd::geteuid().is_root() {
             eprintln!("skipped: only root has a second user to test with");
@@ -115,23 +116,23 @@ fn claim(lab: &str) -> Claim {
     Claim { lab: lab.to_owned(), scenario: "smoke".to_owned(), vcpus: 2, memory_mib: 100 }
 }
 
-/// Claims room for a lab as this process's user, root. Returns the ticket, and the warnings.
+/// Claims capacity for a lab as this process's user, root. Returns the ticket and the warnings.
 fn admit(ledger: &Ledger) -> (Ticket, Vec<String>) {
     let mut warnings = Vec::new();
     let host = || Host { cores: 2, machine_available_mib: 10_000, groups: Vec::new() };
     let policy = AdmissionPolicy { wait_max: Duration::ZERO, ..AdmissionPolicy::default() };
-    let tell = |news: ClaimProgress<'_>| {
+    let on_progress = |news: ClaimProgress<'_>| {
         if let ClaimProgress::Warning(warning) = news {
             warnings.push(warning.to_owned());
         }
     };
     let runtime = tokio::runtime::Runtime::new().unwrap();
-    let ticket = runtime.block_on(ledger.admit(claim("mine"), policy, host, tell)).unwrap();
+    let ticket = runtime.block_on(ledger.admit(claim("mine"), policy, host, on_progress)).unwrap();
     (ticket, warnings)
 }
 
-/// Asserts that a claim goes on without a spoilt ledger, and warns why.
-fn goes_alone(ledger: &Ledger, why: &str) {
+/// Asserts that a claim continues without the broken ledger, and warns with the reason.
+fn assert_runs_without_ledger(ledger: &Ledger, why: &str) {
     let (ticket, warnings) = admit(ledger);
     assert!(!ticket.is_entered(), "{warnings:?}");
     assert!(
@@ -141,7 +142,7 @@ fn goes_alone(ledger: &Ledger, why: &str) {
 }
 
 #[test]
-fn names_that_somebody_took_first_are_passed_by() {
+fn squatted_names_are_skipped() {
     let Some(host) = Testbed::new() else { return };
     // The names that root's ledger could have, and those of the previous version.
     host.mallory("mkdir -m 700 0 harness-ledger-0-aaaaaa harness-ledger; touch harness-ledger-0-bbbbbb lock");
@@ -154,18 +155,18 @@ fn names_that_somebody_took_first_are_passed_by() {
 }
 
 #[test]
-fn a_ledger_that_cannot_be_trusted_is_done_without() {
+fn an_untrusted_ledger_is_not_used() {
     let Some(host) = Testbed::new() else { return };
     host.mallory("mkdir -m 700 theirs; mkdir -m 1777 shared; touch file; ln -s /etc link");
     let at = |name: &str| Ledger::at(&host.root().join(name));
-    goes_alone(&at("theirs"), &format!("belongs to user {MALLORY}"));
-    goes_alone(&at("shared"), &format!("belongs to user {MALLORY}"));
-    goes_alone(&at("file"), "it is no folder");
-    goes_alone(&at("link"), "it is no folder");
+    assert_runs_without_ledger(&at("theirs"), &format!("belongs to user {MALLORY}"));
+    assert_runs_without_ledger(&at("shared"), &format!("belongs to user {MALLORY}"));
+    assert_runs_without_ledger(&at("file"), "it is no folder");
+    assert_runs_without_ledger(&at("link"), "it is no folder");
     let open = host.root().join("open");
     std::fs::create_dir(&open).unwrap();
     set_mode(open.as_std_path(), 0o777);
-    goes_alone(&at("open"), "its mode 0777");
+    assert_runs_without_ledger(&at("open"), "its mode 0777");
     // A claim for more memory than the host has is refused even without a ledger.
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let small = || Host { cores: 2, machine_available_mib: 50, groups: Vec::new() };
@@ -175,23 +176,23 @@ fn a_ledger_that_cannot_be_trusted_is_done_without() {
 }
 
 #[test]
-fn what_is_laid_into_an_own_folder_is_not_followed() {
+fn symlinks_in_the_users_own_folder_are_not_followed() {
     let Some(host) = Testbed::new() else { return };
     drop(admit(&host.ledger()));
     let own = std::fs::read_dir(host.root()).unwrap().next().unwrap().unwrap().path();
     let before = std::fs::read("/etc/passwd").unwrap();
     std::fs::remove_file(own.join("lock")).unwrap();
     symlink("/etc/passwd", own.join("lock")).unwrap();
-    goes_alone(&host.ledger(), "opening");
+    assert_runs_without_ledger(&host.ledger(), "opening");
     std::fs::remove_file(own.join("lock")).unwrap();
     symlink("/etc/passwd", own.join("0000000001-mine")).unwrap();
-    goes_alone(&host.ledger(), "opening");
+    assert_runs_without_ledger(&host.ledger(), "opening");
     assert_eq!(std::fs::read("/etc/passwd").unwrap(), before);
     assert!(own.join("0000000001-mine").is_symlink(), "nothing is removed");
 }
 
 #[test]
-fn a_full_ledger_is_done_without() {
+fn a_full_ledger_is_not_used() {
     let Some(host) = Testbed::new() else { return };
     let full = host.root().join("full");
     std::fs::create_dir(&full).unwrap();
@@ -202,13 +203,13 @@ fn a_full_ledger_is_done_without() {
         return;
     }
     std::fs::write(full.join("x"), "").unwrap();
-    let spoilt = std::panic::catch_unwind(|| goes_alone(&Ledger::at(&full), "making a folder in"));
+    let spoilt = std::panic::catch_unwind(|| assert_runs_without_ledger(&Ledger::at(&full), "making a folder in"));
     assert!(Command::new("umount").arg(&full).status().unwrap().success());
     spoilt.unwrap();
 }
 
 #[test]
-fn locks_that_are_held_for_ever_delay_and_do_not_stop() {
+fn stuck_locks_only_delay_a_claim() {
     let Some(host) = Testbed::new() else { return };
     // The lock on the shared folder, which any user can take.
     let held = host.mallory_holds("exec 9<.; flock -x 9");
@@ -216,11 +217,11 @@ fn locks_that_are_held_for_ever_delay_and_do_not_stop() {
     assert!(ticket.is_entered());
     assert!(warnings.iter().any(|one| one.contains("another process has kept it for 2 s")), "{warnings:?}");
     drop((ticket, held));
-    // The user's own lock, as if a process that was stopped held it.
+    // The user's own lock, as if a stopped process held it.
     let own = std::fs::read_dir(host.root()).unwrap().next().unwrap().unwrap().path();
     let lock = std::fs::File::open(own.join("lock")).unwrap();
     lock.lock().unwrap();
-    goes_alone(&host.ledger(), "another process has kept it for 5 s");
+    assert_runs_without_ledger(&host.ledger(), "another process has kept it for 5 s");
 }
 
 #[test]
@@ -233,12 +234,12 @@ fn any_amount_of_litter_costs_bounded_time() {
          mkdir harness-ledger-{MALLORY}-aaaaaa; cd harness-ledger-{MALLORY}-aaaaaa
          seq -f '%06.0f-lab' 2000 | xargs touch"
     ));
-    let looked = |ledger: &Ledger| {
+    let timed_survey = |ledger: &Ledger| {
         let began = Instant::now();
         let survey = ledger.survey().unwrap();
         (survey, began.elapsed())
     };
-    let (survey, took) = looked(&host.ledger());
+    let (survey, took) = timed_survey(&host.ledger());
     assert!(survey.labs.is_empty());
     assert!(
         survey.warnings.iter().any(|one| one.contains("is no folder of the user it names")),
@@ -285,10 +286,10 @@ fn claims_of_any_form_are_read_within_bounds() {
 
 /// The same through the program: `harness doctor` and `harness run`.
 #[test]
-fn doctor_and_a_run_go_on_beside_folders_that_were_made_first() {
+fn doctor_and_run_continue_despite_squatted_folders() {
     let Some(host) = Testbed::new() else { return };
     host.mallory(&format!("mkdir -m 700 theirs {ADA} harness-ledger-{ADA}-aaaaaa"));
-    // In /tmp itself, because sockets go there where the login has no folder for them.
+    // In /tmp itself, because sockets go there if the login session has no runtime folder.
     let squatted = PathBuf::from(format!("/tmp/harness-{ADA}"));
     let _ = std::fs::remove_dir(&squatted);
     host.mallory(&format!("mkdir -m 700 {}", squatted.display()));
@@ -321,7 +322,7 @@ fn doctor_and_a_run_go_on_beside_folders_that_were_made_first() {
             let finished = &event["event"]["phase-finished"];
             if finished["phase"] == "preflight" {
                 preflight = Some(finished["outcome"].clone());
-                // The run would build an image next, so it is ended here.
+                // The run would build an image next, so interrupt it here.
                 nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGINT).unwrap();
             }
         }
@@ -345,7 +346,7 @@ fn doctor_and_a_run_go_on_beside_folders_that_were_made_first() {
     drop(tidy);
 }
 
-/// Runs something at the end of a test, however it ends.
+/// Runs `end` when the test ends, even on a panic.
 fn scopeguard(end: impl FnOnce()) -> impl Drop {
     struct Guard<F: FnOnce()>(Option<F>);
     impl<F: FnOnce()> Drop for Guard<F> {

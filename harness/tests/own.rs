@@ -1,4 +1,4 @@
-//! Tests that the harness removes only what is its own, and that it passes its secrets to no other program.
+//! Tests that the harness only removes its own files, and does not pass its secrets to other programs.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// The user `nobody` of Debian; any that is not root would do.
+/// Debian's user `nobody`. Any user other than root would do.
 const NOBODY: u32 = 65534;
 
 fn is_root() -> bool {
@@ -30,7 +30,7 @@ fn machine() -> (tempfile::TempDir, PathBuf) {
     (dir, harness)
 }
 
-/// The harness, with a home of its own.
+/// The harness, with a separate home folder.
 fn harness(program: &Path, home: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", home).current_dir(home);
@@ -38,7 +38,7 @@ fn harness(program: &Path, home: &Path) -> Command {
 }
 
 #[test]
-fn a_link_in_a_labs_place_leads_nowhere() {
+fn a_symlink_in_a_lab_folder_is_not_followed() {
     let dir = tempfile::tempdir().unwrap();
     let photos = dir.path().join("photos");
     fs::create_dir(&photos).unwrap();
@@ -59,8 +59,8 @@ fn a_link_in_a_labs_place_leads_nowhere() {
     }
 }
 
-/// Prints its own environment, and that of each process above it, as far as it can be read.
-const LOOK_UP: &str = r#"#!/bin/sh
+/// Prints its own environment and that of each ancestor process, as far as they are readable.
+const PRINT_ENVIRONMENTS: &str = r#"#!/bin/sh
 env
 p=$$
 while [ "$p" -gt 1 ]; do
@@ -76,7 +76,7 @@ fn a_tested_command_finds_no_secret() {
     let (dir, program) = machine();
     let home = dir.path().join("home");
     let script = home.join("look");
-    fs::write(&script, LOOK_UP).unwrap();
+    fs::write(&script, PRINT_ENVIRONMENTS).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     let mut command = harness(&program, &home);
     if is_root() {
@@ -97,17 +97,19 @@ fn a_tested_command_finds_no_secret() {
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     let runs = home.join(".local/state/harness/runs");
     let run = fs::read_dir(runs).unwrap().next().unwrap().unwrap().path();
-    // The redactor removes only secrets that it knows, and an attempt knows none of these: they have not reached the script.
+    // The redactor only removes secrets that it knows, and an attempt knows none of these. So their absence means that
+    // they never reached the script.
     let output = fs::read_to_string(run.join("output.log")).unwrap();
     assert!(output.contains("OF_THE_USER=seen") && output.matches("process ").count() > 3, "{output}");
     assert!(!output.contains("hidden") && !output.contains("[redacted]"), "{output}");
 }
 
-/// The owner of a kept lab is a harness, which hides itself: its own user can read neither its variables nor which program it is.
+/// The owner of a kept lab is a harness, which is not dumpable: even its own user can read neither its environment nor
+/// its executable's path.
 #[test]
-fn a_guard_ends_no_owner_of_a_kept_lab() {
+fn a_guard_does_not_kill_the_owner_of_a_kept_lab() {
     let (dir, program) = machine();
-    // Whoever cannot read a program cannot look into its process either. This one has the name that owners give themselves.
+    // A user who cannot read a program cannot inspect its process either. This one has the name that owners use.
     let owner = dir.path().join("harness-owner");
     fs::copy("/bin/sleep", &owner).unwrap();
     fs::set_permissions(&owner, fs::Permissions::from_mode(0o111)).unwrap();
@@ -119,7 +121,7 @@ fn a_guard_ends_no_owner_of_a_kept_lab() {
     command.args(["guard", "--", "sh", "-c", script]).arg(&owner).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut guard = command.spawn().unwrap();
     let _held_open = guard.stdin.take();
-    // This would not return if the other process still had the output.
+    // This would block if the other process still held the output pipe.
     let output = guard.wait_with_output().unwrap();
     let pid = String::from_utf8(output.stdout).unwrap();
     let name = fs::read_to_string(format!("/proc/{}/comm", pid.trim()));
@@ -128,15 +130,15 @@ fn a_guard_ends_no_owner_of_a_kept_lab() {
 }
 
 /// The path of a request, and its `Authorization`.
-type Asked = (String, Option<String>);
+type Request = (String, Option<String>);
 
-/// An HTTPS server on the loopback interface, and what it was asked for.
+/// An HTTPS server on the loopback interface, and the requests that it received.
 struct Server {
     port: u16,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    asked: Arc<Mutex<Vec<Request>>>,
 }
 
-/// Starts one that answers by path, and by whether there was an `Authorization`.
+/// Starts a server that answers by path, and by whether there was an `Authorization` header.
 fn serve(answer: impl Fn(&str, bool) -> String + Send + 'static) -> Server {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
@@ -204,7 +206,7 @@ fn a_token_is_sent_to_its_own_host_alone() {
     assert_eq!(*other.asked.lock().unwrap(), []);
 }
 
-/// `ci/runner/setup` starts `harness doctor` by this script, once for each user of the CI.
+/// `ci/runner/setup` starts `harness doctor` through this script, once for each CI user.
 #[test]
 fn a_ci_user_gets_nothing_of_roots() {
     if !is_root() {

@@ -15,7 +15,7 @@ use rustls::pki_types::PrivateKeyDer;
 
 const SOURCE: &str = "release:v9.9.9+k3s1";
 
-/// `harness run smoke` in an empty folder, with nothing of the host's configuration.
+/// `harness run smoke` in an empty folder, isolated from the host's configuration.
 fn run(dir: &tempfile::TempDir, variables: &[(&str, &str)]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
     command.args(["run", "smoke", "--k3s", SOURCE]).current_dir(dir.path()).env_clear().env("HOME", dir.path());
@@ -23,7 +23,7 @@ fn run(dir: &tempfile::TempDir, variables: &[(&str, &str)]) -> Command {
     command
 }
 
-/// The text on standard error. Asserts that the harness ended with `code`, and that it started no run.
+/// Returns standard error. Asserts that the harness exited with `code` and started no run.
 fn failed(dir: &tempfile::TempDir, output: &Output, code: i32) -> String {
     let text = String::from_utf8(output.stderr.clone()).unwrap();
     assert_eq!(output.status.code(), Some(code), "{text}");
@@ -54,7 +54,7 @@ fn sums() -> String {
 }
 
 #[test]
-fn a_release_that_cannot_be_fetched_names_its_url_and_both_ways_out() {
+fn a_failed_release_download_names_its_url_and_both_alternatives() {
     let dir = tempfile::tempdir().unwrap();
     // A port that nothing listens on, and that no other program gets as long as the socket is open.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
@@ -71,8 +71,8 @@ fn a_release_that_cannot_be_fetched_names_its_url_and_both_ways_out() {
     assert!(hint.contains("--k3s file:/path/to/k3s") && hint.contains("--k3s standin"), "{hint}");
 }
 
-/// A server that has the list of digests and the binary of a release, and nothing else. The thread returns the first line of each
-/// request.
+/// A server that has the list of digests and the binary of a release, and nothing else. The thread returns the first
+/// line of each request.
 fn release_site(requests: usize) -> (String, std::thread::JoinHandle<Vec<String>>) {
     use sha2::Digest as _;
     let program = std::fs::read("/proc/self/exe").unwrap();
@@ -102,11 +102,11 @@ fn release_site(requests: usize) -> (String, std::thread::JoinHandle<Vec<String>
 }
 
 #[test]
-fn air_gap_images_that_cannot_be_fetched_name_their_url_and_both_ways_out() {
+fn a_failed_air_gap_download_names_its_url_and_both_alternatives() {
     let dir = tempfile::tempdir().unwrap();
     // The requests: digests and binary, digests again, and the tarball, which is missing.
     let (base, site) = release_site(4);
-    // The command line wins over the environment.
+    // The command line overrides the environment.
     let nowhere = [("HARNESS_K3S_BASE_URL", "http://k3s.invalid/r")];
     let mut command = run(&dir, &nowhere);
     let output = command.args(["--k3s-base-url", &base, "--airgap-images", "release"]).output().unwrap();
@@ -121,7 +121,7 @@ fn air_gap_images_that_cannot_be_fetched_name_their_url_and_both_ways_out() {
 }
 
 #[test]
-fn a_base_url_or_images_that_cannot_be_meant_are_usage_errors() {
+fn an_invalid_base_url_or_image_source_is_a_usage_error() {
     let dir = tempfile::tempdir().unwrap();
     for (flags, expected) in [
         (["--k3s-base-url", "ftp://mirror/k3s"], "its scheme is ftp"),
@@ -200,7 +200,7 @@ fn a_checkout_does_not_choose_the_server_that_k3s_comes_from() {
 }
 
 #[test]
-fn what_a_mirror_has_left_in_the_cache_is_used_where_that_mirror_is_meant() {
+fn cached_downloads_are_used_only_for_their_own_mirror() {
     let dir = tempfile::tempdir().unwrap();
     let (base, site) = release_site(4);
     std::fs::write(dir.path().join("gap.yaml"), GAP).unwrap();
@@ -212,7 +212,7 @@ fn what_a_mirror_has_left_in_the_cache_is_used_where_that_mirror_is_meant() {
     };
     run(&["--k3s-base-url", &base], 3);
     site.join().unwrap();
-    // The binary is there. The images are not, and only `harness.yaml` says where they would come from.
+    // The binary is cached. The images are not, and only `harness.yaml` names their source.
     let text = run(&[], 2);
     assert!(text.contains("the air-gap images of k3s v9.9.9+k3s1 could not be had"), "{text}");
     assert!(text.contains("harness.yaml:2:17: k3s would be downloaded from "), "{text}");
@@ -233,7 +233,7 @@ fn what_a_mirror_has_left_in_the_cache_is_used_where_that_mirror_is_meant() {
 
 /// A step under `during` has the same needs as any other.
 #[test]
-fn what_steps_need_is_looked_for_before_anything_starts() {
+fn step_requirements_are_checked_before_anything_starts() {
     let dir = tempfile::tempdir().unwrap();
     let run = |step: &str, options: &[&str]| {
         let scenario = format!(
@@ -254,21 +254,21 @@ fn what_steps_need_is_looked_for_before_anything_starts() {
     let (output, site) = run(upgrade, &[]);
     failed(&dir, &output, 3);
     assert!(site.join().unwrap()[0].contains("v9.9.9%2Bk3s2"), "the release was asked for");
-    // This is no program. `harness plan` says so, too.
+    // This file is not a program. `harness plan` reports that too.
     let (output, _) = run("{k3s: upgrade, to: 'file:steps.yaml'}", &[]);
     assert!(failed(&dir, &output, 3).contains("steps.yaml is not an ELF program"));
     let mut plan = Command::new(env!("CARGO_BIN_EXE_harness"));
     plan.args(["plan", "./steps.yaml", "--no-measure", "--k3s", "standin"]);
     let output = plan.current_dir(dir.path()).env_clear().env("HOME", dir.path()).output().unwrap();
     assert!(failed(&dir, &output, 3).contains("steps.yaml is not an ELF program"));
-    // A step that is left out needs nothing. There is no k3s to test.
+    // A skipped step needs nothing, so the run fails later, on the missing k3s.
     for step in [license, upgrade] {
         let (output, _) = run(step, &["--until-step", "0"]);
         assert!(failed(&dir, &output, 3).contains("could not read "), "{step}");
     }
 }
 
-/// Nodes that reach no registry get the images of a release with its binary.
+/// Nodes without access to a registry get a release's images together with its binary.
 #[test]
 fn an_upgrade_brings_the_images_of_the_new_release() {
     let dir = tempfile::tempdir().unwrap();
@@ -282,9 +282,9 @@ fn an_upgrade_brings_the_images_of_the_new_release() {
     assert!(site.join().unwrap()[3].contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
 }
 
-/// What the run was told on its command line holds for the steps that are carried out on its lab later.
+/// The run's command-line options also apply to steps that are run on its lab later.
 #[test]
-fn an_upgrade_on_a_kept_lab_brings_images_where_the_run_had_them() {
+fn an_upgrade_on_a_kept_lab_brings_images_if_the_run_had_them() {
     let dir = tempfile::tempdir().unwrap();
     let scenario = GAP.replace("airgap_images: release\n", "");
     let steps = "steps: [{k3s: upgrade, to: 'release:v9.9.9+k3s2'}]\n";
@@ -379,7 +379,7 @@ fn an_interrupted_download_ends_at_once_and_keeps_its_part() {
 }
 
 #[test]
-fn https_is_verified_and_never_left_for_http() {
+fn https_is_verified_and_never_downgraded() {
     let dir = tempfile::tempdir().unwrap();
     let authority = KeyPair::generate().unwrap();
     let mut ca = CertificateParams::new(Vec::<String>::new()).unwrap();
@@ -424,7 +424,7 @@ fn https_is_verified_and_never_left_for_http() {
     let server = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let mut connection = rustls::ServerConnection::new(config).unwrap();
-        // The client breaks off the handshake.
+        // The client aborts the handshake.
         connection.complete_io(&mut stream).unwrap_err()
     });
     let other = dir.path().join("other.pem");

@@ -1,7 +1,8 @@
-//! Checks that the JSON schemas fit the types, and that all documents which are shipped or written are valid by them.
+//! Checks that the JSON schemas match the types, and that all shipped and generated documents are valid against them.
 //!
-//! A snapshot has the fields of every document, a line each: formats are read by other programs and by later versions, so that a
-//! change to one has to be seen. After a change that is meant: `INSTA_UPDATE=always cargo test -p harness --test schema`.
+//! A snapshot lists the fields of every document, one per line. Other programs and later versions read these formats,
+//! so every change has to be reviewed. After an intended change, run `INSTA_UPDATE=always cargo test -p harness --test
+//! schema`.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -49,7 +50,7 @@ fn yaml_files(folder: &str) -> Vec<(Utf8PathBuf, Value)> {
     files
 }
 
-/// A schema's types, with a line for each field: `name?: type`, where `?` is for what can be left out.
+/// Lists a schema's types with one line per field: `name?: type`, where `?` marks optional fields.
 fn fields(schema: &Value) -> String {
     let mut out = String::new();
     let definitions = schema["$defs"].as_object().into_iter().flatten();
@@ -59,16 +60,16 @@ fn fields(schema: &Value) -> String {
             (Some(properties), _) => {
                 let _ = writeln!(out, "{name}");
                 properties.iter().for_each(|(field, value)| {
-                    let _ = writeln!(out, "  {}", field_in_words(schema, field, value));
+                    let _ = writeln!(out, "  {}", describe_field(schema, field, value));
                 });
             }
             (None, Some(variants)) if variants.iter().any(|variant| variant["properties"].is_object()) => {
                 let _ = writeln!(out, "{name}");
                 variants.iter().for_each(|variant| {
-                    let _ = writeln!(out, "  | {}", in_words(variant));
+                    let _ = writeln!(out, "  | {}", describe_type(variant));
                 });
             }
-            _ => drop(writeln!(out, "{name}: {}", in_words(schema))),
+            _ => drop(writeln!(out, "{name}: {}", describe_type(schema))),
         }
     }
     out
@@ -78,15 +79,15 @@ fn variants_of(schema: &Value) -> Option<&Vec<Value>> {
     schema["oneOf"].as_array().or(schema["anyOf"].as_array())
 }
 
-fn field_in_words(object: &Value, field: &str, value: &Value) -> String {
+fn describe_field(object: &Value, field: &str, value: &Value) -> String {
     let is_required = object["required"].as_array().is_some_and(|names| names.iter().any(|name| name == field));
     let default = value.get("default").map(|default| format!(" = {default}")).unwrap_or_default();
-    format!("{field}{}: {}{default}", if is_required { "" } else { "?" }, in_words(value))
+    format!("{field}{}: {}{default}", if is_required { "" } else { "?" }, describe_type(value))
 }
 
-/// A type in a few words.
-fn in_words(schema: &Value) -> String {
-    let any_of = |variants: &[Value]| variants.iter().map(in_words).collect::<Vec<_>>().join(" | ");
+/// Describes a type briefly.
+fn describe_type(schema: &Value) -> String {
+    let any_of = |variants: &[Value]| variants.iter().map(describe_type).collect::<Vec<_>>().join(" | ");
     if let Some(reference) = schema["$ref"].as_str() {
         return reference.trim_start_matches("#/$defs/").to_owned();
     }
@@ -100,7 +101,7 @@ fn in_words(schema: &Value) -> String {
         return any_of(variants);
     }
     if let Some(properties) = schema["properties"].as_object() {
-        let fields = properties.iter().map(|(field, value)| field_in_words(schema, field, value));
+        let fields = properties.iter().map(|(field, value)| describe_field(schema, field, value));
         return format!("{{ {} }}", fields.collect::<Vec<_>>().join(", "));
     }
     let types = match &schema["type"] {
@@ -109,8 +110,8 @@ fn in_words(schema: &Value) -> String {
         _ => return "anything".to_owned(),
     };
     let one = |name: &str| match name {
-        "array" => format!("[{}]", in_words(&schema["items"])),
-        "object" => format!("{{ string: {} }}", in_words(&schema["additionalProperties"])),
+        "array" => format!("[{}]", describe_type(&schema["items"])),
+        "object" => format!("{{ string: {} }}", describe_type(&schema["additionalProperties"])),
         other => other.to_owned(),
     };
     let bounds = ["minimum", "maximum", "pattern"].map(|bound| (bound, &schema[bound]));
@@ -123,14 +124,14 @@ fn in_words(schema: &Value) -> String {
 fn fields_of_documents() {
     for document in Document::ALL {
         let mut schema = document.schema().to_value();
-        // Their order depends on the features that serde_json was built with.
+        // Key order depends on the features that serde_json was built with.
         schema.sort_all_objects();
         insta::assert_snapshot!(format!("fields_of_{document}"), fields(&schema));
     }
 }
 
 #[test]
-fn every_schema_is_one_and_explains_its_fields() {
+fn every_schema_is_valid_and_documents_its_fields() {
     for document in Document::ALL {
         let schema = document.schema().to_value();
         assert!(jsonschema::meta::is_valid(&schema), "{document}");
@@ -142,7 +143,7 @@ fn every_schema_is_one_and_explains_its_fields() {
 }
 
 #[test]
-fn what_is_shipped_is_valid() {
+fn shipped_documents_are_valid() {
     for (folder, document) in [
         ("scenarios", Document::Scenario),
         ("scenarios/profiles", Document::Profile),
@@ -161,7 +162,7 @@ fn what_is_shipped_is_valid() {
 }
 
 #[test]
-fn what_the_harness_refuses_the_schema_refuses() {
+fn the_schema_rejects_what_the_harness_rejects() {
     let (_, good) = yaml_files("scenarios").into_iter().find(|(path, _)| path.ends_with("simple.yaml")).unwrap();
     let wrong: [fn(&mut Value); 6] = [
         |value| value["nodes"][0]["vcpus"] = json!(0),

@@ -6,7 +6,7 @@ use predicates::prelude::*;
 use super::{dir, harness};
 
 #[test]
-fn an_option_wins_over_its_variable_that_over_the_file_and_that_over_the_default() {
+fn precedence_is_option_then_variable_then_file_then_default() {
     let dir = dir();
     let file = "run:\n  accel: kvm\n  lean: true\n  timing: scaled\n  wait_for_host: 1h\n";
     std::fs::write(dir.path().join("harness.yaml"), file).unwrap();
@@ -15,8 +15,8 @@ fn an_option_wins_over_its_variable_that_over_the_file_and_that_over_the_default
         let report: serde_json::Value = serde_json::from_slice(&out).unwrap();
         let values = report["values"].as_array().unwrap().clone();
         move |name: &str| {
-            let said = values.iter().find(|said| said["name"] == name).unwrap();
-            ["value", "from", "place"].map(|field| said[field].as_str().unwrap_or("-").to_owned())
+            let setting = values.iter().find(|setting| setting["name"] == name).unwrap();
+            ["value", "from", "place"].map(|field| setting[field].as_str().unwrap_or("-").to_owned())
         }
     };
     let show = |dir| {
@@ -26,17 +26,17 @@ fn an_option_wins_over_its_variable_that_over_the_file_and_that_over_the_default
         command.args(["config", "show", "--json", "--timing", "auto"]);
         command
     };
-    let said = shown(&mut show(&dir));
-    assert_eq!(said("run.timing"), ["auto", "option", "--timing"]);
-    assert_eq!(said("run.accel"), ["tcg", "variable", "HARNESS_ACCEL"]);
-    assert_eq!(said("run.lean"), ["true", "file", "harness.yaml:3"]);
-    assert_eq!(said("run.k3s"), ["-", "default", "-"]);
+    let setting = shown(&mut show(&dir));
+    assert_eq!(setting("run.timing"), ["auto", "option", "--timing"]);
+    assert_eq!(setting("run.accel"), ["tcg", "variable", "HARNESS_ACCEL"]);
+    assert_eq!(setting("run.lean"), ["true", "file", "harness.yaml:3"]);
+    assert_eq!(setting("run.k3s"), ["-", "default", "-"]);
     harness(&dir)
         .args(["run", "smoke", "--k3s", "standin", "--image", "debian-k4s"])
         .assert()
         .code(2)
         .stderr(predicate::str::contains("debian-k4s"));
-    // Runs use the values that `config show` shows: with `lean`, more of k3s is switched off.
+    // Runs use the values that `config show` shows: with `lean`, more of k3s is disabled.
     let plan = || {
         let mut command = harness(&dir);
         command.args(["plan", "smoke", "--no-measure"]);
@@ -64,26 +64,29 @@ fn secrets_are_named_and_not_shown() {
 }
 
 #[test]
-fn a_wrong_value_is_told_with_its_place() {
+fn an_invalid_value_is_reported_with_its_location() {
     let dir = dir();
-    let said = |command: &mut Command, what: &str| {
+    let assert_rejected = |command: &mut Command, what: &str| {
         command.assert().code(2).stderr(predicate::str::contains(what.to_owned()));
     };
-    said(harness(&dir).env("HARNESS_ACCEL", "hvf").args(["plan", "smoke"]), "HARNESS_ACCEL in the environment says so");
+    assert_rejected(
+        harness(&dir).env("HARNESS_ACCEL", "hvf").args(["plan", "smoke"]),
+        "HARNESS_ACCEL in the environment says so",
+    );
     std::fs::write(dir.path().join("harness.yaml"), "run:\n  acel: kvm\n").unwrap();
-    said(harness(&dir).args(["plan", "smoke"]), "harness.yaml:2:3: unknown field `acel`");
+    assert_rejected(harness(&dir).args(["plan", "smoke"]), "harness.yaml:2:3: unknown field `acel`");
     // Commands that have nothing to do with runs still work.
     harness(&dir).args(["schema", "config"]).assert().success();
 }
 
 #[test]
-fn a_projects_file_that_is_not_read_is_named() {
+fn an_ignored_project_file_is_reported() {
     let dir = dir();
     let write = |name: &str, text: &[u8]| std::fs::write(dir.path().join(name), text).unwrap();
     let plan = || harness(&dir).args(["plan", "smoke", "--no-measure"]).assert();
     write("harness.yml", b"run: {lean: true} # f\xfcr uns\n");
     plan().code(2).stderr(predicate::str::contains("harness.yml: line 1, column 22 is not UTF-8"));
-    // It may be another program's.
+    // The file may belong to another program.
     write("harness.yml", b"checks: [links]\n");
     let slip = "harness.yml is not read: it begins with `checks`, did you mean `check`?";
     plan().success().stderr(predicate::str::contains(slip).count(1));
@@ -99,15 +102,15 @@ fn a_projects_file_that_is_not_read_is_named() {
 }
 
 #[test]
-fn a_usage_names_nothing_that_a_variable_has_set() {
+fn usage_omits_options_set_by_variables() {
     let dir = dir();
     for args in [&["run"][..], &["exec"], &["run", "smoke", "--keep", "--keep-on-failure"], &["detect", "--name", "a"]]
     {
-        let said = |command: &mut Command| command.args(args).assert().code(2).get_output().stderr.clone();
+        let stderr_of = |command: &mut Command| command.args(args).assert().code(2).get_output().stderr.clone();
         let mut with_variables = harness(&dir);
         with_variables.env("HARNESS_STATE_DIR", "state").env("HARNESS_K3S", "standin");
         let [with, without] =
-            [&mut with_variables, &mut harness(&dir)].map(|command| String::from_utf8(said(command)).unwrap());
+            [&mut with_variables, &mut harness(&dir)].map(|command| String::from_utf8(stderr_of(command)).unwrap());
         assert!(without.contains("Usage: harness "), "{without}");
         assert_eq!(with, without);
     }

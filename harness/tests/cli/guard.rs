@@ -1,4 +1,4 @@
-//! What a guarded command has started ends with it, also in a session of its own.
+//! Tests that a guarded command's descendants die with it, even those in a separate session.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
@@ -19,7 +19,7 @@ fn guarded(script: &str) -> (Child, BufReader<ChildStdout>) {
     (guard, output)
 }
 
-/// Returns when the last process that could write has ended.
+/// Returns once every process that holds the output pipe has exited.
 fn wait_for_all(mut output: BufReader<ChildStdout>) {
     output.read_to_end(&mut Vec::new()).unwrap();
 }
@@ -49,9 +49,9 @@ fn nothing_is_left_when_the_harness_kills_the_commands_group() {
     assert_eq!(guard.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
 }
 
-/// A step on the host may be a harness that keeps a lab, too.
+/// A `host` step may itself be a harness that keeps a lab.
 #[test]
-fn what_the_owner_of_a_lab_starts_is_no_owner() {
+fn children_of_a_lab_owner_are_not_owners() {
     let mut guard = Command::new(env!("CARGO_BIN_EXE_harness"));
     guard.args(["guard", "--", "env"]).env("HARNESS_LAB_OWNER", "1").env("OF_THE_USER", "seen");
     let mut guard = guard.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();

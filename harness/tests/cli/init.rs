@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A repository, with what git needs to work in it.
+/// Creates an empty git repository with this remote.
 fn repository(remote: &str) -> tempfile::TempDir {
     let dir = dir();
     for args in [&["init", "--quiet"][..], &["remote", "add", "origin", remote]] {
@@ -12,7 +12,7 @@ fn repository(remote: &str) -> tempfile::TempDir {
 }
 
 #[test]
-fn a_start_is_written_once_and_can_be_planned() {
+fn starter_files_are_written_once_and_can_be_planned() {
     let dir = repository("git@github.com:me/mine.git");
     std::fs::create_dir(dir.path().join("deep")).unwrap();
     let init = || harness(&dir).args(["init", "deep"]).assert().success().get_output().stdout.clone();
@@ -42,7 +42,7 @@ fn a_start_is_written_once_and_can_be_planned() {
 }
 
 #[test]
-fn a_start_never_leaves_the_repository() {
+fn starter_files_are_never_written_outside_the_repository() {
     let (dir, outside) = (repository("https://gitlab.example.org/me/mine"), dir());
     std::os::unix::fs::symlink(outside.path(), dir.path().join("ci")).unwrap();
     harness(&dir).arg("init").assert().success().stdout(predicate::str::contains("leads out of the repository"));
@@ -51,7 +51,7 @@ fn a_start_never_leaves_the_repository() {
 }
 
 #[test]
-fn a_pull_request_is_told_of_whatever_did_not_pass() {
+fn a_pull_request_gets_a_comment_for_runs_that_did_not_pass() {
     let workflow = include_str!("../../../ci/github/workflows/comment.yml");
     let (_, conclusions) = workflow.split_once("contains(fromJSON('").unwrap();
     let conclusions: Vec<&str> = serde_json::from_str(conclusions.split_once('\'').unwrap().0).unwrap();
@@ -79,7 +79,8 @@ fn a_pull_request_is_told_of_whatever_did_not_pass() {
         if !verdict.is_empty() {
             std::fs::write(run.join("verdict.json"), verdict).unwrap();
         }
-        // `gh` is replaced by a function that prints the pull request's number, and `harness comment` by one that sends nothing.
+        // `gh` is replaced by a function that prints the pull request's number, and `harness comment` by one that sends
+        // nothing.
         let real = env!("CARGO_BIN_EXE_harness");
         let functions =
             format!("gh() {{ echo 12; }}; harness() {{ [ $1 = comment ] && echo \"$@\" || {real} \"$@\"; }}\n");

@@ -1,4 +1,4 @@
-//! The command line as a new user meets it: no VM, no network, no privileges.
+//! Tests of the command line as a new user sees it: no VM, no network, no privileges.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -10,7 +10,7 @@ mod guard;
 mod init;
 mod templates;
 
-/// A harness in an empty folder, with nothing of the host's configuration.
+/// A harness in an empty folder, isolated from the host's configuration.
 fn harness(dir: &tempfile::TempDir) -> Command {
     let mut command = Command::cargo_bin("harness").unwrap();
     command.current_dir(dir.path()).env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", dir.path());
@@ -66,14 +66,14 @@ fn a_plan_is_json_on_request() {
 }
 
 #[test]
-fn a_plan_looks_at_what_a_run_would_begin_with() {
+fn a_plan_checks_the_inputs_of_a_run() {
     let dir = dir();
     let steps = "steps: [{run: a, environment: NOT_SET_HERE}, {host: make}, {apply: made.yaml}]";
     let text = format!("name: mine\nprofile: simple\nnodes: [{{name: a, role: server}}]\n{steps}\n");
     std::fs::write(dir.path().join("mine.yaml"), text).unwrap();
     let plan = |args: &[&str]| harness(&dir).args(["plan", "./mine.yaml", "--no-measure"]).args(args).assert();
     plan(&["--k3s", "file:/etc/passwd"]).code(3).stderr(predicate::str::contains("/etc/passwd is not an ELF program"));
-    // What is missing may still have to be built, or be there where the run is made.
+    // A missing file may not have been built yet, or may exist on the machine that does the run.
     for (option, value, why) in [
         ("--k3s", "file:./nope.tar", "a run would fail: could not read ./nope.tar"),
         ("--airgap-images", "file:./nope.tar", "a run would fail: could not read ./nope.tar"),
@@ -91,7 +91,7 @@ fn a_plan_looks_at_what_a_run_would_begin_with() {
 }
 
 #[test]
-fn an_image_that_no_recipe_makes_is_named_with_its_place() {
+fn an_unknown_image_is_reported_with_its_location() {
     let dir = dir();
     let text = "name: mine\nprofile: simple\nimage: debian-k3\nnodes: [{name: a, role: server}]\n";
     std::fs::write(dir.path().join("mine.yaml"), text).unwrap();
@@ -117,7 +117,7 @@ fn an_unknown_scenario_is_a_usage_error_with_a_suggestion() {
 }
 
 #[test]
-fn a_command_that_is_told_nothing_to_do_is_a_usage_error() {
+fn missing_required_arguments_are_usage_errors() {
     let dir = dir();
     for args in [&["notify", "last", "--strict"][..], &["annotate", "last"], &["history", "gc", "--json"]] {
         harness(&dir).args(args).assert().code(2).stderr(predicate::str::contains("required"));
@@ -140,7 +140,7 @@ fn a_scenario_is_frozen_only_under_a_name() {
 }
 
 #[test]
-fn a_broken_scenario_is_placed_before_anything_is_made() {
+fn a_scenario_error_is_located_before_anything_is_created() {
     let dir = dir();
     let text = "name: mine\ndescription: d\nprofile: simple\nnodes:\n  - {name: server-1, role: server, vcpu: 2}\n";
     std::fs::write(dir.path().join("mine.yaml"), text).unwrap();
@@ -165,9 +165,9 @@ fn wrong_flags_and_sources_are_usage_errors() {
 }
 
 #[test]
-fn a_password_on_the_command_line_is_repeated_nowhere() {
+fn a_password_on_the_command_line_is_never_printed() {
     let dir = dir();
-    // A socket that does not listen: no other program gets its port.
+    // A bound socket that does not listen, so that no other program can take its port.
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let refuses = format!("http://me:hunter2pw@{}/k3s", closed.local_addr().unwrap());
@@ -181,7 +181,7 @@ fn a_password_on_the_command_line_is_repeated_nowhere() {
 }
 
 #[test]
-fn a_k3s_that_cannot_be_had_is_an_error_never_something_else_instead() {
+fn an_unavailable_k3s_is_an_error_without_fallback() {
     let dir = dir();
     harness(&dir)
         .args(["run", "smoke", "--k3s", "file:/nonexistent/k3s"])
@@ -194,7 +194,7 @@ fn a_k3s_that_cannot_be_had_is_an_error_never_something_else_instead() {
 }
 
 #[test]
-fn a_k3s_that_is_not_there_is_not_looked_for_again() {
+fn a_missing_k3s_is_not_retried() {
     let dir = dir();
     let (typed, meant) = (["smoke", "--k3s", "file:~/k3s"], format!("say file:{}/k3s", dir.path().display()));
     let run = harness(&dir).arg("run").args(typed).arg("--reruns=2").assert().code(3);
@@ -206,7 +206,7 @@ fn a_k3s_that_is_not_there_is_not_looked_for_again() {
 #[test]
 fn a_binary_of_another_architecture_is_refused_before_boot() {
     let dir = dir();
-    // The head of an ELF file for AArch64 (e_machine 183).
+    // The header of an ELF file for AArch64 (e_machine 183).
     let mut elf = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, 183, 0, 1, 0, 0, 0];
     elf.resize(128, 0);
     let path = dir.path().join("k3s-arm64");
@@ -220,7 +220,7 @@ fn a_binary_of_another_architecture_is_refused_before_boot() {
 }
 
 #[test]
-fn missing_tools_are_named_with_the_command_that_mends_it() {
+fn missing_tools_are_listed_with_an_install_command() {
     let dir = dir();
     let standin = dir.path().join("k3s-standin");
     std::fs::copy(assert_cmd::cargo::cargo_bin("harness"), &standin).unwrap();
@@ -234,7 +234,7 @@ fn missing_tools_are_named_with_the_command_that_mends_it() {
 }
 
 #[test]
-fn a_run_is_in_the_history_when_it_ends_and_keeps_what_is_written_down_of_it() {
+fn a_finished_run_is_in_the_history_and_keeps_its_annotation() {
     let dir = dir();
     let standin = dir.path().join("k3s-standin");
     std::fs::copy(assert_cmd::cargo::cargo_bin("harness"), &standin).unwrap();
@@ -290,7 +290,7 @@ fn offered(dir: &tempfile::TempDir, words: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn a_shell_completes_what_there_is() {
+fn bash_completes_scenarios_recipes_and_runs() {
     let dir = dir();
     assert_eq!(offered(&dir, &["plan", "sm"]), ["smoke"]);
     assert_eq!(offered(&dir, &["run", "smoke", "--image", "debian-k3s-"]), ["debian-k3s-unbundled"]);
@@ -314,7 +314,7 @@ fn a_shell_completes_what_there_is() {
 }
 
 #[test]
-fn an_answer_that_cannot_be_written_is_an_error() {
+fn a_failed_write_to_stdout_is_an_error() {
     let dir = dir();
     let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
     let mut list = std::process::Command::new(assert_cmd::cargo::cargo_bin!("harness"));
@@ -325,7 +325,7 @@ fn an_answer_that_cannot_be_written_is_an_error() {
 }
 
 #[test]
-fn before_the_first_run_it_is_said_that_there_is_none() {
+fn an_empty_history_is_reported() {
     let dir = dir();
     harness(&dir).arg("history").assert().success().stdout("there is no run yet\n");
     for command in [&["show", "last"][..], &["diagnose", "last"], &["report", "last", "--format", "markdown"]] {
@@ -373,7 +373,7 @@ fn a_file_in_the_working_folder_wins_over_what_is_shipped() {
          networks: [{name: cluster, parent: eth1, subnet: 10.9.0.0/24}]\ncluster_network: cluster\n",
     );
     assert_eq!(plan()["nodes"][0]["cluster_ip"], "10.9.0.1");
-    // The recipe is read before anything is made, and errors have their place in its file.
+    // The recipe is read before anything is created, and errors point into its file.
     write("images/recipes/debian-k3s.yaml", "name: debian-k3s\nsuite: [mine]\n");
     harness(&dir)
         .args(["run", "smoke", "--k3s", "standin"])
@@ -382,11 +382,11 @@ fn a_file_in_the_working_folder_wins_over_what_is_shipped() {
         .stderr(predicate::str::contains("images/recipes/debian-k3s.yaml:2:8"));
 }
 
-/// A process that owns a lab, of which there is nothing but a record.
+/// A process that owns a lab which only exists as a record.
 struct Owner(std::process::Child);
 
 impl Owner {
-    /// Records a kept lab that has expired. Its lock cannot be waited for, because it is a folder.
+    /// Records an expired kept lab. Waiting for its lock fails, because the lock is a folder.
     fn of_a_broken_lab(dir: &tempfile::TempDir, id: &str) -> Self {
         let child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap();
@@ -423,11 +423,11 @@ fn clean_removes_what_a_killed_build_has_left() {
 }
 
 #[test]
-fn every_lab_that_would_not_end_is_reported() {
+fn every_lab_that_fails_to_stop_is_reported() {
     for command in [&["clean"][..], &["stop", "--all"]] {
         let dir = dir();
         let _owners = ["aaaaaa", "bbbbbb"].map(|id| Owner::of_a_broken_lab(&dir, id));
-        // A lab whose owner is gone, and whose folders cannot be removed: a file is in place of one.
+        // A lab whose owner is gone and whose folders cannot be removed, because one of them is a file.
         std::fs::create_dir_all(dir.path().join("state/labs/cccccc")).unwrap();
         std::fs::write(dir.path().join("state/labs/cccccc/lock"), "").unwrap();
         std::fs::create_dir_all(dir.path().join("run/harness")).unwrap();
@@ -447,7 +447,7 @@ fn every_lab_that_would_not_end_is_reported() {
 }
 
 #[test]
-fn a_run_is_reported_in_every_form_and_nothing_of_it_is_obeyed() {
+fn every_report_format_escapes_hostile_text() {
     let dir = dir();
     let said = "::error::x\n##[add-path]/x </script><script>alert(1)</script> ]]> \u{1b}[31m \u{202e}";
     let id = "20261217T200100Z-smoke-aaaaaa";

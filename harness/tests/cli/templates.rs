@@ -1,4 +1,4 @@
-//! The files of `ci/` that others copy: their commands, as a runner carries them out.
+//! Runs the commands of the CI templates in `ci/` the way a runner does.
 
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
@@ -14,7 +14,7 @@ fn shell(dir: &tempfile::TempDir, script: &str) -> Command {
     bash
 }
 
-/// Writes a program that takes the place of a tool.
+/// Writes a script that replaces a tool.
 fn write_tool(folder: &Path, name: &str, script: &str) {
     let program = folder.join(name);
     std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -22,7 +22,7 @@ fn write_tool(folder: &Path, name: &str, script: &str) {
 }
 
 /// The commands of GitLab's template in this section of a job.
-fn of_gitlab(job: &str, section: &str) -> String {
+fn gitlab_commands(job: &str, section: &str) -> String {
     let template = include_str!("../../../ci/gitlab/harness.yml");
     let jobs: serde_json::Value = text::yaml::parse(template, "harness.yml").unwrap();
     let commands = jobs[job][section].as_array().unwrap().iter();
@@ -30,7 +30,7 @@ fn of_gitlab(job: &str, section: &str) -> String {
 }
 
 /// A step of GitHub's action.
-fn of_github(dir: &tempfile::TempDir, step: &str) -> Command {
+fn github_step(dir: &tempfile::TempDir, step: &str) -> Command {
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci/github/step");
     let mut command = shell(dir, &format!("exec bash '{program}' {step}"));
     command.env("RUNNER_TEMP", dir.path()).env("GITHUB_OUTPUT", dir.path().join("output"));
@@ -38,7 +38,7 @@ fn of_github(dir: &tempfile::TempDir, step: &str) -> Command {
     command
 }
 
-/// GitLab gives a job the variables of its project, which win over those of the template.
+/// In GitLab, a project's variables override those of the template.
 #[test]
 fn a_gitlab_job_leaves_a_state_folder_of_the_project_alone() {
     let dir = dir();
@@ -46,18 +46,18 @@ fn a_gitlab_job_leaves_a_state_folder_of_the_project_alone() {
     std::fs::create_dir(&checkout).unwrap();
     std::fs::create_dir_all(shared.join("runs/theirs")).unwrap();
     for (job, section) in [(".harness", "before_script"), (".runs", "after_script")] {
-        let mut commands = shell(&dir, &of_gitlab(job, section));
+        let mut commands = shell(&dir, &gitlab_commands(job, section));
         commands.current_dir(&checkout).env("CI_PROJECT_DIR", &checkout).env("HARNESS_STATE_DIR", &shared);
         commands.assert().success();
         assert!(shared.join("runs/theirs").exists(), "{section}");
     }
 }
 
-/// Pull requests can fetch what a job of the default branch has kept.
+/// Pull requests can read the cache that a job on the default branch has saved.
 #[test]
 fn githubs_action_keeps_images_and_downloads_but_no_frozen_cluster() {
     let dir = dir();
-    of_github(&dir, "key").assert().success();
+    github_step(&dir, "key").assert().success();
     let output = std::fs::read_to_string(dir.path().join("output")).unwrap();
     let kept = output.lines().skip_while(|line| *line != "folder<<END").skip(1).take_while(|line| *line != "END");
     let cache = dir.path().join(".cache/harness");
@@ -65,7 +65,7 @@ fn githubs_action_keeps_images_and_downloads_but_no_frozen_cluster() {
     assert_eq!(kept.collect::<Vec<_>>(), expected.map(|folder| format!("{}/{folder}", cache.display())));
 }
 
-/// In a job with `container:`, the steps are root's, `/proc/sys` is read-only, and jq is often missing.
+/// In a job with `container:`, steps run as root, `/proc/sys` is read-only, and jq is often missing.
 #[test]
 fn githubs_action_installs_in_a_container_what_is_missing() {
     let Ok(jq) = which::which("jq") else { return println!("NOT TESTED: there is no jq, which ci/setup installs") };
@@ -82,13 +82,13 @@ fn githubs_action_installs_in_a_container_what_is_missing() {
         ("sysctl", "exit 1"),
         ("apt-get", apt_get.as_str()),
         ("harness", r#"echo '{"findings": [{"level": "problem", "package": "vde2"}]}'; exit 3"#),
-        // These open a /dev/kvm that the user of this test may not open.
+        // The action uses these to grant access to /dev/kvm if the test's user cannot open it.
         ("tee", "exec /bin/cat > /dev/null"),
         ("udevadm", "exit 0"),
     ] {
         write_tool(&bin, tool, script);
     }
-    of_github(&dir, "machine").env("PATH", &bin).env("RUNNER_ENVIRONMENT", "github-hosted").assert().success();
+    github_step(&dir, "machine").env("PATH", &bin).env("RUNNER_ENVIRONMENT", "github-hosted").assert().success();
     let installed = std::fs::read_to_string(dir.path().join("installed")).unwrap();
     assert!(installed.ends_with(" debian-archive-keyring vde2\n"), "{installed}");
 }
@@ -98,7 +98,7 @@ fn a_run_waits_longer_for_other_jobs_unless_the_project_says_how_long() {
     for (variable, config, in_gitlab, in_github) in [
         ("", "run: {}", "4h", "30m"),
         ("1m", "run: {}", "1m", "1m"),
-        // The harness reads this by itself.
+        // The harness reads this setting itself.
         ("", "run: {wait_for_host: 2m}", "", ""),
     ] {
         let dir = dir();
@@ -108,15 +108,15 @@ fn a_run_waits_longer_for_other_jobs_unless_the_project_says_how_long() {
         }
         std::fs::write(project.join("harness.yaml"), config).unwrap();
         let told = "echo \"waits $HARNESS_WAIT_FOR_HOST.\"";
-        let mut job = shell(&dir, &format!("{}\n{told}", of_gitlab(".harness", "before_script")));
+        let mut job = shell(&dir, &format!("{}\n{told}", gitlab_commands(".harness", "before_script")));
         job.current_dir(&project).env("CI_PROJECT_DIR", &project).env("HARNESS_WAIT_FOR_HOST", variable);
         job.assert().success().stdout(predicate::str::contains(format!("waits {in_gitlab}.")));
 
-        // In place of the run, it is told how long that would wait.
+        // Replace the run with a script that prints how long it would wait.
         let real = env!("CARGO_BIN_EXE_harness");
         write_tool(&work, "harness", &format!("[ \"$1\" = run ] || exec '{real}' \"$@\"; {told}"));
         let path = format!("{}:{}", work.display(), std::env::var("PATH").unwrap());
-        let mut job = of_github(&dir, "run");
+        let mut job = github_step(&dir, "run");
         job.current_dir(&project).env("PATH", path).env("HARNESS_WAIT_FOR_HOST", variable);
         job.env("RUNNER_ENVIRONMENT", "self-hosted").env("HARNESS_COMMAND", "run").env("HARNESS_ARGUMENTS", "");
         job.assert().success().stdout(predicate::str::contains(format!("waits {in_github}.")));

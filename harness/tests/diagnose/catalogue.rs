@@ -1,4 +1,4 @@
-//! The catalogue of failure modes, and a site's own.
+//! Tests of the shipped catalogue of failure modes, and of a site's own.
 
 use super::*;
 
@@ -33,7 +33,7 @@ fn a_site_has_modes_of_its_own() {
 }
 
 #[test]
-fn a_mistake_in_a_sites_modes_costs_no_attempt_its_verdict() {
+fn an_attempt_gets_a_verdict_despite_invalid_site_modes() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let (right, wrong) = (SITE.as_bytes().to_vec(), SITE.replace("SITE-1", "FM-3").into_bytes());
@@ -46,7 +46,7 @@ fn a_mistake_in_a_sites_modes_costs_no_attempt_its_verdict() {
     put(dir, &[("site/port.yaml", wrong)]);
     let part = harness(&["detect", "--campaign", "campaign.json", "--shard", "1/1"], 2);
     part.stderr(predicate::str::contains("site/port.yaml:1:5: FM-3 is one of the harness's own modes"));
-    // An attempt in other sources may find another catalogue than the campaign has checked.
+    // An attempt in other sources may find a different catalogue from the one that the campaign checked.
     harness(&["attempt", "--name", "t", "--time-limit", "1m", "--", "sh", "-c", "echo no; exit 1"], 1);
     put(dir, &[("site/port.yaml", right)]);
     let shown = harness(&["show", "last"], 0);
@@ -54,7 +54,7 @@ fn a_mistake_in_a_sites_modes_costs_no_attempt_its_verdict() {
 }
 
 #[test]
-fn an_unknown_failure_is_known_once_a_mode_is_made_of_it() {
+fn a_new_mode_recognises_the_failure_it_was_created_from() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let job = |seconds: u32, switch: u32| {
@@ -99,7 +99,7 @@ fn an_unknown_failure_is_known_once_a_mode_is_made_of_it() {
 }
 
 #[test]
-fn a_consequence_is_made_no_mode_of() {
+fn no_mode_is_created_from_a_consequence() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let log = "lab: rack b answers late\nerror: timed out waiting for the condition on nodes/agent-2\n";
@@ -157,9 +157,9 @@ fn the_catalogue_is_listed_and_shown() {
         .stderr(predicate::str::contains("did you mean `FM-2`?"));
 }
 
-/// The patterns that are printed for `grep -E` are taken by it and find what the classifier finds.
+/// `grep -E` accepts the printed patterns, and finds what the classifier finds.
 #[test]
-fn grep_takes_the_patterns() {
+fn grep_accepts_the_patterns() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let out = harness(dir).args(["catalogue", "patterns"]).assert().code(0);

@@ -1,5 +1,5 @@
-//! Tests of `harness diagnose` and `harness catalogue`. The same evidence has to give the same verdict in every form: as a
-//! folder, files, compressed files, archives, standard input or a run folder.
+//! Tests of `harness diagnose` and `harness catalogue`. The same evidence has to give the same verdict in every form:
+//! as a folder, files, compressed files, archives, standard input or a run folder.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -23,7 +23,7 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("verdict/tests/fixtures").join(name)
 }
 
-/// The verdict without what depends on how the evidence was packed.
+/// The verdict, without the fields that depend on how the evidence was packed.
 fn verdict(command: &mut Command, code: i32) -> Value {
     let out = command.arg("--json").assert().code(code);
     let mut verdict: Value = serde_json::from_slice(&out.get_output().stdout).unwrap();
@@ -34,7 +34,7 @@ fn verdict(command: &mut Command, code: i32) -> Value {
     verdict
 }
 
-/// The files of a two-node fixture, as name below the fixture and content.
+/// The files of a two-node fixture, as relative name and content.
 fn two_nodes() -> Vec<(&'static str, Vec<u8>)> {
     ["server-1/journal.log", "server-2/journal.log"]
         .map(|name| (name, fs::read(fixture("fm2-two-nodes").join(name)).unwrap()))
@@ -118,7 +118,7 @@ fn one_evidence_in_every_form_gives_one_verdict() {
 }
 
 #[test]
-fn lines_tell_their_node_where_no_name_does() {
+fn the_node_is_read_from_lines_if_no_path_names_it() {
     let dir = tempfile::tempdir().unwrap();
     let all: Vec<u8> = two_nodes().into_iter().flat_map(|(_, bytes)| bytes).collect();
     let got = verdict(harness(dir.path()).args(["diagnose", "-"]).write_stdin(all), 0);
@@ -132,9 +132,9 @@ fn lines_tell_their_node_where_no_name_does() {
         .stdout(predicate::str::contains("node unknown").and(predicate::str::contains("node as its lines say")));
 }
 
-/// Verdicts are printed in CI jobs, whose runner obeys commands that it finds in their output.
+/// Verdicts are printed in CI jobs, whose runners execute commands that they find in the output.
 #[test]
-fn no_runner_obeys_a_line_of_evidence() {
+fn evidence_cannot_inject_runner_commands() {
     let dir = tempfile::tempdir().unwrap();
     let log = "time=\"2026-11-21T02:40:03Z\" level=info msg=\"starting\"\n\
                time=\"2026-11-21T02:40:04Z\" level=fatal msg=\"##vso[task.setvariable variable=PATH]/x\"\n::error::x failed\n";
@@ -153,7 +153,8 @@ fn the_journal_as_export_and_as_json_gives_one_verdict() {
     let text = String::from_utf8(two_nodes().remove(1).1).unwrap();
     let (mut export, mut json) = (String::new(), String::new());
     for (n, line) in text.lines().enumerate() {
-        // `Nov 21 02:44:00 server-2 k3s[532]: message` or its ISO form: the field `MESSAGE` has only the part behind the colon.
+        // `Nov 21 02:44:00 server-2 k3s[532]: message` or its ISO form: the `MESSAGE` field only has the part after the
+        // colon.
         let (head, message) = line.split_once(": ").unwrap_or(("", line));
         let unit = head.rsplit(' ').next().unwrap_or("k3s").split('[').next().unwrap();
         let at = 1_795_228_957_000_000_u64 + n as u64 * 1_000_000;
@@ -174,7 +175,7 @@ fn the_journal_as_export_and_as_json_gives_one_verdict() {
     }
 }
 
-/// A run folder as `harness run` leaves it.
+/// Writes a run folder as `harness run` would.
 fn run_folder(root: &Path, id: &str, failed: bool, files: &[(&str, Vec<u8>)]) {
     let run = root.join(id);
     fs::create_dir_all(&run).unwrap();
@@ -206,7 +207,7 @@ fn run_folder(root: &Path, id: &str, failed: bool, files: &[(&str, Vec<u8>)]) {
 }
 
 #[test]
-fn a_run_folder_brings_its_phase_its_host_and_its_restarts() {
+fn a_run_folder_provides_phase_host_and_restarts() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     run_folder(dir, "r1", true, &two_nodes());
@@ -215,10 +216,10 @@ fn a_run_folder_brings_its_phase_its_host_and_its_restarts() {
     let contributing = got["contributing"].to_string();
     assert!(contributing.contains("FM-5") && contributing.contains("4.0"), "8 vCPUs on 2 cores: {contributing}");
     assert!(contributing.contains("k3s-server.service"), "three restarts: {contributing}");
-    // The harness's own conclusions about the run are no evidence.
+    // The harness's own conclusions about the run are not evidence.
     assert!(!got.to_string().contains("leaderelection lost"), "{got}");
     // The same folder within a job's artifacts.
-    let whole: Vec<(String, Vec<u8>)> = [
+    let artifacts: Vec<(String, Vec<u8>)> = [
         "run.json",
         "verdict.json",
         "plan.json",
@@ -229,14 +230,15 @@ fn a_run_folder_brings_its_phase_its_host_and_its_restarts() {
     .iter()
     .map(|name| (format!("job/runs/r1/{name}"), fs::read(dir.join("r1").join(name)).unwrap()))
     .collect();
-    let whole: Vec<(&str, Vec<u8>)> = whole.iter().map(|(name, bytes)| (name.as_str(), bytes.clone())).collect();
-    fs::write(dir.join("art.tar.gz"), gzip(&tar_of(&whole))).unwrap();
+    let artifacts: Vec<(&str, Vec<u8>)> =
+        artifacts.iter().map(|(name, bytes)| (name.as_str(), bytes.clone())).collect();
+    fs::write(dir.join("art.tar.gz"), gzip(&tar_of(&artifacts))).unwrap();
     assert_eq!(verdict(harness(dir).args(["diagnose", "art.tar.gz"]), 0), got);
 }
 
 /// CI jobs keep their reports beside the run folders, and these quote the same logs.
 #[test]
-fn reports_of_a_run_beside_it_count_no_line_again() {
+fn reports_next_to_a_run_are_not_read_as_logs() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let id = "20260102T000000Z-simple-aaaaaa";
@@ -257,7 +259,7 @@ fn reports_of_a_run_beside_it_count_no_line_again() {
 }
 
 #[test]
-fn a_run_that_passed_is_healthy_whatever_its_logs_say_and_a_failed_one_beside_it_counts() {
+fn only_the_logs_of_failed_runs_count() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     run_folder(&dir.join("runs"), "20260101T000000Z-ok", false, &two_nodes());
@@ -280,7 +282,7 @@ fn a_run_that_passed_is_healthy_whatever_its_logs_say_and_a_failed_one_beside_it
 }
 
 #[test]
-fn exit_codes_tell_a_verdict_from_none() {
+fn exit_codes_show_whether_there_is_a_verdict() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     for (name, code) in [
@@ -308,7 +310,7 @@ fn exit_codes_tell_a_verdict_from_none() {
 }
 
 #[test]
-fn a_folder_is_not_left_through_a_link() {
+fn symlinks_in_a_folder_are_not_followed() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     put(dir, &[("outside/server-2.log", two_nodes().remove(1).1), ("inside/ok.log", b"all is well\n".to_vec())]);
@@ -335,7 +337,7 @@ fn the_order_in_which_files_are_named_does_not_matter() {
     assert_eq!(of(["a.log", "b.log"]), of(["b.log", "a.log"]));
 }
 
-/// A log may be called like a word of the advice.
+/// A log's name may also be a word in the advice.
 #[test]
 fn the_advice_names_a_log_by_its_path_and_keeps_its_other_words() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! What `harness history gc` removes, and what all commands say after it.
+//! Tests what `harness history gc` removes, and what the other commands report afterwards.
 
 use predicates::prelude::*;
 
@@ -14,11 +14,11 @@ fn cleaning_up_changes_no_answer() {
         std::fs::write(logs.join("journal.log"), "k3s is up\n").unwrap();
     }
     let answers = || {
-        let said = |args: &[&str]| String::from_utf8(project.harness(args).output().unwrap().stdout).unwrap();
+        let stdout_of = |args: &[&str]| String::from_utf8(project.harness(args).output().unwrap().stdout).unwrap();
         let check = ["check", "--max-failure-rate", "0.06", "--since", "9d"];
         let regress = ["regress", "--sample", "2d", "--baseline", "6d"];
         [&["flakes"][..], &check, &regress, &["metrics"], &["history", "--result", "flaky"], &["history", "lost"]]
-            .map(said)
+            .map(stdout_of)
     };
     let before = answers();
     assert!(before[0].contains("10 of 200 runs failed, 5 %"), "{}", before[0]);
@@ -27,7 +27,7 @@ fn cleaning_up_changes_no_answer() {
     assert_eq!(answers(), before);
     project.harness(&["history", "rebuild"]).assert().success();
     assert_eq!(answers(), before);
-    // What needs the logs says that they are gone.
+    // Commands that need the logs report that they were removed.
     let removed = || predicate::str::contains("were removed");
     project.harness(&["show", "run-199"]).assert().success().stdout(removed());
     project.harness(&["logs", "server-1", "--run", "run-199"]).assert().code(2).stderr(removed());
@@ -39,9 +39,9 @@ fn cleaning_up_changes_no_answer() {
 }
 
 #[test]
-fn what_cannot_be_removed_is_named_each_time() {
+fn unremovable_leftovers_are_reported_every_time() {
     let project = Project::new();
-    // The harness removes no folder that lies so deep, whoever runs it.
+    // The harness does not remove folders nested this deeply, even as root.
     let deep = project.0.path().join("state/moving/.gone0").join("x/".repeat(250));
     std::fs::create_dir_all(deep).unwrap();
     for _ in 0..2 {

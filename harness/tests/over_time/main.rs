@@ -1,4 +1,4 @@
-//! Tests of the commands that look at many runs, from run folders to exit codes.
+//! Tests of the commands that analyse many runs, from run folders to exit codes.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -34,7 +34,7 @@ impl Project {
         std::fs::write(self.0.path().join("harness.yaml"), text).unwrap();
     }
 
-    /// Writes a run of `smoke` that began so many hours ago.
+    /// Writes a run of `smoke` that started `hours_ago` hours ago.
     fn run(&self, hours_ago: i64, blame: Option<&str>) {
         let id = format!("run-{hours_ago}");
         let folder = self.0.path().join("state/runs").join(&id);
@@ -60,7 +60,7 @@ fn from_run_folders_to_exit_codes() {
         project.harness(nothing).assert().code(5).stdout(predicate::str::contains("nothing can be said"));
     }
     project.harness(&["check"]).assert().code(2).stderr(predicate::str::contains("--max-failure-rate"));
-    // For a week it passed, with one failure of its environment; since yesterday every other run fails.
+    // The test passed for a week, with one environment failure. Since yesterday, every other run fails.
     for hours_ago in 1..200 {
         let blame = match hours_ago {
             100 => Some("environment"),
@@ -90,7 +90,7 @@ fn from_run_folders_to_exit_codes() {
 }
 
 #[test]
-fn runs_with_another_k3s_are_counted_apart_and_compared_as_such() {
+fn runs_with_different_k3s_are_counted_separately() {
     let project = Project::new();
     for hours_ago in 1..=40 {
         project.run(hours_ago, (hours_ago % 4 == 0).then_some("product"));
@@ -147,30 +147,31 @@ fn a_run_has_the_same_names_everywhere() {
     .unwrap();
     project.harness(&["bundle", "run-11", "--out", "b.zip"]).assert().success();
     for name in ["run-11", "11", "last", "state/runs/run-11", "b.zip"] {
-        let said = |args: &[&str], what: &str| {
+        let assert_prints = |args: &[&str], what: &str| {
             project.harness(args).assert().success().stdout(predicate::str::contains(what.to_owned()));
         };
-        said(&["show", name], "flaky smoke");
-        said(&["compare", "run-12", name], "B: flaky smoke");
-        said(&["annotate", name, "--cause", "the disk"], "root cause: the disk");
-        said(&["diagnose", name], "FM-2");
-        said(&["logs", "server-1", "--run", name], "bootstrap data already found");
-        said(&["report", name, "--format", "markdown"], "run-11");
-        said(&["bundle", name, "--out", "other.zip"], "other.zip: ");
+        assert_prints(&["show", name], "flaky smoke");
+        assert_prints(&["compare", "run-12", name], "B: flaky smoke");
+        assert_prints(&["annotate", name, "--cause", "the disk"], "root cause: the disk");
+        assert_prints(&["diagnose", name], "FM-2");
+        assert_prints(&["logs", "server-1", "--run", name], "bootstrap data already found");
+        assert_prints(&["report", name, "--format", "markdown"], "run-11");
+        assert_prints(&["bundle", name, "--out", "other.zip"], "other.zip: ");
         let _ = std::fs::remove_file(project.0.path().join("mail.eml"));
         project.harness(&["notify", name, "--email-file", "mail.eml", "--strict"]).assert().success();
         assert!(project.0.path().join("mail.eml").exists(), "{name}");
     }
-    // The advice, and the place of the evidence for it.
+    // The advice, and the location of its evidence.
     let advice = predicate::str::contains("nodes/server-1/journal.log:1").and(predicate::str::contains("what to do"));
     project.harness(&["show", "last"]).assert().success().stdout(advice);
 }
 
 #[test]
-fn a_name_that_no_run_has_is_said_and_is_no_error() {
+fn an_unknown_name_is_only_a_warning() {
     let project = Project::new();
     project.run(1, Some("product"));
-    // A test, a branch or a campaign may be too new to have a run: what follows is the answer, and its exit code.
+    // A test, a branch or a campaign may be too new to have runs, so the normal output and exit code follow the
+    // warning.
     let warned = |args: &[&str], code: i32, what: &str| {
         let out = project.harness(args).assert().code(code).stderr(predicate::str::contains(what.to_owned()));
         assert!(!out.get_output().stdout.is_empty(), "{args:?}");
@@ -187,7 +188,7 @@ fn a_name_that_no_run_has_is_said_and_is_no_error() {
     }
     warned(&["regress", "--branch", "mian"], 5, "no recorded run has the branch \"mian\"; did you mean `main`?");
     warned(&["history", "--campaign", "c-7"], 0, "no recorded run has the campaign \"c-7\"");
-    // A scenario or failure mode that is known, but has no runs, is no typo.
+    // A known scenario or failure mode without runs is not a typo.
     project.harness(&["history", "--scenario", "bonding-vlans", "--verdict", "fm-1"]).assert().success().stderr("");
 }
 
@@ -211,7 +212,7 @@ fn a_projects_own_modes_are_known_to_every_command() {
     project.harness(&attempts).assert().code(1).stdout(predicate::str::contains("SITE-1"));
     project.harness(&["flakes"]).assert().success().stdout(predicate::str::contains("product: SITE-1"));
     project.harness(&["show", "last"]).assert().success().stdout(predicate::str::contains("SITE-1"));
-    // A known failure blocks no campaign either.
+    // A known failure does not block a campaign either.
     let entry = "quarantine:\n  - {test: lab, mode: SITE-1, owner: a, reason: b, tracker: c, expires: 2999-01-31}\n";
     project.write(&format!("catalogue: ci\n{entry}"));
     project.harness(&attempts).assert().success().stdout(predicate::str::contains("its failures do not block"));
@@ -220,7 +221,7 @@ fn a_projects_own_modes_are_known_to_every_command() {
 }
 
 #[test]
-fn people_are_told_of_what_changed_and_a_failure_to_tell_fails_nothing() {
+fn changes_are_notified_and_delivery_errors_are_not_fatal() {
     let project = Project::new();
     project.run(9, None);
     project.run(8, Some("product"));
@@ -262,7 +263,7 @@ fn people_are_told_of_what_changed_and_a_failure_to_tell_fails_nothing() {
 }
 
 #[test]
-fn a_comment_that_cannot_be_written_fails_nothing() {
+fn a_failure_to_comment_is_not_fatal() {
     let project = Project::new();
     project.run(1, None);
     let nowhere = "not told: finding where to comment: GITHUB_REPOSITORY is not set, or is not what it should be\n";
@@ -274,7 +275,7 @@ fn a_comment_that_cannot_be_written_fails_nothing() {
 }
 
 #[test]
-fn a_bundle_is_the_run_elsewhere_without_its_secrets() {
+fn a_bundle_reproduces_the_run_without_its_secrets() {
     let (here, there) = (Project::new(), Project::new());
     here.run(1, Some("product"));
     let folder = here.0.path().join("state/runs/run-1");
@@ -346,7 +347,7 @@ fn metrics_of(text: &str) -> (BTreeSet<String>, BTreeSet<String>) {
 }
 
 #[test]
-fn the_dashboard_asks_for_metrics_that_there_are() {
+fn the_dashboard_queries_only_existing_metrics() {
     let project = Project::new();
     for (hours_ago, blame) in [(3, None), (2, Some("product")), (1, Some("environment"))] {
         project.run(hours_ago, blame);
@@ -370,7 +371,7 @@ fn the_dashboard_asks_for_metrics_that_there_are() {
             text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').map(str::to_owned).collect()
         };
         asked.extend(words(query).into_iter().filter(|word| word.starts_with("harness_")));
-        // Labels stand before a comparison, and in the parentheses of `by`.
+        // Labels appear before a comparison, and in the parentheses of `by`.
         let compared = query.split(['=', '!']).filter_map(|part| words(part).pop().filter(|word| !word.is_empty()));
         let grouped = query.split("by (").skip(1).flat_map(|part| words(part.split(')').next().unwrap()));
         for label in compared.chain(grouped).filter(|label| !label.is_empty()) {
@@ -381,7 +382,7 @@ fn the_dashboard_asks_for_metrics_that_there_are() {
 }
 
 #[test]
-fn people_are_told_of_a_test_that_is_flaky_and_of_a_quarantine_that_ends() {
+fn flaky_tests_and_expiring_quarantines_are_notified() {
     let project = Project::new();
     for hours_ago in 1..=10 {
         project.run(hours_ago, (hours_ago % 2 == 0).then_some("product"));
@@ -408,7 +409,7 @@ fn people_are_told_of_a_test_that_is_flaky_and_of_a_quarantine_that_ends() {
     assert!(mail("run-10").contains(&format!("\nthe quarantine of smoke ends with {soon}: a, #7\n")));
 }
 
-/// A server that takes one request, and may leave it unanswered. The thread returns the request's body.
+/// A server that accepts one request, and may leave it unanswered. The thread returns the request's body.
 fn collector(answer: Option<&'static str>) -> (String, std::thread::JoinHandle<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -436,7 +437,7 @@ fn collector(answer: Option<&'static str>) -> (String, std::thread::JoinHandle<S
 }
 
 #[test]
-fn a_run_ends_as_a_trace_and_none_the_worse_without() {
+fn a_run_exports_a_trace_and_export_errors_are_warnings() {
     let project = Project::new();
     let attempt = ["attempt", "--name", "unit", "--time-limit", "1m", "--", "sh", "-c", "exit 1"];
     let run = |url: &str| {
@@ -452,7 +453,7 @@ fn a_run_ends_as_a_trace_and_none_the_worse_without() {
     let mut later = project.harness(&["report", "last", "--format", "otlp"]);
     later.env("OTEL_SERVICE_NAME", "tests").assert().success().stdout(sent);
 
-    // A `TRACEPARENT` that cannot be read does not keep the trace from being sent.
+    // An invalid `TRACEPARENT` does not prevent sending the trace.
     let (url, served) = collector(Some("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"));
     let mut command = project.harness(&attempt);
     command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &url).env("TRACEPARENT", "x");
@@ -470,7 +471,7 @@ fn a_run_ends_as_a_trace_and_none_the_worse_without() {
 }
 
 #[test]
-fn a_models_guess_stands_below_the_verdict_and_changes_nothing() {
+fn a_models_guess_follows_the_verdict_and_changes_nothing() {
     let project = Project::new();
     std::fs::write(project.0.path().join("job.log"), "lab: error: no answer from sw-7 --token=hunter2hunter2\n")
         .unwrap();

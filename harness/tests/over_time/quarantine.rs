@@ -1,11 +1,11 @@
-//! What entries of the quarantine stop that have ended or name nothing.
+//! Tests the effect of quarantine entries that have expired or name an unknown mode.
 
 use predicates::prelude::*;
 
 use crate::Project;
 
 #[test]
-fn a_quarantine_that_has_ended_fails_its_run_before_anything_is_made() {
+fn an_expired_quarantine_fails_its_run_before_anything_is_created() {
     let project = Project::new();
     let entry = |scenario| {
         format!("quarantine:\n  - {{scenario: {scenario}, owner: a, reason: b, tracker: c, expires: 2026-01-31}}\n")
@@ -18,13 +18,13 @@ fn a_quarantine_that_has_ended_fails_its_run_before_anything_is_made() {
         .code(2)
         .stderr(predicate::str::contains("harness.yaml:2:65: the quarantine of smoke"));
     assert!(!project.0.path().join("state").exists());
-    // An ended quarantine stops only runs of its own scenario. A mistake in the file stops all.
+    // An expired quarantine only blocks runs of its own scenario. An error in the file blocks all runs.
     project.write(&entry("simple"));
     project.harness(&run).assert().code(3).stderr(predicate::str::contains("/nonexistent/k3s"));
     project.write("quarantin: []\n");
     project.harness(&run).assert().code(2).stderr(predicate::str::contains("did you mean `quarantine`?"));
     project.harness(&["detect", "--command", "true"]).assert().code(2);
-    // Attempts of a campaign are made to measure failures: they are only told of it, and excused by what still holds.
+    // Campaigns exist to measure failures, so they only get a warning, and entries that are still valid apply.
     let entry =
         |mode, expires| format!("  - {{test: t, mode: {mode}, owner: a, reason: b, tracker: c, expires: {expires}}}\n");
     project.write(&format!("quarantine:\n{}{}", entry("FM-1", "2026-01-31"), entry("FM-2", "2999-01-31")));

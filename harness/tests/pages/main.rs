@@ -1,5 +1,5 @@
-//! Tests of the HTML pages that the harness makes, from run folders of every kind. The pages stay in `target/tmp/pages`, where
-//! `ci/pages` opens them in a browser.
+//! Tests of the HTML pages that the harness generates from run folders of every kind. The pages stay in
+//! `target/tmp/pages`, where `ci/pages` opens them in a browser.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -13,15 +13,15 @@ use jiff::{SignedDuration, Timestamp};
 use records::{Failed, Run};
 use serde_json::{Value, json};
 
-/// A text by which a guest could make a browser run scripts or load files.
+/// Text with which a guest could try to make a browser run scripts or load files.
 const HOSTILE: &str = "</pre></script><script>document.title='obeyed'</script><img src=http://127.0.0.1:9/i.png onerror=\"document.title='obeyed'\"> ]]> <!-- \" ' onload=x \x1b[31mred \u{202e}txt.exe &amp; javascript:alert(1)";
-/// The lines of a long journal, with which a page has to stay quick.
+/// Length of a long journal, with which a page must stay responsive.
 const LINES: usize = 50_000;
 
-/// A folder of one test's own below `target/tmp/pages`.
+/// Creates an empty folder for one test below `target/tmp/pages`.
 fn folder(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pages").join(name);
-    // The folder does not exist before the first time.
+    // The folder does not exist on the first run.
     let _ = fs::remove_dir_all(&folder);
     fs::create_dir_all(&folder).unwrap();
     folder
@@ -47,7 +47,7 @@ fn diagnosed_fixture(name: &str, state: &Path) -> (Value, Vec<(&'static str, Str
     )
 }
 
-/// The runs of `bonding-vlans` before the ones that are reported.
+/// Writes the runs of `bonding-vlans` that precede the reported ones.
 fn before(state: &Path, first: Timestamp) {
     for n in 0..40 {
         let mut run = Run::new(format!("before-{n:02}"), "bonding-vlans", first - SignedDuration::from_hours(40 - n));
@@ -84,7 +84,7 @@ impl Reported {
         Self { pages, state, plan }
     }
 
-    /// The page of a run of this scenario, which began at this minute.
+    /// Writes a run of this scenario that started at this minute, and returns its page.
     fn page(
         &self,
         name: &str,
@@ -97,7 +97,7 @@ impl Reported {
         let mut run =
             Run::new(format!("{}-{scenario}-kx3f7{minute}", started.strftime("%Y%m%dT%H%M%SZ")), scenario, started);
         run.failed = failed;
-        run.write_whole(&self.state, verdict, &self.plan, logs);
+        run.write_all_files(&self.state, verdict, &self.plan, logs);
         let page = self.pages.join(format!("{name}.html"));
         harness(&self.state, &["report", &run.id, "--format", "html", "--out", page.to_str().unwrap()]);
         fs::read_to_string(page).unwrap()
@@ -120,7 +120,7 @@ fn pages_of_single_runs() {
     assert!(page.contains("FM-1 etcd quorum loss"));
     assert!(page.contains("href=\"#run0-log0-line"), "a link to its evidence");
 
-    // In another state folder, there is no history of the test, and none is made for the report.
+    // Another state folder has no history of the test, and the report does not create one.
     let (elsewhere, runs) = (folder("elsewhere"), reported.state.join("runs"));
     let any = fs::read_dir(runs).unwrap().map(|run| run.unwrap().path()).max().unwrap();
     let page = harness(&elsewhere, &["report", any.to_str().unwrap(), "--format", "html"]);

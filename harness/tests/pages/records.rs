@@ -1,4 +1,4 @@
-//! Writes run folders as the harness leaves them, without a VM.
+//! Writes run folders as the harness would, without a VM.
 
 use std::fs;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-/// A phase: its name, its node, when it began and how long it took (seconds), and what came of it.
+/// A phase: its name, its node, its start time and duration in seconds, and its note.
 type Phase = (&'static str, Option<&'static str>, f64, f64, &'static str);
 
 const ONE: Option<&str> = Some("server-1");
@@ -40,7 +40,7 @@ const FORMED: [Phase; 19] = [
 pub(crate) struct Failed {
     pub(crate) blame: &'static str,
     pub(crate) mode: Option<&'static str>,
-    /// The phase that it ended in, on `server-2`, or else on `server-1`.
+    /// The phase that failed, on `server-2` if it runs there and otherwise on `server-1`.
     pub(crate) phase: &'static str,
     pub(crate) took_s: f64,
     pub(crate) note: &'static str,
@@ -54,7 +54,7 @@ pub(crate) struct Run {
     pub(crate) commit: String,
     pub(crate) runner: &'static str,
     pub(crate) failed: Option<Failed>,
-    /// How many times longer its phases took.
+    /// The factor by which its phases are slowed down.
     pub(crate) slower: f64,
 }
 
@@ -123,7 +123,7 @@ impl Run {
     }
 
     /// Writes all files that a report shows: also events, the host's figures, a plan and the logs of the nodes.
-    pub(crate) fn write_whole(&self, state: &Path, verdict: Option<&Value>, plan: &[u8], logs: &[(&str, String)]) {
+    pub(crate) fn write_all_files(&self, state: &Path, verdict: Option<&Value>, plan: &[u8], logs: &[(&str, String)]) {
         let folder = self.write(state, verdict);
         fs::write(folder.join("plan.json"), plan).unwrap();
         fs::write(folder.join("events.ndjson"), self.events()).unwrap();
@@ -158,7 +158,7 @@ impl Run {
         events.iter().map(line).collect()
     }
 
-    /// The host's figures, once a second: busy while k3s starts, and short of CPU where the run fails.
+    /// The host's figures, once a second: busy while k3s starts, and short of CPU if the run fails.
     fn host(&self) -> String {
         let (mut ran, mut waited, mut disk) = ([0, 0], [0, 0], [60, 60]);
         let second = |second: u64| {

@@ -1,4 +1,5 @@
-//! Opens what earlier versions have stored, and compares all that is told of it with snapshots. README.md says what wrote the samples.
+//! Opens data stored by earlier versions, and compares all output about it with snapshots. README.md says what wrote
+//! the samples.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -9,14 +10,14 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-/// What the samples were made from: a CI service names the commit of its job.
+/// The commit that the samples were made from, as a CI service would report it.
 const COMMIT: &str = "3f62dd7028aad249fb8ae1ddff5bcfdca4c72cb4";
 
-/// A machine to which what an earlier version has stored was copied.
+/// A machine with a copy of an earlier version's data.
 struct Machine(tempfile::TempDir);
 
 impl Machine {
-    /// One with these samples in its state folder.
+    /// Creates a machine with these samples in its state folder.
     fn with(samples: &[&str]) -> Self {
         let this = Self(tempfile::tempdir().unwrap());
         fs::create_dir(this.state()).unwrap();
@@ -38,7 +39,7 @@ impl Machine {
         command.stdin(Stdio::null()).output().unwrap()
     }
 
-    /// What a command prints, where it succeeds and warns of nothing.
+    /// Returns a command's output. Asserts that it succeeds without warnings.
     fn output_of(&self, args: &[&str]) -> String {
         let output = self.run(args);
         let (text, warned) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
@@ -46,7 +47,7 @@ impl Machine {
         text.replace(self.0.path().to_str().unwrap(), "")
     }
 
-    /// Everything that is told of a run, in each form.
+    /// All output about a run, in every format.
     fn all_of(&self, run: &str) -> String {
         let report = |format| self.output_of(&["report", run, "--format", format]);
         let parts = [
@@ -65,7 +66,7 @@ fn sample(name: &str) -> String {
     format!("{}/tests/released/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The texts of a page, without its markup, its script and this version's name: these may change.
+/// The text of a page, without its markup, its script and the harness version, all of which may change.
 fn texts(page: &str) -> String {
     let (page, _) = page.split_once("Made by harness").unwrap();
     let parts = page.split('<').filter_map(|part| part.split_once('>')).filter(|(tag, _)| *tag != "style");
@@ -105,7 +106,7 @@ fn the_index_of_af782fd() {
     let machine = Machine::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
     let told = machine.output_of(&["history", "--json"]);
     insta::assert_snapshot!(told);
-    // It has all that this version reads from the run folders, but for what their results take.
+    // The old index matches a rebuilt one, except for the size of the results.
     machine.output_of(&["history", "rebuild"]);
     let mut read: Value = serde_json::from_str(&machine.output_of(&["history", "--json"])).unwrap();
     read["runs"].as_array_mut().unwrap().iter_mut().for_each(|run| run["result_bytes"] = 0.into());
@@ -120,7 +121,7 @@ fn a_bundle_of_af782fd() {
 }
 
 #[test]
-fn a_campaign_of_af782fd_goes_on() {
+fn a_campaign_of_af782fd_can_be_continued() {
     let machine = Machine::with(&[]);
     let (campaign, pack) = (sample("af782fd/campaign.json"), sample("af782fd/shard-2.zip"));
     machine.output_of(&["history", "import", &pack]);
