@@ -1,4 +1,4 @@
-//! A port of the loopback interface that leads to the API of a server, for programs of this machine.
+//! Forwards a loopback port to a server's Kubernetes API, for programs on the host.
 
 use std::time::Duration;
 
@@ -10,23 +10,23 @@ use record::failure::Failure;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// The most connections to the API that are carried at once.
+/// Maximum number of connections forwarded at once.
 const CONNECTIONS_MAX: usize = 64;
 
-/// The pause after a connection that could not be accepted. No event tells when this process may open files again.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// Delay after a failed `accept`. No event signals when this process can open file descriptors again.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a server may take to answer before the next one is asked as well. Clients wait ten seconds.
-const NEXT_AFTER: Duration = Duration::from_secs(1);
+/// How long to wait for a server before also trying the next one. Clients time out after ten seconds.
+const FALLBACK_DELAY: Duration = Duration::from_secs(1);
 
-/// The address of the API within every server.
+/// The address of the API inside every server.
 const API: (&str, u16) = ("127.0.0.1", 6443);
 
-/// A port of this machine's loopback interface that leads to the API of the first server that answers, for as long as this value
-/// lives. Clients still need the administrator's key.
+/// A loopback port on the host that forwards to the API of the first server that responds. It closes on drop. Clients
+/// still need the admin key.
 pub(crate) struct ApiPort {
     pub(crate) port: u16,
-    _carrier: JoinSet<()>,
+    _forwarder: JoinSet<()>,
 }
 
 impl ApiPort {
@@ -36,42 +36,43 @@ impl ApiPort {
         };
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
         let port = listener.local_addr().map_err(failed)?.port();
-        let mut carrier = JoinSet::new();
-        carrier.spawn(async move {
+        let mut forwarder = JoinSet::new();
+        forwarder.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
                 tokio::select! {
                     accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                         match accepted {
                             Ok((stream, _)) => {
-                                connections.spawn(carry(stream, servers.clone(), API, NEXT_AFTER));
+                                connections.spawn(forward(stream, servers.clone(), API, FALLBACK_DELAY));
                             }
-                            Err(_) => tokio::time::sleep(ACCEPT_AGAIN).await,
+                            Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
                         }
                     }
                     Some(_) = connections.join_next() => {}
                 }
             }
         });
-        Ok(Self { port, _carrier: carrier })
+        Ok(Self { port, _forwarder: forwarder })
     }
 }
 
 /// Connects a client to the API of the first server that accepts the connection.
-async fn carry(mut stream: TcpStream, servers: Vec<Guest>, api: (&str, u16), next_after: Duration) {
-    if let Some(mut api) = dial(&servers, api, next_after).await {
-        // Either side may end it.
+async fn forward(mut stream: TcpStream, servers: Vec<Guest>, api: (&str, u16), fallback_delay: Duration) {
+    if let Some(mut api) = dial(&servers, api, fallback_delay).await {
+        // Either side may close the connection.
         let _ = tokio::io::copy_bidirectional(&mut stream, &mut api).await;
     }
 }
 
-/// Asks the servers in their order, so that clients get to the same one each time. The next one is asked when one has refused, or has
-/// not answered for `next_after`: a server that is gone takes longer to be given up than clients wait. `None` if all have refused.
-async fn dial(servers: &[Guest], (host, port): (&str, u16), next_after: Duration) -> Option<GuestStream> {
+/// Tries the servers in order, so that clients reach the same one each time. Tries the next one after a refusal, or
+/// after `fallback_delay` without a response: a dead server takes longer to time out than clients wait. Returns `None`
+/// if all servers refuse.
+async fn dial(servers: &[Guest], (host, port): (&str, u16), fallback_delay: Duration) -> Option<GuestStream> {
     let mut dialled = FuturesUnordered::new();
     for server in servers {
         dialled.push(server.direct_tcpip(host, port));
-        if let Ok(Some(Ok(api))) = tokio::time::timeout(next_after, dialled.next()).await {
+        if let Ok(Some(Ok(api))) = tokio::time::timeout(fallback_delay, dialled.next()).await {
             return Some(api);
         }
     }
@@ -90,9 +91,9 @@ mod tests {
 
     use super::*;
 
-    /// Has a client reach an API through these servers. Returns whether more than one of them has connected to it.
-    async fn reach(servers: Vec<Guest>, next_after: Duration) -> bool {
-        // In place of the API.
+    /// Connects a client to an API through these servers. Returns whether more than one server connected to the API.
+    async fn reach(servers: Vec<Guest>, fallback_delay: Duration) -> bool {
+        // A fake API.
         let api = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = api.local_addr().unwrap().port();
         let here = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -101,14 +102,14 @@ mod tests {
         let talk = async {
             let (mut server, _) = api.accept().await.unwrap();
             server.write_all(b"hello").await.unwrap();
-            let mut said = [0; 5];
-            client.read_exact(&mut said).await.unwrap();
-            assert_eq!(&said, b"hello");
+            let mut greeting = [0; 5];
+            client.read_exact(&mut greeting).await.unwrap();
+            assert_eq!(&greeting, b"hello");
             tokio::time::timeout(Duration::from_secs(2), api.accept()).await.is_ok()
         };
         tokio::select! {
-            () = carry(stream, servers, ("127.0.0.1", port), next_after) => panic!("the client was left"),
-            // A server that is gone is given up after 20 s.
+            () = forward(stream, servers, ("127.0.0.1", port), fallback_delay) => panic!("the client was left"),
+            // A dead server times out after 20 s.
             talked = tokio::time::timeout(Duration::from_secs(15), talk) => talked.unwrap(),
         }
     }
@@ -119,7 +120,7 @@ mod tests {
         let servers = vec![off.guest().await, on.guest().await];
         off.set(Door::Silent);
         off.kill_sessions();
-        reach(servers, NEXT_AFTER).await;
+        reach(servers, FALLBACK_DELAY).await;
     }
 
     #[tokio::test]

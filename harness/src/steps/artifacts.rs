@@ -1,7 +1,7 @@
-//! Copies the files that a step names as its artifacts into the run folder. A file that is missing or too large is no failure.
+//! Copies a step's artifacts into the run folder. A missing or oversized file does not fail the step.
 //!
-//! They are copied after the step's deadline or an alarm, too: then they are needed most. So these end only the step's work
-//! ([`until_deadline`]), and a later deadline ends everything ([`part`]).
+//! Artifacts are also copied after the step's deadline or an alarm, when they are needed most. So those only cancel the
+//! step's work ([`until_deadline`]), and a later deadline cancels everything ([`part`]).
 
 use std::borrow::Cow;
 use std::io::Read as _;
@@ -20,20 +20,20 @@ use tokio::time::{Instant, timeout_at};
 use super::{CurrentStep, Outcome, lock};
 use crate::formation::context::Limits;
 
-/// How many files of a step are kept of one machine, and how large one may be.
+/// Maximum number of files kept per step and machine, and maximum size of each.
 const FILES_MAX: usize = 50;
 const FILE_MAX_BYTES: usize = 8 * 1024 * 1024;
-/// How long reading one file may take, and how long reading all of them, on hardware.
-const READ: Duration = Duration::from_secs(20);
-const READ_ALL: Duration = Duration::from_secs(40);
-/// The time that a step has after its deadline, on hardware: for ending a program, and for all files.
+/// Timeouts on hardware for reading one file, and for reading all files.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+const READ_ALL_TIMEOUT: Duration = Duration::from_secs(40);
+/// Grace period on hardware after a step's deadline, for terminating its program and copying all files.
 const AFTER_DEADLINE: Duration = Duration::from_secs(60);
-/// What [`list`] prints before the name of a file that is small enough to be kept.
+/// The prefix that [`list_command`] prints for a file that is small enough to keep.
 const FITS: char = '+';
-/// Limit on the list of files on this machine.
+/// Maximum size of the file listing on the host.
 const NAMES_MAX_BYTES: usize = 64 * 1024;
 
-/// Carries out a part of a step like [`CurrentStep::part`], with time for its files after the deadline.
+/// Runs a part of a step like [`CurrentStep::part`], with extra time after the deadline for copying artifacts.
 pub(super) async fn part(
     step: &CurrentStep<'_>,
     node: Option<&str>,
@@ -45,7 +45,7 @@ pub(super) async fn part(
     step.steps.cx.part(super::part(step.plan, node), limits, waits_for, work).await
 }
 
-/// Carries out the work of such a part, until an alarm or the deadline of the step.
+/// Runs the work of a [`part`] until an alarm or the step's deadline.
 pub(super) async fn until_deadline<T>(
     step: &CurrentStep<'_>,
     waits_for: &str,
@@ -54,55 +54,55 @@ pub(super) async fn until_deadline<T>(
     step.guard.race(waits_for, Duration::from_millis(step.plan.deadline_ms), work).await
 }
 
-/// Copies the files of a guest that match the patterns. Returns the end of the step's note.
-pub(super) async fn from_guest(step: &CurrentStep<'_>, guest: &Guest, patterns: &[String]) -> String {
+/// Copies the guest's files that match the patterns. Returns a suffix for the step's note.
+pub(super) async fn copy_from_guest(step: &CurrentStep<'_>, guest: &Guest, patterns: &[String]) -> String {
     if patterns.is_empty() {
         return String::new();
     }
     if step.has_lost(guest.node()) {
         return "; its artifacts are lost with its machine".to_owned();
     }
-    let until = Instant::now() + step.limit(READ_ALL);
-    let limit = || until.saturating_duration_since(Instant::now()).min(step.limit(READ));
-    let Ok(listed) = guest.exec_ok(&list(patterns), limit()).await else {
+    let until = Instant::now() + step.limit(READ_ALL_TIMEOUT);
+    let limit = || until.saturating_duration_since(Instant::now()).min(step.limit(READ_TIMEOUT));
+    let Ok(listed) = guest.exec_ok(&list_command(patterns), limit()).await else {
         return "; its artifacts cannot be read".to_owned();
     };
     let pieces = listed.stdout.pieces();
-    let (names, mut copied) = choose(pieces.iter().map(|name| String::from_utf8_lossy(name)));
+    let (names, mut copied) = select_files(pieces.iter().map(|name| String::from_utf8_lossy(name)));
     for name in names {
         let content = guest.read_file(&name, limit()).await.ok();
-        copied.add(step, &free_name(step, &format!("nodes/{}/", guest.node()), &name), content, until).await;
+        copied.add(step, &unused_name(step, &format!("nodes/{}/", guest.node()), &name), content, until).await;
     }
     copied.note()
 }
 
-/// Copies the files in the scenario's folder that match the patterns. Returns the end of the step's note.
-pub(super) async fn from_here(step: &CurrentStep<'_>, patterns: &[String]) -> String {
+/// Copies the files in the scenario's folder that match the patterns. Returns a suffix for the step's note.
+pub(super) async fn copy_from_host(step: &CurrentStep<'_>, patterns: &[String]) -> String {
     if patterns.is_empty() {
         return String::new();
     }
-    let until = Instant::now() + READ_ALL;
+    let until = Instant::now() + READ_ALL_TIMEOUT;
     let surroundings = step.steps.surroundings;
-    let mut spec = CommandSpec::new("artifacts", "bash").args(["--noprofile", "--norc", "-c", &list(patterns)]);
+    let mut spec = CommandSpec::new("artifacts", "bash").args(["--noprofile", "--norc", "-c", &list_command(patterns)]);
     (spec.stdout, spec.cwd) = (Sink::Tail { bytes: NAMES_MAX_BYTES }, Some(surroundings.folder.clone()));
     let Ok(listing) = surroundings.supervisor.spawn(spec).await else {
         return "; its artifacts cannot be read".to_owned();
     };
-    if tokio::time::timeout(READ, listing.exited()).await.is_err() {
+    if tokio::time::timeout(READ_TIMEOUT, listing.exited()).await.is_err() {
         return "; its artifacts cannot be read".to_owned();
     }
-    let (names, mut copied) = choose(listing.stdout_tail().split('\0').map(Cow::from));
+    let (names, mut copied) = select_files(listing.stdout_tail().split('\0').map(Cow::from));
     for name in names {
         let path = surroundings.folder.join(&name);
         let read = timeout_at(until, blocking(move || read_file(&path))).await;
         let content = read.ok().and_then(Result::ok).map(GuestOutput::from);
-        copied.add(step, &free_name(step, "", &name), content, until).await;
+        copied.add(step, &unused_name(step, "", &name), content, until).await;
     }
     copied.note()
 }
 
-/// Chooses the files to copy from those that [`list`] has printed, and counts the others.
-fn choose<'a>(listed: impl Iterator<Item = Cow<'a, str>>) -> (Vec<String>, Copied) {
+/// Selects the files to copy from the output of [`list_command`], and counts the rest.
+fn select_files<'a>(listed: impl Iterator<Item = Cow<'a, str>>) -> (Vec<String>, Copied) {
     let (mut names, mut copied) = (Vec::new(), Copied::default());
     for file in listed.filter(|file| !file.is_empty()) {
         match file.strip_prefix(FITS) {
@@ -114,9 +114,9 @@ fn choose<'a>(listed: impl Iterator<Item = Cow<'a, str>>) -> (Vec<String>, Copie
     (names, copied)
 }
 
-/// The name in the run folder for the copy of a file. Steps that are carried out while another one lasts have its number, and can name
-/// the same file.
-fn free_name(step: &CurrentStep<'_>, folder: &str, path: &str) -> String {
+/// Returns an unused name in the run folder for an artifact. Steps under `during` share the number of their parent
+/// step, and may name the same file.
+fn unused_name(step: &CurrentStep<'_>, folder: &str, path: &str) -> String {
     let mut taken = lock(&step.steps.artifacts);
     let mut name = format!("{folder}{}", file_name(&step.plan.number.to_string(), path));
     let mut copies = 1;
@@ -127,26 +127,26 @@ fn free_name(step: &CurrentStep<'_>, folder: &str, path: &str) -> String {
     name
 }
 
-/// Says what became of the files of a step that has failed: its record has the failure in place of a note.
-pub(super) fn tell_of_failed(step: &CurrentStep<'_>, node: Option<&str>, note: &str) {
+/// Reports the artifacts of a failed step as progress, because its record holds the failure instead of a note.
+pub(super) fn report_after_failure(step: &CurrentStep<'_>, node: Option<&str>, note: &str) {
     if let Some(note) = note.strip_prefix("; ") {
         step.progress(node, note);
     }
 }
 
-/// What became of the files that match.
+/// Counts of the matching files, by outcome.
 #[derive(Default)]
 struct Copied {
     kept: u64,
     /// Files that could not be read, or not in time.
     unread: u64,
-    /// Files that are no text: the run folder takes only text.
+    /// Binary files. The run folder only stores text.
     binary: u64,
-    /// Files that the disk of the run folder has not taken, or not in time.
+    /// Files that could not be written to the run folder, or not in time.
     unwritten: u64,
-    /// Files that are larger than is kept.
+    /// Files over the size limit.
     too_large: u64,
-    /// Files beyond those that are kept of one machine.
+    /// Files over the per-machine count limit.
     too_many: u64,
 }
 
@@ -156,7 +156,7 @@ impl Copied {
         match content {
             None => self.unread += 1,
             Some(content) if !is_text(&content) => self.binary += 1,
-            // A disk that does not take one is not waited for again.
+            // After one failed write, do not wait for the disk again.
             Some(_) if self.unwritten > 0 => self.unwritten += 1,
             Some(content) => {
                 let write = record.write_large(name, content.record(record.redactor()));
@@ -168,7 +168,7 @@ impl Copied {
         }
     }
 
-    /// The end of the step's note.
+    /// Returns the suffix for the step's note.
     fn note(&self) -> String {
         let Self { kept, unread, binary, unwritten, too_large, too_many } = *self;
         if kept + unread + binary + unwritten + too_large + too_many == 0 {
@@ -188,7 +188,7 @@ impl Copied {
 }
 
 fn is_text(content: &GuestOutput) -> bool {
-    // No text has a NUL.
+    // Text never contains a NUL.
     content.pieces().len() == 1
 }
 
@@ -198,9 +198,9 @@ fn read_file(path: &Utf8Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A shell command that prints the names of the files that match, each with a NUL behind it, and a sign before it that says whether the
-/// file is small enough. The shell expands the patterns; everything else in them is quoted.
-fn list(patterns: &[String]) -> String {
+/// Builds a shell command that prints the NUL-terminated names of matching files. Each has a prefix that shows whether
+/// the file is small enough. The shell expands the wildcards; everything else is quoted.
+fn list_command(patterns: &[String]) -> String {
     let patterns: Vec<String> = patterns.iter().map(|pattern| pattern_for_shell(pattern)).collect();
     format!(
         "for f in {}; do if [ -f \"$f\" ]; then \
@@ -209,7 +209,7 @@ fn list(patterns: &[String]) -> String {
     )
 }
 
-/// A file's name in the run folder: without slashes, so that it cannot lead to another folder.
+/// Returns a file's name in the run folder. It has no slashes, so it cannot escape the folder.
 fn file_name(step: &str, path: &str) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c } else { '_' };
     let name: String = path.trim_start_matches('/').chars().map(plain).collect();
@@ -217,7 +217,7 @@ fn file_name(step: &str, path: &str) -> String {
     format!("step-{step}-{}", &name[end..])
 }
 
-/// A pattern in which only `*` and `?` mean something.
+/// Quotes a pattern so that only `*` and `?` are special.
 fn pattern_for_shell(pattern: &str) -> String {
     let mut out = String::new();
     for part in pattern.split_inclusive(['*', '?']) {
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_wildcards_mean_something_to_the_shell() {
+    fn only_wildcards_are_left_unquoted() {
         assert_eq!(pattern_for_shell("/var/log/*.log"), format!("{}*{}", quote("/var/log/"), quote(".log")));
         assert!(!pattern_for_shell("/a $(id) *").starts_with("/a $("));
     }
@@ -256,20 +256,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("a b.log"), "x").unwrap();
         fs::File::create(dir.path().join("large.log")).unwrap().set_len(FILE_MAX_BYTES as u64 + 1).unwrap();
-        let listing = list(&["*.log".to_owned(), "none-*".to_owned()]);
+        let listing = list_command(&["*.log".to_owned(), "none-*".to_owned()]);
         let listed = std::process::Command::new("sh").args(["-c", &listing]).current_dir(&dir).output().unwrap();
         assert!(listed.status.success());
-        let (names, copied) = choose(String::from_utf8(listed.stdout).unwrap().split('\0').map(Cow::from));
+        let (names, copied) = select_files(String::from_utf8(listed.stdout).unwrap().split('\0').map(Cow::from));
         assert_eq!(
             (names, copied.note().as_str()),
             (vec!["a b.log".to_owned()], "; 1 artifact not kept: larger than 8 MiB")
         );
-        let (names, copied) = choose((0..60).map(|n| format!("{FITS}{n}").into()));
+        let (names, copied) = select_files((0..60).map(|n| format!("{FITS}{n}").into()));
         assert_eq!((names.len(), copied.too_many), (FILES_MAX, 10));
     }
 
     #[test]
-    fn a_name_leads_nowhere() {
+    fn file_names_cannot_escape_the_folder() {
         assert_eq!(file_name("3", "/var/log/a b.log"), "step-3-var_log_a_b.log");
         assert_eq!(file_name("3", "/../../etc/x"), "step-3-.._.._etc_x");
     }

@@ -1,5 +1,5 @@
-//! What steps have changed that later ones have to know: saved values, k3s's arguments and tokens, and the nodes that are down. It
-//! is kept in the lab's folder, so that `harness step` on a kept lab knows it, too.
+//! State that steps change and later steps need: saved values, k3s's arguments and tokens, and the nodes that are down.
+//! It is stored in the lab's folder, so that `harness step` on a kept lab can read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -19,33 +19,34 @@ use serde::{Deserialize, Serialize};
 use super::{Steps, lock};
 use crate::formation::context::Context;
 
-/// The file in the lab's folder. It has tokens in it.
+/// The state file in the lab's folder. It contains tokens.
 pub(crate) const FILE: &str = "step-changes.json";
-/// How long a run waits for the file to be written.
-const KEEP_MAX: Duration = Duration::from_secs(3);
+/// Timeout for writing the file.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What steps have changed so far.
+/// The changes that steps have made so far.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Changes {
-    /// The values that steps have saved, by the names of their variables.
+    /// Values saved by steps, by variable name.
     pub(super) saved: BTreeMap<String, String>,
-    /// k3s's arguments where steps have changed them, by node.
+    /// k3s's arguments, by node, if steps have changed them.
     pub(super) k3s_args: BTreeMap<String, Vec<String>>,
-    /// The tokens that steps have given k3s in place of the cluster's own, by node.
+    /// Tokens that steps have given k3s instead of the cluster's token, by node.
     #[serde(with = "join_tokens")]
     pub(super) tokens: BTreeMap<String, JoinToken>,
-    /// The members of the cluster, for when its API does not tell; none where they are those that formed it.
+    /// The cluster's members, used when its API does not respond. `None` if they are still the initial members.
     pub(super) members: Option<BTreeSet<String>>,
-    /// Whether the cluster has gone over to etcd from the datastore that it has formed with.
+    /// Whether the cluster has migrated from its initial datastore to etcd.
     pub(super) has_begun_etcd: bool,
-    /// The members of the cluster, if a snapshot has begun it outside of the first one: servers of that one may still run.
+    /// The cluster's members, if it was restored from a snapshot on a machine outside the original cluster. Servers of
+    /// the original cluster may still be running.
     pub(super) new_cluster: Option<BTreeSet<String>>,
-    /// The nodes that steps have taken down, and not up again.
+    /// Nodes that steps have taken down and not brought back up.
     pub(super) down: BTreeMap<String, Down>,
 }
 
-/// How a step has left a node that it has taken down.
+/// The state of a node that a step has taken down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Down {
@@ -59,10 +60,11 @@ pub(super) enum Down {
 }
 
 impl Changes {
-    /// What earlier steps have changed in this lab; nothing where none has, or where an earlier harness has carried them out.
+    /// Loads the changes of earlier steps in this lab. They are empty if there are none, or if an older version of the
+    /// harness ran the steps.
     ///
     /// # Errors
-    /// The system's error, or the parser's.
+    /// Fails if the file cannot be read or parsed.
     pub(crate) fn of_lab(folder: &Utf8Path) -> io::Result<Self> {
         match fs::read(folder.join(FILE)) {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
@@ -71,12 +73,12 @@ impl Changes {
         }
     }
 
-    /// Whether a server may lead to the cluster. Others may still run a cluster that was given up.
+    /// Whether this server may belong to the current cluster. Other servers may still run an abandoned one.
     pub(crate) fn may_lead_to_cluster(&self, server: &str) -> bool {
         self.new_cluster.as_ref().is_none_or(|members| members.contains(server))
     }
 
-    /// Takes the members of the cluster to be those that it had after the last step.
+    /// Restores the cluster membership that was recorded after the last step.
     pub(crate) fn take_in_members(&self, cx: &Context) {
         let Some(names) = &self.members else { return };
         let nodes = cx.plan.nodes.iter();
@@ -89,7 +91,7 @@ impl Changes {
     }
 }
 
-/// Replaces the file: a reader sees the old content or the new.
+/// Replaces the file atomically.
 fn write(folder: &Utf8Path, text: &[u8]) -> io::Result<()> {
     let path = folder.join(FILE);
     let staged = Utf8PathBuf::from(format!("{path}.part"));
@@ -98,13 +100,13 @@ fn write(folder: &Utf8Path, text: &[u8]) -> io::Result<()> {
 }
 
 impl Steps<'_> {
-    /// Reads or changes what steps have changed.
-    pub(super) fn with_changes<T>(&self, look: impl FnOnce(&mut Changes) -> T) -> T {
-        look(&mut lock(&self.changes))
+    /// Runs `access` with the changes locked.
+    pub(super) fn with_changes<T>(&self, access: impl FnOnce(&mut Changes) -> T) -> T {
+        access(&mut lock(&self.changes))
     }
 
-    /// Writes the changes to the lab's folder, if there are new ones. An error is no failure of the step.
-    pub(super) async fn keep_changes(&self) {
+    /// Writes the changes to the lab's folder, if there are new ones. An error does not fail the step.
+    pub(super) async fn save_changes(&self) {
         let names = |nodes: Vec<&NodePlan>| nodes.into_iter().map(|node| node.name.clone()).collect::<BTreeSet<_>>();
         let (members, formed) = (names(self.cx.members()), names(self.cx.plan.members().collect()));
         let has_begun_etcd = self.cx.has_etcd() && !self.cx.plan.datastore.is_etcd();
@@ -125,9 +127,9 @@ impl Steps<'_> {
             *lock(&self.written_changes) = text;
             Ok(())
         };
-        // Neither the alarm nor an interruption ends this: the lab may be kept all the same.
-        let written = tokio::time::timeout(KEEP_MAX, write).await.unwrap_or_else(|_| {
-            Err(Failure::environment(format!("{FILE} is not written after {} s", KEEP_MAX.as_secs())))
+        // Neither the alarm nor an interrupt cancels this: the lab may be kept anyway.
+        let written = tokio::time::timeout(WRITE_TIMEOUT, write).await.unwrap_or_else(|_| {
+            Err(Failure::environment(format!("{FILE} is not written after {} s", WRITE_TIMEOUT.as_secs())))
         });
         if let Err(failure) = written {
             let why = failure.one_line();
@@ -140,24 +142,24 @@ impl Steps<'_> {
         self.with_changes(|changes| changes.is_off(node))
     }
 
-    /// Notes in `members` which machines steps have switched off.
-    pub(super) fn note_off(&self, members: &mut Members) {
+    /// Marks in `members` the machines that steps have switched off.
+    pub(super) fn mark_off_machines(&self, members: &mut Members) {
         let off = self.cx.plan.nodes.iter().filter(|node| self.is_off(&node.name));
         off.for_each(|node| members.set_off(&node.name));
     }
 
-    /// Whether k3s starts when this machine, which a step has switched off, boots.
+    /// Whether k3s starts when this switched-off machine boots.
     pub(super) fn starts_k3s(&self, node: &str) -> bool {
         self.with_changes(|changes| matches!(changes.down.get(node), Some(Down::Off { starts_k3s: true })))
     }
 
-    /// Notes that a step has taken a node down.
-    pub(super) fn went_down(&self, node: &str, how: Down) {
+    /// Records that a step has taken a node down.
+    pub(super) fn mark_down(&self, node: &str, how: Down) {
         self.with_changes(|changes| changes.down.insert(node.to_owned(), how));
     }
 
-    /// Notes that a machine that was off is on. Its k3s is not up yet.
-    pub(super) fn was_switched_on(&self, node: &str) {
+    /// Records that a machine was switched on. Its k3s is not up yet.
+    pub(super) fn mark_switched_on(&self, node: &str) {
         self.with_changes(|changes| {
             if changes.is_off(node) {
                 changes.down.insert(node.to_owned(), Down::Stopped);
@@ -165,13 +167,13 @@ impl Steps<'_> {
         });
     }
 
-    /// Notes that a node is not down any more.
-    pub(super) fn came_up(&self, node: &str) {
+    /// Records that a node is up again.
+    pub(super) fn mark_up(&self, node: &str) {
         self.with_changes(|changes| changes.down.remove(node));
     }
 
-    /// Has evidence raise no alarm for what nodes cause that are down. One that has left the cluster is not missed.
-    pub(super) fn follow_outages(&self) {
+    /// Suppresses alarms for errors caused by nodes that are down. Nodes that have left the cluster do not count.
+    pub(super) fn update_outages(&self) {
         let mut down: Vec<&NodePlan> = self.cx.plan.nodes.iter().collect();
         self.with_changes(|changes| down.retain(|node| changes.down.contains_key(&node.name)));
         self.cx.with_members(|members| down.retain(|node| !node.role.in_cluster() || members.is_in(&node.name)));
@@ -184,7 +186,7 @@ impl Steps<'_> {
     }
 }
 
-/// Tokens as text, for the file alone.
+/// Serializes tokens as plain text. Only for the state file.
 mod join_tokens {
     use std::collections::BTreeMap;
 
@@ -210,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_known_to_the_next_harness_and_to_nobody_else() {
+    fn changes_round_trip_through_a_private_file() {
         let folder = tempfile::tempdir().unwrap();
         let folder = Utf8Path::from_path(folder.path()).unwrap();
         assert!(Changes::of_lab(folder).unwrap().saved.is_empty(), "an earlier harness has written nothing");

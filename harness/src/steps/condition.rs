@@ -1,4 +1,4 @@
-//! What a `wait` step asks of an object: whether it fulfils the condition, and if not, what is wrong.
+//! Checks whether an object meets the condition of a `wait` step, and explains why not.
 
 use record::failure::Failure;
 use scenario::steps::{Condition, standard_path};
@@ -6,9 +6,9 @@ use serde_json::Value;
 use serde_json_path::{JsonPath, LocatedNode, PathElement};
 use text::count_of;
 
-use super::pods::why;
+use super::pods::reason_and_message;
 
-/// How many objects are named in a message.
+/// Maximum number of objects named in a message.
 const NAMED_MAX: usize = 5;
 
 /// The condition that has to hold for every object.
@@ -17,13 +17,13 @@ pub(super) struct Check {
     path: Option<JsonPath>,
     /// Only the object with this `uid` counts.
     uid: Option<String>,
-    /// Whether a selector has found the objects. Then there may be pods among them that have done their work.
-    pub(super) is_of_selected: bool,
+    /// Whether the objects came from a selector. If so, they may include completed pods.
+    pub(super) has_selector: bool,
 }
 
 /// Why a condition does not hold.
 pub(super) struct Unmet<'a> {
-    /// The object with which something is wrong; `None` where it is about there being objects at all.
+    /// The offending object; `None` if the problem is the presence or absence of objects.
     pub(super) object: Option<&'a Value>,
     pub(super) reason: String,
 }
@@ -37,15 +37,15 @@ impl Check {
             })?),
             _ => None,
         };
-        Ok(Self { condition: condition.clone(), path, uid: None, is_of_selected: false })
+        Ok(Self { condition: condition.clone(), path, uid: None, has_selector: false })
     }
 
-    /// That a deleted object is gone. A controller may make a new one of its name at once, with another `uid`.
+    /// A check that a deleted object is gone. A controller may immediately recreate it with another `uid`.
     pub(super) fn is_gone(uid: Option<String>) -> Self {
-        Self { condition: Condition::Absent, path: None, uid, is_of_selected: false }
+        Self { condition: Condition::Absent, path: None, uid, has_selector: false }
     }
 
-    /// The first thing that does not fulfil the condition; `None` where everything does.
+    /// Returns the first violation of the condition, or `None` if it holds.
     pub(super) fn first_unmet<'a>(&self, objects: impl ExactSizeIterator<Item = &'a Value>) -> Option<Unmet<'a>> {
         if self.condition == Condition::Absent {
             let counts = |one: &&Value| self.uid.as_ref().is_none_or(|uid| one["metadata"]["uid"] == **uid);
@@ -56,9 +56,9 @@ impl Check {
         if objects.len() == 0 {
             return Some(Unmet { object: None, reason: "it is not there".to_owned() });
         }
-        let mut is_one_left = self.condition != Condition::Ready || !self.is_of_selected;
+        let mut is_one_left = self.condition != Condition::Ready || !self.has_selector;
         for object in objects {
-            if let Some(reason) = self.wrong(object) {
+            if let Some(reason) = self.unmet_reason(object) {
                 return Some(Unmet { object: Some(object), reason });
             }
             is_one_left |= !has_completed(object);
@@ -68,19 +68,19 @@ impl Check {
         (!is_one_left).then(all_completed)
     }
 
-    /// The first of these Jobs that has failed where all are to complete. Kubernetes does not go on with such a Job.
+    /// Describes the first failed Job, if the condition is `Complete`. Kubernetes does not retry a failed Job.
     pub(super) fn failed_job<'a>(&self, mut jobs: impl Iterator<Item = &'a Value>) -> Option<String> {
         if self.condition != (Condition::Status { kind: "Complete".to_owned(), value: "True".to_owned() }) {
             return None;
         }
         jobs.find_map(|job| {
             let failed = condition(job, "Failed").filter(|failed| failed["status"] == "True")?;
-            Some(format!("{} has failed: {}", name(job), why(failed)))
+            Some(format!("{} has failed: {}", name(job), reason_and_message(failed)))
         })
     }
 
-    /// Whether it is about pods that are ready.
-    fn is_of_pods(&self) -> bool {
+    /// Whether the condition is about pod readiness.
+    fn is_about_pod_readiness(&self) -> bool {
         match &self.condition {
             Condition::Ready => true,
             Condition::Status { kind, value } => kind == "Available" && value == "True",
@@ -88,20 +88,20 @@ impl Check {
         }
     }
 
-    fn wrong(&self, object: &Value) -> Option<String> {
+    fn unmet_reason(&self, object: &Value) -> Option<String> {
         let wrong = match &self.condition {
             Condition::Present | Condition::Absent => return None,
-            Condition::Ready if self.is_of_selected && has_completed(object) => return None,
+            Condition::Ready if self.has_selector && has_completed(object) => return None,
             Condition::Ready if condition(object, "Ready").is_none() => {
-                numbers(object).or_else(|| outdated(object, &Value::Null))
+                unready_pods(object).or_else(|| outdated(object, &Value::Null))
             }
-            Condition::Ready => status(object, "Ready", "True"),
-            Condition::Status { kind, value } => status(object, kind, value),
+            Condition::Ready => status_mismatch(object, "Ready", "True"),
+            Condition::Status { kind, value } => status_mismatch(object, kind, value),
             Condition::Field { path, value } => {
-                self.path.as_ref().and_then(|parsed| field(object, parsed, path, value.as_deref()))
+                self.path.as_ref().and_then(|parsed| field_mismatch(object, parsed, path, value.as_deref()))
             }
         };
-        let wrong = wrong.or_else(|| if self.is_of_pods() { not_updated(object) } else { None });
+        let wrong = wrong.or_else(|| if self.is_about_pod_readiness() { pending_rollout(object) } else { None });
         wrong.map(|wrong| format!("{}: {wrong}", name(object)))
     }
 }
@@ -110,35 +110,36 @@ fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }
 
-/// The name of an object that is to go, and what keeps it where it is being deleted: its finalizers, or the content of a namespace.
+/// Returns the name of an object that should be gone. If it is being deleted, adds what blocks that: its finalizers, or
+/// the content of a namespace.
 fn still_there(object: &Value) -> String {
     if !object["metadata"]["deletionTimestamp"].is_string() {
         return name(object).to_owned();
     }
     let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    let of_content = conditions.filter(|one| {
+    let about_content = conditions.filter(|one| {
         one["status"] == "True" && one["type"].as_str().is_some_and(|kind| kind.starts_with("Namespace"))
     });
-    let messages = of_content.filter_map(|one| one["message"].as_str()).map(str::to_owned);
+    let messages = about_content.filter_map(|one| one["message"].as_str()).map(str::to_owned);
     let why: Vec<String> = finalizers.map(|one| format!("it has the finalizer {one}")).chain(messages).collect();
     if why.is_empty() { name(object).to_owned() } else { format!("{} ({})", name(object), why.join("; ")) }
 }
 
-/// Whether this is a pod that has done its work, as those of `helm-install-…` do. It never becomes Ready again.
+/// Whether this is a completed pod, such as `helm-install-…`. It never becomes Ready again.
 fn has_completed(object: &Value) -> bool {
     object["spec"]["containers"].is_array() && object["status"]["phase"] == "Succeeded"
 }
 
-/// That the status is from before the object's last change; `None` where it is not. A condition may say for itself which change it has
-/// seen, as those of a Gateway do; for the others, the status says it. This is the rule of `kubectl wait`.
+/// Returns a reason if the status predates the object's last change. As in `kubectl wait`, a condition's own
+/// `observedGeneration` (a Gateway's have one) takes precedence over that of the status.
 fn outdated(object: &Value, condition: &Value) -> Option<String> {
     let generation = |value: &Value| value["observedGeneration"].as_u64();
     let seen = generation(condition).or_else(|| generation(&object["status"]))?;
     (seen < object["metadata"]["generation"].as_u64()?).then(|| "its status is older than it".to_owned())
 }
 
-/// The condition of this type, whose capitals do not matter, as for kubectl.
+/// Finds the condition of this type, ignoring case like kubectl.
 fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     object["status"]["conditions"]
         .as_array()?
@@ -146,36 +147,37 @@ fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
         .find(|one| one["type"].as_str().is_some_and(|name| name.eq_ignore_ascii_case(kind)))
 }
 
-/// Why a condition in an object's status does not have this value, with the API's reason and message; `None` where it has.
-fn status(object: &Value, kind: &str, wanted: &str) -> Option<String> {
+/// Explains, with the API's reason and message, why a status condition does not have this value. `None` if it does.
+fn status_mismatch(object: &Value, kind: &str, wanted: &str) -> Option<String> {
     let Some(found) = condition(object, kind) else { return Some(format!("it has no condition {kind} yet")) };
     let value = found["status"].as_str().unwrap_or_default();
     if value != wanted {
-        return Some(format!("{kind} is {value}: {}", why(found)).trim_end_matches(": ").to_owned());
+        return Some(format!("{kind} is {value}: {}", reason_and_message(found)).trim_end_matches(": ").to_owned());
     }
     outdated(object, found)
 }
 
-/// What is left to be done of an update of a Deployment, DaemonSet or StatefulSet; `None` where all pods are as the object says. Its
-/// conditions and numbers of ready pods count the old pods, too. These are the rules of `kubectl rollout status`.
-fn not_updated(object: &Value) -> Option<String> {
+/// Describes the unfinished rollout of a Deployment, DaemonSet or StatefulSet, by the rules of
+/// `kubectl rollout status`. `None` if all pods are up to date. Conditions and ready counts are not enough, because
+/// they include old pods.
+fn pending_rollout(object: &Value) -> Option<String> {
     let number = |value: &Value| value.as_u64().unwrap_or(0);
     let (spec, status) = (&object["spec"], &object["status"]);
-    // Lists leave out the version of objects that are Kubernetes's own. Those of others may use these fields in another way.
+    // Lists omit the version of built-in objects. Custom resources may use these fields differently.
     if object["apiVersion"].as_str().is_some_and(|version| !version.starts_with("apps/")) {
         return None;
     }
     if spec["strategy"].is_object() {
         let old = number(&status["replicas"]).saturating_sub(number(&status["updatedReplicas"]));
-        // Where all pods may be away during an update, the condition `Available` is true without any.
+        // If all pods may be unavailable during a rollout, `Available` is true even with no pods.
         if number(&spec["replicas"]) > 0 && number(&status["availableReplicas"]) == 0 {
             return Some("none of its pods is available".to_owned());
         }
-        // One that is paused keeps its pods.
+        // A paused Deployment keeps its pods.
         return (old > 0 && spec["paused"] != true)
             .then(|| format!("{} left from before its update", count_of(old, "pod")));
     }
-    // With `OnDelete`, old pods stay until somebody deletes them.
+    // With `OnDelete`, old pods stay until they are deleted manually.
     let strategy = &spec["updateStrategy"];
     if strategy["type"] != "RollingUpdate" {
         return None;
@@ -189,8 +191,9 @@ fn not_updated(object: &Value) -> Option<String> {
     (updated < wanted).then(|| format!("{updated} of {wanted} pods are updated"))
 }
 
-/// How many pods of a DaemonSet or StatefulSet are ready; `None` where all are. These objects have no condition Ready.
-fn numbers(object: &Value) -> Option<String> {
+/// Reports how many pods of a DaemonSet or StatefulSet are ready; `None` if all are. These objects have no Ready
+/// condition.
+fn unready_pods(object: &Value) -> Option<String> {
     let number = |value: &Value| value.as_u64().unwrap_or(0);
     let (spec, status) = (&object["spec"], &object["status"]);
     let is_daemon = status["desiredNumberScheduled"].is_u64();
@@ -205,9 +208,9 @@ fn numbers(object: &Value) -> Option<String> {
         status["observedGeneration"].is_u64() && status["observedGeneration"] == object["metadata"]["generation"];
     match wanted {
         1.. => (ready < wanted).then(|| format!("{ready} of {wanted} pods are ready")),
-        // Before its controller has looked at it, an object has no pods, either.
+        // An object also has no pods before its controller has observed it.
         0 if !was_seen => Some("0 of 0 pods are ready".to_owned()),
-        // Mostly, its selector is wrong, or a node still has to get its label.
+        // Usually its selector is wrong, or a node is not labelled yet.
         0 if is_daemon => Some("no node fits it".to_owned()),
         0 => {
             let left = number(&status["replicas"]);
@@ -216,8 +219,9 @@ fn numbers(object: &Value) -> Option<String> {
     }
 }
 
-/// Why a field does not have the value, or is not there. Where the path finds several, as one of each container, all have to have it.
-fn field(object: &Value, parsed: &JsonPath, path: &str, wanted: Option<&str>) -> Option<String> {
+/// Explains why a field is missing or has the wrong value. If the path matches several fields, such as one per
+/// container, all must have the value.
+fn field_mismatch(object: &Value, parsed: &JsonPath, path: &str, wanted: Option<&str>) -> Option<String> {
     let nodes = parsed.query_located(object).all();
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let found = nodes.iter().map(|node| text(node.node()));
@@ -228,12 +232,12 @@ fn field(object: &Value, parsed: &JsonPath, path: &str, wanted: Option<&str>) ->
     if !others.is_empty() {
         return Some(format!("{path} is {}", others.join(" ")));
     }
-    nodes.iter().find_map(|node| outdated(object, condition_around(object, node)))
+    nodes.iter().find_map(|node| outdated(object, enclosing_condition(object, node)))
 }
 
-/// The condition that a field is a part of, wherever in the object it stands: an `HTTPRoute` has some for each parent. Null for a field
-/// outside of conditions.
-fn condition_around<'a>(object: &'a Value, field: &LocatedNode<'_>) -> &'a Value {
+/// Returns the condition that contains a field, at any depth: an `HTTPRoute` has conditions for each parent. Null for a
+/// field outside any condition.
+fn enclosing_condition<'a>(object: &'a Value, field: &LocatedNode<'_>) -> &'a Value {
     let (mut at, mut around, mut in_conditions) = (object, &Value::Null, false);
     for part in field.location().iter() {
         at = match part {
@@ -254,7 +258,7 @@ mod tests {
 
     use super::*;
 
-    fn wrong(condition: Condition, objects: &[Value]) -> Option<String> {
+    fn unmet_reason(condition: Condition, objects: &[Value]) -> Option<String> {
         Some(Check::new(&condition).unwrap().first_unmet(objects.iter())?.reason)
     }
 
@@ -267,23 +271,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_so_is_told() {
+    fn unmet_conditions_are_explained() {
         let deployment = |generation: u64, status: &str| {
             json!({"metadata": {"name": "web", "generation": generation}, "status": {"observedGeneration": 1, "conditions": [
                 {"type": "Available", "status": status, "reason": "MinimumReplicasUnavailable", "message": "no pods"}]}})
         };
-        assert_eq!(wrong(available(), &[deployment(1, "True")]), None);
-        let told = "web: Available is False: MinimumReplicasUnavailable: no pods";
-        assert_eq!(wrong(available(), &[deployment(1, "False")]).unwrap(), told);
-        assert_eq!(wrong(available(), &[deployment(2, "True")]).unwrap(), "web: its status is older than it");
-        assert_eq!(wrong(available(), &[]).unwrap(), "it is not there");
-        assert_eq!(wrong(Condition::Absent, &[]), None);
-        assert_eq!(wrong(Condition::Absent, &[deployment(1, "True")]).unwrap(), "still there: web");
+        assert_eq!(unmet_reason(available(), &[deployment(1, "True")]), None);
+        let described = "web: Available is False: MinimumReplicasUnavailable: no pods";
+        assert_eq!(unmet_reason(available(), &[deployment(1, "False")]).unwrap(), described);
+        assert_eq!(unmet_reason(available(), &[deployment(2, "True")]).unwrap(), "web: its status is older than it");
+        assert_eq!(unmet_reason(available(), &[]).unwrap(), "it is not there");
+        assert_eq!(unmet_reason(Condition::Absent, &[]), None);
+        assert_eq!(unmet_reason(Condition::Absent, &[deployment(1, "True")]).unwrap(), "still there: web");
     }
 
     #[test]
-    fn what_keeps_an_object_from_going_is_told() {
-        let left = |object: &Value| wrong(Condition::Absent, std::slice::from_ref(object)).unwrap();
+    fn deletion_blockers_are_reported() {
+        let left = |object: &Value| unmet_reason(Condition::Absent, std::slice::from_ref(object)).unwrap();
         let mut shop = json!({"metadata": {"name": "shop", "finalizers": ["example.org/keep"]}});
         assert_eq!(left(&shop), "still there: shop", "nobody has deleted it");
         shop["metadata"]["deletionTimestamp"] = json!("2026-12-01T00:00:00Z");
@@ -300,15 +304,15 @@ mod tests {
 
     #[test]
     fn a_job_that_has_failed_does_not_complete() {
-        let told = |awaited: &str, failed: &str| {
+        let described = |awaited: &str, failed: &str| {
             let conditions =
                 json!([{"type": "Failed", "status": failed, "reason": "DeadlineExceeded", "message": "too long"}]);
             let job = json!({"metadata": {"name": "migrate"}, "status": {"conditions": conditions}});
             let condition = Condition::Status { kind: awaited.to_owned(), value: "True".to_owned() };
             Check::new(&condition).unwrap().failed_job(std::iter::once(&job))
         };
-        assert_eq!(told("Complete", "True").unwrap(), "migrate has failed: DeadlineExceeded: too long");
-        assert_eq!((told("Complete", "False"), told("Failed", "True")), (None, None));
+        assert_eq!(described("Complete", "True").unwrap(), "migrate has failed: DeadlineExceeded: too long");
+        assert_eq!((described("Complete", "False"), described("Failed", "True")), (None, None));
     }
 
     #[test]
@@ -339,40 +343,42 @@ mod tests {
             field_is(r#".status.conditions[?(@.type=="Programmed")].status"#, Some("True")),
             field_is(r#".status.parents[*].conditions[?(@.type=="Programmed")].status"#, Some("True")),
         ] {
-            assert_eq!(wrong(condition.clone(), &[gateway(1)]).unwrap(), "web: its status is older than it");
-            assert_eq!(wrong(condition, &[gateway(2)]), None);
+            assert_eq!(unmet_reason(condition.clone(), &[gateway(1)]).unwrap(), "web: its status is older than it");
+            assert_eq!(unmet_reason(condition, &[gateway(2)]), None);
         }
         let mut half_done = gateway(2);
         half_done["status"]["observedGeneration"] = json!(1);
-        assert_eq!(wrong(of_status("Programmed"), &[half_done]), None, "the condition says it for itself");
+        assert_eq!(unmet_reason(of_status("Programmed"), &[half_done]), None, "the condition says it for itself");
     }
 
     #[test]
-    fn sets_are_ready_by_their_numbers() {
+    fn sets_are_ready_by_their_pod_counts() {
         let set = |ready: u64| json!({"metadata": {"name": "echo"}, "status": {"desiredNumberScheduled": 2, "numberReady": ready}});
-        assert_eq!(wrong(Condition::Ready, &[set(2)]), None);
-        assert_eq!(wrong(Condition::Ready, &[set(1)]).unwrap(), "echo: 1 of 2 pods are ready");
+        assert_eq!(unmet_reason(Condition::Ready, &[set(2)]), None);
+        assert_eq!(unmet_reason(Condition::Ready, &[set(1)]).unwrap(), "echo: 1 of 2 pods are ready");
     }
 
     #[test]
-    fn a_set_without_pods_is_ready_where_it_is_to_have_none() {
-        let told = |spec: Value, status: Value| {
-            wrong(
+    fn a_set_scaled_to_zero_is_ready_without_pods() {
+        let described = |spec: Value, status: Value| {
+            unmet_reason(
                 Condition::Ready,
                 &[json!({"metadata": {"name": "db", "generation": 2}, "spec": spec, "status": status})],
             )
         };
-        let scaled =
-            |seen: u64, left: u64| told(json!({"replicas": 0}), json!({"observedGeneration": seen, "replicas": left}));
+        let scaled = |seen: u64, left: u64| {
+            described(json!({"replicas": 0}), json!({"observedGeneration": seen, "replicas": left}))
+        };
         assert_eq!(scaled(2, 0), None);
         assert_eq!(scaled(2, 1).unwrap(), "db: 1 pod left, and there are to be none");
         assert_eq!(scaled(1, 0).unwrap(), "db: 0 of 0 pods are ready");
         assert_eq!(
-            told(json!({"replicas": 0}), json!({"replicas": 0})).unwrap(),
+            described(json!({"replicas": 0}), json!({"replicas": 0})).unwrap(),
             "db: 0 of 0 pods are ready",
             "it is new"
         );
-        let daemons = told(json!({}), json!({"observedGeneration": 2, "desiredNumberScheduled": 0, "numberReady": 0}));
+        let daemons =
+            described(json!({}), json!({"observedGeneration": 2, "desiredNumberScheduled": 0, "numberReady": 0}));
         assert_eq!(daemons.unwrap(), "db: no node fits it");
     }
 
@@ -385,7 +391,7 @@ mod tests {
             if is_deployment {
                 object["status"]["conditions"] = conditions;
             }
-            wrong(if is_deployment { available() } else { Condition::Ready }, &[object])
+            unmet_reason(if is_deployment { available() } else { Condition::Ready }, &[object])
         };
         let daemons = |updated: u64, strategy: &str| {
             let status = json!({"desiredNumberScheduled": 2, "numberReady": 2, "updatedNumberScheduled": updated});
@@ -415,40 +421,50 @@ mod tests {
     fn fields_are_found_as_kubectl_finds_them() {
         let pod = json!({"metadata": {"name": "web"}, "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
         let pods = std::slice::from_ref(&pod);
-        assert_eq!(wrong(field_is(".status.phase", Some("Running")), pods), None);
-        assert_eq!(wrong(field_is(".status.phase", Some("Failed")), pods).unwrap(), "web: .status.phase is Running");
-        assert_eq!(wrong(field_is(".status.podIP", None), pods).unwrap(), "web: it has no .status.podIP");
-        assert_eq!(wrong(field_is(r#".status.conditions[?(@.type=="Ready")].status"#, Some("True")), pods), None);
+        assert_eq!(unmet_reason(field_is(".status.phase", Some("Running")), pods), None);
+        assert_eq!(
+            unmet_reason(field_is(".status.phase", Some("Failed")), pods).unwrap(),
+            "web: .status.phase is Running"
+        );
+        assert_eq!(unmet_reason(field_is(".status.podIP", None), pods).unwrap(), "web: it has no .status.podIP");
+        assert_eq!(
+            unmet_reason(field_is(r#".status.conditions[?(@.type=="Ready")].status"#, Some("True")), pods),
+            None
+        );
         assert!(Check::new(&field_is("..[", None)).is_err());
     }
 
     #[test]
-    fn selected_pods_that_have_done_their_work_are_not_waited_for() {
+    fn completed_pods_of_a_selector_are_not_awaited() {
         let pod = |name: &str, phase: &str, ready: &str| {
             let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": ready}]});
             json!({"metadata": {"name": name}, "spec": {"containers": [{}]}, "status": status})
         };
         let pods = [pod("helm-install-a", "Succeeded", "False"), pod("web", "Running", "True")];
-        let check = Check { is_of_selected: true, ..Check::new(&Condition::Ready).unwrap() };
+        let check = Check { has_selector: true, ..Check::new(&Condition::Ready).unwrap() };
         assert!(check.first_unmet(pods.iter()).is_none());
         assert!(check.first_unmet([&pod("web", "Failed", "False")].into_iter()).is_some());
         assert_eq!(
             check.first_unmet(pods[..1].iter()).unwrap().reason,
             "all its pods have completed, and none is ready"
         );
-        assert_eq!(wrong(Condition::Ready, &pods[..1]).unwrap(), "helm-install-a: Ready is False", "it was named");
+        assert_eq!(
+            unmet_reason(Condition::Ready, &pods[..1]).unwrap(),
+            "helm-install-a: Ready is False",
+            "it was named"
+        );
     }
 
     #[test]
-    fn all_that_a_path_finds_has_to_fit() {
+    fn every_match_of_a_path_must_have_the_value() {
         let pod = |ready: &[bool]| {
             let containers: Vec<Value> = ready.iter().map(|ready| json!({"ready": ready})).collect();
             json!({"metadata": {"name": "web"}, "status": {"containerStatuses": containers}})
         };
         let path = ".status.containerStatuses[*].ready";
-        let told = |ready: &[bool]| wrong(field_is(path, Some("true")), &[pod(ready)]);
-        assert_eq!(told(&[true, true]), None);
-        assert_eq!(told(&[false, true]).unwrap(), format!("web: {path} is false"));
-        assert_eq!(told(&[]).unwrap(), format!("web: it has no {path}"));
+        let described = |ready: &[bool]| unmet_reason(field_is(path, Some("true")), &[pod(ready)]);
+        assert_eq!(described(&[true, true]), None);
+        assert_eq!(described(&[false, true]).unwrap(), format!("web: {path} is false"));
+        assert_eq!(described(&[]).unwrap(), format!("web: it has no {path}"));
     }
 }

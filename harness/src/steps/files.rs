@@ -1,5 +1,5 @@
-//! The steps `files` and `images`: write files on nodes, and import images into their container runtime. Files of this machine are
-//! streamed, whatever their size.
+//! The `files` and `images` steps: write files on nodes, and import images into their container runtime. Host files are
+//! streamed, regardless of size.
 
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, PipeWriter, Read};
@@ -19,29 +19,29 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::net::unix::pipe::Receiver;
 
 use super::CurrentStep;
-use super::script::{lost, until_answered};
+use super::script::{guest_failure, retry_while_unreachable};
 use crate::formation::context::PhaseResult;
 
-/// Time limit on hardware for writing a small file.
-const WRITE: Duration = Duration::from_secs(10);
-/// The command that imports images from its input.
+/// Timeout on hardware for writing a small file.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The command that imports images from stdin.
 pub(super) const IMPORT: &str = "k3s ctr images import - >&2";
-/// Limit on what is kept of a guest's error output.
-const SAID_MAX_BYTES: u64 = 4096;
+/// Maximum number of bytes kept of a guest's stderr.
+const STDERR_MAX_BYTES: u64 = 4096;
 
 /// Writes the files on every node of the step.
 pub(super) async fn files(step: &CurrentStep<'_>, files: &[NodeFile]) -> Result<(), Failure> {
     step.each_of(step.guests()?, "the files to be in their place", |guest| async move {
         for file in files {
             let folder = Utf8Path::new(&file.path).parent().unwrap_or(Utf8Path::new("/"));
-            let (line, limit) = (format!("mkdir -p -- {}", quote(folder.as_str())), step.limit(WRITE));
-            let make = async || guest.exec_ok(&line, limit).await;
-            until_answered(step, guest.node(), "making the folder", step.until, make).await?;
+            let (line, limit) = (format!("mkdir -p -- {}", quote(folder.as_str())), step.limit(WRITE_TIMEOUT));
+            let create_folder = async || guest.exec_ok(&line, limit).await;
+            retry_while_unreachable(step, guest.node(), "making the folder", step.until, create_folder).await?;
             match (&file.content, &file.from) {
                 (Some(content), _) => {
                     let (mode, content) = (file.mode_bits(), content.as_bytes());
                     let write = async || guest.write_file(&file.path, mode, content, limit).await;
-                    until_answered(step, guest.node(), "writing the file", step.until, write).await?;
+                    retry_while_unreachable(step, guest.node(), "writing the file", step.until, write).await?;
                 }
                 (None, Some(from)) => upload(step, guest, from, &file.path, file.mode_bits()).await?,
                 (None, None) => {}
@@ -63,7 +63,7 @@ pub(super) async fn images(step: &CurrentStep<'_>, tarballs: &[Utf8PathBuf]) -> 
     .await
 }
 
-/// Copies a file of this machine into a guest. It replaces the old file only once it is complete.
+/// Copies a host file into a guest. The old file is only replaced once the copy is complete.
 pub(super) async fn upload(
     step: &CurrentStep<'_>,
     guest: &Guest,
@@ -85,14 +85,16 @@ pub(super) async fn upload(
         })?;
         send(guest, &command, file).await
     };
-    match until_answered(step, guest.node(), &format!("copying {from} to {to}"), step.until, copy).await? {
+    match retry_while_unreachable(step, guest.node(), &format!("copying {from} to {to}"), step.until, copy).await? {
         None => Ok(()),
-        Some(words) => Err(Failure::product(format!("{from} could not be copied to {to}")).because(words.tail(500))),
+        Some(error_output) => {
+            Err(Failure::product(format!("{from} could not be copied to {to}")).because(error_output.tail(500)))
+        }
     }
 }
 
-/// Sends a tarball of images to a command in a guest that imports them. It is unpacked here: `ctr` of containerd 1.x, which k3s has up to
-/// v1.31, reads none that is compressed.
+/// Pipes an image tarball into an import command in a guest. It is decompressed on the host, because `ctr` of
+/// containerd 1.x (k3s up to v1.31) cannot read compressed tarballs.
 pub(super) async fn import(
     step: &CurrentStep<'_>,
     guest: &Guest,
@@ -105,25 +107,26 @@ pub(super) async fn import(
     let input = Receiver::from_owned_fd(input.into()).map_err(unreadable)?;
     let from = tarball.to_owned();
     let (sent, read) = tokio::join!(send(guest, command, input), blocking(move || unpack(&from, unpacked)));
-    // This comes first: after a tarball that could not be read, the import in the guest has failed, too, and would blame the product.
+    // Check this first: an unreadable tarball also fails the import in the guest, which would blame the product.
     read.map_err(unreadable)?;
-    match sent.map_err(|error| lost(&error, "importing the images"))? {
+    match sent.map_err(|error| guest_failure(&error, "importing the images"))? {
         None => Ok(()),
-        Some(words) => {
-            Err(Failure::product(format!("the images of {tarball} could not be imported")).because(words.tail(500)))
+        Some(error_output) => {
+            Err(Failure::product(format!("the images of {tarball} could not be imported"))
+                .because(error_output.tail(500)))
         }
     }
 }
 
-/// The failure of a step whose file on this machine cannot be read. If it is missing or of another kind, no earlier step has written it
-/// under this name.
+/// Builds the failure for an unreadable host file. A missing file or one of the wrong type is a configuration error: no
+/// earlier step has written it under this name.
 fn unreadable(file: &Utf8Path, error: &io::Error) -> Failure {
     let is_wrong = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData);
     let blame = if is_wrong { Blame::Configuration } else { Blame::Environment };
     Failure::from_error(blame, format!("reading {file}"), error)
 }
 
-/// Writes a tarball into a pipe, without its compression if that is gzip or zstd.
+/// Writes a tarball into a pipe, decompressing gzip or zstd.
 fn unpack(tarball: &Utf8Path, mut to: PipeWriter) -> io::Result<()> {
     files::tarball::check(tarball)?;
     let mut packed = BufReader::new(File::open(tarball)?);
@@ -133,30 +136,30 @@ fn unpack(tarball: &Utf8Path, mut to: PipeWriter) -> io::Result<()> {
         None => Box::new(packed),
     };
     match io::copy(&mut tar, &mut to) {
-        // The command has ended, or takes no more. Its exit status says whether that is a failure.
+        // The command has exited or closed its input. Its exit status shows whether it failed.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         copied => copied.map(drop),
     }
 }
 
-/// Runs a command in a guest with this input. Returns its words if it fails.
+/// Runs a command in a guest with this input. Returns its stderr if it fails.
 async fn send(guest: &Guest, command: &str, input: impl AsyncRead + Unpin) -> Result<Option<GuestOutput>, GuestError> {
-    let (mut stderr, ours) = tokio::io::duplex(SAID_MAX_BYTES as usize);
+    let (mut stderr, ours) = tokio::io::duplex(STDERR_MAX_BYTES as usize);
     let mut errors = ours;
     let sent = async {
         let ended = guest.pipe(command, Some(input), &mut tokio::io::sink(), &mut errors, std::future::pending()).await;
         drop(errors);
         ended
     };
-    let mut words = Vec::new();
+    let mut error_output = Vec::new();
     // Output beyond the limit is read and dropped, so that the guest does not block.
     let read = async {
-        let _ = (&mut stderr).take(SAID_MAX_BYTES).read_to_end(&mut words).await;
+        let _ = (&mut stderr).take(STDERR_MAX_BYTES).read_to_end(&mut error_output).await;
         let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
     };
     let (ended, ()) = tokio::join!(sent, read);
     match ended? {
         Some(StreamEnd::Exited { status: Some(0), .. }) => Ok(None),
-        _ => Ok(Some(GuestOutput::from(words))),
+        _ => Ok(Some(GuestOutput::from(error_output))),
     }
 }

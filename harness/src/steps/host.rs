@@ -1,13 +1,13 @@
-//! The step `host`: runs a program on this machine, which finds the cluster in its environment.
+//! The `host` step: runs a program on the host, with environment variables that point to the cluster.
 //!
-//! | variable | what |
+//! | variable | content |
 //! |---|---|
-//! | `KUBECONFIG` | the administrator's, for a port of the loopback interface that is open as long as the step |
+//! | `KUBECONFIG` | the admin kubeconfig, for a loopback port that is open during the step |
 //! | `HARNESS_NODES`, `HARNESS_IP_SERVER_1` and others | names and addresses: see [`plan::Plan::variables`] |
 //! | `HARNESS_SSH_CONFIG` | `ssh -F "$HARNESS_SSH_CONFIG" server-1` |
 //! | `ANSIBLE_INVENTORY` | the groups `server`, `agent` and `helper` |
 //!
-//! The program is started by `harness guard`, which ends everything that the program has started if the harness is gone.
+//! The program runs under `harness guard`, which kills the program's descendants if the harness dies.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -24,19 +24,18 @@ use scenario::steps::Host;
 use text::redact::Secret;
 
 use super::api_port::ApiPort;
-use super::output::{MISSING_HERE, Output, STDOUT_MAX_BYTES};
+use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
 use super::{CurrentStep, Outcome, artifacts, junit_report, lock, tokens};
 use crate::formation::context::PhaseResult;
 
-/// The largest log of a program.
+/// Maximum size of a program's log.
 const LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
-/// How often the program's new output is taken from memory.
-const LISTEN_EVERY: Duration = Duration::from_millis(200);
-/// How long the program may take to end when it is asked to.
+/// How often the program's buffered output is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the program has to exit after it is asked to terminate.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// The variable by which bash gets a function that it calls for a program that it does not find. Scripts that the command starts have
-/// it, too.
+/// The variable that exports bash's handler for commands that are not found. Scripts started by the command inherit it.
 const ON_MISSING: &str = "BASH_FUNC_command_not_found_handle%%";
 
 /// What the step waits for.
@@ -45,24 +44,24 @@ const WAITS_FOR: &str = "the program to end";
 /// Runs the program.
 pub(super) async fn host(step: &CurrentStep<'_>, host: &Host) -> Result<(), Failure> {
     let secrets = secrets(&step.steps.cx.record, &host.surroundings.secrets)?;
-    artifacts::part(step, None, WAITS_FOR, carry_out(step, host, secrets)).await
+    artifacts::part(step, None, WAITS_FOR, run_program(step, host, secrets)).await
 }
 
-async fn carry_out(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, String)>) -> Outcome {
+async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, String)>) -> Outcome {
     let mut servers = step.steps.cx.api_servers();
     servers.retain(|node| !step.steps.is_off(&node.name));
-    // One without its cables still accepts connections, but may have no quorum.
+    // An unplugged server still accepts connections, but may have no quorum.
     servers.sort_by_key(|node| lock(&step.steps.unplugged).contains(&node.name));
     let servers = servers.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned());
-    let way = ApiPort::open(servers.collect()).await?;
+    let api_forward = ApiPort::open(servers.collect()).await?;
     let surroundings = step.steps.surroundings;
-    let mut env = environment(step, way.port).await?;
+    let mut env = environment(step, api_forward.port).await?;
     env.extend(step.saved());
     env.extend(host.surroundings.variables.iter().cloned());
     env.extend(secrets);
     let began = std::time::SystemTime::now();
-    let words = ["guard", "--", "bash", "--noprofile", "--norc", "-eo", "pipefail", "-c", host.command.as_str()];
-    let mut spec = CommandSpec::new(format!("step-{}", step.plan.number), "/proc/self/exe").args(words);
+    let argv = ["guard", "--", "bash", "--noprofile", "--norc", "-eo", "pipefail", "-c", host.command.as_str()];
+    let mut spec = CommandSpec::new(format!("step-{}", step.plan.number), "/proc/self/exe").args(argv);
     let tail = Sink::Tail { bytes: STDOUT_MAX_BYTES };
     (spec.stdin, spec.stdout, spec.stderr) = (Stdin::HeldOpen, tail.clone(), tail);
     (spec.env, spec.cwd) = (env, Some(surroundings.folder.clone()));
@@ -73,21 +72,21 @@ async fn carry_out(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, St
     let mut output = Output::new(log, step.steps.cx.record.redactor(), &host.expect);
     let learn = |line: &str| tokens::learn_line(step, host.surroundings.save_as.as_deref(), line.as_bytes());
     let work = async {
-        let exit = program.listen(&mut output, &learn).await;
-        output.judge_here(&host.expect, exit)
+        let exit = program.collect_until_exit(&mut output, &learn).await;
+        output.judge_on_host(&host.expect, exit)
     };
     let mut judged = artifacts::until_deadline(step, WAITS_FOR, work).await;
     if program.process.try_exited().is_none() {
-        // What it writes at its end belongs to its output and its files, too.
-        program.end().await;
-        program.hear(&mut output, &learn);
-        judged = judged.map_err(|failure| output.quoted_by(failure));
+        // Output and files written during shutdown count, too.
+        program.shut_down().await;
+        program.collect_new_output(&mut output, &learn);
+        judged = judged.map_err(|failure| output.with_last_lines(failure));
     }
     let tests = junit_report::read(step, host, began).await;
-    step.take_tests(&tests);
-    let artifacts_note = artifacts::from_here(step, &host.surroundings.artifacts).await;
+    step.store_tests(&tests);
+    let artifacts_note = artifacts::copy_from_host(step, &host.surroundings.artifacts).await;
     if judged.is_err() {
-        artifacts::tell_of_failed(step, None, &artifacts_note);
+        artifacts::report_after_failure(step, None, &artifacts_note);
     }
     judged.map_err(|failure| tests.explain(failure))?;
     if let Some(name) = &host.surroundings.save_as {
@@ -97,10 +96,10 @@ async fn carry_out(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, St
     Ok(PhaseResult::new((), format!("{}{artifacts_note}", tests.note())))
 }
 
-/// Reads the variables of this process that a step names as secrets. Their values are redacted from then on.
+/// Reads the environment variables that a step names as secrets. Their values are redacted from then on.
 ///
 /// # Errors
-/// The first variable that is not set.
+/// Fails on the first variable that is not set.
 pub(super) fn secrets(record: &RunDir, names: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let read = |name: &String| {
         let value = std::env::var(name).map_err(|_| {
@@ -114,10 +113,10 @@ pub(super) fn secrets(record: &RunDir, names: &[String]) -> Result<Vec<(String, 
     names.iter().map(read).collect()
 }
 
-/// Writes the files that lead to the cluster. Returns the variables for the program, which name them.
+/// Writes the files for accessing the cluster. Returns the program's environment variables, which point to them.
 async fn environment(step: &CurrentStep<'_>, port: u16) -> Result<Vec<(String, String)>, Failure> {
     let surroundings = step.steps.surroundings.clone();
-    // An empty one where there is no cluster yet: the program must not find another cluster that this environment leads to.
+    // Empty if there is no cluster yet: the program must not find another cluster through the inherited environment.
     let access = step.steps.access.get();
     let kubeconfig =
         access.map(|access| access.admin.kubeconfig(&format!("https://127.0.0.1:{port}"))).unwrap_or_default();
@@ -127,15 +126,15 @@ async fn environment(step: &CurrentStep<'_>, port: u16) -> Result<Vec<(String, S
         ("KUBECONFIG".to_owned(), files[0].to_string()),
         ("HARNESS_SSH_CONFIG".to_owned(), files[1].to_string()),
         ("ANSIBLE_INVENTORY".to_owned(), files[2].to_string()),
-        (ON_MISSING.to_owned(), tell_missing()),
+        (ON_MISSING.to_owned(), not_found_handler()),
     ];
     variables.extend(step.variables());
     Ok(variables)
 }
 
-/// The function for [`ON_MISSING`].
-fn tell_missing() -> String {
-    format!("() {{ echo \"$1: {MISSING_HERE}\" >&2; return 127; }}")
+/// Returns the bash function for [`ON_MISSING`].
+fn not_found_handler() -> String {
+    format!("() {{ echo \"$1: {MISSING_ON_HOST}\" >&2; return 127; }}")
 }
 
 /// Writes the files that the variables name, readable by their owner only. They are removed with the lab.
@@ -152,30 +151,30 @@ fn write_files(
     Ok(files)
 }
 
-/// A program of a step. Dropping this ends the program and everything that it has started.
+/// A step's program. Dropping this terminates the program and its descendants.
 struct Program {
     process: Arc<Process>,
-    /// How far its output was taken in.
+    /// How much of its output has been read.
     position: OutputPosition,
 }
 
 impl Program {
-    /// Takes in the program's output until the program has ended. `learn` gets each line before the records do.
-    async fn listen(&mut self, output: &mut Output, learn: &(dyn Fn(&str) + Sync)) -> ExitInfo {
+    /// Collects the program's output until it exits. `learn` sees each line before it is recorded.
+    async fn collect_until_exit(&mut self, output: &mut Output, learn: &(dyn Fn(&str) + Sync)) -> ExitInfo {
         loop {
             let exit = tokio::select! {
                 exit = self.process.exited() => Some(exit),
-                () = tokio::time::sleep(LISTEN_EVERY) => None,
+                () = tokio::time::sleep(POLL_INTERVAL) => None,
             };
-            self.hear(output, learn);
+            self.collect_new_output(output, learn);
             if let Some(exit) = exit {
                 return exit;
             }
         }
     }
 
-    /// Takes in what the program has printed since the last time.
-    fn hear(&mut self, output: &mut Output, learn: &(dyn Fn(&str) + Sync)) {
+    /// Collects the output printed since the last call.
+    fn collect_new_output(&mut self, output: &mut Output, learn: &(dyn Fn(&str) + Sync)) {
         let NewOutput { lines, missed_bytes } = self.process.new_output(&mut self.position);
         if missed_bytes > 0 {
             output.missing(false, format!("{missed_bytes} bytes came too fast and are not kept"));
@@ -186,10 +185,11 @@ impl Program {
         }
     }
 
-    /// Standard output, or what is missing in it.
+    /// Returns standard output, or why it is incomplete.
     fn stdout(&self) -> Result<Vec<u8>, String> {
         let tail = self.process.stdout_tail();
-        // Where the beginning was dropped, the kept text starts with a whole line, but a new reader gets the rest of the line before.
+        // If the start was dropped, the tail begins with a complete line, but a new reader first gets the rest of the
+        // previous line.
         let NewOutput { lines, .. } = self.process.new_output(&mut OutputPosition::default());
         if tail.is_empty() || tail.lines().next() == lines.first().map(String::as_str) {
             return Ok(tail.into_bytes());
@@ -197,13 +197,13 @@ impl Program {
         Err(format!("it is longer than {STDOUT_MAX_BYTES} bytes"))
     }
 
-    /// Ends the program and everything that it has started.
-    async fn end(&self) {
-        end(&self.process).await;
+    /// Terminates the program and its descendants.
+    async fn shut_down(&self) {
+        shut_down(&self.process).await;
     }
 }
 
-async fn end(process: &Process) {
+async fn shut_down(process: &Process) {
     if let Err(survivor) = process.terminate(GRACE).await {
         tracing::error!(%survivor, "a program of a step is left behind");
     }
@@ -213,7 +213,7 @@ impl Drop for Program {
     fn drop(&mut self) {
         let process = Arc::clone(&self.process);
         if process.try_exited().is_none() {
-            tokio::spawn(async move { end(&process).await });
+            tokio::spawn(async move { shut_down(&process).await });
         }
     }
 }
@@ -223,12 +223,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bash_says_that_a_program_is_missing_here() {
+    fn bash_reports_a_program_missing_on_the_host() {
         let mut bash = std::process::Command::new("bash");
         bash.args(["--noprofile", "--norc", "-eo", "pipefail", "-c", "no-such-tool --version; echo never"]);
-        let output = bash.env(ON_MISSING, tell_missing()).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(said.ends_with(&format!("no-such-tool: {MISSING_HERE}\n")), "{said}");
+        let output = bash.env(ON_MISSING, not_found_handler()).output().unwrap();
+        let stderr_text = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr_text.ends_with(&format!("no-such-tool: {MISSING_ON_HOST}\n")), "{stderr_text}");
         assert_eq!((output.status.code(), output.stdout.len()), (Some(127), 0));
     }
 }

@@ -1,4 +1,4 @@
-//! Reads the test cases of a program that a step has run on this machine, from the JUnit report that the program has written.
+//! Reads test cases from the JUnit report written by the program of a `host` step.
 
 use std::time::SystemTime;
 
@@ -16,32 +16,32 @@ mod cases;
 
 pub(crate) use cases::{Case, cases};
 
-/// The most test cases that are kept.
+/// Maximum number of test cases kept.
 const TESTS_MAX: usize = 5_000;
-/// The longest name and message that are kept of a test case, and how many failed ones a failure names.
+/// Maximum lengths of a test case's name and message, and how many failed tests a failure names.
 const NAME_MAX_CHARS: usize = 250;
 const MESSAGE_MAX_CHARS: usize = 1_000;
 const NAMED_MAX: usize = 5;
-/// How much is kept of all names, and of all messages. The event of the step has them, and so has the run's verdict: both are lost to
-/// their readers where they are too large.
+/// Maximum total size of all names, and of all messages. They go into the step's event and the run's verdict, and
+/// readers reject both if they are too large.
 const NAMES_MAX_BYTES: usize = 1024 * 1024;
 const MESSAGES_MAX_BYTES: usize = 256 * 1024;
 
 /// The test cases of a report.
 #[derive(Debug, Default)]
 pub(super) struct Tests {
-    /// Those that are kept.
+    /// The test cases that are kept.
     pub(super) all: Vec<TestRecord>,
-    /// How many there are, and how many of them failed.
+    /// The total number of test cases, and how many failed.
     count: usize,
     failed: usize,
-    /// How many messages are cut, as all together are too long.
+    /// How many messages were truncated to fit the total size limit.
     cut_messages: usize,
-    /// Why there is no report, where the step names one.
+    /// Why the report that the step names is unavailable.
     missing: Option<String>,
 }
 
-/// Reads the report that the step names, if any. A file that is older than the step does not count.
+/// Reads the report that the step names, if any. A file older than the step is ignored.
 pub(super) async fn read(step: &CurrentStep<'_>, host: &Host, since: SystemTime) -> Tests {
     let Some(report) = &host.junit else { return Tests::default() };
     let path = step.steps.surroundings.folder.join(report);
@@ -52,11 +52,11 @@ pub(super) async fn read(step: &CurrentStep<'_>, host: &Host, since: SystemTime)
 
 fn parse(path: &Utf8Path, since: SystemTime, redactor: &Redactor) -> Result<Tests, String> {
     let cases = cases(path, since, "program")?;
-    Ok(Tests::kept_of(cases.iter().map(|case| record(case, redactor)).collect()))
+    Ok(Tests::within_limits(cases.iter().map(|case| record(case, redactor)).collect()))
 }
 
 fn record(case: &Case, redactor: &Redactor) -> TestRecord {
-    // The redactor would not know a part of a secret.
+    // Redact before truncating: the redactor would not recognize a partial secret.
     let cut = |text: &str, chars_max| {
         let clean = redactor.clean(text);
         let end = clean.char_indices().nth(chars_max);
@@ -74,8 +74,8 @@ fn is_failed(test: &TestRecord) -> bool {
     test.outcome == PhaseOutcome::Failed
 }
 
-/// How many test cases fit into the records, in their order.
-fn fitting(tests: &[TestRecord]) -> usize {
+/// Returns how many leading test cases fit into the records.
+fn count_fitting(tests: &[TestRecord]) -> usize {
     let mut bytes = 0;
     let fits = |test: &&TestRecord| {
         bytes += test.name.len();
@@ -84,7 +84,7 @@ fn fitting(tests: &[TestRecord]) -> usize {
     tests.iter().take(TESTS_MAX).take_while(fits).count()
 }
 
-/// Cuts the messages to what is kept of them together, those of failed tests last. Returns how many were cut.
+/// Truncates messages to the total size limit, giving priority to failed tests. Returns how many were truncated.
 fn cut_messages(tests: &mut [TestRecord]) -> usize {
     let (mut left, mut count) = (MESSAGES_MAX_BYTES, 0);
     for of_failed in [true, false] {
@@ -102,18 +102,19 @@ fn cut_messages(tests: &mut [TestRecord]) -> usize {
 }
 
 impl Tests {
-    /// The test cases of a report in its order. Where there are too many, those that failed come first, and the last ones are left out.
-    fn kept_of(mut all: Vec<TestRecord>) -> Self {
+    /// Keeps a report's test cases in order. If there are too many, failed ones move to the front and the tail is
+    /// dropped.
+    fn within_limits(mut all: Vec<TestRecord>) -> Self {
         let (count, failed) = (all.len(), all.iter().filter(|test| is_failed(test)).count());
-        if fitting(&all) < count {
+        if count_fitting(&all) < count {
             all.sort_by_key(|test| !is_failed(test));
-            all.truncate(fitting(&all));
+            all.truncate(count_fitting(&all));
         }
         let cut_messages = cut_messages(&mut all);
         Self { all, count, failed, cut_messages, missing: None }
     }
 
-    /// What the records lack of the report; empty where they have all of it.
+    /// Describes what the records omit from the report; empty if nothing is omitted.
     fn left_out(&self) -> String {
         let (cases, messages) = (self.count - self.all.len(), self.cut_messages);
         let mut out = String::new();
@@ -126,7 +127,7 @@ impl Tests {
         out
     }
 
-    /// The note of a step that has passed.
+    /// Returns the note of a step that passed.
     pub(super) fn note(&self) -> String {
         match &self.missing {
             Some(why) => format!("done, but {why}"),
@@ -142,16 +143,16 @@ impl Tests {
         }
     }
 
-    /// Adds the names of the failed tests to the failure, before the lines that the program has printed.
+    /// Adds the names of the failed tests to the failure, before the program's output.
     pub(super) fn explain(&self, mut failure: Failure) -> Failure {
         let failed = self.all.iter().filter(|test| is_failed(test)).take(NAMED_MAX);
         let named = failed.map(|test| test.name.as_str()).collect::<Vec<_>>().join(", ");
         let more = self.failed.saturating_sub(NAMED_MAX);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let words = (self.failed > 0)
+        let summary = (self.failed > 0)
             .then(|| format!("{} of {} tests failed: {named}{more}{}", self.failed, self.count, self.left_out()));
-        if let Some(words) = words.or_else(|| self.missing.clone()) {
-            failure.chain.insert(1.min(failure.chain.len()), words);
+        if let Some(summary) = summary.or_else(|| self.missing.clone()) {
+            failure.chain.insert(1.min(failure.chain.len()), summary);
         }
         failure
     }
@@ -198,7 +199,7 @@ mod tests {
     fn a_step_that_has_passed_says_whether_tests_failed() {
         use PhaseOutcome::{Failed, Ok, Skipped};
         let note = |outcomes: &[PhaseOutcome]| {
-            Tests::kept_of(outcomes.iter().map(|outcome| test(1, *outcome, "")).collect()).note()
+            Tests::within_limits(outcomes.iter().map(|outcome| test(1, *outcome, "")).collect()).note()
         };
         assert_eq!(note(&[]), "done");
         assert_eq!(note(&[Ok, Skipped]), "done: 2 tests");
@@ -207,9 +208,9 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_behind_more_cases_than_are_kept_is_kept() {
+    fn failed_cases_beyond_the_limit_are_kept() {
         let skipped = (0..7_000).map(|number| test(number, PhaseOutcome::Skipped, ""));
-        let tests = Tests::kept_of(skipped.chain([test(7_000, PhaseOutcome::Failed, "no route")]).collect());
+        let tests = Tests::within_limits(skipped.chain([test(7_000, PhaseOutcome::Failed, "no route")]).collect());
         let names: Vec<&str> = tests.all.iter().map(|test| test.name.as_str()).collect();
         assert_eq!((names.len(), &names[..3]), (TESTS_MAX, &["test 7000", "test 0", "test 1"][..]));
         let failure = tests.explain(Failure::product("it exited 1"));
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_event_of_a_step_can_be_read_whatever_its_tests_say() {
+    fn a_steps_event_stays_within_the_size_limit() {
         let long = "größer ".repeat(300);
         let (name, message) = (long.clone(), long);
         let case = Case { name, outcome: PhaseOutcome::Failed, elapsed: Duration::ZERO, message };
@@ -226,14 +227,14 @@ mod tests {
             (one.name.chars().count(), one.message.chars().count()),
             (NAME_MAX_CHARS + 1, MESSAGE_MAX_CHARS + 1)
         );
-        let tests = Tests::kept_of(vec![one; TESTS_MAX]);
+        let tests = Tests::within_limits(vec![one; TESTS_MAX]);
         let bytes = serde_json::to_vec(&tests.all).unwrap().len();
         assert!(bytes < 2 * 1024 * 1024, "{bytes} bytes, and a reader of events takes 2 MiB");
         let left_out = TESTS_MAX - tests.all.len();
-        let said = format!(
+        let expected = format!(
             "done: 5000 tests, 5000 of them failed; {left_out} of them are not in the records; {} ",
             tests.cut_messages
         );
-        assert!(tests.note().starts_with(&said) && left_out > 0 && tests.cut_messages > 0, "{}", tests.note());
+        assert!(tests.note().starts_with(&expected) && left_out > 0 && tests.cut_messages > 0, "{}", tests.note());
     }
 }

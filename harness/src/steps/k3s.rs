@@ -1,11 +1,12 @@
-//! The step `k3s`: restarts, stops, configures or upgrades k3s itself, and more, on the nodes in the order that k3s needs.
+//! The `k3s` step: restarts, stops, configures, upgrades or otherwise operates k3s, on the nodes in the order that k3s
+//! requires.
 //!
 //! | action | order |
 //! |---|---|
 //! | restart, configure, upgrade, rotate-certificates | servers one by one, since etcd needs a majority; then agents |
-//! | stop | agents, then servers; containers go, too |
-//! | start | where it does not run, all at once: a server that is alone waits for another one |
-//! | join, leave, rejoin | one by one: see `members` |
+//! | stop | agents, then servers; containers are killed, too |
+//! | start | all stopped nodes at once: a lone server waits for another one |
+//! | join, leave, rejoin | one by one: see `join_leave` |
 //! | snapshot, restore | see `snapshots` |
 
 use std::time::Duration;
@@ -25,9 +26,9 @@ use scenario::{K3sConfig, Role};
 
 use super::changes::Down;
 use super::files::{IMPORT, import, upload};
-use super::join_leave::{has_leader, is_kept_out, join, leave, rejoin};
-use super::refusal::{Refusal, is_refused};
-use super::script::lost;
+use super::join_leave::{expect_join_refused, join, leave, rejoin, wait_for_etcd_leader};
+use super::refusal::{Refusal, expect_start_refused};
+use super::script::guest_failure;
 use super::snapshots::{restore, snapshot};
 use super::{CurrentStep, Outcome, part, tokens};
 use crate::formation::context::PhaseResult;
@@ -36,19 +37,19 @@ use crate::formation::{abandoned_leases, k3s_unit};
 
 /// The binary in every guest.
 const BINARY: &str = "/usr/local/bin/k3s";
-/// The time limit on hardware for a command of k3s to do its work.
+/// Timeout on hardware for a k3s command.
 pub(super) const COMMAND: Duration = Duration::from_secs(90);
-/// How often a server is asked whether it is ready again.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often a server is polled for readiness.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Carries out the step's action on its nodes.
+/// Runs the step's action on its nodes.
 pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Failure> {
     let waits_for = format!("{} on {}", k3s.action.as_str(), step.plan.nodes.join(", "));
     let done = step.part(None, waits_for, async {
         check_machines(step, k3s.action)?;
         let token = k3s.token.as_deref().map(|saved| tokens::saved(step, saved)).transpose()?;
         if let Some(message) = &k3s.refusal {
-            return refuse(step, k3s, &Refusal { action: k3s.action, token, message }).await;
+            return expect_refusals(step, k3s, &Refusal { action: k3s.action, token, message }).await;
         }
         match k3s.action {
             K3sAction::Restart => one_by_one(step, async |node| restart(step, node, token.as_ref()).await).await,
@@ -59,7 +60,7 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
             K3sAction::Restore => restore(step, k3s).await,
             K3sAction::Join => {
                 if let Some(token) = &token {
-                    step.nodes().into_iter().for_each(|node| tokens::take(step, node, token));
+                    step.nodes().into_iter().for_each(|node| tokens::assign(step, node, token));
                 }
                 join(step, &servers_first(step)).await
             }
@@ -71,58 +72,58 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
     });
     let done = done.await;
     let has_new_flags = k3s.action == K3sAction::Configure || (k3s.action == K3sAction::Restart && k3s.token.is_some());
-    // The lab of a run that is interrupted is removed.
+    // The lab of an interrupted run is removed.
     let is_removed = step.steps.lab.is_some() && step.guard.interrupted();
     if done.is_err() && has_new_flags && !is_removed {
-        take_back_flags(&step.putting_back()).await;
+        revert_flags(&step.putting_back()).await;
     }
     done
 }
 
-/// Has k3s go on with the flags and the token from before, on nodes where it has not started with new ones.
-async fn take_back_flags(step: &CurrentStep<'_>) {
+/// Restores the previous flags and token on nodes where k3s did not start with the new ones.
+async fn revert_flags(step: &CurrentStep<'_>) {
     let nodes = step.nodes().into_iter().filter(|node| !step.steps.is_off(&node.name));
-    let told = async { try_join_all(nodes.map(|node| tell_unit(step, node))).await.map(drop) };
-    if let Err(failure) = step.guard.race("k3s's flags to be as before", step.limit(COMMAND), told).await {
+    let reverted = async { try_join_all(nodes.map(|node| write_unit_env(step, node))).await.map(drop) };
+    if let Err(failure) = step.guard.race("k3s's flags to be as before", step.limit(COMMAND), reverted).await {
         step.steps.cx.sink.warn(format!("k3s may keep flags that it has refused: {}", failure.one_line()));
     }
 }
 
-/// Starts k3s again, with another token where there is one.
+/// Restarts k3s, with a different token if one is given.
 async fn restart(step: &CurrentStep<'_>, node: &NodePlan, token: Option<&JoinToken>) -> Result<(), Failure> {
     let Some(token) = token else { return start(step, node).await };
     start_with(step, node, tokens::with_token(step.k3s_args(node)), Some(token)).await?;
-    tokens::take(step, node, token);
+    tokens::assign(step, node, token);
     Ok(())
 }
 
-/// Refuses an action that needs machines that are off, before it has changed anything.
+/// Rejects an action that needs switched-off machines, before it changes anything.
 fn check_machines(step: &CurrentStep<'_>, action: K3sAction) -> Result<(), Failure> {
     if matches!(action, K3sAction::Leave | K3sAction::Rejoin) {
-        // Which machines are off can depend on what a step has saved, and is not known before the run then.
+        // Which machines are off can depend on a saved value, which is not known before the run.
         let mut members = step.steps.cx.with_members(|members| members.clone());
-        step.steps.note_off(&mut members);
+        step.steps.mark_off_machines(&mut members);
         let checked = members.check(&step.plan.step);
         checked.map_err(|refusal| Failure::new(Blame::Configuration, refusal.to_string()))?;
     }
     match action {
-        // On a machine that is off, no k3s runs. What it knows of the cluster is removed when it is switched on.
+        // A machine that is off runs no k3s. Its cluster state is wiped when it is switched on.
         K3sAction::Stop | K3sAction::Leave => Ok(()),
-        // These are not about all nodes of the step, or about others, too. They check these themselves.
+        // These involve a different set of nodes than the step names, and check those themselves.
         K3sAction::Snapshot | K3sAction::Restore => Ok(()),
         _ => step.nodes().into_iter().try_for_each(|node| step.check_is_on(&node.name)),
     }
 }
 
 /// Checks on each node that its k3s refuses to start.
-async fn refuse(step: &CurrentStep<'_>, k3s: &K3sStep, refusal: &Refusal<'_>) -> Outcome {
+async fn expect_refusals(step: &CurrentStep<'_>, k3s: &K3sStep, refusal: &Refusal<'_>) -> Outcome {
     one_by_one(step, async |node| {
         let flags = flags_for(step, &k3s.config, node);
         match k3s.action {
-            K3sAction::Join => is_kept_out(step, node, refusal).await,
-            // It is given none of the flags that are to be refused.
+            K3sAction::Join => expect_join_refused(step, node, refusal).await,
+            // This node gets none of the flags that should be refused.
             K3sAction::Configure if flags.is_empty() => Ok(()),
-            _ => is_refused(step, node, [step.k3s_args(node), flags].concat(), refusal).await,
+            _ => expect_start_refused(step, node, [step.k3s_args(node), flags].concat(), refusal).await,
         }
     })
     .await
@@ -148,7 +149,7 @@ pub(super) fn names(nodes: &[&NodePlan]) -> String {
     nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Runs a command in a guest, and returns the line that it prints. Anything but success is the step's failure.
+/// Runs a command in a guest, and returns the line that it prints. Any error fails the step.
 pub(super) async fn command(
     step: &CurrentStep<'_>,
     node: &str,
@@ -158,22 +159,22 @@ pub(super) async fn command(
     step.check_is_on(node)?;
     let guest = step.guest(node)?;
     let failed = |error: GuestError| match error {
-        // k3s had the time that it may take.
+        // k3s has used up its time limit.
         GuestError::Deadline { .. } => Failure::from_error(Blame::Product, "asking k3s", &error),
-        _ => lost(&error, "asking k3s"),
+        _ => guest_failure(&error, "asking k3s"),
     };
     let output = guest.exec_ok(line, step.limit(on_hardware)).await.map_err(failed)?;
-    let refused = |refused| lost(&GuestError::malformed(node, "the command of k3s", &refused), "asking k3s");
+    let refused = |refused| guest_failure(&GuestError::malformed(node, "the command of k3s", &refused), "asking k3s");
     output.stdout.plain_line().map_err(refused)
 }
 
-/// Starts k3s on a node, or starts it again, with the arguments that steps have given it, and waits until it is up. A member of the
-/// cluster is up when its kubelet has reported.
+/// Starts or restarts k3s on a node with its current arguments, and waits until it is up. A cluster member is up once
+/// its kubelet has reported.
 pub(super) async fn start(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
     start_with(step, node, step.k3s_args(node), None).await
 }
 
-/// The same as [`start`], with these arguments, and with this token in place of the node's own.
+/// Like [`start`], but with these arguments, and with this token instead of the node's own.
 async fn start_with(
     step: &CurrentStep<'_>,
     node: &NodePlan,
@@ -185,19 +186,19 @@ async fn start_with(
     let (cx, guest) = (step.steps.cx, step.guest(&node.name)?);
     let apis = apis_for(step, node)?;
     let own_api = apis.first().filter(|_| node.parts().control_plane);
-    let own_token = tokens::of(step, node)?;
+    let own_token = tokens::for_node(step, node)?;
     let mut watch = k3s_unit::start(cx, guest, node, token.or(own_token.as_ref()), cx.recorder.subscribe()).await?;
-    let of_step = part(step.plan, None);
+    let step_part = part(step.plan, None);
     let up = async {
         watch.started().await?;
-        // systemd reports k3s as up before its API is ready, or its etcd. The next server must not be stopped in between.
+        // systemd reports k3s as up before its API or etcd is ready. The next server must not be stopped in between.
         if own_api.is_none() && cx.is_etcd_member(node) {
-            has_leader(step, node).await?;
+            wait_for_etcd_leader(step, node).await?;
         }
         while let Some(api) = own_api
             && !api.readyz().await.is_ok_and(|readyz| readyz.ok)
         {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         if let Some(api) = own_api {
             abandoned_leases::remove_abandoned(cx, api, &node.name, watch.last_end()).await;
@@ -206,14 +207,14 @@ async fn start_with(
             return Ok(());
         }
         tokio::select! {
-            () = wait_for_report(cx, &apis, guest, &node.k3s_unit, &of_step) => Ok(()),
+            () = wait_for_report(cx, &apis, guest, &node.k3s_unit, &step_part) => Ok(()),
             failure = watch.failed_for_good() => Err(failure),
         }
     };
     until_up(step, &node.name, up).await
 }
 
-/// Waits until `up` says that k3s is up on a node, and notes that it is. Fails early where k3s exits again and again.
+/// Waits for `up`, then marks the node as up. Fails early if k3s is in a crash loop.
 pub(super) async fn until_up(
     step: &CurrentStep<'_>,
     node: &str,
@@ -223,12 +224,12 @@ pub(super) async fn until_up(
         up = up => up?,
         failure = step.steps.cx.recorder.k3s_is_stuck(node) => return Err(failure),
     }
-    step.steps.came_up(node);
+    step.steps.mark_up(node);
     Ok(())
 }
 
-/// The APIs that tell whether a node is back: a server's own, and for an agent those of all servers. There are none for a server without
-/// an API, since it may have to start before those that have one.
+/// Returns the APIs that show whether a node is back: a server's own, or those of all servers for an agent. A server
+/// without an API gets none, since it may have to start before the servers that have one.
 fn apis_for(step: &CurrentStep<'_>, node: &NodePlan) -> Result<Vec<ClusterApi>, Failure> {
     match node.role {
         Role::Server if node.parts().control_plane => Ok(vec![step.api(&node.name)?]),
@@ -237,9 +238,9 @@ fn apis_for(step: &CurrentStep<'_>, node: &NodePlan) -> Result<Vec<ClusterApi>, 
     }
 }
 
-/// Waits until a node's kubelet has reported since the node's k3s started. Progress is reported for `of`, a node's part of the step, or
-/// for all of it.
-pub(super) async fn has_reported(step: &CurrentStep<'_>, node: &NodePlan, of: Option<&str>) -> Result<(), Failure> {
+/// Waits until a node's kubelet has reported since its k3s started. Progress is reported for the part of node `of`, or
+/// for the whole step if that is `None`.
+pub(super) async fn wait_for_kubelet(step: &CurrentStep<'_>, node: &NodePlan, of: Option<&str>) -> Result<(), Failure> {
     let mut apis = apis_for(step, node)?;
     if apis.is_empty() {
         apis = step.apis().unwrap_or_default();
@@ -248,32 +249,32 @@ pub(super) async fn has_reported(step: &CurrentStep<'_>, node: &NodePlan, of: Op
     Ok(())
 }
 
-/// Writes the arguments that steps have given a node's k3s to its unit's environment, for its next start.
-pub(super) async fn tell_unit(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+/// Writes a node's current k3s arguments to its unit's environment, for the next start.
+pub(super) async fn write_unit_env(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
     let node = &NodePlan { k3s_args: step.k3s_args(node), ..node.clone() };
-    k3s_unit::configure(step.steps.cx, step.guest(&node.name)?, node, tokens::of(step, node)?.as_ref()).await
+    k3s_unit::configure(step.steps.cx, step.guest(&node.name)?, node, tokens::for_node(step, node)?.as_ref()).await
 }
 
-/// Stops k3s on a node for what can only be done while it does not run. Its containers go on.
+/// Stops k3s on a node for offline maintenance. Its containers keep running.
 async fn pause(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
     command(step, &node.name, &format!("systemctl stop {}", node.k3s_unit), k3s_unit::STOP_MAX).await?;
-    step.steps.went_down(&node.name, Down::Stopped);
+    step.steps.mark_down(&node.name, Down::Stopped);
     Ok(())
 }
 
-/// Stops k3s on a node, and what it has started. On a machine that is off, nothing runs.
+/// Stops k3s on a node, and everything it has started. Does nothing if the machine is off.
 pub(super) async fn stop(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
     if step.steps.is_off(&node.name) {
         return Ok(());
     }
     let unit = &node.k3s_unit;
-    // Containers outlive their k3s. The kernel ends all of a control group at once (cgroups(7), `cgroup.kill`).
+    // Containers outlive k3s. `cgroup.kill` kills a whole control group at once (cgroups(7)).
     let line = format!(
         "systemctl stop {unit} && for group in /sys/fs/cgroup/kubepods* /sys/fs/cgroup/system.slice/{unit}; do \
          if [ -e $group/cgroup.kill ]; then echo 1 >$group/cgroup.kill; fi; done"
     );
     command(step, &node.name, &line, k3s_unit::STOP_MAX).await?;
-    step.steps.went_down(&node.name, Down::Stopped);
+    step.steps.mark_down(&node.name, Down::Stopped);
     Ok(())
 }
 
@@ -293,24 +294,24 @@ async fn start_all(step: &CurrentStep<'_>) -> Outcome {
             return start(step, node).await;
         }
         if !step.is_member(node) {
-            step.steps.came_up(&node.name);
+            step.steps.mark_up(&node.name);
             return Ok(());
         }
-        // It may be about to exit again: the kubelet reads its arguments later.
-        until_up(step, &node.name, has_reported(step, node, None)).await
+        // It may be about to exit again: the kubelet parses its arguments later.
+        until_up(step, &node.name, wait_for_kubelet(step, node, None)).await
     });
     try_join_all(started).await?;
     Ok(PhaseResult::new((), format!("up on {}", names(&nodes))))
 }
 
-/// Whether k3s runs on a node, by systemd.
+/// Whether systemd reports k3s as active on a node.
 async fn is_active(step: &CurrentStep<'_>, node: &NodePlan) -> Result<bool, Failure> {
     let line = format!("systemctl is-active {} || true", node.k3s_unit);
     Ok(command(step, &node.name, &line, COMMAND).await? == "active")
 }
 
-/// The flags of the step that a node gets. Where the step is about servers and agents, these are the flags that its command has, as
-/// for the flags that a scenario has for all nodes.
+/// Returns the step's flags for a node. If the step targets both servers and agents, each gets only the flags that its
+/// command supports, as with scenario-wide flags.
 fn flags_for(step: &CurrentStep<'_>, config: &K3sConfig, node: &NodePlan) -> Vec<String> {
     let is_for_both = step.nodes().iter().any(|other| other.role != node.role);
     arguments(config, |flag| !is_for_both || is_given(flag, node.role))
@@ -334,7 +335,7 @@ async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     one_by_one(step, async |node| {
         let args = [step.k3s_args(node), flags_for(step, &k3s.config, node)].concat();
         start_with(step, node, args.clone(), None).await?;
-        // Only now: a flag that k3s refuses must not stay with those that correct it.
+        // Only save them now: a flag that k3s rejects must not remain when a later step corrects it.
         step.change_k3s_args(node, args);
         Ok(())
     })
@@ -347,7 +348,7 @@ async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
 
 async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
     if node.role == Role::Server {
-        // A k3s from before 2022 does not know the command, and has to say so while it still runs.
+        // k3s from before 2022 lacks this command. Find that out before stopping it.
         command(step, &node.name, "k3s certificate rotate --help >/dev/null", COMMAND).await?;
         pause(step, node).await?;
         command(step, &node.name, "k3s certificate rotate >&2", COMMAND).await?;
@@ -361,30 +362,32 @@ async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         return Err(Failure::new(Blame::Harness, "the k3s to upgrade to was not fetched before the run"));
     };
     let nodes = step.steps.cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !step.steps.is_off(&node.name));
-    let laid = nodes
-        .map(|node| async move { lay_images(step, &k3s.images, node).await.map_err(|failure| failure.on(&node.name)) });
-    try_join_all(laid).await?;
+    let installs = nodes.map(|node| async move {
+        install_images(step, &k3s.images, node).await.map_err(|failure| failure.on(&node.name))
+    });
+    try_join_all(installs).await?;
     one_by_one(step, async |node| upgrade_one(step, binary, node).await).await
 }
 
-/// Lays the images of a new release into a node. The pods that come with it, such as cluster DNS, may run on any node, also on one that is
-/// not upgraded or not yet.
-async fn lay_images(step: &CurrentStep<'_>, tarballs: &[GuestFile], node: &NodePlan) -> Result<(), Failure> {
+/// Installs the images of a new release on a node. The release's pods, such as cluster DNS, may run on any node,
+/// including nodes that are not upgraded.
+async fn install_images(step: &CurrentStep<'_>, tarballs: &[GuestFile], node: &NodePlan) -> Result<(), Failure> {
     let guest = step.guest(&node.name)?;
     for GuestFile { path, guest_path, mode, .. } in tarballs {
         upload(step, guest, path, guest_path, *mode).await?;
-        // k3s looks for them when it starts.
+        // k3s imports them when it starts.
         import(step, guest, path, &import_if_active(&node.k3s_unit)).await?;
     }
     Ok(())
 }
 
-/// A command that imports images if a k3s runs that has not seen them at its start.
+/// Builds a command that imports images if k3s is already running, and so missed them at startup.
 pub(super) fn import_if_active(unit: &str) -> String {
     format!("! systemctl is-active --quiet {unit} || {IMPORT}")
 }
 
-/// Upgrades k3s on one node, and waits until the API shows the new version of its kubelet: the file on the disk need not be what runs.
+/// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
+/// one that runs.
 async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
     let new = format!("{BINARY}.new");
     upload(step, step.guest(&node.name)?, binary, &new, 0o755).await?;
@@ -411,7 +414,7 @@ async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan)
                 None => {}
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -1,5 +1,6 @@
-//! The steps `apply` and `delete`: create and delete the objects of manifests, in their order. If the API refuses an object, the
-//! failure names its place in the file. Manifests are read when the step is carried out: an earlier one may have written them.
+//! The `apply` and `delete` steps: create and delete the objects of manifests, in order. If the API rejects an object,
+//! the failure names its location in the file. Manifests are read when the step runs, because an earlier step may have
+//! written them.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,15 +13,15 @@ use scenario::steps::{Condition, Manifest, Object, Removal};
 use text::count_of;
 use tokio::time::Instant;
 
-use super::wait::{ASK_AGAIN, asked_again, in_namespace, is_gone, query_for};
+use super::wait::{RETRY_DELAY, in_namespace, query_for, retry_message, wait_until_gone};
 use super::{CurrentStep, Outcome};
 use crate::formation::context::PhaseResult;
 
-/// How the API begins its message, with the code 500, where an object does not fit the schema of its kind.
-const MISFIT: &str = "failed to create typed patch object";
-/// How long the API may say that, on hardware: the definition of the kind may have been applied just before.
-const MISFIT_MAX: Duration = Duration::from_secs(10);
-/// Kinds of objects that stay for as long as others use them.
+/// The start of the API's message, with status 500, for an object that does not match its kind's schema.
+const SCHEMA_MISMATCH: &str = "failed to create typed patch object";
+/// How long that error is retried, on hardware: the kind's definition may have been applied just before.
+const SCHEMA_MISMATCH_MAX: Duration = Duration::from_secs(10);
+/// Kinds whose objects are not removed while they are in use.
 const STAY_IN_USE: [&str; 2] = ["PersistentVolumeClaim", "PersistentVolume"];
 
 /// Applies the objects of the step.
@@ -31,7 +32,7 @@ pub(super) async fn apply(step: &CurrentStep<'_>) -> Result<(), Failure> {
 async fn apply_all(step: &CurrentStep<'_>) -> Outcome {
     let (manifests, apis) = (read(step).await?, step.apis()?);
     for Manifest { place, object, .. } in &manifests {
-        with_any(step, &apis, place, |api| api.apply_manifest(object)).await?;
+        with_any_api(step, &apis, place, |api| api.apply_manifest(object)).await?;
     }
     Ok(PhaseResult::new((), format!("{} applied", count_of(manifests.len() as u64, "object"))))
 }
@@ -39,7 +40,7 @@ async fn apply_all(step: &CurrentStep<'_>) -> Outcome {
 /// Reads the manifests of the step.
 async fn read(step: &CurrentStep<'_>) -> Result<Vec<Manifest>, Failure> {
     let planned = step.plan.step.clone();
-    // Steps that are included have a folder of their own. A program of this machine may have written the file in the scenario's.
+    // Included steps have their own folder, but a host program may have written the file to the scenario's folder.
     let folder = camino::absolute_utf8(planned.folder.join(".")).unwrap_or_else(|_| planned.folder.clone());
     let read = blocking(move || planned.read_manifests()).await;
     let reading = format!("reading the manifests in {folder}");
@@ -48,9 +49,9 @@ async fn read(step: &CurrentStep<'_>) -> Result<Vec<Manifest>, Failure> {
     Ok(manifests)
 }
 
-/// Puts the objects of each folder into an order that works whatever its files are called: namespaces and definitions come before what
-/// needs them, and custom resources last, since their controller has to see to them, also when they are deleted. Files that were named one
-/// by one keep their order.
+/// Sorts the objects of each folder into an order that works regardless of file names. Namespaces and definitions come
+/// before their users. Custom resources come last, since they need their controller, even for deletion. Files that were
+/// listed individually keep their order.
 fn sort(manifests: &mut [Manifest]) {
     let rank = |manifest: &Manifest| {
         let text = |field: &str| manifest.object[field].as_str().unwrap_or_default();
@@ -66,16 +67,16 @@ fn sort(manifests: &mut [Manifest]) {
     }
 }
 
-/// Asks each API in turn until one answers. `ask` is a single attempt, which ends with its first error: another server may be able to
-/// answer. If the API refuses, the failure names `place`, where the object stands in its manifest.
-pub(super) async fn with_any<'a, T, F: Future<Output = Result<T, ClusterError>>>(
+/// Tries each API in turn until one responds. `ask` makes a single attempt without retries, since another server may be
+/// able to respond. If the API rejects the request, the failure names `place`, the object's location in its manifest.
+pub(super) async fn with_any_api<'a, T, F: Future<Output = Result<T, ClusterError>>>(
     step: &CurrentStep<'_>,
     apis: &'a [ClusterApi],
     place: &str,
     ask: impl Fn(&'a ClusterApi) -> F,
 ) -> Result<T, Failure> {
-    let mut judge = Judge { misfit_since: None, misfit_max: step.limit(MISFIT_MAX) };
-    // One that has answered before comes first: a server that is off costs the time of a request, for every object.
+    let mut judge = RetryJudge { mismatch_since: None, mismatch_max: step.limit(SCHEMA_MISMATCH_MAX) };
+    // Start with an API that has responded before: a server that is off costs a request timeout for every object.
     let first = apis.iter().position(ClusterApi::is_connected).unwrap_or_default();
     for api in apis.iter().cycle().skip(first) {
         match ask(api).await {
@@ -87,27 +88,27 @@ pub(super) async fn with_any<'a, T, F: Future<Output = Result<T, ClusterError>>>
                 return Err(Failure::product(format!("{place}: this Kubernetes has no {kind}"))
                     .hint("its `kind` is mistyped, or its `apiVersion` is of another release of Kubernetes"));
             }
-            Err(error) => step.progress(None, asked_again(&error)),
+            Err(error) => step.progress(None, retry_message(&error)),
         }
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
     Err(Failure::product("the cluster has no server"))
 }
 
-/// Decides whether an error of the API is its last word.
-struct Judge {
-    /// When it first said that the object does not fit its schema.
-    misfit_since: Option<Instant>,
-    misfit_max: Duration,
+/// Decides whether an API error is final.
+struct RetryJudge {
+    /// When the API first reported a schema mismatch.
+    mismatch_since: Option<Instant>,
+    mismatch_max: Duration,
 }
 
-impl Judge {
+impl RetryJudge {
     fn is_refusal(&mut self, code: u16, message: &str) -> bool {
-        if message.starts_with(MISFIT) {
-            return self.misfit_since.get_or_insert_with(Instant::now).elapsed() >= self.misfit_max;
+        if message.starts_with(SCHEMA_MISMATCH) {
+            return self.mismatch_since.get_or_insert_with(Instant::now).elapsed() >= self.mismatch_max;
         }
-        // The codes 401, 429 and 5xx are no refusal: a server that has just started answers with them, or a webhook whose pod is not
-        // up yet.
+        // 401, 429 and 5xx are transient: they come from a server that has just started, or from a webhook whose pod is
+        // not up yet.
         code < 500 && code != 429 && code != 401
     }
 }
@@ -118,9 +119,9 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
         match removal {
             Removal::Object(object) => {
                 let (apis, place) = (step.apis()?, object.to_string());
-                // What was asked for without an answer may have been done. A step that cleans up may find nothing.
+                // A request that got no response may still have succeeded. A cleanup step may find nothing to delete.
                 let may_be_gone = &AtomicBool::new(step.plan.step.always);
-                let deleted = with_any(step, &apis, &place, |api| async move {
+                let deleted = with_any_api(step, &apis, &place, |api| async move {
                     let query = query_for(api, object, None).await?;
                     let missing = missing(object, &query);
                     let may_be_gone = may_be_gone.swap(true, Ordering::Relaxed);
@@ -128,16 +129,16 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
                     Ok(if deleted.is_none() && !may_be_gone { Err(missing) } else { Ok(deleted) })
                 });
                 if let Some(deleted) = deleted.await?? {
-                    is_gone(step, &apis, &deleted).await?;
+                    wait_until_gone(step, &apis, &deleted).await?;
                 }
                 Ok(PhaseResult::new((), Condition::Absent.to_string()))
             }
             Removal::Manifests(_) => {
                 let (manifests, apis) = (read(step).await?, step.apis()?);
                 let delete = async |manifest: &Manifest| {
-                    with_any(step, &apis, &manifest.place, |api| api.delete_manifest(&manifest.object)).await
+                    with_any_api(step, &apis, &manifest.place, |api| api.delete_manifest(&manifest.object)).await
                 };
-                let until_gone = async |deleted: &Deleted| is_gone(step, &apis, deleted).await;
+                let until_gone = async |deleted: &Deleted| wait_until_gone(step, &apis, deleted).await;
                 delete_all(&manifests, delete, until_gone).await?;
                 Ok(PhaseResult::new((), format!("{} gone", count_of(manifests.len() as u64, "object"))))
             }
@@ -146,16 +147,16 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
     step.part(None, "the objects to be gone".to_owned(), work).await
 }
 
-/// The failure of a step that was to delete an object that is not there: its name may be mistyped, or its namespace forgotten.
+/// Builds the failure for deleting an object that does not exist. Its name may be mistyped, or its namespace omitted.
 fn missing(object: &Object, query: &ObjectQuery) -> Failure {
     Failure::product(format!("there is no {object}{}", in_namespace(query)))
         .hint("`namespace` names another one; a step with `always: true` may find nothing")
 }
 
-/// Deletes the objects of manifests, the last one first, and waits until all are gone.
+/// Deletes the objects of manifests in reverse order, and waits until all are gone.
 ///
-/// An object of a built-in kind is deleted when those after it are gone: a custom resource may need its controller for that. Custom
-/// resources do not wait for each other, since one can stay for as long as another one uses it.
+/// A built-in object is only deleted once the objects after it are gone, because a custom resource may need its
+/// controller to be deleted. Custom resources do not wait for each other, since one may remain while another uses it.
 async fn delete_all<D>(
     manifests: &[Manifest],
     delete: impl AsyncFn(&Manifest) -> Result<Option<D>, Failure>,
@@ -183,15 +184,16 @@ async fn delete_all<D>(
     Ok(())
 }
 
-/// Deletes an object by one of the APIs, and waits until it is gone. `delete` is a single attempt, as for [`with_any`].
-pub(super) async fn gone<'a, F: Future<Output = Result<Option<Deleted>, ClusterError>>>(
+/// Deletes an object through any API, and waits until it is gone. `delete` is a single attempt, as for
+/// [`with_any_api`].
+pub(super) async fn delete_and_wait<'a, F: Future<Output = Result<Option<Deleted>, ClusterError>>>(
     step: &CurrentStep<'_>,
     apis: &'a [ClusterApi],
     place: &str,
     delete: impl Fn(&'a ClusterApi) -> F,
 ) -> Result<(), Failure> {
-    match with_any(step, apis, place, delete).await? {
-        Some(deleted) => is_gone(step, apis, &deleted).await,
+    match with_any_api(step, apis, place, delete).await? {
+        Some(deleted) => wait_until_gone(step, apis, &deleted).await,
         None => Ok(()),
     }
 }
@@ -208,7 +210,7 @@ mod tests {
     use crate::steps::tests::Bench;
 
     #[tokio::test]
-    async fn manifests_are_those_that_are_there_when_the_step_is_carried_out() {
+    async fn manifests_are_read_when_the_step_runs() {
         let dir = tempfile::tempdir().unwrap();
         let mut bench = Bench::new(json!([{"apply": "made.yaml"}, {"delete": "made.yaml"}])).await;
         for plan in &mut bench.cx.plan.steps {
@@ -224,21 +226,21 @@ mod tests {
             assert!(missing.chain[1].starts_with("made.yaml cannot be read"), "{missing:?}");
             let object = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}";
             std::fs::write(dir.path().join("made.yaml"), object).unwrap();
-            // No guest is there.
+            // There are no guests.
             assert_eq!(failed(number).await.chain, ["server-1 was never reached"]);
         }
     }
 
     #[test]
-    fn an_object_that_is_not_there_is_told_with_its_namespace() {
-        let told = |resource: &str, namespaced| {
+    fn a_missing_object_is_reported_with_its_namespace() {
+        let message_for = |resource: &str, namespaced| {
             let object = Object { resource: resource.to_owned(), name: Some("x".to_owned()), namespace: None };
             let (kind, namespace) = (ResourceKind::core("", "", namespaced), "default".to_owned());
             let query = ObjectQuery { kind, namespace, name: None, fields: None, selector: None };
             missing(&object, &query).one_line()
         };
-        assert_eq!(told("pod", true), "there is no pod/x in namespace default");
-        assert_eq!(told("node", false), "there is no node/x");
+        assert_eq!(message_for("pod", true), "there is no pod/x in namespace default");
+        assert_eq!(message_for("node", false), "there is no node/x");
     }
 
     #[test]
@@ -303,14 +305,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_field_that_no_schema_has_is_refused_after_a_while() {
-        let mut judge = Judge { misfit_since: None, misfit_max: MISFIT_MAX };
-        let misfit = "failed to create typed patch object (default/web; apps/v1, Kind=Deployment): .spec.replica: field not declared in schema";
-        assert!(!judge.is_refusal(500, misfit), "its definition may be new");
-        tokio::time::sleep(MISFIT_MAX / 2).await;
-        assert!(!judge.is_refusal(500, misfit) && !judge.is_refusal(503, "starting"));
-        tokio::time::sleep(MISFIT_MAX / 2).await;
-        assert!(judge.is_refusal(500, misfit) && !judge.is_refusal(500, "failed calling webhook"));
+    async fn a_schema_mismatch_becomes_final_after_a_while() {
+        let mut judge = RetryJudge { mismatch_since: None, mismatch_max: SCHEMA_MISMATCH_MAX };
+        let mismatch = "failed to create typed patch object (default/web; apps/v1, Kind=Deployment): .spec.replica: field not declared in schema";
+        assert!(!judge.is_refusal(500, mismatch), "its definition may be new");
+        tokio::time::sleep(SCHEMA_MISMATCH_MAX / 2).await;
+        assert!(!judge.is_refusal(500, mismatch) && !judge.is_refusal(503, "starting"));
+        tokio::time::sleep(SCHEMA_MISMATCH_MAX / 2).await;
+        assert!(judge.is_refusal(500, mismatch) && !judge.is_refusal(500, "failed calling webhook"));
         assert!(judge.is_refusal(422, "invalid") && !judge.is_refusal(401, "Unauthorized"));
     }
 }

@@ -1,22 +1,22 @@
-//! Carries out the steps of a scenario: most on the cluster that has formed, some before k3s starts.
+//! Runs the steps of a scenario: most on the formed cluster, some before k3s starts.
 //!
 //! | file | steps |
 //! |---|---|
-//! | `wait`, `condition`, `pods` | `wait`: until a condition holds for objects, or for the cluster; why pods do not run |
+//! | `wait`, `condition`, `pods` | `wait`: conditions on objects or the cluster; why pods are not running |
 //! | `script` | `run`: scripts on nodes |
 //! | `manifests` | `apply` and `delete` |
-//! | `host` | `host`: programs on this machine, and the way to the cluster that they are given |
+//! | `host` | `host`: programs on the host, and their access to the cluster |
 //! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
 //! | `refusal` | `k3s` that must not start |
-//! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and what they join with |
+//! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
 //! | `node` | `node` and `unplug`: machines and their cables |
-//! | `slow` | `slow`: links that delay, lose or throttle |
-//! | `saved` | which nodes a step is about when it is carried out, also by what an earlier one has saved: `on: $LEADER` |
-//! | `changes` | what steps have changed, for later steps and for `harness step` |
+//! | `slow` | `slow`: link delay, packet loss and rate limits |
+//! | `saved` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
+//! | `changes` | state changed by steps, for later steps and for `harness step` |
 //!
-//! A failed step is a failure of the product, with the step's own reason first. Later steps are skipped, except those that
-//! are to be carried out `always`.
+//! A failed step is a product failure, with the step's own reason first. Later steps are skipped, except those marked
+//! `always`.
 
 mod api_port;
 mod artifacts;
@@ -68,34 +68,34 @@ use crate::formation::context::{Context, Limits, PhaseResult};
 pub(crate) use api_port::ApiPort;
 pub(crate) use changes::{Changes, FILE as CHANGES};
 
-/// The longest value that a step hands to later ones.
+/// Maximum size of a value that a step saves for later steps.
 const VALUE_MAX_BYTES: usize = 64 * 1024;
 
-/// What the steps of a run share.
+/// State shared by the steps of a run.
 pub(crate) struct Steps<'a> {
     pub(crate) cx: &'a Context,
-    /// The lab's machines; none where the lab belongs to another process.
+    /// The lab's machines; `None` if another process owns the lab.
     pub(crate) lab: Option<&'a Lab>,
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     /// Empty until the cluster has formed.
     pub(crate) access: OnceLock<Arc<Access>>,
     pub(crate) surroundings: &'a HostContext,
-    /// What steps have changed so far.
+    /// The changes that steps have made so far.
     changes: Mutex<Changes>,
-    /// The same as it was last written to the lab's folder.
+    /// The serialized changes, as last written to the lab's folder.
     written_changes: Mutex<Vec<u8>>,
-    /// One for each node that is down and that the others rely on.
+    /// One entry for each node that is down and that other nodes rely on.
     outages: Mutex<BTreeMap<String, Disturbance>>,
-    /// The command that slows the links of a node, for nodes whose links are slow now. A node forgets it when it reboots.
+    /// The command that slows the links, for each node that is currently slowed. A reboot undoes it.
     slowed: Mutex<BTreeMap<String, String>>,
-    /// The names that files of steps have in the run folder.
+    /// The artifact names already used in the run folder.
     artifacts: Mutex<BTreeSet<String>>,
     /// The nodes that have a cable unplugged now.
     unplugged: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Steps<'a> {
-    /// The steps of a run, or of a lab in which earlier ones have made these changes.
+    /// Creates the shared state for a run, or for a lab in which earlier steps have made `changes`.
     pub(crate) fn new(
         cx: &'a Context,
         lab: Option<&'a Lab>,
@@ -127,19 +127,19 @@ impl<'a> Steps<'a> {
     /// The cluster's credentials.
     ///
     /// # Errors
-    /// A bug in the harness: steps that need a cluster are refused before it has formed.
+    /// Fails only on a bug in the harness: steps that need a cluster are rejected before it has formed.
     pub(crate) fn access(&self) -> Result<&Arc<Access>, Failure> {
         self.access.get().ok_or_else(|| Failure::new(Blame::Harness, "there is no cluster yet"))
     }
 
-    /// Whether a step would wait in vain, because the cluster that it is about has never formed.
+    /// Whether a step needs a cluster that never formed, and so would wait in vain.
     fn lacks_cluster(&self, step: &Step) -> bool {
         let is_missing = self.access.get().is_none() && self.cx.plan.members().next().is_some();
         is_missing && self.cx.with_members(|members| step.with_inner().any(|step| members.needs_cluster(step)))
     }
 }
 
-/// Whether the cluster logs errors because of what a step does.
+/// Whether this action is expected to make the cluster log errors.
 fn disturbs(action: &Action) -> bool {
     matches!(action, Action::K3s(_) | Action::Node(_) | Action::Unplug(_) | Action::Slow(_))
 }
@@ -149,10 +149,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// What it takes to run programs on this machine.
+/// The context needed to run programs on the host.
 #[derive(Clone)]
 pub(crate) struct HostContext {
-    /// Starts and ends the programs.
+    /// Starts and terminates the programs.
     pub(crate) supervisor: Supervisor,
     /// The lab's own folder, which is removed with the lab.
     pub(crate) lab_folder: Utf8PathBuf,
@@ -160,24 +160,24 @@ pub(crate) struct HostContext {
     pub(crate) folder: Utf8PathBuf,
 }
 
-/// One step while it is carried out.
+/// A step that is running.
 pub(crate) struct CurrentStep<'a> {
     pub(crate) steps: &'a Steps<'a>,
     pub(crate) plan: &'a StepPlan,
-    /// Ends the step's waits.
+    /// Cancels the step's waits.
     guard: Guard,
-    /// When its time is over.
+    /// The step's deadline.
     until: Instant,
     /// Test cases of a program that the step has run.
     tests: Mutex<Vec<TestRecord>>,
-    /// What a node has printed that later steps are to know.
+    /// The output that a node has printed for `save_as`.
     printed: Mutex<Option<String>>,
 }
 
-/// Checks that the variables that steps name as secrets are set in this process. Of the steps, only those count whose numbers are wanted.
+/// Checks that the variables named as secrets are set in this process, for the steps selected by `is_wanted`.
 ///
 /// # Errors
-/// The name of the first one that is not set.
+/// Returns the name of the first variable that is not set.
 pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), String> {
     let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
     let wanted = steps.filter(|(number, _)| is_wanted(*number)).flat_map(|(_, step)| step.with_inner());
@@ -189,23 +189,23 @@ pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> 
     named.into_iter().find(|name| std::env::var_os(name).is_none()).map_or(Ok(()), |name| Err(name.clone()))
 }
 
-/// How a step has ended: with a note, or with a failure.
+/// The result of a step: a note, or a failure.
 type Outcome = Result<PhaseResult<()>, Failure>;
 
-/// Carries out these steps of the plan, counted from 1. After an earlier failure of the run, these are only those with `always`.
+/// Runs these steps of the plan, numbered from 1. After an `earlier` failure, only steps marked `always` run.
 ///
 /// # Errors
-/// The first failure, which may be the earlier one. Later ones are in the records.
+/// Returns the first failure, which may be `earlier`. Later failures are only recorded.
 pub(crate) async fn run(
     steps: &Steps<'_>,
     which: RangeInclusive<usize>,
     earlier: Option<Failure>,
 ) -> Result<(), Failure> {
     let mut first_failure = earlier;
-    steps.follow_outages();
+    steps.update_outages();
     for plan in steps.cx.plan.steps.iter().filter(|step| which.contains(&step.number)) {
         let guard = match &first_failure {
-            // It is not repeated, so that an alarm must not leave its work half done.
+            // The step is not repeated, so an alarm must not leave its work half done.
             None if plan.step.always => steps.cx.guard.after_failure(),
             None => steps.cx.guard.clone(),
             Some(_) if plan.step.always && !steps.cx.guard.interrupted() && !steps.lacks_cluster(&plan.step) => {
@@ -217,16 +217,16 @@ pub(crate) async fn run(
                 continue;
             }
         };
-        if let Err(failure) = CurrentStep::new(steps, plan, guard).carry_out().await {
+        if let Err(failure) = CurrentStep::new(steps, plan, guard).execute().await {
             first_failure.get_or_insert_with(|| match steps.cx.guard.alarm() {
-                // The alarm has not ended the step, but came first.
+                // The alarm did not cancel the step, but it came first.
                 Some(alarm) if plan.step.always => {
                     Failure { phase: failure.phase, step: failure.step, ..alarm.to_failure() }
                 }
                 _ => failure,
             });
         }
-        steps.keep_changes().await;
+        steps.save_changes().await;
     }
     first_failure.map_or(Ok(()), Err)
 }
@@ -241,28 +241,28 @@ impl<'a> CurrentStep<'a> {
         Self { steps, plan, guard, until, tests: Mutex::default(), printed: Mutex::default() }
     }
 
-    /// The same step, for putting back what it has changed, whatever has happened since.
+    /// Returns a copy of this step for undoing its changes, which runs even after a failure.
     fn putting_back(&self) -> Self {
         let guard = match self.steps.lab {
-            // The lab of a run that is interrupted is removed.
+            // The lab of an interrupted run is removed.
             Some(_) => self.guard.after_failure(),
             None => self.guard.putting_back(),
         };
         Self::new(self.steps, self.plan, guard)
     }
 
-    async fn carry_out(&self) -> Result<(), Failure> {
+    async fn execute(&self) -> Result<(), Failure> {
         let recorder = &self.steps.cx.recorder;
         let _disturbance = disturbs(&self.plan.step.action).then(|| recorder.announce_disturbance());
         let done = match self.filled_in() {
-            Ok(None) => self.carry_out_action().await,
-            Ok(Some(plan)) => CurrentStep::new(self.steps, &plan, self.guard.clone()).carry_out_action().await,
+            Ok(None) => self.execute_action().await,
+            Ok(Some(plan)) => CurrentStep::new(self.steps, &plan, self.guard.clone()).execute_action().await,
             Err(refused) => Err(refused),
         };
-        // What the step has taken down disturbs the cluster until a later step takes it up again.
-        self.steps.follow_outages();
+        // A node that the step took down disturbs the cluster until a later step brings it back.
+        self.steps.update_outages();
         match done {
-            // It was refused before any part of it began. The records and later steps are to know all the same.
+            // The step was rejected before any part began. The records and later steps still need to see the failure.
             Err(refused) if refused.step.is_none() => {
                 self.part(None, "the step to begin".to_owned(), async { Err(refused) }).await
             }
@@ -270,8 +270,8 @@ impl<'a> CurrentStep<'a> {
         }
     }
 
-    async fn carry_out_action(&self) -> Result<(), Failure> {
-        // The futures are large. Boxing them means that only the one that is carried out takes memory.
+    async fn execute_action(&self) -> Result<(), Failure> {
+        // The futures are large. Boxing them means that only the one that runs takes memory.
         match &self.plan.step.action {
             Action::Wait(waited) => Box::pin(wait::wait(self, waited)).await,
             Action::Run(run) => Box::pin(script::run(self, run)).await,
@@ -290,16 +290,17 @@ impl<'a> CurrentStep<'a> {
         }
     }
 
-    /// Carries out the steps under `during`, up to the first that fails.
-    async fn carry_out_inner(&self) -> Result<(), Failure> {
+    /// Runs the steps under `during`, stopping at the first failure.
+    async fn execute_inner(&self) -> Result<(), Failure> {
         for plan in &self.plan.during {
             let inner = CurrentStep::new(self.steps, plan, self.guard.clone());
-            inner.carry_out().await?;
+            inner.execute().await?;
         }
         Ok(())
     }
 
-    /// Carries out the step as a whole, or a node's part of it: announces it, races it against alarm and deadline, and records it.
+    /// Runs the whole step, or one node's part of it: announces it, races it against alarm and deadline, and records
+    /// it.
     async fn part(
         &self,
         node: Option<&str>,
@@ -315,7 +316,7 @@ impl<'a> CurrentStep<'a> {
         self.steps.cx.part(part(self.plan, node), limits, waits_for, work).await
     }
 
-    /// Carries out the parts of these nodes at the same time, and waits for all of them.
+    /// Runs the parts of these nodes concurrently, and waits for all of them.
     async fn each_of<'s, F: Future<Output = Outcome>>(
         &'s self,
         guests: Vec<&'s Guest>,
@@ -331,7 +332,7 @@ impl<'a> CurrentStep<'a> {
         self.steps.cx.part_progress(&part(self.plan, node), message);
     }
 
-    /// The nodes that the step is about, in the plan's order.
+    /// The step's target nodes, in plan order.
     fn nodes(&self) -> Vec<&NodePlan> {
         self.steps.cx.plan.nodes.iter().filter(|node| self.plan.nodes.contains(&node.name)).collect()
     }
@@ -341,7 +342,7 @@ impl<'a> CurrentStep<'a> {
         self.nodes().into_iter().map(|node| self.guest(&node.name)).collect()
     }
 
-    /// Whether the alarm is about the machine of this node, which does not answer any more then.
+    /// Whether the alarm is about this node's machine, which then no longer responds.
     fn has_lost(&self, node: &str) -> bool {
         matches!(self.steps.cx.guard.alarm(), Some(Alarm::Machine { machine, .. }) if machine == node)
     }
@@ -357,7 +358,7 @@ impl<'a> CurrentStep<'a> {
         guest.ok_or_else(|| Failure::new(Blame::Harness, format!("{node} was never reached")))
     }
 
-    /// Refuses what a machine that is off cannot do.
+    /// Fails if the node's machine is off.
     fn check_is_on(&self, node: &str) -> Result<(), Failure> {
         if !self.steps.is_off(node) {
             return Ok(());
@@ -369,7 +370,7 @@ impl<'a> CurrentStep<'a> {
         Err(Failure::new(Blame::Configuration, format!("{node} is switched off")).hint(hint))
     }
 
-    /// Those of these nodes that are on. It is refused if all of them are off.
+    /// Filters these nodes to those that are on. Fails if all are off.
     fn only_on<'n>(&self, nodes: Vec<&'n NodePlan>) -> Result<Vec<&'n NodePlan>, Failure> {
         let (off, on): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.steps.is_off(&node.name));
         match off.first() {
@@ -378,7 +379,7 @@ impl<'a> CurrentStep<'a> {
         }
     }
 
-    /// All APIs of servers that are on: where one does not answer, another may.
+    /// The APIs of all servers that are on. If one does not respond, another may.
     fn apis(&self) -> Result<Vec<ClusterApi>, Failure> {
         let servers = self.only_on(self.steps.cx.api_servers())?;
         servers.into_iter().map(|server| self.api(&server.name)).collect()
@@ -395,7 +396,7 @@ impl<'a> CurrentStep<'a> {
         self.steps.cx.with_members(|members| members.is_in(&node.name))
     }
 
-    /// The environment variables that say which machines there are.
+    /// The environment variables that describe the machines.
     fn variables(&self) -> Vec<(String, String)> {
         let cx = self.steps.cx;
         if self.plan.before_k3s {
@@ -404,12 +405,12 @@ impl<'a> CurrentStep<'a> {
         cx.with_members(|members| cx.plan.variables(members))
     }
 
-    /// A time limit that is given for hardware, scaled by the guests' speed.
+    /// Scales a timeout given for hardware by the guests' speed.
     fn limit(&self, on_hardware: Duration) -> Duration {
         self.steps.cx.limit(on_hardware)
     }
 
-    /// Saves what a step has printed for later steps. All of its nodes have to print the same.
+    /// Saves a step's output for later steps. All of its nodes must print the same output.
     fn save(&self, name: &str, printed: &[u8]) -> Result<(), Failure> {
         let text = String::from_utf8_lossy(printed).trim_end_matches('\n').to_owned();
         if text.len() > VALUE_MAX_BYTES || text.contains('\0') {
@@ -432,27 +433,27 @@ impl<'a> CurrentStep<'a> {
         Ok(())
     }
 
-    /// Takes in the test cases of a program.
-    fn take_tests(&self, tests: &junit_report::Tests) {
+    /// Stores the test cases of a program.
+    fn store_tests(&self, tests: &junit_report::Tests) {
         self.tests.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&tests.all);
     }
 
-    /// The arguments that a node's k3s has now.
+    /// The current arguments of a node's k3s.
     fn k3s_args(&self, node: &NodePlan) -> Vec<String> {
         self.steps.with_changes(|changes| changes.k3s_args.get(&node.name).unwrap_or(&node.k3s_args).clone())
     }
 
-    /// Has a node's k3s started with other arguments from now on.
+    /// Sets the arguments for all future starts of a node's k3s.
     fn change_k3s_args(&self, node: &NodePlan, args: Vec<String>) {
         self.steps.with_changes(|changes| changes.k3s_args.insert(node.name.clone(), args));
     }
 
-    /// What earlier steps have saved.
+    /// The values saved by earlier steps.
     fn saved(&self) -> BTreeMap<String, String> {
         self.steps.with_changes(|changes| changes.saved.clone())
     }
 
-    /// What an earlier step has saved under this name.
+    /// The value that an earlier step saved under this name.
     fn saved_as(&self, name: &str) -> Result<String, Failure> {
         let missing = || Failure::new(Blame::Configuration, format!("no step before this one has saved ${name}"));
         self.saved().remove(name).ok_or_else(missing)

@@ -1,5 +1,5 @@
-//! Collects what a program prints while a step runs it. All of it goes to the records, and is searched for the text that the step
-//! expects; a limited part stays in memory.
+//! Collects the output of a step's program. All of it is recorded and searched for the expected text; a bounded part
+//! stays in memory.
 
 use std::collections::VecDeque;
 
@@ -10,35 +10,37 @@ use record::failure::Failure;
 use scenario::steps::ExpectedOutput;
 use text::redact::Redactor;
 
-/// Limit on what is kept of standard output for `save_as`.
+/// Maximum size of standard output kept for `save_as`.
 pub(super) const STDOUT_MAX_BYTES: usize = 1024 * 1024;
 /// How many of the last lines a failure quotes, and how much of each.
 const LAST_LINES: usize = 15;
 const LAST_LINE_CHARS: usize = 400;
-/// How much of each line is searched for secrets before it is quoted: more than is shown, so that none is cut.
+/// How much of each line is searched for secrets before it is quoted. This exceeds the part shown, so that no secret is
+/// cut in two.
 const SEARCHED_CHARS: usize = 16 * 1024;
 
-/// How bash is made to say that this machine lacks a program. Other machines, which a command may reach, do not say it so.
-pub(super) const MISSING_HERE: &str = "command not found on this machine";
-/// The exit code of a shell that has not found a program.
+/// The message that bash is set up to print if the host lacks a program. Other machines that a command may reach print
+/// a different one.
+pub(super) const MISSING_ON_HOST: &str = "command not found on this machine";
+/// A shell's exit code for a command that is not found.
 const NOT_FOUND: i32 = 127;
 
 /// The output of one run of a program.
 pub(super) struct Output {
     log: RecordLog,
     redactor: Redactor,
-    /// Standard output, or what is missing in it.
+    /// Standard output, or why it is incomplete.
     stdout: Result<Vec<u8>, String>,
     expected: ExpectedText,
-    /// What the harness has not read of the output.
+    /// Describes the first gap in the output that the harness read.
     unread: Option<String>,
     last: VecDeque<String>,
 }
 
-/// A text that is looked for in standard output and standard error while they are printed.
+/// A streaming search for a text in standard output and standard error.
 struct ExpectedText {
     text: String,
-    /// The end of what was searched, in which the text may begin.
+    /// The tail of the searched output, where a match may begin.
     recent: Vec<u8>,
     found: bool,
 }
@@ -66,7 +68,7 @@ impl Output {
         Self { log, redactor, stdout: Ok(Vec::new()), expected, unread: None, last: VecDeque::new() }
     }
 
-    /// Takes in a line, without its line break.
+    /// Adds a line, without its line break.
     pub(super) fn line(&mut self, is_stdout: bool, bytes: &[u8]) {
         self.expected.search(bytes);
         if is_stdout && let Ok(stdout) = &mut self.stdout {
@@ -79,10 +81,10 @@ impl Output {
         self.show(&String::from_utf8_lossy(bytes));
     }
 
-    /// Notes that a part of the output is missing at this point; `of_stdout` where that may be a part of standard output.
+    /// Records a gap in the output. `of_stdout` is set if the gap may include standard output.
     pub(super) fn missing(&mut self, of_stdout: bool, what: String) {
         self.show(&format!("[{what}]"));
-        // The expected text cannot go on behind a gap.
+        // A match cannot span a gap.
         self.expected.recent.clear();
         if of_stdout && self.stdout.is_ok() {
             self.stdout = Err(what.clone());
@@ -90,7 +92,7 @@ impl Output {
         self.unread.get_or_insert(what);
     }
 
-    /// Adds a line to the records, and to the last ones, which a failure quotes.
+    /// Adds a line to the records, and to the last lines that a failure quotes.
     fn show(&mut self, text: &str) {
         if !text.trim().is_empty() {
             self.last.push_back(text.chars().take(SEARCHED_CHARS).collect());
@@ -101,27 +103,27 @@ impl Output {
         self.log.line(text);
     }
 
-    /// Takes standard output from where all of it was kept.
+    /// Replaces standard output with a copy that was captured elsewhere.
     pub(super) fn set_stdout(&mut self, stdout: Result<Vec<u8>, String>) {
         self.stdout = stdout;
     }
 
-    /// What the program has printed to standard output, to be saved as a variable.
+    /// Returns the program's standard output, for saving as a variable.
     ///
     /// # Errors
-    /// What is missing in it.
+    /// Fails if the output is incomplete.
     pub(super) fn to_save(&self, name: &str) -> Result<&[u8], Failure> {
         self.stdout.as_deref().map_err(|missing| {
             Failure::product(format!("what was printed cannot be saved as ${name}")).because(missing.as_str())
         })
     }
 
-    /// Checks that the program has ended as expected. `how` tells in words how it has ended.
+    /// Checks that the program ended as expected. `how` describes how it ended.
     ///
     /// # Errors
-    /// What is wrong, with the last lines it has printed.
+    /// Returns the mismatch, with the last lines of output.
     pub(super) fn judge(&self, expected: &ExpectedOutput, success: bool, how: &str) -> Result<(), Failure> {
-        let wrong = match expected {
+        let problem = match expected {
             ExpectedOutput { failure: Some(_), .. } if success => "it succeeded, and has to fail".to_owned(),
             ExpectedOutput { failure: Some(text), .. } if !self.expected.found => {
                 return Err(self.not_found(format!("it failed as it has to, but without saying {text:?}")));
@@ -133,42 +135,42 @@ impl Output {
             }
             _ => return Ok(()),
         };
-        Err(Failure { answered: true, ..self.failure(wrong) })
+        Err(Failure { answered: true, ..self.failure(problem) })
     }
 
-    /// As [`Output::judge`], for a program on this machine. The product is not to blame for a tool that is missing here, and such a
-    /// failure is none that the step expects, unless it expects these very words.
-    pub(super) fn judge_here(&self, expected: &ExpectedOutput, exit: ExitInfo) -> Result<(), Failure> {
+    /// Like [`Output::judge`], for a program on the host. The product is not blamed for a tool that the host lacks.
+    /// That failure only counts as expected if the step expects its specific message.
+    pub(super) fn judge_on_host(&self, expected: &ExpectedOutput, exit: ExitInfo) -> Result<(), Failure> {
         let judged = self.judge(expected, exit.success(), &exit.to_string());
         let is_expected = judged.is_ok() && expected.failure.as_deref() != Some("");
-        let is_missing = exit.code == Some(NOT_FOUND) && self.last.iter().any(|line| line.contains(MISSING_HERE));
+        let is_missing = exit.code == Some(NOT_FOUND) && self.last.iter().any(|line| line.contains(MISSING_ON_HOST));
         if is_expected || !is_missing {
             return judged;
         }
         let failure = Failure::environment("this machine lacks a program that the step needs");
-        Err(self.quoted_by(failure).hint("install it where the harness runs"))
+        Err(self.with_last_lines(failure).hint("install it where the harness runs"))
     }
 
-    /// The failure where the expected text was not found. Only if all of the output was read, the program is to blame.
-    fn not_found(&self, wrong: String) -> Failure {
+    /// Builds the failure for expected text that was not found. The program is only blamed if all output was read.
+    fn not_found(&self, problem: String) -> Failure {
         match &self.unread {
-            None => Failure { answered: true, ..self.failure(wrong) },
+            None => Failure { answered: true, ..self.failure(problem) },
             Some(unread) => {
-                let wrong = format!("{wrong}, as far as the harness could read its output: {unread}");
-                Failure { blame: Blame::Harness, ..self.failure(wrong) }.hint("have it print less, or into a file")
+                let problem = format!("{problem}, as far as the harness could read its output: {unread}");
+                Failure { blame: Blame::Harness, ..self.failure(problem) }.hint("have it print less, or into a file")
             }
         }
     }
 
-    /// A failure of the program, with the last lines it has printed.
-    pub(super) fn failure(&self, wrong: String) -> Failure {
-        let failure = Failure::product(wrong);
-        if self.last.is_empty() { failure.because("it has printed nothing") } else { self.quoted_by(failure) }
+    /// Builds a failure of the program, with its last lines of output.
+    pub(super) fn failure(&self, problem: String) -> Failure {
+        let failure = Failure::product(problem);
+        if self.last.is_empty() { failure.because("it has printed nothing") } else { self.with_last_lines(failure) }
     }
 
-    /// Adds the last lines that the program has printed, if any.
-    pub(super) fn quoted_by(&self, failure: Failure) -> Failure {
-        // The last line mostly says why: it comes first, as summaries show one line of each cause.
+    /// Adds the program's last lines of output, if any.
+    pub(super) fn with_last_lines(&self, failure: Failure) -> Failure {
+        // The last line usually gives the reason. It comes first, because summaries show one line per cause.
         let quoted = |line: &String| self.redactor.clean(line).chars().take(LAST_LINE_CHARS).collect::<String>();
         let lines: Vec<String> = self.last.iter().map(quoted).collect();
         match lines.split_last() {
@@ -188,7 +190,7 @@ mod tests {
         let record = record::testing::run_dir(&state).await;
         let mut output = Output::new(record.log("x.log", 1000), record.redactor(), expected);
         lines.iter().for_each(|line| output.line(true, line.as_bytes()));
-        // Nothing may be written any more while the folder is removed.
+        // All writes must finish before the folder is removed.
         record::testing::read(&record, "x.log").await;
         output
     }
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_ends_as_it_has_to_or_is_told_with_its_last_lines() {
+    async fn unexpected_results_are_reported_with_the_last_lines() {
         let judge = async |expected: ExpectedOutput, success| {
             let output = output(&["one", "", "no such flag"], &expected).await;
             output.judge(&expected, success, "exited 1").map_err(|failure| failure.chain)
@@ -217,9 +219,10 @@ mod tests {
         assert_eq!(judge(expected(Some("one\n\nno"), None), true).await, Ok(()));
         assert_eq!(judge(expected(None, Some("no such flag")), false).await, Ok(()));
         assert_eq!(judge(expected(None, Some("")), false).await, Ok(()));
-        let told = |wrong: &str| Err([wrong, "no such flag\nthe lines before that:\none"].map(str::to_owned).to_vec());
-        assert_eq!(judge(expected(None, None), false).await, told("it exited 1"));
-        assert_eq!(judge(expected(Some("two"), None), true).await, told("it did not print \"two\""));
+        let failure_chain =
+            |problem: &str| Err([problem, "no such flag\nthe lines before that:\none"].map(str::to_owned).to_vec());
+        assert_eq!(judge(expected(None, None), false).await, failure_chain("it exited 1"));
+        assert_eq!(judge(expected(Some("two"), None), true).await, failure_chain("it did not print \"two\""));
         assert!(judge(expected(None, Some("")), true).await.is_err());
         assert!(judge(expected(None, Some("two")), false).await.is_err());
         let output = output(&[], &expected(None, None)).await;
@@ -232,10 +235,10 @@ mod tests {
         let blamed = async |line: &str, code: i32, failure: Option<&str>| {
             let expected = expected(None, failure);
             let judged =
-                output(&[line], &expected).await.judge_here(&expected, ExitInfo { code: Some(code), signal: None });
+                output(&[line], &expected).await.judge_on_host(&expected, ExitInfo { code: Some(code), signal: None });
             judged.err().map(|failure| failure.blame)
         };
-        let here = format!("helm: {MISSING_HERE}");
+        let here = format!("helm: {MISSING_ON_HOST}");
         assert_eq!(blamed(&here, 127, None).await, Some(Blame::Environment));
         assert_eq!(blamed(&here, 127, Some("")).await, Some(Blame::Environment));
         assert_eq!(blamed(&here, 127, Some("helm: command not found")).await, None);
@@ -251,7 +254,7 @@ mod tests {
         (0..40).for_each(|_| output.line(true, long.as_bytes()));
         output.line(false, b"this is the end");
         assert!(output.judge(&wanted, true, "").is_ok());
-        // What was printed is too long to be saved.
+        // The output is too long to save.
         assert!(output.to_save("X").unwrap_err().chain[1].contains("longer than 1048576 bytes"));
     }
 

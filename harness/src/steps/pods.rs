@@ -1,5 +1,5 @@
-//! Why the pods of an object do not run. The object's own status counts them at best; the reason is in the status of the pods and
-//! in the API's events.
+//! Explains why an object's pods are not running. The object's status at best counts them; the reason is in the pods'
+//! status and in the API's events.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -11,12 +11,12 @@ use tokio::sync::watch;
 
 type Objects = BTreeMap<ObjectKey, Value>;
 
-/// Selects the pods of an object; `None` for one that makes no pods.
+/// Returns a query for an object's pods; `None` if it creates no pods.
 pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery> {
     if query.kind.kind == "Pod" {
         return Some(query.clone());
     }
-    // Objects without a template for pods may select something else by labels.
+    // Objects without a pod template may use labels to select something else.
     object["spec"]["template"].as_object()?;
     let labels = object["spec"]["selector"]["matchLabels"].as_object().filter(|labels| !labels.is_empty())?;
     let terms = labels.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_str()?)));
@@ -25,47 +25,47 @@ pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery
     Some(ObjectQuery { kind, namespace, name: None, fields: None, selector })
 }
 
-/// A pod that does not run.
+/// A pod that is not running.
 #[derive(Debug, Clone, PartialEq)]
 struct StuckPod {
     namespace: String,
     name: String,
     uid: String,
-    /// The node that is to run it; empty where there is none yet.
+    /// The node that it is scheduled on; empty if there is none yet.
     node: String,
     reason: String,
 }
 
-/// Watches the pods that `which` selects, and gives `on_change` the reason of the first one that does not run, or `None`. It goes
-/// on until it is dropped.
+/// Watches the pods that `which` selects. Calls `on_change` with the reason why the first stuck pod is not running, or
+/// with `None`. Runs until dropped.
 pub(super) async fn follow(
     api: &ClusterApi,
     which: watch::Receiver<Option<ObjectQuery>>,
     on_change: impl Fn(Option<String>) + Sync,
 ) -> Infallible {
-    let (found, stuck) = watch::channel(None);
+    let (stuck_sender, stuck) = watch::channel(None);
     let watch_pods = with_latest(which, async |pods: Option<ObjectQuery>| {
         let Some(pods) = pods else {
-            found.send_replace(None);
+            stuck_sender.send_replace(None);
             return;
         };
-        let mut look = |pods: &Objects| {
-            let now = that_does_not_run(pods, found.borrow().as_ref());
-            if *found.borrow() != now {
-                found.send_replace(now);
+        let mut on_update = |pods: &Objects| {
+            let now = stuck_pod_or_previous(pods, stuck_sender.borrow().as_ref());
+            if *stuck_sender.borrow() != now {
+                stuck_sender.send_replace(now);
             }
             false
         };
-        watch_on(api, &pods, &mut look).await;
+        watch_on(api, &pods, &mut on_update).await;
     });
     let watch_warnings = with_latest(stuck, async |pod: Option<StuckPod>| {
         on_change(pod.as_ref().map(|pod| pod.summary_text(None)));
         let Some(pod) = pod else { return };
-        let mut look = |events: &Objects| {
+        let mut on_update = |events: &Objects| {
             on_change(Some(pod.summary_text(newest(events, &pod.uid))));
             false
         };
-        watch_on(api, &pod.warnings(), &mut look).await;
+        watch_on(api, &pod.warnings(), &mut on_update).await;
     });
     tokio::select! {
         never = watch_pods => never,
@@ -73,7 +73,7 @@ pub(super) async fn follow(
     }
 }
 
-/// Calls `work` with the present value, and anew whenever there is another one: work on an earlier value is dropped.
+/// Calls `work` with the current value, and again on every change. Work on the previous value is cancelled.
 async fn with_latest<T: Clone>(mut values: watch::Receiver<Option<T>>, work: impl AsyncFn(Option<T>)) -> Infallible {
     loop {
         let now = values.borrow_and_update().clone();
@@ -88,9 +88,9 @@ async fn with_latest<T: Clone>(mut values: watch::Receiver<Option<T>>, work: imp
     }
 }
 
-/// Watches objects. An API that does not answer is reported by the wait for the object that the step is about.
-async fn watch_on(api: &ClusterApi, query: &ObjectQuery, look: &mut (dyn FnMut(&Objects) -> bool + Send)) {
-    api.wait_objects(query, Duration::ZERO, look, &mut |_: &ClusterError| ()).await;
+/// Watches objects. API errors are ignored here: the wait for the step's own object reports them.
+async fn watch_on(api: &ClusterApi, query: &ObjectQuery, on_update: &mut (dyn FnMut(&Objects) -> bool + Send)) {
+    api.wait_objects(query, Duration::ZERO, on_update, &mut |_: &ClusterError| ()).await;
 }
 
 impl StuckPod {
@@ -110,25 +110,25 @@ impl StuckPod {
     }
 }
 
-/// The first pod that does not run. Where all are being deleted or gone, it is the one found before: so are a Job's pods before it says
-/// that it has failed.
-fn that_does_not_run(pods: &Objects, before: Option<&StuckPod>) -> Option<StuckPod> {
-    let are_going = pods.values().all(|pod| pod["metadata"]["deletionTimestamp"].is_string());
-    first_that_does_not_run(pods).or_else(|| before.filter(|_| are_going).cloned())
+/// Returns the first stuck pod. If all pods are being deleted or gone, returns the previous one: a Job deletes its pods
+/// before it reports its failure.
+fn stuck_pod_or_previous(pods: &Objects, before: Option<&StuckPod>) -> Option<StuckPod> {
+    let all_terminating = pods.values().all(|pod| pod["metadata"]["deletionTimestamp"].is_string());
+    first_stuck_pod(pods).or_else(|| before.filter(|_| all_terminating).cloned())
 }
 
-/// The first pod that does not run. Pods that have failed count only where there are no others: something has replaced them.
-fn first_that_does_not_run(pods: &Objects) -> Option<StuckPod> {
+/// Returns the first stuck pod. Failed pods only count if there are no others; otherwise they have been replaced.
+fn first_stuck_pod(pods: &Objects) -> Option<StuckPod> {
     let (failed, others): (Vec<_>, Vec<_>) = pods.values().partition(|pod| pod["status"]["phase"] == "Failed");
     let present = if others.is_empty() { failed } else { others };
     present.into_iter().find_map(|pod| {
-        let of_meta = |field: &str| text(&pod["metadata"][field]).to_owned();
-        let (namespace, name, uid) = (of_meta("namespace"), of_meta("name"), of_meta("uid"));
+        let metadata = |field: &str| text(&pod["metadata"][field]).to_owned();
+        let (namespace, name, uid) = (metadata("namespace"), metadata("name"), metadata("uid"));
         Some(StuckPod { namespace, name, uid, node: text(&pod["spec"]["nodeName"]).to_owned(), reason: reason(pod)? })
     })
 }
 
-/// Why a pod does not run, or is not ready; `None` where it is, or has done its work, or is being deleted.
+/// Explains why a pod is not running or not ready. `None` if it is ready, completed or being deleted.
 fn reason(pod: &Value) -> Option<String> {
     let status = &pod["status"];
     if pod["metadata"]["deletionTimestamp"].is_string() || status["phase"] == "Succeeded" {
@@ -141,42 +141,45 @@ fn reason(pod: &Value) -> Option<String> {
     let containers =
         ["initContainerStatuses", "containerStatuses"].into_iter().filter_map(|kind| status[kind].as_array());
     // While an init container runs, the others wait for it.
-    let stuck = containers.flatten().find_map(|one| container(one).filter(|why| !why.ends_with("PodInitializing")));
-    let unmet =
-        |kind: &str| condition(kind).filter(|one| one["status"] == "False").map(why).filter(|why| !why.is_empty());
-    let evicted = || status["reason"].is_string().then(|| why(status));
+    let stuck =
+        containers.flatten().find_map(|one| container_reason(one).filter(|why| !why.ends_with("PodInitializing")));
+    let unmet = |kind: &str| {
+        condition(kind).filter(|one| one["status"] == "False").map(reason_and_message).filter(|why| !why.is_empty())
+    };
+    let evicted = || status["reason"].is_string().then(|| reason_and_message(status));
     let unmet = || ["PodScheduled", "Initialized", "Ready"].into_iter().find_map(unmet);
     let unknown = || if status["conditions"].is_array() { "it is not ready" } else { "it has no status yet" };
     stuck.or_else(evicted).or_else(unmet).or_else(|| Some(unknown().to_owned()))
 }
 
-/// Why a container does not run.
-fn container(status: &Value) -> Option<String> {
+/// Explains why a container is not running.
+fn container_reason(status: &Value) -> Option<String> {
     let (name, state) = (text(&status["name"]), &status["state"]);
     let exit = |ended: &Value| ended["exitCode"].as_i64().filter(|code| *code != 0);
     if state["waiting"].is_object() {
         let last = &status["lastState"]["terminated"];
-        let before = exit(last).map_or_else(String::new, |code| match why(last) {
-            words if words.is_empty() => format!(" (it exited {code} before)"),
-            words => format!(" (it exited {code} before: {words})"),
+        let before = exit(last).map_or_else(String::new, |code| match reason_and_message(last) {
+            cause if cause.is_empty() => format!(" (it exited {code} before)"),
+            cause => format!(" (it exited {code} before: {cause})"),
         });
-        return Some(format!("container {name} waits{before}: {}", why(&state["waiting"])));
+        return Some(format!("container {name} waits{before}: {}", reason_and_message(&state["waiting"])));
     }
-    exit(&state["terminated"]).map(|code| format!("container {name} exited {code}: {}", why(&state["terminated"])))
+    exit(&state["terminated"])
+        .map(|code| format!("container {name} exited {code}: {}", reason_and_message(&state["terminated"])))
 }
 
 /// The newest of these warnings about the pod with this uid.
 fn newest(warnings: &Objects, uid: &str) -> Option<String> {
     let about =
         warnings.values().filter(|event| event["involvedObject"]["uid"].as_str().is_none_or(|about| about == uid));
-    // Times in the API's form sort as text. An event that repeats has a last time, others have only their own.
-    about.max_by_key(|event| text(&event["lastTimestamp"]).max(text(&event["eventTime"]))).map(why)
+    // The API's timestamps sort as text. A repeated event has `lastTimestamp`; others only have `eventTime`.
+    about.max_by_key(|event| text(&event["lastTimestamp"]).max(text(&event["eventTime"]))).map(reason_and_message)
 }
 
-/// `REASON: MESSAGE`, as far as the API gives them.
-pub(super) fn why(value: &Value) -> String {
-    let words = [text(&value["reason"]), text(&value["message"]).trim()];
-    words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(": ")
+/// Formats `REASON: MESSAGE`, omitting missing parts.
+pub(super) fn reason_and_message(value: &Value) -> String {
+    let parts = [text(&value["reason"]), text(&value["message"]).trim()];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
 }
 
 fn text(value: &Value) -> &str {
@@ -199,7 +202,7 @@ mod tests {
     }
 
     fn reason_of_pod(pod: &Value, warnings: &Objects) -> Option<String> {
-        let pod = first_that_does_not_run(&objects(std::slice::from_ref(pod)))?;
+        let pod = first_stuck_pod(&objects(std::slice::from_ref(pod)))?;
         Some(pod.summary_text(newest(warnings, &pod.uid)))
     }
 
@@ -233,17 +236,17 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_run_or_have_done_their_work_are_no_reason() {
+    fn running_and_completed_pods_are_not_stuck() {
         assert_eq!(reason(&json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})), None);
         assert_eq!(reason(&json!({"phase": "Succeeded"})), None);
         let mut ending = pod(&json!({"phase": "Running"}));
         ending["metadata"]["deletionTimestamp"] = "2026-12-01T00:00:00Z".into();
         assert_eq!(reason_of_pod(&ending, &Objects::new()), None);
-        let stuck = first_that_does_not_run(&objects(&[pod(&json!({"phase": "Pending"}))]));
-        assert_eq!(that_does_not_run(&objects(&[ending]), stuck.as_ref()), stuck);
+        let stuck = first_stuck_pod(&objects(&[pod(&json!({"phase": "Pending"}))]));
+        assert_eq!(stuck_pod_or_previous(&objects(&[ending]), stuck.as_ref()), stuck);
         let running = pod(&json!({"conditions": [{"type": "Ready", "status": "True"}]}));
-        assert_eq!(that_does_not_run(&objects(&[running]), stuck.as_ref()), None);
-        // As the API marks pods whose node is away.
+        assert_eq!(stuck_pod_or_previous(&objects(&[running]), stuck.as_ref()), None);
+        // This is how the API marks pods whose node is unreachable.
         let away = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False"}]});
         assert_eq!(reason(&away).unwrap(), "pod web-1 on agent-1: it is not ready");
         let unready = json!({"phase": "Running", "containerStatuses": [{"name": "web", "state": {"running": {}}}],
@@ -252,20 +255,20 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_has_failed_does_not_hide_the_one_in_its_place() {
+    fn a_failed_pod_does_not_hide_its_replacement() {
         let named = |name: &str, status: Value| json!({"metadata": {"name": name}, "status": status});
         let failed = named("a", json!({"phase": "Failed", "reason": "Evicted", "message": "no memory"}));
         let initializing = json!({"phase": "Pending", "containerStatuses": [
             {"name": "web", "state": {"waiting": {"reason": "PodInitializing"}}}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "ContainersNotReady"},
                 {"type": "Initialized", "status": "False", "reason": "ContainersNotInitialized", "message": "[init]"}]});
-        let of = |pods: &[Value]| first_that_does_not_run(&objects(pods)).unwrap().summary_text(None);
+        let of = |pods: &[Value]| first_stuck_pod(&objects(pods)).unwrap().summary_text(None);
         assert_eq!(of(&[failed.clone(), named("b", initializing)]), "pod b: ContainersNotInitialized: [init]");
         assert_eq!(of(&[failed]), "pod a: Evicted: no memory");
     }
 
     #[test]
-    fn a_pod_that_no_node_takes_has_no_place() {
+    fn an_unscheduled_pod_is_reported_without_a_node() {
         let status = json!({"phase": "Pending", "conditions": [
             {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/2 nodes are available"}]});
         let pod = json!({"metadata": {"name": "web-1"}, "status": status});
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_warning_says_why_a_container_is_not_made() {
+    fn the_newest_warning_explains_a_pending_container() {
         let event = |name: &str, uid: &str, at: &str, message: &str| {
             json!({"metadata": {"name": name}, "involvedObject": {"name": "web-1", "uid": uid}, "lastTimestamp": at,
                 "reason": "FailedCreatePodSandBox", "message": message})
@@ -307,7 +310,7 @@ mod tests {
         assert_eq!((pods.kind.plural.as_str(), pods.namespace.as_str()), ("pods", "shop"));
         assert_eq!((pods.name, pods.selector.as_deref()), (None, Some("app=web,tier=front")));
         assert_eq!(pods_of(&kind("Pod", "pods"), &json!({})).unwrap().name.as_deref(), Some("web"));
-        // The labels of a claim are those of volumes.
+        // A claim's selector matches volumes.
         let claim = json!({"spec": {"selector": selector}});
         assert_eq!(pods_of(&kind("PersistentVolumeClaim", "persistentvolumeclaims"), &claim), None);
     }

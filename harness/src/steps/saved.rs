@@ -1,6 +1,6 @@
-//! Which nodes a step is about when it is carried out. The plan does not know all of them: which nodes have left can depend on which were
-//! off, and `on: $LEADER` or `wait: node/$LEADER` is about what an earlier step has saved. So the rules for what steps can be about are
-//! applied once more.
+//! Resolves a step's target nodes at run time. The plan cannot know all of them: which nodes have left can depend on
+//! which were off, and `on: $LEADER` or `wait: node/$LEADER` uses a saved value. So the rules for step targets are
+//! applied again.
 
 use plan::StepPlan;
 use record::exit::Blame;
@@ -13,11 +13,11 @@ use super::CurrentStep;
 const SHOWN_CHARS_MAX: usize = 200;
 
 impl CurrentStep<'_> {
-    /// The step with the nodes that it is about at this point, and with the saved value in the place of its variable; `None` where the plan
-    /// has it so.
+    /// Returns the step with its current target nodes, and with its variable replaced by the saved value. `None` if
+    /// that matches the plan.
     ///
     /// # Errors
-    /// Nothing was saved, or the step cannot work with what was, or with the nodes that are in the cluster.
+    /// Fails if the value was not saved, or if the step is invalid with that value or with the current members.
     pub(super) fn filled_in(&self) -> Result<Option<Box<StepPlan>>, Failure> {
         let (cx, planned) = (self.steps.cx, &self.plan.step);
         let mut members =
@@ -26,7 +26,7 @@ impl CurrentStep<'_> {
         if let Some(variable) = planned.variable() {
             let value = self.saved_as(variable)?;
             let refused = |why| {
-                // Secrets are removed first: the redactor would not know a part of one.
+                // Redact before truncating: the redactor would not recognize a partial secret.
                 let excerpt: String = cx.record.redactor().clean(&value).chars().take(SHOWN_CHARS_MAX).collect();
                 Failure::product(format!("${variable} has {excerpt:?}: {why}"))
             };
@@ -35,8 +35,8 @@ impl CurrentStep<'_> {
             let refused = |refusal: Refusal| Failure::new(Blame::Configuration, refusal.to_string());
             members.check(planned).map_err(refused)?;
         }
-        // Whether a step needs machines that are off is for its verb to say.
-        self.steps.note_off(&mut members);
+        // Each verb decides for itself whether it needs machines that are off.
+        self.steps.mark_off_machines(&mut members);
         if filled.is_none() && members.meant(planned) == self.plan.nodes {
             return Ok(None);
         }

@@ -1,8 +1,8 @@
-//! The step `run`: runs a script on nodes.
+//! The `run` step: runs a script on nodes.
 //!
-//! The script is written to a file in the guest, so it needs no quoting. It is run by `bash -eo pipefail`, as in GitHub Actions, or
-//! by the program that its `#!` line names. Processes that it leaves running do not hold the step open. A script that does not end
-//! in time is killed with everything that it has started.
+//! The script is written to a file in the guest, so it needs no quoting. It is run by `bash -eo pipefail`, as in GitHub
+//! Actions, or by the program in its `#!` line. Background processes do not keep the step open. A script that times out
+//! is killed with all its descendants.
 
 use std::time::Duration;
 
@@ -19,12 +19,12 @@ use super::{CurrentStep, Outcome, artifacts, tokens};
 use crate::formation::cluster_access::read_again;
 use crate::formation::context::PhaseResult;
 
-/// How the files of scripts begin in a guest: they lie in memory, in a folder that is always there.
-const PLACE: &str = "/run/harness-step-";
-/// The time limit for writing a file, and the pause before the script is run again.
-const WRITE: Duration = Duration::from_secs(10);
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
-/// The largest log of a step on one node.
+/// The path prefix of script files in a guest. The folder is in memory and always exists.
+const PATH_PREFIX: &str = "/run/harness-step-";
+/// The timeout for writing a file, and the delay before the script is run again.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const RERUN_DELAY: Duration = Duration::from_secs(1);
+/// Maximum size of a step's log on one node.
 const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Runs the script on every node of the step, at once.
@@ -46,35 +46,35 @@ async fn on_node(
 ) -> Outcome {
     let mut output = None;
     let work = async {
-        let script = Script::lay(step, run, secrets, guest).await?;
-        script.until_good(step, run, guest, &mut output).await
+        let script = Script::install(step, run, secrets, guest).await?;
+        script.run_until_success(step, run, guest, &mut output).await
     };
     let done = artifacts::until_deadline(step, waits_for, work).await;
-    let artifacts_note = artifacts::from_guest(step, guest, &run.surroundings.artifacts).await;
+    let artifacts_note = artifacts::copy_from_guest(step, guest, &run.surroundings.artifacts).await;
     if done.is_err() {
-        artifacts::tell_of_failed(step, Some(guest.node()), &artifacts_note);
+        artifacts::report_after_failure(step, Some(guest.node()), &artifacts_note);
     }
     match (done, output) {
         (Ok((runs, note)), _) => Ok(PhaseResult::new((), format!("{note}{artifacts_note}")).after(runs)),
-        (Err(failure), Some(output)) if failure.timed_out => Err(output.quoted_by(failure)),
+        (Err(failure), Some(output)) if failure.timed_out => Err(output.with_last_lines(failure)),
         (Err(failure), _) => Err(failure),
     }
 }
 
-/// A script that lies in a guest.
+/// A script that has been written to a guest.
 struct Script {
     command: String,
 }
 
 impl Script {
-    async fn lay(
+    async fn install(
         step: &CurrentStep<'_>,
         run: &Run,
         secrets: &[(String, String)],
         guest: &Guest,
     ) -> Result<Self, Failure> {
         let number = step.plan.number;
-        let (script, variables) = (format!("{PLACE}{number}"), format!("{PLACE}{number}.env"));
+        let (script, variables) = (format!("{PATH_PREFIX}{number}"), format!("{PATH_PREFIX}{number}.env"));
         let saved = step.saved();
         let mut own = step.variables();
         own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
@@ -82,19 +82,19 @@ impl Script {
         let all = all.chain(run.surroundings.variables.iter().chain(secrets).map(|(name, value)| (name, value)));
         let environment: String = all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
         let write = async || {
-            let limit = step.limit(WRITE);
+            let limit = step.limit(WRITE_TIMEOUT);
             // The variables go into a file for root only: every process of the guest can read a command line.
             guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
             guest.write_file(&script, 0o700, run.script.as_bytes(), limit).await
         };
-        until_answered(step, guest.node(), "laying the script into the guest", step.until, write).await?;
+        retry_while_unreachable(step, guest.node(), "laying the script into the guest", step.until, write).await?;
         let interpreter = if run.script.starts_with("#!") { "" } else { "bash --noprofile --norc -eo pipefail " };
         Ok(Self { command: format!(". {variables}; cd /root; exec {interpreter}{script}") })
     }
 
-    /// Runs the script as often as the step wants it to succeed, or may try it. Returns how often it was tried, and the step's note. The
-    /// output of the last run is left in `last`.
-    async fn until_good(
+    /// Runs the script repeatedly as `within` and `hold` require. Returns the number of attempts and the step's note.
+    /// The output of the last run is left in `last`.
+    async fn run_until_success(
         &self,
         step: &CurrentStep<'_>,
         run: &Run,
@@ -110,7 +110,7 @@ impl Script {
             runs += 1;
             let began = Instant::now();
             let output = last.insert(Output::new(log.clone(), record.redactor(), &run.expect));
-            match self.once(step, run, guest, output).await {
+            match self.run_once(step, run, guest, output).await {
                 Ok(()) => {
                     let since = *good_since.get_or_insert(began);
                     if run.hold.is_none_or(|hold| since.elapsed() >= hold) {
@@ -127,12 +127,18 @@ impl Script {
                 Err(failure) if !again || good_since.is_some() => return Err(failure),
                 Err(failure) => step.progress(Some(guest.node()), format!("not yet: {}", failure.one_line())),
             }
-            tokio::time::sleep(step.limit(AGAIN_AFTER)).await;
+            tokio::time::sleep(step.limit(RERUN_DELAY)).await;
         }
     }
 
     /// Runs the script once, for at most its time limit.
-    async fn once(&self, step: &CurrentStep<'_>, run: &Run, guest: &Guest, output: &mut Output) -> Result<(), Failure> {
+    async fn run_once(
+        &self,
+        step: &CurrentStep<'_>,
+        run: &Run,
+        guest: &Guest,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
         let end = async {
             let mut stream = guest.stream(&self.command).await?;
             while let Some(item) = stream.next().await {
@@ -162,7 +168,7 @@ impl Script {
             },
             None => end.await,
         };
-        let ended = ended.map_err(|error| lost(&error, "running the script"))?;
+        let ended = ended.map_err(|error| guest_failure(&error, "running the script"))?;
         if let StreamEnd::Lost { reason } = &ended {
             return Err(Failure::product("the connection to the node broke under the script").because(reason.clone()));
         }
@@ -171,9 +177,9 @@ impl Script {
     }
 }
 
-/// Does in a guest what may be done twice, and again as long as the guest does not answer or its connection breaks: on a busy host, that
-/// decides nothing. When that has lasted until `end`, the harness could not carry it out, and the environment is to blame.
-pub(super) async fn until_answered<T>(
+/// Runs an idempotent operation in a guest. Retries while the guest does not respond or its connection breaks, which is
+/// inconclusive on a busy host. If that lasts until `end`, the environment is blamed.
+pub(super) async fn retry_while_unreachable<T>(
     step: &CurrentStep<'_>,
     node: &str,
     doing: &str,
@@ -185,22 +191,22 @@ pub(super) async fn until_answered<T>(
         let is_tried_again = error.was_away() && !step.has_lost(node);
         if is_tried_again {
             step.progress(Some(node), format!("{doing} is tried again: {error}"));
-            last = Some(lost(error, doing));
+            last = Some(guest_failure(error, doing));
         }
         is_tried_again
     };
     let tried = timeout_at(end, read_again(attempt, was_away)).await;
     match tried {
-        Ok(done) => done.map_err(|error| lost(&error, doing)),
+        Ok(done) => done.map_err(|error| guest_failure(&error, doing)),
         Err(_) => Err(last.unwrap_or_else(|| Failure::environment(format!("{doing}: the guest does not answer")))),
     }
 }
 
-/// The failure of a guest that does not do what a step needs. The product is to blame, since the guest has worked before, unless the
-/// harness could not reach it or could not read what it was to send.
-pub(super) fn lost(error: &GuestError, doing: &str) -> Failure {
-    let is_of_environment = error.was_away() || matches!(error, GuestError::Closed { .. } | GuestError::Local { .. });
-    let blame = if is_of_environment { Blame::Environment } else { Blame::Product };
+/// Converts a guest error into a step failure. The product is blamed, since the guest worked before, unless the harness
+/// could not reach the guest or read the data to send.
+pub(super) fn guest_failure(error: &GuestError, doing: &str) -> Failure {
+    let blames_environment = error.was_away() || matches!(error, GuestError::Closed { .. } | GuestError::Local { .. });
+    let blame = if blames_environment { Blame::Environment } else { Blame::Product };
     Failure::from_error(blame, doing, error)
 }
 
@@ -221,11 +227,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_is_away_is_asked_again_until_the_time_is_over() {
+    async fn an_unreachable_guest_is_retried_until_the_deadline() {
         let mut bench = Bench::new(json!([{"run": "true", "within": "10s"}])).await;
         let mut events = std::mem::replace(&mut bench.events, EventSink::new().1);
         let steps = bench.steps();
-        // The thread that writes the records knows no other time.
+        // Pause only now: the thread that writes the records uses real time.
         tokio::time::pause();
         let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
         let refused = || GuestError::Failed {
@@ -238,17 +244,17 @@ mod tests {
         let asked = async |answers: Vec<Result<u8, GuestError>>| {
             let answers = RefCell::new(answers.into_iter());
             let answer = async || answers.borrow_mut().next().unwrap_or_else(|| Err(away()));
-            let done = until_answered(&step, "server-1", "writing", step.until, answer).await;
+            let done = retry_while_unreachable(&step, "server-1", "writing", step.until, answer).await;
             done.map_err(|failure| (failure.blame, failure.one_line()))
         };
         assert_eq!(asked(vec![Err(away()), Err(away()), Ok(7)]).await, Ok(7));
-        let mut told = std::iter::from_fn(|| match events.try_next() {
+        let mut reported = std::iter::from_fn(|| match events.try_next() {
             Next::Event(event) => Some(event.event),
             Next::Nothing | Next::Closed => None,
         });
         let why = "writing is tried again: server-1: ssh connection lost under `cat`";
         assert!(
-            told.any(|event| matches!(event, EventKind::PhaseProgress { message, .. } if message.starts_with(why)))
+            reported.any(|event| matches!(event, EventKind::PhaseProgress { message, .. } if message.starts_with(why)))
         );
         let no_room = "writing: server-1: `cat` exited 1: no room".to_owned();
         assert_eq!(asked(vec![Err(away()), Err(refused()), Ok(7)]).await, Err((Blame::Product, no_room)));
@@ -258,7 +264,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_alarm_about_another_machine_is_no_reason_to_give_up() {
+    async fn an_alarm_about_another_machine_does_not_stop_retries() {
         for (machine, answers) in [("server-2", true), ("server-1", false)] {
             let bench = Bench::new(json!([{"run": "true"}])).await;
             bench.bell.ring(Alarm::ended(machine.to_owned(), true, "QEMU exited 1".to_owned(), String::new()));
@@ -266,7 +272,7 @@ mod tests {
             let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.after_failure());
             let tries = RefCell::new([Err(away()), Ok(())].into_iter());
             let attempt = async || tries.borrow_mut().next().unwrap();
-            let done = until_answered(&step, "server-1", "writing", step.until, attempt).await;
+            let done = retry_while_unreachable(&step, "server-1", "writing", step.until, attempt).await;
             assert_eq!(done.is_ok(), answers, "{machine}");
         }
     }
@@ -275,6 +281,6 @@ mod tests {
     fn a_script_that_cannot_be_started_is_no_fault_of_the_product() {
         let (node, command, limit) = ("server-1".to_owned(), "bash".to_owned(), Duration::from_secs(20));
         let not_started = GuestError::Deadline { node, command, limit, partial: Box::default() };
-        assert_eq!(lost(&not_started, "running the script").blame, Blame::Environment);
+        assert_eq!(guest_failure(&not_started, "running the script").blame, Blame::Environment);
     }
 }

@@ -1,5 +1,5 @@
-//! The step `slow`: has nodes delay what they send, lose some of it, or send little. The guest's own kernel does that
-//! (tc-netem(8)), so that nothing is needed on the host.
+//! The `slow` step: adds delay, packet loss or a rate limit to what nodes send. The guest kernel does this
+//! (tc-netem(8)), so nothing is needed on the host.
 
 use std::time::Duration;
 
@@ -10,40 +10,40 @@ use scenario::steps::Slow;
 use tokio::time::Instant;
 
 use super::k3s::names;
-use super::script::until_answered;
+use super::script::retry_while_unreachable;
 use super::{CurrentStep, lock};
 use crate::formation::context::PhaseResult;
 
 /// How long a command may take on hardware.
-const COMMAND: Duration = Duration::from_secs(10);
-/// For how long a guest that does not answer is called, on hardware. The step itself may take as long as all steps under `during`.
-const CALL_MAX: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an unresponsive guest is retried, on hardware. The step's own deadline covers all steps under `during`.
+const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Slows the links, carries out the steps under `during`, and restores the links whatever has happened meanwhile.
+/// Slows the links, runs the steps under `during`, and restores the links, even after a failure.
 pub(super) async fn slow(step: &CurrentStep<'_>, slow: &Slow) -> Result<(), Failure> {
     let netem = slow.netem();
     let all = step.guests()?;
-    // A guest that reboots answers before its NICs have their names.
+    // A rebooting guest responds before its NICs are renamed.
     let named = |nic: &str| format!("until [ -e /sys/class/net/{nic} ]; do sleep 0.1; done");
     let slowing = line(slow, |nic| format!("{}; tc qdisc replace dev {nic} root {netem}", named(nic)));
     let ended = match set(step, slow, &all, "slow", &slowing).await {
         Ok(()) => {
             lock(&step.steps.slowed).extend(all.iter().map(|guest| (guest.node().to_owned(), slowing.clone())));
-            let ended = step.carry_out_inner().await;
+            let ended = step.execute_inner().await;
             lock(&step.steps.slowed).clear();
             ended
         }
         failed => failed,
     };
-    // Only where netem is still set: a node may never have been slowed, or has rebooted since.
-    let lifting =
+    // Only if netem is still set: a node may never have been slowed, or may have rebooted since.
+    let restoring =
         line(slow, |nic| format!("if tc qdisc show dev {nic} | grep -q netem; then tc qdisc del dev {nic} root; fi"));
-    // A machine that was switched off meanwhile has forgotten it.
+    // A machine that was switched off in the meantime has lost the setting.
     let on: Vec<&Guest> = all.into_iter().filter(|guest| !step.steps.is_off(guest.node())).collect();
-    ended.and(set(&step.putting_back(), slow, &on, "as before", &lifting).await)
+    ended.and(set(&step.putting_back(), slow, &on, "as before", &restoring).await)
 }
 
-/// Slows the links of a node that has rebooted, if they are to be slow now.
+/// Slows the links of a rebooted node again, if they should currently be slow.
 pub(super) async fn slow_again(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
     let slowing = lock(&step.steps.slowed).get(guest.node()).cloned();
     match slowing {
@@ -52,15 +52,15 @@ pub(super) async fn slow_again(step: &CurrentStep<'_>, guest: &Guest) -> Result<
     }
 }
 
-/// A command line with a command for each of the NICs.
+/// Builds a command line with one command per NIC.
 fn line(slow: &Slow, command: impl Fn(&str) -> String) -> String {
     slow.nics.iter().map(|nic| command(nic)).collect::<Vec<_>>().join(" && ")
 }
 
 async fn run(step: &CurrentStep<'_>, guest: &Guest, line: &str) -> Result<(), Failure> {
-    let attempt = async || guest.exec_ok(line, step.limit(COMMAND)).await;
-    let end = step.until.min(Instant::now() + step.limit(CALL_MAX));
-    let done = until_answered(step, guest.node(), &format!("running `{line}`"), end, attempt).await;
+    let attempt = async || guest.exec_ok(line, step.limit(COMMAND_TIMEOUT)).await;
+    let end = step.until.min(Instant::now() + step.limit(RETRY_MAX));
+    let done = retry_while_unreachable(step, guest.node(), &format!("running `{line}`"), end, attempt).await;
     done.map(drop).map_err(|failure| failure.on(guest.node()))
 }
 
@@ -84,20 +84,20 @@ mod tests {
     use crate::steps::tests::Bench;
 
     #[tokio::test]
-    async fn a_guest_that_hangs_is_not_called_for_as_long_as_the_steps_under_during_may_take() {
+    async fn retries_of_a_hung_guest_do_not_use_the_during_deadline() {
         let during = json!([{"run": "true", "within": "30m"}]);
         let slow = json!([{"slow": "eth1", "delay": "100ms", "on": "server-1", "during": during}]);
         let (sshd, mut bench) = (Sshd::start(), Bench::new(slow).await);
         let guest = Guest::unconnected(sshd.target());
-        // It does not answer from now on.
+        // The guest stops responding.
         guest.switched_off().await;
         bench.guests.insert("server-1".to_owned(), guest);
         let steps = bench.steps();
-        // The thread that writes the records knows no other time.
+        // Pause only now: the thread that writes the records uses real time.
         tokio::time::pause();
         let began = Instant::now();
         crate::steps::run(&steps, 1..=1, None).await.unwrap_err();
-        // It is called to slow its links, and once more to restore them.
-        assert!(began.elapsed() < bench.cx.limit(CALL_MAX * 5 / 2), "{:?}", began.elapsed());
+        // It is tried once to slow its links, and once more to restore them.
+        assert!(began.elapsed() < bench.cx.limit(RETRY_MAX * 5 / 2), "{:?}", began.elapsed());
     }
 }

@@ -1,11 +1,11 @@
-//! The actions `snapshot` and `restore` of the step `k3s`: save etcd, and return the cluster to what was saved, or to what one of its
-//! servers has.
+//! The `snapshot` and `restore` actions of the `k3s` step: save etcd, and reset the cluster to a snapshot or to the
+//! data of one server.
 //!
 //! | restored on | order |
 //! |---|---|
-//! | a server of the cluster | k3s stops everywhere; that server is reset and started; the others forget their data and join it |
-//! | the same, without a snapshot | the same with the server's own data; members that are off are lost, and have left |
-//! | a machine outside | it is reset and started with the cluster's token; nodes that were in the cluster are not any more |
+//! | a server of the cluster | stop k3s everywhere; reset and start that server; wipe and rejoin the others |
+//! | the same, without a snapshot | the same with the server's own data; members that are off are dropped |
+//! | a machine outside | it is reset and started with the cluster's token; all previous members are dropped |
 
 use std::collections::BTreeSet;
 
@@ -17,15 +17,15 @@ use record::failure::Failure;
 use scenario::Role;
 use scenario::steps::{K3sStep, OnNodes};
 
-use super::join_leave::{FORGET_CLUSTER, delete_strangers, initiating, joining, make_clean, own_args};
-use super::k3s::{COMMAND, command, names, start, stop, tell_unit};
+use super::join_leave::{WIPE_CLUSTER_STATE, delete_stale_nodes, init_flags, join_flags, own_args, wipe_node};
+use super::k3s::{COMMAND, command, names, start, stop, write_unit_env};
 use super::{CurrentStep, Outcome, tokens};
 use crate::formation::context::PhaseResult;
 use crate::formation::k3s_unit::environment_path;
 
-/// Where k3s keeps snapshots, unless a flag says where.
+/// k3s's default snapshot folder.
 const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
-/// That flag. It is an argument of the server, which older versions of `k3s etcd-snapshot` do not know.
+/// The flag that overrides the folder. It is a server flag, which older versions of `k3s etcd-snapshot` do not know.
 const SNAPSHOTS_FLAG: &str = "--etcd-snapshot-dir";
 
 /// Saves etcd on the first node of the step that has it.
@@ -36,8 +36,8 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         return Err(Failure::new(Blame::Harness, "no node was named"));
     };
     let node = server.name.clone();
-    // Newer versions of k3s have the server save the snapshot, and look for that on the port of the API.
-    let asked = match server.join_port() {
+    // Newer versions of k3s ask the server to save the snapshot, and expect it on the API port.
+    let server_flag = match server.join_port() {
         API_PORT => String::new(),
         port => format!(
             " $(k3s etcd-snapshot save --help 2>&1 | grep -q etcd-server && echo --etcd-server https://127.0.0.1:{port})"
@@ -49,7 +49,7 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let own_folder = last_value(&args, SNAPSHOTS_FLAG);
     let (folder, to) = (own_folder.unwrap_or(SNAPSHOTS), own_folder.map(|own| format!(" --dir {}", quote(own))));
     let line = format!(
-        "k3s etcd-snapshot save{asked}{} --name {name} >&2 && ls -1t {}/{name}* | head -n 1",
+        "k3s etcd-snapshot save{server_flag}{} --name {name} >&2 && ls -1t {}/{name}* | head -n 1",
         to.unwrap_or_default(),
         quote(folder),
     );
@@ -63,36 +63,41 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     Ok(PhaseResult::new((), file))
 }
 
-/// Returns the cluster to a snapshot, or to what one of its servers has.
+/// Resets the cluster to a snapshot, or to the data of one server.
 pub(super) async fn restore(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let (cx, nodes) = (step.steps.cx, step.nodes());
     let first = nodes.into_iter().chain(cx.etcd_members()).find(|node| node.parts().etcd);
     let mut first = first.ok_or_else(|| Failure::new(Blame::Harness, "no server of the cluster has etcd"))?;
-    let Some(from) = k3s.from.as_deref() else { return go_on(step, first).await };
+    let Some(from) = k3s.from.as_deref() else { return restore_from_own_data(step, first).await };
     let file = &match from.strip_prefix('$') {
         Some(name) => step.saved_as(name)?,
         None => from.to_owned(),
     };
-    // Nothing is changed before all machines are known to be on that have a part in it.
+    // Check that all machines involved are on before changing anything.
     let needed = if step.is_member(first) { cx.members() } else { vec![first] };
     needed.into_iter().try_for_each(|node| step.check_is_on(&node.name))?;
-    // A name without a folder is one in S3.
+    // A name without a folder refers to S3.
     if file.starts_with('/') {
-        first = server_with(step, first, file).await?;
+        first = server_with_snapshot(step, first, file).await?;
         let line = format!("[ -f {0} ] || {{ echo there is no snapshot {0} >&2; exit 1; }}", quote(file));
         command(step, &first.name, &line, COMMAND).await.map_err(|failure| failure.on(&first.name))?;
     }
     if step.is_member(first) {
-        on_member(step, first, Some(file)).await?;
+        restore_on_member(step, first, Some(file)).await?;
     } else {
-        on_new_machine(step, first, file).await.map_err(|failure| failure.on(&first.name))?;
+        restore_on_new_machine(step, first, file).await.map_err(|failure| failure.on(&first.name))?;
     }
-    delete_strangers(step, api_beside(step, first)).await?;
+    delete_stale_nodes(step, api_server_for(step, first)).await?;
     Ok(PhaseResult::new((), format!("{} is what {file} has", first.name)))
 }
 
-/// The server that has a snapshot: where the step names none, it was perhaps saved on another one, while the first was off.
-async fn server_with<'a>(step: &CurrentStep<'a>, first: &'a NodePlan, file: &str) -> Result<&'a NodePlan, Failure> {
+/// Finds the server that has a snapshot. If the step names no server, the snapshot may have been saved on another one
+/// while the first was off.
+async fn server_with_snapshot<'a>(
+    step: &CurrentStep<'a>,
+    first: &'a NodePlan,
+    file: &str,
+) -> Result<&'a NodePlan, Failure> {
     if step.plan.step.on != OnNodes::FirstServer {
         return Ok(first);
     }
@@ -105,8 +110,8 @@ async fn server_with<'a>(step: &CurrentStep<'a>, first: &'a NodePlan, file: &str
     Ok(first)
 }
 
-/// Has the cluster go on with the data of this server, and without the members that are off.
-async fn go_on(step: &CurrentStep<'_>, first: &NodePlan) -> Outcome {
+/// Resets the cluster to this server's data, dropping the members that are off.
+async fn restore_from_own_data(step: &CurrentStep<'_>, first: &NodePlan) -> Outcome {
     step.check_is_on(&first.name)?;
     let cx = step.steps.cx;
     step.only_on(cx.api_servers()).map_err(|off| {
@@ -115,56 +120,57 @@ async fn go_on(step: &CurrentStep<'_>, first: &NodePlan) -> Outcome {
     })?;
     let lost: Vec<_> = cx.members().into_iter().filter(|node| step.steps.is_off(&node.name)).collect();
     cx.with_members(|members| lost.iter().for_each(|node| members.set(&node.name, false)));
-    on_member(step, first, None).await?;
-    delete_strangers(step, api_beside(step, first)).await?;
+    restore_on_member(step, first, None).await?;
+    delete_stale_nodes(step, api_server_for(step, first)).await?;
     let left = if lost.is_empty() { String::new() } else { format!("; {} left", names(&lost)) };
     Ok(PhaseResult::new((), format!("the cluster has the data of {}{left}", first.name)))
 }
 
-/// This server, or another one where this one has no API.
-fn api_beside<'a>(step: &CurrentStep<'a>, server: &'a NodePlan) -> &'a NodePlan {
+/// Returns this server, or another one if this one has no API.
+fn api_server_for<'a>(step: &CurrentStep<'a>, server: &'a NodePlan) -> &'a NodePlan {
     if server.parts().control_plane {
         return server;
     }
     step.steps.cx.api_servers().into_iter().next().unwrap_or(server)
 }
 
-/// Has the cluster go on with what this server has, or this snapshot.
-async fn on_member(step: &CurrentStep<'_>, first: &NodePlan, file: Option<&str>) -> Result<(), Failure> {
+/// Resets the cluster on a member, to its own data or to this snapshot.
+async fn restore_on_member(step: &CurrentStep<'_>, first: &NodePlan, file: Option<&str>) -> Result<(), Failure> {
     let cx = step.steps.cx;
     let (mut servers, agents): (Vec<_>, Vec<_>) = cx.members().into_iter().partition(|node| node.role == Role::Server);
-    // Servers without etcd use that of the others.
+    // Servers without etcd depend on the others' etcd.
     servers.sort_by_key(|node| !node.parts().etcd);
     for node in agents.iter().chain(servers.iter().rev()) {
-        let of_cluster = match node.role {
-            _ if node.name == first.name => initiating(step),
-            Role::Agent => joining(step, node, api_beside(step, first)),
-            _ => joining(step, node, first),
+        let cluster_args = match node.role {
+            _ if node.name == first.name => init_flags(step),
+            Role::Agent => join_flags(step, node, api_server_for(step, first)),
+            _ => join_flags(step, node, first),
         };
-        step.change_k3s_args(node, [of_cluster, own_args(&step.k3s_args(node))].concat());
+        step.change_k3s_args(node, [cluster_args, own_args(&step.k3s_args(node))].concat());
         step.progress(None, format!("stopping k3s on {}", node.name));
         stop(step, node).await.map_err(|failure| failure.on(&node.name))?;
     }
-    // A member still has its token on its disk, so the token is not named here: it must not stand on a command line.
+    // A member still has its token on disk, so none is passed here: it must not appear on a command line.
     reset(step, first, file, "").await?;
     start(step, first).await?;
     for node in servers.iter().filter(|node| node.name != first.name) {
         step.progress(None, format!("{} joins again", node.name));
-        // The datastore alone is not enough: with certificates on its disk, k3s 1.22 finds no etcd to join.
-        command(step, &node.name, FORGET_CLUSTER, COMMAND).await?;
+        // Removing only the datastore is not enough: with certificates on disk, k3s 1.22 finds no etcd to join.
+        command(step, &node.name, WIPE_CLUSTER_STATE, COMMAND).await?;
         start(step, node).await.map_err(|failure| failure.on(&node.name))?;
     }
     try_join_all(agents.iter().map(|node| start(step, node))).await.map(drop)
 }
 
-/// Restores the cluster on a machine that was not in it. The nodes that were in it may be gone for good, so they are not contacted.
-async fn on_new_machine(step: &CurrentStep<'_>, first: &NodePlan, file: &str) -> Result<(), Failure> {
+/// Restores the cluster on a machine that was not in it. The nodes that were in it may be gone for good, so they are
+/// not contacted.
+async fn restore_on_new_machine(step: &CurrentStep<'_>, first: &NodePlan, file: &str) -> Result<(), Failure> {
     let cx = step.steps.cx;
-    make_clean(step, first).await?;
+    wipe_node(step, first).await?;
     tokens::share(step, cx.first_server()?, first);
-    let of_cluster = ["--cluster-init", "--token", TOKEN_PLACEHOLDER].map(str::to_owned);
-    step.change_k3s_args(first, [&of_cluster[..], &own_args(&step.k3s_args(first))].concat());
-    tell_unit(step, first).await?;
+    let cluster_args = ["--cluster-init", "--token", TOKEN_PLACEHOLDER].map(str::to_owned);
+    step.change_k3s_args(first, [&cluster_args[..], &own_args(&step.k3s_args(first))].concat());
+    write_unit_env(step, first).await?;
     // The snapshot's content is encrypted with the token, which is read from the unit's environment file.
     let env_file = environment_path(Role::Server);
     reset(step, first, Some(file), &format!("set -a; . {env_file}; set +a; ")).await?;
@@ -176,7 +182,7 @@ async fn on_new_machine(step: &CurrentStep<'_>, first: &NodePlan, file: &str) ->
     Ok(())
 }
 
-/// Makes a server the only one of its cluster, with the datastore of a snapshot or with its own.
+/// Makes a server the sole member of its cluster, with a snapshot's data or its own.
 async fn reset(step: &CurrentStep<'_>, server: &NodePlan, file: Option<&str>, before: &str) -> Result<(), Failure> {
     step.progress(None, format!("resetting {} to {}", server.name, file.unwrap_or("its own data")));
     let mut flags: Vec<String> = own_args(&step.k3s_args(server)).iter().map(|arg| quote(arg)).collect();
@@ -184,11 +190,12 @@ async fn reset(step: &CurrentStep<'_>, server: &NodePlan, file: Option<&str>, be
     if let Some(file) = file {
         flags.push(format!("--cluster-reset-restore-path={}", quote(file)));
         if file.starts_with('/') {
-            // Where S3 is on, k3s would look for the file there.
+            // With S3 enabled, k3s would look for the file there.
             flags.push("--etcd-s3=false".to_owned());
         }
     }
-    // Run with the unit's environment and folder: k3s looks for programs on that PATH, and for its token below the current folder.
+    // Run with the unit's environment and folder: k3s looks for programs on that PATH, and for its token below the
+    // current folder.
     let line = format!(
         "cd /var/lib/rancher/k3s && variables=$(systemctl show --value --property=Environment {}) && \
          {{ [ -z \"$variables\" ] || eval \"export $variables\"; }} && {before}k3s server {} >&2",

@@ -1,4 +1,4 @@
-//! Steps after a failure, and while a node is down, without a lab.
+//! Tests of steps after a failure and while a node is down. They need no lab.
 
 use camino::Utf8Path;
 use guest::testing::Sshd;
@@ -16,7 +16,7 @@ use verdict::{Classifier, Evidence, Source};
 use super::changes::Down;
 use super::*;
 
-/// A run of the scenario `simple` whose cluster has not formed, with these steps.
+/// A run of the `simple` scenario with these steps, whose cluster has not formed.
 pub(crate) struct Bench {
     _state: tempfile::TempDir,
     pub(crate) cx: Context,
@@ -63,7 +63,7 @@ impl Bench {
 }
 
 #[tokio::test]
-async fn steps_that_are_always_carried_out_are_so_where_no_cluster_has_formed() {
+async fn always_steps_run_even_if_no_cluster_formed() {
     let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
     let file = folder.path().join("cleaned-up");
     let steps = json!([
@@ -86,9 +86,9 @@ async fn steps_that_are_always_carried_out_are_so_where_no_cluster_has_formed() 
 async fn the_product_is_not_to_blame_for_a_file_of_this_machine() {
     let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
     let missing = folder.path().join("missing");
-    // A folder can be opened, and not be read.
+    // A folder can be opened, but not read.
     let copy_of = |from: &std::path::Path| json!({"files": [{"path": folder.path().join("copy"), "from": from}], "on": "server-1"});
-    // `docker save >app.tar` leaves an empty file where it fails.
+    // `docker save >app.tar` leaves an empty file if it fails.
     let empty = folder.path().join("app.tar");
     std::fs::write(&empty, "").unwrap();
     for (step, blame) in [
@@ -104,7 +104,7 @@ async fn the_product_is_not_to_blame_for_a_file_of_this_machine() {
 }
 
 #[tokio::test]
-async fn an_alarm_does_not_end_a_step_that_is_always_carried_out() {
+async fn an_alarm_does_not_cancel_an_always_step() {
     let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
     let file = folder.path().join("cleaned-up");
     let steps = json!([
@@ -131,9 +131,9 @@ async fn no_alarm_is_raised_while_a_node_is_down_on_purpose() {
     let rings = async |node: &str, leaves: bool| {
         let bench = Bench::new(json!([{"run": "true"}])).await;
         let steps = bench.steps();
-        steps.went_down("server-2", Down::Off { starts_k3s: true });
+        steps.mark_down("server-2", Down::Off { starts_k3s: true });
         bench.cx.with_members(|members| members.set("server-2", !leaves));
-        steps.follow_outages();
+        steps.update_outages();
         let rings = bench.rings(node);
         drop(steps);
         rings
@@ -144,27 +144,27 @@ async fn no_alarm_is_raised_while_a_node_is_down_on_purpose() {
 
     let bench = Bench::new(json!([{"run": "true"}])).await;
     let steps = bench.steps();
-    steps.went_down("server-2", Down::Stopped);
-    steps.follow_outages();
-    steps.came_up("server-2");
-    steps.follow_outages();
+    steps.mark_down("server-2", Down::Stopped);
+    steps.update_outages();
+    steps.mark_up("server-2");
+    steps.update_outages();
     assert!(bench.rings("server-2"), "it is up again");
 }
 
 #[tokio::test]
-async fn a_machine_that_has_booted_is_not_off_whatever_becomes_of_its_k3s() {
+async fn a_booted_machine_is_on_even_if_its_k3s_is_down() {
     let bench = Bench::new(json!([{"run": "true"}])).await;
     let steps = bench.steps();
-    steps.went_down("server-2", Down::Off { starts_k3s: true });
-    steps.was_switched_on("server-2");
-    steps.was_switched_on("server-1");
+    steps.mark_down("server-2", Down::Off { starts_k3s: true });
+    steps.mark_switched_on("server-2");
+    steps.mark_switched_on("server-1");
     assert!(!steps.is_off("server-2"));
     let down = steps.with_changes(|changes| changes.down.clone());
     assert_eq!(down, BTreeMap::from([("server-2".to_owned(), Down::Stopped)]));
 }
 
 #[tokio::test]
-async fn what_needs_a_machine_that_is_off_is_refused_before_anything_is_changed() {
+async fn steps_that_need_a_switched_off_machine_fail_before_any_change() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("laid");
     for step in [
@@ -176,10 +176,10 @@ async fn what_needs_a_machine_that_is_off_is_refused_before_anything_is_changed(
     ] {
         let sshd = Sshd::start();
         let mut bench = Bench::new(json!([step, {"run": "true"}])).await;
-        // No other guest is there: whatever is asked of server-1 fails in another way.
+        // There is no other guest, so any request to server-1 would fail differently.
         bench.guests.insert("server-2".to_owned(), sshd.guest().await);
         let steps = bench.steps();
-        steps.went_down("server-2", Down::Off { starts_k3s: true });
+        steps.mark_down("server-2", Down::Off { starts_k3s: true });
         let refused = run(&steps, 1..=2, None).await.unwrap_err();
         assert_eq!(
             (refused.chain.as_slice(), refused.blame),
@@ -195,16 +195,16 @@ async fn what_needs_a_machine_that_is_off_is_refused_before_anything_is_changed(
 }
 
 #[tokio::test]
-async fn flags_with_which_k3s_does_not_start_do_not_stay() {
+async fn flags_are_not_saved_if_k3s_fails_to_start() {
     let bench = Bench::new(json!([{"k3s": "configure", "config": {"kubelet-arg": ["max-pod=50"]}}])).await;
-    // No guest is there, so that k3s cannot start.
+    // There are no guests, so k3s cannot start.
     let steps = bench.steps();
     assert_eq!(run(&steps, 1..=1, None).await.unwrap_err().chain, ["server-1 was never reached"]);
     assert!(steps.with_changes(|changes| changes.k3s_args.is_empty()));
 }
 
 #[tokio::test]
-async fn k3s_gets_its_old_flags_back_only_where_it_had_new_ones() {
+async fn flags_are_reverted_only_if_the_step_changed_them() {
     for (step, had_new_ones) in [
         (json!({"k3s": "restart"}), false),
         (json!({"k3s": "restart", "token": "$TOKEN"}), true),
@@ -213,7 +213,7 @@ async fn k3s_gets_its_old_flags_back_only_where_it_had_new_ones() {
         let mut bench = Bench::new(json!([step])).await;
         let steps = bench.steps();
         steps.with_changes(|changes| changes.saved.insert("TOKEN".to_owned(), "a-token-of-ours".to_owned()));
-        // No guest is there, so that a warning tells of each attempt.
+        // There are no guests, so each attempt logs a warning.
         run(&steps, 1..=1, None).await.unwrap_err();
         drop(steps);
         let tried = warnings(&mut bench.events).iter().any(|warning| warning.starts_with("k3s may keep flags"));
@@ -222,7 +222,7 @@ async fn k3s_gets_its_old_flags_back_only_where_it_had_new_ones() {
 }
 
 #[tokio::test]
-async fn nothing_is_taken_back_in_a_lab_that_is_being_removed() {
+async fn nothing_is_reverted_in_a_lab_that_is_being_removed() {
     let mut bench = Bench::new(json!([{"k3s": "configure", "config": {"kubelet-arg": ["max-pods=50"]}}])).await;
     bench.bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
     let (supervisor, sink) = (bench.surroundings.supervisor.clone(), bench.cx.sink.clone());
@@ -234,18 +234,18 @@ async fn nothing_is_taken_back_in_a_lab_that_is_being_removed() {
 }
 
 #[tokio::test]
-async fn a_cluster_does_not_go_on_without_a_control_plane() {
+async fn restore_fails_without_a_control_plane() {
     let only_etcd = json!({"disable-apiserver": true, "disable-controller-manager": true, "disable-scheduler": true});
     let bench = Bench::with_config_of_server_2(json!([{"k3s": "restore"}]), only_etcd).await;
     let steps = bench.steps();
-    steps.went_down("server-1", Down::Off { starts_k3s: true });
+    steps.mark_down("server-1", Down::Off { starts_k3s: true });
     let refused = run(&steps, 1..=1, None).await.unwrap_err();
     assert_eq!(refused.chain, ["server-2 cannot go on: all servers with the control plane are off"]);
     assert_eq!(bench.cx.members().len(), 2, "nobody has left");
 }
 
 #[tokio::test]
-async fn a_step_is_about_the_node_that_an_earlier_one_has_saved() {
+async fn a_step_targets_the_node_saved_by_an_earlier_step() {
     let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
     let file = folder.path().join("laid");
     let steps = json!([
@@ -266,12 +266,12 @@ async fn a_step_is_about_the_node_that_an_earlier_one_has_saved() {
     assert!(refused.chain[0].starts_with(&shown), "{refused:?}");
     assert_eq!((refused.blame, refused.step), (Blame::Product, Some(bench.cx.plan.steps[1].label())));
     save("server-2");
-    steps.went_down("server-2", Down::Off { starts_k3s: true });
+    steps.mark_down("server-2", Down::Off { starts_k3s: true });
     assert_eq!(run(&steps, 2..=2, None).await.unwrap_err().chain, ["server-2 is switched off"]);
 }
 
 #[tokio::test]
-async fn a_step_that_an_alarm_ends_keeps_its_files() {
+async fn a_step_cancelled_by_an_alarm_keeps_its_artifacts() {
     let bench = Bench::new(json!([{"host": "true"}])).await;
     let steps = bench.steps();
     let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
@@ -280,7 +280,7 @@ async fn a_step_that_an_alarm_ends_keeps_its_files() {
     let work = async {
         let hangs = std::future::pending::<Result<(), Failure>>();
         let ended = artifacts::until_deadline(&step, "the program to end", hangs).await;
-        artifacts::from_here(&step, &["kept.txt".to_owned()]).await;
+        artifacts::copy_from_host(&step, &["kept.txt".to_owned()]).await;
         ended.map(|()| PhaseResult::new((), "done"))
     };
     let failed = artifacts::part(&step, None, "the program to end", work).await.unwrap_err();
@@ -296,14 +296,14 @@ async fn only_artifacts_that_are_written_count_as_kept() {
     for name in ["a.txt", "b.txt"] {
         std::fs::write(bench.surroundings.folder.join(name), "x").unwrap();
     }
-    // No file can take the place of this folder.
+    // A file cannot replace this folder.
     std::fs::create_dir_all(bench.cx.record.path().join("step-1-b.txt/x")).unwrap();
-    let note = artifacts::from_here(&step, &["*.txt".to_owned()]).await;
+    let note = artifacts::copy_from_host(&step, &["*.txt".to_owned()]).await;
     assert_eq!(note, "; 1 artifact kept; 1 artifact not kept: the disk does not take it");
 }
 
 #[tokio::test]
-async fn what_is_saved_as_path_has_to_lead_to_programs() {
+async fn a_saved_path_must_contain_a_bin_folder() {
     let bench = Bench::new(json!([{"run": "true", "save_as": "PATH"}])).await;
     let steps = bench.steps();
     let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
@@ -316,27 +316,27 @@ async fn what_is_saved_as_path_has_to_lead_to_programs() {
 async fn a_step_that_names_no_node_is_for_the_first_server_that_is_on() {
     let bench = Bench::new(json!([{"run": "true"}])).await;
     let steps = bench.steps();
-    // No guest is there, so that the failure tells who was meant.
+    // There are no guests, so the failure names the targeted node.
     let meant = async || run(&steps, 1..=1, None).await.unwrap_err().chain;
     assert_eq!(meant().await, ["server-1 was never reached"]);
-    steps.went_down("server-1", Down::Off { starts_k3s: true });
+    steps.mark_down("server-1", Down::Off { starts_k3s: true });
     assert_eq!(meant().await, ["server-2 was never reached"]);
-    steps.went_down("server-2", Down::Off { starts_k3s: true });
+    steps.mark_down("server-2", Down::Off { starts_k3s: true });
     assert_eq!(meant().await, ["server-1 is switched off"]);
 }
 
 #[tokio::test]
-async fn a_step_is_about_the_nodes_that_are_in_the_cluster_by_then() {
+async fn a_step_targets_the_current_cluster_members() {
     let bench = Bench::new(json!([{"run": "true", "on": "all"}, {"k3s": "restart", "on": "server-1"}])).await;
     let steps = bench.steps();
-    // No guest is there, so that the failure tells who was meant.
+    // There are no guests, so the failure names the targeted node.
     let meant = async |number| {
         let refused = run(&steps, number..=number, None).await.unwrap_err();
         (refused.blame, refused.one_line())
     };
     assert_eq!(meant(1).await, (Blame::Harness, "server-1 was never reached".to_owned()));
-    // Nobody knew before the run that this one would be off, and leave.
-    steps.went_down("server-1", Down::Off { starts_k3s: true });
+    // The plan could not know that this node would be off and leave.
+    steps.mark_down("server-1", Down::Off { starts_k3s: true });
     bench.cx.with_members(|members| members.set("server-1", false));
     assert_eq!(meant(1).await, (Blame::Harness, "server-2 was never reached".to_owned()));
     let (blame, why) = meant(2).await;
@@ -344,25 +344,25 @@ async fn a_step_is_about_the_nodes_that_are_in_the_cluster_by_then() {
         blame == Blame::Configuration && why.starts_with("`server-1` is not in the cluster at this point"),
         "{why}"
     );
-    // `harness step` knows it, too, where no API tells.
-    steps.keep_changes().await;
+    // `harness step` knows this too, even if no API responds.
+    steps.save_changes().await;
     bench.cx.with_members(|members| members.set("server-1", true));
     let changes = Changes::of_lab(&bench.surroundings.lab_folder).unwrap();
     drop(Steps::new(&bench.cx, None, &bench.guests, &bench.surroundings, changes));
     assert_eq!(bench.cx.members().iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["server-2"]);
-    // Where a group is empty, nothing can be done.
+    // A step fails if its target group is empty.
     bench.cx.with_members(|members| members.set("server-2", false));
     assert!(meant(1).await.1.starts_with("no node is meant at this point of the steps"));
 }
 
 #[tokio::test]
-async fn a_later_step_knows_that_the_cluster_has_gone_over_to_etcd() {
+async fn the_migration_to_etcd_is_persisted() {
     let mut bench = Bench::new(json!([{"run": "true"}])).await;
     bench.cx.plan.datastore = Datastore::Sqlite;
     let forget = || bench.cx.with_members(|members| *members = bench.cx.plan.formed());
     forget();
     bench.cx.with_members(|members| members.begin_etcd());
-    bench.steps().keep_changes().await;
+    bench.steps().save_changes().await;
     forget();
     assert!(!bench.cx.has_etcd());
     let changes = Changes::of_lab(&bench.surroundings.lab_folder).unwrap();
@@ -371,10 +371,10 @@ async fn a_later_step_knows_that_the_cluster_has_gone_over_to_etcd() {
 }
 
 #[tokio::test]
-async fn who_cannot_switch_a_machine_on_is_told_who_can() {
+async fn switching_on_without_owning_the_lab_gives_a_hint() {
     let bench = Bench::new(json!([{"node": "on", "on": "server-2"}])).await;
     let steps = bench.steps();
-    steps.went_down("server-2", Down::Off { starts_k3s: true });
+    steps.mark_down("server-2", Down::Off { starts_k3s: true });
     let refused = run(&steps, 1..=1, None).await.unwrap_err();
     assert_eq!(refused.chain, ["the machine of server-2 belongs to the process that keeps the lab"]);
     assert_eq!(refused.hint.as_deref(), Some("such a step is carried out by `harness run` only"));
@@ -386,19 +386,19 @@ async fn servers_that_are_off_are_left_out_unless_all_are() {
     let steps = bench.steps();
     let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
     let on = || step.only_on(bench.cx.servers()).map(|on| on.iter().map(|node| node.name.as_str()).collect::<Vec<_>>());
-    steps.went_down("server-1", Down::Off { starts_k3s: true });
+    steps.mark_down("server-1", Down::Off { starts_k3s: true });
     assert_eq!(on().unwrap(), ["server-2"]);
-    steps.went_down("server-2", Down::Off { starts_k3s: true });
+    steps.mark_down("server-2", Down::Off { starts_k3s: true });
     assert_eq!(on().unwrap_err().chain, ["server-1 is switched off"]);
 }
 
 #[tokio::test]
-async fn what_steps_have_changed_is_kept_when_they_are_interrupted() {
+async fn changes_are_saved_after_an_interrupt() {
     let mut bench = Bench::new(json!([{"run": "true"}])).await;
     bench.bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
     let steps = bench.steps();
-    steps.went_down("server-2", Down::Stopped);
-    steps.keep_changes().await;
+    steps.mark_down("server-2", Down::Stopped);
+    steps.save_changes().await;
     drop(steps);
     assert_eq!(warnings(&mut bench.events), Vec::<String>::new());
     let kept = Changes::of_lab(&bench.surroundings.lab_folder).unwrap();
@@ -406,22 +406,22 @@ async fn what_steps_have_changed_is_kept_when_they_are_interrupted() {
 }
 
 #[tokio::test]
-async fn what_a_step_has_changed_on_links_is_undone_after_an_alarm() {
+async fn link_changes_are_undone_after_an_alarm() {
     let during = json!([{"run": "true"}]);
     let bench = Bench::new(json!([{"unplug": "eth1", "on": "server-1", "during": during}])).await;
     let what = "QEMU exited 1".to_owned();
     bench.bell.ring(Alarm::ended("server-2".to_owned(), true, what, String::new()));
     run(&bench.steps(), 1..=1, None).await.unwrap_err();
-    // This lab has no machines, so that each attempt fails: by the alarm, or else for that reason.
+    // This lab has no machines, so each attempt fails: either from the alarm or for lack of a machine.
     let seen: Vec<_> = bench.cx.records().into_iter().map(|part| part.note).collect();
     let [unplugged, plugged] = seen.as_slice() else { panic!("{seen:?}") };
     assert!(unplugged.starts_with("server-2: QEMU exited 1"), "{unplugged}");
     assert!(plugged.starts_with("the machine of server-1 belongs to"), "{plugged}");
 }
 
-/// `ctr` of containerd 1.x reads no compressed tarball, and those of releases are compressed.
+/// `ctr` of containerd 1.x cannot read compressed tarballs, and release tarballs are compressed.
 #[tokio::test]
-async fn a_k3s_that_runs_gets_new_images_unpacked_and_one_that_does_not_is_left_alone() {
+async fn images_are_decompressed_and_imported_only_if_k3s_runs() {
     let (sshd, folder) = (Sshd::start(), tempfile::tempdir().unwrap());
     let (guest, folder) = (sshd.guest().await, Utf8Path::from_path(folder.path()).unwrap());
     let (tarball, imported) = (folder.join("images"), folder.join("imported"));
@@ -437,9 +437,9 @@ async fn a_k3s_that_runs_gets_new_images_unpacked_and_one_that_does_not_is_left_
         let done = files::import(&step, &guest, &tarball, &command).await;
         (done.map_err(|failure| (failure.blame, failure.chain.join(": "))), std::fs::read(&imported).ok())
     };
-    // More than a pipe or a window of SSH holds.
+    // More than a pipe or an SSH window holds.
     let mut images: Vec<u8> = (0..1_000_000_u32).flat_map(u32::to_le_bytes).collect();
-    // By this, it is known for a tarball.
+    // The magic bytes of a tarball.
     images[257..262].copy_from_slice(b"ustar");
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     std::io::Write::write_all(&mut gzip, &images).unwrap();

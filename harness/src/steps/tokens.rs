@@ -9,15 +9,15 @@ use super::{Changes, CurrentStep};
 use crate::formation::cluster_access::learn_token;
 use crate::formation::context::Context;
 
-/// Has what a node has printed redacted from now on, if it can be a token.
+/// Registers a node's output for redaction, if it can be a token.
 fn learn_printed(cx: &Context, text: &str) {
     if let Ok(token) = JoinToken::parse_any(text.trim()) {
         learn_token(cx, &token);
     }
 }
 
-/// Has a line redacted that a program prints to be saved, if a later step uses what is saved as a token. The line is not in the
-/// records yet.
+/// Registers a line of `save_as` output for redaction, if a later step uses the value as a token. Called before the
+/// line is recorded.
 pub(super) fn learn_line(step: &CurrentStep<'_>, save_as: Option<&str>, line: &[u8]) {
     let cx = step.steps.cx;
     if save_as.is_some_and(|name| cx.plan.is_used_as_token(name)) {
@@ -25,7 +25,7 @@ pub(super) fn learn_line(step: &CurrentStep<'_>, save_as: Option<&str>, line: &[
     }
 }
 
-/// Has all tokens redacted that earlier steps have saved or given to nodes.
+/// Registers for redaction all tokens that earlier steps have saved or given to nodes.
 pub(super) fn learn_all(cx: &Context, changes: &Changes) {
     changes.tokens.values().for_each(|token| learn_token(cx, token));
     let saved = changes.saved.iter().filter(|(name, _)| cx.plan.is_used_as_token(name));
@@ -40,13 +40,13 @@ pub(super) fn saved(step: &CurrentStep<'_>, variable: &str) -> Result<JoinToken,
     Ok(token)
 }
 
-/// Has k3s on a node started with this token from now on.
-pub(super) fn take(step: &CurrentStep<'_>, node: &NodePlan, token: &JoinToken) {
+/// Makes a node's k3s use this token for all future starts.
+pub(super) fn assign(step: &CurrentStep<'_>, node: &NodePlan, token: &JoinToken) {
     step.change_k3s_args(node, with_token(step.k3s_args(node)));
-    give(step, node, Some(token.clone()));
+    set_token_override(step, node, Some(token.clone()));
 }
 
-/// The arguments of a k3s that is started with a token.
+/// Adds the token placeholder to k3s's arguments, unless it is already there.
 pub(super) fn with_token(mut args: Vec<String>) -> Vec<String> {
     if !args.iter().any(|arg| arg == TOKEN_PLACEHOLDER) {
         args.extend(["--token", TOKEN_PLACEHOLDER].map(str::to_owned));
@@ -56,27 +56,27 @@ pub(super) fn with_token(mut args: Vec<String>) -> Vec<String> {
 
 /// Gives a node the token that a server is started with.
 pub(super) fn share(step: &CurrentStep<'_>, server: &NodePlan, node: &NodePlan) {
-    give(step, node, given(step, server));
+    set_token_override(step, node, token_override(step, server));
 }
 
 /// The token that a node is started with; `None` for a node without one.
-pub(super) fn of(step: &CurrentStep<'_>, node: &NodePlan) -> Result<Option<JoinToken>, Failure> {
+pub(super) fn for_node(step: &CurrentStep<'_>, node: &NodePlan) -> Result<Option<JoinToken>, Failure> {
     if !node.k3s_args.iter().any(|arg| arg == TOKEN_PLACEHOLDER) {
         return Ok(None);
     }
-    of_joiners(step, node).map(Some)
+    for_joining(step, node).map(Some)
 }
 
-/// The token that others join with through a server: its own, or the cluster's.
-pub(super) fn of_joiners(step: &CurrentStep<'_>, server: &NodePlan) -> Result<JoinToken, Failure> {
-    given(step, server).map_or_else(|| step.steps.access().map(|access| access.token.clone()), Ok)
+/// The token for joining through a server: the server's own, or the cluster's.
+pub(super) fn for_joining(step: &CurrentStep<'_>, server: &NodePlan) -> Result<JoinToken, Failure> {
+    token_override(step, server).map_or_else(|| step.steps.access().map(|access| access.token.clone()), Ok)
 }
 
-fn given(step: &CurrentStep<'_>, node: &NodePlan) -> Option<JoinToken> {
+fn token_override(step: &CurrentStep<'_>, node: &NodePlan) -> Option<JoinToken> {
     step.steps.with_changes(|changes| changes.tokens.get(&node.name).cloned())
 }
 
-fn give(step: &CurrentStep<'_>, node: &NodePlan, token: Option<JoinToken>) {
+fn set_token_override(step: &CurrentStep<'_>, node: &NodePlan, token: Option<JoinToken>) {
     step.steps.with_changes(|changes| match token {
         Some(token) => drop(changes.tokens.insert(node.name.clone(), token)),
         None => drop(changes.tokens.remove(&node.name)),

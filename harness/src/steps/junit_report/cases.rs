@@ -1,7 +1,7 @@
 //! Reads the test cases of a JUnit report.
 //!
-//! No standard says what such a report looks like, and many programs write one. So only what the harness shows is read: whatever else is
-//! unusual in a report, such as Ginkgo's times without a time zone, does no harm.
+//! The format has no standard, and many programs write it. So only the fields that the harness shows are read. Other
+//! oddities, such as Ginkgo's timestamps without a time zone, are ignored.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -28,15 +28,16 @@ pub(crate) struct Case {
     pub(crate) message: String,
 }
 
-/// The test cases in the report of a program or a command, which `whose` says. A report from before `since` is that of an earlier run.
+/// Reads the test cases of a report. `whose` names its producer in errors: a program or a command. A report older than
+/// `since` belongs to an earlier run.
 ///
 /// # Errors
-/// Why it cannot be read, in words.
+/// Returns a message that explains why the report cannot be read.
 pub(crate) fn cases(path: &Utf8Path, since: SystemTime, whose: &str) -> Result<Vec<Case>, String> {
     let file = File::open(path).map_err(|error| format!("the JUnit report {path} cannot be opened: {error}"))?;
-    let written = file.metadata().and_then(|meta| meta.modified());
-    // Some file systems count whole seconds.
-    if written.is_ok_and(|written| written + Duration::from_secs(1) < since) {
+    let modified = file.metadata().and_then(|meta| meta.modified());
+    // Some file systems have one-second resolution.
+    if modified.is_ok_and(|modified| modified + Duration::from_secs(1) < since) {
         return Err(format!("the {whose} has left no JUnit report: {path} is older"));
     }
     let unreadable = |why: String| format!("the JUnit report {path} cannot be read: {why}");
@@ -45,17 +46,17 @@ pub(crate) fn cases(path: &Utf8Path, since: SystemTime, whose: &str) -> Result<V
     if bytes.len() as u64 > REPORT_MAX_BYTES {
         return Err(unreadable(format!("it is larger than {REPORT_MAX_BYTES} bytes")));
     }
-    // A test can copy any bytes into its report. They are no reason to lose all others.
+    // A test can copy arbitrary bytes into its report. They must not invalidate the rest.
     let text = text::encoding::decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
     read(&text).map_err(unreadable)
 }
 
-/// What an element is to a report.
+/// The role of an XML element in a report.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Element {
     Suite,
     Case,
-    /// Says how the test case around it ended.
+    /// The result of the enclosing test case.
     Ending,
     Other,
 }
@@ -94,14 +95,14 @@ fn read(text: &str) -> Result<Vec<Case>, String> {
     }
 }
 
-/// Takes up an element: a test case is added, and how it ended is noted in it.
+/// Handles a start tag: adds a test case, or records its result.
 fn begin(start: &BytesStart<'_>, around: Option<Element>, cases: &mut Vec<Case>) -> Element {
     let name = start.local_name();
     match (around, name.as_ref(), cases.last_mut()) {
         (None | Some(Element::Suite), b"testsuites" | b"testsuite", _) => Element::Suite,
         (Some(Element::Suite), b"testcase", _) => {
             let [class, name, time] = ["classname", "name", "time"].map(|name| attribute(start, name));
-            // Some write thousands of seconds as 1,234.5.
+            // Some tools use a thousands separator: 1,234.5.
             let seconds = time.replace(',', "").parse().unwrap_or_default();
             cases.push(Case {
                 name: if class.is_empty() { name } else { format!("{class} {name}") },
@@ -111,7 +112,7 @@ fn begin(start: &BytesStart<'_>, around: Option<Element>, cases: &mut Vec<Case>)
             });
             Element::Case
         }
-        // The first failure counts, also of a test case that says that it was skipped.
+        // The first failure wins, even if the test case is also marked as skipped.
         (Some(Element::Case), ending @ (b"failure" | b"error" | b"skipped"), Some(case))
             if case.outcome == PhaseOutcome::Ok || (case.outcome == PhaseOutcome::Skipped && ending != b"skipped") =>
         {
@@ -123,7 +124,7 @@ fn begin(start: &BytesStart<'_>, around: Option<Element>, cases: &mut Vec<Case>)
     }
 }
 
-/// Adds what stands inside of a failure, where its message says nothing: gotestsum's is always `Failed`.
+/// Uses the body of a failure if its message is uninformative: gotestsum's is always `Failed`.
 fn explain(case: &mut Case, content: &str) {
     let content = content.trim();
     if !content.is_empty() && ["", "Failed"].contains(&case.message.as_str()) {
@@ -131,14 +132,14 @@ fn explain(case: &mut Case, content: &str) {
     }
 }
 
-/// The value of an attribute, empty where there is none.
+/// Returns the value of an attribute, or an empty string.
 fn attribute(start: &BytesStart<'_>, name: &str) -> String {
     let Some(found) = start.try_get_attribute(name).ok().flatten() else { return String::new() };
     let value = found.normalized_value(XmlVersion::Implicit1_0);
     printable(&value.unwrap_or_else(|_| String::from_utf8_lossy(&found.value)))
 }
 
-/// The character that a reference stands for, such as `&#xA;` or `&lt;`. One that is not known stays as it is.
+/// Resolves a reference such as `&#xA;` or `&lt;`. Unknown references are left unchanged.
 fn resolved(reference: &BytesRef<'_>) -> String {
     let name = String::from_utf8_lossy(reference);
     match reference.resolve_char_ref() {
@@ -147,7 +148,7 @@ fn resolved(reference: &BytesRef<'_>) -> String {
     }
 }
 
-/// The text without colours and other control characters.
+/// Strips colours and other control characters.
 fn printable(text: &str) -> String {
     XmlString::new(text).into_string()
 }
@@ -203,9 +204,11 @@ mod tests {
             case("test_a test_left", Skipped, 0, "no network"),
         ];
         assert_eq!(cases_of(PYTEST), pytest);
-        let said = "=== RUN   TestPort\n    app_test.go:9: it's \"80\", want <81>\n--- FAIL: TestPort (0.50s)";
-        let gotestsum =
-            [case("example.org/app TestPort/\"http\"", Failed, 500, said), case("example.org/app TestGood", Ok, 0, "")];
+        let output = "=== RUN   TestPort\n    app_test.go:9: it's \"80\", want <81>\n--- FAIL: TestPort (0.50s)";
+        let gotestsum = [
+            case("example.org/app TestPort/\"http\"", Failed, 500, output),
+            case("example.org/app TestGood", Ok, 0, ""),
+        ];
         assert_eq!(cases_of(GOTESTSUM), gotestsum);
         let ginkgo = [
             case("App [It] answers \"yes\"", Failed, 1_200, "runtime error: index out of range\ngoroutine 9"),
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_that_is_no_text_costs_one_character() {
+    fn invalid_utf8_becomes_a_replacement_character() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = Utf8Path::from_path(file.path()).unwrap();
         std::fs::write(path, b"<testsuite><testcase name='caf\xe9'/><testcase name='b'/></testsuite>").unwrap();
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_other_programs_write_is_read_as_far_as_it_is_known() {
+    fn unknown_constructs_are_tolerated() {
         let report = "<testsuite><testsuite name='inner'><testcase name='a &unknown; b' time='1,234.5'><skipped/>\
             <error>x &unknown; &amp; y & z<![CDATA[ <b>]]></error><failure message='later'/></testcase></testsuite>\
             <testcase name='again' time='soon'><rerunFailure message='once'/></testcase></testsuite>";
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_whole_report_is_refused() {
+    fn malformed_reports_are_rejected() {
         for (text, expected) in [
             ("", "it is empty"),
             ("<html><testsuite/></html>", "it begins with <html>"),
