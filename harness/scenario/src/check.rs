@@ -1,4 +1,5 @@
-//! Checks scenarios and profiles for what their types cannot express. Every error has its place in the file.
+//! Validates the rules for scenarios and profiles that their types cannot express. Every error has a location in the
+//! file.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -12,27 +13,27 @@ use super::datastore::Datastore;
 use super::profile::{Addressing, Profile};
 use super::scenario::{ExpectedOutcome, Joins, Role, Scenario, Vcpus};
 use super::{k3s, node_files, server_components, steps};
-use subnets::{subnet_path, subnets, taken_subnets};
+use subnets::{reserved_subnets, subnet_path, subnets};
 
-/// Longest name of a network interface: `IFNAMSIZ` of `linux/if.h` is 16 bytes, one of which ends the text.
+/// Maximum length of an interface name: `IFNAMSIZ` in `linux/if.h` is 16 bytes, including the terminating NUL.
 const MAX_INTERFACE_BYTES: usize = 15;
 /// Longest settle period.
 const MAX_SETTLE_MS: u64 = 600_000;
-/// Shortest and longest DHCP lease: time enough to renew it on a busy host, and a week.
+/// Allowed DHCP lease times: from long enough to renew on a busy host, to a week.
 const LEASE_S: RangeInclusive<u32> = 10..=604_800;
 
-/// Most components that can be disabled: k3s has far fewer.
+/// Maximum number of disabled components. k3s has far fewer.
 const MAX_DISABLED: usize = 32;
 /// The highest VLAN of IEEE 802.1Q; 0 means "priority only", 4095 is reserved. A guest can use every one of them.
 const GUEST_VLAN_MAX: u16 = 4094;
-/// Names that no interface of a profile can have: those of interfaces that exist already or that flannel makes, and names to
-/// which systemd gives another meaning.
-const TAKEN_INTERFACES: [&str; 5] = ["eth0", "lo", "cni0", "all", "default"];
+/// Interface names that a profile cannot use: they exist already, are created by flannel, or have a special meaning to
+/// systemd.
+const RESERVED_INTERFACES: [&str; 5] = ["eth0", "lo", "cni0", "all", "default"];
 
-/// Phases whose only work is to prevent failures.
+/// Phases whose only purpose is to prevent failures.
 const PREVENTIONS: [Phase; 3] = [Phase::Sanitize, Phase::Prewarm, Phase::Settle];
 
-/// The text and the name of a parsed file, from which errors get their line and column.
+/// The text and name of a parsed file, used to give errors a line and column.
 #[derive(Clone, Copy)]
 pub(super) struct Document<'a> {
     pub(super) text: &'a str,
@@ -49,18 +50,18 @@ macro_rules! path {
     ($($segment:expr),* $(,)?) => { [$(Segment::from($segment)),*] };
 }
 
-// Behind the macro, which it uses.
+// Declared after the macro, which it uses.
 mod subnets;
 
 pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
-    label(&scenario.name, &path!["name"], doc)?;
-    one_line(&scenario.description, &path!["description"], doc)?;
-    label(&scenario.profile, &path!["profile"], doc)?;
-    label(&scenario.image, &path!["image"], doc)?;
+    check_name(&scenario.name, &path!["name"], doc)?;
+    check_description(&scenario.description, &path!["description"], doc)?;
+    check_name(&scenario.profile, &path!["profile"], doc)?;
+    check_name(&scenario.image, &path!["image"], doc)?;
     for (index, images) in scenario.airgap_images.each().iter().enumerate() {
         if let Err(error) = images.version(&scenario.k3s) {
             let expected = "`release:VERSION`, `file:images.tar.zst` beside the scenario, or `none`";
-            return Err(doc.at(&airgap_place(&scenario.airgap_images, index), error.to_string()).expected(expected));
+            return Err(doc.at(&airgap_path(&scenario.airgap_images, index), error.to_string()).expected(expected));
         }
     }
     if !(1..=MAX_NODES).contains(&scenario.nodes.len()) {
@@ -80,7 +81,7 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
         let message = format!("SQLite is for one server, and there are {servers}");
         return Err(doc.at(&path!["datastore"], message).expected("`etcd`, or the endpoint of a database"));
     }
-    without_cluster(scenario, doc)?;
+    check_without_cluster(scenario, doc)?;
     k3s::check(scenario.k3s_flags(), &[], doc)?;
     server_components::check(scenario, doc)?;
     node_files::environment(&scenario.environment, &path!["environment"], doc)?;
@@ -91,7 +92,7 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
     }
     let mut disabled = BTreeSet::new();
     for (index, component) in scenario.disable.iter().enumerate() {
-        label(component, &path!["disable", index], doc)?;
+        check_name(component, &path!["disable", index], doc)?;
         if !disabled.insert(component) {
             let message = format!("`{component}` is disabled twice");
             return Err(doc.at(&path!["disable", index], message).expected("each component once"));
@@ -114,16 +115,16 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
     steps::check(scenario, doc)
 }
 
-/// Where the source of a tarball of images stands in the scenario.
-pub(super) fn airgap_place(images: &AirgapImages, index: usize) -> Vec<Segment> {
+/// Returns the location of an image tarball's source in the scenario.
+pub(super) fn airgap_path(images: &AirgapImages, index: usize) -> Vec<Segment> {
     let mut place = path!["airgap_images"].to_vec();
     place.extend(matches!(images, AirgapImages::Several(_)).then(|| Segment::from(index)));
     place
 }
 
-/// Refuses settings for k3s in a scenario without a cluster.
-fn without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
-    let of_k3s = [
+/// Rejects k3s settings in a scenario without a cluster.
+fn check_without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
+    let k3s_fields = [
         ("k3s_config", !scenario.k3s_config.is_empty()),
         ("k3s_args", !scenario.k3s_args.is_empty()),
         ("environment", !scenario.environment.is_empty()),
@@ -131,7 +132,7 @@ fn without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlErr
         ("token", scenario.token.is_some()),
         ("before_k3s", !scenario.before_k3s.is_empty()),
     ];
-    match of_k3s.iter().find(|(_, is_set)| *is_set && !scenario.has_cluster()) {
+    match k3s_fields.iter().find(|(_, is_set)| *is_set && !scenario.has_cluster()) {
         Some((field, _)) => {
             let message = format!("`{field}` is for a cluster, and all machines here are helpers");
             Err(doc.at(&path![*field], message).expected("a server among the nodes, or no such field"))
@@ -140,8 +141,8 @@ fn without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlErr
     }
 }
 
-/// Checks when a node joins.
-fn joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
+/// Checks a node's `joins` setting.
+fn check_joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
     let node = &scenario.nodes[index];
     let refused = |message, expected| Err(doc.at(&path!["nodes", index, "joins"], message).expected(expected));
     match node.joins {
@@ -164,10 +165,10 @@ fn joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yam
     }
 }
 
-/// Checks one node, also against those before it.
+/// Checks one node, including conflicts with earlier nodes.
 fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
     let node = &scenario.nodes[index];
-    label(&node.name, &path!["nodes", index, "name"], doc)?;
+    check_name(&node.name, &path!["nodes", index, "name"], doc)?;
     if node.name == "localhost" {
         let message = "a node cannot be called localhost";
         return Err(doc.at(&path!["nodes", index, "name"], message).expected("a name of its own"));
@@ -180,8 +181,8 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
         let message = "the first node is no server";
         return Err(doc.at(&path!["nodes", 0, "role"], message).expected("`server`: the others join the first node"));
     }
-    joins(scenario, index, doc)?;
-    // Also caught while parsing; here for scenarios that were made by a program.
+    check_joins(scenario, index, doc)?;
+    // The parser also catches this. This check covers scenarios built in code.
     if let Vcpus::Count(count) = node.vcpus
         && !(1..=64).contains(&count)
     {
@@ -198,12 +199,12 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
         let message = format!("`{other}` is no other node of this scenario");
         return Err(doc.at(&path!["nodes", index, "seed_of"], message).expected("the name of another node"));
     }
-    let of_k3s = [
+    let k3s_fields = [
         ("k3s_config", !node.k3s_config.is_empty()),
         ("k3s_args", !node.k3s_args.is_empty()),
         ("environment", !node.environment.is_empty()),
     ];
-    if let Some((field, _)) = of_k3s.iter().find(|(_, is_set)| *is_set && !node.role.in_cluster()) {
+    if let Some((field, _)) = k3s_fields.iter().find(|(_, is_set)| *is_set && !node.role.in_cluster()) {
         let message = format!("`{}` is a helper and has no k3s", node.name);
         return Err(doc.at(&path!["nodes", index, *field], message).expected("this for nodes of the cluster only"));
     }
@@ -212,19 +213,19 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
     node_files::environment(&node.environment, &path!["nodes", index, "environment"], doc)?;
     node_files::check(&node.files, &path!["nodes", index, "files"], doc)?;
     for (network, vlan) in &node.vlans {
-        vlan_id(*vlan, GUEST_VLAN_MAX, &path!["nodes", index, "vlans", network.as_str()], doc)?;
+        check_vlan_id(*vlan, GUEST_VLAN_MAX, &path!["nodes", index, "vlans", network.as_str()], doc)?;
     }
     Ok(())
 }
 
 pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
-    label(&profile.name, &path!["name"], doc)?;
-    one_line(&profile.description, &path!["description"], doc)?;
+    check_name(&profile.name, &path!["name"], doc)?;
+    check_description(&profile.description, &path!["description"], doc)?;
     count(profile.switches.len(), 4, "switches", doc)?;
     let mut switches = BTreeSet::new();
     for (index, switch) in profile.switches.iter().enumerate() {
-        label(switch, &path!["switches", index], doc)?;
-        // Names become parts of socket paths, which are short.
+        check_name(switch, &path!["switches", index], doc)?;
+        // Names become part of socket paths, whose length is limited.
         if switch.len() > 16 {
             return Err(doc
                 .at(&path!["switches", index], "the switch's name is too long")
@@ -244,7 +245,7 @@ pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlEr
         return Err(doc.at(&path!["joined"], message).expected("two switches or more, or `joined: false`"));
     }
     count(profile.nics.len(), 8, "nics", doc)?;
-    let mut interfaces = BTreeSet::from(TAKEN_INTERFACES);
+    let mut interfaces = BTreeSet::from(RESERVED_INTERFACES);
     for (index, nic) in profile.nics.iter().enumerate() {
         interface(&nic.name, &path!["nics", index, "name"], doc)?;
         if !interfaces.insert(&nic.name) {
@@ -253,7 +254,7 @@ pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlEr
                 .at(&path!["nics", index, "name"], message)
                 .expected("a name of its own; eth0 is the management NIC, cni0 flannel's bridge"));
         }
-        // The kernel calls the NICs eth1, eth2 and so on, in this order, and does not give one the name of another.
+        // The kernel names the NICs eth1, eth2 and so on, in order, and will not rename one to the name of another.
         if let Some(number) = nic.name.strip_prefix("eth").and_then(|number| number.parse::<usize>().ok())
             && number != index + 1
             && number <= profile.nics.len()
@@ -290,10 +291,10 @@ pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlEr
             return Err(doc.at(&path!["bond", "miimon_ms"], message).expected("10 to 1000"));
         }
     }
-    networks(profile, &nics, doc)
+    check_networks(profile, &nics, doc)
 }
 
-fn networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), YamlError> {
+fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), YamlError> {
     count(profile.networks.len(), 8, "networks", doc)?;
     let members: &[String] = profile.bond.as_ref().map_or(&[], |bond| &bond.members);
     let parents: Vec<&str> = (nics.iter().copied())
@@ -302,9 +303,9 @@ fn networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), Y
         .collect();
     let mut names = BTreeSet::new();
     let mut carried = BTreeSet::new();
-    let mut taken = taken_subnets();
+    let mut taken = reserved_subnets();
     for (index, network) in profile.networks.iter().enumerate() {
-        label(&network.name, &path!["networks", index, "name"], doc)?;
+        check_name(&network.name, &path!["networks", index, "name"], doc)?;
         if !names.insert(network.name.as_str()) {
             let message = format!("two networks are called `{}`", network.name);
             return Err(doc.at(&path!["networks", index, "name"], message).expected("a name per network"));
@@ -316,8 +317,8 @@ fn networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), Y
         }
         check_known(&network.parent, "interface", &parents, parent, doc)?;
         if let Some(vlan) = network.vlan {
-            vlan_id(vlan, kvm::VLAN_MAX, &path!["networks", index, "vlan"], doc)?;
-            vlan_interface(&network.interface(Some(vlan)), parent, doc)?;
+            check_vlan_id(vlan, kvm::VLAN_MAX, &path!["networks", index, "vlan"], doc)?;
+            check_vlan_interface(&network.interface(Some(vlan)), parent, doc)?;
         }
         if !carried.insert((network.parent.as_str(), network.vlan)) {
             let what = network.vlan.map_or_else(|| "untagged traffic".to_owned(), |vlan| format!("VLAN {vlan}"));
@@ -342,7 +343,7 @@ fn networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), Y
     check_known(&profile.cluster_network, "network", &names, &path!["cluster_network"], doc)
 }
 
-/// Checks that scenario and profile fit each other.
+/// Checks that the scenario and the profile are compatible.
 pub(super) fn together(
     scenario: &Scenario,
     scenario_doc: Document<'_>,
@@ -352,11 +353,11 @@ pub(super) fn together(
     for (index, network) in profile.networks.iter().enumerate() {
         let server = u32::from(network.dhcp_server().is_some());
         for (n, subnet) in network.subnet.iter().enumerate() {
-            let room = subnet.hosts() - server;
-            if (room as usize) < scenario.nodes.len() {
+            let capacity = subnet.hosts() - server;
+            if (capacity as usize) < scenario.nodes.len() {
                 let message = format!(
                     "{subnet} has room for {}{}, scenario `{}` has {}",
-                    text::count_of(room, "node"),
+                    text::count_of(capacity, "node"),
                     if server > 0 { " besides its DHCP server" } else { "" },
                     scenario.name,
                     scenario.nodes.len()
@@ -376,7 +377,7 @@ pub(super) fn together(
             let place = &path!["nodes", index, "vlans", network.as_str()];
             check_known(network, "tagged network", &tagged, place, scenario_doc)?;
             if let Some(network) = profile.networks.iter().find(|candidate| candidate.name == *network) {
-                vlan_interface(&network.interface(Some(*vlan)), place, scenario_doc)?;
+                check_vlan_interface(&network.interface(Some(*vlan)), place, scenario_doc)?;
             }
             let clash = profile.networks.iter().find(|other| {
                 other.name != *network
@@ -392,23 +393,23 @@ pub(super) fn together(
     Ok(())
 }
 
-fn count(have: usize, most: usize, field: &str, doc: Document<'_>) -> Result<(), YamlError> {
-    if (1..=most).contains(&have) {
+fn count(have: usize, max: usize, field: &str, doc: Document<'_>) -> Result<(), YamlError> {
+    if (1..=max).contains(&have) {
         return Ok(());
     }
-    Err(doc.at(&path![field], format!("{have} {field}")).expected(format!("1 to {most}")))
+    Err(doc.at(&path![field], format!("{have} {field}")).expected(format!("1 to {max}")))
 }
 
-fn vlan_id(vlan: u16, most: u16, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
-    if (1..=most).contains(&vlan) {
+fn check_vlan_id(vlan: u16, max: u16, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if (1..=max).contains(&vlan) {
         return Ok(());
     }
     let exists = (1..=GUEST_VLAN_MAX).contains(&vlan);
     let what = if exists { "is one vde_switch does not take" } else { "does not exist" };
-    Err(doc.at(path, format!("VLAN {vlan} {what}")).expected(format!("1 to {most}")))
+    Err(doc.at(path, format!("VLAN {vlan} {what}")).expected(format!("1 to {max}")))
 }
 
-fn vlan_interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+fn check_vlan_interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if name.len() <= MAX_INTERFACE_BYTES {
         return Ok(());
     }
@@ -416,10 +417,10 @@ fn vlan_interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(),
     Err(doc.at(path, message).expected(format!("at most {MAX_INTERFACE_BYTES} letters")))
 }
 
-/// What a name is made of: a host name's label by RFC 1123, section 2.1, in lower case.
+/// The rule for names: a lowercase host name label (RFC 1123, section 2.1).
 pub const NAME: &str = "1 to 63 of a-z, 0-9 and `-`, neither first nor last a `-` (RFC 1123)";
 
-/// Whether a text is a [`NAME`].
+/// Whether a text is a valid [`NAME`].
 #[must_use]
 pub fn is_name(text: &str) -> bool {
     (1..=63).contains(&text.len())
@@ -428,7 +429,7 @@ pub fn is_name(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
-fn label(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+fn check_name(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if is_name(name) {
         return Ok(());
     }
@@ -446,7 +447,7 @@ fn interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), Yaml
     Err(doc.at(path, format!("{name:?} is no name for an interface")).expected(expected))
 }
 
-fn one_line(text: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+fn check_description(text: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if text.chars().count() <= 200 && !text.chars().any(char::is_control) {
         return Ok(());
     }

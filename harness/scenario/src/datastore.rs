@@ -1,4 +1,4 @@
-//! Where a cluster keeps its objects.
+//! The datastore of a cluster.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -6,32 +6,32 @@ use std::fmt;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-/// The URL schemes that k3s takes for external datastores. `etcd://` stands for its embedded one.
+/// The URL schemes that k3s accepts for external datastores. `etcd://` means its embedded etcd.
 const SCHEMES: [&str; 6] = ["http", "https", "postgres", "postgresql", "mysql", "nats"];
-/// Longest endpoint.
+/// Maximum length of an endpoint.
 const ENDPOINT_MAX_BYTES: usize = 1024;
 
-/// Where a cluster keeps its objects.
+/// Where a cluster stores its objects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Datastore {
-    /// In the etcd of its servers.
+    /// Embedded etcd on its servers.
     #[default]
     Etcd,
-    /// In a file of its only server.
+    /// A SQLite file on its only server.
     Sqlite,
-    /// In a database outside of the cluster, at this endpoint, which may have a password in it.
+    /// An external database at this endpoint, which may contain a password.
     External(String),
 }
 
 impl Datastore {
-    /// Whether it is the etcd of the servers.
+    /// Whether this is embedded etcd.
     #[must_use]
     pub fn is_etcd(&self) -> bool {
         *self == Self::Etcd
     }
 
-    /// The endpoint of a database outside the cluster; none for etcd and SQLite.
+    /// The endpoint of an external database; `None` for etcd and SQLite.
     #[must_use]
     pub fn endpoint(&self) -> Option<&str> {
         match self {
@@ -75,7 +75,7 @@ impl TryFrom<String> for Datastore {
         {
             return Ok(Self::External(text));
         }
-        // The message does not repeat the text, because that may have a password in it.
+        // The message does not repeat the text, because it may contain a password.
         Err(format!(
             "this is no datastore, expected `etcd`, `sqlite`, or an endpoint like http://db:2379 ({})",
             SCHEMES.join(", ")

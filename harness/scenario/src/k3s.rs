@@ -1,4 +1,4 @@
-//! The flags that a scenario sets for k3s, and the list of those that only the plan may set.
+//! The k3s flags that a scenario sets, and the flags reserved for the plan.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,21 +11,21 @@ use text::yaml::{Segment, YamlError, truth};
 use super::check::Document;
 use super::{POD_CIDR, SERVICE_CIDR, Scenario, server_components};
 
-/// Flags by their names, as in k3s's `config.yaml`.
+/// Flags by name, as in k3s's `config.yaml`.
 pub type K3sConfig = BTreeMap<String, FlagValue>;
 
-/// Most flags of one list or mapping, and most values of one flag.
+/// Maximum number of flags in a list or mapping, and of values per flag.
 const FLAGS_MAX: usize = 64;
-/// Longest value. Even a long one has only some hundred letters.
+/// Maximum length of a value. Even long ones only have a few hundred characters.
 const VALUE_MAX_BYTES: usize = 1024;
 
-/// The flag that has nodes join by another port than that of the API.
+/// The flag that makes nodes join on a port other than the API's.
 pub const SUPERVISOR_PORT: &str = "supervisor-port";
-/// That port. RKE2's servers always have it, so the catalogue knows its lines.
+/// The only such port allowed. RKE2 servers always use it, so the catalogue knows its log lines.
 const OWN_JOIN_PORT: &str = "9345";
 
-/// Flags that a scenario must not set because the plan does, each with the reason or with what to use instead.
-const OF_THE_PLAN: &[(&str, &str)] = &[
+/// Flags reserved for the plan, each with the reason or an alternative.
+const RESERVED_FLAGS: &[(&str, &str)] = &[
     ("server", "the plan knows which server each node joins"),
     ("token", "use the scenario's `token`"),
     ("token-file", "use the scenario's `token`"),
@@ -56,7 +56,7 @@ const OF_THE_PLAN: &[(&str, &str)] = &[
     ("datastore-endpoint", "use the scenario's `datastore`"),
     ("disable-agent", "every server is followed by its node, which it would not have"),
     ("disable-api-server", "the plan goes by `disable-apiserver`"),
-    // Where the plan looks for these, they are allowed: see `parts`.
+    // These are allowed in the places where the plan reads them: see `server_components`.
     ("disable-apiserver", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
     ("disable-controller-manager", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
     ("disable-scheduler", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
@@ -64,7 +64,7 @@ const OF_THE_PLAN: &[(&str, &str)] = &[
     ("rootless", "k3s runs as root"),
 ];
 
-/// Values of these flags that a scenario may set all the same: k3s has them by itself, or the plan sets them, too.
+/// Values of reserved flags that a scenario may set anyway, because they match k3s's default or the plan.
 const SAME_AS_PLANNED: &[(&str, &str)] = &[
     ("cluster-reset", "false"),
     ("with-node-id", "false"),
@@ -83,8 +83,8 @@ const SAME_AS_PLANNED: &[(&str, &str)] = &[
     ("rootless", "false"),
 ];
 
-/// Arguments of components that a scenario must not set, for the same reason.
-const ARGS_OF_THE_PLAN: &[(&str, &str)] = &[
+/// Component arguments that are reserved for the plan.
+const RESERVED_ARGS: &[(&str, &str)] = &[
     ("hostname-override", "nodes are called what `nodes` says"),
     ("node-ip", "addresses are the profile's"),
     ("advertise-address", "addresses are the profile's"),
@@ -101,9 +101,9 @@ const ARGS_OF_THE_PLAN: &[(&str, &str)] = &[
 /// The value of a flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FlagValue {
-    /// One; `true` and `false` for a flag that is on or off.
+    /// A single value; `true` or `false` for a boolean flag.
     One(String),
-    /// A list, for a flag that can be given several times.
+    /// A list, for a repeatable flag.
     Many(Vec<String>),
 }
 
@@ -145,7 +145,7 @@ impl Serialize for FlagValue {
 
 impl<'de> Deserialize<'de> for FlagValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        /// With `list`, a list is taken as well.
+        /// Also accepts a list if `list` is set.
         struct Value {
             list: bool,
         }
@@ -212,8 +212,8 @@ pub struct K3sFlags<'a> {
 }
 
 impl<'a> K3sFlags<'a> {
-    /// All flags with their values, but for those that say what the plan does anyway. Those of the command line come last, because they win;
-    /// one that is repeated there becomes a list.
+    /// Returns all flags with their values, except those that match the plan. Command-line flags come last, because
+    /// they take precedence. A repeated command-line flag becomes a list.
     #[must_use]
     pub fn all(self) -> Vec<(&'a str, FlagValue)> {
         let mut flags: Vec<(&str, FlagValue)> =
@@ -235,7 +235,7 @@ impl<'a> K3sFlags<'a> {
 }
 
 impl K3sFlags<'_> {
-    /// The port by which nodes join, where it is another than that of the API.
+    /// The port on which nodes join, if it differs from the API port.
     #[must_use]
     pub fn own_join_port(self) -> Option<u16> {
         let flags = self.all();
@@ -244,7 +244,8 @@ impl K3sFlags<'_> {
     }
 }
 
-/// Splits `--name=value` into name and value. A flag without a value is on: `true`. Of a switch, Go takes other words, too.
+/// Splits `--name=value` into name and value. A flag without a value is `true`. Go's other spellings of a boolean are
+/// normalized.
 pub(super) fn split(arg: &str) -> (&str, &str) {
     let arg = arg.trim_start_matches('-');
     let (name, value) = arg.split_once('=').unwrap_or((arg, "true"));
@@ -255,47 +256,46 @@ pub(super) fn split(arg: &str) -> (&str, &str) {
     }
 }
 
-/// The characters, besides letters and digits, that an argument for k3s's unit can have.
-const TOLD: &str = "._~+/=:,@<>%[]-* ";
+/// The characters, besides letters and digits, that are allowed in an argument for k3s's unit.
+const ALLOWED_PUNCTUATION: &str = "._~+/=:,@<>%[]-* ";
 
-/// Whether an argument can be passed to k3s's unit. It goes through a file of environment variables, and systemd splits the
-/// variable at spaces that are not in quotes. Quotes, backslashes, `$` and line ends have a meaning at one of these two steps.
+/// Whether an argument can be passed to k3s's unit. It goes through an environment file, and systemd splits the
+/// variable at unquoted spaces. Quotes, backslashes, `$` and newlines are special in one of these two stages.
 #[must_use]
 pub fn is_safe_for_unit(arg: &str) -> bool {
-    !arg.is_empty() && arg.chars().all(|c| c.is_ascii_alphanumeric() || TOLD.contains(c))
+    !arg.is_empty() && arg.chars().all(|c| c.is_ascii_alphanumeric() || ALLOWED_PUNCTUATION.contains(c))
 }
 
-/// Refuses flags of the scenario or of a node that would undo the plan, and those that cannot be passed to k3s. Errors point at the
-/// flag.
+/// Rejects scenario or node flags that conflict with the plan or cannot be passed to k3s. Errors point at the flag.
 pub(super) fn check(flags: K3sFlags<'_>, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     let at = |more: &[Segment]| [place, more].concat();
     let mut config = flags.config.clone();
-    config.retain(|flag, _| !server_components::is_of_parts(flag));
-    // All servers need the same port to join by, so it is allowed in the scenario itself, and not in a node.
-    let is_of_join_port = |flag: &str, value: &str| {
+    config.retain(|flag, _| !server_components::is_parts_flag(flag));
+    // All servers need the same join port, so it is only allowed at scenario level, not on a node.
+    let is_join_port_flag = |flag: &str, value: &str| {
         place.is_empty()
             && flags.own_join_port().is_some()
             && [(SUPERVISOR_PORT, OWN_JOIN_PORT), ("apiserver-port", "6443")].contains(&(flag, value))
     };
-    config.retain(|flag, value| !matches!(value.all(), [value] if is_of_join_port(flag, value)));
+    config.retain(|flag, value| !matches!(value.all(), [value] if is_join_port_flag(flag, value)));
     check_config(&config, &at(&["k3s_config".into()]), doc)?;
-    few_enough(flags.args.len(), "flags", &at(&["k3s_args".into()]), doc)?;
+    check_count(flags.args.len(), "flags", &at(&["k3s_args".into()]), doc)?;
     for (index, arg) in flags.args.iter().enumerate() {
         let place = at(&["k3s_args".into(), index.into()]);
         if !arg.starts_with("--") {
             return Err(doc.at(&place, format!("`{arg}` is no flag")).expected("`--name=value` or `--name`"));
         }
         let (name, value) = split(arg);
-        if server_components::is_of_parts(name) || is_of_join_port(name, value) {
+        if server_components::is_parts_flag(name) || is_join_port_flag(name, value) {
             continue;
         }
-        flag(name, &[value.to_owned()], &place, doc)?;
-        self::value(name, value, &place, doc)?;
+        check_flag(name, &[value.to_owned()], &place, doc)?;
+        check_value(name, value, &place, doc)?;
     }
     Ok(())
 }
 
-/// Refuses another port to join by, for a node or by a step, where the scenario has set one for all.
+/// Rejects a join port on a node or in a step if the scenario sets one for all nodes.
 pub(super) fn check_join_port(
     scenario: &Scenario,
     flags: K3sFlags<'_>,
@@ -311,48 +311,49 @@ pub(super) fn check_join_port(
     Ok(())
 }
 
-/// The same for flags that are written as in k3s's `config.yaml`, and stand at `place`.
+/// Like [`check`], for flags in `config.yaml` form at `place`.
 pub(super) fn check_config(config: &K3sConfig, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
-    few_enough(config.len(), "flags", place, doc)?;
+    check_count(config.len(), "flags", place, doc)?;
     for (name, value) in config {
         let place = [place, &[name.as_str().into()]].concat();
-        flag(name, value.all(), &place, doc)?;
-        few_enough(value.all().len(), "values", &place, doc)?;
+        check_flag(name, value.all(), &place, doc)?;
+        check_count(value.all().len(), "values", &place, doc)?;
         for (index, one) in value.all().iter().enumerate() {
             let item = matches!(value, FlagValue::Many(_)).then_some(Segment::Index(index));
-            self::value(name, one, &[place.as_slice(), item.as_slice()].concat(), doc)?;
+            check_value(name, one, &[place.as_slice(), item.as_slice()].concat(), doc)?;
         }
     }
     Ok(())
 }
 
-fn few_enough(count: usize, what: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+fn check_count(count: usize, what: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if count > FLAGS_MAX {
         return Err(doc.at(place, format!("{count} {what}")).expected(format!("at most {FLAGS_MAX}")));
     }
     Ok(())
 }
 
-/// The same for flags that a step expects k3s to refuse. These may undo the plan; they only have to be such that k3s can get them.
+/// Checks flags that a step expects k3s to refuse. They may conflict with the plan, but it must be possible to pass
+/// them to k3s.
 pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     let args =
         config.iter().flat_map(|(name, value)| value.all().iter().map(move |one| (name, format!("--{name}={one}"))));
-    let untold = args.into_iter().find(|(_, arg)| !is_safe_for_unit(arg));
-    untold.map_or(Ok(()), |(name, arg)| {
+    let unsafe_arg = args.into_iter().find(|(_, arg)| !is_safe_for_unit(arg));
+    unsafe_arg.map_or(Ok(()), |(name, arg)| {
         let place = [place, &["config".into(), name.as_str().into()]].concat();
         Err(doc
             .at(&place, format!("`{arg}` cannot be told to k3s's unit"))
-            .expected(format!("letters, digits, spaces and {}", TOLD.trim_end())))
+            .expected(format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end())))
     })
 }
 
-fn flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+fn check_flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     if !(1..=63).contains(&name.len()) || !name.bytes().all(plain) || name.starts_with('-') {
         let expected = "the long name of a flag of k3s, without its dashes: `kubelet-arg`";
         return Err(doc.at(place, format!("{name:?} is no name of a flag")).expected(expected));
     }
-    match why_no_flag(name, values) {
+    match reserved_flag_reason(name, values) {
         Some(why) => {
             Err(doc.at(place, format!("`{name}` would undo the plan")).expected(format!("no such flag: {why}")))
         }
@@ -360,29 +361,30 @@ fn flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> 
     }
 }
 
-/// Whether a flag with this value changes nothing of the plan.
+/// Whether a flag with this value matches the plan.
 pub(super) fn is_same_as_planned(name: &str, values: &[String]) -> bool {
     matches!(values, [value] if SAME_AS_PLANNED.contains(&(name, value.as_str())))
 }
 
-/// Why a scenario must not set a flag to these values, or what to use instead; none where it may.
-pub(super) fn why_no_flag(name: &str, values: &[String]) -> Option<&'static str> {
-    let is_it = |(flag, _): &&(&str, &str)| *flag == name && !is_same_as_planned(name, values);
-    OF_THE_PLAN.iter().find(is_it).map(|(_, why)| *why)
+/// Returns why a scenario must not set a flag to these values, or what to use instead. `None` if it is allowed.
+pub(super) fn reserved_flag_reason(name: &str, values: &[String]) -> Option<&'static str> {
+    let is_match = |(flag, _): &&(&str, &str)| *flag == name && !is_same_as_planned(name, values);
+    RESERVED_FLAGS.iter().find(is_match).map(|(_, why)| *why)
 }
 
-/// The same for an argument of a component, such as `hostname-override=x` for `kubelet-arg`, with the argument's name.
-pub(super) fn why_no_argument(flag: &str, value: &str) -> Option<(&'static str, &'static str)> {
+/// Like [`reserved_flag_reason`], for a component argument such as `hostname-override=x` in `kubelet-arg`. Also returns
+/// the argument's name.
+pub(super) fn reserved_arg_reason(flag: &str, value: &str) -> Option<(&'static str, &'static str)> {
     let name = split(value).0;
-    ARGS_OF_THE_PLAN.iter().find(|(argument, _)| flag.ends_with("-arg") && *argument == name).copied()
+    RESERVED_ARGS.iter().find(|(argument, _)| flag.ends_with("-arg") && *argument == name).copied()
 }
 
-fn value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if !is_safe_for_unit(value) || value.len() > VALUE_MAX_BYTES {
-        let expected = format!("letters, digits, spaces and {}", TOLD.trim_end());
+        let expected = format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end());
         return Err(doc.at(place, format!("{value:?} cannot be told to k3s")).expected(expected));
     }
-    match why_no_argument(flag, value) {
+    match reserved_arg_reason(flag, value) {
         Some((name, why)) => {
             Err(doc.at(place, format!("`{name}` would undo the plan")).expected(format!("no such argument: {why}")))
         }

@@ -1,7 +1,7 @@
-//! Checks whether a certain k3s can use what a scenario and its steps set for it: flags, components to disable, and files that k3s
-//! reads.
+//! Checks that a given k3s supports what a scenario and its steps configure: flags, disabled components, and files that
+//! k3s reads.
 //!
-//! This is not done when the scenario is loaded: which k3s it runs with may be decided elsewhere.
+//! This is separate from loading the scenario, because the k3s version may be chosen elsewhere.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer};
 use text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
-use super::k3s::{K3sConfig, K3sFlags, split, why_no_argument, why_no_flag};
+use super::k3s::{K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
 use super::load::{FileOrigin, Loaded};
 use super::node_files::NodeFile;
 use super::scenario::{ExpectedOutcome, Role};
@@ -25,15 +25,17 @@ const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
 /// The folder whose manifests k3s deploys.
 const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests/";
 
-/// The components that k3s deploys by default, and that `disable` can leave out: its manifests, and the controller of load balancers.
+/// The components that k3s deploys by default and that `disable` can turn off: its manifests, and the load balancer
+/// controller.
 const COMPONENTS: [&str; 8] =
     ["ccm", "coredns", "local-storage", "metrics-server", "rolebindings", "runtimes", "servicelb", "traefik"];
 
-/// Flags that the plan sets, but that do no harm in a `config.yaml`: the plan's command line overrides them, or says the same.
-const OVERRULED: [&str; 5] =
+/// Flags that the plan sets, but that are harmless in a `config.yaml`: the plan's command line overrides or repeats
+/// them.
+const OVERRIDDEN: [&str; 5] =
     ["advertise-address", "cluster-init", "flannel-iface", "node-name", "write-kubeconfig-mode"];
 
-/// Flags by their short names, which a `config.yaml` may use.
+/// Short flag names, which a `config.yaml` may use.
 const SHORT: [(&str, &str); 7] = [
     ("c", "config"),
     ("d", "data-dir"),
@@ -46,13 +48,14 @@ const SHORT: [(&str, &str); 7] = [
 
 /// A flag that the scenario sets for some nodes, directly or in a file.
 #[derive(Debug, Clone, PartialEq)]
-struct Given {
+struct FlagUse {
     flag: String,
-    /// The roles whose command (`k3s server`, `k3s agent`) has to have the flag.
+    /// The roles whose command (`k3s server`, `k3s agent`) must support the flag.
     roles: Vec<Role>,
-    /// Where it stands.
+    /// Where the flag is set.
     at: Place,
-    /// Whether a file has it that k3s reads. That may be the product's own, which is not made for this plan: nothing in it is refused.
+    /// Whether the flag comes from a file that k3s reads. Such a file may be the product's own and not written for this
+    /// plan, so its flags only cause warnings.
     is_in_file: bool,
 }
 
@@ -62,22 +65,22 @@ struct K3sFile {
     /// Its path in the guest.
     path: String,
     text: String,
-    /// What messages call the text.
+    /// The file's name in messages.
     name: String,
-    /// Where its content stands in the scenario; none where the content comes from another file.
+    /// The location of inline content in the scenario; `None` if the content comes from another file.
     inline: Option<Place>,
     roles: Vec<Role>,
 }
 
-/// A document in which something is set for k3s.
+/// A document that contains k3s settings.
 #[derive(Debug, PartialEq)]
 pub(super) struct Source {
     text: String,
     file: String,
 }
 
-/// A place in a document. Its line is only looked up where there is something to report: that takes as long as reading the
-/// document.
+/// A location in a document. Its line is only resolved if there is something to report, because that costs as much as
+/// parsing the document.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Place {
     source: Arc<Source>,
@@ -94,17 +97,17 @@ impl Source {
     }
 }
 
-/// What steps set for k3s. It is noted while they are read, when their places are known.
+/// The k3s settings made by steps. They are collected while the steps are read, when their locations are known.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct OfSteps {
-    /// The documents that the steps stand in.
+pub(super) struct StepSettings {
+    /// The documents that contain the steps.
     sources: Vec<Arc<Source>>,
-    flags: Vec<Given>,
+    flags: Vec<FlagUse>,
     files: Vec<K3sFile>,
 }
 
-impl OfSteps {
-    /// A document that steps stand in, which is kept once for all places in it.
+impl StepSettings {
+    /// Interns a document, so that all locations in it share one copy.
     pub(super) fn source(&mut self, doc: Document<'_>) -> Arc<Source> {
         if let Some(source) = self.sources.iter().find(|source| source.file == doc.file) {
             return Arc::clone(source);
@@ -114,17 +117,18 @@ impl OfSteps {
         source
     }
 
-    /// Notes the flags that a step sets for nodes of these roles. `at` tells where a flag stands.
+    /// Records the flags that a step sets for nodes of these roles. `at` returns a flag's location.
     pub(super) fn note_flags(&mut self, config: &K3sConfig, roles: &[Role], at: impl Fn(&str) -> Place) {
         let given =
-            |flag: &String| Given { flag: flag.clone(), roles: roles.to_vec(), at: at(flag), is_in_file: false };
+            |flag: &String| FlagUse { flag: flag.clone(), roles: roles.to_vec(), at: at(flag), is_in_file: false };
         self.flags.extend(config.keys().map(given));
     }
 
-    /// Notes a file that a step lays where k3s reads it. `at` points at its content, or at the name of the file that has it.
+    /// Records a file that a step writes to a path that k3s reads. `at` points at its content, or at the name of its
+    /// source file.
     ///
     /// # Errors
-    /// Where it is no text.
+    /// Fails if the file is not UTF-8.
     pub(super) fn note_file(
         &mut self,
         file: &NodeFile,
@@ -137,45 +141,45 @@ impl OfSteps {
         Ok(())
     }
 
-    /// A step expects that k3s does not start. The configuration that was laid before it may be what k3s is to refuse, and is
-    /// not checked.
+    /// Records that a step expects k3s not to start. Configuration files written earlier may be invalid on purpose, so
+    /// they are not checked.
     pub(super) fn expect_refusal(&mut self) {
         self.files.retain(|file| file.path.starts_with(MANIFESTS));
     }
 }
 
 impl Loaded {
-    /// Checks the flags and components that the scenario sets for k3s, and the files it lays into nodes for k3s to read. Returns
-    /// warnings for settings that may work, or that only have no effect.
+    /// Checks the flags and components that the scenario sets for k3s, and the files that it installs for k3s to read.
+    /// Returns warnings for settings that may work, or that just have no effect.
     ///
     /// # Errors
-    /// The first setting that this k3s cannot use, with its place. Where the scenario expects a failure, k3s may be meant to refuse it: that
-    /// gives a warning, too.
+    /// Returns the first setting that this k3s cannot use, with its location. If the scenario expects a failure, the
+    /// setting may be intentional, and is a warning instead.
     pub fn check_for(&self, k3s: &K3sSource) -> Result<Vec<String>, YamlError> {
         let doc = &Source::new(Document { text: &self.text, file: &self.file });
         let mut warnings = Vec::new();
-        let mut given = on_command_lines(self, doc);
-        given.extend(self.check_files(&self.laid(doc)?, &mut warnings)?);
-        let mut of_steps = self.of_steps.flags.clone();
-        of_steps.extend(self.check_files(&self.of_steps.files, &mut warnings)?);
+        let mut given = direct_flags(self, doc);
+        given.extend(self.check_files(&self.k3s_files(doc)?, &mut warnings)?);
+        let mut step_settings = self.step_settings.flags.clone();
+        step_settings.extend(self.check_files(&self.step_settings.files, &mut warnings)?);
         for (index, component) in self.scenario.disable.iter().enumerate() {
             warnings.extend(unknown_component(self, component, doc.at(&["disable".into(), index.into()])));
         }
         check_flags(self, &given, &[k3s], &mut warnings)?;
-        // What a step sets may be for the k3s that another step upgrades to.
+        // A step's settings may be meant for the k3s that another step upgrades to.
         let all = std::iter::once(k3s).chain(self.scenario.upgrades());
-        check_flags(self, &of_steps, &all.collect::<Vec<_>>(), &mut warnings)?;
+        check_flags(self, &step_settings, &all.collect::<Vec<_>>(), &mut warnings)?;
         Ok(warnings)
     }
 
     /// Checks files that k3s reads, and returns the flags in them.
-    fn check_files(&self, files: &[K3sFile], warnings: &mut Vec<String>) -> Result<Vec<Given>, YamlError> {
+    fn check_files(&self, files: &[K3sFile], warnings: &mut Vec<String>) -> Result<Vec<FlagUse>, YamlError> {
         let mut given = Vec::new();
         for file in files {
             if file.path.starts_with(MANIFESTS) {
-                let found = file.check_manifest().err();
+                let problem = file.check_manifest().err();
                 warnings.extend(
-                    found.map(|error| format!("{}; k3s only logs an error for such a file", in_a_line(&error))),
+                    problem.map(|error| format!("{}; k3s only logs an error for such a file", as_warning(&error))),
                 );
             } else {
                 match file.check_config(self, warnings) {
@@ -187,17 +191,17 @@ impl Loaded {
         Ok(given)
     }
 
-    /// Refuses what k3s does not start with, or warns of it where the scenario expects a failure.
+    /// Rejects a setting that keeps k3s from starting, or warns if the scenario expects a failure.
     fn refuse(&self, error: YamlError, warnings: &mut Vec<String>) -> Result<(), YamlError> {
         if self.scenario.expect.outcome == ExpectedOutcome::Pass {
             return Err(error);
         }
-        warnings.push(in_a_line(&error));
+        warnings.push(as_warning(&error));
         Ok(())
     }
 
     /// The scenario's files that k3s reads by default.
-    fn laid(&self, doc: &Arc<Source>) -> Result<Vec<K3sFile>, YamlError> {
+    fn k3s_files(&self, doc: &Arc<Source>) -> Result<Vec<K3sFile>, YamlError> {
         let nodes = &self.scenario.nodes;
         let roles = [Role::Server, Role::Agent].into_iter().filter(|role| nodes.iter().any(|node| node.role == *role));
         let for_all: (Vec<Segment>, &Vec<NodeFile>, Vec<Role>) =
@@ -206,38 +210,38 @@ impl Loaded {
             nodes.iter().enumerate().filter(|(_, node)| node.role.in_cluster()).map(|(index, node)| {
                 (vec!["nodes".into(), index.into(), "files".into()], &node.files, vec![node.role])
             });
-        let mut found = Vec::new();
-        // Where all machines are helpers, what lies on them is for a k3s that the harness does not start.
+        let mut read_by_k3s = Vec::new();
+        // If all machines are helpers, their files are for a k3s that the harness does not start.
         for (place, files, roles) in std::iter::once(for_all).chain(for_one).filter(|(.., roles)| !roles.is_empty()) {
-            for (index, file) in files.iter().enumerate().filter(|(_, file)| is_read(&file.path)) {
+            for (index, file) in files.iter().enumerate().filter(|(_, file)| is_read_by_k3s(&file.path)) {
                 let field = if file.from.is_some() { "from" } else { "content" };
                 let at = doc.at(&[&place[..], &[index.into(), field.into()]].concat());
                 let name = match (&file.from, &self.scenario_source) {
                     (Some(from), FileOrigin::File(scenario)) => scenario.with_file_name(from).to_string(),
                     _ => file.path.clone(),
                 };
-                found.push(K3sFile::new(file, &file.bytes, name, &roles, at)?);
+                read_by_k3s.push(K3sFile::new(file, &file.bytes, name, &roles, at)?);
             }
         }
-        Ok(found)
+        Ok(read_by_k3s)
     }
 }
 
 impl K3sFile {
-    /// `at` points at the content in the scenario, or at the name of the file that has it.
+    /// `at` points at the inline content, or at the name of the source file.
     fn new(file: &NodeFile, bytes: &[u8], name: String, roles: &[Role], at: Place) -> Result<Self, YamlError> {
         let text = std::str::from_utf8(bytes)
-            .map_err(|error| with(&at, format!("{} is to be YAML, and is no text: {error}", file.path)))?;
+            .map_err(|error| error_at(&at, format!("{} is to be YAML, and is no text: {error}", file.path)))?;
         let inline = file.from.is_none().then_some(at);
         Ok(Self { path: file.path.clone(), text: text.to_owned(), name, inline, roles: roles.to_vec() })
     }
 
-    /// The error for a finding in this file. If the content is written in the scenario, the error points at the whole content,
-    /// and its message has the line.
+    /// Builds the error for a problem in this file. For inline content, the error points at the content as a whole, and
+    /// its message gives the line.
     fn finding(&self, error: YamlError) -> YamlError {
         let Some(inline) = &self.inline else { return error };
         let message = format!("in line {} of {}: {}", error.line, self.path, error.message);
-        YamlError { expected: error.expected, suggestion: error.suggestion, ..with(inline, message) }
+        YamlError { expected: error.expected, suggestion: error.suggestion, ..error_at(inline, message) }
     }
 
     fn at(&self, place: &[Segment]) -> Place {
@@ -248,11 +252,11 @@ impl K3sFile {
         Ok(yaml::parse_all(&self.text, &self.name).map_err(|error| self.finding(error))?.unwrap_or_default())
     }
 
-    /// Checks that a manifest has only Kubernetes objects. Empty documents are skipped, as k3s does.
+    /// Checks that a manifest contains only Kubernetes objects. Empty documents are skipped, as k3s does.
     fn check_manifest(&self) -> Result<(), YamlError> {
         for part in self.parts()? {
-            let says = |object: &Mapping, key: &str| object.get(key).is_some_and(|value| value.0.len() == 1);
-            let missing = |object: &Mapping| ["apiVersion", "kind"].into_iter().find(|key| !says(object, key));
+            let has_key = |object: &Mapping, key: &str| object.get(key).is_some_and(|value| value.0.len() == 1);
+            let missing = |object: &Mapping| ["apiVersion", "kind"].into_iter().find(|key| !has_key(object, key));
             let object = part.value.filter(|object| !object.is_empty());
             if let Some(key) = object.as_ref().and_then(missing) {
                 let message = format!("this is no Kubernetes object: it has no `{key}`");
@@ -263,8 +267,8 @@ impl K3sFile {
         Ok(())
     }
 
-    /// Returns the flags of a `config.yaml`. Warns of those that `k3s_config` may not have.
-    fn check_config(&self, loaded: &Loaded, warnings: &mut Vec<String>) -> Result<Vec<Given>, YamlError> {
+    /// Returns the flags of a `config.yaml`. Warns about those that are not allowed in `k3s_config`.
+    fn check_config(&self, loaded: &Loaded, warnings: &mut Vec<String>) -> Result<Vec<FlagUse>, YamlError> {
         let mut given = Vec::new();
         // k3s reads only the first document.
         let flags = self.parts()?.into_iter().next().and_then(|part| part.value).unwrap_or_default();
@@ -275,35 +279,36 @@ impl K3sFile {
             if flag == "disable" {
                 let components = values.iter().flat_map(|value| value.split(','));
                 warnings.extend(components.filter_map(|component| unknown_component(loaded, component, at.clone())));
-            } else if OVERRULED.contains(&flag.as_str()) {
+            } else if OVERRIDDEN.contains(&flag.as_str()) {
                 let message = format!("`{flag}` has no effect here: the plan says it on k3s's command line");
-                warnings.push(in_a_line(&self.finding(with(&at, message))));
-            } else if let Some((name, why)) = why_no_flag(&flag, &values)
+                warnings.push(as_warning(&self.finding(error_at(&at, message))));
+            } else if let Some((name, why)) = reserved_flag_reason(&flag, &values)
                 .map(|why| (flag.as_str(), why))
-                .or_else(|| values.iter().find_map(|value| why_no_argument(&flag, value)))
+                .or_else(|| values.iter().find_map(|value| reserved_arg_reason(&flag, value)))
             {
                 let message = format!("`{name}` may undo the plan: {why}");
-                warnings.push(in_a_line(&self.finding(with(&at, message))));
+                warnings.push(as_warning(&self.finding(error_at(&at, message))));
             }
             let at = self.inline.clone().unwrap_or(at);
-            given.push(Given { flag, roles: self.roles.clone(), at, is_in_file: true });
+            given.push(FlagUse { flag, roles: self.roles.clone(), at, is_in_file: true });
         }
         Ok(given)
     }
 }
 
 /// Whether k3s reads the file at this path by default, as YAML.
-pub(super) fn is_read(path: &str) -> bool {
+pub(super) fn is_read_by_k3s(path: &str) -> bool {
     let is_yaml = |suffixes: &[&str]| suffixes.iter().any(|suffix| path.to_ascii_lowercase().ends_with(suffix));
     path == CONFIG
         || (path.starts_with(&format!("{CONFIG}.d/")) && is_yaml(&[".yaml", ".yml"]))
         || (path.starts_with(MANIFESTS) && is_yaml(&[".yaml", ".yml", ".json"]))
 }
 
-/// The flags that the scenario sets directly. Those for all nodes have no roles here: only nodes whose command has the flag get it.
-fn on_command_lines(loaded: &Loaded, doc: &Arc<Source>) -> Vec<Given> {
-    let of_place = |flags: K3sFlags<'_>, place: &[Segment], roles: &[Role]| -> Vec<Given> {
-        let given = |flag: &str, more: [Segment; 2]| Given {
+/// Returns the flags that the scenario sets directly. Scenario-wide flags have no roles here, since only nodes whose
+/// command supports a flag get it.
+fn direct_flags(loaded: &Loaded, doc: &Arc<Source>) -> Vec<FlagUse> {
+    let flags_at = |flags: K3sFlags<'_>, place: &[Segment], roles: &[Role]| -> Vec<FlagUse> {
+        let given = |flag: &str, more: [Segment; 2]| FlagUse {
             flag: flag.to_owned(),
             roles: roles.to_vec(),
             at: doc.at(&[place, &more].concat()),
@@ -313,57 +318,58 @@ fn on_command_lines(loaded: &Loaded, doc: &Arc<Source>) -> Vec<Given> {
         let args = flags.args.iter().enumerate();
         config.chain(args.map(|(index, arg)| given(split(arg).0, ["k3s_args".into(), index.into()]))).collect()
     };
-    let mut given = of_place(loaded.scenario.k3s_flags(), &[], &[]);
+    let mut given = flags_at(loaded.scenario.k3s_flags(), &[], &[]);
     for (index, node) in loaded.scenario.nodes.iter().enumerate() {
-        given.extend(of_place(node.k3s_flags(), &["nodes".into(), index.into()], &[node.role]));
+        given.extend(flags_at(node.k3s_flags(), &["nodes".into(), index.into()], &[node.role]));
     }
     given
 }
 
-/// Refuses flags that no k3s of these has, unless they stand in a file, and warns of those that they may not have. Messages name the first
-/// k3s.
+/// Rejects flags that none of these k3s versions has, unless they come from a file. Warns about flags whose support is
+/// unknown. Messages name the first k3s.
 fn check_flags(
     loaded: &Loaded,
-    given: &[Given],
+    given: &[FlagUse],
     all: &[&K3sSource],
     warnings: &mut Vec<String>,
 ) -> Result<(), YamlError> {
     let (Some(k3s), false) = (all.first(), given.is_empty()) else { return Ok(()) };
     let names: Vec<&str> = given.iter().map(|given| given.flag.as_str()).collect();
     let answers: Vec<Vec<Option<bool>>> = all.iter().map(|k3s| k3s.has_flags(&names)).collect();
-    for (index, Given { flag, roles, at, is_in_file }) in given.iter().enumerate() {
-        // One k3s that has the flag is enough, and then one that may have it.
+    for (index, FlagUse { flag, roles, at, is_in_file }) in given.iter().enumerate() {
+        // Use the best answer of any k3s: supported, then unknown.
         let is_answer = |answer: &Option<bool>| answers.iter().any(|has| has[index] == *answer);
         let has = [Some(true), None].into_iter().find(is_answer).unwrap_or(Some(false));
         let (is_server, is_agent) = (is_of_servers(flag), is_of_agents(flag));
         let suggested = |error: YamlError| {
-            // A known flag is spelt right: this k3s has it no longer, or not yet.
+            // A known flag is spelt correctly: this k3s has dropped it, or does not have it yet.
             if is_server || is_agent { error } else { error.did_you_mean(flag, k3s_flags::all()) }
         };
         match has {
             Some(false) => {
-                let error = suggested(with(at, format!("{k3s} has no flag `{flag}`")));
+                let error = suggested(error_at(at, format!("{k3s} has no flag `{flag}`")));
                 if *is_in_file {
-                    warnings.push(in_a_line(&error));
+                    warnings.push(as_warning(&error));
                 } else {
                     loaded.refuse(error, warnings)?;
                 }
             }
             None => {
-                warnings.push(in_a_line(&suggested(with(at, format!("{k3s} is not known to have a flag `{flag}`")))));
+                warnings
+                    .push(as_warning(&suggested(error_at(at, format!("{k3s} is not known to have a flag `{flag}`")))));
             }
             Some(true) => {
-                let has_it = |role: Role| match role {
+                let supports_flag = |role: Role| match role {
                     Role::Server => is_server,
                     Role::Agent => is_agent,
                     Role::Helper => true,
                 };
                 // A flag that neither command is known to have was found in the k3s binary itself.
-                let lacks = |role: &&Role| (is_server || is_agent) && !has_it(**role);
+                let lacks = |role: &&Role| (is_server || is_agent) && !supports_flag(**role);
                 if let Some(role) = roles.iter().find(lacks) {
                     let message =
                         format!("`k3s {role}` is not known to have a flag `{flag}`, and may not start with it");
-                    warnings.push(in_a_line(&with(at, message)));
+                    warnings.push(as_warning(&error_at(at, message)));
                 }
             }
         }
@@ -371,26 +377,27 @@ fn check_flags(
     Ok(())
 }
 
-/// The warning that k3s deploys no component of this name. The scenario's own manifests count as components, too.
+/// Returns a warning if k3s deploys no component of this name. The scenario's own manifests count as components, too.
 fn unknown_component(loaded: &Loaded, component: &str, at: Place) -> Option<String> {
     let all = loaded.scenario.nodes.iter().flat_map(|node| &node.files).chain(&loaded.scenario.files);
     let mut own = all.filter_map(|file| file.path.strip_prefix(MANIFESTS)?.split(['/', '.']).next());
     if COMPONENTS.contains(&component) || own.any(|own| own == component) {
         return None;
     }
-    let error = with(&at, format!("k3s deploys nothing called `{component}`, so there is nothing to disable"));
-    Some(in_a_line(&error.did_you_mean(component, COMPONENTS)))
+    let error = error_at(&at, format!("k3s deploys nothing called `{component}`, so there is nothing to disable"));
+    Some(as_warning(&error.did_you_mean(component, COMPONENTS)))
 }
 
-/// An error at this place.
-fn with(at: &Place, message: String) -> YamlError {
+/// Builds an error at this location.
+fn error_at(at: &Place, message: String) -> YamlError {
     YamlError::at(&at.source.text, &at.source.file, &at.path, message)
 }
 
-/// A finding as a warning: its place and its message.
-fn in_a_line(error: &YamlError) -> String {
-    let meant = error.suggestion.as_ref().map_or_else(String::new, |name| format!(", did you mean `{name}`?"));
-    format!("{}:{}:{}: {}{meant}", error.file, error.line, error.column, error.message)
+/// Formats an error as a one-line warning with its location.
+fn as_warning(error: &YamlError) -> String {
+    let suggestion_text =
+        error.suggestion.as_ref().map_or_else(String::new, |name| format!(", did you mean `{name}`?"));
+    format!("{}:{}:{}: {}{suggestion_text}", error.file, error.line, error.column, error.message)
 }
 
 /// A mapping of which only the values at the top level matter.

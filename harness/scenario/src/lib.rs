@@ -1,10 +1,10 @@
-//! Reads and checks scenarios and profiles: the YAML files in which people describe a lab.
+//! Reads and validates scenarios and profiles: the YAML files that describe a lab.
 //!
-//! A [`Scenario`] says which nodes form a cluster and how the run is judged; the [`Profile`] it names says how their
-//! network is built. Both are YAML files. Those shipped with the harness are part of the binary; a file in `./scenarios`
-//! of the same name wins, and so does a path given instead of a name.
+//! A [`Scenario`] defines which nodes form a cluster and how the run is judged. Its [`Profile`] defines their network.
+//! Shipped scenarios and profiles are built into the binary. A file of the same name in `./scenarios` takes precedence,
+//! and so does a path given instead of a name.
 //!
-//! Nothing here depends on the host or on a running lab: the crate `plan` takes these into account.
+//! Nothing here depends on the host or on a running lab; the `plan` crate handles those.
 
 mod check;
 mod datastore;
@@ -38,7 +38,7 @@ pub use token::Token;
 pub use verdict::Phase;
 pub use warm::WarmStart;
 
-/// Most nodes in one scenario.
+/// Maximum number of nodes in a scenario.
 pub const MAX_NODES: usize = 9;
 /// Pod addresses of every cluster, k3s's default.
 pub const POD_CIDR: &str = "10.42.0.0/16";

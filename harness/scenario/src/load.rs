@@ -1,4 +1,4 @@
-//! Finding scenarios and profiles: a path, a file in `./scenarios`, or one that is part of the binary, in this order.
+//! Finds scenarios and profiles: by path, in `./scenarios`, or built into the binary, in this order.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,17 +11,17 @@ use serde::{Deserialize, Serialize};
 use text::yaml::{self, Segment, YamlError};
 
 use super::check::{self, Document};
-use super::k3s_support::OfSteps;
+use super::k3s_support::StepSettings;
 use super::node_files;
 use super::profile::Profile;
 use super::scenario::Scenario;
 use super::steps;
 
-/// The folder whose files win over what is shipped.
+/// The folder whose files override the shipped ones.
 const FOLDER: &str = "scenarios";
-/// The folder of profiles in it.
+/// Its subfolder for profiles.
 const PROFILES: &str = "profiles";
-/// Most files looked at in one folder.
+/// Maximum number of entries scanned in one folder.
 const MAX_FILES: usize = 1000;
 
 macro_rules! shipped {
@@ -54,7 +54,7 @@ const SHIPPED_PROFILES: &[(&str, &str)] = shipped! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FileOrigin {
-    /// It is part of the binary.
+    /// Built into the binary.
     Shipped,
     /// A file.
     File(Utf8PathBuf),
@@ -69,34 +69,34 @@ impl fmt::Display for FileOrigin {
     }
 }
 
-/// A scenario with its profile, both checked, alone and together.
+/// A scenario and its profile, validated separately and together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Loaded {
     /// The scenario.
     pub scenario: Scenario,
-    /// Where it came from.
+    /// Where the scenario came from.
     pub scenario_source: FileOrigin,
     /// Its profile.
     pub profile: Profile,
-    /// Where that came from.
+    /// Where the profile came from.
     pub profile_source: FileOrigin,
-    /// The scenario's file as messages name it, and its text.
+    /// The scenario's file name for messages, and its text.
     pub(super) file: String,
     pub(super) text: String,
-    /// What its steps set for k3s.
-    pub(super) of_steps: OfSteps,
+    /// The k3s settings made by its steps.
+    pub(super) step_settings: StepSettings,
 }
 
 impl Loaded {
-    /// The error of a scenario whose `image` has no recipe, with its place. `recipes` are those there are, and `folder` is where the
-    /// project has its own.
+    /// Builds the located error for an `image` without a recipe. `recipes` are the available ones, and `folder` holds
+    /// the project's own.
     #[must_use]
     pub fn unknown_image(&self, recipes: &[String], folder: &Utf8Path) -> YamlError {
         let (doc, image) = (Document { text: &self.text, file: &self.file }, &self.scenario.image);
         unknown_name(doc, ("image", image), recipes, folder)
     }
 
-    /// The folder of the scenario's file; the working folder for one that is part of the binary.
+    /// The folder of the scenario's file, or the working folder for a shipped scenario.
     #[must_use]
     pub fn folder(&self) -> Utf8PathBuf {
         let folder = match &self.scenario_source {
@@ -107,7 +107,7 @@ impl Loaded {
     }
 }
 
-/// Why a scenario could not be loaded. The user can mend all of these.
+/// Why a scenario could not be loaded. The user can fix all of these.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// No scenario has this name.
@@ -118,11 +118,11 @@ pub enum LoadError {
     Unknown {
         /// The name, or the path.
         name: String,
-        /// Where its file would be.
+        /// The path where its file was expected.
         place: Utf8PathBuf,
-        /// What was probably meant.
+        /// A suggested correction.
         suggestion: Option<String>,
-        /// All scenarios there are.
+        /// All available scenarios.
         known: Vec<String>,
     },
     /// A file could not be read.
@@ -133,7 +133,7 @@ pub enum LoadError {
         /// The system's error.
         source: io::Error,
     },
-    /// A file is wrong.
+    /// A file is invalid.
     #[error("{0}")]
     Yaml(Box<YamlError>),
 }
@@ -144,12 +144,12 @@ impl From<YamlError> for LoadError {
     }
 }
 
-/// A line of a list of scenarios or profiles.
+/// An entry in a list of scenarios or profiles.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Listed {
     /// Its name.
     pub name: String,
-    /// Its description, or the first line of what is wrong with its file.
+    /// Its description, or the first line of the error if its file is invalid.
     pub description: String,
     /// Where it comes from.
     pub source: FileOrigin,
@@ -159,12 +159,13 @@ pub struct Listed {
 
 /// Reads and checks the scenario `name` and its profile.
 ///
-/// `name` is a path where it has a `/` or ends in `.yaml` or `.yml`; otherwise it is looked for as
-/// `BASE/scenarios/NAME.yaml` (or `.yml`), then among the shipped ones. The profile is looked for beside a scenario's file, in
-/// `profiles/`, then in `BASE/scenarios/profiles`, then among the shipped ones. `base` is the working folder.
+/// `name` is a path if it contains a `/` or ends in `.yaml` or `.yml`. Otherwise it is looked up as
+/// `BASE/scenarios/NAME.yaml` (or `.yml`), then among the shipped scenarios. The profile is looked up in `profiles/`
+/// next to the scenario's file, then in `BASE/scenarios/profiles`, then among the shipped profiles. `base` is the
+/// working folder.
 ///
 /// # Errors
-/// [`LoadError`]: not there, not readable, or wrong, with the place in the file.
+/// [`LoadError`] if a file is missing, unreadable or invalid. Invalid files are reported with a location.
 pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let folder = base.join(FOLDER);
     let (scenario_source, text) = find_scenario(name, &folder)?;
@@ -177,7 +178,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         FileOrigin::Shipped => None,
     };
     if let Some(own_folder) = own_folder {
-        files_below(&mut scenario, own_folder, scenario_doc)?;
+        resolve_file_sources(&mut scenario, own_folder, scenario_doc)?;
     }
     node_files::read(&mut scenario.files, own_folder, &["files".into()], scenario_doc)?;
     for (index, node) in scenario.nodes.iter_mut().enumerate() {
@@ -202,12 +203,12 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         let message = format!("the file of profile `{}` names itself `{}`", scenario.profile, profile.name);
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
     }
-    let of_steps = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;
+    let step_settings = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;
     check::together(&scenario, scenario_doc, &profile, profile_doc)?;
-    Ok(Loaded { scenario, scenario_source, profile, profile_source, file, text, of_steps })
+    Ok(Loaded { scenario, scenario_source, profile, profile_source, file, text, step_settings })
 }
 
-/// The error of a field whose value is none of the `names` there are. Files in `folder` can add others.
+/// Builds the error for a field whose value is not among `names`. Files in `folder` can add more names.
 fn unknown_name(doc: Document<'_>, (field, name): (&str, &str), names: &[String], folder: &Utf8Path) -> YamlError {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let error = doc.at(&[field.into()], format!("there is no {field} `{name}`"));
@@ -217,8 +218,9 @@ fn unknown_name(doc: Document<'_>, (field, name): (&str, &str), names: &[String]
         .expected(format!("{}, or one of yours: {own}", check::one_of(&names)))
 }
 
-/// Resolves the paths of `file:` sources below the scenario's folder. A missing file is no error here: the run reports it.
-fn files_below(scenario: &mut Scenario, folder: &Utf8Path, doc: Document<'_>) -> Result<(), YamlError> {
+/// Resolves the paths of `file:` sources within the scenario's folder. A missing file is not an error here: the run
+/// reports it.
+fn resolve_file_sources(scenario: &mut Scenario, folder: &Utf8Path, doc: Document<'_>) -> Result<(), YamlError> {
     let below = |path: &Utf8PathBuf, place: &[Segment], flag: &str| {
         file_below(folder, path).map_err(|why| {
             let expected = format!("a file in the scenario's own folder or below it; any other by {flag} file:{path}");
@@ -229,7 +231,7 @@ fn files_below(scenario: &mut Scenario, folder: &Utf8Path, doc: Document<'_>) ->
         *path = below(path, &["k3s".into()], "--k3s")?;
     }
     let places: Vec<Vec<Segment>> = (0..scenario.airgap_images.each().len())
-        .map(|index| check::airgap_place(&scenario.airgap_images, index))
+        .map(|index| check::airgap_path(&scenario.airgap_images, index))
         .collect();
     for (images, place) in scenario.airgap_images.each_mut().iter_mut().zip(places) {
         if let AirgapImages::File(path) = images {
@@ -239,11 +241,12 @@ fn files_below(scenario: &mut Scenario, folder: &Utf8Path, doc: Document<'_>) ->
     Ok(())
 }
 
-/// The path of a file that a document in `folder` names. Documents come with a checkout, and the files they name are run in guests or
-/// copied into them. So they may only name files below their own folder, and no others of this machine. A missing file is no error here.
+/// Resolves a file path named by a document in `folder`. Documents come from a checkout, and the files they name are
+/// run in guests or copied into them. So they may only name files within their own folder, and no other host files. A
+/// missing file is not an error here.
 ///
 /// # Errors
-/// Why the document must not name this file.
+/// Returns why the document must not name this file.
 pub fn file_below(folder: &Utf8Path, path: &Utf8Path) -> Result<Utf8PathBuf, String> {
     let plain = |part| matches!(part, Utf8Component::Normal(_) | Utf8Component::CurDir);
     if !path.components().all(plain) {
@@ -255,7 +258,7 @@ pub fn file_below(folder: &Utf8Path, path: &Utf8Path) -> Result<Utf8PathBuf, Str
     }
 }
 
-/// All scenarios that can be named in the working folder `base`, by name.
+/// Lists all scenarios available in the working folder `base`, sorted by name.
 #[must_use]
 pub fn list_scenarios(base: &Utf8Path) -> Vec<Listed> {
     let folder = base.join(FOLDER);
@@ -264,7 +267,7 @@ pub fn list_scenarios(base: &Utf8Path) -> Vec<Listed> {
     })
 }
 
-/// All profiles that can be named in the working folder `base`, by name.
+/// Lists all profiles available in the working folder `base`, sorted by name.
 #[must_use]
 pub fn list_profiles(base: &Utf8Path) -> Vec<Listed> {
     let folder = base.join(FOLDER).join(PROFILES);
@@ -304,21 +307,21 @@ fn find_scenario(name: &str, folder: &Utf8Path) -> Result<(FileOrigin, String), 
     let is_path = name.contains('/') || name.ends_with(".yaml") || name.ends_with(".yml");
     if !is_path {
         let found = find(name, &[folder.to_owned()], SHIPPED_SCENARIOS)?;
-        return found.ok_or_else(|| unknown(name, folder.join(format!("{name}.yaml")), folder));
+        return found.ok_or_else(|| unknown_scenario(name, folder.join(format!("{name}.yaml")), folder));
     }
     let path = Utf8PathBuf::from(name);
     match read(&path) {
         Ok(text) => Ok((FileOrigin::File(path), text)),
         Err(LoadError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-            Err(unknown(name, camino::absolute_utf8(&path).unwrap_or(path), folder))
+            Err(unknown_scenario(name, camino::absolute_utf8(&path).unwrap_or(path), folder))
         }
         Err(error) => Err(error),
     }
 }
 
-/// The error of a scenario whose file is not there, with what was probably meant: a scenario of the project is named as in
-/// `harness list`, and any other file by its whole path.
-fn unknown(name: &str, place: Utf8PathBuf, folder: &Utf8Path) -> LoadError {
+/// Builds the error for a missing scenario, with a suggestion: a project scenario by its name in `harness list`, any
+/// other file by its full path.
+fn unknown_scenario(name: &str, place: Utf8PathBuf, folder: &Utf8Path) -> LoadError {
     let known = sorted(own_scenarios(folder).into_iter().chain(shipped_names(SHIPPED_SCENARIOS)).collect());
     let start = if name.contains('/') { "" } else { "./" };
     let mut files = ["yaml", "yml"].into_iter().map(|end| format!("{start}{name}.{end}"));
@@ -373,7 +376,7 @@ pub(super) fn stems(folder: &Utf8Path) -> Vec<String> {
         .collect()
 }
 
-/// The names of the scenarios in a folder, also of those that are broken or cannot be read.
+/// Returns the names of the scenarios in a folder, including invalid and unreadable ones.
 fn own_scenarios(folder: &Utf8Path) -> Vec<String> {
     let mut names = stems(folder);
     names.retain(|name| {
@@ -383,8 +386,8 @@ fn own_scenarios(folder: &Utf8Path) -> Vec<String> {
     names
 }
 
-/// Whether a file may be a scenario: it has a key that every scenario has, or no key at all. Any other is a manifest, or something else
-/// that scenarios name.
+/// Whether a file may be a scenario: it has a key that every scenario has, or no key at all. Other files are manifests,
+/// or other files that scenarios refer to.
 fn may_be_scenario(text: &str) -> bool {
     let lines = text.lines().filter(|line| line.starts_with(|first: char| first.is_ascii_alphabetic()));
     let keys: Vec<&str> = lines.filter_map(|line| line.split_once(':')).map(|(key, _)| key).collect();

@@ -8,20 +8,21 @@ use text::yaml::{Segment, YamlError};
 
 use super::check::Document;
 
-/// Environment variables by their names.
+/// Environment variables by name.
 pub type Environment = BTreeMap<String, String>;
 
-/// Most files of one list, and most variables.
+/// Maximum number of files in a list, and of variables.
 const COUNT_MAX: usize = 64;
-/// Largest file. Files travel in the node's seed, which is for configuration.
+/// Maximum file size. Files are delivered in the node's seed, which is meant for configuration.
 const FILE_MAX_BYTES: usize = 1024 * 1024;
-/// Longest value of a variable.
+/// Maximum length of a variable's value.
 const VALUE_MAX_BYTES: usize = 4096;
-/// Longest path in a guest.
+/// Maximum length of a path in a guest.
 const PATH_MAX_BYTES: usize = 200;
 
-/// Paths that only the plan may write: they hold a node's identity, its network, the harness's access to it, and k3s's unit.
-const OF_THE_PLAN: [&str; 14] = [
+/// Paths that only the plan may write: they hold a node's identity, its network, the harness's access to it, and k3s's
+/// unit.
+const RESERVED_PATHS: [&str; 14] = [
     "/etc/harness/",
     "/etc/hostname",
     "/etc/hosts",
@@ -38,22 +39,22 @@ const OF_THE_PLAN: [&str; 14] = [
     "/etc/systemd/system/k3s-agent.service.d/20-scenario.conf",
 ];
 /// The parts of k3s's state that are removed before it starts (FM-2).
-const REMOVED: [&str; 5] = ["db/", "tls/", "cred/", "token", "node-token"];
+const REMOVED_STATE: [&str; 5] = ["db/", "tls/", "cred/", "token", "node-token"];
 
-/// A file laid into a node before it boots.
+/// A file written to a node before it boots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeFile {
-    /// Where it is in the guest.
+    /// Its path in the guest.
     pub path: String,
-    /// What is in it.
+    /// Its content.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content: Option<String>,
-    /// Or the file that is to be there: one in the scenario's own folder or below it.
+    /// The file to copy, instead of `content`. It must be in the scenario's folder or below it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub from: Option<Utf8PathBuf>,
-    /// Its permissions, as chmod(1) takes them: `"0600"`.
+    /// Its permissions, in chmod(1) notation: `"0600"`.
     #[serde(default = "default_mode")]
     #[schemars(regex(pattern = "^0?[0-7]{3}$"))]
     pub mode: String,
@@ -74,7 +75,7 @@ impl NodeFile {
     }
 }
 
-/// Refuses variables that would undo the plan, or that systemd would not take as they are.
+/// Rejects variables that conflict with the plan, or that systemd would not accept verbatim.
 pub(super) fn environment(variables: &Environment, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if variables.len() > COUNT_MAX {
         let message = format!("{} variables", variables.len());
@@ -100,13 +101,13 @@ pub(super) fn environment(variables: &Environment, place: &[Segment], doc: Docum
     Ok(())
 }
 
-/// Checks a list of files that are laid into nodes before they boot. The files they are copied from are not looked at.
+/// Checks a list of files that are written to nodes before they boot. Their source files are not accessed.
 pub(super) fn check(files: &[NodeFile], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     check_form(files, place, doc)?;
     for (index, file) in files.iter().enumerate() {
         let at = |field: &str| [place, &[index.into(), field.into()]].concat();
         let state = file.path.strip_prefix("/var/lib/rancher/k3s/server/");
-        if state.is_some_and(|path| REMOVED.iter().any(|removed| path.starts_with(removed))) {
+        if state.is_some_and(|path| REMOVED_STATE.iter().any(|removed| path.starts_with(removed))) {
             let message = format!("{} is k3s's state, which is removed before it starts", file.path);
             let expected = "a file k3s reads and does not write; what k3s is to find at its first start, as `files` under `before_k3s`";
             return Err(doc.at(&at("path"), message).expected(expected));
@@ -115,7 +116,7 @@ pub(super) fn check(files: &[NodeFile], place: &[Segment], doc: Document<'_>) ->
     Ok(())
 }
 
-/// Checks a list of files by the rules that hold both for files laid down before boot and for those of a step.
+/// Checks the rules shared by files written before boot and files written by a step.
 pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if files.len() > COUNT_MAX {
         return Err(doc.at(place, format!("{} files", files.len())).expected(format!("at most {COUNT_MAX}")));
@@ -128,7 +129,7 @@ pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_
             let message = format!("{:?} is no path of a file", file.path);
             return Err(doc.at(&at("path"), message).expected("an absolute path, without `.` or `..`"));
         }
-        if OF_THE_PLAN.iter().any(|taken| file.path.starts_with(taken)) {
+        if RESERVED_PATHS.iter().any(|taken| file.path.starts_with(taken)) {
             let message = format!("{} is the plan's to write", file.path);
             return Err(doc.at(&at("path"), message).expected("another file"));
         }
@@ -147,7 +148,7 @@ pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_
     Ok(())
 }
 
-/// Reads the content of the files. `folder` is the scenario's folder; a scenario that is part of the binary has none.
+/// Reads the content of the files. `folder` is the scenario's folder; a shipped scenario has none.
 pub(super) fn read(
     files: &mut [NodeFile],
     folder: Option<&Utf8Path>,

@@ -13,7 +13,7 @@ use crate::subnet::Subnets;
 pub struct Profile {
     /// Its name, also the name of its file.
     pub name: String,
-    /// One line for lists; may be left out.
+    /// A one-line description for listings; optional.
     #[serde(default)]
     pub description: String,
     /// The lab's switches.
@@ -28,7 +28,7 @@ pub struct Profile {
     pub bond: Option<Bond>,
     /// The IP networks.
     pub networks: Vec<Network>,
-    /// The network nodes know each other by: node IPs, API, etcd, flannel.
+    /// The network that nodes use to reach each other: node IPs, API, etcd, flannel.
     pub cluster_network: String,
 }
 
@@ -48,12 +48,12 @@ pub struct Nic {
 pub struct Bond {
     /// Its name in the guest.
     pub name: String,
-    /// The NICs it is made of; the first is the leg preferred when all are up.
+    /// The member NICs. The first is preferred when all are up.
     pub members: Vec<String>,
-    /// How it uses them.
+    /// The bonding mode.
     #[serde(default)]
     pub mode: BondMode,
-    /// How often a leg's link is looked at.
+    /// How often the members' links are checked, in milliseconds.
     #[serde(default = "default_miimon_ms")]
     pub miimon_ms: u32,
 }
@@ -62,7 +62,7 @@ pub struct Bond {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum BondMode {
-    /// One leg carries everything, the others stand by.
+    /// One member carries all traffic; the others are on standby.
     #[default]
     ActiveBackup,
 }
@@ -83,7 +83,7 @@ pub struct Network {
     pub name: String,
     /// The NIC or bond that carries it.
     pub parent: String,
-    /// Its 802.1Q VLAN; none means untagged, on the parent itself.
+    /// Its 802.1Q VLAN. If omitted, the network is untagged, on the parent itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vlan: Option<u16>,
     /// Its subnet, or one of each family.
@@ -91,25 +91,26 @@ pub struct Network {
     /// How the nodes get their addresses on it.
     #[serde(default, skip_serializing_if = "Addressing::is_static")]
     pub addresses: Addressing,
-    /// How long a DHCP lease lasts; clients renew it after half of that. None means longer than any run.
+    /// The DHCP lease time in seconds; clients renew after half of it. If omitted, leases outlast any run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 10, max = 604_800))]
     pub lease_s: Option<u32>,
 }
 
-/// How the nodes of a network get their addresses; which address is whose is the plan's either way.
+/// How the nodes of a network get their addresses. The plan assigns the addresses in either case.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Addressing {
-    /// Each node is configured with its own.
+    /// Each node is configured with its address.
     #[default]
     Static,
-    /// Each node asks the lab's DHCP server, which has the last address of the subnet and a reservation for every node's MAC.
+    /// Each node asks the lab's DHCP server, which has the last address of the subnet and a reservation for every
+    /// node's MAC.
     Dhcp,
 }
 
 impl Addressing {
-    /// Whether nodes are configured with their addresses.
+    /// Whether addresses are configured statically.
     #[must_use]
     pub const fn is_static(&self) -> bool {
         matches!(self, Self::Static)
@@ -117,7 +118,8 @@ impl Addressing {
 }
 
 impl Network {
-    /// The address and the prefix length of the network's DHCP server, if it has one: the last address of its IPv4 subnet.
+    /// The address and the prefix length of the network's DHCP server, if it has one: the last address of its IPv4
+    /// subnet.
     #[must_use]
     pub fn dhcp_server(&self) -> Option<(Ipv4Addr, u8)> {
         let subnet = self.subnet.iter().next().filter(|_| self.addresses == Addressing::Dhcp)?;

@@ -1,4 +1,4 @@
-//! The scenario as a person writes it.
+//! The scenario file format.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use super::node_files::{Environment, NodeFile};
 use super::steps::{Action, Step};
 use super::token::Token;
 
-/// The k3s of a scenario that names none.
+/// The k3s used if a scenario names none.
 pub const DEFAULT_K3S: &str = "release:v1.35.0+k3s1";
 
 /// A cluster to form, and how the run is judged.
@@ -24,16 +24,16 @@ pub const DEFAULT_K3S: &str = "release:v1.35.0+k3s1";
 pub struct Scenario {
     /// Its name, also the name of its file.
     pub name: String,
-    /// One line for lists; may be left out.
+    /// A one-line description for listings; optional.
     #[serde(default)]
     pub description: String,
-    /// The name of the profile its network is built by.
+    /// The name of the profile that defines its network.
     pub profile: String,
-    /// Where k3s comes from, unless `--k3s` says otherwise. A `file:` here is in the scenario's own folder or below it.
+    /// Where k3s comes from, unless `--k3s` overrides it. A `file:` must be in the scenario's folder or below it.
     #[serde(default = "default_k3s")]
     pub k3s: K3sSource,
-    /// The tarball of images that is laid into every node for k3s to import, where nodes have no registry to pull from, or a
-    /// list of such tarballs. A `file:` here is in the scenario's own folder or below it.
+    /// An image tarball, or a list of them, copied to every node for k3s to import when nodes have no registry to pull
+    /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
     /// The recipe of the guest image.
@@ -42,54 +42,54 @@ pub struct Scenario {
     /// The nodes; the first is the server the others join. Helpers are outside the cluster.
     #[schemars(length(min = 1, max = 9))]
     pub nodes: Vec<ScenarioNode>,
-    /// How long etcd and the API have to stay good after each join.
+    /// How long etcd and the API must stay healthy after each join, in milliseconds.
     #[serde(default = "default_settle_ms")]
     #[schemars(range(max = 600_000))]
     pub settle_ms: u64,
-    /// Whether k3s's own time-outs are lengthened where guests are slow.
+    /// Whether k3s's timeouts are extended when guests are slow.
     #[serde(default, skip_serializing_if = "Timing::is_auto")]
     pub timing: Timing,
-    /// Whether k3s goes without what forming a cluster does not need, and does less at a time: no cloud controller, network
-    /// policy or helm controller. For slow hosts; a run that passes so says nothing of these.
+    /// Whether k3s runs with less concurrency and without components that cluster formation does not need: no cloud
+    /// controller, network policy or helm controller. Meant for slow hosts; such a run does not test these components.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lean: bool,
-    /// Flags of k3s on every node that knows them, as in its `config.yaml`: they are merged over the harness's own.
+    /// k3s flags, as in its `config.yaml`, for every node that supports them. They override the harness's defaults.
     #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
     pub k3s_config: K3sConfig,
-    /// The same as on a command line, `--name=value`; what is said here wins.
+    /// k3s flags in command-line form, `--name=value`. They override `k3s_config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub k3s_args: Vec<String>,
     /// Environment variables of k3s on every node.
     #[serde(default, skip_serializing_if = "Environment::is_empty")]
     pub environment: Environment,
-    /// Files laid into every node before it boots.
+    /// Files written to every node before it boots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<NodeFile>,
-    /// Where the cluster keeps its objects: `etcd`, `sqlite`, or the endpoint of a database outside of it.
+    /// Where the cluster stores its objects: `etcd`, `sqlite`, or the endpoint of an external database.
     #[serde(default, skip_serializing_if = "Datastore::is_etcd")]
     pub datastore: Datastore,
-    /// The secret that nodes join with; without one, the first server makes it up.
+    /// The secret that nodes join with. If omitted, the first server generates one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
-    /// Packaged components k3s is told to leave out.
+    /// Packaged k3s components to disable.
     #[serde(default = "default_disable")]
     pub disable: Vec<String>,
-    /// Preventions this scenario goes without, to show what they prevent: sanitize, prewarm or settle.
+    /// Preventive phases to skip, to show what they prevent: sanitize, prewarm or settle.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<Phase>,
     /// How the run is expected to end.
     #[serde(default)]
     pub expect: Expect,
-    /// What is done on the machines once they have booted and before k3s starts, step by step.
+    /// Steps to run after the machines have booted and before k3s starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub before_k3s: Vec<Step>,
-    /// What is done with the cluster once it has formed, step by step.
+    /// Steps to run once the cluster has formed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<Step>,
 }
 
 impl Scenario {
-    /// Whether the scenario forms a cluster: it does not where all machines are helpers.
+    /// Whether the scenario forms a cluster. It does not if all machines are helpers.
     #[must_use]
     pub fn has_cluster(&self) -> bool {
         self.nodes.iter().any(|node| node.role.in_cluster())
@@ -124,7 +124,7 @@ impl ScenarioNode {
 pub struct ScenarioNode {
     /// Its name, also its hostname and its name in the cluster.
     pub name: String,
-    /// What it is to the cluster.
+    /// Its role in the cluster.
     pub role: Role,
     /// When it joins the cluster.
     #[serde(default, skip_serializing_if = "Joins::is_at_start")]
@@ -132,39 +132,39 @@ pub struct ScenarioNode {
     /// How many virtual CPUs it gets.
     #[serde(default)]
     pub vcpus: Vcpus,
-    /// Its memory.
+    /// Its memory, in MiB.
     #[serde(default = "default_memory_mib")]
     #[schemars(range(min = 256, max = 65_536))]
     pub memory_mib: u32,
-    /// Flags of k3s on this node, as in its `config.yaml`: they are merged over the harness's own.
+    /// k3s flags for this node, as in its `config.yaml`. They override the harness's defaults.
     #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
     pub k3s_config: K3sConfig,
-    /// The same as on a command line, `--name=value`; what is said here wins.
+    /// k3s flags in command-line form, `--name=value`. They override `k3s_config`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub k3s_args: Vec<String>,
-    /// Environment variables of k3s on this node, over those of all.
+    /// Environment variables of k3s on this node. They override the scenario's.
     #[serde(default, skip_serializing_if = "Environment::is_empty")]
     pub environment: Environment,
-    /// Files laid into this node before it boots, over those of all.
+    /// Files written to this node before it boots. They override the scenario's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<NodeFile>,
-    /// VLAN IDs this guest uses in place of the profile's, by network: a fault to inject. The switches keep to the
-    /// profile.
+    /// Fault injection: VLAN IDs that this guest uses instead of the profile's, by network. The switches still follow
+    /// the profile.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub vlans: BTreeMap<String, u16>,
-    /// NICs of the profile whose cable is pulled on this node: a fault to inject.
+    /// Fault injection: NICs of the profile that are unplugged on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unplugged: Vec<String>,
-    /// Another node, whose seed this one is given: a fault to inject (FM-3).
+    /// Fault injection: another node whose seed this node gets (FM-3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed_of: Option<String>,
 }
 
-/// What a node is to the cluster.
+/// A node's role in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Control plane and etcd member, unless its flags leave out one of them.
+    /// Control plane and etcd member, unless its flags disable one of them.
     Server,
     /// Worker only.
     Agent,
@@ -197,14 +197,14 @@ pub enum Joins {
     /// While the cluster forms.
     #[default]
     AtStart,
-    /// Before the others: the k3s of this agent is started ahead of the first server's, and tries until there is a cluster.
+    /// Before the others: this agent's k3s starts before the first server's, and retries until there is a cluster.
     First,
-    /// When a step says so, by `k3s: join`. Until then it is a machine that has booted, and no more.
+    /// In a `k3s: join` step. Until then, the machine is only booted.
     Later,
 }
 
 impl Joins {
-    /// Whether nothing else is said: it joins in its turn.
+    /// Whether this is the default: the node joins in its turn.
     #[must_use]
     pub fn is_at_start(&self) -> bool {
         *self == Self::AtStart
@@ -220,10 +220,10 @@ impl Joins {
 /// How many virtual CPUs a node gets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Vcpus {
-    /// The plan decides, by the number of the host's cores.
+    /// The plan chooses, based on the host's core count.
     #[default]
     Auto,
-    /// This many.
+    /// A fixed number.
     Count(u32),
 }
 
@@ -280,17 +280,17 @@ impl<'de> Deserialize<'de> for Vcpus {
     }
 }
 
-/// Whether k3s's own time-outs (etcd's elections, the leases its components lead by) are lengthened. A run that passes with
-/// longer ones says nothing of them.
+/// Whether k3s's timeouts (etcd elections, leader election leases) are extended. A run with extended timeouts does not
+/// test the default ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Timing {
-    /// Where guests are emulated, or run more than three times slower than on hardware.
+    /// If guests are emulated, or run more than three times slower than on hardware.
     #[default]
     Auto,
-    /// Never: k3s is tested with what it has.
+    /// Never: k3s is tested with its own timeouts.
     Off,
-    /// In any case.
+    /// Always.
     Scaled,
 }
 
@@ -330,10 +330,10 @@ pub struct Expect {
     /// Pass or failure.
     #[serde(default)]
     pub outcome: ExpectedOutcome,
-    /// The phase a failure is expected in; none means any.
+    /// The phase in which the failure is expected. If omitted, any phase matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<Phase>,
-    /// What has to be said of a failure: by a node in its journal, or by the harness; none means anything.
+    /// Text that must appear in a node's journal or in the harness's failure message. If omitted, any failure matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
@@ -345,7 +345,7 @@ pub enum ExpectedOutcome {
     /// The cluster forms.
     #[default]
     Pass,
-    /// It does not, and that is right.
+    /// The run fails, as intended.
     Failure,
 }
 

@@ -1,4 +1,4 @@
-//! Which parts of k3s run on a node. A server has etcd and the control plane, unless its flags leave out one of them.
+//! Which parts of k3s run on a node. A server runs etcd and the control plane, unless its flags disable one of them.
 
 use text::yaml::{Segment, YamlError};
 
@@ -6,9 +6,9 @@ use super::check::Document;
 use super::k3s::{FlagValue, K3sFlags, split};
 use super::scenario::{Role, Scenario, ScenarioNode};
 
-/// The flag that leaves out etcd.
+/// The flag that disables etcd.
 const NO_ETCD: &str = "disable-etcd";
-/// The flags that leave out the control plane, one for each of its components.
+/// The flags that disable the control plane, one per component.
 const NO_CONTROL_PLANE: [&str; 3] = ["disable-apiserver", "disable-controller-manager", "disable-scheduler"];
 
 /// Which parts of k3s run on a node, besides its kubelet.
@@ -16,18 +16,18 @@ const NO_CONTROL_PLANE: [&str; 3] = ["disable-apiserver", "disable-controller-ma
 pub struct Parts {
     /// The control plane. Only a node that has it serves the Kubernetes API.
     pub control_plane: bool,
-    /// etcd, if the cluster keeps its objects in an etcd of its own.
+    /// etcd, if the cluster uses embedded etcd.
     pub etcd: bool,
 }
 
 impl Parts {
-    /// The parts of a node with this role. `is_on` tells whether its k3s is given a flag.
+    /// The parts of a node with this role. `is_on` returns whether a flag is set for its k3s.
     pub fn of(role: Role, is_on: impl Fn(&str) -> bool) -> Self {
         let is_server = role == Role::Server;
         Self { control_plane: is_server && !is_on(NO_CONTROL_PLANE[0]), etcd: is_server && !is_on(NO_ETCD) }
     }
 
-    /// Whether these are all parts of a server.
+    /// Whether the node runs both etcd and the control plane.
     #[must_use]
     pub fn is_whole(self) -> bool {
         self.control_plane && self.etcd
@@ -42,36 +42,36 @@ impl ScenarioNode {
     }
 }
 
-/// Whether a flag says which parts a server has.
-pub(super) fn is_of_parts(flag: &str) -> bool {
+/// Whether a flag selects which parts a server runs.
+pub(super) fn is_parts_flag(flag: &str) -> bool {
     flag == NO_ETCD || NO_CONTROL_PLANE.contains(&flag)
 }
 
-/// What a node's k3s is told for a flag: the last one counts, and a node's own come after those for all.
+/// Returns a flag's effective value on a node. The last one wins, and node flags come after scenario flags.
 fn flag_value(flag: &str, node: &ScenarioNode, scenario: &Scenario) -> Option<FlagValue> {
     let mut all = [scenario.k3s_flags(), node.k3s_flags()].into_iter().flat_map(K3sFlags::all);
     all.rfind(|(name, _)| *name == flag).map(|(_, value)| value)
 }
 
-/// Where a node's k3s is told a flag.
-fn place(flag: &str, index: usize, scenario: &Scenario) -> Vec<Segment> {
-    let of_node = vec![Segment::from("nodes"), index.into()];
+/// Returns the location where a flag is set for a node.
+fn flag_path(flag: &str, index: usize, scenario: &Scenario) -> Vec<Segment> {
+    let node_path = vec![Segment::from("nodes"), index.into()];
     let find = |flags: K3sFlags<'_>, place: Vec<Segment>| {
         let arg = flags.args.iter().rposition(|arg| split(arg).0 == flag);
         let arg = arg.map(|arg| [Segment::from("k3s_args"), arg.into()]);
         let more = arg.or_else(|| flags.config.contains_key(flag).then(|| ["k3s_config".into(), flag.into()]));
         more.map(|more| [&place[..], &more].concat())
     };
-    let own = find(scenario.nodes[index].k3s_flags(), of_node.clone());
-    own.or_else(|| find(scenario.k3s_flags(), Vec::new())).unwrap_or(of_node)
+    let own = find(scenario.nodes[index].k3s_flags(), node_path.clone());
+    own.or_else(|| find(scenario.k3s_flags(), Vec::new())).unwrap_or(node_path)
 }
 
-/// Refuses servers with parts that k3s cannot run alone, and clusters that would form without etcd or without a control plane.
+/// Rejects servers with parts that k3s cannot run alone, and clusters that would form without etcd or a control plane.
 pub(super) fn check(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
     for (index, node) in scenario.nodes.iter().enumerate() {
-        let at = |flag: &str, message: String| doc.at(&place(flag, index, scenario), message);
+        let at = |flag: &str, message: String| doc.at(&flag_path(flag, index, scenario), message);
         if node.role != Role::Server {
-            match node.k3s_flags().all().into_iter().find(|(flag, _)| is_of_parts(flag)) {
+            match node.k3s_flags().all().into_iter().find(|(flag, _)| is_parts_flag(flag)) {
                 Some((flag, _)) => return Err(at(flag, format!("`{flag}` is for servers")).expected("`role: server`")),
                 None => continue,
             }

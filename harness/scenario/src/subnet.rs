@@ -1,4 +1,4 @@
-//! Subnets of both families, and how a profile names those of a network.
+//! IPv4 and IPv6 subnets, and how a profile lists those of a network.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -32,8 +32,7 @@ impl Subnet {
         self.prefix
     }
 
-    /// How many hosts the subnet has addresses for. The first address is never used, nor is the last one of IPv4, which is for
-    /// broadcasts.
+    /// The number of host addresses. The first address is never used, nor is IPv4's broadcast address.
     #[must_use]
     pub fn hosts(self) -> u32 {
         let addresses = 1_u128 << (width(self.network) - self.prefix);
@@ -50,7 +49,7 @@ impl Subnet {
         })
     }
 
-    /// Whether the two have an address in common.
+    /// Whether the two subnets share an address.
     #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         let prefix = self.prefix.min(other.prefix);
@@ -58,7 +57,7 @@ impl Subnet {
             && first_address(self.network, prefix) == first_address(other.network, prefix)
     }
 
-    /// Whether its addresses can be given to hosts.
+    /// Whether its addresses can be assigned to hosts.
     #[must_use]
     pub fn is_for_hosts(self) -> bool {
         match self.network {
@@ -69,7 +68,8 @@ impl Subnet {
                     || first.is_link_local()
                     || first.octets()[0] >= 240)
             }
-            // Global unicast addresses as they are assigned today (RFC 4291, section 2.4), and unique local addresses (RFC 4193).
+            // Global unicast addresses as they are assigned today (RFC 4291, section 2.4), and unique local addresses
+            // (RFC 4193).
             IpAddr::V6(first) => matches!(first.segments()[0], 0x2000..=0x3fff | 0xfc00..=0xfdff),
         }
     }
@@ -89,21 +89,21 @@ fn first_address(address: IpAddr, prefix: u8) -> IpAddr {
     }
 }
 
-/// Why a text is no subnet.
+/// Why a text is not a valid subnet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubnetError {
-    /// Not an address and the length of a prefix.
+    /// Not an address with a prefix length.
     #[error("{0:?} is no subnet, expected one like 192.168.1.0/24 or fd00:1::/64")]
     Syntax(String),
-    /// A prefix no lab network can have.
+    /// A prefix length that no lab network can have.
     #[error("prefix /{given} leaves no lab network, expected /{} to /{}", expected.start(), expected.end())]
     Prefix {
         /// The prefix given.
         given: u8,
-        /// Those that the family can have.
+        /// The prefix lengths allowed for the family.
         expected: RangeInclusive<u8>,
     },
-    /// An address inside the subnet.
+    /// The address has host bits set.
     #[error("{given} is not the first address of its subnet, expected {network}/{prefix}")]
     HostBits {
         /// The address given.
@@ -168,7 +168,7 @@ impl<'de> Deserialize<'de> for Subnet {
     }
 }
 
-/// The subnets of a network: one, or one of each family, of which the first is preferred. Written as a subnet, or as a list of them.
+/// The subnets of a network: one, or one per family with the first preferred. Written as a subnet or a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subnets(Vec<Subnet>);
 
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn subnets_have_room() {
+    fn host_counts_and_addresses() {
         assert_eq!(subnet("192.168.1.0/24").hosts(), 254);
         assert_eq!(subnet("fd00:1::/64").hosts(), u32::MAX);
         for (text, number, address) in [
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_subnet() {
+    fn invalid_subnets_are_rejected() {
         for (text, error) in [
             ("192.168.1.0", "\"192.168.1.0\" is no subnet, expected one like 192.168.1.0/24 or fd00:1::/64"),
             ("192.168.1.256/24", "\"192.168.1.256/24\" is no subnet, expected one like 192.168.1.0/24 or fd00:1::/64"),

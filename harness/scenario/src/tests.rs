@@ -1,4 +1,4 @@
-//! What a person sees when a scenario or a profile is wrong.
+//! Tests of the errors that users see for an invalid scenario or profile.
 
 use camino::{Utf8Path, Utf8PathBuf};
 
@@ -11,7 +11,7 @@ mod manifests;
 mod members;
 mod parts;
 
-/// A working folder with `scenarios/lab.yaml` and, where given, `scenarios/profiles/net.yaml`.
+/// A working folder with `scenarios/lab.yaml` and, optionally, `scenarios/profiles/net.yaml`.
 struct Folder(tempfile::TempDir);
 
 impl Folder {
@@ -64,7 +64,7 @@ networks:
 cluster_network: cluster
 ";
 
-/// The refusals of a scenario after one replacement each, in one page.
+/// Applies each replacement to the scenario separately, and joins the resulting errors.
 fn scenario_refusals(changes: &[(&str, &str)]) -> String {
     let refuse = |(from, to): &(&str, &str)| {
         assert!(SCENARIO.contains(from), "{from:?} is not in the scenario");
@@ -83,7 +83,7 @@ fn profile_refusals(changes: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn what_is_shipped_is_right() {
+fn shipped_scenarios_and_profiles_are_valid() {
     let nowhere = tempfile::tempdir().unwrap();
     let base = Utf8Path::from_path(nowhere.path()).unwrap();
     let scenarios = list_scenarios(base);
@@ -115,7 +115,7 @@ fn what_is_shipped_is_right() {
 }
 
 #[test]
-fn a_file_wins_over_what_is_shipped() {
+fn a_file_overrides_the_shipped_scenario() {
     let folder = Folder::new(SCENARIO, None);
     let own = folder.path().join("scenarios/smoke.yaml");
     std::fs::write(&own, SCENARIO.replace("name: lab", "name: smoke")).unwrap();
@@ -141,7 +141,7 @@ fn defaults() {
     assert_eq!(loaded.scenario.k3s.to_string(), DEFAULT_K3S);
 }
 
-/// A scenario means the same in every encoding and with all line ends that editors, Windows and spreadsheets write.
+/// A scenario means the same in every encoding and line ending that editors, Windows and spreadsheets produce.
 #[test]
 fn a_scenario_is_the_same_however_it_was_saved() {
     let load = |bytes: Vec<u8>| {
@@ -178,7 +178,7 @@ fn a_scenario_is_the_same_however_it_was_saved() {
 
 /// The files that steps name may have the same encodings as the scenario.
 #[test]
-fn steps_and_manifests_are_the_same_however_they_were_saved() {
+fn steps_and_manifests_can_be_utf16() {
     let scenario = SCENARIO.to_owned() + "steps: [{include: more.yaml}]\n";
     let folder = Folder::new(&scenario, None);
     for (file, text) in [
@@ -412,7 +412,7 @@ fn files_of_a_scenario_are_those_below_its_folder() {
     let folder =
         Folder::new(&SCENARIO.replace("settle_ms: 5000", "k3s: file:./bin/k3s\nairgap_images: file:i.tar"), None);
     let scenarios = folder.path().join("scenarios");
-    // A missing file is no error here: the run reports it.
+    // A missing file is not an error here: the run reports it.
     let named = |loaded: Loaded| (loaded.scenario.k3s.to_string(), loaded.scenario.airgap_images.to_string());
     let expected = (format!("file:{}", scenarios.join("./bin/k3s")), format!("file:{}", scenarios.join("i.tar")));
     assert_eq!(named(folder.load().unwrap()), expected);
@@ -431,9 +431,9 @@ fn files_of_a_scenario_are_those_below_its_folder() {
     assert!(refused.contains("any other by --k3s file:./bin/k3s"), "{refused}");
 }
 
-/// The profile's VLAN fits into an interface's name, that of the fault does not.
+/// The profile's VLAN fits into an interface name, but the injected one does not.
 #[test]
-fn a_fault_whose_interface_would_have_no_name_is_refused_where_it_is_written() {
+fn a_vlan_override_with_an_overlong_interface_name_is_rejected() {
     let scenario = SCENARIO.replace("profile: simple", "profile: net").replace("vcpus: 2", "vlans: {cluster: 4094}");
     let profile = PROFILE.replace("bond0", "bond0123456");
     assert!(Folder::new(&scenario.replace("4094", "404"), Some(&profile)).load().is_ok());
@@ -442,7 +442,7 @@ fn a_fault_whose_interface_would_have_no_name_is_refused_where_it_is_written() {
 }
 
 #[test]
-fn a_nic_has_not_the_name_that_the_kernel_gives_another() {
+fn a_nic_cannot_use_the_kernel_name_of_another() {
     let scenario = SCENARIO.replace("profile: simple", "profile: net");
     let named = |first: &str, second: &str| {
         let profile = PROFILE.replace("eth2", "@").replace("eth1", first).replace('@', second);

@@ -1,4 +1,4 @@
-//! A time to wait, as people write it.
+//! A human-readable duration for waits.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,16 +9,16 @@ use jiff::SignedDuration;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The longest time to wait, in hours: a week.
+/// Maximum wait in hours: a week.
 const WAIT_HOURS_MAX: u64 = 7 * 24;
 
-/// How long something is waited for: `10m`, `90s`, `0s`.
+/// A duration to wait: `10m`, `90s`, `0s`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Wait(Duration);
 
 impl Wait {
-    /// The time.
+    /// The duration.
     #[must_use]
     pub const fn get(self) -> Duration {
         self.0
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_waited_for_is_read_as_it_is_written() {
+    fn durations_round_trip_and_invalid_ones_are_rejected() {
         for text in ["10m", "1m 30s", "0s", "168h"] {
             assert_eq!(text.parse::<Wait>().map(|wait| wait.to_string()), Ok(text.to_owned()));
         }

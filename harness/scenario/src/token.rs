@@ -9,8 +9,8 @@ use text::redact::SECRET_BYTES_MIN;
 
 const TOKEN_MAX_BYTES: usize = 256;
 
-/// The secret that nodes join with: the password alone, as k3s takes it at the first start of a cluster. It has a minimum length,
-/// because a shorter secret could not be redacted from records.
+/// The secret that nodes join with: just the password, as k3s accepts it when a cluster first starts. It has a minimum
+/// length, because a shorter secret could not be redacted from records.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Token(String);
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_shown_nowhere_not_even_where_it_is_refused() {
+    fn tokens_never_appear_in_debug_output_or_errors() {
         let read = |text: &str| Token::try_from(text.to_owned());
         let token = read("s3cret-token").unwrap();
         assert_eq!((token.expose(), format!("{token:?}").as_str()), ("s3cret-token", "Token(…)"));

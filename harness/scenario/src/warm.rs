@@ -1,4 +1,4 @@
-//! What a run begins with: machines that boot, or machines that an earlier run has frozen.
+//! How a run starts: by booting machines, or by resuming machines that an earlier run has frozen.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -54,9 +54,9 @@ impl Serialize for WarmStart {
 
 impl<'de> Deserialize<'de> for WarmStart {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Written;
+        struct BoolOrBooted;
 
-        impl Visitor<'_> for Written {
+        impl Visitor<'_> for BoolOrBooted {
             type Value = WarmStart;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -72,7 +72,7 @@ impl<'de> Deserialize<'de> for WarmStart {
             }
         }
 
-        deserializer.deserialize_any(Written)
+        deserializer.deserialize_any(BoolOrBooted)
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_read_as_it_is_written() {
+    fn warm_start_round_trips() {
         for start in [WarmStart::No, WarmStart::Booted, WarmStart::Formed] {
             assert_eq!(start.to_string().parse(), Ok(start));
             let text = serde_json::to_string(&start).unwrap();

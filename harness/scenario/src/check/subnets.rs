@@ -9,8 +9,8 @@ use crate::profile::{Addressing, Network};
 use crate::subnet::Subnet;
 use crate::{MANAGEMENT_CIDR, POD_CIDR, POD_CIDR_V6, SERVICE_CIDR, SERVICE_CIDR_V6};
 
-/// Subnets that no network can have, each with its owner.
-pub(super) fn taken_subnets() -> Vec<(String, Subnet)> {
+/// Subnets that no network may use, each with its owner.
+pub(super) fn reserved_subnets() -> Vec<(String, Subnet)> {
     let taken = [
         ("the pods'", POD_CIDR),
         ("the pods'", POD_CIDR_V6),
@@ -21,14 +21,14 @@ pub(super) fn taken_subnets() -> Vec<(String, Subnet)> {
     taken.into_iter().filter_map(|(what, cidr)| Some((format!("{what} {cidr}"), cidr.parse().ok()?))).collect()
 }
 
-/// Where a subnet of a network stands in the profile.
+/// Returns the location of a network's subnet in the profile.
 pub(super) fn subnet_path(network: &Network, index: usize, n: usize) -> Vec<Segment> {
     let mut path = path!["networks", index, "subnet"].to_vec();
     path.extend(network.subnet.is_list().then(|| Segment::from(n)));
     path
 }
 
-/// Checks the subnets of one network, also against those in `taken`, and adds them to it.
+/// Checks the subnets of one network, including overlaps with `taken`, and adds them to `taken`.
 pub(super) fn subnets(
     network: &Network,
     index: usize,

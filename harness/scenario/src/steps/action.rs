@@ -1,4 +1,4 @@
-//! The types for what a step does, once it has been read and checked.
+//! The types for a step's action, once it has been parsed and validated.
 
 use std::fmt;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use super::slow::Slow;
 use super::syntax::Words;
 use crate::{K3sConfig, NodeFile, Role, ScenarioNode};
 
-/// Which nodes a step is about.
+/// The target nodes of a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum OnNodes {
     /// The first server.
@@ -31,7 +31,7 @@ pub enum OnNodes {
     Helpers,
     /// The nodes with these names.
     Named(Vec<String>),
-    /// The nodes that an earlier step has saved in this variable: they are known only once the step is carried out.
+    /// The nodes that an earlier step saved in this variable. They are only known when the step runs.
     Saved(String),
 }
 
@@ -50,8 +50,8 @@ impl OnNodes {
         })
     }
 
-    /// Whether this is the word for a group (`all`, `servers` …) that machines of this role belong to.
-    pub(super) fn is_group_of(&self, role: Role) -> bool {
+    /// Whether this is a group (`all`, `servers` …) that includes machines of this role.
+    pub(super) fn includes_role(&self, role: Role) -> bool {
         match self {
             Self::All => role.in_cluster(),
             Self::Servers => role == Role::Server,
@@ -61,7 +61,7 @@ impl OnNodes {
         }
     }
 
-    /// The first name that no node has.
+    /// Returns the first name that matches no node.
     pub(super) fn unknown_node<'a>(&'a self, nodes: &[ScenarioNode]) -> Option<&'a str> {
         let Self::Named(names) = self else { return None };
         names.iter().find(|name| !nodes.iter().any(|node| &node.name == *name)).map(String::as_str)
@@ -81,26 +81,26 @@ pub enum Action {
     Delete(Removal),
     /// Runs a program on the host.
     Host(Host),
-    /// Does something with k3s itself.
+    /// Operates on k3s itself.
     K3s(K3sStep),
-    /// Lays files into nodes.
+    /// Writes files to nodes.
     Files(Vec<NodeFile>),
     /// Imports tarballs of images.
     Images(Vec<Utf8PathBuf>),
     /// Reboots nodes, or switches them off or on.
     Node(NodeAction),
-    /// Pulls the cables of these NICs, as the guest calls them, while other steps are carried out.
+    /// Unplugs these NICs, by their guest names, while other steps run.
     Unplug(Vec<String>),
-    /// Slows links down while other steps are carried out.
+    /// Slows links down while other steps run.
     Slow(Slow),
-    /// Stands for the steps of another file, until that file has been read.
+    /// A placeholder for the steps of another file, until that file has been read.
     Include(Utf8PathBuf),
 }
 
 /// What a step waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Waited {
-    /// The cluster as a whole, as the phases `verify` and `settle` check it.
+    /// The whole cluster, as the `verify` and `settle` phases check it.
     Cluster,
     /// Objects of the API.
     Object(ObjectWait),
@@ -109,9 +109,9 @@ pub enum Waited {
 /// A wait for objects of the API to meet a condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectWait {
-    /// The object; with a selector, only the resource and the namespace of several.
+    /// The object. With a selector, only its resource and namespace are set.
     pub object: Object,
-    /// The labels of several objects, in place of one object's name.
+    /// A label selector, instead of one object's name.
     pub selector: Option<String>,
     /// The condition that each object has to meet.
     pub condition: Condition,
@@ -119,18 +119,18 @@ pub struct ObjectWait {
     pub hold: Option<Duration>,
 }
 
-/// How long a node that is gone may stay Ready with k3s's own time-outs: since Kubernetes 1.32 for 50 s, and until somebody looks, which
-/// kube-controller-manager does every 5 s.
+/// How long a dead node may stay Ready with k3s's default timeouts: 50 s since Kubernetes 1.32, plus up to 5 s until
+/// kube-controller-manager next checks.
 pub const STAYS_READY: Duration = Duration::from_secs(55);
 
 impl ObjectWait {
-    /// Whether it holds nodes Ready for no longer than one that is gone may stay so. k3s's own time-outs decide, so that a scenario is
-    /// right or wrong on every host.
+    /// Whether it holds nodes Ready for no longer than a dead node may stay Ready. This uses k3s's default timeouts, so
+    /// that a scenario's validity does not depend on the host.
     pub(super) fn proves_nothing(&self) -> bool {
         self.hold.is_some_and(|hold| hold <= STAYS_READY) && self.is_for_ready_nodes()
     }
 
-    /// Whether it waits for nodes to be Ready, which a node that is gone stays for a grace period.
+    /// Whether it waits for nodes to be Ready. A dead node stays Ready for a grace period.
     #[must_use]
     pub fn is_for_ready_nodes(&self) -> bool {
         self.condition.is_of_ready_nodes() && self.object.is_node()
@@ -139,18 +139,18 @@ impl ObjectWait {
     /// Whether it waits for the API to show that nodes are gone, which takes a grace period.
     #[must_use]
     pub fn is_for_lost_nodes(&self) -> bool {
-        self.condition.is_of_lost_nodes() && self.object.is_node()
+        self.condition.implies_lost_node() && self.object.is_node()
     }
 }
 
-/// An object of the API, as people name it.
+/// An API object, as the user names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
     /// Its resource: `deployment`, `pods`, `cert-manager.io/certificates`, `po`.
     pub resource: String,
-    /// Its name, or `$NAME` for one that an earlier step has saved; none where a selector says which.
+    /// Its name, or `$NAME` for a name saved by an earlier step. `None` if a selector is used.
     pub name: Option<String>,
-    /// Its namespace, where it has one.
+    /// Its namespace, if it has one.
     pub namespace: Option<String>,
 }
 
@@ -164,11 +164,11 @@ impl Object {
 /// A condition that an object has to meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// It is there.
+    /// The object exists.
     Present,
-    /// It is not there.
+    /// The object does not exist.
     Absent,
-    /// It is ready: by its condition, or by the numbers of its pods where it has no condition.
+    /// The object is ready: by its Ready condition, or by its pod counts if it has none.
     Ready,
     /// A condition of its status has this value.
     Status {
@@ -177,7 +177,7 @@ pub enum Condition {
         /// `True`, `False` or `Unknown`.
         value: String,
     },
-    /// A field has this value, or any value where none is given.
+    /// A field has this value, or exists if no value is given.
     Field {
         /// The field, as in kubectl's JSONPath: `.status.phase`, `.spec.ports[0].nodePort`.
         path: String,
@@ -186,8 +186,8 @@ pub enum Condition {
     },
 }
 
-/// The JSONPath of RFC 9535 for one as kubectl takes it: without the `$` for the root, and with names such as `my-zone` or
-/// `kubernetes\.io/hostname`, which have to stand in brackets.
+/// Converts a kubectl JSONPath to RFC 9535. kubectl omits the root `$`, and allows names such as `my-zone` or
+/// `kubernetes\.io/hostname`, for which the RFC requires brackets.
 #[must_use]
 pub fn standard_path(path: &str) -> String {
     let (mut standard, mut rest, mut depth) = (String::from("$"), path.chars().peekable(), 0_u32);
@@ -213,19 +213,19 @@ pub fn standard_path(path: &str) -> String {
 }
 
 impl Condition {
-    /// Whether a node fulfils this only while the API shows it as Ready.
+    /// Whether a node meets this only while the API shows it as Ready.
     #[must_use]
     pub fn is_of_ready_nodes(&self) -> bool {
-        self.fits_node("True") && !self.fits_node("Unknown")
+        self.matches_node("True") && !self.matches_node("Unknown")
     }
 
-    /// Whether a node fulfils this only when the API has not heard of it for some time.
-    fn is_of_lost_nodes(&self) -> bool {
-        self.fits_node("Unknown") && !self.fits_node("True")
+    /// Whether a node meets this only after the API has lost contact with it for some time.
+    fn implies_lost_node(&self) -> bool {
+        self.matches_node("Unknown") && !self.matches_node("True")
     }
 
-    /// Whether a node fulfils this while its condition `Ready` has this status.
-    fn fits_node(&self, ready: &str) -> bool {
+    /// Whether a node meets this while its `Ready` condition has this status.
+    fn matches_node(&self, ready: &str) -> bool {
         let (path, value) = match self {
             Self::Field { path, value } => (path, value),
             Self::Ready => return ready == "True",
@@ -239,7 +239,7 @@ impl Condition {
         let conditions = conditions.map(|(kind, status)| json!({ "type": kind, "status": status }));
         let node = json!({ "status": { "conditions": conditions } });
         let found = path.query(&node).all();
-        // As a step looks at it: all that the path finds has to have the value.
+        // As in a `wait` step, every match of the path must have the value.
         let fits = |one: &&Value| value.as_ref().is_none_or(|value| one.as_str() == Some(value));
         !found.is_empty() && found.iter().all(fits)
     }
@@ -250,11 +250,11 @@ impl Condition {
 pub struct Run {
     /// The script.
     pub script: String,
-    /// How it has to end.
+    /// The expected result.
     pub expect: ExpectedOutput,
     /// How long one run of it may take.
     pub timeout: Option<Duration>,
-    /// For how long it has to succeed, run after run.
+    /// How long repeated runs must keep succeeding.
     pub hold: Option<Duration>,
     /// Variables, and files to keep.
     pub surroundings: Surroundings,
@@ -265,46 +265,46 @@ pub struct Run {
 pub struct Host {
     /// The command line, for a shell.
     pub command: String,
-    /// How it has to end.
+    /// The expected result.
     pub expect: ExpectedOutput,
-    /// The JUnit report that it writes, beside the scenario or below.
+    /// The JUnit report that it writes, in the scenario's folder or below it.
     pub junit: Option<Utf8PathBuf>,
     /// Variables, and files to keep.
     pub surroundings: Surroundings,
 }
 
-/// What a program gets from the harness and from earlier steps, and what is kept of it.
+/// A program's environment, and which of its outputs are kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Surroundings {
     /// Environment variables with their values.
     pub variables: Vec<(String, String)>,
-    /// Environment variables that have the value they have in the harness's own environment. Their values are secrets.
+    /// Environment variables passed through from the harness's environment. Their values are secrets.
     pub secrets: Vec<String>,
-    /// The variable that has the program's output in later steps.
+    /// The variable in which the program's output is saved for later steps.
     pub save_as: Option<String>,
     /// Patterns of files to keep.
     pub artifacts: Vec<String>,
 }
 
-/// How a program has to end.
+/// The expected result of a program.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ExpectedOutput {
-    /// It succeeds, and this stands in what it prints.
+    /// The program succeeds, and its output contains this text.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
-    /// It fails, and this stands in what it prints; an empty text for any failure.
+    /// The program fails, and its output contains this text. An empty text matches any failure.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
 }
 
-/// Something to do with k3s.
+/// An operation on k3s.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum K3sAction {
     /// Restart it: servers one by one, then agents.
     Restart,
-    /// Stop it, and the containers it left.
+    /// Stop it, and kill its remaining containers.
     Stop,
     /// Start it: all at once, since a server may need another one to be up.
     Start,
@@ -312,13 +312,13 @@ pub enum K3sAction {
     Configure,
     /// Save a snapshot of etcd on a server.
     Snapshot,
-    /// Go back to a snapshot, or to what one server has: the others join again.
+    /// Reset the cluster to a snapshot, or to one server's data. The other nodes join again.
     Restore,
-    /// Have machines join the cluster that are not in it: one by one.
+    /// Join machines that are not in the cluster, one by one.
     Join,
-    /// Have nodes leave the cluster and forget it: one by one.
+    /// Remove nodes from the cluster and wipe their cluster state, one by one.
     Leave,
-    /// Leave the cluster, forget it, and join it again through another server: node by node.
+    /// Leave the cluster, wipe the cluster state, and join again through another server, node by node.
     Rejoin,
     /// Renew the certificates of every node.
     RotateCertificates,
@@ -327,7 +327,7 @@ pub enum K3sAction {
 }
 
 impl K3sAction {
-    /// Its word in a scenario.
+    /// Its keyword in a scenario.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -355,32 +355,32 @@ pub struct K3sStep {
     pub config: K3sConfig,
     /// The k3s to upgrade to.
     pub to: Option<K3sSource>,
-    /// The tarballs of images that nodes get with it. A run sets them when it has fetched them.
+    /// The image tarballs that come with the new k3s. A run sets them once it has fetched them.
     pub images: Vec<GuestFile>,
-    /// The snapshot to go back to; none for the server's own data.
+    /// The snapshot to restore; `None` for the server's own data.
     pub from: Option<String>,
-    /// The variable that gets the snapshot's file.
+    /// The variable in which the snapshot's path is saved.
     pub save_as: Option<String>,
-    /// The variable that has the token to join with, in place of the cluster's own.
+    /// The variable that holds the token to join with, instead of the cluster's token.
     pub token: Option<String>,
-    /// The text that has to be in k3s's log, where the step expects that k3s does not start.
+    /// The text that k3s must log, if the step expects k3s not to start.
     pub refusal: Option<String>,
 }
 
-/// Something to do with a node's machine.
+/// An operation on a node's machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeAction {
-    /// Reboot it in order, and wait until it and its k3s are back.
+    /// Reboot it cleanly, and wait until it and its k3s are back.
     Reboot,
     /// Cut its power.
     Off,
-    /// Give it power again, and wait until it and its k3s are back.
+    /// Power it on, and wait until it and its k3s are back.
     On,
 }
 
 impl NodeAction {
-    /// Its word in a scenario.
+    /// Its keyword in a scenario.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -401,7 +401,7 @@ pub enum Removal {
 }
 
 impl Action {
-    /// The NICs it is about, as the guest calls them.
+    /// The target NICs, by their guest names.
     #[must_use]
     pub fn nics(&self) -> &[String] {
         match self {
@@ -410,7 +410,7 @@ impl Action {
         }
     }
 
-    /// The object that it is about, where it is about one by its name.
+    /// The target object, if the action has one.
     pub(super) fn object(&self) -> Option<&Object> {
         match self {
             Self::Wait(Waited::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
@@ -420,7 +420,7 @@ impl Action {
         }
     }
 
-    /// The same object, to be changed.
+    /// The target object, mutably.
     pub(super) fn object_mut(&mut self) -> Option<&mut Object> {
         match self {
             Self::Wait(Waited::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
@@ -430,7 +430,7 @@ impl Action {
         }
     }
 
-    /// The nodes it is about where none are named.
+    /// The target nodes if the step names none.
     pub(super) fn default_nodes(&self) -> OnNodes {
         match self {
             Self::K3s(step) if matches!(step.action, K3sAction::Snapshot | K3sAction::Restore) => OnNodes::FirstServer,

@@ -12,12 +12,12 @@ use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::removal;
 use crate::check::{Document, one_of};
 use crate::k3s::K3sFlags;
-use crate::k3s_support::{OfSteps, is_read};
+use crate::k3s_support::{StepSettings, is_read_by_k3s};
 use crate::{Datastore, NodeFile, Profile, Role, Scenario, file_below, k3s, node_files};
 
-/// The most steps of a scenario, those of included files among them.
+/// Maximum number of steps in a scenario, including those of included files.
 pub const STEPS_MAX: usize = 200;
-/// The folder, beside the scenarios, of steps that they share.
+/// The folder for shared steps, next to the scenarios.
 const FOLDER: &str = "steps";
 
 macro_rules! shipped {
@@ -26,7 +26,7 @@ macro_rules! shipped {
     };
 }
 
-/// Steps that are part of the binary.
+/// Steps that are built into the binary.
 const SHIPPED: &[(&str, &str)] =
     shipped!["cluster-network", "reboot", "rejoin", "restart", "rotate-certificates", "snapshot-restore", "upgrade"];
 
@@ -34,30 +34,30 @@ const SHIPPED: &[(&str, &str)] =
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StepsFile {
-    /// One line for people.
+    /// A one-line description for readers of the file.
     #[serde(default, rename = "description")]
     _description: Option<String>,
     steps: Vec<Step>,
 }
 
-/// A document with steps, and the folder in which the files they name are looked for.
+/// A document with steps, and the folder against which their file paths are resolved.
 #[derive(Clone, Copy)]
 pub(super) struct Origin<'a> {
     pub(super) doc: Document<'a>,
     pub(super) folder: Option<&'a Utf8Path>,
-    /// Whether the steps are carried out before there is a cluster.
+    /// Whether the steps run before there is a cluster.
     before_k3s: bool,
 }
 
-/// What the steps that have been read so far lead to.
+/// The state after the steps that have been read so far.
 struct StateAfterSteps {
     /// The members of the cluster after them.
     members: Members,
-    /// What they set for k3s.
-    for_k3s: OfSteps,
+    /// The k3s settings that they make.
+    for_k3s: StepSettings,
     /// The files and folders that they apply.
     applied: Vec<Utf8PathBuf>,
-    /// Whether one of them runs a program on this machine, which may write files that later steps need.
+    /// Whether any of them runs a host program, which may write files that later steps need.
     runs_program: bool,
     /// The names of the variables that they save.
     saved: Vec<String>,
@@ -66,8 +66,8 @@ struct StateAfterSteps {
 }
 
 impl Origin<'_> {
-    /// The path of a file that a step names at `place`. A missing one would end the run only after minutes, unless a program of an earlier
-    /// step writes it.
+    /// Resolves a file that a step names at `place`. It must exist, unless an earlier step's program may write it: a
+    /// missing file would otherwise fail the run only after minutes.
     fn existing(self, path: &Utf8Path, place: &[Segment], may_be_written: bool) -> Result<Utf8PathBuf, YamlError> {
         let Some(folder) = self.folder else {
             return Err(self.doc.at(place, format!("{path} is in no folder: this scenario is part of the binary")));
@@ -106,11 +106,11 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
         Action::K3s(k3s) => match k3s.refusal {
             None => {
                 let mut config = k3s.config.clone();
-                // Components may be disabled later, too: k3s takes this flag several times.
+                // Components may also be disabled later: this flag is repeatable.
                 config.remove("disable");
                 if scenario.datastore == Datastore::Sqlite {
-                    // `cluster-init` makes k3s go over from SQLite to etcd. Whether it can depends on the steps before: `Members`
-                    // checks that.
+                    // `cluster-init` migrates k3s from SQLite to etcd. Whether that is possible depends on earlier
+                    // steps, which `Members` checks.
                     config.remove(CLUSTER_INIT);
                 }
                 k3s::check_config(&config, &at("config"), doc)?;
@@ -126,18 +126,18 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
     Ok(())
 }
 
-/// Reads what the steps name: included steps take the place of the step that names them, and mistakes in manifests are found. Returns what
-/// the steps set for k3s.
+/// Reads the files that steps name: expands includes, and validates manifests. Returns the k3s settings that the steps
+/// make.
 pub(crate) fn load(
     scenario: &mut Scenario,
     profile: &Profile,
     folder: Option<&Utf8Path>,
     doc: Document<'_>,
-) -> Result<OfSteps, YamlError> {
+) -> Result<StepSettings, YamlError> {
     let origin = Origin { doc, folder, before_k3s: true };
     let mut so_far = StateAfterSteps {
         members: Members::before_k3s(scenario),
-        for_k3s: OfSteps::default(),
+        for_k3s: StepSettings::default(),
         applied: Vec::new(),
         runs_program: false,
         saved: Vec::new(),
@@ -162,7 +162,7 @@ fn load_list(
         let place = [Segment::from(field), index.into()];
         match &step.action {
             Action::Include(path) => {
-                let included = included(path, scenario, so_far, origin, &place)?;
+                let included = read_included(path, scenario, so_far, origin, &place)?;
                 steps.extend(included.into_iter().map(|inner| inner.always(step.always)));
             }
             _ => steps.push(read(step.clone(), so_far, origin, &place)?),
@@ -175,8 +175,8 @@ fn load_list(
     Ok(steps)
 }
 
-/// The steps of another file: one beside the scenario or below, or one that is part of the binary.
-fn included(
+/// Reads the steps of another file: one in the scenario's folder or below it, or a shipped one.
+fn read_included(
     path: &Utf8Path,
     scenario: &Scenario,
     so_far: &mut StateAfterSteps,
@@ -234,7 +234,7 @@ fn find(path: &Utf8Path, origin: Origin<'_>) -> Result<FoundSteps, String> {
     Ok((format!("(shipped) scenarios/steps/{name}.yaml"), (*text).to_owned(), None))
 }
 
-/// Reads the files that one step names, and checks that the step can work with the members that the cluster has at this point.
+/// Reads the files that one step names, and checks the step against the cluster's members at this point.
 fn read(
     mut step: Step,
     so_far: &mut StateAfterSteps,
@@ -247,7 +247,7 @@ fn read(
         let message = format!("`{}` is for a cluster that has formed, and this is before k3s starts", step.verb());
         return Err(doc.at(&at(step.verb()), message).expected("`run`, `files` or `host`; the others under `steps`"));
     }
-    removal::decide(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
+    removal::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
     let refused = |refusal: Refusal| doc.at(&at(refusal.option), refusal.message).expected(refusal.expected);
     so_far.members.check(&step).map_err(refused)?;
     check_use(&step, so_far, doc, place)?;
@@ -266,14 +266,14 @@ fn read(
         }
         Action::Files(files) => {
             for (index, file) in files.iter_mut().enumerate() {
-                lay(file, &roles, so_far, origin, &[at("files"), vec![index.into()]].concat())?;
+                resolve_node_file(file, &roles, so_far, origin, &[at("files"), vec![index.into()]].concat())?;
             }
         }
         Action::Images(tarballs) => {
             for tarball in tarballs {
                 *tarball = origin.existing(tarball, &at("images"), so_far.runs_program)?;
                 let refused = |why| doc.at(&at("images"), format!("{tarball} cannot be imported: {why}"));
-                // What a program has left there it writes anew: `docker save >app.tar` leaves an empty file where it fails.
+                // A program may overwrite a leftover file: `docker save >app.tar` leaves an empty file if it fails.
                 if !so_far.runs_program {
                     files::tarball::check(tarball).map_err(refused)?;
                 }
@@ -283,12 +283,12 @@ fn read(
             let source = so_far.for_k3s.source(doc);
             let flag_at = |flag: &str| source.at(&[at("config"), vec![flag.into()]].concat());
             match (&k3s.refusal, k3s.action) {
-                // Of the flags for servers and agents, each node gets those that its command has.
+                // If the flags are for both servers and agents, each node gets those that its command supports.
                 (None, _) => {
                     let roles = if roles.len() > 1 { &[] } else { &roles[..] };
                     so_far.for_k3s.note_flags(&k3s.config, roles, flag_at);
                 }
-                // k3s is to refuse the flags of this step.
+                // k3s is expected to refuse this step's flags.
                 (Some(_), K3sAction::Configure) => {}
                 (Some(_), _) => so_far.for_k3s.expect_refusal(),
             }
@@ -304,8 +304,8 @@ fn read(
     Ok(step)
 }
 
-/// Refuses a step that would fail in the middle of the run, perhaps with k3s down, since it uses a variable that no earlier step saves or
-/// a NIC that no node has; and one that would pass whatever happens.
+/// Rejects a step that uses an unsaved variable or an unknown NIC: it would fail mid-run, perhaps with k3s down. Also
+/// rejects a step that would always pass.
 fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
     let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
     if let Some(name) = step.variables().find(|name| !so_far.saved.iter().any(|saved| saved == name)) {
@@ -327,8 +327,8 @@ fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[
     Ok(())
 }
 
-/// Finds a file that a step lays into nodes with these roles. What k3s reads there is noted.
-fn lay(
+/// Resolves a file that a step writes to nodes with these roles. Records it if k3s reads it.
+fn resolve_node_file(
     file: &mut NodeFile,
     roles: &[Role],
     so_far: &mut StateAfterSteps,
@@ -341,7 +341,7 @@ fn lay(
         *from = origin.existing(from, &at("from"), so_far.runs_program)?;
     }
     let is_missing = file.from.as_ref().is_some_and(|from| !from.exists());
-    if roles.is_empty() || is_missing || !is_read(&file.path) {
+    if roles.is_empty() || is_missing || !is_read_by_k3s(&file.path) {
         return Ok(());
     }
     let (field, bytes) = match (&named, origin.folder) {

@@ -1,4 +1,4 @@
-//! Reads the manifests that steps apply or delete: before anything starts, to find mistakes, and anew when the step is carried out.
+//! Reads the manifests that steps apply or delete: once up front to find mistakes, and again when the step runs.
 
 use std::io::ErrorKind;
 
@@ -13,9 +13,9 @@ use super::load::Origin;
 /// An object of a manifest.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
-    /// The file, as it was named, and the line the object begins in: `app.yaml:12`.
+    /// The file as it was named, and the object's first line: `app.yaml:12`.
     pub place: String,
-    /// The folder that the file was found in; none for a file that was named itself.
+    /// The folder that the file was found in; `None` if the file was named directly.
     pub folder: Option<Utf8PathBuf>,
     /// The object.
     pub object: Value,
@@ -24,28 +24,28 @@ pub struct Manifest {
 /// Why the manifests of a step cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// These have no object.
+    /// These paths contain no object.
     #[error("there is no object in {0}")]
     Empty(String),
-    /// One cannot be read, or has something that is no object.
+    /// A manifest cannot be read, or contains something that is not an object.
     #[error("{0}")]
     Unusable(String),
-    /// One is not well-formed.
+    /// A manifest is not well-formed.
     #[error(transparent)]
     Yaml(#[from] YamlError),
 }
 
-/// The most manifests of one folder.
+/// Maximum number of manifests in one folder.
 const MANIFEST_FILES_MAX: usize = 200;
 
-/// The most that the manifests of one step may have together: the definitions of large operators have some MiB.
+/// Maximum total size of a step's manifests. The definitions of large operators take several MiB.
 const MANIFEST_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 impl Step {
-    /// The objects of the manifests that it names, as they are now. Reads files.
+    /// Reads the objects of the step's manifests from disk, in their current state.
     ///
     /// # Errors
-    /// The first manifest that cannot be used.
+    /// Fails on the first manifest that cannot be used.
     pub fn read_manifests(&self) -> Result<Vec<Manifest>, ManifestError> {
         read(&self.folder, self.manifests())
     }
@@ -58,16 +58,17 @@ impl Step {
         }
     }
 
-    /// The files that it names and that are not there: an earlier step may still write them. Looks at files.
+    /// Returns the files that the step names but that do not exist; an earlier step may still write them. Accesses the
+    /// file system.
     #[must_use]
     pub fn missing_files(&self) -> Vec<Utf8PathBuf> {
-        let laid: Vec<&Utf8PathBuf> = match &self.action {
+        let sources: Vec<&Utf8PathBuf> = match &self.action {
             Action::Files(files) => files.iter().filter_map(|file| file.from.as_ref()).collect(),
             Action::Images(tarballs) => tarballs.iter().collect(),
             _ => Vec::new(),
         };
         let manifests = self.manifests().iter().filter(|path| is_missing(&self.folder, path));
-        manifests.chain(laid.into_iter().filter(|path| !path.exists())).cloned().collect()
+        manifests.chain(sources.into_iter().filter(|path| !path.exists())).cloned().collect()
     }
 }
 
@@ -75,8 +76,8 @@ fn is_missing(folder: &Utf8Path, path: &Utf8Path) -> bool {
     matches!(files::open_beneath(folder, path), Err(error) if error.kind() == ErrorKind::NotFound)
 }
 
-/// Checks the manifests that a step names, before anything starts. Where a program of an earlier step may still write them, they may be
-/// missing, or empty: `helm template app >app.yaml` leaves an empty file where it fails.
+/// Checks a step's manifests before the run starts. If an earlier step's program may write them, they may be missing or
+/// empty: `helm template app >app.yaml` leaves an empty file if it fails.
 pub(super) fn check(
     paths: &[Utf8PathBuf],
     field: &str,
@@ -102,17 +103,17 @@ pub(super) fn check(
     if !may_be_written {
         return Err(error);
     }
-    // An earlier run may have left it.
+    // The file may be left over from an earlier run.
     let message = format!("{}; if a step before this one writes the file, remove it", error.message);
     Err(YamlError { message: message.into(), ..error })
 }
 
-/// The objects of manifests: of files, and of all `.yaml`, `.yml` and `.json` files of folders, in the order of their names.
+/// Reads the objects in these files, and in all `.yaml`, `.yml` and `.json` files of these folders, sorted by name.
 fn read(folder: &Utf8Path, paths: &[Utf8PathBuf]) -> Result<Vec<Manifest>, ManifestError> {
     let refused = ManifestError::Unusable;
     let (mut objects, mut bytes) = (Vec::new(), 0);
     for path in paths {
-        let of_others = objects.len();
+        let first_new = objects.len();
         for file in files_of(folder, path).map_err(refused)? {
             let text = text_of(folder, &file).map_err(refused)?;
             bytes += text.len() as u64;
@@ -123,14 +124,14 @@ fn read(folder: &Utf8Path, paths: &[Utf8PathBuf]) -> Result<Vec<Manifest>, Manif
             let parts = yaml::parse_manifests(&text, named.as_str())?;
             let parts = parts.ok_or_else(|| refused(format!("{file} nests too much to be read")))?;
             for Part { line, value, .. } in parts.into_iter().filter(|part| !part.value.is_null()) {
-                // Where blanks from a paste indent a field, it is read as another one.
+                // A field indented with pasted non-ASCII spaces is parsed as a different field.
                 add(value, &format!("{file}:{line}"), &mut objects).map_err(|why| {
                     yaml::paste_fault(&text, named.as_str()).map_or_else(|| refused(why), ManifestError::Yaml)
                 })?;
             }
         }
         if folder.join(path).is_dir() {
-            objects[of_others..].iter_mut().for_each(|manifest| manifest.folder = Some(path.clone()));
+            objects[first_new..].iter_mut().for_each(|manifest| manifest.folder = Some(path.clone()));
         }
     }
     if objects.is_empty() {
@@ -140,13 +141,13 @@ fn read(folder: &Utf8Path, paths: &[Utf8PathBuf]) -> Result<Vec<Manifest>, Manif
     Ok(objects)
 }
 
-/// The file at a path, or the manifests of the folder there.
+/// Returns the path itself for a file, or the manifests in it for a folder.
 fn files_of(folder: &Utf8Path, path: &Utf8Path) -> Result<Vec<Utf8PathBuf>, String> {
-    let whole = folder.join(path);
-    if !whole.is_dir() {
+    let full_path = folder.join(path);
+    if !full_path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let entries = whole.read_dir_utf8().map_err(|error| format!("{path} cannot be read: {error}"))?;
+    let entries = full_path.read_dir_utf8().map_err(|error| format!("{path} cannot be read: {error}"))?;
     let mut files = Vec::new();
     for entry in entries {
         let entry = entry.map_err(|error| format!("{path} cannot be read: {error}"))?;
@@ -166,7 +167,7 @@ fn text_of(folder: &Utf8Path, file: &Utf8Path) -> Result<String, String> {
     text::encoding::decode(bytes_of(folder, file)?).map_err(|error| format!("{file} cannot be read: {error}"))
 }
 
-/// The content of a file below a folder, which k3s or the harness reads as YAML.
+/// Reads a file within a folder, which k3s or the harness will parse as YAML.
 pub(super) fn bytes_of(folder: &Utf8Path, file: &Utf8Path) -> Result<Vec<u8>, String> {
     use std::io::Read as _;
     let unreadable = |error: std::io::Error| format!("{file} cannot be read: {error}");
@@ -209,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_its_items() {
+    fn lists_are_expanded_into_their_items() {
         let added = |kind: &str| {
             let item = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
             let mut objects = Vec::new();

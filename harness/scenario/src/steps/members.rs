@@ -1,10 +1,10 @@
-//! Follows from step to step which nodes are in the cluster.
+//! Tracks cluster membership from step to step.
 //!
-//! Steps have nodes join and leave, one after the other and always in the order they are written in. So it is known before a run
-//! which nodes `on: all` means at each step, and which steps cannot work.
+//! Steps join and remove nodes sequentially, in the order they are written. So it is known before a run which nodes
+//! `on: all` means at each step, and which steps cannot work.
 //!
-//! The nodes of a step with `on: $LEADER` are not known before the run. Until then, the step counts as one that can work and changes
-//! nothing that would have later steps refused. When it is carried out, it is checked again, with its nodes.
+//! The nodes of a step with `on: $LEADER` are not known before the run. Such a step is assumed to be valid, and to
+//! change nothing that would invalidate later steps. It is checked again with its actual nodes when it runs.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,7 +12,7 @@ use std::fmt;
 use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Step, Waited};
 use crate::{Datastore, Joins, Parts, Role, Scenario};
 
-/// The flag by which a server makes an etcd of its own.
+/// The flag that makes a server initialize embedded etcd.
 pub(super) const CLUSTER_INIT: &str = "cluster-init";
 
 /// The machines of a lab, and which of them are in the cluster.
@@ -29,7 +29,7 @@ pub struct Members {
 pub struct Machine {
     /// Its name.
     pub name: String,
-    /// What it is to the cluster.
+    /// Its role in the cluster.
     pub role: Role,
     /// Which parts of k3s run on it.
     pub parts: Parts,
@@ -37,7 +37,7 @@ pub struct Machine {
     pub is_in: bool,
 }
 
-/// Why a step cannot be carried out: the option that is wrong, what is wrong with it, and what would be right.
+/// Why a step cannot run: the offending option, the problem, and what was expected.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub(super) option: &'static str,
@@ -57,7 +57,8 @@ impl Members {
         Self { machines: machines.into_iter().collect(), off: BTreeSet::new(), datastore: datastore.clone() }
     }
 
-    /// The members for steps before k3s starts. Nodes that join later are among them, because they have to be prepared, too.
+    /// The members for steps before k3s starts. Nodes that join later are among them, because they have to be prepared,
+    /// too.
     pub(super) fn before_k3s(scenario: &Scenario) -> Self {
         Self::of(scenario, |_| true)
     }
@@ -77,7 +78,7 @@ impl Members {
         Self::new(scenario.nodes.iter().map(machine), &scenario.datastore)
     }
 
-    /// Whether the servers keep the cluster's objects in an etcd of their own.
+    /// Whether the cluster uses embedded etcd.
     #[must_use]
     pub fn has_etcd(&self) -> bool {
         self.datastore.is_etcd()
@@ -89,7 +90,7 @@ impl Members {
         self.machines.iter().any(|machine| machine.is_in && machine.name == name)
     }
 
-    /// The names of all machines, also of those outside the cluster.
+    /// The names of all machines, including those outside the cluster.
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {
         self.machines.iter().map(|machine| machine.name.as_str())
     }
@@ -105,26 +106,26 @@ impl Members {
         servers.map(|machine| machine.name.as_str())
     }
 
-    /// The first server that is on and has the part that an action is about: etcd for its snapshots, the control plane for all others.
-    /// Where all of them are off, it is the first of these.
+    /// Returns the first running server with the part that an action needs: etcd for snapshots, the control plane
+    /// otherwise. If all such servers are off, returns the first of them.
     fn first_server_for(&self, action: &Action) -> Option<&str> {
-        let is_of_etcd =
+        let needs_etcd =
             matches!(action, Action::K3s(k3s) if matches!(k3s.action, K3sAction::Snapshot | K3sAction::Restore));
-        let has_it = |parts: Parts| if is_of_etcd { parts.etcd } else { parts.control_plane };
-        let mut servers = self.machines.iter().filter(|machine| machine.is_in && has_it(machine.parts));
+        let has_part = |parts: Parts| if needs_etcd { parts.etcd } else { parts.control_plane };
+        let mut servers = self.machines.iter().filter(|machine| machine.is_in && has_part(machine.parts));
         let first = servers.clone().find(|server| !self.is_off(server)).or_else(|| servers.next());
         first.map(|machine| machine.name.as_str())
     }
 
     /// Whether the cluster would still have etcd and a control plane if these machines left it.
-    fn is_whole_without(&self, leaving: &[&Machine]) -> bool {
+    fn has_all_parts_without(&self, leaving: &[&Machine]) -> bool {
         let stays = |has: fn(Parts) -> bool| {
             self.machines.iter().any(|machine| machine.is_in && has(machine.parts) && !leaving.contains(&machine))
         };
         stays(|parts| parts.etcd) && stays(|parts| parts.control_plane)
     }
 
-    /// The machines that a step is about; none where only a variable says which.
+    /// Returns a step's target machines; empty if a variable selects them.
     #[must_use]
     pub fn meant(&self, step: &Step) -> Vec<&str> {
         let joins = matches!(&step.action, Action::K3s(k3s) if k3s.action == K3sAction::Join);
@@ -132,13 +133,12 @@ impl Members {
             OnNodes::FirstServer => self.first_server_for(&step.action) == Some(&machine.name),
             OnNodes::Named(names) => names.contains(&machine.name),
             // `k3s: join` on a group means only those of its machines that are not in the cluster.
-            group => group.is_group_of(machine.role) && (machine.is_in != joins || !machine.role.in_cluster()),
+            group => group.includes_role(machine.role) && (machine.is_in != joins || !machine.role.in_cluster()),
         };
         self.machines.iter().filter(is_meant).map(|machine| machine.name.as_str()).collect()
     }
 
-    /// Whether a step can only work with a cluster that has formed: it speaks with the API, changes k3s, or waits for the k3s of a
-    /// machine that boots.
+    /// Whether a step needs a formed cluster: it uses the API, changes k3s, or waits for the k3s of a booting machine.
     #[must_use]
     pub fn needs_cluster(&self, step: &Step) -> bool {
         use Action::{Apply, Delete, Images, K3s, Node, Wait};
@@ -152,20 +152,20 @@ impl Members {
         }
     }
 
-    /// The roles of the machines of the cluster that a step is about.
+    /// The roles of the cluster nodes that a step targets.
     pub(super) fn roles(&self, step: &Step) -> Vec<Role> {
         let meant = self.meant(step);
         let has = |role: &Role| self.machines.iter().any(|one| one.role == *role && meant.contains(&one.name.as_str()));
         [Role::Server, Role::Agent].into_iter().filter(has).collect()
     }
 
-    /// Changes the members as a step does. The steps that are carried out while it lasts are not considered.
+    /// Applies a step's effect to the members. Steps under `during` are not considered.
     pub fn follow(&mut self, step: &Step) {
         let meant: Vec<String> = self.meant(step).into_iter().map(str::to_owned).collect();
         let k3s = match &step.action {
             Action::K3s(k3s) => k3s,
             Action::Node(NodeAction::Off) => return self.off.extend(meant),
-            // Any of those that are off may be on now.
+            // Any machine that was off may be on now.
             Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => return self.off.clear(),
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
             _ => return,
@@ -178,7 +178,7 @@ impl Members {
             K3sAction::Restore if !meant.iter().any(|name| self.is_in(name)) => {
                 self.machines.iter_mut().for_each(|machine| machine.is_in = meant.contains(&machine.name));
             }
-            // Without a snapshot, the cluster goes on without those that are off.
+            // Without a snapshot, the cluster continues without the machines that are off.
             K3sAction::Restore if k3s.from.is_none() => {
                 let off = &self.off;
                 self.machines.iter_mut().for_each(|machine| machine.is_in &= !off.contains(&machine.name));
@@ -188,7 +188,7 @@ impl Members {
         }
     }
 
-    /// On how many machines a step has something to do: a restore on one server starts k3s on all nodes of the cluster.
+    /// The number of machines that a step works on. A restore on one server starts k3s on all nodes of the cluster.
     #[must_use]
     pub fn worked_on(&self, step: &Step) -> usize {
         match &step.action {
@@ -213,7 +213,7 @@ impl Members {
         self.off.contains(&machine.name)
     }
 
-    /// Records that the servers have an etcd of their own from now on.
+    /// Records that the cluster uses embedded etcd from now on.
     pub fn begin_etcd(&mut self) {
         self.datastore = Datastore::Etcd;
     }
@@ -221,7 +221,7 @@ impl Members {
     /// Checks that a step can work at this point.
     ///
     /// # Errors
-    /// Why it cannot.
+    /// Returns why the step cannot work.
     pub fn check(&self, step: &Step) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if self.first_server().is_none() && self.needs_cluster(step) {
@@ -236,7 +236,7 @@ impl Members {
                 "`on` with nodes that there are; machines outside the cluster are `helpers`",
             );
         }
-        // A step that is carried out `always` may come before its machines were switched off.
+        // An `always` step may run even though the step that switches its machines off was skipped.
         if !step.always {
             self.check_machines(step, &meant)?;
         }
@@ -259,7 +259,7 @@ impl Members {
             }
             // The k3s binary of a machine may be replaced before it joins.
             (Some(K3sAction::Upgrade), _) | (_, None) => {}
-            // A snapshot may be restored on one server outside the cluster, which then goes on there.
+            // A snapshot may be restored on one server outside the cluster; the cluster then continues there.
             (Some(K3sAction::Restore), Some(new))
                 if meant.len() == 1 && new.role == Role::Server && k3s.is_some_and(|k3s| k3s.from.is_some()) => {}
             (_, Some(outside)) => {
@@ -269,7 +269,7 @@ impl Members {
         }
         k3s.map_or(Ok(()), |k3s| self.check_k3s(k3s, &meant))?;
         if let Some(K3sAction::Leave | K3sAction::Rejoin) = action
-            && let Some(server) = self.first_without_majority(&meant, action == Some(K3sAction::Rejoin))
+            && let Some(server) = self.first_without_quorum(&meant, action == Some(K3sAction::Rejoin))
             && !step.always
         {
             let message = format!("`{server}` cannot leave: the servers that are on are no majority of etcd");
@@ -278,7 +278,7 @@ impl Members {
         Ok(())
     }
 
-    /// Checks that the machines are on that a step needs.
+    /// Checks that the machines a step needs are on.
     fn check_machines(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| needs_machines(&step.action)) {
@@ -292,16 +292,16 @@ impl Members {
             let message = format!("`{}` is of the cluster, and is switched off at this point", off.name);
             return refused(step.verb(), message, "`node: on` before this step, or `k3s: leave` on that node");
         }
-        if asks_api(&step.action, meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
+        if needs_api(&step.action, meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
             let message = "all servers with an API are switched off at this point".to_owned();
             return refused(step.verb(), message, "`node: on` for one of them before this step");
         }
         Ok(())
     }
 
-    /// The first of these servers that etcd could not let go, when they leave one after the other: the members that are on have to be a
-    /// majority before and afterwards. While no server is off, they always are.
-    fn first_without_majority(&self, leaving: &[&Machine], comes_back: bool) -> Option<&str> {
+    /// Returns the first of these servers that could not leave etcd, if they leave one by one. The running members must
+    /// have a quorum before and afterwards, which always holds while no server is off.
+    fn first_without_quorum(&self, leaving: &[&Machine], comes_back: bool) -> Option<&str> {
         let is_off = |machine: &&Machine| self.is_off(machine);
         let servers = || self.machines.iter().filter(|machine| machine.is_in && machine.parts.etcd);
         let (mut all, mut on) = (servers().count(), servers().filter(|server| !is_off(server)).count());
@@ -320,7 +320,7 @@ impl Members {
         None
     }
 
-    /// Whether the servers and the datastore allow what is to be done with k3s.
+    /// Checks that the servers and the datastore allow this k3s action.
     fn check_k3s(&self, k3s: &K3sStep, meant: &[&Machine]) -> Result<(), Refusal> {
         let refused = |message: &str, expected| Err(Refusal { option: "k3s", message: message.to_owned(), expected });
         let (servers, all, machines) = (self.servers().count(), meant.len(), meant);
@@ -341,7 +341,7 @@ impl Members {
                 "a snapshot can only begin a new cluster on a server with etcd and the control plane",
                 "`on` with such a server",
             ),
-            K3sAction::Rejoin if !machines.iter().all(|one| self.is_whole_without(&[one])) => refused(
+            K3sAction::Rejoin if !machines.iter().all(|one| self.has_all_parts_without(&[one])) => refused(
                 "while a server is out of the cluster, there would be no etcd or no control plane",
                 "another server with the parts that this one has",
             ),
@@ -362,7 +362,7 @@ impl Members {
                 "the last server cannot leave the cluster: it is all there is of it",
                 "another server that stays",
             ),
-            K3sAction::Leave if !self.is_whole_without(machines) => refused(
+            K3sAction::Leave if !self.has_all_parts_without(machines) => refused(
                 "the servers that stay would have no etcd or no control plane",
                 "another server that stays, with the parts that this one has",
             ),
@@ -375,7 +375,7 @@ impl Members {
     }
 }
 
-/// Whether an action needs the machines that it is about to run.
+/// Whether an action needs its target machines to be on.
 fn needs_machines(action: &Action) -> bool {
     use Action::{Files, Images, K3s, Node, Run, Slow};
     match action {
@@ -386,11 +386,12 @@ fn needs_machines(action: &Action) -> bool {
     }
 }
 
-/// Whether an action needs all machines of the cluster to run.
+/// Whether an action needs all machines of the cluster to be on.
 fn needs_all_members(action: &Action, meant: &[&Machine]) -> bool {
     match action {
         Action::Wait(Waited::Cluster) => true,
-        // On a machine outside the cluster, it begins a new one. Without a snapshot, the cluster goes on without those that are off.
+        // On a machine outside the cluster, a restore starts a new cluster. Without a snapshot, the cluster continues
+        // without the machines that are off.
         Action::K3s(k3s) => {
             k3s.action == K3sAction::Restore && k3s.from.is_some() && meant.iter().any(|machine| machine.is_in)
         }
@@ -398,13 +399,13 @@ fn needs_all_members(action: &Action, meant: &[&Machine]) -> bool {
     }
 }
 
-/// Whether an action asks the API, of whichever server that is on.
-fn asks_api(action: &Action, meant: &[&Machine]) -> bool {
+/// Whether an action needs the API of any running server.
+fn needs_api(action: &Action, meant: &[&Machine]) -> bool {
     match action {
         Action::Wait(_) | Action::Apply(_) | Action::Delete(_) => true,
-        // Nodes join through a server, and whether an agent is up is known by the API.
+        // `stop` needs no API. Otherwise, nodes join through a server, and only the API shows whether an agent is up.
         Action::K3s(k3s) if k3s.action == K3sAction::Stop => false,
-        // That it does not start is seen on the node.
+        // A refused start is observed on the node itself.
         Action::K3s(k3s) if k3s.refusal.is_some() && matches!(k3s.action, K3sAction::Restart | K3sAction::Start) => {
             false
         }
@@ -413,7 +414,7 @@ fn asks_api(action: &Action, meant: &[&Machine]) -> bool {
     }
 }
 
-/// Whether k3s goes over from SQLite to an etcd of its own with these flags.
+/// Whether these flags migrate k3s from SQLite to embedded etcd.
 #[must_use]
 pub fn starts_etcd(k3s: &K3sStep) -> bool {
     k3s.config.get(CLUSTER_INIT).is_some_and(|value| value.all() == ["true"])
@@ -424,7 +425,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_needs_the_cluster_only_to_come_back_to_it() {
+    fn only_booting_a_member_needs_the_cluster() {
         let machine =
             |name: &str, role, is_in| Machine { name: name.to_owned(), role, parts: Parts::of(role, |_| false), is_in };
         let machines = [

@@ -1,8 +1,8 @@
-//! Steps: what a scenario does with its cluster once that has formed.
+//! Steps: what a scenario does with its cluster once it has formed.
 //!
-//! A step is one verb with what it is about (`wait: deployment/app`); its options stand beside it (`for: Available`).
-//! [`StepText`] is the step as written, every option in one type, so that errors have a line. [`Step`] is the step as it is
-//! carried out: a verb with the options that belong to it.
+//! A step is one verb with its argument (`wait: deployment/app`), plus options (`for: Available`). [`StepText`] is the
+//! step as written, with every option in one type so that errors have a line number. [`Step`] is the validated step: a
+//! verb with the options that belong to it.
 //!
 //! ARCHITECTURE.md says how to add a verb.
 
@@ -34,32 +34,32 @@ pub use syntax::{StepText, Words};
 use crate::Wait;
 use syntax::{VERBS, Verb};
 
-/// The most steps that may stand under `during`.
+/// Maximum number of steps under `during`.
 const DURING_MAX: usize = 32;
 
-/// A step as it is carried out.
+/// A validated step, ready to run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "StepText", into = "StepText")]
 pub struct Step {
-    /// What outputs and reports call it.
+    /// Its name in output and reports.
     pub name: String,
-    /// Whether it is carried out after a failure, too.
+    /// Whether it also runs after a failure.
     pub always: bool,
-    /// How long it may take, on hardware; none where the verb's default counts.
+    /// How long it may take on hardware; `None` for the verb's default.
     pub within: Option<Wait>,
-    /// The nodes it is about.
+    /// Its target nodes.
     pub on: OnNodes,
-    /// What is done.
+    /// Its action.
     pub action: Action,
-    /// The steps that are carried out while this one lasts.
+    /// The steps that run while this one is in effect.
     pub during: Vec<Step>,
-    /// The folder in which the manifests that it names are looked for, once the scenario has been loaded.
+    /// The folder against which its manifest paths are resolved. Set when the scenario is loaded.
     pub folder: Utf8PathBuf,
     text: Box<StepText>,
 }
 
 impl Step {
-    /// The word that says what kind of step it is.
+    /// The step's verb.
     #[must_use]
     pub fn verb(&self) -> &'static str {
         self.text.verb().map_or("", |verb| verb.name)
@@ -71,19 +71,19 @@ impl Step {
         &self.text
     }
 
-    /// This step, and all that are carried out while it lasts.
+    /// Iterates over this step and the steps under its `during`.
     pub fn with_inner(&self) -> Box<dyn Iterator<Item = &Self> + '_> {
         Box::new(std::iter::once(self).chain(self.during.iter().flat_map(Self::with_inner)))
     }
 
-    /// The same step; with `always`, it is carried out after a failure, too.
+    /// Marks the step to also run after a failure, if `always` is set.
     fn always(mut self, always: bool) -> Self {
         self.always |= always;
         self.text.always = self.always;
         self
     }
 
-    /// The actions of this step and of all that are carried out while it lasts, to be changed.
+    /// Iterates mutably over the actions of this step and of the steps under its `during`.
     pub fn actions_mut(&mut self) -> Box<dyn Iterator<Item = &mut Action> + '_> {
         Box::new(std::iter::once(&mut self.action).chain(self.during.iter_mut().flat_map(Self::actions_mut)))
     }
@@ -102,7 +102,7 @@ impl TryFrom<StepText> for Step {
         let verb = text.verb()?;
         text.check_options(verb)?;
         let action = Action::read(&text)?;
-        let during = inner(verb, &text)?;
+        let during = read_during(verb, &text)?;
         let on = text.on.as_ref().map_or_else(|| Ok(action.default_nodes()), OnNodes::read)?;
         saved::check(&action, &on)?;
         Ok(Self {
@@ -119,7 +119,7 @@ impl TryFrom<StepText> for Step {
 }
 
 /// Reads the steps under `during`.
-fn inner(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
+fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
     let Some(during) = &text.during else { return Ok(Vec::new()) };
     if during.is_empty() || during.len() > DURING_MAX {
         return Err(format!("`{}` needs 1 to {DURING_MAX} steps under `during`", verb.name));

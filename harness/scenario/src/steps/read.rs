@@ -11,16 +11,16 @@ use super::slow::{Slow, number_and_unit};
 use super::syntax::{StepText, Words};
 use crate::{Wait, is_name};
 
-/// The longest script.
+/// Maximum size of a script.
 const SCRIPT_MAX_BYTES: usize = 64 * 1024;
-/// Quotes that people keep around a path or a value of `kubectl wait`, where a shell removes them.
+/// Quotes that users copy from a `kubectl wait` command line, where a shell would remove them.
 const QUOTES: [char; 2] = ['\'', '"'];
-/// Variables that bash sets itself, so that a script does not get what was saved.
-const OF_BASH: [&str; 5] = ["UID", "EUID", "PPID", "SHELLOPTS", "BASHOPTS"];
-/// What the status of a condition can be.
+/// Variables that bash sets itself, so a script would not see the saved value.
+const BASH_VARIABLES: [&str; 5] = ["UID", "EUID", "PPID", "SHELLOPTS", "BASHOPTS"];
+/// The valid statuses of a condition.
 const VALUES: [&str; 3] = ["True", "False", "Unknown"];
-/// Conditions that people wait for and these kinds of Kubernetes never have, with what is meant.
-const NEVER_THERE: [(&str, &str, &str); 4] = [
+/// Conditions that users often wait for but these built-in kinds never have, each with the correct alternative.
+const IMPOSSIBLE_CONDITIONS: [(&str, &str, &str); 4] = [
     ("daemonset daemonsets ds", "Available", "Ready"),
     ("statefulset statefulsets sts", "Available", "Ready"),
     ("persistentvolumeclaim persistentvolumeclaims pvc", "Bound", "\"{.status.phase}=Bound\""),
@@ -28,10 +28,10 @@ const NEVER_THERE: [(&str, &str, &str); 4] = [
 ];
 
 impl Action {
-    /// Reads what a step does. Its options are known to belong to its verb.
+    /// Parses a step's action. Its options have already been checked against its verb.
     pub(super) fn read(text: &StepText) -> Result<Self, String> {
         if let Some(what) = &text.wait {
-            return waited(what, text).map(Self::Wait);
+            return read_wait(what, text).map(Self::Wait);
         }
         if let Some(script) = &text.run {
             return run(script, text).map(Self::Run);
@@ -104,7 +104,7 @@ fn paths(verb: &str, words: &Words) -> Result<Vec<Utf8PathBuf>, String> {
     Ok(words.0.iter().map(Utf8PathBuf::from).collect())
 }
 
-fn waited(what: &str, text: &StepText) -> Result<Waited, String> {
+fn read_wait(what: &str, text: &StepText) -> Result<Waited, String> {
     let hold = text.hold.map(Wait::get);
     if what == "cluster" {
         let stray = [
@@ -130,17 +130,17 @@ fn waited(what: &str, text: &StepText) -> Result<Waited, String> {
         Some(condition) => Condition::read(condition)?,
         None => return Err("`wait` needs `for` beside it: Present, Absent, Ready, Available, Complete …".to_owned()),
     };
-    can_have(&object.resource, &condition)?;
+    check_possible(&object.resource, &condition)?;
     Ok(Waited::Object(ObjectWait { object, selector, condition, hold }))
 }
 
-/// Refuses a condition that objects of this kind never have: the step would wait for it until its deadline.
-fn can_have(resource: &str, condition: &Condition) -> Result<(), String> {
+/// Rejects a condition that objects of this kind never have: the step would wait until its deadline.
+fn check_possible(resource: &str, condition: &Condition) -> Result<(), String> {
     let Condition::Status { kind, .. } = condition else { return Ok(()) };
     let word = resource.strip_suffix(".apps").unwrap_or(resource);
     let is_meant =
         |words: &str, never: &str| words.split(' ').any(|one| one == word) && never.eq_ignore_ascii_case(kind);
-    match NEVER_THERE.iter().find(|(words, never, _)| is_meant(words, never)) {
+    match IMPOSSIBLE_CONDITIONS.iter().find(|(words, never, _)| is_meant(words, never)) {
         Some((_, never, meant)) => {
             Err(format!("`{resource}` never has the condition {never}, expected `for: {meant}`"))
         }
@@ -158,10 +158,10 @@ impl Object {
         };
         if let Some(variable) = name.filter(|name| name.starts_with('$')) {
             saved(variable)?;
-        } else if name.is_some_and(|name| !is_of_object(name)) {
+        } else if name.is_some_and(|name| !is_object_name(name)) {
             return Err(wrong());
         }
-        if !is_of_object(resource) {
+        if !is_object_name(resource) {
             return Err(wrong());
         }
         if namespace.as_deref().is_some_and(|namespace| !is_name(namespace)) {
@@ -171,12 +171,12 @@ impl Object {
     }
 }
 
-/// Whether this can be the name of an object, or of a resource.
-pub(super) fn is_of_object(name: &str) -> bool {
+/// Whether this is a valid object or resource name.
+pub(super) fn is_object_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= 253 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._:".contains(&b))
 }
 
-/// The text without the quotes around all of it.
+/// Strips quotes that enclose the entire text.
 fn unquoted(text: &str) -> &str {
     let within = |quote: &char| text.strip_prefix(*quote)?.strip_suffix(*quote).filter(|text| !text.contains(*quote));
     QUOTES.iter().find_map(within).unwrap_or(text)
@@ -203,7 +203,7 @@ impl Condition {
                 .map_err(|error| format!("`{{{path}}}` is no JSONPath: {error}"))?;
             return Ok(Self::Field { path: path.to_owned(), value });
         }
-        let (kind, value) = as_kubernetes_spells_it(text);
+        let (kind, value) = normalize_condition(text);
         let is_plain = kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._/".contains(&b));
         if !is_plain || !kind.starts_with(|c: char| c.is_ascii_alphanumeric()) {
             return Err(format!("`{text}` is no condition, expected one like Available or {{.status.phase}}=Running"));
@@ -223,9 +223,9 @@ impl Condition {
     }
 }
 
-/// A condition's type and value, from what kubectl takes as well: `condition=available`, `delete`. A type that is not known here may be
-/// one of somebody's own objects.
-fn as_kubernetes_spells_it(text: &str) -> (&str, &str) {
+/// Normalizes a condition's type and value, also from kubectl's forms: `condition=available`, `delete`. An unknown type
+/// is kept, since it may belong to a custom resource.
+fn normalize_condition(text: &str) -> (&str, &str) {
     const KINDS: [&str; 9] =
         ["Present", "Absent", "Ready", "Available", "Complete", "Failed", "Established", "Progressing", "Initialized"];
     let spelled = |spellings: &[&'static str], word| {
@@ -281,19 +281,19 @@ fn expected(step: &StepText) -> Result<ExpectedOutput, String> {
 }
 
 fn surroundings(step: &StepText) -> Result<Surroundings, String> {
-    let mut found = Surroundings { save_as: step.save_as.clone(), ..Surroundings::default() };
+    let mut surroundings = Surroundings { save_as: step.save_as.clone(), ..Surroundings::default() };
     for word in step.environment.iter().flat_map(|words| &words.0) {
         match word.split_once('=') {
-            Some((name, value)) => found.variables.push((name.to_owned(), value.to_owned())),
-            None => found.secrets.push(word.clone()),
+            Some((name, value)) => surroundings.variables.push((name.to_owned(), value.to_owned())),
+            None => surroundings.secrets.push(word.clone()),
         }
     }
-    for name in found.variables.iter().map(|(name, _)| name).chain(&found.secrets) {
+    for name in surroundings.variables.iter().map(|(name, _)| name).chain(&surroundings.secrets) {
         variable(name)?;
     }
-    found.save_as.as_deref().map_or(Ok(()), saveable)?;
-    found.artifacts = step.artifacts.clone().unwrap_or_default().0;
-    Ok(found)
+    surroundings.save_as.as_deref().map_or(Ok(()), check_save_as)?;
+    surroundings.artifacts = step.artifacts.clone().unwrap_or_default().0;
+    Ok(surroundings)
 }
 
 pub(super) fn variable(name: &str) -> Result<(), String> {
@@ -304,9 +304,9 @@ pub(super) fn variable(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the name of a variable that gets what a step prints.
-fn saveable(name: &str) -> Result<(), String> {
-    if OF_BASH.contains(&name) {
+/// Checks the name of a `save_as` variable.
+fn check_save_as(name: &str) -> Result<(), String> {
+    if BASH_VARIABLES.contains(&name) {
         return Err(format!("`save_as: {name}` does not work: bash sets ${name} itself, expected another name"));
     }
     variable(name)
@@ -320,7 +320,7 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
         ("from", Restore, text.from.is_some()),
     ];
     for (option, of, is_set) in needs {
-        // A server can be restored to its own data.
+        // `from` is optional: a server can be restored to its own data.
         if is_set != (action == of) && (is_set || of != Restore) {
             let problem = if is_set { "does not go with" } else { "is missing beside" };
             return Err(format!("`{option}` {problem} `k3s: {}`", action.as_str()));
@@ -329,7 +329,7 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
     if text.save_as.is_some() && action != Snapshot {
         return Err(format!("`save_as` does not go with `k3s: {}`, only with `snapshot`", action.as_str()));
     }
-    text.save_as.as_deref().map_or(Ok(()), saveable)?;
+    text.save_as.as_deref().map_or(Ok(()), check_save_as)?;
     if matches!(action, Join | Leave) && text.on.is_none() {
         return Err(format!("`k3s: {}` needs `on` beside it", action.as_str()));
     }
@@ -337,7 +337,7 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
         Some(_) if !matches!(action, Join | Restart) => {
             return Err(format!("`token` does not go with `k3s: {}`, only with `join` and `restart`", action.as_str()));
         }
-        // A token that is written here would get into every record of the run.
+        // A literal token would end up in every record of the run.
         Some(None) => return Err("`token` takes only what a step has saved, expected one like $TOKEN".to_owned()),
         Some(Some(name)) => Some(name.to_owned()),
         None => None,
@@ -367,7 +367,7 @@ fn removal(what: &Words, text: &StepText) -> Result<Removal, String> {
     match what.0.as_slice() {
         [one] if !is_file(one) => match Object::read(one, text.namespace.clone()) {
             Ok(object) if object.name.is_some() => Ok(Removal::Object(object)),
-            // This may be a folder. Whether it is there shows when the scenario is loaded.
+            // This may be a folder. Its existence is checked when the scenario is loaded.
             _ if text.namespace.is_none() && !one.contains('$') => paths("delete", what).map(Removal::Manifests),
             Ok(_) => Err(format!("`delete: {one}` has to name an object (`{one}/NAME`) or a manifest")),
             Err(why) => Err(why),

@@ -1,4 +1,4 @@
-//! Decides what `delete` means where its word could be an object or a folder of manifests: `deploy/app`.
+//! Resolves a `delete` argument that could be either an object or a folder of manifests: `deploy/app`.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use text::yaml::is_slip;
@@ -6,7 +6,7 @@ use text::yaml::is_slip;
 use super::Step;
 use super::action::{Action, Removal};
 
-/// Kinds that Kubernetes has by itself, and kubectl's short words for them.
+/// Kubernetes's built-in kinds, and kubectl's short names for them.
 const KINDS: &str = "apiservice certificatesigningrequest cj clusterrole clusterrolebinding cm configmap controllerrevision crd cronjob \
     csidriver csinode csr customresourcedefinition daemonset deploy deployment ds endpoint endpointslice ep ev event hpa \
     horizontalpodautoscaler ing ingress ingressclass ingressclasses ingresses job lease limitrange limits mutatingwebhookconfiguration \
@@ -15,12 +15,13 @@ const KINDS: &str = "apiservice certificatesigningrequest cj clusterrole cluster
     runtimeclass runtimeclasses sa sc secret service serviceaccount statefulset storageclass storageclasses sts svc \
     validatingwebhookconfiguration volumeattachment";
 
-/// Takes the word of a `delete` step for manifests where they are beside the scenario. A kind of Kubernetes' own means the object, unless
-/// a step before has applied these manifests: a folder `deployment/web` may be anything. What was applied may still have to be written.
+/// Treats the argument of a `delete` step as manifests if that path exists next to the scenario. A built-in kind means
+/// the object, unless an earlier step applied that path: a folder `deployment/web` could be anything. An applied path
+/// need not exist yet.
 ///
 /// # Errors
-/// A word that is neither, in words.
-pub(super) fn decide(step: &mut Step, applied: &[Utf8PathBuf], folder: Option<&Utf8Path>) -> Result<(), String> {
+/// Returns a message if the argument is neither an object nor a manifest.
+pub(super) fn disambiguate(step: &mut Step, applied: &[Utf8PathBuf], folder: Option<&Utf8Path>) -> Result<(), String> {
     let (Action::Delete(removal), Some([word]), Some(folder)) =
         (&step.action, step.text.delete.as_ref().map(|words| words.0.as_slice()), folder)
     else {
@@ -30,8 +31,8 @@ pub(super) fn decide(step: &mut Step, applied: &[Utf8PathBuf], folder: Option<&U
     let is_applied = applied.contains(&path);
     match removal {
         Removal::Object(object) => {
-            let is_meant = is_applied || !is_own_kind(&object.resource) && path.exists();
-            if is_meant && object.namespace.is_none() {
+            let means_manifests = is_applied || !is_built_in_kind(&object.resource) && path.exists();
+            if means_manifests && object.namespace.is_none() {
                 step.action = Action::Delete(Removal::Manifests(vec![word.into()]));
             }
         }
@@ -43,13 +44,13 @@ pub(super) fn decide(step: &mut Step, applied: &[Utf8PathBuf], folder: Option<&U
     Ok(())
 }
 
-fn is_own_kind(resource: &str) -> bool {
-    // The group may stand behind it: `deployments.apps`.
+fn is_built_in_kind(resource: &str) -> bool {
+    // A group may follow the kind: `deployments.apps`.
     let word = resource.split('.').next().unwrap_or_default();
     KINDS.split(' ').any(|kind| word == kind || word.strip_suffix('s') == Some(kind))
 }
 
-/// Whether a word without a group is one for a kind that Kubernetes has by itself, perhaps with a slip in it: `deploymnt`.
+/// Whether a name without a group is a built-in kind, possibly with a typo: `deploymnt`.
 #[must_use]
 pub fn resembles_own_kind(word: &str) -> bool {
     let is_like = |word: &str| KINDS.split(' ').any(|kind| word == kind || is_slip(word, kind));
@@ -61,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slip_in_the_name_of_a_kind_is_noticed() {
+    fn typos_in_built_in_kinds_are_recognized() {
         for word in ["deployment", "deployments", "deploymnt", "deplyoments", "po"] {
             assert!(resembles_own_kind(word), "{word}");
         }

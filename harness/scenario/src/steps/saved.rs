@@ -1,18 +1,19 @@
-//! Steps that are about what an earlier step has saved: the nodes of `on: $LEADER`, the object of `wait: node/$LEADER`.
+//! Steps whose target is a value saved by an earlier step: the nodes of `on: $LEADER`, the object of
+//! `wait: node/$LEADER`.
 //!
-//! [`Step::variable`] says which variable that is, and [`Step::fill_in`] puts its value in the place of it when the step is carried out.
+//! [`Step::variable`] returns the variable's name, and [`Step::fill_in`] substitutes its value when the step runs.
 
 use super::action::{Action, K3sAction, OnNodes};
-use super::read::{is_of_object, variable};
+use super::read::{is_object_name, variable};
 use super::{Members, Step};
 
-/// The variable's name in `$NAME`.
+/// Returns the variable name in `$NAME`.
 pub(super) fn saved(text: &str) -> Result<&str, String> {
     let name = text.strip_prefix('$').unwrap_or(text);
     variable(name).map(|()| name)
 }
 
-/// Refuses a variable in place of nodes that have to be known before the run.
+/// Rejects a variable for nodes that must be known before the run.
 pub(super) fn check(action: &Action, on: &OnNodes) -> Result<(), String> {
     let (Action::K3s(k3s), OnNodes::Saved(name)) = (action, on) else { return Ok(()) };
     let needed = match k3s.action {
@@ -27,7 +28,7 @@ pub(super) fn check(action: &Action, on: &OnNodes) -> Result<(), String> {
 }
 
 impl Step {
-    /// The variable that says which nodes or which object the step is about.
+    /// The variable that selects the step's target nodes or object.
     #[must_use]
     pub fn variable(&self) -> Option<&str> {
         match &self.on {
@@ -36,7 +37,7 @@ impl Step {
         }
     }
 
-    /// Whether the step names this node: as one that it is about, or as an object of the API.
+    /// Whether the step names this node, as a target or as an API object.
     #[must_use]
     pub fn names_node(&self, name: &str) -> bool {
         let object = self.action.object().filter(|object| object.is_node());
@@ -44,7 +45,8 @@ impl Step {
             || object.is_some_and(|object| object.name.as_deref() == Some(name))
     }
 
-    /// Whether the step uses a variable, also in its script. A script that sets the variable itself does not need what was saved.
+    /// Whether the step uses a variable, including in its script. A script that sets the variable itself does not need
+    /// the saved value.
     #[must_use]
     pub fn uses(&self, name: &str) -> bool {
         let script = match &self.action {
@@ -61,20 +63,21 @@ impl Step {
         self.variables().any(|used| used == name) || (needs_saved && script.split('$').skip(1).any(is_name))
     }
 
-    /// All variables that earlier steps have to save for this one. What scripts use is not looked at.
+    /// All variables that earlier steps must save for this one. Scripts are not inspected.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         let beside = [&self.text.from, &self.text.token].into_iter();
         beside.filter_map(|text| text.as_deref()?.strip_prefix('$')).chain(self.variable())
     }
 
-    /// Puts what was saved in the place of [`Step::variable`], and checks the step as those whose nodes are known before the run.
+    /// Substitutes the saved value for [`Step::variable`], and validates the step like one whose nodes are known before
+    /// the run.
     ///
     /// # Errors
-    /// What is wrong with the value, or why the step cannot work with it.
+    /// Returns why the value is invalid, or why the step cannot work with it.
     pub fn fill_in(&mut self, value: &str, members: &Members) -> Result<(), String> {
         if let Some(object) = self.action.object_mut() {
             let name = value.trim();
-            if !is_of_object(name) {
+            if !is_object_name(name) {
                 return Err("that is no name of an object".to_owned());
             }
             object.name = Some(name.to_owned());
@@ -97,7 +100,7 @@ mod tests {
     use crate::{Datastore, Parts, Role};
 
     #[test]
-    fn a_saved_value_is_judged_as_if_it_stood_in_the_step() {
+    fn a_saved_value_is_validated_like_a_literal() {
         let machine =
             |name: &str, role, is_in| Machine { name: name.to_owned(), role, is_in, parts: Parts::of(role, |_| false) };
         let machines = [
@@ -123,8 +126,8 @@ mod tests {
             (restart, "agent-2", "`agent-2` is not in the cluster at this point, expected nodes that are in it"),
             (restart, "web", "`web` is a helper and has no k3s, expected nodes of the cluster"),
         ] {
-            let told = filled(step, value).unwrap_err();
-            assert!(told.starts_with(why), "{told}");
+            let error = filled(step, value).unwrap_err();
+            assert!(error.starts_with(why), "{error}");
         }
         let wait = r#"{"wait": "node/$A", "for": "Ready"}"#;
         assert_eq!(filled(wait, "agent-1\n").unwrap().1.as_deref(), Some("node/agent-1"));

@@ -1,21 +1,21 @@
-//! Links that a step slows, and the arguments of tc(8) that do it.
+//! The settings of a `slow` step, and the tc(8) arguments that apply them.
 
 use std::time::Duration;
 
-/// Links that are slow.
+/// Impairments for a set of links.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slow {
-    /// The NICs, as the guest calls them.
+    /// The NICs, by their guest names.
     pub nics: Vec<String>,
-    /// By how much they delay each packet.
+    /// The delay added to each packet.
     pub delay: Option<Duration>,
-    /// The share of packets that they lose: `5%`.
+    /// The packet loss: `5%`.
     pub loss: Option<String>,
-    /// How much they carry in a second: `10mbit`.
+    /// The rate limit: `10mbit`.
     pub rate: Option<String>,
 }
 
-/// Splits a rate as tc(8) writes it, such as `10mbit`, into its number and the bits of its unit.
+/// Splits a tc(8) rate such as `10mbit` into its number and the size of its unit in bits.
 pub(super) fn number_and_unit(rate: &str) -> Option<(&str, f64)> {
     let units = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)];
     units.into_iter().find_map(|(unit, bits)| Some((rate.strip_suffix(unit)?, bits)))
@@ -37,14 +37,14 @@ impl Slow {
         format!("netem{options} limit {}", self.queue_packets())
     }
 
-    /// How many packets can wait: those that are delayed, and what the link carries in 200 ms. With netem's 1000, a slow link would hold
-    /// each packet up for many seconds, and a fast one would lose some.
+    /// The queue length in packets: the delayed packets, plus what the link carries in 200 ms. With netem's default of
+    /// 1000, a slow link would queue packets for many seconds, and a fast one would drop some.
     fn queue_packets(&self) -> u64 {
         const PACKET_BITS: u64 = 1500 * 8;
-        const WAITS_MS: u64 = 200;
+        const QUEUE_MS: u64 = 200;
         let Some(bits) = self.rate.as_deref().and_then(bits_per_s) else { return 100_000 };
         let delay_ms = self.delay.map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
-        let packets = bits.saturating_mul(delay_ms.saturating_add(WAITS_MS)) / 1000 / PACKET_BITS;
+        let packets = bits.saturating_mul(delay_ms.saturating_add(QUEUE_MS)) / 1000 / PACKET_BITS;
         packets.clamp(20, 100_000)
     }
 }

@@ -1,4 +1,4 @@
-//! A step as a person writes it, and which option belongs to which verb.
+//! The written form of a step, and which options belong to which verb.
 
 use camino::Utf8PathBuf;
 use images::k3s::K3sSource;
@@ -9,36 +9,37 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::action::{ExpectedOutput, K3sAction, NodeAction};
 use crate::{K3sConfig, NodeFile, Wait};
 
-/// The longest title that is made for a step without a name.
+/// Maximum length of the title generated for an unnamed step.
 const TITLE_CHARS: usize = 80;
 
 /// A step as written: one of the verbs, and options.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct StepText {
-    /// What outputs and reports call the step; by itself its verb and what it is about.
+    /// The step's name in output and reports. Defaults to its verb and argument.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
 
     /// Wait for an object of the cluster (`deployment/app`, `node/$NAME`), or for the `cluster` as a whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait: Option<String>,
-    /// Run a script on nodes: bash, which ends at the first command that fails, or what its `#!` line names.
+    /// Run a script on nodes: with bash, which stops at the first failing command, or with the program in its `#!`
+    /// line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
-    /// Apply manifests: files, or folders of them, beside the scenario or below.
+    /// Apply manifests: files or folders, in the scenario's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub apply: Option<Words>,
-    /// Delete what manifests name, or one object (`pod/web`), and wait until it is gone.
+    /// Delete the objects in manifests, or one object (`pod/web`), and wait until they are gone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delete: Option<Words>,
-    /// Run a program on this machine, with `KUBECONFIG` and the way to the nodes in its environment.
+    /// Run a program on the host, with `KUBECONFIG` and access to the nodes in its environment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
-    /// Do something with k3s itself, in the order that it needs.
+    /// Operate on k3s itself, in the node order that it requires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k3s: Option<K3sAction>,
-    /// Lay files into nodes.
+    /// Write files to nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<Vec<NodeFile>>,
     /// Import tarballs of container images on nodes.
@@ -47,83 +48,83 @@ pub struct StepText {
     /// Reboot a node, or switch it off and on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeAction>,
-    /// Pull the cable of a NIC for as long as the steps under `during` take.
+    /// Unplug a NIC while the steps under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unplug: Option<Words>,
-    /// Have the link of a NIC delay, lose or throttle what a node sends, for as long as the steps under `during` take.
+    /// Add delay, packet loss or a rate limit to what a node sends on a NIC, while the steps under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow: Option<Words>,
-    /// Go through the steps of another file.
+    /// Run the steps of another file.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub include: Option<Utf8PathBuf>,
 
-    /// The nodes: names, `all` of the cluster, `servers`, `agents`, `helpers`, or `$NAME` for those whose names a step has saved.
+    /// The target nodes: names, `all` of the cluster, `servers`, `agents`, `helpers`, or `$NAME` for names that a step
+    /// has saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on: Option<Words>,
-    /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value of a
-    /// field (`{.status.phase}=Running`).
+    /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value
+    /// of a field (`{.status.phase}=Running`).
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
-    /// The objects with these labels, in place of one by its name: `app=web`.
+    /// Select objects by label instead of by name: `app=web`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub selector: Option<String>,
     /// The namespace of the object [default: default].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
-    /// By when the step has to be done, on hardware: it is longer where guests are slower. A script that fails is run again
-    /// until then.
+    /// The step's deadline on hardware; it is extended when guests are slower. A failing script is retried until then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within: Option<Wait>,
-    /// How long it has to stay so.
+    /// How long the condition must keep holding.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold: Option<Wait>,
     /// How long one run of the script may take, on hardware.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Wait>,
-    /// What the script has to print, or that it has to fail; or that k3s must not start, and what its log has to say.
+    /// What the script must print, or that it must fail; or that k3s must not start, and what it must log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expect: Option<ExpectedOutput>,
-    /// The environment variable that has what was printed, in all later steps.
+    /// The environment variable in which the output is saved for all later steps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub save_as: Option<String>,
-    /// Environment variables: `NAME=value`, or `NAME` alone for the value it has here, which is shown nowhere.
+    /// Environment variables: `NAME=value`, or just `NAME` to pass through the host's value, which is never shown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub environment: Option<Words>,
-    /// The JUnit report that the program writes: its test cases are in every report of the run.
+    /// The JUnit report that the program writes. Its test cases appear in every report of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub junit: Option<Utf8PathBuf>,
-    /// Files to keep in the run's folder; `*` stands for any part of a name.
+    /// Files to keep in the run's folder; `*` matches any part of a name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub artifacts: Option<Words>,
     /// Flags of k3s, as in its `config.yaml`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<K3sConfig>,
-    /// The k3s to upgrade to: a `file:` beside the scenario or below, or a `release:`.
+    /// The k3s to upgrade to: a `file:` in the scenario's folder or below it, or a `release:`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<K3sSource>,
-    /// The snapshot: its file on the node, or `$NAME` for what a step has saved. Without it, the cluster goes on with the data
-    /// that the server has.
+    /// The snapshot: its file on the node, or `$NAME` for a saved value. If omitted, the cluster continues with the
+    /// server's current data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The token to join with: `$NAME` for what a step has saved. Without it, nodes join with the cluster's own.
+    /// The token to join with: `$NAME` for a saved value. If omitted, nodes join with the cluster's token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// By how much the link delays: `100ms`.
+    /// The link's delay: `100ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<Wait>,
-    /// How much the link loses: `5%`.
+    /// The link's packet loss: `5%`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loss: Option<String>,
-    /// How much the link carries in a second: `512kbit`, `10mbit`.
+    /// The link's rate limit: `512kbit`, `10mbit`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<String>,
-    /// The steps during which the cable stays out, or the link is slow.
+    /// The steps to run while the NIC is unplugged or the link is slow.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Vec<super::Step>>")]
     pub during: Option<Vec<StepText>>,
-    /// Whether the step is carried out after a failure, too.
+    /// Whether the step also runs after a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub always: bool,
 }
@@ -131,7 +132,7 @@ pub struct StepText {
 /// A verb, with its options.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Verb {
-    /// The word for it in a scenario.
+    /// Its keyword in a scenario.
     pub(super) name: &'static str,
     /// The options that it can have, besides the common ones.
     options: &'static [&'static str],
@@ -169,7 +170,7 @@ impl Verb {
         }
     }
 
-    fn takes(&self, option: &str) -> bool {
+    fn accepts(&self, option: &str) -> bool {
         self.common().contains(&option) || self.options.contains(&option)
     }
 }
@@ -186,7 +187,7 @@ impl StepText {
     /// Its verb.
     ///
     /// # Errors
-    /// Where it has none, or several.
+    /// Fails if the step has no verb, or several.
     pub(super) fn verb(&self) -> Result<&'static Verb, String> {
         let fields = self.fields();
         let mut verbs = VERBS.iter().filter(|verb| fields.iter().any(|field| field == verb.name));
@@ -202,10 +203,10 @@ impl StepText {
         }
     }
 
-    /// Refuses options of other verbs, and a step that lacks an option its verb needs.
+    /// Rejects options of other verbs, and missing required options.
     pub(super) fn check_options(&self, verb: &Verb) -> Result<(), String> {
         let fields = self.fields();
-        if let Some(stray) = fields.iter().find(|field| *field != verb.name && !verb.takes(field)) {
+        if let Some(stray) = fields.iter().find(|field| *field != verb.name && !verb.accepts(field)) {
             let options =
                 verb.options.iter().chain(verb.common()).map(|option| format!("`{option}`")).collect::<Vec<_>>();
             return Err(format!("`{stray}` does not go with `{}`, expected {}", verb.name, options.join(", ")));
@@ -216,7 +217,7 @@ impl StepText {
         }
     }
 
-    /// The verb and what it is about: `wait deployment/app for Available`.
+    /// Builds a title from the verb and its argument: `wait deployment/app for Available`.
     pub(super) fn title(&self, verb: &Verb) -> String {
         let about = match serde_json::to_value(self)
             .ok()
@@ -232,7 +233,7 @@ impl StepText {
         let selector = self.selector.as_ref().map_or_else(String::new, |selector| format!(" with {selector}"));
         let namespace = self.namespace.as_ref().map_or_else(String::new, |namespace| format!(" in {namespace}"));
         let condition = self.condition.as_ref().map_or_else(String::new, |condition| format!(" for {condition}"));
-        // Nodes that only a variable tells are not in the plan.
+        // Nodes selected by a variable are not in the plan, so the title names the variable.
         let on = self.on.iter().flat_map(|on| &on.0).find(|on| on.starts_with('$'));
         let on = on.map_or_else(String::new, |on| format!(" on {on}"));
         let title = format!("{} {about}{selector}{namespace}{condition}{on}", verb.name);
@@ -243,7 +244,7 @@ impl StepText {
     }
 }
 
-/// One word or a list of them.
+/// A string, or a list of strings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Words(pub Vec<String>);
 
@@ -304,7 +305,7 @@ pub(super) fn schema(generator: &mut SchemaGenerator, verbs: &[Verb]) -> Schema 
     let forms: Vec<serde_json::Value> = verbs
         .iter()
         .map(|verb| {
-            let own = properties.iter().filter(|(name, _)| *name == verb.name || verb.takes(name));
+            let own = properties.iter().filter(|(name, _)| *name == verb.name || verb.accepts(name));
             let own: serde_json::Map<String, serde_json::Value> =
                 own.map(|(name, schema)| (name.clone(), schema.clone())).collect();
             let required: Vec<&str> = std::iter::once(verb.name).chain(verb.required.iter().copied()).collect();

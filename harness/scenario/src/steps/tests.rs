@@ -8,12 +8,12 @@ fn steps(text: &str) -> Result<Vec<Step>, String> {
 }
 
 fn refusal(text: &str) -> String {
-    let told = steps(text).expect_err(text);
-    told.lines().next().unwrap_or_default().to_owned()
+    let error = steps(text).expect_err(text);
+    error.lines().next().unwrap_or_default().to_owned()
 }
 
 #[test]
-fn what_a_step_is_called_says_what_it_does() {
+fn default_names_describe_the_step() {
     let text = "
 - apply: [app.yaml, extra/]
 - wait: deployment/app
@@ -55,7 +55,7 @@ fn conditions_are_understood_as_kubectl_spells_them() {
         let step = steps(&format!("- wait: deployment/app\n  for: {condition}")).unwrap().remove(0);
         format!("{:?}", step.action)
     };
-    for (said, meant) in [
+    for (written_as, meant) in [
         ("available", "Available"),
         ("condition=Available", "Available"),
         ("ready=false", "Ready=False"),
@@ -67,12 +67,12 @@ fn conditions_are_understood_as_kubectl_spells_them() {
         ("'{.status.phase}=\"Running\"'", "'{.status.phase}=Running'"),
         ("example.org/warm", "example.org/warm"),
     ] {
-        assert_eq!(action(said), action(meant), "{said}");
+        assert_eq!(action(written_as), action(meant), "{written_as}");
     }
 }
 
 #[test]
-fn steps_that_are_wrong_are_refused_with_their_place() {
+fn invalid_steps_are_rejected_with_their_location() {
     for (text, expected) in [
         ("- {name: nothing}", "steps.yaml:1:3: the step has no verb"),
         ("- {run: a, wait: cluster}", "steps.yaml:1:3: a step does one thing"),
@@ -145,13 +145,13 @@ fn steps_that_are_wrong_are_refused_with_their_place() {
         ),
         ("- {runs: a}", "steps.yaml:1:10: .[0]: unknown field `runs`"),
     ] {
-        let told = refusal(text);
-        assert!(told.starts_with(expected), "{text}\n  {told}\n  {expected}");
+        let error = refusal(text);
+        assert!(error.starts_with(expected), "{text}\n  {error}\n  {expected}");
     }
 }
 
 #[test]
-fn a_slow_link_is_said_in_the_words_of_tc() {
+fn slow_links_translate_to_tc_arguments() {
     let text = "- {slow: eth1, delay: 100ms, loss: 0.5%, rate: 10mbit, on: all, during: [{run: a}]}";
     let Action::Slow(slow) = &steps(text).unwrap()[0].action else { panic!("another action") };
     assert_eq!(slow.netem(), "netem delay 100000us loss 0.5% rate 10mbit limit 250");
@@ -162,7 +162,7 @@ fn a_slow_link_is_said_in_the_words_of_tc() {
 }
 
 #[test]
-fn a_step_is_written_as_it_was_read() {
+fn steps_round_trip_through_serde() {
     let text = "- {name: a, run: echo $IP, on: agents, within: 3m, save_as: B, environment: [C=d, SECRET]}";
     let read = steps(text).unwrap();
     let written = serde_json::to_string(&read).unwrap();
@@ -188,7 +188,7 @@ fn conditions_are_read_as_kubectl_writes_them() {
 }
 
 #[test]
-fn a_node_is_seen_ready_in_more_than_one_way() {
+fn equivalent_node_ready_conditions_are_recognized() {
     let is_of_ready_nodes = |text: &str| condition(text).is_of_ready_nodes();
     for ready in [
         "Ready",

@@ -1,4 +1,4 @@
-//! What a person sees when helpers, datastores, or steps before there is a cluster are wrong.
+//! Tests of the errors for invalid helpers, datastores and `before_k3s` steps.
 
 use super::*;
 

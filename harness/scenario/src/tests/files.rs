@@ -1,4 +1,4 @@
-//! Tests of how the files beside a scenario are found and looked at.
+//! Tests of how the files next to a scenario are found and checked.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn files_may_end_in_yml() {
     for name in ["steps/mine", "profiles/net", "lab"] {
         let second = scenarios.join(format!("{name}.yaml"));
         std::fs::write(&second, "").unwrap();
-        // The one with the long ending counts, as it did before there was another.
+        // `.yaml` takes precedence, as it did before `.yml` was supported.
         let refused = folder.refusal();
         std::fs::remove_file(second).unwrap();
         assert!(refused.contains(&format!("{name}.yaml")), "{refused}");
@@ -26,7 +26,7 @@ fn files_may_end_in_yml() {
 }
 
 #[test]
-fn what_lies_beside_scenarios_for_them_is_no_broken_scenario() {
+fn other_yaml_files_are_not_listed_as_broken_scenarios() {
     let folder = Folder::new(SCENARIO, None);
     for (name, text) in [
         ("app", "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: app\n"),
@@ -45,7 +45,7 @@ fn what_lies_beside_scenarios_for_them_is_no_broken_scenario() {
 }
 
 #[test]
-fn images_are_those_of_a_tarball() {
+fn images_must_be_a_tarball() {
     let folder = Folder::new(&(SCENARIO.to_owned() + "steps: [{images: app.tar.xz}]\n"), None);
     let load = |content: &[u8]| {
         std::fs::write(folder.path().join("scenarios/app.tar.xz"), content).unwrap();
@@ -72,8 +72,8 @@ fn an_earlier_program_may_write_images_and_files() {
     let config = "{path: /etc/rancher/k3s/config.yaml, from: config.yaml}";
     assert_eq!(needs(&format!("{{files: [{config}]}}")).as_deref(), Ok("config.yaml"));
     assert!(needs("{images: profiles}").unwrap_err().contains("it is no plain file"));
-    // An earlier run has left what is no tarball.
+    // An earlier run has left a file that is not a tarball.
     assert_eq!(needs("{images: lab.yaml}").as_deref(), Ok(""));
-    // It is looked at, and perhaps fetched, before anything starts.
+    // The upgrade binary is checked, and perhaps fetched, before the run starts.
     assert!(needs("{k3s: upgrade, to: 'file:k3s'}").unwrap_err().contains("there is no file"));
 }

@@ -1,12 +1,13 @@
-//! What a person sees when a scenario does not fit the k3s that it is run with.
+//! Tests of the messages for a scenario that does not fit the k3s it runs with.
 
 use super::*;
 
-/// The findings in a scenario with this line, for this k3s. `laid` is the content of the file `laid.yaml` beside it.
-fn checked(line: &str, laid: &str, k3s: &str) -> String {
+/// Returns the findings for a scenario with this line and this k3s. `extra_file` is the content of `laid.yaml` next to
+/// it.
+fn checked(line: &str, extra_file: &str, k3s: &str) -> String {
     let scenario = SCENARIO.replace("server-2, role: server", "agent-1, role: agent").replace("settle_ms: 5000", line);
     let folder = Folder::new(&scenario, None);
-    std::fs::write(folder.path().join("scenarios/laid.yaml"), laid).unwrap();
+    std::fs::write(folder.path().join("scenarios/laid.yaml"), extra_file).unwrap();
     let found = match folder.load().unwrap().check_for(&k3s.parse().unwrap()) {
         Ok(warnings) if warnings.is_empty() => "nothing".to_owned(),
         Ok(warnings) => warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>().join("\n"),
@@ -30,31 +31,32 @@ fn a_flag_that_this_k3s_does_not_have() {
         checked("k3s_config: {kubelet-arg: [max-pods=50], default-runtime: runc, tls-san: a}", "", RELEASE),
     ];
     insta::assert_snapshot!(found.join("\n\n"));
-    let of_node = SCENARIO.replace("role: server, vcpus: 2", "role: agent, k3s_config: {tls-san: a}");
-    let warnings = Folder::new(&of_node, None).load().unwrap().check_for(&RELEASE.parse().unwrap()).unwrap();
+    let with_node_flag = SCENARIO.replace("role: server, vcpus: 2", "role: agent, k3s_config: {tls-san: a}");
+    let warnings = Folder::new(&with_node_flag, None).load().unwrap().check_for(&RELEASE.parse().unwrap()).unwrap();
     assert!(warnings[0].contains(":6:") && warnings[0].contains("`k3s agent` is not known to have"), "{warnings:?}");
 }
 
 #[test]
 fn what_steps_set_is_held_to_the_same() {
     let configure = "{k3s: configure, config: {kubelets-arg: [max-pods=50]}}";
-    let lay = "{files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}]}";
-    let steps = |steps: &[&str], laid: &str| checked(&format!("steps: [{}]", steps.join(", ")), laid, RELEASE);
+    let files_line = "{files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}]}";
+    let steps =
+        |steps: &[&str], extra_file: &str| checked(&format!("steps: [{}]", steps.join(", ")), extra_file, RELEASE);
     let manifest =
         "before_k3s:\n  - files: [{path: /var/lib/rancher/k3s/server/manifests/a.yaml, content: 'kind: Job'}]";
     let found = [
         steps(&[configure], ""),
         steps(&["{include: laid.yaml}"], &format!("steps:\n  - k3s: restart\n  - {configure}\n")),
         steps(&["{k3s: configure, config: {tls-san: a}}"], ""),
-        steps(&[lay], "debug: true\ntoken: secret\n"),
+        steps(&[files_line], "debug: true\ntoken: secret\n"),
         steps(&["{files: [{path: /etc/rancher/k3s/config.yaml, content: 'datastore-endpoint: mysql://db'}]}"], ""),
         checked(manifest, "", RELEASE),
         // The flag may be for the new k3s.
         steps(&[configure, "{k3s: upgrade, to: 'release:v1.99.0+k3s1'}"], ""),
     ];
     insta::assert_snapshot!(found.join("\n\n"));
-    // What k3s is to refuse may be anything.
-    assert_eq!(steps(&[lay, "{k3s: restart, expect: {failure: ''}}"], "kubelets-arg: a\ntoken: b\n"), "nothing");
+    // Settings that k3s is expected to refuse are not checked.
+    assert_eq!(steps(&[files_line, "{k3s: restart, expect: {failure: ''}}"], "kubelets-arg: a\ntoken: b\n"), "nothing");
     assert_eq!(steps(&["{k3s: configure, config: {a: b}, expect: {failure: ''}}"], ""), "nothing");
     assert_eq!(steps(&["{k3s: configure, on: server-1, config: {tls-san: a}}"], ""), "nothing");
 }
@@ -69,14 +71,14 @@ fn a_k3s_on_a_machine_outside_the_cluster_may_have_any_configuration() {
 }
 
 #[test]
-fn what_the_harness_does_anyway_may_be_said() {
+fn flags_that_match_the_plan_are_allowed() {
     let same = "https-listen-port: 6443\ndata-dir: /var/lib/rancher/k3s\nservice-cidr: 10.43.0.0/16\nrootless: false\n";
-    let lay = "steps: [{files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}], on: server-1}]";
-    assert_eq!(checked(lay, same, RELEASE), "nothing");
+    let files_line = "steps: [{files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}], on: server-1}]";
+    assert_eq!(checked(files_line, same, RELEASE), "nothing");
     let other = same.replace("6443", "6444");
-    assert!(checked(lay, &other, RELEASE).contains("`https-listen-port` may undo the plan"));
+    assert!(checked(files_line, &other, RELEASE).contains("`https-listen-port` may undo the plan"));
 
-    let in_scenario = |said: &str| Folder::new(&SCENARIO.replace("settle_ms: 5000", said), None).load();
+    let in_scenario = |line: &str| Folder::new(&SCENARIO.replace("settle_ms: 5000", line), None).load();
     let config = in_scenario("k3s_config: {data-dir: /var/lib/rancher/k3s, service-cidr: 10.43.0.0/16}").unwrap();
     assert_eq!(config.scenario.k3s_flags().all(), [], "it would override what the plan has for IPv6");
     assert!(in_scenario("k3s_args: [--data-dir=/var/lib/rancher/k3s]").is_ok());
@@ -92,8 +94,9 @@ fn a_component_that_k3s_does_not_deploy() {
 
 #[test]
 fn a_manifest_that_k3s_could_not_deploy() {
-    let manifest =
-        |laid| checked("files: [{path: /var/lib/rancher/k3s/server/manifests/a.yaml, from: laid.yaml}]", laid, RELEASE);
+    let manifest = |extra_file| {
+        checked("files: [{path: /var/lib/rancher/k3s/server/manifests/a.yaml, from: laid.yaml}]", extra_file, RELEASE)
+    };
     let inline = "files:\n  - path: /var/lib/rancher/k3s/server/manifests/a.yml\n    content: |\n      kind: Job\n";
     let found = [
         manifest("kind: [Job\n"),
@@ -108,7 +111,8 @@ fn a_manifest_that_k3s_could_not_deploy() {
 
 #[test]
 fn a_configuration_of_k3s_may_be_the_products_own() {
-    let config = |laid| checked("files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}]", laid, RELEASE);
+    let config =
+        |extra_file| checked("files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}]", extra_file, RELEASE);
     let inline = "files: [{path: /etc/rancher/k3s/config.yaml.d/10.yaml, content: 'disable-etcd: true'}]";
     let found = [
         config("debug: true\ndatastore-endpoint: mysql://db\n"),
@@ -125,19 +129,19 @@ fn a_configuration_of_k3s_may_be_the_products_own() {
 }
 
 #[test]
-fn what_k3s_is_to_refuse_is_not_refused_before() {
+fn invalid_settings_only_warn_if_a_failure_is_expected() {
     let expect = "expect: {outcome: failure}\n";
     let unknown = checked(&format!("{expect}k3s_args: [--no-such-flag]"), "", RELEASE);
-    let told = format!("warning: ./scenarios/lab.yaml:8:12: {RELEASE} has no flag `no-such-flag`");
-    assert!(unknown.starts_with(&told), "{unknown}");
-    let lay = "files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}]";
-    let broken = checked(&format!("{expect}{lay}"), "debug: [\n", RELEASE);
+    let expected = format!("warning: ./scenarios/lab.yaml:8:12: {RELEASE} has no flag `no-such-flag`");
+    assert!(unknown.starts_with(&expected), "{unknown}");
+    let files_line = "files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}]";
+    let broken = checked(&format!("{expect}{files_line}"), "debug: [\n", RELEASE);
     assert!(broken.starts_with("warning: ./scenarios/laid.yaml:2:1: not valid YAML"), "{broken}");
 }
 
-/// The place of a flag is looked up only where there is something to report.
+/// A flag's location is only resolved if there is something to report.
 #[test]
-fn the_time_grows_no_faster_than_the_flags() {
+fn checking_time_is_linear_in_the_number_of_flags() {
     let step = "  - k3s: configure\n    config: {kubelet-arg: [max-pods=50], debug: true, node-label: [a=b]}\n";
     let folder = Folder::new(&(SCENARIO.to_owned() + "steps:\n" + &step.repeat(200)), None);
     // The CPU time of this thread: other load on the machine does not count.
@@ -148,6 +152,6 @@ fn the_time_grows_no_faster_than_the_flags() {
     let began = cpu_ns();
     folder.load().unwrap().check_for(&RELEASE.parse().unwrap()).unwrap();
     let took_ms = (cpu_ns() - began) / 1_000_000;
-    // Looking up all 600 takes 3 s, and this a hundredth.
+    // Resolving all 600 locations takes 3 s; this takes a hundredth of that.
     assert!(took_ms < 1000, "{took_ms} ms");
 }

@@ -6,7 +6,7 @@ use super::{Folder, SCENARIO};
 use crate::steps::{Action, Removal};
 
 #[test]
-fn what_manifests_share_is_merged_into_their_objects() {
+fn yaml_merge_keys_are_resolved() {
     let folder = Folder::new(&(SCENARIO.to_owned() + "steps: [{apply: app.yaml}]\n"), None);
     let manifest = "
 apiVersion: v1
@@ -36,7 +36,7 @@ fn an_earlier_program_may_write_manifests() {
     let found = manifests.iter().map(|one| (one.place.as_str(), one.folder.as_ref().map(|folder| folder.as_str())));
     assert_eq!(found.collect::<Vec<_>>(), [("out/a.yaml:1", Some("out")), ("app.yaml:1", None)]);
     assert_eq!(steps[2..].iter().map(|step| step.read_manifests().unwrap().len()).collect::<Vec<_>>(), [1, 1]);
-    // A program that has failed leaves an empty file. Mistakes in what is there are found as always.
+    // A failed program leaves an empty file. Mistakes in existing files are still found.
     write("app.yaml", "");
     folder.load().unwrap();
     assert_eq!(steps[3].read_manifests().unwrap_err().to_string(), "there is no object in app.yaml");
@@ -46,8 +46,8 @@ fn an_earlier_program_may_write_manifests() {
     assert!(refused.contains("; if a step before this one writes the file, remove it"), "{refused}");
 }
 
-/// What the steps `apply: k8s` and `delete: k8s` find there, or why they are refused.
-fn found(files: &[(&[u8], &str)]) -> Result<Vec<serde_json::Value>, String> {
+/// Returns the objects that `apply: k8s` and `delete: k8s` find in these files, or the error.
+fn load_objects(files: &[(&[u8], &str)]) -> Result<Vec<serde_json::Value>, String> {
     let folder = Folder::new(&(SCENARIO.to_owned() + "steps: [{apply: k8s}, {delete: k8s}]\n"), None);
     let k8s = folder.path().join("scenarios/k8s");
     std::fs::create_dir(&k8s).unwrap();
@@ -63,21 +63,21 @@ const MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}";
 
 #[test]
 fn manifests_are_all_read_or_refused() {
-    assert_eq!(found(&[(b"a.yaml", MAP), (b"old.yaml", "# kind: Pod\n"), (b"z.yml", "")]).unwrap().len(), 1);
-    let refused = found(&[(b"a.yaml", MAP), (b"caf\xe9.yaml", MAP)]).unwrap_err();
+    assert_eq!(load_objects(&[(b"a.yaml", MAP), (b"old.yaml", "# kind: Pod\n"), (b"z.yml", "")]).unwrap().len(), 1);
+    let refused = load_objects(&[(b"a.yaml", MAP), (b"caf\xe9.yaml", MAP)]).unwrap_err();
     assert!(refused.contains("k8s cannot be read") && refused.contains("UTF-8"), "{refused}");
     let pasted = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n\u{a0}\u{a0}name: a\n";
-    let refused = found(&[(b"a.yaml", pasted)]).unwrap_err();
+    let refused = load_objects(&[(b"a.yaml", pasted)]).unwrap_err();
     assert!(refused.starts_with("./scenarios/k8s/a.yaml:4:1: a no-break space (U+00A0)"), "{refused}");
     let large = format!("{MAP}\n#{}\n", "x".repeat(9 << 20));
-    assert_eq!(found(&[(b"a.yaml", &large)]).unwrap().len(), 1);
-    let refused = found(&[(b"a.yaml", &large), (b"b.yaml", &large)]).unwrap_err();
+    assert_eq!(load_objects(&[(b"a.yaml", &large)]).unwrap().len(), 1);
+    let refused = load_objects(&[(b"a.yaml", &large), (b"b.yaml", &large)]).unwrap_err();
     assert!(refused.contains("the manifests have more than 16777216 bytes together"), "{refused}");
 }
 
-/// `delete` takes the folders that `apply` takes, and objects whose names are those of other folders.
+/// `delete` accepts the same folders as `apply`, and objects whose names match other folders.
 #[test]
-fn what_is_deleted_is_a_folder_or_an_object() {
+fn delete_distinguishes_folders_from_objects() {
     let load = |steps: &str| {
         let folder = Folder::new(&(SCENARIO.to_owned() + &format!("steps: [{steps}]\n")), None);
         for path in ["k8s", "k8s/app", "k8s/app/base", "deploy/app"] {

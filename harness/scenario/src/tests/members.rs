@@ -1,4 +1,4 @@
-//! What a person sees when steps cannot work in their order, since a node has not joined yet or has left.
+//! Tests of the errors for steps that cannot work in their order, because a node has not joined yet or has left.
 
 use super::*;
 
@@ -39,7 +39,7 @@ fn what_cannot_work_in_the_order_of_the_steps() {
 }
 
 #[test]
-fn a_machine_that_is_off_does_nothing() {
+fn steps_on_a_switched_off_machine_are_rejected() {
     let off = "{node: off, on: server-2}";
     let loaded = |steps: &[&str]| Folder::new(&with_steps(steps), None).load().map_err(|error| error.to_string());
     for step in
@@ -52,7 +52,7 @@ fn a_machine_that_is_off_does_nothing() {
 }
 
 #[test]
-fn what_needs_the_whole_cluster_or_its_api_is_refused_while_that_is_off() {
+fn steps_that_need_the_cluster_or_its_api_are_rejected_while_off() {
     let loaded = |steps: &[&str]| {
         let both = with_steps(steps).replace(", joins: later", "");
         let both = both.replace("steps:\n", "  - {name: agent-1, role: agent}\nsteps:\n");
@@ -72,7 +72,7 @@ fn what_needs_the_whole_cluster_or_its_api_is_refused_while_that_is_off() {
     // An agent that cannot start without its servers may be what is tested.
     let agent = "{k3s: restart, on: agent-1, expect: {failure: refused}}";
     loaded(&[both, agent]).unwrap();
-    // Without `on`, it is for the first server that is on.
+    // Without `on`, a step targets the first server that is on.
     loaded(&[one, "{run: a}", "{k3s: snapshot}"]).unwrap();
     assert!(loaded(&[both, "{run: a}"]).unwrap_err().contains("`server-1` is switched off at this point"));
 }
@@ -108,7 +108,7 @@ fn a_step_that_would_fail_for_sure_or_prove_nothing_is_refused_with_its_place() 
 }
 
 #[test]
-fn a_cluster_is_not_whole_while_one_of_its_machines_is_off() {
+fn waiting_for_the_cluster_is_rejected_while_a_member_is_off() {
     let (join, off, wait) = ("{k3s: join, on: server-2}", "{node: off, on: server-2}", "{wait: cluster}");
     let loaded = |steps: &[&str]| Folder::new(&with_steps(steps), None).load().map_err(|error| error.to_string());
     let refused = loaded(&[join, off, wait]).unwrap_err();
@@ -122,7 +122,7 @@ fn a_cluster_is_not_whole_while_one_of_its_machines_is_off() {
 }
 
 #[test]
-fn what_a_step_with_a_variable_has_done_refuses_no_later_step() {
+fn steps_with_variable_targets_do_not_invalidate_later_steps() {
     let save = ["{run: a, save_as: A}", "{run: a, save_as: B}"];
     let loaded = |steps: &[&str]| {
         Folder::new(&with_steps(&[&save, steps].concat()), None).load().map_err(|error| error.to_string())
@@ -172,7 +172,7 @@ fn machines_without_a_cluster_have_no_use_for_what_is_of_k3s() {
         "steps: [{k3s: join, on: server-1}]",
         steps,
     ]
-    .map(|said| Folder::new(&helpers.replace(s, said), None).refusal());
+    .map(|line| Folder::new(&helpers.replace(s, line), None).refusal());
     insta::assert_snapshot!(seen.join("\n\n"));
     assert!(Folder::new(&helpers.replace(s, &steps.replace("all", "helpers")), None).load().is_ok());
 }
@@ -194,15 +194,15 @@ fn servers_leave_only_while_a_majority_is_on() {
         (3, &[off, "{k3s: rejoin, on: server-3}"]),
         (4, &["{node: off, on: [server-1, server-2]}", leaves]),
     ] {
-        let told = loaded(servers, steps).unwrap_err();
-        assert!(told.contains("the servers that are on are no majority of etcd"), "{steps:?}: {told}");
+        let error = loaded(servers, steps).unwrap_err();
+        assert!(error.contains("the servers that are on are no majority of etcd"), "{steps:?}: {error}");
     }
     assert_eq!(loaded(2, &[leaves]), Ok(()));
     assert_eq!(loaded(3, &[off, leaves, "{k3s: leave, on: server-3}"]), Ok(()));
 }
 
 #[test]
-fn a_server_goes_on_without_those_that_are_lost() {
+fn restore_without_a_snapshot_drops_switched_off_members() {
     let (join, off) = ("{k3s: join, on: server-2}", "{node: off, on: server-1}");
     let loaded = |steps: &[&str]| Folder::new(&with_steps(steps), None).load().map_err(|error| error.to_string());
     let alone = "{k3s: restore, on: server-2}";

@@ -22,10 +22,10 @@ fn the_parts_of_a_server_follow_from_its_flags() {
     assert_eq!(parts(&split("")), [(true, true), (false, true), (true, false)]);
     let first = SCENARIO.replace("server-1, role: server", &format!("server-1, role: server, {ETCD_ONLY}"));
     assert_eq!(parts(&first), [(false, true), (true, true)]);
-    // A node's own flags win over those for all.
+    // A node's flags override the scenario's.
     let own = SCENARIO.replace("server-1, role: server", "server-1, role: server, k3s_config: {disable-etcd: false}");
-    let of_all = own.replace("settle_ms: 5000", "k3s_config: {disable-etcd: true}");
-    assert_eq!(parts(&of_all), [(true, true), (true, false)]);
+    let with_scenario_flag = own.replace("settle_ms: 5000", "k3s_config: {disable-etcd: true}");
+    assert_eq!(parts(&with_scenario_flag), [(true, true), (true, false)]);
     assert_eq!(parts(&SCENARIO.replace("server, vcpus", "agent, vcpus")), [(true, true), (false, false)]);
 }
 
