@@ -1,4 +1,4 @@
-//! Against a small API server on loopback that does what a starting k3s does to its clients.
+//! Tests against a small API server on loopback that behaves like a starting k3s.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -19,7 +19,8 @@ enum Turn {
     Reset,
     /// Answers with a status and a body.
     Answer(u16, &'static str, String),
-    /// Answers a watch with these events, each after a pause, and then breaks the connection (`false`) or ends the body.
+    /// Answers a watch with these events, each after a pause, and then breaks the connection (`false`) or ends the
+    /// body.
     Watch(Vec<(u64, Value)>, bool),
 }
 
@@ -28,7 +29,7 @@ struct Server {
     asked: Arc<Mutex<Vec<String>>>,
 }
 
-/// Serves the turns in their order, then refuses.
+/// Serves the turns in order, then refuses connections.
 async fn server(pki: &Pki, turns: Vec<Turn>) -> Server {
     let acceptor = pki.acceptor();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -129,7 +130,7 @@ async fn a_node_has_reported_once_its_status_is_from_after_the_start() {
     for (lease, status, has_reported) in [
         ("00:10.300000", "00:09", false),
         ("00:10.500000", "00:09", false),
-        // The second in which k3s has started: the status does not say more.
+        // The second in which k3s started: the status is no more precise.
         ("00:10.300000", "00:10", true),
         // The clock was set, and the lease was renewed long after the start.
         ("01:10.300000", "00:09", false),
@@ -248,7 +249,7 @@ async fn ready_is_noticed_as_it_happens() {
     let started = Instant::now();
     api.wait_nodes_ready(&[expected("server-1")], |_| {}).await;
     let elapsed = started.elapsed();
-    // If only the next list showed the change, it would take a minute: until the watch ends.
+    // If only the next list showed the change, it would take a minute, until the watch ends.
     assert!(elapsed >= Duration::from_millis(600) && elapsed < Duration::from_secs(10), "{elapsed:?}");
 }
 
@@ -279,7 +280,7 @@ async fn all_expected_nodes_have_to_be_ready_and_a_deleted_one_is_not() {
 }
 
 #[tokio::test]
-async fn an_api_that_is_not_there_is_waited_for_and_told_once() {
+async fn an_unreachable_api_is_retried_and_reported_once() {
     let pki = Pki::new();
     let api = api(&pki, closed_port()).await;
     let mut flaps = 0;
@@ -291,7 +292,7 @@ async fn an_api_that_is_not_there_is_waited_for_and_told_once() {
 }
 
 #[tokio::test]
-async fn a_server_of_another_cluster_is_not_believed() {
+async fn a_server_of_another_cluster_is_not_trusted() {
     let (ours, theirs) = (Pki::new(), Pki::new());
     let server = server(&theirs, vec![list(&[node("server-1", Some(true), ROLES)])]).await;
     let error = api(&ours, server.addr).await.nodes().await.unwrap_err();
@@ -325,7 +326,7 @@ async fn readyz_is_read_when_it_fails_too() {
 }
 
 #[tokio::test]
-async fn a_kubeconfig_that_cannot_be_used_says_so() {
+async fn a_mismatched_key_is_a_kubeconfig_error() {
     let (ours, theirs) = (Pki::new(), Pki::new());
     let mixed = Pki { key_pem: theirs.key_pem, ..ours };
     let admin = AdminIdentity::parse(&mixed.kubeconfig()).unwrap();

@@ -1,4 +1,4 @@
-//! Asks etcd for its members and its health, through the guest it runs in.
+//! Queries etcd for its members and its health, through the guest it runs in.
 //!
 //! - `GET https://NODE_IP:2380/members` on the peer port, with the peer certificate: the member list as JSON
 //!   (etcd 3.3–3.5, `server/etcdserver/api/etcdhttp/peer.go`; k3s's embedded etcd has no gRPC gateway).
@@ -24,11 +24,11 @@ const CERTIFICATES: [&str; 3] = ["peer-ca.crt", "peer-server-client.crt", "peer-
 const PEER_PORT: u16 = 2380;
 const METRICS_PORT: u16 = 2381;
 
-/// etcd could not be asked, or did not answer as etcd does.
+/// etcd could not be reached, or its response was malformed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EtcdError {
-    /// The guest could not be asked.
+    /// The guest could not be reached.
     #[error("etcd: {0}")]
     Guest(#[from] GuestError),
     /// The guest's peer certificates cannot be used.
@@ -44,19 +44,19 @@ pub enum EtcdError {
     Unavailable {
         /// The node.
         node: String,
-        /// What was asked.
+        /// The requested URL.
         url: String,
         /// What happened.
         reason: String,
     },
-    /// No answer in time.
+    /// The request timed out.
     #[error("{node}: etcd {url}: no answer within {:.0} s", limit.as_secs_f64())]
     TimedOut {
         /// The node.
         node: String,
-        /// What was asked.
+        /// The requested URL.
         url: String,
-        /// The time it had.
+        /// The timeout.
         limit: Duration,
     },
 }
@@ -102,51 +102,51 @@ impl EtcdPeer {
         deadline: Duration,
     ) -> Result<Vec<EtcdMember>, EtcdError> {
         let address = SocketAddr::new(node_ip, port);
-        let asked = Asked { node: self.guest.node(), url: format!("https://{address}/members"), deadline };
-        asked
+        let request = EtcdRequest { node: self.guest.node(), url: format!("https://{address}/members"), deadline };
+        request
             .within(async {
                 let channel = self.guest.direct_tcpip(&node_ip.to_string(), port).await?;
                 let stream = self
                     .connector
                     .connect(ServerName::IpAddress(node_ip.into()), channel)
                     .await
-                    .map_err(|e| asked.unavailable(format!("tls: {e}")))?;
+                    .map_err(|e| request.unavailable(format!("tls: {e}")))?;
                 let (status, body) =
-                    get(stream, &address.to_string(), "/members").await.map_err(|e| asked.unavailable(e))?;
+                    get(stream, &address.to_string(), "/members").await.map_err(|e| request.unavailable(e))?;
                 if status != StatusCode::OK {
-                    return Err(asked.unavailable(format!("answered {status}")));
+                    return Err(request.unavailable(format!("answered {status}")));
                 }
-                EtcdMember::parse_list(&body).map_err(|e| asked.unavailable(e.to_string()))
+                EtcdMember::parse_list(&body).map_err(|e| request.unavailable(e.to_string()))
             })
             .await
     }
 }
 
-/// The health of a node's etcd. An etcd that answers that it is not healthy is an `Ok` that says so.
+/// Returns the health of a node's etcd. An "unhealthy" response is returned as `Ok`.
 pub async fn health(guest: &Guest, deadline: Duration) -> Result<EtcdHealth, EtcdError> {
     health_at(guest, METRICS_PORT, deadline).await
 }
 
 pub(super) async fn health_at(guest: &Guest, port: u16, deadline: Duration) -> Result<EtcdHealth, EtcdError> {
-    let asked = Asked { node: guest.node(), url: format!("http://localhost:{port}/health"), deadline };
-    asked
+    let request = EtcdRequest { node: guest.node(), url: format!("http://localhost:{port}/health"), deadline };
+    request
         .within(async {
             let channel = guest.direct_tcpip("localhost", port).await?;
             let host = format!("localhost:{port}");
             // Unhealthy is 503 with the same body.
-            let (_, body) = get(channel, &host, "/health").await.map_err(|e| asked.unavailable(e))?;
-            EtcdHealth::parse(&body).map_err(|e| asked.unavailable(e.to_string()))
+            let (_, body) = get(channel, &host, "/health").await.map_err(|e| request.unavailable(e))?;
+            EtcdHealth::parse(&body).map_err(|e| request.unavailable(e.to_string()))
         })
         .await
 }
 
-struct Asked<'a> {
+struct EtcdRequest<'a> {
     node: &'a str,
     url: String,
     deadline: Duration,
 }
 
-impl Asked<'_> {
+impl EtcdRequest<'_> {
     fn unavailable(&self, reason: String) -> EtcdError {
         EtcdError::Unavailable { node: self.node.to_owned(), url: self.url.clone(), reason }
     }

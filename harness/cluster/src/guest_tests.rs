@@ -1,4 +1,4 @@
-//! etcd facts and path probes through a real sshd on loopback.
+//! Tests of etcd queries and path probes through a real sshd on loopback.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use guest::testing::Sshd;
 const LONG: Duration = Duration::from_secs(20);
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// Serves one body over mutual TLS, and names the paths it was asked for.
+/// Serves one body over mutual TLS, and reports the requested paths.
 async fn tls_server(pki: &Pki, status: u16, body: &'static str) -> (u16, tokio::sync::mpsc::Receiver<String>) {
     let acceptor = pki.acceptor();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -70,7 +70,7 @@ async fn the_member_list_over_mutual_tls() {
 }
 
 #[tokio::test]
-async fn a_member_that_takes_the_connection_and_says_nothing_is_timed_out() {
+async fn a_silent_member_times_out() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let dir = write_certificates(&sshd, &Pki::new());
@@ -85,7 +85,7 @@ async fn a_member_that_takes_the_connection_and_says_nothing_is_timed_out() {
 }
 
 #[tokio::test]
-async fn what_etcd_does_not_write_is_named_and_an_answer_without_end_is_left() {
+async fn malformed_and_endless_responses_are_rejected() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let pki = Pki::new();
@@ -114,7 +114,7 @@ async fn what_etcd_does_not_write_is_named_and_an_answer_without_end_is_left() {
 }
 
 #[tokio::test]
-async fn certificates_that_are_none_or_too_long_name_their_file() {
+async fn invalid_or_oversized_certificates_name_their_file() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let pki = Pki::new();

@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
 use super::api::{ClusterApi, ClusterError, ExpectedNode, ObjectQuery, WatchNote};
-use super::http::Ask;
+use super::http::RequestSpec;
 use super::testing::{EMPTY_LIST, OK, Pki, Serves, TlsStream as Stream, client, request_path, server};
 use guest::SshTarget;
 use guest::testing::Sshd;
@@ -27,7 +27,7 @@ async fn endless(stream: &mut Stream, bytes: &[u8]) -> std::io::Result<()> {
 }
 
 #[tokio::test]
-async fn a_body_without_end_is_read_to_its_bound() {
+async fn an_endless_body_hits_the_size_limit() {
     let pki = Pki::new();
     let (addr, _) = server(&pki, async |_, mut stream| {
         stream.write_all(OK).await?;
@@ -42,7 +42,7 @@ async fn a_body_without_end_is_read_to_its_bound() {
 }
 
 #[tokio::test]
-async fn a_head_without_end_is_read_to_its_bound() {
+async fn endless_headers_hit_the_size_limit() {
     let pki = Pki::new();
     for line in [&b"x: "[..], &b"x: y\r\n"[..]] {
         let (addr, _) = server(&pki, async move |_, mut stream| {
@@ -57,7 +57,7 @@ async fn a_head_without_end_is_read_to_its_bound() {
 }
 
 #[tokio::test]
-async fn an_answer_that_drips_ends_with_its_time() {
+async fn a_trickling_response_times_out() {
     let pki = Pki::new();
     let (addr, _) = server(&pki, async |_, mut stream| {
         stream.write_all(OK).await?;
@@ -74,7 +74,7 @@ async fn an_answer_that_drips_ends_with_its_time() {
 }
 
 #[tokio::test]
-async fn a_server_that_takes_the_connection_and_says_nothing_ends_with_its_time() {
+async fn a_silent_server_times_out() {
     let pki = Pki::new();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let api = client(&pki, listener.local_addr().unwrap()).with_limits(Duration::from_millis(200), LONG);
@@ -106,8 +106,8 @@ async fn the_api_of_a_slow_guest_has_more_time() {
     let sshd = Sshd::start();
     let guest = sshd.connect(SshTarget { slowdown: 4.0, ..sshd.target() }).await.unwrap();
     let api = ClusterApi::new(&guest, &AdminIdentity::parse(&Pki::new().kubeconfig()).unwrap()).unwrap();
-    let change = Ask { method: Method::PATCH, path: "/", body: None };
-    assert_eq!([Ask::get("/"), change].map(|ask| api.limit_of(&ask).as_secs()), [60, 160]);
+    let change = RequestSpec { method: Method::PATCH, path: "/", body: None };
+    assert_eq!([RequestSpec::get("/"), change].map(|ask| api.limit_of(&ask).as_secs()), [60, 160]);
 }
 
 #[tokio::test]
@@ -131,7 +131,7 @@ async fn a_redirect_is_an_answer_and_not_followed() {
 }
 
 #[tokio::test]
-async fn what_is_not_what_the_api_writes_is_named() {
+async fn malformed_fields_are_rejected_by_name() {
     let pki = Pki::new();
     let (addr, _) = server(&pki, async |_, mut stream| {
         let body = r#"{"metadata":{"resourceVersion":"1"},"items":[{"metadata":{"name":"../../\u001b[2J"}}]}"#;
@@ -145,7 +145,7 @@ async fn what_is_not_what_the_api_writes_is_named() {
     assert_eq!(error, "server-1: kubernetes api: items[0].metadata.name: `../../\\x1b[2J` is not a name of a node");
 }
 
-/// Lists no node, and has watches answered by `watch`.
+/// Serves an empty node list, and lets `watch` respond to watches.
 async fn watched<F, A>(pki: &Pki, watch: F) -> SocketAddr
 where
     F: Fn(Stream) -> A + Copy + Send + Sync + 'static,
@@ -162,12 +162,12 @@ where
     server(pki, answer).await.0
 }
 
-/// Waits for a node that never comes, until `enough` failures of the API have been told. Returns these.
+/// Waits for a node that never appears, until `enough` API failures have been reported. Returns them.
 async fn flaps(api: &ClusterApi, enough: usize) -> Vec<String> {
-    let (told, mut notes) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut notes) = tokio::sync::mpsc::unbounded_channel();
     let wanted = [ExpectedNode { name: "server-1".into(), roles: ["etcd".to_owned()].into() }];
     let wait = api.wait_nodes_ready(&wanted, |note| {
-        let _ = told.send(match note {
+        let _ = sender.send(match note {
             WatchNote::Nodes(_) => None,
             WatchNote::ApiError(error) => Some(error.to_string()),
         });
@@ -186,7 +186,7 @@ async fn flaps(api: &ClusterApi, enough: usize) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_watch_with_a_line_without_end_is_left() {
+async fn a_watch_with_an_endless_line_is_aborted() {
     let pki = Pki::new();
     let addr = watched(&pki, async |mut stream| endless(&mut stream, &[b'x'; 16 * 1024]).await).await;
     let flaps = flaps(&client(&pki, addr), 1).await;
@@ -194,7 +194,7 @@ async fn a_watch_with_a_line_without_end_is_left() {
 }
 
 #[tokio::test]
-async fn a_watch_that_is_no_watch_is_named() {
+async fn a_malformed_watch_event_is_reported() {
     let pki = Pki::new();
     let addr = watched(&pki, async |mut stream| {
         stream.write_all(b"{\"type\":\"ADDED\",\"object\":{\"metadata\":{\"name\":7}}}\n").await?;
@@ -206,7 +206,7 @@ async fn a_watch_that_is_no_watch_is_named() {
 }
 
 #[tokio::test]
-async fn an_api_that_lists_and_refuses_to_watch_is_asked_less_and_less_often() {
+async fn a_refused_watch_is_retried_with_backoff() {
     let pki = Pki::new();
     let (addr, connections) = server(&pki, async |path, mut stream| {
         if path.contains("watch=true") {
@@ -222,13 +222,13 @@ async fn an_api_that_lists_and_refuses_to_watch_is_asked_less_and_less_often() {
     let wanted = [ExpectedNode { name: "server-1".into(), roles: Default::default() }];
     let wait = api.wait_nodes_ready(&wanted, |_| {});
     assert!(tokio::time::timeout(Duration::from_secs(2), wait).await.is_err());
-    // One connection for each list, and one for its watch. If the pause stayed at 50 ms, there would be some sixty.
+    // Each list and each watch uses one connection. Without backoff from 50 ms, there would be about sixty.
     let made = connections.load(Ordering::SeqCst);
     assert!(made <= 14, "{made} connections");
 }
 
 #[tokio::test]
-async fn a_watch_of_ever_more_large_objects_begins_again_with_a_list() {
+async fn a_watch_relists_after_its_size_limit() {
     let pki = Pki::new();
     let (addr, connections) = server(&pki, async |path, mut stream| {
         stream.write_all(OK).await?;
@@ -248,27 +248,27 @@ async fn a_watch_of_ever_more_large_objects_begins_again_with_a_list() {
     let kind = ResourceKind::core("Secret", "secrets", true);
     let query = ObjectQuery { kind, namespace: "default".into(), name: None, fields: None, selector: None };
     let mut most = 0;
-    let mut is_so = |objects: &BTreeMap<ObjectKey, serde_json::Value>| {
+    let mut is_met = |objects: &BTreeMap<ObjectKey, serde_json::Value>| {
         most = most.max(objects.len());
         // A list, a watch, and the next list.
         connections.load(Ordering::SeqCst) >= 3
     };
     let mut on_error = |error: &ClusterError| panic!("{error}");
-    let wait = api.wait_objects(&query, Duration::ZERO, &mut is_so, &mut on_error);
+    let wait = api.wait_objects(&query, Duration::ZERO, &mut is_met, &mut on_error);
     tokio::time::timeout(Duration::from_secs(60), wait).await.unwrap();
-    // 32 MiB of them, and the one that goes beyond.
+    // 32 MiB of objects, plus the one that exceeds the limit.
     assert_eq!(most, 37);
 }
 
-/// On one thread: a watch that never pauses must not keep the timer from being looked at.
+/// Runs on one thread: a watch that never pauses must not starve the timer.
 #[tokio::test(flavor = "current_thread")]
-async fn a_watch_that_never_pauses_starves_nobody_and_is_not_told_without_end() {
+async fn a_nonstop_watch_yields_and_is_rate_limited() {
     let pki = Pki::new();
     let acceptor = pki.acceptor();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
     listener.set_nonblocking(true).unwrap();
-    // A thread of its own: as fast as the client can read.
+    // A dedicated thread, so that it writes as fast as the client can read.
     let talker = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -297,15 +297,15 @@ async fn a_watch_that_never_pauses_starves_nobody_and_is_not_told_without_end() 
         });
     });
     let api = client(&pki, addr);
-    let mut told = 0_u32;
+    let mut reported = 0_u32;
     let wanted = [ExpectedNode { name: "server-1".into(), roles: Default::default() }];
-    let wait = api.wait_nodes_ready(&wanted, |_| told += 1);
+    let wait = api.wait_nodes_ready(&wanted, |_| reported += 1);
     let began = std::time::Instant::now();
     assert!(tokio::time::timeout(Duration::from_secs(2), wait).await.is_err());
     let most = 64 + 4 * u32::try_from(began.elapsed().as_secs() + 1).unwrap();
-    assert!(told > 0 && told <= most, "{told} notes, at most {most}");
+    assert!(reported > 0 && reported <= most, "{reported} notes, at most {most}");
     drop(api);
-    // The connection is closed by a task of this thread, which must not be blocked meanwhile.
+    // A task on this thread closes the connection, so the thread must not block.
     tokio::task::spawn_blocking(move || talker.join().unwrap()).await.unwrap();
 }
 
@@ -330,10 +330,10 @@ async fn requests_share_a_connection_where_the_server_keeps_it() {
 }
 
 #[tokio::test]
-async fn a_connection_that_was_kept_and_closed_is_no_failure() {
+async fn a_closed_idle_connection_is_replaced() {
     let pki = Pki::new();
     let (addr, connections) = server(&pki, async |_, mut stream| {
-        // The answer does not say that the connection will be closed.
+        // The response does not announce that the connection will be closed.
         let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{EMPTY_LIST}", EMPTY_LIST.len());
         stream.write_all(head.as_bytes()).await?;
         stream.shutdown().await

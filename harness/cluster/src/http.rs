@@ -1,4 +1,4 @@
-//! HTTP/1.1 over a stream that is already open. Heads and bodies are limited in size, and redirects are not followed.
+//! HTTP/1.1 over an open stream. Headers and bodies are limited in size, and redirects are not followed.
 
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
@@ -8,14 +8,14 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 
-/// The longest answer of etcd, or to a probe, that is read.
+/// Maximum size of a response from etcd or to a probe.
 const ANSWER_MAX_BYTES: usize = 256 * 1024;
-/// The longest head of an answer. At most as much of a body is read ahead.
+/// Maximum size of a response head. This also limits how much of a body is read ahead.
 const HEAD_MAX_BYTES: usize = 64 * 1024;
-/// The most lines in a head.
+/// Maximum number of response headers.
 const HEADERS_MAX: usize = 64;
 
-/// A connection, driven by a task that ends with it.
+/// A connection, driven by a task that is aborted on drop.
 pub(super) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     driver: JoinSet<Result<(), hyper::Error>>,
@@ -36,19 +36,19 @@ impl Connection {
         Ok(Self { sender, driver })
     }
 
-    /// One request; the answer's body is still to be read.
+    /// Sends one request. The response body has not been read yet.
     pub(super) async fn send(
         &mut self,
         host: &str,
-        ask: &Ask<'_>,
+        spec: &RequestSpec<'_>,
         connection: &'static str,
     ) -> Result<Response<Incoming>, SendError> {
-        let mut request = Request::builder().method(&ask.method).uri(ask.path);
+        let mut request = Request::builder().method(&spec.method).uri(spec.path);
         request = request.header("host", host).header("connection", connection);
-        if let Some((kind, _)) = &ask.body {
+        if let Some((kind, _)) = &spec.body {
             request = request.header("content-type", *kind);
         }
-        let body = ask.body.as_ref().map_or_else(Bytes::new, |(_, body)| body.clone());
+        let body = spec.body.as_ref().map_or_else(Bytes::new, |(_, body)| body.clone());
         let request = request.body(Full::new(body))?;
         let answered = match self.sender.ready().await {
             Ok(()) => self.sender.send_request(request).await,
@@ -56,7 +56,7 @@ impl Connection {
         };
         match answered {
             Ok(response) => Ok(response),
-            // The connection has ended, and its task knows the reason.
+            // The connection has closed, and its task has the reason.
             Err(error) if error.is_closed() || error.is_canceled() => match self.driver.join_next().await {
                 Some(Ok(Err(ended))) => Err(ended.into()),
                 _ => Err(error.into()),
@@ -68,21 +68,21 @@ impl Connection {
 
 /// A request.
 #[derive(Debug, Clone)]
-pub(super) struct Ask<'a> {
+pub(super) struct RequestSpec<'a> {
     pub(super) method: Method,
     /// The path with its query.
     pub(super) path: &'a str,
-    /// The body's type, and the body.
+    /// The content type and the body.
     pub(super) body: Option<(&'static str, Bytes)>,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> RequestSpec<'a> {
     pub(super) fn get(path: &'a str) -> Self {
         Self { method: Method::GET, path, body: None }
     }
 }
 
-/// A request that got no answer.
+/// A request that got no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SendError {
     #[error(transparent)]
@@ -91,18 +91,18 @@ pub(super) enum SendError {
     Connection(#[from] hyper::Error),
 }
 
-/// One `GET` over a stream of its own.
+/// Sends one `GET` over a dedicated stream.
 pub(super) async fn get<S>(stream: S, host: &str, path: &str) -> Result<(StatusCode, Vec<u8>), String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut connection = Connection::open(stream).await.map_err(|e| chain(&e))?;
-    let response = connection.send(host, &Ask::get(path), "close").await.map_err(|e| chain(&e))?;
+    let response = connection.send(host, &RequestSpec::get(path), "close").await.map_err(|e| chain(&e))?;
     let status = response.status();
     Ok((status, read_body(response.into_body(), ANSWER_MAX_BYTES).await?))
 }
 
-/// A whole body of at most `limit_bytes`.
+/// Reads a complete body of at most `limit_bytes`.
 pub(super) async fn read_body(mut body: Incoming, limit_bytes: usize) -> Result<Vec<u8>, String> {
     let mut read = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -116,7 +116,7 @@ pub(super) async fn read_body(mut body: Incoming, limit_bytes: usize) -> Result<
     Ok(read)
 }
 
-/// An error with its causes. A cause that the text before already contains is left out.
+/// Formats an error with its causes, omitting causes that the text already contains.
 pub(super) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

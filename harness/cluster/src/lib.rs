@@ -6,11 +6,12 @@
 //! | `etcd` | etcd's member list and health, through channels of a guest |
 //! | `http` | requests over such a channel, or any stream |
 //! | `prewarm` | one probe of the path from a joiner to a server |
-//! | `tls` | TLS with certificates and a key read from a guest, or without a check of the server's certificate |
+//! | `tls` | TLS with certificates and a key read from a guest, or without verifying the server's certificate |
 //!
-//! `guest_answers` parses the answers. This crate makes the connections, and limits them in bytes and time.
+//! `guest_answers` parses the responses. This crate makes the connections, and limits their size and duration.
 //!
-//! Architecture invariant: nothing here decides anything. Callers get facts or a time-out, and decide what these mean for a run.
+//! Architecture invariant: this crate makes no decisions. Callers get facts or a timeout, and decide what these mean
+//! for a run.
 
 mod api;
 mod etcd;

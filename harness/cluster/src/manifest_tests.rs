@@ -1,4 +1,4 @@
-//! Objects of manifests against an API server that answers by path.
+//! Tests of manifest objects against an API server that responds by path.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,14 +12,14 @@ use super::testing::{Pki, client, closed_port, server};
 use guest_answers::kinds::ResourceKind;
 use guest_answers::objects::ObjectKey;
 
-/// What the server has, besides its kinds.
+/// Which objects exist on the server, besides its kinds.
 #[derive(Clone, Copy)]
 struct Has {
     namespace: bool,
     account: bool,
 }
 
-/// An API, and the paths it has been asked for.
+/// Returns an API client, and the paths that it has requested.
 async fn api(pki: &Pki, has: Has) -> (ClusterApi, Arc<Mutex<Vec<String>>>) {
     let asked = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&asked);
@@ -42,7 +42,7 @@ fn answer(path: &str, has: Has) -> (u16, Value) {
         let items = if there { json!([{"metadata": {"name": name}}]) } else { json!([]) };
         (200, json!({"metadata": {"resourceVersion": "1"}, "items": items}))
     };
-    // A watch gets this answer, too, and ends with it.
+    // A watch also gets this response, and then ends.
     let kind = |name: &str, kind: &str| json!({"name": name, "singularName": "", "namespaced": true, "kind": kind, "verbs": []});
     match path.split('?').next().unwrap() {
         "/apis" => {
@@ -53,7 +53,7 @@ fn answer(path: &str, has: Has) -> (u16, Value) {
             let groups = [&["metrics.k8s.io/v1beta1"][..], &["metallb.io/v1beta2", "metallb.io/v1beta1"], &["apps/v1"]];
             (200, json!({"groups": groups.map(group)}))
         }
-        // A server of its own has this group, and is down.
+        // This group belongs to an aggregated API server that is down.
         "/apis/metrics.k8s.io/v1beta1" => (503, json!("service unavailable")),
         "/apis/apps/v1" => (200, json!({"groupVersion": "apps/v1", "resources": [kind("deployments", "Deployment")]})),
         "/apis/metallb.io/v1beta2" => {
@@ -63,7 +63,7 @@ fn answer(path: &str, has: Has) -> (u16, Value) {
             let kinds = [kind("bgppeers", "BGPPeer"), kind("l2advertisements", "L2Advertisement")];
             (200, json!({"groupVersion": "metallb.io/v1beta1", "resources": kinds}))
         }
-        // The API has not taken in this definition yet, nor heard of the server.
+        // Discovery shows neither this definition nor the aggregated server yet.
         "/apis/apiextensions.k8s.io/v1/customresourcedefinitions" => {
             let new = json!({"spec": {"group": "example.com", "names": {"kind": "Widget"}}});
             (200, json!({"metadata": {"resourceVersion": "1"}, "items": [new]}))
@@ -89,14 +89,14 @@ async fn applied(api: &ClusterApi, object: &Value) -> Result<(), ClusterError> {
 }
 
 #[tokio::test]
-async fn a_missing_namespace_is_the_refusal_of_the_api() {
+async fn a_missing_namespace_is_reported_by_the_api() {
     let (api, _) = api(&Pki::new(), Has { namespace: false, account: false }).await;
     let refused = applied(&api, &deployment()).await.unwrap_err();
     assert_eq!(refused.to_string(), "server-1: kubernetes api answered 404: namespaces \"shop\" not found");
 }
 
 #[tokio::test]
-async fn what_makes_pods_waits_for_their_account() {
+async fn workloads_wait_for_the_default_service_account() {
     let pki = Pki::new();
     let (ready, _) = api(&pki, Has { namespace: true, account: true }).await;
     applied(&ready, &deployment()).await.unwrap();
@@ -108,7 +108,7 @@ async fn what_makes_pods_waits_for_their_account() {
 }
 
 #[tokio::test]
-async fn an_api_that_is_gone_or_knows_no_such_kind_is_told_at_once() {
+async fn unreachable_apis_and_unknown_kinds_fail_immediately() {
     let pki = Pki::new();
     let gone = client(&pki, closed_port());
     assert!(matches!(applied(&gone, &deployment()).await, Err(ClusterError::Unavailable { .. })));
@@ -148,7 +148,7 @@ async fn a_kind_is_found_in_any_version_of_its_group() {
 }
 
 #[tokio::test]
-async fn an_unknown_kind_is_told_with_the_groups_that_did_not_answer() {
+async fn an_unknown_kind_error_lists_unresponsive_groups() {
     let (api, _) = api(&Pki::new(), Has { namespace: true, account: true }).await;
     let unknown = api.kind_named("deploymnt").await.unwrap_err();
     assert_eq!(unknown.to_string(), "server-1: the API knows no deploymnt, and metrics.k8s.io/v1beta1 did not answer");
@@ -163,9 +163,9 @@ async fn a_kind_is_lacking_only_where_nothing_can_define_it() {
         ("cakes.metallb.io", true),
         ("cake.example.com", true),
         ("bgppeer.metallb.io", false),
-        // The API has not taken in its definition yet.
+        // Discovery does not show its definition yet.
         ("widget.example.com", false),
-        // The group that does not answer may have it.
+        // The unresponsive group may have it.
         ("cake", false),
     ] {
         assert_eq!(api.lacks_kind(name).await.unwrap(), is_lacking, "{name}");
@@ -182,7 +182,7 @@ async fn an_object_without_a_namespace_is_in_the_default_one() {
 }
 
 #[tokio::test]
-async fn what_belongs_to_a_deleted_object_is_deleted_too() {
+async fn deletion_cascades_to_dependents() {
     let (api, asked) = api(&Pki::new(), Has { namespace: true, account: true }).await;
     let deleted = api.delete_manifest(&deployment()).await.unwrap().unwrap();
     assert_eq!((deleted.query.name.as_deref(), deleted.uid.as_deref()), (Some("web"), Some("a-1")));
@@ -210,9 +210,9 @@ async fn a_kind_that_is_gone_has_no_objects_left() {
         let (version, plural) = ("example.com/v1".to_owned(), "things".to_owned());
         let kind = ResourceKind { version, kind: kind.to_owned(), plural, namespaced: true };
         let query = ObjectQuery { kind, namespace: "shop".to_owned(), name: None, fields: None, selector: None };
-        let mut is_so = |objects: &BTreeMap<ObjectKey, Value>| objects.is_empty();
+        let mut is_met = |objects: &BTreeMap<ObjectKey, Value>| objects.is_empty();
         let mut on_error = |_: &ClusterError| ();
-        let wait = api.wait_objects(&query, Duration::ZERO, &mut is_so, &mut on_error);
+        let wait = api.wait_objects(&query, Duration::ZERO, &mut is_met, &mut on_error);
         tokio::time::timeout(Duration::from_millis(within_ms), wait).await.is_ok()
     };
     assert!(are_gone("Cake", 20_000).await);

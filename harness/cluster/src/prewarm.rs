@@ -1,8 +1,8 @@
-//! One probe of the path from a joiner to its server: TCP from inside the joiner, TLS and HTTP over it from the harness.
+//! Probes the path from a joiner to its server: TCP from inside the joiner, with TLS and HTTP from the harness on top.
 //!
-//! A joining k3s begins with the same request (`GET /cacerts`, certificate unchecked). Here the joiner's sshd makes the
-//! connection, which saves an emulated CPU from starting a program and reading its list of authorities. The caller decides
-//! how often and at what spacing a path is probed.
+//! A joining k3s starts with the same request (`GET /cacerts`, certificate unverified). Here the joiner's sshd opens
+//! the connection, which saves an emulated CPU from starting a program and reading its CA list. The caller decides how
+//! often and at what interval a path is probed.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,11 +19,11 @@ use guest_answers::refused::excerpt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PrewarmError {
-    /// No answer in time.
+    /// The probe timed out.
     Timeout,
-    /// No way to the address: a missing link, VLAN or route.
+    /// The address is unreachable: a missing link, VLAN or route.
     NoRoute,
-    /// The host is there and nothing listens.
+    /// The host is reachable, but nothing listens on the port.
     Refused,
     /// TCP connected, but TLS failed.
     Tls,
@@ -34,7 +34,7 @@ pub enum PrewarmError {
 /// The outcome of one probe.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct PrewarmSample {
-    /// Whether an HTTP answer came, whatever its status.
+    /// Whether an HTTP response arrived, regardless of its status.
     pub ok: bool,
     /// HTTP status; 0 when there was none.
     pub http_code: u16,
@@ -46,13 +46,13 @@ pub struct PrewarmSample {
     pub total_ms: f64,
     /// What failed.
     pub error: Option<PrewarmError>,
-    /// What went wrong; where TCP did not connect, in the guest's words.
+    /// The error message. If TCP did not connect, it comes from the guest.
     pub message: String,
 }
 
-/// Asks `https://SERVER/PATH` over a connection made by the guest, once, for at most `limit`.
+/// Requests `https://SERVER/PATH` once over a connection opened by the guest, for at most `limit`.
 ///
-/// A path that does not work is an `Ok` with the reason. An `Err` means that the guest could not be asked.
+/// A broken path is returned as `Ok`, with the reason. `Err` means that the guest could not be reached.
 pub async fn prewarm(
     guest: &Guest,
     server: SocketAddr,
@@ -73,7 +73,7 @@ pub async fn prewarm(
     };
     let probed = timeout_at(end, async {
         let refused = |error| match error {
-            GuestError::ChannelRefused { reason, .. } => ProbeError::Path(kind(&reason), reason),
+            GuestError::ChannelRefused { reason, .. } => ProbeError::Path(classify(&reason), reason),
             error => ProbeError::Guest(error),
         };
         let channel = guest.direct_tcpip(&server.ip().to_string(), server.port()).await.map_err(refused)?;
@@ -96,22 +96,22 @@ pub async fn prewarm(
     Ok(sample)
 }
 
-/// Why a probe had no answer: the path does not work, or the guest could not be asked.
+/// Why a probe got no response: the path is broken, or the guest could not be reached.
 enum ProbeError {
     Path(PrewarmError, String),
     Guest(GuestError),
 }
 
-/// What sshd's reason, which has the text of `strerror(3)`, says of the path.
-fn kind(reason: &str) -> PrewarmError {
+/// Classifies sshd's reason for a failed connection, which contains the text of `strerror(3)`.
+fn classify(reason: &str) -> PrewarmError {
     let reason = reason.to_ascii_lowercase();
-    let says = |words: &str| reason.contains(words);
-    // `open failed` is all that sshd says where connecting fails at once, without a packet: there is no route.
-    if says("no route") || says("unreachable") || says("could not connect: open failed") {
+    let mentions = |phrase: &str| reason.contains(phrase);
+    // sshd only reports `open failed` if connecting fails at once, without sending a packet: there is no route.
+    if mentions("no route") || mentions("unreachable") || mentions("could not connect: open failed") {
         PrewarmError::NoRoute
-    } else if says("refused") {
+    } else if mentions("refused") {
         PrewarmError::Refused
-    } else if says("timed out") || says("no answer") {
+    } else if mentions("timed out") || mentions("no answer") {
         PrewarmError::Timeout
     } else {
         PrewarmError::Other
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_told_apart_by_the_words_of_the_guests_system() {
+    fn connection_errors_are_classified_by_the_guests_message() {
         let kinds = [
             ("it could not connect: Connection refused", PrewarmError::Refused),
             ("it could not connect: No route to host", PrewarmError::NoRoute),
@@ -133,7 +133,7 @@ mod tests {
             ("it is not allowed to", PrewarmError::Other),
         ];
         for (reason, expected) in kinds {
-            assert_eq!(kind(reason), expected, "{reason}");
+            assert_eq!(classify(reason), expected, "{reason}");
         }
     }
 }

@@ -18,9 +18,9 @@ use guest_answers::kubeconfig::AdminIdentity;
 /// A connection of a client, as a test server sees it.
 pub(super) type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
-/// Makes TLS servers with the certificates of a CA.
+/// Creates TLS servers with the certificates of a CA.
 pub(super) trait Serves {
-    /// Takes only clients with a certificate of this CA.
+    /// Accepts only clients with a certificate from this CA.
     fn acceptor(&self) -> TlsAcceptor;
 }
 
@@ -44,7 +44,7 @@ impl Serves for Pki {
     }
 }
 
-/// What a connection asks for: the path with its query.
+/// Reads a request, and returns its path and query.
 pub(super) async fn request_path(stream: &mut TlsStream) -> Option<String> {
     use tokio::io::AsyncReadExt;
     let mut head = Vec::new();
@@ -88,7 +88,7 @@ pub(super) fn client(pki: &Pki, addr: SocketAddr) -> ClusterApi {
     ClusterApi::over("server-1", &AdminIdentity::parse(&pki.kubeconfig()).unwrap(), to(addr)).unwrap()
 }
 
-/// Makes connections to a server on this machine.
+/// Opens connections to a local server.
 pub(super) fn to(addr: SocketAddr) -> Dial {
     Box::new(move || {
         Box::pin(async move {
@@ -98,7 +98,7 @@ pub(super) fn to(addr: SocketAddr) -> Dial {
     })
 }
 
-/// A port of 127.0.0.1 that nothing listens on. The socket that has it stays open, so that no other program gets it.
+/// Returns a port of 127.0.0.1 that nothing listens on. Its socket stays open, so that no other program can take it.
 pub(super) fn closed_port() -> SocketAddr {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

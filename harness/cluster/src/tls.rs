@@ -1,4 +1,4 @@
-//! TLS clients: one with the authorities, the certificate and the key that were read from a guest, and one that accepts any certificate.
+//! TLS clients: one with the CAs, certificate and key read from a guest, and one that accepts any certificate.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 
 use guest_answers::pem::Identity;
 
-/// Makes a TLS client with this identity.
+/// Builds a TLS client with this identity.
 ///
 /// # Errors
 /// The certificate and the key do not match.
@@ -23,7 +23,7 @@ pub(super) fn connector(identity: &Identity) -> Result<TlsConnector, rustls::Err
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-/// Makes a TLS client that accepts any certificate.
+/// Builds a TLS client that accepts any certificate.
 pub(super) fn unchecked_connector() -> TlsConnector {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
@@ -35,7 +35,7 @@ pub(super) fn unchecked_connector() -> TlsConnector {
     TlsConnector::from(Arc::new(config))
 }
 
-/// Takes any certificate, as a joiner that does not know the cluster's authorities yet has to.
+/// Accepts any certificate, like a joiner that does not know the cluster's CAs yet.
 #[derive(Debug)]
 struct AcceptAnyCertificate(Arc<CryptoProvider>);
 

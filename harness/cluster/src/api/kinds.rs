@@ -1,4 +1,4 @@
-//! The kinds of objects that the API has: found by any of their names, and whether anything in the cluster defines one.
+//! Discovery of object kinds: finds a kind by any of its names, and checks whether anything in the cluster defines it.
 
 use guest_answers::kinds::{
     NamedKind, ResourceKind, groups, has_definition, has_definition_named, has_own_server, kinds,
@@ -6,11 +6,11 @@ use guest_answers::kinds::{
 
 use super::objects::{ANSWER_MAX_BYTES, LIST_MAX_BYTES, encoded};
 use super::{ClusterApi, ClusterError};
-use crate::http::Ask;
+use crate::http::RequestSpec;
 
-/// The path of all definitions.
+/// The path that lists all custom resource definitions.
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// The groups of Kubernetes itself that have a dot in their names.
+/// Kubernetes's built-in API groups that have a dot in their names.
 const BUILT_IN_GROUPS: [&str; 15] = [
     "admissionregistration.k8s.io",
     "apiextensions.k8s.io",
@@ -29,8 +29,8 @@ const BUILT_IN_GROUPS: [&str; 15] = [
     "storage.k8s.io",
 ];
 
-/// Whether Kubernetes itself has the kinds of this `apiVersion`, all of them from its start. Definitions cannot add any: the groups that
-/// they create have a dot in their names.
+/// Whether this `apiVersion` is built into Kubernetes, so that all its kinds exist from the start. Definitions cannot
+/// add kinds to it: the groups that they create have a dot in their names.
 #[must_use]
 pub fn is_built_in(version: &str) -> bool {
     let group = version.split_once('/').map_or("", |(group, _)| group);
@@ -44,36 +44,38 @@ impl ClusterApi {
     /// [`ClusterError::UnknownKind`], or the API failed or refused the request.
     pub async fn kind_named(&self, name: &str) -> Result<ResourceKind, ClusterError> {
         let (word, group) = name.split_once('.').map_or((name, None), |(word, group)| (word, Some(group)));
-        let found = |named_kinds: Vec<NamedKind>| {
+        let find_kind = |named_kinds: Vec<NamedKind>| {
             named_kinds.into_iter().find(|one| one.names.iter().any(|alias| alias == word)).map(|one| one.kind)
         };
         if group.is_none()
-            && let Some(kind) = found(self.kinds_of("v1").await?)
+            && let Some(kind) = find_kind(self.kinds_of("v1").await?)
         {
             return Ok(kind);
         }
-        let answer = self.asked(&Ask::get("/apis"), ANSWER_MAX_BYTES).await?;
+        let answer = self.request_ok(&RequestSpec::get("/apis"), ANSWER_MAX_BYTES).await?;
         let mut versions = groups(&answer).map_err(|refused| self.refused(&refused))?;
         versions.retain(|version| group.is_none_or(|group| version.split('/').next() == Some(group)));
-        // The most used kinds are in these groups, so they are asked first.
+        // These groups have the most common kinds, so they are queried first.
         versions.sort_by_key(|version| !["apps/", "batch/"].iter().any(|group| version.starts_with(group)));
-        let mut silent = Vec::new();
-        // As kubectl does, all versions of a group are asked before the next group.
+        let mut unresponsive = Vec::new();
+        // Like kubectl, query all versions of a group before the next group.
         for version in versions {
             match self.kinds_of(&version).await {
                 Ok(kinds) => {
-                    if let Some(kind) = found(kinds) {
+                    if let Some(kind) = find_kind(kinds) {
                         return Ok(kind);
                     }
                 }
-                // A group can have a server of its own, which is down.
-                Err(ClusterError::Answered { code: 500.., .. } | ClusterError::TimedOut { .. }) => silent.push(version),
+                // A group may be served by an aggregated API server that is down.
+                Err(ClusterError::Answered { code: 500.., .. } | ClusterError::TimedOut { .. }) => {
+                    unresponsive.push(version)
+                }
                 Err(error) => return Err(error),
             }
         }
-        match silent.as_slice() {
+        match unresponsive.as_slice() {
             [] => Err(self.unknown(name, true)),
-            silent => Err(self.unknown(&format!("{name}, and {} did not answer", silent.join(", ")), true)),
+            unresponsive => Err(self.unknown(&format!("{name}, and {} did not answer", unresponsive.join(", ")), true)),
         }
     }
 
@@ -94,23 +96,23 @@ impl ClusterApi {
     async fn kinds_of(&self, version: &str) -> Result<Vec<NamedKind>, ClusterError> {
         let root = if version.contains('/') { "apis" } else { "api" };
         let version = version.split('/').map(encoded).collect::<Vec<_>>().join("/");
-        match self.asked(&Ask::get(&format!("/{root}/{version}")), ANSWER_MAX_BYTES).await {
+        match self.request_ok(&RequestSpec::get(&format!("/{root}/{version}")), ANSWER_MAX_BYTES).await {
             Ok(body) => kinds(&body).map_err(|refused| self.refused(&refused)),
             Err(ClusterError::Answered { code: 404, .. }) => Ok(Vec::new()),
             Err(error) => Err(error),
         }
     }
 
-    /// Whether nothing in the cluster defines a kind of this name, as for [`ClusterApi::kind_named`]. Then it has no objects. Kinds of
-    /// Kubernetes itself have no definition: an API that has just started may not know them yet.
+    /// Whether nothing in the cluster defines a kind of this name (as for [`ClusterApi::kind_named`]), so that it has
+    /// no objects. Built-in kinds have no definition, and an API that has just started may not know them yet.
     ///
     /// # Errors
     /// The API failed or refused a request.
     pub async fn lacks_kind(&self, name: &str) -> Result<bool, ClusterError> {
         match self.kind_named(name).await {
-            // Where groups have not answered, which may have the kind, the error names them, too.
+            // If groups that may have the kind did not respond, `kind` lists them too, and does not equal `name`.
             Err(ClusterError::UnknownKind { kind, .. }) if kind == name => {
-                let definitions = self.asked(&Ask::get(DEFINITIONS), LIST_MAX_BYTES).await?;
+                let definitions = self.request_ok(&RequestSpec::get(DEFINITIONS), LIST_MAX_BYTES).await?;
                 let (word, group) = name.split_once('.').map_or((name, None), |(word, group)| (word, Some(group)));
                 let is_defined = has_definition_named(&definitions, group, word);
                 is_defined.map(|is_defined| !is_defined).map_err(|refused| self.refused(&refused))
@@ -120,20 +122,20 @@ impl ClusterApi {
         }
     }
 
-    /// Whether Kubernetes itself or anything in the cluster defines this kind. An API that has just started, or has not heard of a new
-    /// definition yet, does not know all kinds. What is stored in the cluster is the same for all of its servers.
+    /// Whether this kind is built in, or defined by anything in the cluster. Discovery is incomplete on an API that has
+    /// just started or has not yet seen a new definition, whereas stored objects are the same on all servers.
     pub(super) async fn is_defined(&self, api_version: &str, kind: &str) -> Result<bool, ClusterError> {
         if is_built_in(api_version) {
             return Ok(true);
         }
         let (group, version) = api_version.split_once('/').unwrap_or_default();
-        let definitions = self.asked(&Ask::get(DEFINITIONS), LIST_MAX_BYTES).await?;
+        let definitions = self.request_ok(&RequestSpec::get(DEFINITIONS), LIST_MAX_BYTES).await?;
         if has_definition(&definitions, group, kind).map_err(|refused| self.refused(&refused))? {
             return Ok(true);
         }
         let service = encoded(&format!("{version}.{group}"));
         let service = format!("/apis/apiregistration.k8s.io/v1/apiservices/{service}");
-        match self.asked(&Ask::get(&service), ANSWER_MAX_BYTES).await {
+        match self.request_ok(&RequestSpec::get(&service), ANSWER_MAX_BYTES).await {
             Ok(service) => has_own_server(&service).map_err(|refused| self.refused(&refused)),
             Err(ClusterError::Answered { code: 404, .. }) => Ok(false),
             Err(error) => Err(error),

@@ -1,4 +1,4 @@
-//! Leases: those by which k3s's components elect a leader, and those by which nodes show that they are alive.
+//! Leases: for leader election among k3s's components, and for node heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -9,22 +9,22 @@ use serde_json::json;
 
 use super::objects::encoded;
 use super::{ClusterApi, ClusterError};
-use crate::http::Ask;
+use crate::http::RequestSpec;
 use guest_answers::leases::Lease;
 
-/// The longest list that is read: a lease has about 1 KiB.
+/// Maximum size of a list response. A lease takes about 1 KiB.
 const LIST_MAX_BYTES: usize = 1024 * 1024;
-/// The longest answer to a change.
+/// Maximum size of the response to a write.
 const ANSWER_MAX_BYTES: usize = 64 * 1024;
 /// The namespace of the components' leases.
 const COMPONENTS: &str = "kube-system";
 /// The namespace of the nodes' leases.
 const NODES: &str = "kube-node-lease";
-/// How long after its start a kubelet has written its node's status. It renews the lease before that.
+/// The time after its start by which a kubelet has written its node's status. It renews its lease earlier.
 const STATUS_WRITTEN: SignedDuration = SignedDuration::from_secs(60);
 
 impl ClusterApi {
-    /// The leases of `kube-system` that have a holder; none where the API does not know leases.
+    /// Returns the leases of `kube-system` that have a holder; empty if the API does not support leases.
     ///
     /// # Errors
     /// The API failed or refused the request.
@@ -32,8 +32,8 @@ impl ClusterApi {
         self.leases_in(COMPONENTS).await
     }
 
-    /// Removes a lease of `kube-system`, so that the next component can take over at once. A lease that has changed since
-    /// it was listed stays.
+    /// Removes a lease of `kube-system`, so that the next component can take over at once. A lease that has changed
+    /// since it was listed is kept.
     ///
     /// # Errors
     /// The API failed or refused the request. The error has its message.
@@ -43,15 +43,15 @@ impl ClusterApi {
             "apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"resourceVersion": lease.version},
         });
         let body = Some(("application/json", Bytes::from(options.to_string())));
-        match self.asked(&Ask { method: Method::DELETE, path: &path, body }, ANSWER_MAX_BYTES).await {
+        match self.request_ok(&RequestSpec { method: Method::DELETE, path: &path, body }, ANSWER_MAX_BYTES).await {
             Ok(_) | Err(ClusterError::Answered { code: 404 | 409, .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// When each node last showed that it is alive: kubelets renew a lease every few seconds
-    /// (<https://kubernetes.io/docs/concepts/architecture/nodes/#node-heartbeats>). Where there are no such leases, the status of the
-    /// nodes tells, which kubelets write now and then.
+    /// Returns each node's last heartbeat. Kubelets renew a lease every few seconds
+    /// (<https://kubernetes.io/docs/concepts/architecture/nodes/#node-heartbeats>). Without such leases, this falls
+    /// back to the node status, which kubelets write periodically.
     ///
     /// # Errors
     /// The API failed or refused the request.
@@ -64,25 +64,25 @@ impl ClusterApi {
         Ok(leases.into_iter().filter_map(renewed).collect())
     }
 
-    /// Whether a node's kubelet, which has started at this moment of the node's own clock, has reported its node's status since.
+    /// Whether a node's kubelet has reported its status since `started`, a time on the node's own clock.
     ///
     /// # Errors
     /// The API failed or refused the request.
     pub async fn has_reported(&self, node: &str, started: Timestamp) -> Result<bool, ClusterError> {
-        // The times of a status have whole seconds.
+        // Status timestamps have one-second resolution.
         let statuses = self.list().await?.heartbeats;
         if statuses.get(node).is_some_and(|written| written.as_second() >= started.as_second()) {
             return Ok(true);
         }
-        // After the clock was set, as in machines that were frozen, a status from after the start can look older. The next one may take
-        // minutes, but the lease is renewed every few seconds.
+        // After the clock was set, as on thawed machines, a status written after the start can look older. The next
+        // status may take minutes, but the lease is renewed every few seconds.
         let leases = self.leases_in(NODES).await?;
         let renewed = leases.iter().filter(|lease| lease.name == node).filter_map(|lease| lease.renewed.parse().ok());
         Ok(renewed.max().is_some_and(|renewed: Timestamp| renewed.duration_since(started) >= STATUS_WRITTEN))
     }
 
     async fn leases_in(&self, namespace: &str) -> Result<Vec<Lease>, ClusterError> {
-        match self.asked(&Ask::get(&leases_path(namespace)), LIST_MAX_BYTES).await {
+        match self.request_ok(&RequestSpec::get(&leases_path(namespace)), LIST_MAX_BYTES).await {
             Ok(body) => Lease::parse_list(&body).map_err(|refused| self.refused(&refused)),
             Err(ClusterError::Answered { code: 404, .. }) => Ok(Vec::new()),
             Err(error) => Err(error),

@@ -1,15 +1,16 @@
-//! The Kubernetes API of the cluster, reached over the SSH connection to a server: no port of the host leads to it.
+//! A client for the cluster's Kubernetes API, tunnelled through the SSH connection to a server. No host port is opened.
 //!
 //! | file | concern |
 //! |---|---|
-//! | `transport` | HTTP over TLS as the administrator: requests, and answers that come line by line |
-//! | `kinds` | the kinds of objects that there are |
+//! | `transport` | HTTP over TLS as the administrator: requests, and line-delimited responses |
+//! | `kinds` | discovery of object kinds |
 //! | `leases` | the leases of k3s's components and of nodes |
 //! | `nodes` | list and watch of nodes, until they are Ready |
-//! | `objects` | objects of any kind, also as manifests have them: applied, deleted, watched |
+//! | `objects` | applying, deleting and watching objects of any kind, including those of manifests |
 //! | `readyz` | the API server's own checks |
 //!
-//! The client is the harness's own, so that no answer of an API and no kubeconfig can make it run a command or ask another server.
+//! The harness has its own client, so that no API response or kubeconfig can make it run a command or contact another
+//! server.
 //!
 //! Sources: the Kubernetes API conventions for list and watch
 //! (<https://kubernetes.io/docs/reference/using-api/api-concepts/>), the health endpoints
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use crate::http::Ask;
+use crate::http::RequestSpec;
 use crate::tls;
 use guest::Guest;
 use guest_answers::Refused;
@@ -37,19 +38,19 @@ mod transport;
 pub use kinds::is_built_in;
 pub use nodes::{ExpectedNode, WatchNote};
 pub use objects::{Deleted, ObjectQuery};
-use transport::{ADDRESS, Answer, Transport};
+use transport::{ADDRESS, RawResponse, Transport};
 pub(super) use transport::{Dial, Stream};
 
-/// Time on hardware for a request that only reads, and is not a watch.
+/// Timeout on hardware for a read request that is not a watch.
 const READ_LIMIT: Duration = Duration::from_secs(15);
-/// The same for a request that changes something. The API server ends such a one itself after 34 s, and says why.
+/// Timeout on hardware for a write request. The API server aborts such a request itself after 34 s, and reports why.
 const WRITE_LIMIT: Duration = Duration::from_secs(40);
 
-/// Seconds after which a watch is asked to end; it is then taken up again with a new list.
+/// The server-side timeout of a watch, in seconds. The watch then restarts from a new list.
 const WATCH_SECONDS: u32 = 60;
-/// How long a watch may outlive that before it is taken for dead.
+/// How long a watch may exceed that timeout before it is considered dead.
 const WATCH_GRACE: Duration = Duration::from_secs(5);
-/// Pause after an API error: doubled up to the maximum, reset by a success.
+/// Backoff after an API error: doubled up to the maximum, reset by a success.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -65,7 +66,7 @@ pub enum ClusterError {
         /// Why it cannot be used.
         reason: String,
     },
-    /// No usable answer: refused, reset, a broken handshake, a body that ends early or is not what the API writes.
+    /// No usable response: a refused or reset connection, a failed handshake, or a truncated or malformed body.
     #[error("{node}: kubernetes api: {reason}")]
     Unavailable {
         /// The node whose API was asked.
@@ -83,22 +84,22 @@ pub enum ClusterError {
         /// The API's message.
         message: String,
     },
-    /// It knows no such kind of object.
+    /// The API does not know this kind of object.
     #[error("{node}: the API knows no {kind}")]
     UnknownKind {
         /// The node whose API was asked.
         node: String,
-        /// The kind, as it was asked for, and the groups that did not answer.
+        /// The kind as it was requested, and the groups that did not respond.
         kind: String,
-        /// Whether a definition that is applied later, or has just been, can create it.
+        /// Whether a definition that is applied later, or was just applied, can create the kind.
         can_be_defined: bool,
     },
-    /// No answer in time.
+    /// The request timed out.
     #[error("{node}: kubernetes api did not answer within {:.0} s", limit.as_secs_f64())]
     TimedOut {
         /// The node whose API was asked.
         node: String,
-        /// The time it had.
+        /// The timeout.
         limit: Duration,
     },
 }
@@ -122,7 +123,7 @@ impl ClusterApi {
     /// A client for the API of a server, with the identity of its kubeconfig.
     ///
     /// # Errors
-    /// [`ClusterError::Kubeconfig`] where certificate and key do not match.
+    /// [`ClusterError::Kubeconfig`] if the certificate and the key do not match.
     pub fn new(guest: &Guest, admin: &AdminIdentity) -> Result<ClusterApi, ClusterError> {
         let to = guest.clone();
         let dial: Dial = Box::new(move || {
@@ -136,7 +137,7 @@ impl ClusterApi {
         ClusterApi::over(guest.node(), admin, dial).map(|api| api.with_limits(read, write))
     }
 
-    /// As [`ClusterApi::new`], over streams of any kind.
+    /// Like [`ClusterApi::new`], over arbitrary streams.
     pub(super) fn over(node: &str, admin: &AdminIdentity, dial: Dial) -> Result<ClusterApi, ClusterError> {
         let connector = tls::connector(admin.identity())
             .map_err(|e| ClusterError::Kubeconfig { node: node.to_owned(), reason: e.to_string() })?;
@@ -144,14 +145,14 @@ impl ClusterApi {
         Ok(ClusterApi { node: node.to_owned(), transport, read_limit: READ_LIMIT, write_limit: WRITE_LIMIT })
     }
 
-    /// The same with other times for a request that only reads, and for one that changes something.
+    /// Sets the timeouts for read and write requests.
     pub(super) fn with_limits(self, read_limit: Duration, write_limit: Duration) -> ClusterApi {
         ClusterApi { read_limit, write_limit, ..self }
     }
 
-    /// How long a request may take.
-    pub(super) fn limit_of(&self, ask: &Ask<'_>) -> Duration {
-        if ask.method == Method::GET { self.read_limit } else { self.write_limit }
+    /// Returns the timeout for a request.
+    pub(super) fn limit_of(&self, spec: &RequestSpec<'_>) -> Duration {
+        if spec.method == Method::GET { self.read_limit } else { self.write_limit }
     }
 
     /// The server's name.
@@ -159,7 +160,7 @@ impl ClusterApi {
         &self.node
     }
 
-    /// Whether a connection to it is open that has served an earlier request.
+    /// Whether a connection from an earlier request is still open.
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.transport.is_connected()
@@ -176,10 +177,11 @@ impl ClusterApi {
             .unwrap_or_else(|_| Err(ClusterError::TimedOut { node: self.node.clone(), limit }))
     }
 
-    /// Sends a request, and returns the answer, whatever its code is.
-    async fn answer(&self, ask: &Ask<'_>, limit_bytes: usize) -> Result<Answer, ClusterError> {
-        let asked = async { self.transport.ask(ask, limit_bytes).await.map_err(|reason| self.unavailable(reason)) };
-        self.within(self.limit_of(ask), asked).await
+    /// Sends a request, and returns the response regardless of its status.
+    async fn answer(&self, spec: &RequestSpec<'_>, limit_bytes: usize) -> Result<RawResponse, ClusterError> {
+        let response =
+            async { self.transport.request(spec, limit_bytes).await.map_err(|reason| self.unavailable(reason)) };
+        self.within(self.limit_of(spec), response).await
     }
 
     fn unavailable(&self, reason: String) -> ClusterError {

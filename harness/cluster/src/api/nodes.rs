@@ -1,4 +1,4 @@
-//! The nodes of a cluster: listed, and watched until they are Ready.
+//! Lists the nodes of a cluster, and watches them until they are Ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,18 +7,18 @@ use tokio::time::Instant;
 
 use super::transport::Lines;
 use super::{ClusterApi, ClusterError, PAUSE_MAX, PAUSE_MIN, WATCH_GRACE, WATCH_SECONDS};
-use crate::http::Ask;
+use crate::http::RequestSpec;
 use guest_answers::nodes::{NODES_MAX, NodeEvent, NodeList, NodeState};
 
-/// Where the API has the nodes.
+/// The API path of nodes.
 const NODES: &str = "/api/v1/nodes";
-/// The longest list that is read: a node object has about 5 KiB.
+/// Maximum size of a list response. A node object takes about 5 KiB.
 const LIST_MAX_BYTES: usize = 8 * 1024 * 1024;
-/// How many notes may follow each other at once, and how often one more may come: an API may report changes without end.
+/// The rate limit for notes: the burst size and the refill interval. An API may report changes endlessly.
 const NOTES_BURST: u32 = 64;
 const NOTE_EVERY: Duration = Duration::from_millis(250);
 
-/// A node that has to become Ready, and the roles it must have then. Further roles are no fault.
+/// A node that must become Ready, and the roles it must have by then. Additional roles are allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpectedNode {
     /// The object's name.
@@ -34,12 +34,12 @@ impl ExpectedNode {
     }
 }
 
-/// What [`ClusterApi::wait_nodes_ready`] tells on its way: at most 64 notes at once, then four a second.
+/// A progress note from [`ClusterApi::wait_nodes_ready`]. Limited to a burst of 64, then four per second.
 #[derive(Debug)]
 pub enum WatchNote<'a> {
     /// The nodes, sorted by name, each time something that [`NodeState`] shows has changed.
     Nodes(&'a [NodeState]),
-    /// The API failed; it is asked again after a pause. Equal failures in a row are told once.
+    /// The API failed, and is retried after a pause. Consecutive identical failures are reported once.
     ApiError(&'a ClusterError),
 }
 
@@ -51,25 +51,25 @@ impl ClusterApi {
 
     /// Waits until every expected node is Ready with its roles, by list and watch, and returns all nodes then.
     ///
-    /// Never gives up: an API that is refused, restarts, answers 5xx or ends a watch is asked again after a
-    /// short pause. Callers race it with their deadline and with what else may happen. Cancel-safe.
+    /// Never times out: an API that refuses connections, restarts, returns 5xx or ends a watch is retried after a short
+    /// pause. Callers race this against their deadline and other events. Cancel-safe.
     pub async fn wait_nodes_ready(
         &self,
         expected: &[ExpectedNode],
         on_note: impl FnMut(WatchNote<'_>) + Send,
     ) -> Vec<NodeState> {
         let mut pause = PAUSE_MIN;
-        let mut teller = NoteLimiter::new(on_note);
+        let mut limiter = NoteLimiter::new(on_note);
         loop {
-            match self.watch(expected, &mut teller, &mut pause).await {
+            match self.watch(expected, &mut limiter, &mut pause).await {
                 Ok(Some(nodes)) => return nodes,
-                // The watch ended in order, or what it starts from is too old: list again.
+                // The watch ended normally, or its start version has expired: list again.
                 Ok(None) => {
                     pause = PAUSE_MIN;
                     tokio::time::sleep(pause).await;
                 }
                 Err(error) => {
-                    teller.flap(&self.node, &error);
+                    limiter.report_error(&self.node, &error);
                     tokio::time::sleep(pause).await;
                     pause = (pause * 2).min(PAUSE_MAX);
                 }
@@ -77,12 +77,13 @@ impl ClusterApi {
         }
     }
 
-    /// One list, and one watch from there. `None`: the watch has ended and has to begin again with a list. A change that the watch
-    /// brings resets `pause`. A list alone does not: an API that lists its nodes and refuses the watch is asked less and less often.
+    /// Lists the nodes once, then watches them. Returns `None` if the watch has ended and must restart from a list. A
+    /// change from the watch resets `pause`. A list alone does not, so an API that lists nodes but refuses the watch is
+    /// retried with backoff.
     async fn watch<F: FnMut(WatchNote<'_>) + Send>(
         &self,
         expected: &[ExpectedNode],
-        teller: &mut NoteLimiter<F>,
+        limiter: &mut NoteLimiter<F>,
         pause: &mut Duration,
     ) -> Result<Option<Vec<NodeState>>, ClusterError> {
         let NodeList { nodes, version, .. } = self.list().await?;
@@ -90,7 +91,7 @@ impl ClusterApi {
         loop {
             let nodes: Vec<NodeState> = watched.nodes.values().cloned().collect();
             let done = expected.iter().all(|e| nodes.iter().any(|n| e.met_by(n)));
-            teller.nodes(&nodes, done);
+            limiter.nodes(&nodes, done);
             if done {
                 return Ok(Some(nodes));
             }
@@ -102,7 +103,7 @@ impl ClusterApi {
     }
 
     pub(super) async fn list(&self) -> Result<NodeList, ClusterError> {
-        let body = self.asked(&Ask::get(NODES), LIST_MAX_BYTES).await?;
+        let body = self.request_ok(&RequestSpec::get(NODES), LIST_MAX_BYTES).await?;
         NodeList::parse(&body).map_err(|e| self.refused(&e))
     }
 }
@@ -112,13 +113,13 @@ struct Watched {
     nodes: BTreeMap<String, NodeState>,
     /// The `resourceVersion` from which the watch starts.
     version: String,
-    /// Opened when the first change is waited for: if the list already has what is expected, there is no watch.
+    /// Opened lazily: no watch is needed if the list already has the expected nodes.
     events: Option<Lines>,
     end: Instant,
 }
 
 impl Watched {
-    /// Takes in the next change. `false`: the watch has ended and has to begin again with a list.
+    /// Applies the next change. Returns `false` if the watch has ended and must restart from a list.
     async fn changed(&mut self, api: &ClusterApi) -> Result<bool, ClusterError> {
         let events = match &mut self.events {
             Some(events) => events,
@@ -129,7 +130,7 @@ impl Watched {
             }
         };
         loop {
-            // Lets other tasks run: an API that sends without a pause must not keep the caller's deadline from being checked.
+            // Yield to other tasks: an API that streams nonstop must not keep the caller's deadline from being checked.
             tokio::task::coop::consume_budget().await;
             let Ok(line) = tokio::time::timeout_at(self.end, events.next()).await else { return Ok(false) };
             let Some(line) = line.map_err(|reason| api.unavailable(reason))? else { return Ok(false) };
@@ -153,47 +154,47 @@ impl Watched {
     }
 }
 
-/// Passes notes on: only what has changed, and a bounded number of them.
+/// Deduplicates and rate-limits notes.
 struct NoteLimiter<F> {
     on_note: F,
     last_nodes: Option<Vec<NodeState>>,
     last_error: String,
-    /// How many notes may be told now, and when that was last counted.
+    /// How many notes may be sent now, and when that budget was last refilled.
     left: u32,
-    counted: Instant,
+    refilled: Instant,
 }
 
 impl<F: FnMut(WatchNote<'_>)> NoteLimiter<F> {
     fn new(on_note: F) -> Self {
-        Self { on_note, last_nodes: None, last_error: String::new(), left: NOTES_BURST, counted: Instant::now() }
+        Self { on_note, last_nodes: None, last_error: String::new(), left: NOTES_BURST, refilled: Instant::now() }
     }
 
-    /// Tells the nodes if they have changed since they were last told. The `last` note does not count towards the limit.
+    /// Reports the nodes if they have changed since the last report. The `last` note is exempt from the rate limit.
     fn nodes(&mut self, nodes: &[NodeState], last: bool) {
         self.last_error.clear();
-        if self.last_nodes.as_deref() != Some(nodes) && (last || self.may_tell()) {
+        if self.last_nodes.as_deref() != Some(nodes) && (last || self.take_token()) {
             (self.on_note)(WatchNote::Nodes(nodes));
             self.last_nodes = Some(nodes.to_vec());
         }
     }
 
-    fn flap(&mut self, node: &str, error: &ClusterError) {
+    fn report_error(&mut self, node: &str, error: &ClusterError) {
         let text = error.to_string();
-        if text != self.last_error && self.may_tell() {
+        if text != self.last_error && self.take_token() {
             tracing::debug!(node, error = text, "kubernetes api flap");
             (self.on_note)(WatchNote::ApiError(error));
             self.last_error = text;
         }
     }
 
-    fn may_tell(&mut self) -> bool {
-        let more = u32::try_from(self.counted.elapsed().as_millis() / NOTE_EVERY.as_millis()).unwrap_or(u32::MAX);
+    fn take_token(&mut self) -> bool {
+        let more = u32::try_from(self.refilled.elapsed().as_millis() / NOTE_EVERY.as_millis()).unwrap_or(u32::MAX);
         if more > 0 {
             self.left = self.left.saturating_add(more).min(NOTES_BURST);
-            self.counted = Instant::now();
+            self.refilled = Instant::now();
         }
-        let may = self.left > 0;
-        self.left -= u32::from(may);
-        may
+        let allowed = self.left > 0;
+        self.left -= u32::from(allowed);
+        allowed
     }
 }

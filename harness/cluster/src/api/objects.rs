@@ -1,4 +1,4 @@
-//! Objects of any kind, also as manifests have them: applied, deleted, and watched until a condition holds.
+//! Applies, deletes and watches objects of any kind, including those of manifests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,24 +11,24 @@ use tokio::time::Instant;
 
 use super::transport::Lines;
 use super::{ClusterApi, ClusterError, PAUSE_MAX, PAUSE_MIN, WATCH_GRACE, WATCH_SECONDS};
-use crate::http::Ask;
+use crate::http::RequestSpec;
 use guest_answers::kinds::ResourceKind;
 use guest_answers::nodes::ApiStatus;
 use guest_answers::objects::{ObjectEvent, ObjectKey, ObjectList, deleted_uid};
 
-/// The longest list that is read, and the most that a watch reads after it before there is a new list. So however large the
-/// objects get, what is kept of them has a bound.
+/// Maximum size of a list response, and of the watch events read before listing again. This bounds memory use
+/// regardless of object size.
 pub(super) const LIST_MAX_BYTES: usize = 32 * 1024 * 1024;
-/// The longest answer about kinds, or to a change.
+/// Maximum size of a discovery response, or of the response to a write.
 pub(super) const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
-/// The longest error that is read where a watch was asked for.
+/// Maximum size of an error response to a watch request.
 const REFUSAL_MAX_BYTES: usize = 64 * 1024;
-/// The most objects that a watch keeps.
+/// Maximum number of objects that a watch keeps.
 const OBJECTS_MAX: usize = 10_000;
 /// The name under which the API records who has applied a field.
 const FIELD_MANAGER: &str = "harness";
-/// Kinds that make pods, which are refused until their namespace has its service account.
-const MAKE_PODS: [&str; 7] = ["Pod", "Deployment", "DaemonSet", "StatefulSet", "ReplicaSet", "Job", "CronJob"];
+/// Kinds that create pods. Pods are rejected until their namespace has its service account.
+const POD_CREATING_KINDS: [&str; 7] = ["Pod", "Deployment", "DaemonSet", "StatefulSet", "ReplicaSet", "Job", "CronJob"];
 
 /// Selects objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,9 +48,9 @@ pub struct ObjectQuery {
 /// An object whose deletion the API has accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deleted {
-    /// Selects the object, and a new one of its name.
+    /// Selects the object, and any new one with the same name.
     pub query: ObjectQuery,
-    /// Tells it from a new one, if the API has said it.
+    /// Distinguishes it from a new object with the same name, if the API returned it.
     pub uid: Option<String>,
 }
 
@@ -72,7 +72,7 @@ impl ObjectQuery {
     }
 }
 
-/// What is encoded in a URL: all but letters, digits and these four.
+/// The characters to percent-encode: all but letters, digits and these four.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Percent-encodes a text for a URL.
@@ -81,30 +81,30 @@ pub(super) fn encoded(text: &str) -> String {
 }
 
 impl ClusterApi {
-    /// Applies an object (server-side apply). Fields that others have set become the harness's.
+    /// Applies an object (server-side apply). The harness takes ownership of fields set by other managers.
     ///
     /// # Errors
     /// The API failed or refused the request. The error has its message.
     pub async fn apply(&self, query: &ObjectQuery, object: &Value) -> Result<(), ClusterError> {
         let name = encoded(query.name.as_deref().unwrap_or_default());
         let path = format!("{}/{name}?fieldManager={FIELD_MANAGER}&force=true", query.path());
-        // The type says YAML, and JSON is YAML, too.
+        // The content type is YAML, which includes JSON.
         let body = Some(("application/apply-patch+yaml", Bytes::from(object.to_string())));
-        let ask = Ask { method: Method::PATCH, path: &path, body };
-        self.asked(&ask, ANSWER_MAX_BYTES).await.map(drop)
+        let request = RequestSpec { method: Method::PATCH, path: &path, body };
+        self.request_ok(&request, ANSWER_MAX_BYTES).await.map(drop)
     }
 
-    /// Deletes an object, and has the cluster delete what belongs to it. Returns the object that has to vanish now; `None` where it was
-    /// not there. The API that is asked has to know the kind: another one may answer so because it does not.
+    /// Deletes an object and its dependents. Returns the object that should now disappear, or `None` if it did not
+    /// exist. This API must know the kind: otherwise it also responds with "not found".
     ///
     /// # Errors
     /// The API failed or refused the request. The error has its message.
     pub async fn delete(&self, query: ObjectQuery) -> Result<Option<Deleted>, ClusterError> {
         let name = encoded(query.name.as_deref().unwrap_or_default());
-        // As kubectl does. Without a policy, the pods of a Job stay and run on.
+        // Like kubectl. Without a policy, the pods of a Job keep running.
         let path = format!("{}/{name}?propagationPolicy=Background", query.path());
-        let ask = Ask { method: Method::DELETE, path: &path, body: None };
-        match self.asked(&ask, ANSWER_MAX_BYTES).await {
+        let request = RequestSpec { method: Method::DELETE, path: &path, body: None };
+        match self.request_ok(&request, ANSWER_MAX_BYTES).await {
             Ok(answer) => {
                 let uid = deleted_uid(&answer).map_err(|refused| self.refused(&refused))?;
                 Ok(Some(Deleted { query, uid }))
@@ -114,33 +114,34 @@ impl ClusterApi {
         }
     }
 
-    /// How the API addresses an object of a manifest: by kind, namespace and name.
+    /// Builds the query for a manifest's object from its kind, namespace and name.
     ///
     /// # Errors
     /// As [`ClusterApi::kind_of`].
     pub async fn query_of(&self, object: &Value) -> Result<ObjectQuery, ClusterError> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let kind = self.kind_of(&text(&object["apiVersion"]), &text(&object["kind"])).await?;
-        // Rendered templates can have an empty one.
+        // Rendered templates can have an empty namespace.
         let namespace = object["metadata"]["namespace"].as_str().filter(|namespace| !namespace.is_empty());
         let namespace = namespace.unwrap_or("default").to_owned();
         let name = object["metadata"]["name"].as_str().map(str::to_owned);
         Ok(ObjectQuery { kind, namespace, name, fields: None, selector: None })
     }
 
-    /// Applies an object of a manifest. One that makes pods is applied when its namespace is ready for them.
+    /// Applies an object of a manifest. If it creates pods, first waits until its namespace is ready for them.
     ///
     /// # Errors
     /// As [`ClusterApi::kind_of`] and [`ClusterApi::apply`].
     pub async fn apply_manifest(&self, object: &Value) -> Result<(), ClusterError> {
         let query = self.query_of(object).await?;
-        if MAKE_PODS.contains(&query.kind.kind.as_str()) {
+        if POD_CREATING_KINDS.contains(&query.kind.kind.as_str()) {
             self.await_service_account(&query.namespace).await?;
         }
         self.apply(&query, object).await
     }
 
-    /// Deletes an object of a manifest, as [`ClusterApi::delete`]. Where its kind has no definition any more, there is no such object.
+    /// Deletes an object of a manifest, like [`ClusterApi::delete`]. If its kind is no longer defined, the object
+    /// counts as absent.
     ///
     /// # Errors
     /// As [`ClusterApi::kind_of`] and [`ClusterApi::delete`].
@@ -155,41 +156,43 @@ impl ClusterApi {
         }
     }
 
-    /// Waits for the account that pods of a namespace run as by default. The API answers before it exists. There will never be one in
-    /// a namespace that is missing or being deleted: the API says so when the object is applied, so this returns.
+    /// Waits for a namespace's default service account, which is created after the API starts responding. Also returns
+    /// if the namespace is missing or being deleted: the account will never exist, and applying the object reports
+    /// that.
     async fn await_service_account(&self, namespace: &str) -> Result<(), ClusterError> {
         let named = |kind, name: &str| {
             let (namespace, name) = (namespace.to_owned(), Some(name.to_owned()));
             ObjectQuery { kind, namespace, name, fields: None, selector: None }
         };
         let account = named(ResourceKind::core("ServiceAccount", "serviceaccounts", true), "default");
-        let home = named(ResourceKind::core("Namespace", "namespaces", false), namespace);
+        let namespace_query = named(ResourceKind::core("Namespace", "namespaces", false), namespace);
         let mut is_there = |accounts: &BTreeMap<ObjectKey, Value>| !accounts.is_empty();
         let mut is_gone = |found: &BTreeMap<ObjectKey, Value>| {
             found.values().all(|namespace| namespace["metadata"]["deletionTimestamp"].is_string())
         };
         tokio::select! {
-            there = self.wait_while_it_answers(&account, &mut is_there) => there,
-            gone = self.wait_while_it_answers(&home, &mut is_gone) => gone,
+            there = self.wait_objects_without_retry(&account, &mut is_there) => there,
+            gone = self.wait_objects_without_retry(&namespace_query, &mut is_gone) => gone,
         }
     }
 
-    /// Waits, by list and watch, until `is_so` has been true of the objects for `hold` without a break.
+    /// Waits, by list and watch, until `is_met` has been true of the objects continuously for `hold`.
     ///
-    /// Never gives up: an API that is refused, restarts or ends a watch is asked again after a short pause, and `on_error`
-    /// gets its errors. Callers race it with their deadline. Cancel-safe.
+    /// Never times out: an API that refuses connections, restarts or ends a watch is retried after a short pause, and
+    /// `on_error` gets its errors. Callers race this against their deadline. Cancel-safe.
     pub async fn wait_objects(
         &self,
         query: &ObjectQuery,
         hold: Duration,
-        is_so: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
+        is_met: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
         on_error: &mut (dyn FnMut(&ClusterError) + Send),
     ) {
         let mut pause = PAUSE_MIN;
-        // Since when `is_so` is true. An error resets it: nothing is known of the objects while the API is away.
+        // When `is_met` became true. An error resets it, since the objects' state is unknown while the API is
+        // unreachable.
         let mut since = None;
         loop {
-            match self.watch_objects(query, hold, &mut since, is_so).await {
+            match self.watch_objects(query, hold, &mut since, is_met).await {
                 Ok(true) => return,
                 Ok(false) => pause = PAUSE_MIN,
                 Err(error) => {
@@ -202,31 +205,31 @@ impl ClusterApi {
         }
     }
 
-    /// As [`ClusterApi::wait_objects`] without `hold`, but ends with the first error.
+    /// Like [`ClusterApi::wait_objects`] without `hold`, but returns the first error.
     ///
     /// # Errors
     /// The API failed or refused a request.
-    async fn wait_while_it_answers(
+    async fn wait_objects_without_retry(
         &self,
         query: &ObjectQuery,
-        is_so: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
+        is_met: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
     ) -> Result<(), ClusterError> {
-        while !self.watch_objects(query, Duration::ZERO, &mut None, is_so).await? {
+        while !self.watch_objects(query, Duration::ZERO, &mut None, is_met).await? {
             tokio::time::sleep(PAUSE_MIN).await;
         }
         Ok(())
     }
 
-    /// One list, and one watch from there. `false`: the watch has ended and has to begin again with a list.
+    /// Lists the objects once, then watches them. Returns `false` if the watch has ended and must restart from a list.
     async fn watch_objects(
         &self,
         query: &ObjectQuery,
         hold: Duration,
         since: &mut Option<Instant>,
-        is_so: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
+        is_met: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
     ) -> Result<bool, ClusterError> {
         let (path, filter) = (query.path(), query.filter());
-        let listed = self.asked(&Ask::get(&format!("{path}?limit=0{filter}")), LIST_MAX_BYTES).await;
+        let listed = self.request_ok(&RequestSpec::get(&format!("{path}?limit=0{filter}")), LIST_MAX_BYTES).await;
         let is_unknown = matches!(listed, Err(ClusterError::Answered { code: 404, .. }));
         let ObjectList { mut objects, version } =
             if is_unknown && !self.is_defined(&query.kind.version, &query.kind.kind).await? {
@@ -238,9 +241,9 @@ impl ClusterApi {
         let (mut events, mut read_bytes) = (None, 0);
         let end = Instant::now() + Duration::from_secs(u64::from(WATCH_SECONDS)) + WATCH_GRACE;
         loop {
-            // An API that never stops talking must not keep its deadline from being looked at.
+            // Yield to other tasks: an API that streams nonstop must not keep the deadline from being checked.
             tokio::task::coop::consume_budget().await;
-            *since = if is_so(&objects) { since.or_else(|| Some(Instant::now())) } else { None };
+            *since = if is_met(&objects) { since.or_else(|| Some(Instant::now())) } else { None };
             let held = since.map(|since| since + hold);
             if held.is_some_and(|held| held <= Instant::now()) {
                 return Ok(true);
@@ -283,16 +286,20 @@ impl ClusterApi {
         let path = format!(
             "{path}?watch=true&timeoutSeconds={WATCH_SECONDS}&allowWatchBookmarks=true&resourceVersion={version}{filter}"
         );
-        let ask =
+        let request =
             async { self.transport.lines(&path, REFUSAL_MAX_BYTES).await.map_err(|reason| self.unavailable(reason)) };
-        self.within(self.read_limit, ask)
+        self.within(self.read_limit, request)
             .await?
             .map_err(|answer| self.answered(ApiStatus::parse(answer.code, &answer.body)))
     }
 
-    /// Sends a request, and returns the body of a successful answer.
-    pub(super) async fn asked(&self, ask: &Ask<'_>, limit_bytes: usize) -> Result<Vec<u8>, ClusterError> {
-        let answer = self.answer(ask, limit_bytes).await?;
+    /// Sends a request, and returns the body of a successful response.
+    pub(super) async fn request_ok(
+        &self,
+        request: &RequestSpec<'_>,
+        limit_bytes: usize,
+    ) -> Result<Vec<u8>, ClusterError> {
+        let answer = self.answer(request, limit_bytes).await?;
         match answer.code {
             200..=299 => Ok(answer.body),
             code => Err(self.answered(ApiStatus::parse(code, &answer.body))),

@@ -12,35 +12,35 @@ use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-use crate::http::{Ask, Connection, chain, read_body};
+use crate::http::{Connection, RequestSpec, chain, read_body};
 
-/// The longest line of an answer that comes line by line.
+/// Maximum line length in a line-delimited response.
 const LINE_MAX_BYTES: usize = 1024 * 1024;
 
 /// Where an API server listens in its guest. Its certificate is valid for this address.
 pub(super) const ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 6443);
 
-/// A two-way stream of bytes of any kind.
+/// Any bidirectional byte stream.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-/// A new stream to the API server, or why there is none.
+/// A future that yields a new stream to the API server, or an error message.
 pub(crate) type Dialled = Pin<Box<dyn Future<Output = Result<Box<dyn Stream>, String>> + Send>>;
 
-/// Makes a new stream to the API server.
+/// Opens a new stream to the API server.
 pub(crate) type Dial = Box<dyn Fn() -> Dialled + Send + Sync>;
 
-/// One API server, and at most one connection to it that waits for the next request.
+/// A client for one API server, with at most one idle connection.
 pub(super) struct Transport {
     connector: TlsConnector,
     dial: Dial,
-    /// The connection that waits. Reusing it saves a handshake, which costs an emulated guest more than the request itself.
+    /// The idle connection. Reusing it saves a handshake, which costs an emulated guest more than the request itself.
     idle: Mutex<Option<Connection>>,
 }
 
-/// An answer, its body whole.
-pub(super) struct Answer {
+/// A response with its complete body.
+pub(super) struct RawResponse {
     pub(super) code: u16,
     pub(super) body: Vec<u8>,
 }
@@ -50,44 +50,45 @@ impl Transport {
         Self { connector, dial, idle: Mutex::new(None) }
     }
 
-    /// Sends a request that may be sent twice, and reads an answer of at most `limit_bytes`.
-    pub(super) async fn ask(&self, ask: &Ask<'_>, limit_bytes: usize) -> Result<Answer, String> {
-        let (response, connection) = self.send(ask).await?;
+    /// Sends an idempotent request, and reads a response of at most `limit_bytes`.
+    pub(super) async fn request(&self, spec: &RequestSpec<'_>, limit_bytes: usize) -> Result<RawResponse, String> {
+        let (response, connection) = self.send(spec).await?;
         let code = response.status().as_u16();
         let closes = response.version() != Version::HTTP_11 || response.headers().contains_key(CONNECTION);
         let body = read_body(response.into_body(), limit_bytes).await?;
         if !closes {
             *self.idle() = Some(connection);
         }
-        Ok(Answer { code, body })
+        Ok(RawResponse { code, body })
     }
 
-    /// Sends a `GET` whose answer comes line by line. With another status than 200, the answer is read whole, up to `limit_bytes`.
-    pub(super) async fn lines(&self, path: &str, limit_bytes: usize) -> Result<Result<Lines, Answer>, String> {
-        let (response, connection) = self.send(&Ask::get(path)).await?;
+    /// Sends a `GET` with a line-delimited response. If the status is not 200, reads the complete response, up to
+    /// `limit_bytes`.
+    pub(super) async fn lines(&self, path: &str, limit_bytes: usize) -> Result<Result<Lines, RawResponse>, String> {
+        let (response, connection) = self.send(&RequestSpec::get(path)).await?;
         let code = response.status().as_u16();
         let body = response.into_body();
         if code != 200 {
-            return Ok(Err(Answer { code, body: read_body(body, limit_bytes).await? }));
+            return Ok(Err(RawResponse { code, body: read_body(body, limit_bytes).await? }));
         }
-        Ok(Ok(Lines { body, buffer: Vec::new(), taken: 0, _connection: connection }))
+        Ok(Ok(Lines { body, buffer: Vec::new(), consumed: 0, _connection: connection }))
     }
 
     pub(super) fn is_connected(&self) -> bool {
         self.idle().is_some()
     }
 
-    async fn send(&self, ask: &Ask<'_>) -> Result<(Response<Incoming>, Connection), String> {
+    async fn send(&self, spec: &RequestSpec<'_>) -> Result<(Response<Incoming>, Connection), String> {
         let host = format!("{}:{}", ADDRESS.0, ADDRESS.1);
         let idle = self.idle().take();
-        // A kept connection may have been closed since, so a failure on it says nothing: it is asked once more, on a new one.
+        // The idle connection may have been closed, so a failure on it is inconclusive: retry once on a new connection.
         if let Some(mut connection) = idle
-            && let Ok(response) = connection.send(&host, ask, "keep-alive").await
+            && let Ok(response) = connection.send(&host, spec, "keep-alive").await
         {
             return Ok((response, connection));
         }
         let mut connection = self.connect().await?;
-        let response = connection.send(&host, ask, "keep-alive").await.map_err(|e| chain(&e))?;
+        let response = connection.send(&host, spec, "keep-alive").await.map_err(|e| chain(&e))?;
         Ok((response, connection))
     }
 
@@ -102,28 +103,28 @@ impl Transport {
     }
 }
 
-/// An answer that comes line by line.
+/// A line-delimited response.
 pub(super) struct Lines {
     body: Incoming,
-    /// At most a line and what came with its end.
+    /// Holds at most one line, plus the data that arrived with its end.
     buffer: Vec<u8>,
-    /// How much of the buffer has been given out.
-    taken: usize,
+    /// How much of the buffer has been consumed.
+    consumed: usize,
     _connection: Connection,
 }
 
 impl Lines {
-    /// The next line without its end; `None` after the last one. A last line without an end is dropped.
+    /// Returns the next line without its newline, or `None` at the end. An unterminated last line is dropped.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
-        let mut searched = self.taken;
+        let mut searched = self.consumed;
         loop {
             if let Some(length) = self.buffer[searched..].iter().position(|&b| b == b'\n') {
-                let line = self.buffer[self.taken..searched + length].to_vec();
-                self.taken = searched + length + 1;
+                let line = self.buffer[self.consumed..searched + length].to_vec();
+                self.consumed = searched + length + 1;
                 return Ok(Some(line));
             }
-            self.buffer.drain(..self.taken);
-            self.taken = 0;
+            self.buffer.drain(..self.consumed);
+            self.consumed = 0;
             searched = self.buffer.len();
             if searched > LINE_MAX_BYTES {
                 return Err(format!("a line of the answer is longer than {LINE_MAX_BYTES} bytes"));
@@ -139,7 +140,7 @@ impl Lines {
     }
 }
 
-/// Whether the other side has closed the connection before the end of its answer.
+/// Whether the peer closed the connection before the end of its response.
 fn ended_early(error: &hyper::Error) -> bool {
     let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(error);
     for _ in 0..8 {
