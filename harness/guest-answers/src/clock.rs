@@ -7,12 +7,13 @@ use jiff::Timestamp;
 use super::output::{GuestOutput, expected};
 use super::refused::Refused;
 
-/// The longest uptime that is accepted: thirty years. A guest may answer with any number.
+/// Maximum accepted uptime: thirty years. A guest may return any number.
 const UPTIME_MAX_S: u64 = 1_000_000_000;
-/// The longest answer: two numbers.
+/// Maximum size of the answer, which is two numbers.
 const ANSWER_MAX_BYTES: usize = 128;
 
-/// Reads an uptime and a time of day, in seconds: `12.34 1795228350.123456`. Some locales write the latter with a comma.
+/// Reads an uptime and a time of day, in seconds: `12.34 1795228350.123456`. Some locales write the latter with a
+/// comma.
 ///
 /// # Errors
 /// The line is not two such numbers.
@@ -58,7 +59,7 @@ fn micros(part: &str) -> Option<u64> {
     format!("{:0<6}", &part[..part.len().min(6)]).parse().ok()
 }
 
-/// The text, if it has only digits.
+/// Returns the text if it consists only of digits.
 pub(super) fn digits(text: &str) -> Option<&str> {
     (!text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())).then_some(text)
 }
@@ -85,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn times_without_bounds_are_refused() {
+    fn out_of_range_times_are_rejected() {
         let nines = "9".repeat(40);
         for bad in [
             "1000000000.0 1.0",

@@ -1,4 +1,4 @@
-//! Finds the message on the serial console with which a guest's initrd says that it failed.
+//! Finds the failure message of a guest's initrd on the serial console.
 
 use super::output::quoted;
 

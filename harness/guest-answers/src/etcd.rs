@@ -1,4 +1,4 @@
-//! Reads etcd's answers about itself: its members and its health.
+//! Parses etcd's member list and health responses.
 
 use std::fmt;
 
@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::json::{self, AtMost};
 use super::refused::{Refused, excerpt};
 
-/// The most members of one cluster: etcd itself advises seven at most.
+/// Maximum number of members. etcd itself recommends at most seven.
 const MEMBERS_MAX: usize = 64;
-/// The most addresses of one kind of one member.
+/// Maximum number of peer or client URLs per member.
 const URLS_MAX: usize = 8;
-/// The longest name of a member: a host's name and a suffix.
+/// Maximum length of a member's name: a host name and a suffix.
 const NAME_MAX_BYTES: usize = 253;
-/// The longest address.
+/// Maximum length of a URL.
 const URL_MAX_BYTES: usize = 256;
 
 /// A member of the etcd cluster, as another member lists it.
@@ -52,7 +52,7 @@ impl EtcdMember {
     /// Reads the answer of `/members`: the members, sorted by name.
     ///
     /// # Errors
-    /// Names the field that is not what etcd writes.
+    /// Names the malformed field.
     pub fn parse_list(body: &[u8]) -> Result<Vec<EtcdMember>, Refused> {
         let list: AtMost<Member, MEMBERS_MAX> = json::read(body)?;
         let checked = list
@@ -91,7 +91,7 @@ fn is_address(url: &str) -> bool {
     url.len() <= URL_MAX_BYTES && !host.is_empty() && host.bytes().all(plain) && port.parse::<u16>().is_ok()
 }
 
-/// etcd's statement on its own health.
+/// The health that etcd reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct EtcdHealth {
     /// Whether it is healthy: it has a leader, no alarm is raised, and a read went through.
@@ -111,7 +111,7 @@ impl EtcdHealth {
     /// Reads `{"health":"true","reason":""}`; older releases have no reason and newer ones may write a boolean.
     ///
     /// # Errors
-    /// Names the field that is not what etcd writes.
+    /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<EtcdHealth, Refused> {
         let Health { health, reason } = json::read(body)?;
         Ok(EtcdHealth { healthy: health.0, reason: excerpt(&reason) })
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn members_etcd_does_not_write_are_refused_by_their_field() {
+    fn malformed_member_fields_are_rejected_by_name() {
         let many = format!("[{}]", vec![r#"{"id":1}"#; MEMBERS_MAX + 1].join(","));
         let urls = format!(r#"[{{"id":1,"peerURLs":[{}]}}]"#, [r#""https://a:1""#; URLS_MAX + 1].join(","));
         let name = format!(r#"[{{"id":1,"name":"{}"}}]"#, "x".repeat(NAME_MAX_BYTES + 1));

@@ -1,4 +1,4 @@
-//! Property tests: no input makes a parser of the border panic, and its errors are short and free of control characters.
+//! Property tests: no input makes a parser panic, and errors are short and free of control characters.
 
 use proptest::prelude::*;
 
@@ -66,7 +66,7 @@ fn check(refused: Result<(), Refused>) -> Result<(), TestCaseError> {
     Ok(())
 }
 
-/// Fails where a message is longer than a quote and the words around it, or has characters that a terminal acts on.
+/// Fails if a message is longer than a quote plus its surrounding text, or contains terminal control characters.
 fn check_message(text: &str) -> Result<(), TestCaseError> {
     prop_assert!(text.chars().count() <= 400, "{}", text.chars().count());
     prop_assert!(!text.chars().any(|c| c.is_control() || c == '\u{202e}'), "{text:?}");
@@ -76,16 +76,16 @@ fn check_message(text: &str) -> Result<(), TestCaseError> {
 proptest! {
     #[test]
     fn answers_of_commands(bytes in hostile()) {
-        let said = GuestOutput::from(bytes.clone());
-        check(network::Answer::read(&said, &["eth1".to_owned()]).map(drop))?;
-        check(units::UnitState::read(&said).map(drop))?;
-        check(units::UnitStart::read(&said).map(drop))?;
-        check(sanitize::Cleaned::read(&said, &["k3s.service"], &["/a"]).map(drop))?;
+        let guest_output = GuestOutput::from(bytes.clone());
+        check(network::Answer::read(&guest_output, &["eth1".to_owned()]).map(drop))?;
+        check(units::UnitState::read(&guest_output).map(drop))?;
+        check(units::UnitStart::read(&guest_output).map(drop))?;
+        check(sanitize::Cleaned::read(&guest_output, &["k3s.service"], &["/a"]).map(drop))?;
         check(clock::reading(&bytes).map(drop))?;
-        check(clock::uptime(&said).map(drop))?;
-        check(path::kind(&said).map(drop))?;
+        check(clock::uptime(&guest_output).map(drop))?;
+        check(path::kind(&guest_output).map(drop))?;
         check_message(&quoted(&String::from_utf8_lossy(&bytes)))?;
-        prop_assert!(!said.tail(100).chars().any(|c| c.is_control() && c != '\n' && c != '\t'));
+        prop_assert!(!guest_output.tail(100).chars().any(|c| c.is_control() && c != '\n' && c != '\t'));
     }
 
     #[test]

@@ -1,27 +1,28 @@
-//! Reads lines of `journalctl -o json`, and tells who has written an entry.
+//! Parses lines of `journalctl -o json`, and determines who wrote each entry.
 //!
-//! Field names, message ids and JSON form are those of systemd: `systemd.journal-fields(7)`,
-//! `sd-messages.h` / `systemd.catalog`, `journalctl(1)` (`-o json`: text fields are strings, fields that
-//! are not UTF-8 arrays of bytes, fields over 4096 bytes null but for `--all`, fields set more than once arrays of these).
+//! Field names, message ids and the JSON format are systemd's: `systemd.journal-fields(7)`, `sd-messages.h` /
+//! `systemd.catalog`, `journalctl(1)`. With `-o json`, text fields are strings, non-UTF-8 fields are byte arrays,
+//! fields over 4096 bytes are null unless `--all` is given, and repeated fields are arrays of these.
 //!
-//! Fields that begin with `_` can be trusted: journald sets them from what the kernel tells it of the sender, and drops
-//! them from what a client sends. All others are the client's own words. Who has written an entry follows from trusted
-//! fields; for the kernel's own messages also from the facility, which no process can forge there.
-//! Known limit: a process with CAP_SYS_ADMIN can send another's credentials, and journald believes the kernel. Such a
-//! process could as well stop and start the unit.
+//! Fields that begin with `_` are trusted: journald sets them from the sender's kernel credentials, and strips them
+//! from what a client sends. The client controls all other fields. An entry's writer is derived from trusted fields,
+//! and for kernel messages also from the facility, which no process can forge there. Known limitation: a process with
+//! CAP_SYS_ADMIN can send another process's credentials, and journald believes the kernel. Such a process could just as
+//! well stop and start the unit.
 
 use serde_json::{Map, Value};
 
-/// The longest message that is kept; with the queue and the limits of the other fields, this bounds the memory of a node's journal.
+/// Maximum length of a message. With the queue and the other field limits, this bounds the memory of a node's journal.
 pub const MESSAGE_MAX_BYTES: usize = 16 * 1024;
-/// The longest of any other field that is kept. Programs choose their identifier themselves.
+/// Maximum length of any other field. Programs choose their own identifier.
 const FIELD_MAX_BYTES: usize = 256;
-/// The longest cursor that is accepted (systemd's have some 200 bytes). A part of a cursor would be of no use.
+/// Maximum length of a cursor (systemd's take about 200 bytes). Longer ones are rejected, since a truncated cursor is
+/// useless.
 const CURSOR_MAX_BYTES: usize = 1024;
-/// The longest name an entry is shown under. systemd's own unit names are longer only where they are escaped paths.
-const WHO_MAX_CHARS: usize = 64;
+/// Maximum length of an entry's display name. systemd's unit names are only longer if they are escaped paths.
+const DISPLAY_NAME_MAX_CHARS: usize = 64;
 
-/// The fields asked of journalctl, for its `--output-fields`.
+/// The fields to request with journalctl's `--output-fields`.
 pub const FIELDS: &str = "MESSAGE,MESSAGE_ID,PRIORITY,SYSLOG_IDENTIFIER,SYSLOG_FACILITY,UNIT,_SYSTEMD_UNIT,_PID,\
 _UID,_COMM,_TRANSPORT,EXIT_CODE,EXIT_STATUS,COMMAND,N_RESTARTS,JOB_RESULT,UNIT_RESULT";
 
@@ -39,12 +40,12 @@ pub mod message_id {
     pub const UNIT_RESTART_SCHEDULED: &str = "5eb03494b6584870a536b337290809b3";
 }
 
-/// Who has written an entry, as far as journald and the kernel vouch for it.
+/// Who wrote an entry, as far as journald and the kernel vouch for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
-    /// PID 1 of the guest, by journald's native protocol. What it writes to the kernel's log before journald runs is
-    /// [`Origin::Other`]: any process can write there.
+    /// PID 1 of the guest, via journald's native protocol. Its messages in the kernel log from before journald runs are
+    /// [`Origin::Other`], since any process can write there.
     Systemd,
     /// The kernel itself: not a process that has written to `/dev/kmsg`.
     Kernel,
@@ -60,7 +61,7 @@ impl std::fmt::Display for Origin {
         match self {
             Self::Systemd => f.write_str("systemd"),
             Self::Kernel => f.write_str("the kernel"),
-            Self::Unit(unit) => f.write_str(&name_of(unit)),
+            Self::Unit(unit) => f.write_str(&sanitize_name(unit)),
             Self::Other => f.write_str("others"),
         }
     }
@@ -73,7 +74,7 @@ pub struct JournalEntry {
     pub realtime_us: u64,
     /// Microseconds since the guest's boot.
     pub monotonic_us: u64,
-    /// The unit systemd's entry is about (`UNIT`); of any other entry, the unit that wrote it (`_SYSTEMD_UNIT`).
+    /// For systemd's entries, the unit they are about (`UNIT`). Otherwise, the unit that wrote it (`_SYSTEMD_UNIT`).
     pub unit: Option<String>,
     /// `SYSLOG_IDENTIFIER`: what the writer calls itself. See [`JournalEntry::who`].
     pub identifier: Option<String>,
@@ -83,9 +84,9 @@ pub struct JournalEntry {
     pub priority: Option<u8>,
     /// `MESSAGE_ID`, 32 hex digits: see [`message_id`].
     pub message_id: Option<String>,
-    /// The text, with replacement characters where it is not UTF-8; at most 16 KiB of it.
+    /// The text, with invalid UTF-8 replaced, truncated to 16 KiB.
     pub message: String,
-    /// Whether the text was longer, or left out by journalctl because of its length.
+    /// Whether the text was truncated, or omitted by journalctl because of its length.
     pub message_cut: bool,
     /// `exited`, `killed` or `dumped`, of a process of the unit.
     pub exit_code: Option<String>,
@@ -99,7 +100,7 @@ pub struct JournalEntry {
     pub transport: Option<String>,
     /// The entry's place in the journal.
     pub cursor: String,
-    /// Private: only this file decides who has written an entry.
+    /// Private, so that only this module decides who wrote an entry.
     origin: Origin,
 }
 
@@ -150,7 +151,7 @@ impl JournalEntry {
         })
     }
 
-    /// An entry whose line was too long to be read whole: only its cursor and its times are known.
+    /// Parses a line that was too long to be read completely. Only the entry's cursor and timestamps are known.
     pub fn of_cut_line(line: &[u8]) -> Option<JournalEntry> {
         let head = String::from_utf8_lossy(line);
         let value = |name: &str| {
@@ -167,15 +168,15 @@ impl JournalEntry {
         })
     }
 
-    /// Who has written the entry.
+    /// Who wrote the entry.
     pub fn origin(&self) -> &Origin {
         &self.origin
     }
 
-    /// The name that the entry is shown under: the writer's own name for itself, unless that belongs to another program.
+    /// The entry's display name: the writer's own identifier, unless that belongs to another program.
     ///
-    /// Only systemd and the kernel are shown as `systemd` and `kernel`, and no guest's program has the name of one on the
-    /// host (QEMU, the switches, this harness). The name is always one word.
+    /// Only systemd and the kernel are shown as `systemd` and `kernel`. No guest program is shown under the name of a
+    /// host program (QEMU, the switches, this harness). The name is always one word.
     pub fn who(&self) -> String {
         match &self.origin {
             Origin::Systemd => "systemd".to_owned(),
@@ -185,26 +186,26 @@ impl JournalEntry {
                     Origin::Unit(unit) => Some(unit.as_str()),
                     _ => None,
                 };
-                let names = [self.identifier.as_deref(), unit].into_iter().flatten().map(name_of);
-                let mut own = names.filter(|name| !name.is_empty() && !is_anothers(name, unit));
+                let names = [self.identifier.as_deref(), unit].into_iter().flatten().map(sanitize_name);
+                let mut own = names.filter(|name| !name.is_empty() && !is_reserved_name(name, unit));
                 let unnamed = if self.transport.as_deref() == Some("kernel") { "kmsg" } else { "unknown" };
                 own.next().unwrap_or_else(|| unnamed.to_owned())
             }
         }
     }
 
-    /// Whether this is the message with which a program of Kubernetes ends itself, by klog's severity F:
+    /// Whether this is a fatal message (klog severity F) with which a Kubernetes program exits:
     /// `F1121 02:44:00.872970       1 server.go:205] leaderelection lost`.
     pub fn is_klog_fatal(&self) -> bool {
         let head = self.message.as_bytes().get(..6);
         head.is_some_and(|head| head[0] == b'F' && head[1..5].iter().all(u8::is_ascii_digit) && head[5] == b' ')
     }
 
-    /// Whether the kubelet within k3s says here that it has given up on its node, which never becomes Ready from then on.
+    /// Whether the kubelet in k3s reports here that it has given up on its node, which will then never become Ready.
     ///
-    /// A kubelet tries for some 25 s to create the CSINode object of its node. It cannot while an overloaded API server has
-    /// not registered the node. Then it ends itself, to be started again (`csi_plugin.go`). Within k3s this is a panic,
-    /// which the kubelet catches (`--really-crash-for-testing` is off), and k3s goes on.
+    /// A kubelet tries for about 25 s to create its node's CSINode object, which fails while an overloaded API server
+    /// has not registered the node. It then exits in order to be restarted (`csi_plugin.go`). Inside k3s this is a
+    /// panic, which the kubelet catches (`--really-crash-for-testing` is off), so k3s keeps running.
     pub fn kubelet_gave_up(&self) -> bool {
         matches!(&self.origin, Origin::Unit(unit) if unit.starts_with("k3s"))
             && self.is_klog_fatal()
@@ -236,18 +237,18 @@ impl JournalEntry {
     }
 }
 
-/// Tells from systemd's messages when the program of a unit has ended.
+/// Detects from systemd's messages when a unit's program has exited.
 ///
-/// systemd logs that a process exited only where it failed. k3s ends with status 0 where one of its parts has failed (since 1.32.10 and
-/// 1.34.2). The restart is then the first that is heard of it.
+/// systemd only logs a process exit if it failed. k3s exits with status 0 if one of its components fails (since 1.32.10
+/// and 1.34.2). The scheduled restart is then the first sign of the exit.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Exits {
-    /// Whether the exit before the next restart is known.
+    /// Whether the exit that precedes the next restart has been seen.
     exit_seen: bool,
 }
 
 impl Exits {
-    /// Whether this entry is the first to say that the program of `unit` has ended.
+    /// Whether this entry is the first to show that the program of `unit` has exited.
     pub fn take(&mut self, entry: &JournalEntry, unit: &str) -> bool {
         if entry.process_exited(unit) {
             self.exit_seen = true;
@@ -260,7 +261,7 @@ impl Exits {
     }
 }
 
-/// Who has written an entry, by the fields that journald sets. A field that is missing or has several values proves nothing.
+/// Determines the writer from the fields that journald sets. A missing or repeated field proves nothing.
 fn origin(fields: &Map<String, Value>) -> Origin {
     let trusted = |name: &str| fields.get(name).and_then(Value::as_str);
     let is = |name: &str, value: &str| trusted(name) == Some(value);
@@ -274,14 +275,15 @@ fn origin(fields: &Map<String, Value>) -> Origin {
     trusted("_SYSTEMD_UNIT").map_or(Origin::Other, |unit| Origin::Unit(shortened(unit.to_owned())))
 }
 
-/// Makes an identifier one short word, so that no reader of logs takes it for more than a name.
-fn name_of(chosen: &str) -> String {
+/// Reduces an identifier to one short word, so that no log reader mistakes it for more than a name.
+fn sanitize_name(chosen: &str) -> String {
     let plain = |c: char| if c.is_alphanumeric() || "._@+()/-".contains(c) { c } else { '_' };
-    chosen.chars().take(WHO_MAX_CHARS).map(plain).collect()
+    chosen.chars().take(DISPLAY_NAME_MAX_CHARS).map(plain).collect()
 }
 
-/// Whether a name belongs to systemd, the kernel or a program of the host, or to k3s or etcd while the entry is not of their unit.
-fn is_anothers(name: &str, unit: Option<&str>) -> bool {
+/// Whether a name belongs to systemd, the kernel or a host program, or to k3s or etcd while the entry is from another
+/// unit.
+fn is_reserved_name(name: &str, unit: Option<&str>) -> bool {
     use verdict::SourceKind::{Etcd, Harness, K3s, Kernel, Qemu, Systemd, Vde};
     let of = verdict::dialect::program::of_unit;
     match of(name) {
@@ -293,7 +295,7 @@ fn is_anothers(name: &str, unit: Option<&str>) -> bool {
     }
 }
 
-/// Cuts a field that is shown beside a message to one line of at most 256 bytes.
+/// Truncates a field that is shown next to a message to one line of at most 256 bytes.
 fn shortened(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(FIELD_MAX_BYTES));
     text.replace(['\n', '\r'], " ")

@@ -1,4 +1,4 @@
-//! Reads a guest's JSON into types. Errors name a field by its path, and every list has a bound.
+//! Deserializes a guest's JSON. Errors name the field's path, and every list is bounded.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -25,7 +25,7 @@ pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, Refused> {
     }
 }
 
-/// A list with at most `N` elements. A longer one is refused at the first element too many, before the rest takes memory.
+/// A list with at most `N` elements. A longer one is rejected at the first excess element, before the rest uses memory.
 #[derive(Debug)]
 pub(super) struct AtMost<T, const N: usize>(pub(super) Vec<T>);
 
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_is_named_by_its_path() {
+    fn errors_name_the_fields_path() {
         let ids = |json: &str| read::<Outer>(json.as_bytes()).map(|outer| outer.items.0.iter().map(|i| i.id).collect());
         assert_eq!(ids(r#"{"items":[{"id":1},{"id":2}],"other":{}}"#), Ok(vec![1, 2]));
         assert_eq!(ids(r#"{"items":null}"#), Ok(vec![]));

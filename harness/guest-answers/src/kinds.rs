@@ -1,5 +1,5 @@
-//! Reads which kinds of objects a Kubernetes API has, and what adds kinds to it: definitions of custom resources, and servers that answer
-//! for a version of a group.
+//! Parses Kubernetes API discovery, and the objects that extend it: custom resource definitions, and aggregated API
+//! servers.
 //!
 //! Sources: <https://kubernetes.io/docs/reference/using-api/api-concepts/>,
 //! <https://kubernetes.io/docs/concepts/extend-kubernetes/api-extension/>.
@@ -10,9 +10,9 @@ use super::json::{self, AtMost};
 use super::nodes::is_subdomain;
 use super::refused::{Refused, excerpt};
 
-/// The most kinds of one group, and the most groups.
+/// Maximum number of kinds per group, and of groups.
 const KINDS_MAX: usize = 500;
-/// The most definitions of one cluster, and the most short names of one.
+/// Maximum number of definitions in a cluster, and of short names per definition.
 const DEFINITIONS_MAX: usize = 5_000;
 const SHORT_NAMES_MAX: usize = 500;
 
@@ -87,14 +87,14 @@ pub struct NamedKind {
 /// Reads the kinds of one group's version.
 ///
 /// # Errors
-/// Names the field that is not what the API writes.
+/// Names the malformed field.
 pub fn kinds(body: &[u8]) -> Result<Vec<NamedKind>, Refused> {
     let Kinds { group_version, resources } = json::read(body)?;
-    checked(&group_version, "groupVersion")?;
+    check_url_part(&group_version, "groupVersion")?;
     let mut found = Vec::new();
-    // `deployments/scale` is a subresource, not a kind of its own.
+    // `deployments/scale` is a subresource, not a kind.
     for one in resources.0.into_iter().filter(|one| !one.name.contains('/')) {
-        checked(&one.name, "resources.name")?;
+        check_url_part(&one.name, "resources.name")?;
         let mut names = vec![one.name.clone(), one.singular_name, one.kind.to_lowercase()];
         names.extend(one.short_names.0);
         let (version, kind) = (group_version.clone(), one.kind);
@@ -104,10 +104,11 @@ pub fn kinds(body: &[u8]) -> Result<Vec<NamedKind>, Refused> {
     Ok(found)
 }
 
-/// Reads the versions of every group, the preferred one of each first. The others may have kinds that it lacks.
+/// Reads the versions of every group, with each group's preferred version first. Other versions may have additional
+/// kinds.
 ///
 /// # Errors
-/// Names the field that is not what the API writes.
+/// Names the malformed field.
 pub fn groups(body: &[u8]) -> Result<Vec<String>, Refused> {
     let Groups { groups } = json::read(body)?;
     let mut found = Vec::new();
@@ -117,12 +118,12 @@ pub fn groups(body: &[u8]) -> Result<Vec<String>, Refused> {
         found.push(preferred);
         found.extend(others);
     }
-    found.iter().try_for_each(|version| checked(version, "groupVersion"))?;
+    found.iter().try_for_each(|version| check_url_part(version, "groupVersion"))?;
     Ok(found)
 }
 
 /// Checks a part of a URL: letters, digits and `.-`, and a slash between group and version.
-fn checked(part: &str, field: &str) -> Result<(), Refused> {
+fn check_url_part(part: &str, field: &str) -> Result<(), Refused> {
     if part.split('/').count() <= 2 && part.split('/').all(is_subdomain) {
         return Ok(());
     }
@@ -164,37 +165,38 @@ struct ApiService {
 
 #[derive(Deserialize)]
 struct Registration {
-    /// Where the server is; none for what the API server answers itself, as it does for all definitions.
+    /// The aggregated server; `None` if the API server serves the group itself, as it does for all definitions.
     service: Option<serde::de::IgnoredAny>,
 }
 
 /// Whether a list of `CustomResourceDefinition`s has one of this kind, in any version.
 ///
 /// # Errors
-/// Names the field that is not what the API writes.
+/// Names the malformed field.
 pub fn has_definition(body: &[u8], group: &str, kind: &str) -> Result<bool, Refused> {
     let Definitions { items } = json::read(body)?;
     Ok(items.0.iter().any(|Definition { spec }| spec.group == group && spec.names.kind == kind))
 }
 
-/// As [`has_definition`], for a kind that people call by any of its names: `widget`, `widgets`. Without a group, any will do.
+/// Like [`has_definition`], but matches any of the kind's names: `widget`, `widgets`. Without a group, any group
+/// matches.
 ///
 /// # Errors
-/// Names the field that is not what the API writes.
+/// Names the malformed field.
 pub fn has_definition_named(body: &[u8], group: Option<&str>, word: &str) -> Result<bool, Refused> {
     let Definitions { items } = json::read(body)?;
-    let is_called_so = |Names { kind, plural, singular, short_names }: &Names| {
+    let has_name = |Names { kind, plural, singular, short_names }: &Names| {
         kind.to_lowercase() == word || [plural, singular].into_iter().chain(&short_names.0).any(|name| name == word)
     };
-    let is_it =
-        |Definition { spec }: &Definition| group.is_none_or(|group| spec.group == group) && is_called_so(&spec.names);
-    Ok(items.0.iter().any(is_it))
+    let is_match =
+        |Definition { spec }: &Definition| group.is_none_or(|group| spec.group == group) && has_name(&spec.names);
+    Ok(items.0.iter().any(is_match))
 }
 
-/// Whether an `APIService` is that of a server of its own.
+/// Whether an `APIService` points to an aggregated API server.
 ///
 /// # Errors
-/// Names the field that is not what the API writes.
+/// Names the malformed field.
 pub fn has_own_server(body: &[u8]) -> Result<bool, Refused> {
     json::read(body).map(|ApiService { spec }| spec.service.is_some())
 }
@@ -231,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_an_api_says_changes_the_next_address() {
+    fn discovery_cannot_inject_url_paths() {
         for (version, name) in [("apps/v1", "../secrets"), ("apps/v1/../x", "deployments"), ("a b", "deployments")] {
             let resources = json!([{"name": name, "kind": "X", "namespaced": true}]);
             let body = json!({"groupVersion": version, "resources": resources}).to_string();
@@ -260,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_of_its_own_has_a_service() {
+    fn an_aggregated_server_has_a_service() {
         let own = |spec: Value| has_own_server(json!({ "spec": spec }).to_string().as_bytes()).unwrap();
         assert!(own(json!({"service": {"name": "metrics-server", "namespace": "kube-system"}})));
         assert!(!own(json!({"group": "example.com"})) && !own(json!({"service": null})));

@@ -1,8 +1,8 @@
-//! Reads the administrator's kubeconfig: the cluster's authorities, and the administrator's certificate and key.
+//! Parses the admin kubeconfig: the cluster's CAs, and the administrator's certificate and key.
 //!
-//! A kubeconfig can make its reader run a command, read a file, use a proxy or accept any server. So only the fields that k3s writes
-//! are taken (`pkg/clientaccess/kubeconfig.go`), with certificates and keys inline. Any other field is refused by its name. Sources:
-//! `k8s.io/client-go/tools/clientcmd/api/v1/types.go`,
+//! A kubeconfig can make its reader run a command, read a file, use a proxy or accept any server. So only the fields
+//! that k3s writes are accepted (`pkg/clientaccess/kubeconfig.go`), with certificates and keys inline. Any other field
+//! is rejected by name. Sources: `k8s.io/client-go/tools/clientcmd/api/v1/types.go`,
 //! <https://kubernetes.io/docs/reference/config-api/kubeconfig.v1/>.
 
 use base64::Engine as _;
@@ -14,22 +14,23 @@ use text::yaml;
 use super::pem::{Identity, Pem, not_after};
 use super::refused::{Refused, excerpt};
 
-/// The longest kubeconfig that is read: k3s's is about 3 KiB.
+/// Maximum size of a kubeconfig. k3s's takes about 3 KiB.
 pub const KUBECONFIG_MAX_BYTES: usize = 64 * 1024;
-/// The longest name or address in it.
+/// Maximum length of a name or address in it.
 const TEXT_MAX_BYTES: usize = 253;
-/// The most characters of an unknown field's name in a message.
+/// Maximum number of characters of an unknown field's name shown in a message.
 const FIELD_SHOWN_CHARS: usize = 30;
 
 const CA_DATA: &str = "certificate-authority-data";
 const CERTIFICATE_DATA: &str = "client-certificate-data";
 const KEY_DATA: &str = "client-key-data";
 
-/// The cluster's authorities and the administrator's identity, from a kubeconfig. `Debug` does not show the key.
+/// The cluster's CAs and the administrator's identity, from a kubeconfig. `Debug` does not show the key.
 #[derive(Debug)]
 pub struct AdminIdentity {
     identity: Identity,
-    /// The authorities' certificates in PEM, byte by byte as in the kubeconfig: the hash in k3s's tokens is of these bytes.
+    /// The CA certificates in PEM, byte for byte as in the kubeconfig, because k3s's tokens contain a hash of these
+    /// bytes.
     authorities: Vec<u8>,
     /// The administrator's private key, decoded from base64.
     key_pem: KeyPem,
@@ -48,7 +49,7 @@ impl AdminIdentity {
     /// Reads a kubeconfig.
     ///
     /// # Errors
-    /// Names the field that is not what k3s writes. No command, file or address in the text has been used then.
+    /// Names the field that differs from what k3s writes. No command, file or address in the text is ever used.
     pub fn parse(text: &str) -> Result<Self, Refused> {
         if text.len() > KUBECONFIG_MAX_BYTES {
             return Err(Refused::new(
@@ -57,7 +58,7 @@ impl AdminIdentity {
             ));
         }
         let document: Value = yaml::parse_plain(text, "kubeconfig").map_err(|error| {
-            // The message has neither the line nor the duplicate key: either may hold the administrator's private key.
+            // The message omits the line and the duplicate key: either may contain the administrator's private key.
             let duplicate = error.message.starts_with("duplicate key");
             let why = if duplicate { "a duplicate key".to_owned() } else { excerpt(&error.message) };
             Refused::new(format!("line {}, column {}", error.line, error.column), why)
@@ -81,7 +82,7 @@ impl AdminIdentity {
         context.is("cluster", cluster_name)?;
         context.is("user", user_name)?;
         root.is("current-context", context_name)?;
-        // The address is checked but not used: the plan says where the API is reached.
+        // The address is checked but not used: the plan decides where the API is reached.
         if !cluster.text("server")?.starts_with("https://") {
             return Err(Refused::new(cluster.path("server"), "not an https:// address"));
         }
@@ -97,8 +98,8 @@ impl AdminIdentity {
         Ok(Self { identity, authorities, key_pem: KeyPem(key_pem) })
     }
 
-    /// A kubeconfig of the same identity for another server address, such as a port of this machine that leads to the API.
-    /// It holds only what was checked, and nothing else that the cluster has written.
+    /// Builds a kubeconfig with the same identity for another server address, such as a forwarded host port. It
+    /// contains only validated data, and nothing else that the cluster wrote.
     pub fn kubeconfig(&self, server: &str) -> String {
         let base64 = |bytes: &[u8]| STANDARD.encode(bytes);
         let pem = |der: &[u8]| {
@@ -120,7 +121,7 @@ impl AdminIdentity {
         .to_string()
     }
 
-    /// What a TLS client needs.
+    /// The TLS client identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -136,28 +137,29 @@ impl AdminIdentity {
         authorities.iter().chain(&self.identity.chain).filter_map(|certificate| not_after(certificate)).min()
     }
 
-    /// The authorities' certificates, in PEM.
+    /// The CA certificates, in PEM.
     pub fn authorities(&self) -> &[u8] {
         &self.authorities
     }
 }
 
-/// A mapping that has no other fields than the accepted ones.
+/// A mapping that has only accepted fields.
 struct Fields<'a> {
     path: String,
     fields: &'a Map<String, Value>,
 }
 
 impl<'a> Fields<'a> {
-    fn of(value: &'a Value, path: &str, taken: &[&str]) -> Result<Self, Refused> {
+    fn of(value: &'a Value, path: &str, accepted: &[&str]) -> Result<Self, Refused> {
         let named = || if path.is_empty() { "the document".to_owned() } else { path.to_owned() };
         let fields = value.as_object().ok_or_else(|| Refused::new(named(), "not a mapping"))?;
         let this = Self { path: path.to_owned(), fields };
-        match fields.keys().find(|key| !taken.contains(&key.as_str())) {
+        match fields.keys().find(|key| !accepted.contains(&key.as_str())) {
             Some(other) => {
-                // The name may itself be a key in PEM: only as much is shown as its first line is long, which is no secret.
+                // The name may itself be a PEM key. Only about the length of its first line is shown, which is not
+                // secret.
                 let beginning: String = other.chars().take(FIELD_SHOWN_CHARS).collect();
-                Err(Refused::new(this.path(&excerpt(&beginning)), why_not(other)))
+                Err(Refused::new(this.path(&excerpt(&beginning)), rejection_reason(other)))
             }
             None => Ok(this),
         }
@@ -197,7 +199,7 @@ impl<'a> Fields<'a> {
         Err(Refused::new(self.path(field), format!("not `{}`", excerpt(expected))))
     }
 
-    /// The element of a list that has exactly one.
+    /// Returns the only element of a list.
     fn only(&self, field: &str) -> Result<Element<'a>, Refused> {
         let list = self.get(field)?.as_array().ok_or_else(|| Refused::new(self.path(field), "not a list"))?;
         match list.as_slice() {
@@ -220,15 +222,15 @@ struct Element<'a> {
 
 impl<'a> Element<'a> {
     /// The mapping under `field`, and the element's name.
-    fn named(&self, field: &str, taken: &[&str]) -> Result<(Fields<'a>, &'a str), Refused> {
+    fn named(&self, field: &str, accepted: &[&str]) -> Result<(Fields<'a>, &'a str), Refused> {
         let outer = Fields::of(self.value, &self.path, &["name", field])?;
-        let inner = Fields::of(outer.get(field)?, &outer.path(field), taken)?;
+        let inner = Fields::of(outer.get(field)?, &outer.path(field), accepted)?;
         Ok((inner, outer.short_text("name")?))
     }
 }
 
-/// Why a field is refused.
-fn why_not(field: &str) -> &'static str {
+/// Returns the reason for rejecting a field.
+fn rejection_reason(field: &str) -> &'static str {
     match field {
         "exec" => "refused: no command of a guest is run",
         "auth-provider" => "refused: no plugin of a guest's choice is asked",
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn what_k3s_writes_is_taken_with_and_without_preferences() {
+    fn k3s_kubeconfigs_are_accepted_with_and_without_preferences() {
         let text = Pki::new().kubeconfig();
         for text in [text.clone(), text.replace("preferences: {}\n", ""), format!("# k3s\n---\n{text}")] {
             let admin = AdminIdentity::parse(&text).unwrap();
@@ -267,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn no_field_but_those_k3s_writes_is_taken() {
+    fn fields_that_k3s_does_not_write_are_rejected() {
         let good = Pki::new().kubeconfig();
         let user = [
             (
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_shape_is_k3ss() {
+    fn the_structure_must_match_what_k3s_writes() {
         let good = Pki::new().kubeconfig();
         let second = "- name: second\n  user: {exec: {command: id}}\n";
         for (from, to, expected) in [
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_stands_for_something_else() {
+    fn advanced_yaml_features_and_oversized_input_are_rejected() {
         let good = Pki::new().kubeconfig();
         for (from, to, expected) in [
             ("current-context: default", "current-context: &a default", "an anchor"),

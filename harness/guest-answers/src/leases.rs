@@ -7,9 +7,9 @@ use serde::Deserialize;
 use super::json::{self, AtMost};
 use super::refused::{Refused, excerpt};
 
-/// The most leases of one namespace: k3s's own are a handful.
+/// Maximum number of leases in a namespace. k3s itself has a handful.
 const LEASES_MAX: usize = 512;
-/// The longest duration of a lease that is believed. A longer one counts as this.
+/// Maximum lease duration. Longer ones are clamped to it.
 const DURATION_MAX_S: u32 = 24 * 60 * 60;
 
 /// A lease that has a holder.
@@ -23,7 +23,7 @@ pub struct Lease {
     pub duration_s: u32,
     /// When it was last renewed, as the holder wrote it.
     pub renewed: String,
-    /// The object's `resourceVersion`, by which the API tells whether the lease has changed since.
+    /// The object's `resourceVersion`, which lets the API detect whether the lease has changed since.
     pub version: String,
 }
 
@@ -59,7 +59,7 @@ impl Lease {
     /// Reads a `LeaseList`. A lease without a holder, a duration or a renewal is left out.
     ///
     /// # Errors
-    /// Names the field that is not what an API server writes.
+    /// Names the malformed field.
     pub fn parse_list(body: &[u8]) -> Result<Vec<Self>, Refused> {
         let list: List = json::read(body)?;
         let held = |object: Object| {
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_api_server_writes_is_refused_by_its_field() {
+    fn malformed_fields_are_rejected_by_name() {
         let many = format!(r#"{{"items":[{}]}}"#, vec![r#"{"metadata":{"name":"a"}}"#; LEASES_MAX + 1].join(","));
         for (body, expected) in [
             (many.as_str(), "items: more than 512 elements"),
@@ -108,7 +108,7 @@ mod tests {
             let refused = Lease::parse_list(body.as_bytes()).unwrap_err().to_string();
             assert!(refused.starts_with(expected), "{refused}");
         }
-        // An endless lease counts as one of the longest duration that is believed, so that nothing waits for it for ever.
+        // An endless lease is clamped to the maximum duration, so that nothing waits for it forever.
         let long = br#"{"items":[{"metadata":{"name":"a"},"spec":{"holderIdentity":"b","leaseDurationSeconds":4294967295,"renewTime":""}}]}"#;
         assert_eq!(Lease::parse_list(long).unwrap()[0].duration_s, DURATION_MAX_S);
     }

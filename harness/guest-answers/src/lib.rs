@@ -1,7 +1,8 @@
-//! Parsers that turn the answers of a guest, or of whatever answers in its place, into checked types or refuse them.
+//! Parsers that validate the answers of a guest, or of anything impersonating it, and turn them into typed values.
 //!
-//! Each module takes bytes or text and returns a checked value, or an error that names the field and what was expected there.
-//! It does no I/O, does not know why the guest was asked, and never runs or follows a command, path or address in an answer.
+//! Each module takes bytes or text and returns a validated value, or an error that names the field and what was
+//! expected. No module does I/O, knows why the guest was queried, or runs or follows a command, path or address in an
+//! answer.
 //!
 //! | module | what it parses |
 //! |---|---|
@@ -10,8 +11,8 @@
 //! | `console` | the initrd's failure message on the serial console |
 //! | `etcd` | etcd's members and its health |
 //! | `pem` | certificates and keys in PEM |
-//! | `journal` | journal entries, and who has written them |
-//! | `json` | JSON into types: errors name the field's path, lists have a bound |
+//! | `journal` | journal entries, and who wrote them |
+//! | `json` | JSON into types: errors name the field's path, lists are bounded |
 //! | `kinds` | the kinds of objects of a Kubernetes API, and what adds kinds to it |
 //! | `kubeconfig` | the administrator's kubeconfig |
 //! | `leases` | leases: their holder and their last renewal |

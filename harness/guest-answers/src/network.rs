@@ -1,10 +1,10 @@
-//! Reads the output of the script that checks a guest's network and asks for its identity.
+//! Parses the output of the script that checks a guest's network and reports its identity.
 //!
 //! | line | when |
 //! |---|---|
 //! | `missing WORDS` | for each part of the planned network that is missing; then no other lines |
 //! | `bond BOND active on LEG` | for each bond |
-//! | `hostname NAME`, `seed ID`, `image ID` | as the guest's files have them, empty where they are missing |
+//! | `hostname NAME`, `seed ID`, `image ID` | from the guest's files; empty if a file is missing |
 //! | `addr INTERFACE ADDRESS/PREFIX` | for each address |
 
 use std::net::IpAddr;
@@ -12,22 +12,23 @@ use std::net::IpAddr;
 use super::output::{GuestOutput, expected};
 use super::refused::Refused;
 
-/// The longest answer: a hundred addresses, and all that can be missing of the largest plan.
+/// Maximum size of the answer: enough for a hundred addresses, and everything that can be missing from the largest
+/// plan.
 const ANSWER_MAX_BYTES: usize = 64 * 1024;
-/// The most lines of it.
+/// Maximum number of lines in the answer.
 const LINES_MAX: usize = 512;
 /// `HOST_NAME_MAX` of Linux; a label of RFC 1123 has 63 at most.
 const HOSTNAME_MAX_BYTES: usize = 64;
 const LABEL_MAX_BYTES: usize = 63;
 /// `IFNAMSIZ` of Linux, less the final NUL.
 const INTERFACE_MAX_BYTES: usize = 15;
-/// An id is the beginning of a SHA-256, which has 64 hex digits.
+/// An id is a prefix of a SHA-256 hash, which has 64 hex digits.
 const ID_MAX_BYTES: usize = 64;
 
 /// The script's output.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Answer {
-    /// The parts of the planned network that are missing, in the script's words.
+    /// The missing parts of the planned network, as the script describes them.
     pub missing: Vec<String>,
     /// Each bond, with its active leg.
     pub bonds: Vec<(Interface, Interface)>,
@@ -35,7 +36,7 @@ pub struct Answer {
     pub who: GuestIdentity,
 }
 
-/// Which node a guest is by its own account. A value that the guest does not have is `None`.
+/// The identity that a guest reports. Values that the guest does not have are `None`.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct GuestIdentity {
     /// Its host name.
@@ -59,7 +60,7 @@ pub struct Address {
     pub prefix: u8,
 }
 
-/// Defines a type for a word of a guest that has passed a check.
+/// Defines a newtype for a validated string from a guest.
 macro_rules! checked {
     ($(#[$doc:meta])* $name:ident, $expected:literal, $holds:expr) => {
         $(#[$doc])*
@@ -72,7 +73,7 @@ macro_rules! checked {
                 if holds(word) { Ok(Self(word.to_owned())) } else { Err(expected(field, $expected, word.as_bytes())) }
             }
 
-            /// The word.
+            /// The validated string.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -134,9 +135,9 @@ impl Answer {
             match what {
                 "missing" => answer.missing.push(missing_interface(rest, can_be_missing)?),
                 "bond" => answer.bonds.push(bond(rest)?),
-                "hostname" => once(what, rest, &mut who.hostname, Hostname::read)?,
-                "seed" => once(what, rest, &mut who.seed, Id::read)?,
-                "image" => once(what, rest, &mut who.image, Id::read)?,
+                "hostname" => set_once(what, rest, &mut who.hostname, Hostname::read)?,
+                "seed" => set_once(what, rest, &mut who.seed, Id::read)?,
+                "image" => set_once(what, rest, &mut who.image, Id::read)?,
                 "addr" if rest.is_empty() => {}
                 "addr" => who.addresses.push(address(rest)?),
                 _ => return Err(expected("the answer", "the lines it was asked for", line.as_bytes())),
@@ -154,7 +155,7 @@ fn missing_interface(words: &str, can_be_missing: &[String]) -> Result<String, R
         .ok_or_else(|| expected("what is missing", "something of the plan", words.as_bytes()))
 }
 
-fn once<T>(
+fn set_once<T>(
     field: &str,
     word: &str,
     value: &mut Option<T>,
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_answer_is_refused_and_shown_safely() {
+    fn malformed_answers_are_rejected_and_quoted_safely() {
         let long = "x".repeat(65);
         let many = "addr lo 127.0.0.1/8\n".repeat(LINES_MAX + 1);
         let huge = "h".repeat(ANSWER_MAX_BYTES + 1);

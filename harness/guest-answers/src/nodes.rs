@@ -1,6 +1,6 @@
 //! Reads node objects of the Kubernetes API, from lists and from watches.
 //!
-//! An API object has many fields; those that are not looked at are skipped. Source: `k8s.io/api/core/v1/types.go`,
+//! An API object has many fields; unused ones are skipped. Source: `k8s.io/api/core/v1/types.go`,
 //! <https://kubernetes.io/docs/reference/using-api/api-concepts/>.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,18 +14,18 @@ use serde::de::{self, Deserializer, MapAccess, Visitor};
 use super::json::{self, AtMost};
 use super::refused::{Refused, excerpt};
 
-/// The most nodes of one cluster.
+/// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 256;
-/// The most conditions of a node, and the most addresses.
+/// Maximum number of conditions, and of addresses, per node.
 const PARTS_MAX: usize = 64;
-/// The most roles of a node.
+/// Maximum number of roles per node.
 const ROLES_MAX: usize = 32;
-/// The longest name of an object (a DNS-1123 subdomain), and the longest role.
+/// Maximum lengths of an object name (a DNS-1123 subdomain) and of a role.
 const NAME_MAX_BYTES: usize = 253;
 const ROLE_MAX_BYTES: usize = 63;
-/// The longest `resourceVersion`: etcd's revisions have 20 digits.
+/// Maximum length of a `resourceVersion`. etcd's revisions have up to 20 digits.
 const VERSION_MAX_BYTES: usize = 64;
-/// The prefix of those labels that name a role.
+/// The prefix of role labels.
 const ROLE: &str = "node-role.kubernetes.io/";
 
 /// The parts of a node object that matter while a cluster forms.
@@ -35,7 +35,7 @@ pub struct NodeState {
     pub name: String,
     /// Whether the condition `Ready` is `True`.
     pub ready: bool,
-    /// The condition's reason and message when it is not, or that there is none yet.
+    /// If the node is not Ready: the condition's reason and message, or a note that it has no condition yet.
     pub reason: String,
     /// Names after `node-role.kubernetes.io/` among the labels.
     pub roles: BTreeSet<String>,
@@ -45,7 +45,7 @@ pub struct NodeState {
     pub version: Option<String>,
 }
 
-/// All nodes, and the version from which a watch goes on.
+/// All nodes, and the version from which a watch continues.
 #[derive(Debug, PartialEq, Eq)]
 pub struct NodeList {
     /// The nodes by name.
@@ -69,7 +69,7 @@ pub enum NodeEvent {
     Failed(ApiStatus),
 }
 
-/// An error that the API has answered with.
+/// An error response from the API.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ApiStatus {
     /// An HTTP status.
@@ -164,10 +164,10 @@ struct Failure {
 }
 
 impl NodeList {
-    /// Reads the answer to a list.
+    /// Parses a list response.
     ///
     /// # Errors
-    /// Names the field that is not what the API writes.
+    /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<Self, Refused> {
         let List { metadata, items } = json::read(body)?;
         let version = metadata.resource_version;
@@ -189,7 +189,7 @@ impl NodeEvent {
     /// Reads one line of a watch.
     ///
     /// # Errors
-    /// Names the field that is not what the API writes.
+    /// Names the malformed field.
     pub fn parse(line: &[u8]) -> Result<Self, Refused> {
         let Kind { kind } = json::read(line)?;
         let within = |refused: Refused| refused.within("object");
@@ -213,7 +213,7 @@ impl NodeEvent {
 }
 
 impl ApiStatus {
-    /// Reads the body of an answer that is not 200: a `Status` object, or any text.
+    /// Parses the body of a non-200 response: a `Status` object, or any text.
     pub fn parse(code: u16, body: &[u8]) -> Self {
         let status = json::read::<Failure>(body).ok().map(Failure::status).filter(|status| !status.message.is_empty());
         let message = status.map_or_else(|| excerpt(&String::from_utf8_lossy(body)), |status| status.message);
@@ -223,8 +223,8 @@ impl ApiStatus {
 
 impl Failure {
     fn status(self) -> ApiStatus {
-        let words = if self.message.is_empty() { &self.reason } else { &self.message };
-        ApiStatus { code: self.code, message: excerpt(words) }
+        let text_or_reason = if self.message.is_empty() { &self.reason } else { &self.message };
+        ApiStatus { code: self.code, message: excerpt(text_or_reason) }
     }
 }
 
@@ -251,7 +251,7 @@ impl Object {
         let Some(Status { conditions, addresses, node_info }) = status else { return Ok(state) };
         if let Some(condition) = conditions.0.into_iter().find(|condition| condition.kind == "Ready") {
             state.ready = condition.status == "True";
-            state.reason = if state.ready { String::new() } else { condition.words() };
+            state.reason = if state.ready { String::new() } else { condition.description() };
         }
         for (index, found) in addresses.0.iter().enumerate().filter(|(_, address)| address.kind == "InternalIP") {
             let refused = |_| {
@@ -266,8 +266,8 @@ impl Object {
 }
 
 impl Condition {
-    /// The reason and the message, as far as the condition has them.
-    fn words(&self) -> String {
+    /// Joins the condition's reason and message, omitting missing parts.
+    fn description(&self) -> String {
         let parts = [self.reason.as_deref(), self.message.as_deref()];
         excerpt(&parts.into_iter().flatten().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(": "))
     }
@@ -322,7 +322,8 @@ pub(super) fn is_plain_version(version: &str) -> bool {
     !version.is_empty() && version.len() <= VERSION_MAX_BYTES && version.bytes().all(plain)
 }
 
-/// A DNS-1123 subdomain: labels of lower-case letters, digits and `-` that neither begin nor end with `-`, joined by dots.
+/// A DNS-1123 subdomain: labels of lower-case letters, digits and `-` that neither begin nor end with `-`, joined by
+/// dots.
 pub(super) fn is_subdomain(name: &str) -> bool {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let label =
@@ -357,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_what_a_formation_looks_at() {
+    fn node_state_has_the_fields_that_formation_needs() {
         let nodes = list(json!([node(), {"metadata": {"name": "agent-1", "labels": null}}])).unwrap().nodes;
         let server = &nodes["server-1"];
         assert_eq!(server.reason, "KubeletNotReady: cni not \\x1b[1mready");
@@ -368,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_api_does_not_write_is_refused_by_its_field() {
+    fn malformed_fields_are_rejected_by_name() {
         let labels: Value =
             (0..=ROLES_MAX).map(|i| (format!("{ROLE}r{i}"), json!(""))).collect::<serde_json::Map<_, _>>().into();
         let conditions = vec![json!({"type": "x", "status": "y"}); PARTS_MAX + 1];
@@ -418,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn reasons_and_versions_are_cut_and_say_so() {
+    fn long_reasons_and_versions_are_truncated_with_a_note() {
         let mut node = node();
         *node.pointer_mut("/status/conditions/0/message").unwrap() = json!("m".repeat(100_000));
         *node.pointer_mut("/status/nodeInfo/kubeletVersion").unwrap() = json!("v".repeat(100_000));

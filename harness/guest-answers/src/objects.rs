@@ -1,6 +1,6 @@
 //! Reads objects of any kind, from lists and watches of the Kubernetes API.
 //!
-//! Objects are kept whole, since users may ask for any field. Only their names and their number are checked here.
+//! Objects are kept complete, since users may query any field. Only their names and their number are checked here.
 //! Source: <https://kubernetes.io/docs/reference/using-api/api-concepts/>.
 
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use super::json::{self, AtMost};
 use super::nodes::{ApiStatus, is_plain_version, is_subdomain};
 use super::refused::{Refused, excerpt};
 
-/// The most objects of one list.
+/// Maximum number of objects in a list.
 const OBJECTS_MAX: usize = 5_000;
 
-/// Objects by namespace and name, and the version from which a watch goes on.
+/// Objects by namespace and name, and the version from which a watch continues.
 #[derive(Debug, Default, PartialEq)]
 pub struct ObjectList {
     /// The objects.
@@ -60,10 +60,10 @@ struct Event {
 }
 
 impl ObjectList {
-    /// Reads the answer to a list.
+    /// Parses a list response.
     ///
     /// # Errors
-    /// Names the field that is not what the API writes.
+    /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<Self, Refused> {
         let List { metadata, items } = json::read(body)?;
         if !is_plain_version(&metadata.resource_version) {
@@ -79,7 +79,7 @@ impl ObjectEvent {
     /// Reads one line of a watch.
     ///
     /// # Errors
-    /// Names the field that is not what the API writes.
+    /// Names the malformed field.
     pub fn parse(line: &[u8]) -> Result<Self, Refused> {
         let Event { kind, object } = json::read(line)?;
         match kind.as_str() {
@@ -95,11 +95,11 @@ impl ObjectEvent {
     }
 }
 
-/// The `uid` of an object, from the API's answer to its deletion: the object itself where something still holds it, or else a `Status`
-/// that says which one is gone. `None` where the answer has none.
+/// Extracts an object's `uid` from the response to its deletion. The response is the object itself if its removal is
+/// still pending, or else a `Status` that identifies it. `None` if the response has no `uid`.
 ///
 /// # Errors
-/// The answer is not what the API writes.
+/// The response is malformed.
 pub fn deleted_uid(body: &[u8]) -> Result<Option<String>, Refused> {
     let answer: Value = json::read(body)?;
     let uid = answer["metadata"]["uid"].as_str().or_else(|| answer["details"]["uid"].as_str());
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_answer_to_a_deletion_says_which_object_it_is_about() {
+    fn a_delete_response_identifies_the_object() {
         let uid = |answer: Value| deleted_uid(answer.to_string().as_bytes()).unwrap();
         let held = json!({"kind": "Pod", "metadata": {"name": "web", "uid": "a-1"}, "details": {"uid": "b-2"}});
         assert_eq!(uid(held).unwrap(), "a-1");

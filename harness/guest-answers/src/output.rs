@@ -1,7 +1,7 @@
 //! [`GuestOutput`]: the bytes that a command in a guest has printed.
 //!
-//! Code outside of the border gets a value that one of its parsers has checked, or text made safe for a message or a
-//! record. Only [`GuestOutput::pieces`] hands out unchecked bytes.
+//! Other crates only get values that a parser of this crate has validated, or text made safe for a message or a record.
+//! Only [`GuestOutput::pieces`] exposes unchecked bytes.
 
 use std::borrow::Cow;
 
@@ -9,36 +9,36 @@ use super::refused::Refused;
 use text::printable::printable;
 use text::redact::{Redactor, redact};
 
-/// The most characters of a guest's output that a message quotes.
+/// Maximum number of characters of guest output quoted in a message.
 pub const QUOTE_MAX_CHARS: usize = 200;
 
-/// Longer than any secret that is looked for, with what it is known by: an RSA key of 4096 bits takes 3.2 KiB in PEM.
+/// Longer than any redacted secret, including its markers: a 4096-bit RSA key takes 3.2 KiB in PEM.
 const SECRET_MAX_BYTES: usize = 4096;
 
-/// The error for a field that holds something else than `expected`, with the beginning of what it holds.
+/// Builds the error for a field that does not hold what was `expected`, quoting the start of its content.
 pub(super) fn expected(field: impl Into<String>, expected: &str, got: &[u8]) -> Refused {
     let got = if got.is_empty() { "nothing".to_owned() } else { format!("\"{}\"", quoted(&lossy(got))) };
     Refused::new(field, format!("expected {expected}, got {got}"))
 }
 
-/// What a guest has written to an output: the bytes as they came, up to the limit that the reader has set.
+/// The raw bytes of a guest's output stream, up to a limit set by the reader.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct GuestOutput(Vec<u8>);
 
 impl GuestOutput {
-    /// Adds `data`, up to a total of `limit_bytes`. Returns whether some of it was left out.
+    /// Appends `data`, up to a total of `limit_bytes`. Returns whether some of it was dropped.
     pub fn add(&mut self, data: &[u8], limit_bytes: usize) -> bool {
-        let room = limit_bytes.saturating_sub(self.0.len());
-        self.0.extend_from_slice(&data[..data.len().min(room)]);
-        data.len() > room
+        let remaining = limit_bytes.saturating_sub(self.0.len());
+        self.0.extend_from_slice(&data[..data.len().min(remaining)]);
+        data.len() > remaining
     }
 
-    /// How many bytes there are.
+    /// The length in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there are none.
+    /// Whether the output is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -58,7 +58,7 @@ impl GuestOutput {
         printable(&redactor.clean(&lossy(&self.0))).into_owned()
     }
 
-    /// A single line of printable ASCII, such as a file's name or a version, without the blanks around it.
+    /// Returns a single trimmed line of printable ASCII, such as a file name or a version.
     ///
     /// # Errors
     /// The output is longer, or has other characters.
@@ -70,17 +70,17 @@ impl GuestOutput {
         }
     }
 
-    /// The output split at its NUL bytes, as where several files or names were printed one after the other. Their content is unchecked.
+    /// Splits the output at NUL bytes, which separate several files or names. The pieces are unchecked.
     pub fn pieces(&self) -> Vec<&[u8]> {
         self.0.split(|&byte| byte == 0).collect()
     }
 
-    /// The raw bytes, for the parsers of the border.
+    /// The raw bytes, for this crate's parsers.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// The lines of the output, for the parsers of the border. It must be UTF-8, and no longer than the limits.
+    /// The lines of the output, for this crate's parsers. The output must be UTF-8 and within the limits.
     pub(crate) fn lines(
         &self,
         field: &str,
@@ -130,10 +130,11 @@ impl<T: AsRef<[u8]>> PartialEq<T> for GuestOutput {
     }
 }
 
-/// A word or line of a guest for a message: on one line, secrets redacted, control characters escaped, at most
+/// Quotes guest text for a message: on one line, with secrets redacted and control characters escaped, and at most
 /// [`QUOTE_MAX_CHARS`] long.
 pub fn quoted(text: &str) -> String {
-    // A long text is cut before it is redacted, to save time, but well behind the quote's end, so that no secret in the quote is cut.
+    // To save time, long text is truncated before redaction, but far enough past the quote's end that no secret in the
+    // quote is split.
     let near = text.char_indices().nth(4 * QUOTE_MAX_CHARS).map_or(text, |(end, _)| &text[..end]);
     let line = redact(near).replace(['\n', '\r', '\t'], " ");
     let line = printable(&line);
@@ -154,13 +155,18 @@ mod tests {
     const LIES: &[u8] = b"\x1b]0;owned\x07\x1b[2J\xc2\x9b2K\0\xff\xfe \xe2\x80\xae lie\r\n";
 
     #[test]
-    fn what_is_shown_is_bounded_and_safe() {
-        let said = GuestOutput::from([LIES, &b"x".repeat(100_000), LIES].concat());
-        for text in [said.tail(300), said.record(&Redactor::new()), format!("{said:?}"), quoted(&lossy(LIES))] {
+    fn displayed_output_is_bounded_and_safe() {
+        let guest_output = GuestOutput::from([LIES, &b"x".repeat(100_000), LIES].concat());
+        for text in [
+            guest_output.tail(300),
+            guest_output.record(&Redactor::new()),
+            format!("{guest_output:?}"),
+            quoted(&lossy(LIES)),
+        ] {
             let acts = text.chars().find(|c| c.is_control() && *c != '\n' || *c == '\u{202e}');
             assert_eq!(acts, None, "{text:?}");
         }
-        assert!(said.tail(300).len() < 1_500, "escapes take four bytes for one");
+        assert!(guest_output.tail(300).len() < 1_500, "escapes take four bytes for one");
         assert_eq!(quoted(&"ä".repeat(5_000)).chars().count(), QUOTE_MAX_CHARS + 1);
         assert_eq!(quoted("a\nb K3S_TOKEN=secret"), "a b K3S_TOKEN=[redacted]");
         let token = format!("K10{}::server:{}", "a1".repeat(32), "0f".repeat(16));
@@ -168,20 +174,20 @@ mod tests {
             let tail = GuestOutput::from(format!("{} {token} after it", "x".repeat(2_000)).into_bytes()).tail(bytes);
             assert!(!tail.contains("0f0f") && !tail.contains("a1a1"), "{bytes}: {tail}");
         }
-        assert_eq!(said.len(), 2 * LIES.len() + 100_000);
+        assert_eq!(guest_output.len(), 2 * LIES.len() + 100_000);
     }
 
     #[test]
-    fn more_than_was_allowed_is_not_kept() {
-        let mut said = GuestOutput::default();
-        assert!(!said.add(b"abc", 4));
-        assert!(said.add(b"de", 4));
-        assert!(said.add(b"f", 4));
-        assert_eq!(said, b"abcd");
+    fn output_beyond_the_limit_is_dropped() {
+        let mut guest_output = GuestOutput::default();
+        assert!(!guest_output.add(b"abc", 4));
+        assert!(guest_output.add(b"de", 4));
+        assert!(guest_output.add(b"f", 4));
+        assert_eq!(guest_output, b"abcd");
     }
 
     #[test]
-    fn an_answer_is_short_text() {
+    fn lines_must_be_short_utf8_text() {
         let lines = |bytes: &[u8]| GuestOutput::from(bytes.to_vec()).lines("x", 8, 2).map(|lines| lines.count());
         assert_eq!(lines(b"a\nb\n"), Ok(2));
         assert_eq!(lines(b""), Ok(0));

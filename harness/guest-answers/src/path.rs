@@ -1,15 +1,15 @@
-//! Reads from stat(1)'s answer whether a path in a guest is a file or a folder.
+//! Parses the output of stat(1) to find whether a path in a guest is a file or a folder.
 
 use super::output::{GuestOutput, expected};
 use super::refused::Refused;
 
-/// The format to ask stat(1) of GNU coreutils for, in the C locale.
+/// The format to pass to GNU stat(1), in the C locale.
 pub const FORMAT: &str = "%F %a";
 
-/// The longest answer: a kind and four digits.
+/// Maximum size of the answer: a file type and four digits.
 const ANSWER_MAX_BYTES: usize = 128;
 
-/// The kind of thing that a path in a guest leads to.
+/// The file type of a path in a guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PathKind {
     /// A regular file.
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stat_says() {
+    fn stat_output_is_parsed() {
         let found = |text: &str| kind(&GuestOutput::from(text.as_bytes().to_vec()));
         assert_eq!(found("regular file 4755\n"), Ok(PathKind::File { mode: 0o755 }));
         assert_eq!(found("regular empty file 644\n"), Ok(PathKind::File { mode: 0o644 }));

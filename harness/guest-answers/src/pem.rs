@@ -9,16 +9,16 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::refused::Refused;
 
-/// The longest PEM text that is read: k3s's longest is below 3 KiB.
+/// Maximum size of a PEM text. k3s's largest is below 3 KiB.
 pub const PEM_MAX_BYTES: usize = 32 * 1024;
-/// The most certificates in one text: a leaf and its authorities.
+/// Maximum number of certificates in one text: a leaf and its CAs.
 const CERTIFICATES_MAX: usize = 8;
 
-/// What a TLS client of a cluster needs: the authorities it trusts, its own certificate and its key. `Debug` does not show the key.
+/// The identity of a cluster's TLS client: its trusted CAs, its certificate and its key. `Debug` does not show the key.
 pub struct Identity {
-    /// The authorities, one of which must have signed a server's certificate.
+    /// The CAs, one of which must have signed a server's certificate.
     pub roots: RootCertStore,
-    /// The client's certificate, with those of its authorities that the same text holds.
+    /// The client's certificate, with any CA certificates from the same text.
     pub chain: Vec<CertificateDer<'static>>,
     /// The client's key.
     pub key: PrivateKeyDer<'static>,
@@ -33,7 +33,7 @@ impl std::fmt::Debug for Identity {
     }
 }
 
-/// One PEM text and the name it goes by in messages.
+/// A PEM text and its name in messages.
 #[derive(Clone, Copy)]
 pub struct Pem<'a> {
     /// The name of the field that holds it.
@@ -43,10 +43,10 @@ pub struct Pem<'a> {
 }
 
 impl Identity {
-    /// Reads the authorities' certificates, the client's certificates and the client's key.
+    /// Reads the CA certificates, the client's certificates and the client's key.
     ///
     /// # Errors
-    /// Names the text that does not hold the certificates or the key that it should.
+    /// Names the text that lacks the expected certificates or key.
     pub fn read(authorities: Pem<'_>, chain: Pem<'_>, key: Pem<'_>) -> Result<Self, Refused> {
         let mut roots = RootCertStore::empty();
         for certificate in authorities.certificates()? {
@@ -64,7 +64,7 @@ impl Pem<'_> {
     /// # Errors
     /// The text is too long, is not PEM, or has no certificate or too many.
     pub fn certificates(self) -> Result<Vec<CertificateDer<'static>>, Refused> {
-        self.bounded()?;
+        self.check_size()?;
         let found = CertificateDer::pem_slice_iter(self.text)
             .take(CERTIFICATES_MAX + 1)
             .collect::<Result<Vec<_>, _>>()
@@ -78,12 +78,12 @@ impl Pem<'_> {
 
     /// The first private key in it.
     fn private_key(self) -> Result<PrivateKeyDer<'static>, Refused> {
-        self.bounded()?;
+        self.check_size()?;
         // The parser's error is left out: it could contain parts of the key.
         PrivateKeyDer::from_pem_slice(self.text).map_err(|_| self.refused("no private key in PEM in it"))
     }
 
-    fn bounded(self) -> Result<(), Refused> {
+    fn check_size(self) -> Result<(), Refused> {
         match self.text.len() {
             n if n > PEM_MAX_BYTES => Err(self.refused(format!("{n} bytes, at most {PEM_MAX_BYTES} are read"))),
             _ => Ok(()),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_names_its_text() {
+    fn errors_name_the_offending_text() {
         let pki = Pki::new();
         let (ca, leaf, key) = (pki.ca_pem.as_str(), pki.leaf_pem.as_str(), pki.key_pem.as_str());
         let nine = leaf.repeat(9);

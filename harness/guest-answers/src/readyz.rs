@@ -1,8 +1,8 @@
-//! Reads the checks with which an API server says whether it is ready.
+//! Parses the readiness checks of an API server.
 
 use super::refused::excerpt;
 
-/// The most failing checks that are named.
+/// Maximum number of failing checks that are named.
 const NAMED_MAX: usize = 32;
 
 /// The answer of `/readyz?verbose`.
@@ -12,7 +12,7 @@ pub struct Readyz {
     pub ok: bool,
     /// Whether the check named `etcd` passed; `None` when the answer has no such line.
     pub etcd_ok: Option<bool>,
-    /// Names of the checks that failed, at most 32. If there are more, one more element says how many.
+    /// Names of the failed checks, at most 32. If there are more, an extra element gives their number.
     pub failing: Vec<String>,
     /// The answer itself.
     pub raw: String,

@@ -1,9 +1,9 @@
-//! [`Refused`], the error of all parsers of the border, and [`excerpt`], which quotes a guest's words in it.
+//! [`Refused`], the error type of all parsers in this crate, and [`excerpt`], which quotes guest text in it.
 
 use text::printable::printable;
 
-/// The most characters of a guest's own words in a message.
-const SAID_MAX_CHARS: usize = 300;
+/// Maximum number of characters of guest text in a message.
+const EXCERPT_MAX_CHARS: usize = 300;
 
 /// A guest's answer does not have the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -21,19 +21,19 @@ impl Refused {
         Self { field: field.into(), why: why.into() }
     }
 
-    /// The same error for a field inside of `parent`: the path is put together.
+    /// Prefixes the field's path with `parent`.
     pub fn within(self, parent: &str) -> Self {
-        let joint = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
-        Self { field: format!("{parent}{joint}{}", self.field), why: self.why }
+        let separator = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
+        Self { field: format!("{parent}{separator}{}", self.field), why: self.why }
     }
 }
 
-/// A guest's words for a message: on one line, control characters escaped, at most 300 characters of them. A note says how
-/// many more there were.
+/// Quotes guest text for a message: on one line, with control characters escaped, and at most 300 characters long. A
+/// note gives the number of omitted characters.
 pub fn excerpt(text: &str) -> String {
     let text = text.trim();
     let mut rest = text.chars();
-    let start: String = rest.by_ref().take(SAID_MAX_CHARS).map(|c| if c == '\n' { ' ' } else { c }).collect();
+    let start: String = rest.by_ref().take(EXCERPT_MAX_CHARS).map(|c| if c == '\n' { ' ' } else { c }).collect();
     let escaped = printable(&start);
     match rest.count() {
         0 => escaped.into_owned(),
@@ -46,10 +46,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_guests_words_stay_on_one_line_and_their_cut_is_shown() {
+    fn excerpts_are_one_line_and_mark_truncation() {
         assert_eq!(excerpt(" cni\nplugin \x1b[31mnot\u{202e} ready\n"), "cni plugin \\x1b[31mnot\\u{202e} ready");
-        let long = "ü".repeat(SAID_MAX_CHARS + 7);
-        assert_eq!(excerpt(&long), format!("{}… (7 more characters)", "ü".repeat(SAID_MAX_CHARS)));
+        let long = "ü".repeat(EXCERPT_MAX_CHARS + 7);
+        assert_eq!(excerpt(&long), format!("{}… (7 more characters)", "ü".repeat(EXCERPT_MAX_CHARS)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Reads the output of the script with which the phase `sanitize` cleans a guest.
+//! Parses the output of the script with which the `sanitize` phase cleans a guest.
 //!
 //! | line | meaning |
 //! |---|---|
@@ -11,12 +11,12 @@
 use super::output::{GuestOutput, expected, quoted};
 use super::refused::Refused;
 
-/// The longest answer: a few hundred processes of containers.
+/// Maximum size of the answer: enough for a few hundred container processes.
 const ANSWER_MAX_BYTES: usize = 64 * 1024;
 const LINES_MAX: usize = 2_048;
-/// The kernel cuts a process's name to 15 bytes. The name is only shown.
+/// The kernel truncates a process name to 15 bytes. The name is only displayed.
 const COMM_MAX_BYTES: usize = 15;
-/// The largest process id Linux gives.
+/// The largest process id on Linux.
 const PID_MAX: u32 = 1 << 22;
 
 /// What the script found and did.
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_told_from_what_went() {
+    fn leftovers_are_distinguished_from_removals() {
         let found =
             read("was-running k3s-server.service\nkilled etcd\nremoved /a\nleft /b\nalive 12 k3s\ndone\n").unwrap();
         assert_eq!(found.was_running, ["k3s-server.service", "etcd"]);
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_script_does_not_say_is_refused() {
+    fn unexpected_lines_are_rejected() {
         let many = "removed /a\n".repeat(LINES_MAX + 1);
         for (text, field) in [
             ("hello", "the answer"),

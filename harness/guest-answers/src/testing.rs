@@ -6,7 +6,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
 use super::pem::{Identity, Pem};
 
-/// A CA, and one leaf that is good for a server on 127.0.0.1 and for a client, as etcd's peer certificates are.
+/// A CA, and one leaf that is valid both for a server on 127.0.0.1 and for a client, like etcd's peer certificates.
 pub struct Pki {
     pub ca_pem: String,
     pub leaf_pem: String,

@@ -11,12 +11,12 @@ use super::refused::Refused;
 /// The command to run, with the unit's name after it; `systemctl(1)`.
 pub const SHOW: &str = "systemctl show -p ActiveState -p Result";
 
-/// The command that asks since when a unit runs, with the unit's name after it. It prints the guest's clocks, and then the unit's state
-/// and the times, since boot, at which its main process started and the unit was up.
+/// The command that queries when a unit started; append the unit's name. It prints the guest's clocks, then the unit's
+/// state and the times since boot at which its main process started and the unit became active.
 pub const ASK_START: &str = "read -r up _ </proc/uptime; echo \"$up ${EPOCHREALTIME:-$(date +%s.%6N)}\"; \
      systemctl show -p ActiveState -p ExecMainStartTimestampMonotonic -p ActiveEnterTimestampMonotonic";
 
-/// The longest answer to either: a few lines.
+/// Maximum size of either command's output, which is a few lines.
 const ANSWER_MAX_BYTES: usize = 1024;
 const LINES_MAX: usize = 8;
 
@@ -27,7 +27,7 @@ pub enum ActiveState {
     Active,
     /// It has failed, and is not being started again.
     Failed,
-    /// Any other state of systemd's. The unit may still become active or failed.
+    /// Any other systemd state. The unit may still become active or failed.
     Other,
 }
 
@@ -36,7 +36,7 @@ pub enum ActiveState {
 pub struct UnitState {
     /// Its state.
     pub active: ActiveState,
-    /// How its last run ended: one of systemd's words.
+    /// The result of its last run, as systemd names it.
     pub result: &'static str,
 }
 
@@ -70,7 +70,7 @@ impl UnitState {
             let (property, value) = line.split_once('=').ok_or_else(|| refused("PROPERTY=VALUE"))?;
             let twice = match property {
                 "ActiveState" => active.replace(state(value)?).is_some(),
-                "Result" => result.replace(word("Result", value)?).is_some(),
+                "Result" => result.replace(known_result("Result", value)?).is_some(),
                 _ => return Err(refused("the properties asked for")),
             };
             if twice {
@@ -85,7 +85,7 @@ impl UnitState {
     }
 }
 
-/// The start of a unit that runs.
+/// When a running unit started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnitStart {
     /// When its main process started, by the guest's clock as it is set now.
@@ -95,7 +95,8 @@ pub struct UnitStart {
 }
 
 impl UnitStart {
-    /// Reads the answer to [`ASK_START`]. `None` where the unit is not up: systemd keeps the times of a unit that has stopped.
+    /// Parses the output of [`ASK_START`]. Returns `None` if the unit is not active, since systemd keeps the timestamps
+    /// of a stopped unit.
     ///
     /// # Errors
     /// The answer is not two clocks, a state and two times.
@@ -124,7 +125,7 @@ fn state(value: &str) -> Result<ActiveState, Refused> {
     }
 }
 
-fn word(field: &str, value: &str) -> Result<&'static str, Refused> {
+fn known_result(field: &str, value: &str) -> Result<&'static str, Refused> {
     let result = RESULTS.into_iter().find(|result| *result == value);
     result.ok_or_else(|| expected(field, "a result of systemd's", value.as_bytes()))
 }
@@ -138,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn states_are_systemds() {
+    fn systemd_states_are_parsed() {
         let of = |text: &str| read(text).map(|state| (state.active, state.result));
         assert_eq!(of("Result=success\nActiveState=active\n"), Ok((ActiveState::Active, "success")));
         assert_eq!(of("Result=exit-code\nActiveState=failed\n"), Ok((ActiveState::Failed, "exit-code")));
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_start_of_a_unit_is_told_by_the_clock_as_it_is_set_now() {
+    fn a_units_start_time_uses_the_current_clock() {
         let read = |text: &str| UnitStart::read(&GuestOutput::from(text.as_bytes().to_vec()));
         let answer = |state: &str, started: &str| {
             let times = format!("ExecMainStartTimestampMonotonic={started}\nActiveEnterTimestampMonotonic=61000000\n");

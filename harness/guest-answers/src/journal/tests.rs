@@ -1,4 +1,4 @@
-//! Entries as journald writes them, and entries with which a program in the guest pretends to be another one.
+//! Tests with genuine journald entries, and with entries in which a guest program impersonates another.
 
 use super::*;
 
@@ -39,7 +39,7 @@ fn messages_in_all_forms_of_journalctl() {
 }
 
 #[test]
-fn what_programs_choose_themselves_is_one_short_line() {
+fn client_controlled_fields_are_one_short_line() {
     let line = |identifier: &str, cursor: &str| {
         let entry = serde_json::json!({
             "__CURSOR": cursor, "__REALTIME_TIMESTAMP": "1", "SYSLOG_IDENTIFIER": identifier, "MESSAGE": "x",
@@ -53,7 +53,7 @@ fn what_programs_choose_themselves_is_one_short_line() {
 }
 
 #[test]
-fn what_is_no_entry_is_an_error() {
+fn malformed_lines_are_rejected() {
     for line in ["", "{", "[]", "null", r#"{"MESSAGE":"x"}"#, r#"{"__CURSOR":"c"}"#, "\u{1b}[31mred"] {
         assert!(JournalEntry::parse(line.as_bytes()).is_err(), "{line}");
     }
@@ -79,7 +79,7 @@ fn with_exit(vouched: serde_json::Value) -> JournalEntry {
 }
 
 #[test]
-fn a_program_that_ends_without_a_word_of_systemd_has_ended_when_it_is_started_again() {
+fn an_unlogged_exit_is_detected_by_the_restart() {
     let unit = "k3s-server.service";
     let mut exits = Exits::default();
     let mut counts = |id: &str| {
@@ -96,10 +96,10 @@ fn a_program_that_ends_without_a_word_of_systemd_has_ended_when_it_is_started_ag
     assert_eq!([exit, exit, restart].map(&mut counts), [true, true, false]);
 }
 
-/// Fields as systemd 252 of Debian 12 has them; the forged ones are what its journald made of `logger --journald`,
-/// `logger --id=1` and writes to `/dev/kmsg` by root.
+/// The fields are those of systemd 252 on Debian 12. The forged ones are what its journald produced for
+/// `logger --journald`, `logger --id=1` and root's writes to `/dev/kmsg`.
 #[test]
-fn only_what_pid_1_says_by_the_native_protocol_is_systemds() {
+fn only_native_messages_of_pid_1_count_as_systemd() {
     use serde_json::json;
     let systemd =
         json!({"_TRANSPORT": "journal", "_PID": "1", "_UID": "0", "_COMM": "systemd", "_SYSTEMD_UNIT": "init.scope"});
@@ -156,7 +156,7 @@ fn only_what_pid_1_says_by_the_native_protocol_is_systemds() {
 }
 
 #[test]
-fn a_unit_is_told_by_what_journald_vouches_for() {
+fn the_unit_comes_from_trusted_fields() {
     use serde_json::json;
     let liar = entry_of(json!({"_SYSTEMD_UNIT": "liar.service", "UNIT": "k3s-server.service", "_TRANSPORT": "stdout"}));
     assert_eq!((liar.unit.as_deref(), liar.origin().to_string().as_str()), (Some("liar.service"), "liar.service"));
@@ -165,7 +165,7 @@ fn a_unit_is_told_by_what_journald_vouches_for() {
 }
 
 #[test]
-fn nobody_is_shown_under_anothers_name() {
+fn display_names_cannot_be_spoofed() {
     for (identifier, unit, shown) in [
         ("k3s", "k3s-server.service", "k3s"),
         ("(k3s)", "k3s-server.service", "(k3s)"),
@@ -188,21 +188,21 @@ fn nobody_is_shown_under_anothers_name() {
         assert_eq!(entry.who(), shown, "{identifier:?}");
     }
     let long = entry_of(serde_json::json!({"SYSLOG_IDENTIFIER": "\u{e4}".repeat(500)}));
-    assert_eq!(long.who().chars().count(), WHO_MAX_CHARS);
+    assert_eq!(long.who().chars().count(), DISPLAY_NAME_MAX_CHARS);
 }
 
 #[test]
 fn a_kubelet_gives_up_by_a_klog_line_of_k3ss_own_unit() {
     const GAVE_UP: &str = "F1220 04:55:27.578067     150 csi_plugin.go:309] Failed to initialize CSINode after retrying: timed out waiting for the condition";
-    let said = |unit: &str, message: &str| {
+    let entry_from = |unit: &str, message: &str| {
         entry_of(serde_json::json!({"_SYSTEMD_UNIT": unit, "_TRANSPORT": "stdout", "MESSAGE": message}))
     };
     for unit in ["k3s-server.service", "k3s-agent.service"] {
-        let entry = said(unit, GAVE_UP);
+        let entry = entry_from(unit, GAVE_UP);
         assert!(entry.is_klog_fatal() && entry.kubelet_gave_up(), "{unit}");
     }
-    assert!(!said("liar.service", GAVE_UP).kubelet_gave_up());
+    assert!(!entry_from("liar.service", GAVE_UP).kubelet_gave_up());
     for quoted in [GAVE_UP.replacen('F', "E", 1), format!("tail: {GAVE_UP}"), GAVE_UP[..30].to_owned(), String::new()] {
-        assert!(!said("k3s-server.service", &quoted).kubelet_gave_up(), "{quoted}");
+        assert!(!entry_from("k3s-server.service", &quoted).kubelet_gave_up(), "{quoted}");
     }
 }
