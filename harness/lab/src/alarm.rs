@@ -1,5 +1,5 @@
-//! The alarm that ends all waits at once. The first VM or switch that ends, fatal sign in the evidence or interruption
-//! raises it, and every wait races against it.
+//! The alarm, which cancels all waits at once. It is raised by the first VM or switch that exits, the first fatal sign
+//! in the evidence, or an interruption. Every wait races against it.
 
 use std::future::Future;
 use std::time::Duration;
@@ -11,15 +11,15 @@ use record::exit::Blame;
 use record::failure::Failure;
 use text::{human_ms, millis};
 
-/// How long after a failed step, or a machine's end, an alarm or an interruption still counts as its cause.
-const CAUSE_WITHIN: Duration = Duration::from_millis(300);
-/// For how long an interrupted run still puts back what it has changed. Who presses Ctrl-C waits for it.
-const PUT_BACK_WITHIN: Duration = Duration::from_secs(5);
+/// How long after a failed step or a machine's exit an alarm or interruption still counts as its cause.
+const CAUSE_WINDOW: Duration = Duration::from_millis(300);
+/// How long an interrupted run keeps reverting its changes. A user who presses Ctrl-C has to wait for this.
+const REVERT_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// What ended the waits. The first alarm wins; later ones are consequences.
+/// The reason why the waits were cancelled. The first alarm wins; later ones are consequences.
 #[derive(Debug, Clone)]
 pub enum Alarm {
-    /// A part of the lab (QEMU, switch, link) ended or its guest went away.
+    /// A part of the lab (QEMU, switch, link) exited, or its guest went away.
     Machine {
         /// The node or switch.
         machine: String,
@@ -27,7 +27,7 @@ pub enum Alarm {
         is_node: bool,
         /// What happened, e.g. `QEMU exited 1`.
         what: String,
-        /// The end of its output.
+        /// The last lines of its output.
         tail: String,
         /// Who is to blame.
         blame: Blame,
@@ -43,7 +43,7 @@ pub enum Alarm {
         /// Who is to blame.
         blame: Blame,
     },
-    /// A signal asked the run to end.
+    /// A signal interrupted the run.
     Interrupted {
         /// Name of the signal.
         signal: String,
@@ -51,7 +51,7 @@ pub enum Alarm {
 }
 
 impl Alarm {
-    /// The alarm for a guest whose first program could not unpack the seed, with the line that it printed.
+    /// The alarm for a guest whose init could not unpack the seed. `line` is the error that it printed.
     #[must_use]
     pub fn seed_failed(node: &str, line: &str) -> Self {
         Self::Machine {
@@ -63,13 +63,13 @@ impl Alarm {
         }
     }
 
-    /// The alarm for a part of the lab that has ended.
+    /// The alarm for a part of the lab that has exited.
     #[must_use]
     pub fn ended(machine: String, is_node: bool, what: String, tail: String) -> Self {
         Self::Machine { machine, is_node, what, tail, blame: Blame::Environment }
     }
 
-    /// The alarm as the failure of the wait that it ended.
+    /// Converts the alarm to the failure of the wait that it cancelled.
     #[must_use]
     pub fn to_failure(&self) -> Failure {
         match self {
@@ -104,8 +104,8 @@ pub struct AlarmBell {
 pub struct Guard {
     alarm: watch::Receiver<Option<Alarm>>,
     interruption: watch::Receiver<Option<String>>,
-    /// For how long work goes on after an interruption.
-    patience: Duration,
+    /// How long work may continue after an interruption.
+    grace_period: Duration,
 }
 
 /// A bell that raises an alarm, and the guard that reacts to it.
@@ -115,12 +115,12 @@ pub fn alarm() -> (AlarmBell, Guard) {
     let (interruption, interruption_rx) = watch::channel(None);
     (
         AlarmBell { alarm, interruption },
-        Guard { alarm: alarm_rx, interruption: interruption_rx, patience: Duration::ZERO },
+        Guard { alarm: alarm_rx, interruption: interruption_rx, grace_period: Duration::ZERO },
     )
 }
 
 /// Fills an empty slot; a value that is already there stays.
-fn fill<T>(slot: &watch::Sender<Option<T>>, value: T) {
+fn set_if_empty<T>(slot: &watch::Sender<Option<T>>, value: T) {
     slot.send_if_modified(|slot| {
         let first = slot.is_none();
         if first {
@@ -131,7 +131,7 @@ fn fill<T>(slot: &watch::Sender<Option<T>>, value: T) {
 }
 
 /// Waits until the slot is filled. Never returns if all its senders are gone.
-async fn filled<T: Clone>(slot: &watch::Receiver<Option<T>>) -> T {
+async fn wait_until_set<T: Clone>(slot: &watch::Receiver<Option<T>>) -> T {
     let mut slot = slot.clone();
     let value = slot.wait_for(Option::is_some).await.ok().and_then(|value| value.clone());
     match value {
@@ -141,20 +141,20 @@ async fn filled<T: Clone>(slot: &watch::Receiver<Option<T>>) -> T {
 }
 
 impl AlarmBell {
-    /// Raises the alarm, unless it was raised before. An interruption is noted in any case.
+    /// Raises the alarm, unless it is already raised. An interruption is always recorded.
     pub fn ring(&self, alarm: Alarm) {
         if let Alarm::Interrupted { signal } = &alarm {
-            fill(&self.interruption, signal.clone());
+            set_if_empty(&self.interruption, signal.clone());
         }
-        fill(&self.alarm, alarm);
+        set_if_empty(&self.alarm, alarm);
     }
 
-    /// Raises the alarm over the end of a process, unless an interruption follows shortly. Stopping a service signals
-    /// all of its processes at once, and this one may notice the end of the others before its own signal: that is an
-    /// interruption and no failure.
+    /// Raises the alarm for a process exit, unless an interruption follows shortly. Stopping a service signals all of
+    /// its processes at once, so the harness may see the others exit before it receives its own signal. That is an
+    /// interruption, not a failure.
     pub async fn ring_unless_interrupted(&self, alarm: Alarm) {
         let interruption = self.interruption.subscribe();
-        if tokio::time::timeout(CAUSE_WITHIN, filled(&interruption)).await.is_err() {
+        if tokio::time::timeout(CAUSE_WINDOW, wait_until_set(&interruption)).await.is_err() {
             self.ring(alarm);
         }
     }
@@ -163,13 +163,13 @@ impl AlarmBell {
 impl Guard {
     /// Waits until the alarm is raised.
     pub async fn rung(&self) -> Alarm {
-        filled(&self.alarm).await
+        wait_until_set(&self.alarm).await
     }
 
-    /// Waits until the run is asked to end, even if the alarm was raised before. Returns the name of the signal.
+    /// Waits until the run is interrupted, even if another alarm came first. Returns the name of the signal.
     pub async fn interruption(&self) -> String {
-        let signal = filled(&self.interruption).await;
-        tokio::time::sleep(self.patience).await;
+        let signal = wait_until_set(&self.interruption).await;
+        tokio::time::sleep(self.grace_period).await;
         signal
     }
 
@@ -179,13 +179,13 @@ impl Guard {
         self.alarm.borrow().clone()
     }
 
-    /// Whether the run was asked to end.
+    /// Whether the run was interrupted.
     #[must_use]
     pub fn interrupted(&self) -> bool {
         self.interruption.borrow().is_some()
     }
 
-    /// The failure of a run that was asked to end; `None` where it was not.
+    /// The failure of an interrupted run, or `None` if it was not interrupted.
     #[must_use]
     pub fn interrupted_failure(&self) -> Option<Failure> {
         let signal = self.interruption.borrow().clone()?;
@@ -196,21 +196,21 @@ impl Guard {
     #[must_use]
     pub fn after_failure(&self) -> Self {
         // This alarm can never be raised: its sender is dropped at once.
-        Self { alarm: watch::channel(None).1, interruption: self.interruption.clone(), patience: Duration::ZERO }
+        Self { alarm: watch::channel(None).1, interruption: self.interruption.clone(), grace_period: Duration::ZERO }
     }
 
-    /// A guard for putting back what was changed: it ignores alarms, and an interruption for a few seconds.
+    /// A guard for reverting changes: it ignores alarms, and reacts to an interruption only after a few seconds.
     #[must_use]
     pub fn putting_back(&self) -> Self {
-        Self { patience: PUT_BACK_WITHIN, ..self.after_failure() }
+        Self { grace_period: REVERT_GRACE_PERIOD, ..self.after_failure() }
     }
 
     /// Replaces a failure by its cause if an alarm follows shortly: a broken SSH connection may be noticed an instant
     /// before the exit of the QEMU that held it.
     async fn cause_of(&self, failure: Failure) -> Failure {
-        // An interruption this early cannot be a reaction to the failure: no output has shown it yet. The signal may
-        // have reached a tool first.
-        match tokio::time::timeout(CAUSE_WITHIN, self.rung()).await {
+        // An interruption this early cannot be a reaction to the failure, which has not been printed yet. The signal
+        // may have reached a child tool first.
+        match tokio::time::timeout(CAUSE_WINDOW, self.rung()).await {
             Ok(alarm) => alarm.to_failure().because(format!("seen first as: {}", failure.one_line())),
             Err(_) => failure,
         }
@@ -219,7 +219,7 @@ impl Guard {
     /// Runs `work` until it is done, the alarm is raised or the deadline passes, whichever comes first.
     ///
     /// # Errors
-    /// The failure of the work, of the alarm, or one that says what was waited for in vain.
+    /// The failure of `work`, the failure of the alarm, or a timeout that names `what`.
     pub async fn race<T>(
         &self,
         what: &str,
@@ -251,7 +251,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_alarm_wins_and_ends_a_wait_that_would_never_end() {
+    async fn first_alarm_wins_and_cancels_a_pending_wait() {
         let (bell, guard) = alarm();
         bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
         bell.ring(Alarm::Interrupted { signal: "SIGTERM".to_owned() });
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_machine_that_died_explains_the_failure_seen_an_instant_before() {
+    async fn machine_exit_explains_a_failure_seen_just_before() {
         let (bell, guard) = alarm();
         let work = async { Err::<(), _>(Failure::environment("ssh connection lost")) };
         let raced = guard.race("x", Duration::from_secs(60), work);
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_changed_is_put_back_after_an_interruption_too() {
+    async fn changes_are_reverted_after_an_interruption() {
         let (bell, guard) = alarm();
         bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
         let work = |time| async move {
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_is_done_beats_an_alarm_of_the_same_moment() {
+    async fn finished_work_wins_over_a_simultaneous_alarm() {
         let (bell, guard) = alarm();
         bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
         assert_eq!(guard.race("x", Duration::ZERO, async { Ok(7) }).await.unwrap(), 7);

@@ -13,25 +13,25 @@ use record::event::EventSink;
 use text::printable::printable;
 use text::redact::redact;
 
-/// The largest console that is kept: a boot says some ten KiB, a kernel that reports everything a few MiB.
+/// Size limit of a console log. A boot prints tens of KiB, a very verbose kernel a few MiB.
 const CONSOLE_MAX_BYTES: u64 = 64 * 1024 * 1024;
-/// How often its size is looked at, on the host. An emulated serial port passes a few MiB in that time at most.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the log's size is checked on the host. An emulated serial port transfers at most a few MiB in that time.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How much of the log's end is searched for the last lines.
 const TAIL_BYTES: u64 = 16 * 1024;
-/// How long reading the last lines may take.
-const LAST_WORDS_MAX: Duration = Duration::from_millis(250);
+/// Timeout for reading the last lines.
+const READ_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest line that is quoted, in characters.
 const LINE_CHARS: usize = 200;
 
-/// The last lines of a console's log that are not empty, made safe to print. None are returned where there is no log or
-/// its disk stalls: they only accompany a more important message.
+/// Returns the last non-empty lines of a console log, made safe to print. Returns no lines if the log is missing or its
+/// disk stalls, since they only accompany a more important message.
 pub async fn last_words(path: &Utf8Path, lines: usize) -> Vec<String> {
     let path = path.to_owned();
-    tokio::time::timeout(LAST_WORDS_MAX, blocking(move || read_last_words(&path, lines))).await.unwrap_or_default()
+    tokio::time::timeout(READ_TIMEOUT, blocking(move || read_last_lines(&path, lines))).await.unwrap_or_default()
 }
 
-fn read_last_words(path: &Utf8Path, lines: usize) -> Vec<String> {
+fn read_last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
     let mut tail = Vec::new();
     let read = File::open(path).and_then(|mut file| {
         let from = file.metadata()?.len().saturating_sub(TAIL_BYTES);
@@ -55,10 +55,11 @@ fn quotable(line: &str) -> String {
     }
 }
 
-/// Disconnects a console whose log grows too large: QEMU appends all that the guest prints, and a guest must not fill the host's disk.
+/// Disconnects the console when its log grows too large. QEMU appends everything that the guest prints, and a guest
+/// must not fill the host's disk.
 pub(super) async fn bound(vm: Arc<Vm>, sink: EventSink) {
     let path = &vm.spec().console_log;
-    let mut tick = tokio::time::interval(LOOK_EVERY);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_last_words_are_few_short_and_safe() {
+    async fn last_lines_are_limited_truncated_and_escaped() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("console.log");
         assert!(last_words(&path, 3).await.is_empty());

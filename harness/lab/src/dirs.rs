@@ -1,10 +1,11 @@
 //! The two folders of a lab, and the lock that shows that its owner still runs.
 //!
-//! Disks and seeds lie under the state folder, sockets under the (short) runtime folder; both are named after the lab. Where the
-//! runtime folder is another user's, the sockets get a folder of their own in `/tmp`. The link `sockets` in the lab's folder shows a
-//! person where they are. The harness never follows it: from a lab's id it knows every place where its sockets can be.
+//! Disks and seeds are stored under the state folder, sockets under the (short) runtime folder; both folders are named
+//! after the lab. If the runtime folder belongs to another user, the sockets get a separate folder in `/tmp`. The
+//! `sockets` symlink in the lab's folder shows users where they are. The harness never follows it: it derives all
+//! possible locations from the lab id.
 //!
-//! The owner holds a lock on the file `lock`, and one on the folder of the sockets, for as long as it lives. A lab whose locks
+//! The owner holds a lock on the file `lock` and one on the sockets folder for as long as it runs. A lab whose locks
 //! are free was left by a killed run and is removed by the next one.
 
 use std::fs;
@@ -28,16 +29,16 @@ const ID_ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 /// How many characters an id has.
 const ID_LEN: usize = 6;
 
-/// The folders of a living lab. Removed by [`LabDirs::remove`]; dropping it is only the backstop.
+/// The folders of a running lab. Call [`LabDirs::remove`] to remove them; `Drop` is only a fallback.
 #[derive(Debug)]
 pub struct LabDirs {
     id: String,
     disks: Utf8PathBuf,
     sockets: Utf8PathBuf,
-    held: Option<OwnerLocks>,
+    locks: Option<OwnerLocks>,
 }
 
-/// What the owner of a lab holds open.
+/// The handles and locks that the owner of a lab holds.
 #[derive(Debug)]
 struct OwnerLocks {
     /// The folder of all labs.
@@ -50,25 +51,25 @@ struct OwnerLocks {
 /// The folder of a lab's sockets, which is locked, and the folder that contains it.
 #[derive(Debug)]
 struct SocketsFolder {
-    above: Folder,
+    parent_folder: Folder,
     name: String,
     _lock: Flock<OwnedFd>,
 }
 
 impl LabDirs {
-    /// Claims an id that no other lab has, and makes its folders.
+    /// Claims an unused lab id and creates its folders.
     ///
     /// # Errors
-    /// [`RecordError`] where the folders cannot be made.
+    /// [`RecordError`] if the folders cannot be created.
     pub fn claim(folders: &Folders) -> Result<Self, RecordError> {
         let labs = folders.state.join("labs");
         make_private_dir(&labs)?;
-        // 2^30 ids: a clash is not an error, only another round.
+        // There are 2^30 ids. On a collision, try another one.
         for _ in 0..64 {
             let id = random_id();
             let disks = labs.join(&id);
-            let made = fs::DirBuilder::new().mode(0o700).create(&disks);
-            match made {
+            let created = fs::DirBuilder::new().mode(0o700).create(&disks);
+            match created {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(source) => return Err(io_error("making the lab folder", &disks, source)),
                 Ok(()) => {
@@ -81,8 +82,8 @@ impl LabDirs {
         Err(io_error("finding a free lab id in", &labs, io::ErrorKind::AlreadyExists.into()))
     }
 
-    /// Locks a folder that was just made. Returns `None` if another harness has taken it for an abandoned one in the
-    /// instant before, or if a folder for sockets of that name exists already.
+    /// Locks a newly created folder. Returns `None` if another harness has just mistaken it for an abandoned one, or if
+    /// a sockets folder of that name already exists.
     fn occupy(id: String, disks: Utf8PathBuf, folders: &Folders) -> Result<Option<Self>, RecordError> {
         let labs = folders.state.join("labs");
         let labs = Folder::open(&labs).map_err(|source| io_error("opening", &labs, source))?;
@@ -109,11 +110,11 @@ impl LabDirs {
         }
         match make_sockets_folder(&id, &disks, folders) {
             Ok((path, sockets)) => {
-                let held = Some(OwnerLocks { labs, sockets, lock });
-                Ok(Some(Self { id, disks, sockets: path, held }))
+                let locks = Some(OwnerLocks { labs, sockets, lock });
+                Ok(Some(Self { id, disks, sockets: path, locks }))
             }
             Err(error) => {
-                // What cannot be removed now is removed by the next run.
+                // The next run removes anything that cannot be removed now.
                 let _ = remove_lab(&labs, &id, || drop(lock));
                 match error {
                     RecordError::Io { source, .. } if source.kind() == io::ErrorKind::AlreadyExists => Ok(None),
@@ -129,13 +130,13 @@ impl LabDirs {
         &self.id
     }
 
-    /// Where disks and seeds lie.
+    /// The folder for disks and seeds.
     #[must_use]
     pub fn disks(&self) -> &Utf8Path {
         &self.disks
     }
 
-    /// Where sockets lie.
+    /// The folder for sockets.
     #[must_use]
     pub fn sockets(&self) -> &Utf8Path {
         &self.sockets
@@ -144,14 +145,14 @@ impl LabDirs {
     /// Removes both folders.
     ///
     /// # Errors
-    /// What the system says of the first one that could not be removed.
+    /// The I/O error for the first folder that could not be removed.
     pub fn remove(mut self) -> Result<(), RecordError> {
         self.remove_now()
     }
 
     fn remove_now(&mut self) -> Result<(), RecordError> {
-        let Some(OwnerLocks { labs, sockets, lock }) = self.held.take() else { return Ok(()) };
-        let removed = sockets.above.remove(&sockets.name);
+        let Some(OwnerLocks { labs, sockets, lock }) = self.locks.take() else { return Ok(()) };
+        let removed = sockets.parent_folder.remove(&sockets.name);
         let disks = remove_lab(&labs, &self.id, || drop(lock));
         removed.map_err(|source| io_error("removing", &self.sockets, source))?;
         disks.map_err(|source| io_error("removing", &self.disks, source))
@@ -170,7 +171,8 @@ fn io_error(action: &'static str, path: &Utf8Path, source: io::Error) -> RecordE
     RecordError::Io { action, path: path.to_owned(), source }
 }
 
-/// Makes the folder for a lab's sockets: in the runtime folder or, where that is not this user's alone, in `/tmp`.
+/// Creates a lab's sockets folder in the runtime folder, or in `/tmp` if the runtime folder is not private to this
+/// user.
 fn make_sockets_folder(
     id: &str,
     disks: &Utf8Path,
@@ -179,7 +181,7 @@ fn make_sockets_folder(
     let runtime = &folders.runtime;
     let usual = make_private_dir(runtime).and_then(|()| {
         if is_own_folder(runtime) {
-            return make_linked(disks, &runtime.join(id));
+            return create_linked_sockets_folder(disks, &runtime.join(id));
         }
         let source = io::Error::new(io::ErrorKind::PermissionDenied, "it is another user's, or others may write to it");
         Err(io_error("taking into use", runtime, source))
@@ -187,46 +189,50 @@ fn make_sockets_folder(
     usual.or_else(|error| {
         let why = record::error::chain_of(&error).join(": ");
         tracing::info!(why, "the sockets of the lab get a folder of their own");
-        make_linked(disks, &in_tmp(id))
+        create_linked_sockets_folder(disks, &tmp_sockets_path(id))
     })
 }
 
-/// The folder for a lab's sockets outside the runtime folder. Nobody can foresee its name: the id is a random one.
-fn in_tmp(id: &str) -> Utf8PathBuf {
+/// The path of a lab's sockets folder outside the runtime folder. It is unpredictable because the id is random.
+fn tmp_sockets_path(id: &str) -> Utf8PathBuf {
     format!("/tmp/harness-{}-{id}", nix::unistd::geteuid()).into()
 }
 
-/// Where the sockets of a lab of this id would lie.
+/// The path that the sockets folder of a lab with this id would have.
 #[must_use]
 pub fn sockets_folder(folders: &Folders, id: &str) -> Utf8PathBuf {
     let free = fs::symlink_metadata(&folders.runtime).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-    if free || is_own_folder(&folders.runtime) { folders.runtime.join(id) } else { in_tmp(id) }
+    if free || is_own_folder(&folders.runtime) { folders.runtime.join(id) } else { tmp_sockets_path(id) }
 }
 
-/// Every place where a lab of this id can have its sockets, whatever environment it was started in: folders of this
-/// user, each with the name that the lab's folder has there.
-fn sockets_places(folders: &Folders, id: &str) -> Vec<(Folder, String)> {
+/// All possible locations of a lab's sockets, whatever environment it was started in. Each is a folder of this user,
+/// and the name of the sockets folder in it.
+fn sockets_locations(folders: &Folders, id: &str) -> Vec<(Folder, String)> {
     let user = nix::unistd::geteuid();
     let by_system = [format!("/run/user/{user}/harness"), "/run/harness".to_owned(), format!("/tmp/harness-{user}")];
     let runtimes = std::iter::once(folders.runtime.clone()).chain(by_system.map(Utf8PathBuf::from));
     let mut places: Vec<_> = runtimes
         .filter_map(|runtime| {
-            let above = Folder::open(runtime.parent()?).ok()?;
-            Some((above.folder(runtime.file_name()?).ok()?, id.to_owned()))
+            let parent_folder = Folder::open(runtime.parent()?).ok()?;
+            Some((parent_folder.folder(runtime.file_name()?).ok()?, id.to_owned()))
         })
         .collect();
-    let in_tmp = in_tmp(id);
-    let tmp = in_tmp.parent().and_then(|tmp| Folder::open(tmp).ok());
-    places.extend(tmp.zip(in_tmp.file_name().map(str::to_owned)));
+    let tmp_sockets_path = tmp_sockets_path(id);
+    let tmp = tmp_sockets_path.parent().and_then(|tmp| Folder::open(tmp).ok());
+    places.extend(tmp.zip(tmp_sockets_path.file_name().map(str::to_owned)));
     places
 }
 
-/// Makes a link in the lab's folder that shows where its sockets will be, then the folder for them, which must not exist yet.
-fn make_linked(disks: &Utf8Path, sockets: &Utf8Path) -> Result<(Utf8PathBuf, SocketsFolder), RecordError> {
+/// Creates the symlink to the sockets folder in the lab's folder, then the sockets folder itself, which must not exist
+/// yet.
+fn create_linked_sockets_folder(
+    disks: &Utf8Path,
+    sockets: &Utf8Path,
+) -> Result<(Utf8PathBuf, SocketsFolder), RecordError> {
     let link = disks.join(SOCKETS);
     std::os::unix::fs::symlink(sockets, &link).map_err(|source| io_error("making the link", &link, source))?;
-    let made = fs::DirBuilder::new().mode(0o700).create(sockets).and_then(|()| lock_sockets(sockets));
-    let locked = made.map_err(|source| {
+    let created = fs::DirBuilder::new().mode(0o700).create(sockets).and_then(|()| lock_sockets(sockets));
+    let locked = created.map_err(|source| {
         let _ = fs::remove_file(&link);
         io_error("making the folder", sockets, source)
     })?;
@@ -234,34 +240,38 @@ fn make_linked(disks: &Utf8Path, sockets: &Utf8Path) -> Result<(Utf8PathBuf, Soc
 }
 
 fn lock_sockets(sockets: &Utf8Path) -> io::Result<SocketsFolder> {
-    let (Some(above), Some(name)) = (sockets.parent(), sockets.file_name()) else {
+    let (Some(parent_folder), Some(name)) = (sockets.parent(), sockets.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    let above = Folder::open(above)?;
-    let lock = Flock::lock(OwnedFd::from(above.folder(name)?), FlockArg::LockExclusiveNonblock);
-    Ok(SocketsFolder { above, name: name.to_owned(), _lock: lock.map_err(|(_, errno)| errno)? })
+    let parent_folder = Folder::open(parent_folder)?;
+    let lock = Flock::lock(OwnedFd::from(parent_folder.folder(name)?), FlockArg::LockExclusiveNonblock);
+    Ok(SocketsFolder { parent_folder, name: name.to_owned(), _lock: lock.map_err(|(_, errno)| errno)? })
 }
 
-/// Removes the sockets of a lab without an owner, wherever they can be.
+/// Removes the sockets of an ownerless lab from all possible locations.
 fn remove_sockets(folders: &Folders, id: &str) -> Result<(), RecordError> {
-    for (above, name) in sockets_places(folders, id) {
-        let sockets = match above.folder(&name) {
+    for (parent_folder, name) in sockets_locations(folders, id) {
+        let sockets = match parent_folder.folder(&name) {
             Ok(sockets) => sockets,
             Err(source) if source.kind() == io::ErrorKind::NotADirectory => {
-                return Err(io_error("removing", &above.path().join(&name), source));
+                return Err(io_error("removing", &parent_folder.path().join(&name), source));
             }
             // There is no such folder, or it belongs to another user.
             Err(_) => continue,
         };
-        // If it is locked, it belongs to a living lab of another state folder, of which this one may be a copy.
+        // If it is locked, it belongs to a running lab of another state folder, of which this state folder may be a
+        // copy.
         let Ok(_lock) = Flock::lock(OwnedFd::from(sockets), FlockArg::LockExclusiveNonblock) else { continue };
-        above.remove(&name).map_err(|source| io_error("removing", &above.path().join(&name), source))?;
+        parent_folder
+            .remove(&name)
+            .map_err(|source| io_error("removing", &parent_folder.path().join(&name), source))?;
     }
     Ok(())
 }
 
-/// Removes a lab's folder, and the lock file as the last thing in it: if this is interrupted, that file still shows that the folder is
-/// a lab's. `release` lets go of the lock before the empty folder is removed: NFS keeps a removed file in its folder while it is open.
+/// Removes a lab's folder. The lock file goes last, so that it still identifies the folder as a lab's if removal is
+/// interrupted. `release` drops the lock before the empty folder is removed, because NFS keeps a deleted file in its
+/// folder while it is open.
 fn remove_lab(labs: &Folder, id: &str, release: impl FnOnce()) -> io::Result<()> {
     let lab = match labs.folder(id) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -276,7 +286,8 @@ fn remove_lab(labs: &Folder, id: &str, release: impl FnOnce()) -> io::Result<()>
     lab.remove(LOCK)?;
     release();
     match labs.remove(id) {
-        // Another process still has a removed file open, such as one that looks whether the lab lives. A later run removes the folder.
+        // Another process, such as one checking whether the lab is running, still has a deleted file open. A later run
+        // removes the folder.
         Err(error) if matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::DirectoryNotEmpty) => Ok(()),
         removed => removed,
     }
@@ -286,7 +297,7 @@ fn remove_lab(labs: &Folder, id: &str, release: impl FnOnce()) -> io::Result<()>
 fn is_lock_of(lock: &fs::File, lab: &Folder) -> bool {
     use std::os::unix::fs::MetadataExt as _;
     match (lock.metadata(), lab.file(LOCK).and_then(|file| file.metadata())) {
-        (Ok(held), Ok(there)) => (held.dev(), held.ino()) == (there.dev(), there.ino()),
+        (Ok(locked), Ok(there)) => (locked.dev(), locked.ino()) == (there.dev(), there.ino()),
         _ => false,
     }
 }
@@ -294,10 +305,10 @@ fn is_lock_of(lock: &fs::File, lab: &Folder) -> bool {
 /// A lab whose owner was killed: its id, and whether its folders could be removed.
 pub type Reaped = (String, Result<(), RecordError>);
 
-/// How long a lab's folder may lack its lock file, since it may still be in the making.
-const MAKING_MAX: Duration = Duration::from_secs(3600);
+/// How long a lab's folder without a lock file is assumed to be still under construction.
+const CREATION_MAX: Duration = Duration::from_secs(3600);
 
-/// Removes what killed runs left: lab folders whose lock nobody holds.
+/// Removes the leftovers of killed runs: lab folders whose lock no process holds.
 #[must_use]
 pub fn reap(folders: &Folders) -> Vec<Reaped> {
     let opened = Folder::open(&folders.state).and_then(|state| state.folder("labs"));
@@ -315,19 +326,19 @@ pub fn reap(folders: &Folders) -> Vec<Reaped> {
     ids.filter_map(|id| reap_one(folders, &labs, &id).map(|removed| (id, removed))).collect()
 }
 
-/// Removes a lab that has no living owner. Returns `None` if it has one, or if the folder is not a lab's.
+/// Removes a lab whose owner is gone. Returns `None` if the owner is running, or if the folder is not a lab's.
 fn reap_one(folders: &Folders, labs: &Folder, id: &str) -> Option<Result<(), RecordError>> {
     let lab = labs.folder(id).ok()?;
     let path = labs.path().join(id);
     let file = match lab.file(LOCK) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            // The lock file is made first and removed last, so a folder that lacks it and is not empty may be anything.
-            let is_left = labs.unchanged_for(id).is_ok_and(|time| time > MAKING_MAX);
+            // The lock file is created first and removed last, so a non-empty folder without it may be anything.
+            let is_abandoned = labs.unchanged_for(id).is_ok_and(|time| time > CREATION_MAX);
             let why = || {
                 io::Error::new(io::ErrorKind::DirectoryNotEmpty, "it has no lock, as every lab has; remove it yourself")
             };
-            return is_left
+            return is_abandoned
                 .then(|| if labs.remove_empty(id) { Ok(()) } else { Err(io_error("leaving", &path, why())) });
         }
         Err(_) => return None,
@@ -337,8 +348,10 @@ fn reap_one(folders: &Folders, labs: &Folder, id: &str) -> Option<Result<(), Rec
     let sockets = remove_sockets(folders, id);
     let removed = remove_lab(labs, id, || drop(lock)).map_err(|source| io_error("removing", &path, source));
     let removed = sockets.and(removed);
-    // The link may name a place that an older harness used, but anyone may have made it, so that place is only reported.
-    let elsewhere = link_target.filter(|target| target.symlink_metadata().is_ok() && !is_place_of(folders, id, target));
+    // The link may point to a location used by an older harness. But anyone could have created the link, so its target
+    // is only reported.
+    let elsewhere =
+        link_target.filter(|target| target.symlink_metadata().is_ok() && !is_sockets_location(folders, id, target));
     Some(removed.and_then(|()| match elsewhere {
         None => Ok(()),
         Some(path) => {
@@ -348,9 +361,9 @@ fn reap_one(folders: &Folders, labs: &Folder, id: &str) -> Option<Result<(), Rec
     }))
 }
 
-/// Whether a path is a place where this lab's sockets can be.
-fn is_place_of(folders: &Folders, id: &str, path: &Utf8Path) -> bool {
-    sockets_places(folders, id).iter().any(|(above, name)| above.path().join(name) == path)
+/// Whether `path` is a possible location of this lab's sockets.
+fn is_sockets_location(folders: &Folders, id: &str, path: &Utf8Path) -> bool {
+    sockets_locations(folders, id).iter().any(|(parent_folder, name)| parent_folder.path().join(name) == path)
 }
 
 fn is_id(name: &str) -> bool {
@@ -359,7 +372,7 @@ fn is_id(name: &str) -> bool {
 
 fn random_id() -> String {
     use std::hash::{BuildHasher as _, Hasher as _};
-    // RandomState is seeded by the system; an id needs to be unlikely, not secret.
+    // RandomState is seeded by the system. An id only needs to be unlikely to collide, not secret.
     let mut n = std::collections::hash_map::RandomState::new().build_hasher().finish();
     (0..ID_LEN)
         .map(|_| {

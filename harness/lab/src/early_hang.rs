@@ -1,8 +1,8 @@
-//! Detects a guest that hangs before it can say why.
+//! Detects a guest that hangs before it can print anything.
 //!
 //! A kernel that hangs in its first second has no console yet. Seen from outside, it neither reads a disk nor writes to
-//! a console, while a working one reads its disks as soon as their drivers are loaded. The guest is watched until its
-//! first program has taken the seed; after that, it may be idle on purpose.
+//! a console, whereas a working kernel reads its disks as soon as their drivers are loaded. The guest is watched until
+//! its init has unpacked the seed; after that, it may legitimately be idle.
 
 use std::fmt;
 use std::fs;
@@ -16,23 +16,23 @@ use tokio::time::MissedTickBehavior;
 
 use crate::load_sampler::VcpuThreads;
 
-/// How long a guest as fast as the reference may show nothing: several times what one needs from its start to its first look at a disk.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// Time that is added for guests of any speed: the host's part of a start takes as long for all of them.
-const PATIENCE_MORE: Duration = Duration::from_secs(10);
-/// How often the guest is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// A console this long was written by a guest that lives.
+/// How long a guest at reference speed may be silent: several times the usual delay before its first disk access.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// Added regardless of guest speed, because the host's part of the startup does not depend on it.
+const SILENCE_MARGIN: Duration = Duration::from_secs(10);
+/// How often the guest is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A console log larger than this shows that the guest is alive.
 const CONSOLE_MAX_BYTES: u64 = 1024 * 1024;
 
-/// A guest that has shown no sign of life, and what is seen of it.
+/// Diagnostics for a guest that has shown no sign of life.
 #[derive(Debug, Clone)]
 pub struct EarlyHang {
-    /// For how long it has shown none.
+    /// How long the guest has been silent.
     pub silent_for: Duration,
-    /// Where its vCPUs are; empty where QEMU does not tell.
+    /// The state of its vCPUs; empty if QEMU does not report it.
     pub vcpus: Vec<VcpuState>,
-    /// What it runs in, such as `QEMU 10.0.2, CPU model max,-erms,-fsrm`.
+    /// A description of the VM, such as `QEMU 10.0.2, CPU model max,-erms,-fsrm`.
     pub machine: String,
 }
 
@@ -47,59 +47,59 @@ impl fmt::Display for EarlyHang {
     }
 }
 
-/// What changes while a guest lives.
+/// Counters that change while a guest is alive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Signs {
     disk_operations: u64,
     console_bytes: u64,
 }
 
-/// Waits until a booting guest has shown no sign of life for longer than any working one needs on a host where guests
-/// are `slowdown` times slower than the reference. Time in which a vCPU waited for a CPU of the host does not count.
-/// Never returns for a guest that has taken its seed, nor where QEMU does not answer. Cancel-safe.
+/// Waits until a booting guest has been silent for longer than a working one would be, on a host where guests are
+/// `slowdown` times slower than the reference. Time that a vCPU spent waiting for a host CPU does not count. Never
+/// returns once the guest has unpacked its seed, or if QEMU does not answer. Cancel-safe.
 pub async fn hangs_early(vm: &Vm, slowdown: f64) -> EarlyHang {
-    hangs(vm, PATIENCE.mul_f64(slowdown.max(1.0)) + PATIENCE_MORE).await
+    wait_for_hang(vm, SILENCE_MAX.mul_f64(slowdown.max(1.0)) + SILENCE_MARGIN).await
 }
 
-async fn hangs(vm: &Vm, patience: Duration) -> EarlyHang {
+async fn wait_for_hang(vm: &Vm, silence_max: Duration) -> EarlyHang {
     let Ok(threads) = VcpuThreads::of(vm).await else { return std::future::pending().await };
-    let mut tick = tokio::time::interval(LOOK_EVERY);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = Signs::default();
     let (mut since, mut waited) = (Instant::now(), threads.waited());
     loop {
         tick.tick().await;
-        let Some(signs) = look(vm).await else { return std::future::pending().await };
+        let Some(signs) = read_signs(vm).await else { return std::future::pending().await };
         let now = threads.waited();
         if signs != last {
             (last, since, waited) = (signs, Instant::now(), now);
             continue;
         }
         let silent_for = since.elapsed().saturating_sub(longest_wait(&waited, &now));
-        if silent_for >= patience {
+        if silent_for >= silence_max {
             return EarlyHang {
                 silent_for,
                 vcpus: vm.vcpu_states().await.unwrap_or_default(),
-                machine: machine(vm).await,
+                machine: describe_machine(vm).await,
             };
         }
     }
 }
 
-/// The longest time that one vCPU has waited between two looks. Waits of other vCPUs at the same time do not add to it.
+/// The longest time that any one vCPU waited between two polls. Waits of different vCPUs are not added up.
 fn longest_wait(before: &[Duration], now: &[Duration]) -> Duration {
     before.iter().zip(now).map(|(before, now)| now.saturating_sub(*before)).max().unwrap_or_default()
 }
 
-/// The guest's signs of life so far; `None` once it has taken its seed, or where QEMU does not answer.
-async fn look(vm: &Vm) -> Option<Signs> {
+/// The guest's signs of life so far; `None` once it has unpacked its seed, or if QEMU does not answer.
+async fn read_signs(vm: &Vm) -> Option<Signs> {
     let disk_operations = vm.disk_operations().await.ok()?;
     let console = vm.spec().console_log.clone();
     let console_bytes = blocking(move || bytes_before_seed(&console)).await?;
     Some(Signs { disk_operations, console_bytes })
 }
 
-/// The length of a console's file; `None` once the guest says there that it has taken its seed.
+/// The size of the console log; `None` once it shows that the guest has unpacked its seed, or exceeds the size limit.
 fn bytes_before_seed(console: &Utf8Path) -> Option<u64> {
     let bytes = fs::metadata(console).map_or(0, |meta| meta.len());
     let content = if bytes > CONSOLE_MAX_BYTES { return None } else { fs::read(console).unwrap_or_default() };
@@ -107,7 +107,7 @@ fn bytes_before_seed(console: &Utf8Path) -> Option<u64> {
     (!has_seed).then_some(bytes)
 }
 
-async fn machine(vm: &Vm) -> String {
+async fn describe_machine(vm: &Vm) -> String {
     let version = vm.qemu_version().await.unwrap_or_else(|_| "of an unknown version".to_owned());
     format!("QEMU {version}, CPU model {} under {}", vm.spec().accel.cpu_model(), vm.spec().accel)
 }
@@ -120,10 +120,10 @@ mod tests {
 
     use super::*;
 
-    /// Longer than QEMU's firmware runs, which reads the disks and so shows signs of life.
-    const PATIENT: Duration = Duration::from_secs(2);
+    /// Longer than the runtime of QEMU's firmware, which reads the disks and so shows signs of life.
+    const TEST_SILENCE_MAX: Duration = Duration::from_secs(2);
 
-    /// A guest of these instructions, in the place of a boot loader's first sector (Linux, `Documentation/arch/x86/boot.rst`).
+    /// Starts a guest that runs `code` as its kernel's setup code (see Linux, `Documentation/arch/x86/boot.rst`).
     async fn guest(dir: &Utf8Path, code: &[u8], supervisor: &Supervisor) -> Vm {
         let mut kernel = vec![0_u8; 0x2000];
         kernel[0x1f1] = 4;
@@ -166,13 +166,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_does_nothing_is_given_up_with_where_it_is() {
+    async fn silent_guest_is_reported_with_its_vcpu_states() {
         let (_dir, dir) = temp();
         let supervisor = Supervisor::new().unwrap();
         // `jmp $`
         let vm = guest(&dir, &[0xeb, 0xfe], &supervisor).await;
-        let hang = timeout(Duration::from_secs(60), hangs(&vm, PATIENT)).await.unwrap();
-        assert!(hang.silent_for >= PATIENT, "{hang}");
+        let hang = timeout(Duration::from_secs(60), wait_for_hang(&vm, TEST_SILENCE_MAX)).await.unwrap();
+        assert!(hang.silent_for >= TEST_SILENCE_MAX, "{hang}");
         assert_eq!(hang.vcpus.iter().map(|vcpu| vcpu.halted).collect::<Vec<_>>(), [false, true], "{hang}");
         let said = hang.to_string();
         let silent_s = hang.silent_for.as_secs();
@@ -183,24 +183,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_writes_to_its_console_lives() {
+    async fn console_output_counts_as_a_sign_of_life() {
         let (_dir, dir) = temp();
         let supervisor = Supervisor::new().unwrap();
-        // Writes `x` to the first serial port, for ever.
+        // Writes `x` to the first serial port in an endless loop.
         let vm = guest(&dir, &[0xba, 0xf8, 0x03, 0xb0, b'x', 0xee, 0xeb, 0xfd], &supervisor).await;
-        // Before that, QEMU's firmware runs, which may show nothing for longer on a slow machine.
+        // QEMU's firmware runs first, and may be silent for longer on a slow machine.
         let writes = async {
             while bytes_before_seed(&dir.join("console")) == Some(0) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         timeout(Duration::from_secs(60), writes).await.unwrap();
-        assert!(timeout(2 * PATIENT, hangs(&vm, PATIENT)).await.is_err());
+        assert!(timeout(2 * TEST_SILENCE_MAX, wait_for_hang(&vm, TEST_SILENCE_MAX)).await.is_err());
         assert!(supervisor.shutdown(Duration::from_secs(5)).await.is_empty());
     }
 
     #[test]
-    fn vcpus_that_wait_at_the_same_time_wait_once() {
+    fn concurrent_vcpu_waits_are_not_added_up() {
         let seconds = |each: [u64; 2]| each.map(Duration::from_secs);
         assert_eq!(longest_wait(&seconds([1, 2]), &seconds([5, 5])), Duration::from_secs(4));
         assert_eq!(longest_wait(&[], &[]), Duration::ZERO);

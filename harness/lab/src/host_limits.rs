@@ -1,23 +1,23 @@
-//! Finds what this machine may be short of for a run, besides cores and memory: open files, processes and inotify; and
-//! whether its clock is right. The figures are read from `/proc` and `/sys` and judged separately, so that the
-//! judgement can be tested on other machines' figures.
+//! Checks host resources other than cores and memory (open files, processes, inotify) and the host's clock. Reading the
+//! values from `/proc` and `/sys` is separate from evaluating them, so that the evaluation can be tested with values
+//! from other machines.
 
 use std::fs;
 
 use jiff::Timestamp;
 use serde::Serialize;
 
-/// The fewest open files that a lab of a few VMs needs: QEMU, its switches and this program's streams take some hundred.
+/// Minimum open files for a lab of a few VMs: QEMU, the switches and this program's streams use a few hundred.
 const OPEN_FILES_MIN: u64 = 512;
-/// The fewest processes and threads that it needs: each VM has a thread for every vCPU and a dozen for its disks.
+/// Minimum processes and threads for such a lab: each VM has a thread for every vCPU and a dozen for its disks.
 const PROCESSES_MIN: u64 = 256;
-/// The kernel's defaults of inotify. Lower values were set on this machine.
+/// The kernel's inotify defaults. A lower value means that it was changed on this machine.
 const INOTIFY_INSTANCES_MIN: u64 = 128;
 const INOTIFY_WATCHES_MIN: u64 = 8_192;
-/// The times that a right clock can show, in seconds since 1970: from 2025-01-01, when this program was not written yet, to 2100-01-01.
-const CLOCK_RIGHT_S: std::ops::Range<i64> = 1_735_689_600..4_102_444_800;
+/// Plausible clock values, in seconds since 1970: from 2025-01-01, which predates this program, to 2100-01-01.
+const PLAUSIBLE_CLOCK_S: std::ops::Range<i64> = 1_735_689_600..4_102_444_800;
 
-/// The figures; `None` where the kernel does not tell.
+/// The host's limits. A value is `None` if the kernel does not report it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct HostLimits {
     /// Files this process may have open.
@@ -32,23 +32,23 @@ pub struct HostLimits {
     pub memory_controller: Option<bool>,
     /// The time by this machine's clock, seconds since 1970.
     pub clock_s: i64,
-    /// Whether systemd-timesyncd has set the clock; `None` where it does not run.
+    /// Whether systemd-timesyncd has set the clock; `None` if it is not running.
     pub clock_synchronised: Option<bool>,
 }
 
 /// A limit that is lower than a run may need, or a wrong clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortage {
-    /// What is short: [`LIMITS`], [`INOTIFY`] or [`CLOCK`].
+    /// The affected resource: [`LIMITS`], [`INOTIFY`] or [`CLOCK`].
     pub of: &'static str,
     /// What it means for a run.
     pub means: String,
-    /// What mends it.
+    /// How to fix it.
     pub mend: String,
 }
 
 impl HostLimits {
-    /// Reads the figures of this machine and process.
+    /// Reads the limits of this machine and process.
     #[must_use]
     pub fn read() -> Self {
         let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -69,28 +69,40 @@ impl HostLimits {
     /// Whether the clock shows a plausible time.
     #[must_use]
     pub fn clock_is_sane(&self) -> bool {
-        CLOCK_RIGHT_S.contains(&self.clock_s)
+        PLAUSIBLE_CLOCK_S.contains(&self.clock_s)
     }
 
-    /// What a run may run out of, and a clock that is wrong. A figure that is not known is no shortage.
+    /// Lists the limits that are too low for a run, and clock problems. An unknown value is not a shortage.
     #[must_use]
     pub fn shortages(&self) -> Vec<Shortage> {
         let mut short = Vec::new();
-        let mut less = |of: &'static str, have: Option<u64>, min: u64, what: &str, mend: String| {
+        let mut check_minimum = |of: &'static str, have: Option<u64>, min: u64, what: &str, mend: String| {
             if let Some(have) = have.filter(|have| *have < min) {
                 short.push(Shortage { of, means: format!("{what}: {have}, a run may need {min}"), mend });
             }
         };
         let ulimit =
             |flag: &str, min: u64| format!("ulimit -{flag} {min}, or LimitNOFILE and TasksMax of the CI's runner");
-        less(LIMITS, self.open_files, OPEN_FILES_MIN, "few files may be open", ulimit("n", 4_096));
-        less(LIMITS, self.processes, PROCESSES_MIN, "few processes and threads may run", ulimit("u", 4_096));
+        check_minimum(LIMITS, self.open_files, OPEN_FILES_MIN, "few files may be open", ulimit("n", 4_096));
+        check_minimum(LIMITS, self.processes, PROCESSES_MIN, "few processes and threads may run", ulimit("u", 4_096));
         let sysctl = |name: &str, value: u64| format!("sudo sysctl -w fs.inotify.{name}={value}");
         let (instances, watches) = (INOTIFY_INSTANCES_MIN, INOTIFY_WATCHES_MIN);
         let mend = sysctl("max_user_instances", 8_192);
-        less(INOTIFY, self.inotify_instances, instances, "few inotify instances are left for the tools of a run", mend);
+        check_minimum(
+            INOTIFY,
+            self.inotify_instances,
+            instances,
+            "few inotify instances are left for the tools of a run",
+            mend,
+        );
         let mend = sysctl("max_user_watches", 524_288);
-        less(INOTIFY, self.inotify_watches, watches, "few inotify watches are left for the tools of a run", mend);
+        check_minimum(
+            INOTIFY,
+            self.inotify_watches,
+            watches,
+            "few inotify watches are left for the tools of a run",
+            mend,
+        );
         let mend = || "set it: `sudo timedatectl set-ntp true`, or `sudo date -s TIME`".to_owned();
         if !self.clock_is_sane() {
             let means =
@@ -111,7 +123,7 @@ pub const INOTIFY: &str = "inotify";
 /// A value of [`Shortage::of`].
 pub const CLOCK: &str = "clock";
 
-/// The soft limit in `/proc/self/limits`; "unlimited" is the largest number.
+/// Parses a soft limit from `/proc/self/limits`. "unlimited" becomes `u64::MAX`.
 fn soft_limit(limits: &str, name: &str) -> Option<u64> {
     let rest = limits.lines().find_map(|line| line.strip_prefix(name))?;
     match rest.split_whitespace().next()? {
@@ -120,7 +132,8 @@ fn soft_limit(limits: &str, name: &str) -> Option<u64> {
     }
 }
 
-/// Whether the memory controller is enabled: by cgroup v2's list of controllers or, without that, by the last column of v1's table.
+/// Whether the memory controller is enabled: by cgroup v2's list of controllers or, without that, by the last column of
+/// v1's table.
 fn memory_controller(controllers: &str, cgroups: &str) -> Option<bool> {
     if !controllers.trim().is_empty() {
         return Some(controllers.split_whitespace().any(|name| name == "memory"));
@@ -152,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shortage_is_said_and_what_is_not_known_is_none() {
+    fn each_shortage_is_reported_and_unknown_values_are_not() {
         assert_eq!(good().shortages(), []);
         assert_eq!(short(|limits| limits.open_files = Some(256)), [LIMITS]);
         assert_eq!(short(|limits| limits.processes = Some(100)), [LIMITS]);
@@ -179,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_tells() {
+    fn limits_of_this_machine_can_be_read() {
         let limits = HostLimits::read();
         assert!(limits.open_files.is_some() && limits.processes.is_some(), "{limits:?}");
     }

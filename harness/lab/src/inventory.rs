@@ -1,8 +1,8 @@
-//! `lab.json`: the record of a running lab, with the way to its guests, for commands that look inside it.
+//! `lab.json`: the record of a running lab and how to reach its guests, for commands that inspect it.
 //!
-//! The record is in the lab's folder from the beginning of its run until the lab is removed. Once there are guests, the client's
-//! private key is beside it; both have mode 0600. A lab counts as living only while its owner runs. The owner is
-//! identified by its process id *and* its start time, since the system may give the id to another process.
+//! The record is in the lab's folder from the start of its run until the lab is removed. Once there are guests, the
+//! client's private key is stored next to it; both have mode 0600. A lab counts as living only while its owner runs.
+//! The owner is identified by its process id *and* its start time, since process ids are reused.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -30,34 +30,34 @@ const RECORD: &str = "lab.json";
 const CLIENT_KEY: &str = "client_key";
 /// The guests' host keys in the lab's folder, in the form `ssh` reads.
 const KNOWN_HOSTS: &str = "known_hosts";
-/// Why a lab could not be found, read or written down.
+/// Why a lab could not be found, read or recorded.
 #[derive(Debug, Error)]
 pub enum InventoryError {
     /// A file could not be read or written.
     #[error("{action} {path}")]
     Io {
-        /// What was tried.
+        /// The attempted operation.
         action: &'static str,
         /// The file.
         path: Utf8PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// No lab lives.
+    /// No lab is running.
     #[error("no lab lives under {state}")]
     NoLab {
         /// The state folder.
         state: Utf8PathBuf,
     },
-    /// No lab of that id lives.
+    /// No running lab has that id.
     #[error("no lab {lab} lives; living: {living}")]
     UnknownLab {
         /// The id that was asked for.
         lab: String,
-        /// The ids of the labs that live.
+        /// The ids of the running labs.
         living: String,
     },
-    /// Several labs live and none was named.
+    /// Several labs are running and none was named.
     #[error("{} labs live and none was named: {}", .labs.len(), .labs.join(", "))]
     SeveralLabs {
         /// Their ids.
@@ -74,7 +74,7 @@ pub enum InventoryError {
     UnknownNode {
         /// The node that was asked for.
         node: String,
-        /// `NODE in lab LAB` for all nodes there are.
+        /// `NODE in lab LAB` for every existing node.
         choices: Vec<String>,
     },
     /// Several labs have a node of that name.
@@ -92,7 +92,7 @@ pub enum InventoryError {
         lab: String,
         /// Its owner.
         pid: u32,
-        /// What the system said.
+        /// The underlying OS error.
         source: io::Error,
     },
 }
@@ -108,9 +108,9 @@ impl InventoryError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LabState {
-    /// Its run is going on.
+    /// Its run is in progress.
     Forming,
-    /// Its run is over and the lab is kept to be looked at.
+    /// Its run is over and the lab is kept for inspection.
     Kept,
 }
 
@@ -136,7 +136,7 @@ impl Owner {
     /// This process.
     ///
     /// # Errors
-    /// [`InventoryError::Io`] where `/proc` cannot be read.
+    /// [`InventoryError::Io`] if `/proc` cannot be read.
     pub fn this_process() -> Result<Self, InventoryError> {
         let path = Utf8Path::new("/proc/self/stat");
         let stat = fs::read_to_string(path).map_err(InventoryError::io("reading", path))?;
@@ -146,27 +146,28 @@ impl Owner {
         Ok(Self { pid: std::process::id(), start_ticks })
     }
 
-    /// Whether it still runs, as the owner of the lab in this folder: the process of that id is there, is no zombie, and began when the
-    /// owner did.
+    /// Whether the owner of the lab in folder `lab` is still running: a process with its id exists, is not a zombie,
+    /// and has the same start time.
     fn lives(&self, lab: &Utf8Path) -> bool {
         match fs::read_to_string(format!("/proc/{}/stat", self.pid)) {
             Ok(stat) => start_ticks(&stat) == Some(self.start_ticks) && !is_zombie(&stat),
-            // The process has ended, or `/proc` hides the processes of others (proc(5), `hidepid`).
+            // The process has exited, or `/proc` hides other users' processes (proc(5), `hidepid`).
             Err(_) => has_lock(self.pid, &lab.join("lock")),
         }
     }
 }
 
-/// Whether a process has the lock of a file: a line `1: FLOCK  ADVISORY  WRITE PID MAJOR:MINOR:INODE 0 EOF` of `/proc/locks`.
+/// Whether a process holds the lock on a file, as shown by a line
+/// `1: FLOCK  ADVISORY  WRITE PID MAJOR:MINOR:INODE 0 EOF` in `/proc/locks`.
 fn has_lock(pid: u32, path: &Utf8Path) -> bool {
     use std::os::unix::fs::MetadataExt as _;
     let Ok(inode) = fs::symlink_metadata(path).map(|meta| meta.ino().to_string()) else { return false };
-    let is_it = |line: &str| {
+    let is_its_lock = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         matches!(fields[..], [_, "FLOCK", _, "WRITE", owner, file, ..]
             if owner.parse() == Ok(pid) && file.rsplit(':').next() == Some(&inode))
     };
-    fs::read_to_string("/proc/locks").is_ok_and(|locks| locks.lines().any(is_it))
+    fs::read_to_string("/proc/locks").is_ok_and(|locks| locks.lines().any(is_its_lock))
 }
 
 /// Field 22 of a line of `/proc/PID/stat`. The second field is the program's name in parentheses and may hold anything.
@@ -178,7 +179,7 @@ fn is_zombie(stat: &str) -> bool {
     stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().next()).is_some_and(|state| state == "Z")
 }
 
-/// One guest, and the way to it.
+/// One guest and how to reach it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
     /// Its name.
@@ -188,7 +189,7 @@ pub struct NodeEntry {
     /// Whether it is a server without the Kubernetes API.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_without_api: bool,
-    /// The port on 127.0.0.1 that leads to its sshd.
+    /// The port on 127.0.0.1 that is forwarded to its sshd.
     pub ssh_port: u16,
     /// The login name.
     pub user: String,
@@ -196,9 +197,9 @@ pub struct NodeEntry {
     pub host_key: String,
     /// The file its serial console is written to.
     pub console_log: Utf8PathBuf,
-    /// Its address on the cluster network; where that has both families, the one of the first.
+    /// Its address on the cluster network. On a dual-stack network, the address of the first family.
     pub cluster_ip: IpAddr,
-    /// All its addresses there.
+    /// All its addresses on the cluster network.
     #[serde(default)]
     pub cluster_ips: Vec<IpAddr>,
 }
@@ -206,15 +207,15 @@ pub struct NodeEntry {
 /// `lab.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LabRecord {
-    /// Version of this document's form.
+    /// The version of this document's schema.
     pub schema_version: u32,
     /// The lab's id.
     pub lab: String,
-    /// The run it was made by.
+    /// The run that created it.
     pub run: String,
     /// The scenario.
     pub scenario: String,
-    /// Which k3s runs in it, in words that say whether it is real k3s.
+    /// A description of its k3s, including whether that is real k3s.
     pub k3s: String,
     /// Folder of the run's records.
     pub run_dir: Utf8PathBuf,
@@ -224,12 +225,12 @@ pub struct LabRecord {
     pub state: LabState,
     /// When its first guest was started; until then, when its run began.
     pub started: Timestamp,
-    /// When it will be taken down, where it is kept.
+    /// When it will be torn down, if it is kept.
     pub expires: Option<Timestamp>,
-    /// The socket on which its owner takes a request to freeze it; `None` where it cannot be frozen.
+    /// The socket on which its owner accepts freeze requests; `None` if it cannot be frozen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze_socket: Option<Utf8PathBuf>,
-    /// How much slower than under hardware virtualization its guests are.
+    /// How much slower its guests are than under hardware virtualization.
     pub slowdown: f64,
     /// Its guests, in the order they came up.
     pub nodes: Vec<NodeEntry>,
@@ -256,7 +257,8 @@ impl LabRecord {
     }
 }
 
-/// Writes the record of a lab that has no guests yet. Its run may have to build their image first, or to wait for other labs to end.
+/// Writes the record of a lab that has no guests yet. Its run may have to build their image first, or to wait for other
+/// labs to end.
 ///
 /// # Errors
 /// [`InventoryError::Io`].
@@ -264,7 +266,7 @@ pub fn announce(dir: &Utf8Path, plan: &Plan, run_dir: &Utf8Path) -> Result<(), I
     write_record(dir, &LabRecord::new(plan, run_dir)?)
 }
 
-/// Keeps `lab.json` while the guests of a run come up.
+/// Keeps `lab.json` up to date while the guests of a run come up.
 #[derive(Debug)]
 pub struct Inventory {
     dir: Utf8PathBuf,
@@ -272,7 +274,7 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Writes the client's key into the lab's folder. The record is written again with each guest.
+    /// Writes the client's key into the lab's folder. The record is rewritten for each added guest.
     ///
     /// # Errors
     /// [`InventoryError::Io`].
@@ -308,10 +310,10 @@ impl Inventory {
     }
 }
 
-/// Says in the record of a lab that it is kept, until when, and how it is frozen.
+/// Marks a lab as kept in its record, with its expiry time and freeze socket.
 ///
 /// # Errors
-/// [`InventoryError::Io`], also where the lab has no record.
+/// [`InventoryError::Io`], also if the lab has no record.
 pub fn mark_kept(
     dir: &Utf8Path,
     expires: Timestamp,
@@ -350,7 +352,7 @@ fn write_record(dir: &Utf8Path, record: &LabRecord) -> Result<(), InventoryError
     replace(&path, &bytes)
 }
 
-/// Replaces a file: a reader sees the old content or the new, never a part of it.
+/// Replaces a file atomically: a reader sees either the old or the new content.
 fn replace(path: &Utf8Path, bytes: &[u8]) -> Result<(), InventoryError> {
     let staged = Utf8PathBuf::from(format!("{path}.part"));
     private_file(&staged)

@@ -15,12 +15,12 @@ use verdict::VmFacts;
 use record::RecordLog;
 use record::run_clock;
 
-/// Largest `host.ndjson`: a line per second has some hundred bytes.
+/// Size limit of `host.ndjson`, which grows by one line of a few hundred bytes per second.
 pub const HOST_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The period over which a VM's load is averaged: long enough to show sustained work and not short peaks.
 pub const BUSY_OVER: Duration = Duration::from_secs(3);
-/// The most samples that are kept for the average.
+/// Maximum number of samples kept for the average.
 const RECENT_MAX: usize = 16;
 
 /// A VM's vCPU threads on the host.
@@ -45,7 +45,7 @@ impl VcpuThreads {
         Ok(Self { node: vm.name().to_owned(), pid: vm.pid(), threads })
     }
 
-    /// How long each thread has waited for a CPU so far while it was ready to run; zero where the kernel does not tell.
+    /// How long each thread has been runnable but waiting for a CPU; zero if the kernel does not report it.
     pub(crate) fn waited(&self) -> Vec<Duration> {
         let waited = |thread: &u64| thread_time(self.pid, *thread).unwrap_or_default().waited_ns;
         self.threads.iter().map(|thread| Duration::from_nanos(waited(thread))).collect()
@@ -83,9 +83,9 @@ struct VmSample<'a> {
     node: &'a str,
     ran_ms: u64,
     waited_ms: u64,
-    /// How much of its memory is in the host's RAM; `None` where that cannot be read.
+    /// Its resident memory on the host; `None` if that cannot be read.
     memory_mib: Option<u64>,
-    /// How much it has read from disks and written to them so far; `None` where that cannot be read.
+    /// Its total disk reads and writes so far; `None` if they cannot be read.
     disk_mib: Option<u64>,
 }
 
@@ -102,7 +102,7 @@ pub struct HostSeen {
     pub vms: Vec<VmFacts>,
 }
 
-/// Samples the host and keeps what matters. Bounded: a line per second goes to the file, extremes stay in memory.
+/// Samples the host. Memory use is bounded: one line per second goes to the file, and only the extremes stay in memory.
 pub struct HostSampler {
     log: RecordLog,
     watched: Vec<Watched>,
@@ -178,7 +178,7 @@ impl HostSampler {
         self.watched.iter().find(|watched| watched.vm.node == node)?.busy(BUSY_OVER)
     }
 
-    /// What was seen until now.
+    /// The extremes and VM figures so far.
     #[must_use]
     pub fn seen(&self) -> HostSeen {
         let vms = self.watched.iter().map(Watched::facts).collect();
@@ -192,8 +192,8 @@ impl Watched {
         let (now, last) = self.recent.back()?;
         let (then, first) = self.recent.iter().rev().find(|(at, _)| now.duration_since(*at) >= over)?;
         let wanted = |time: &CpuTime| time.ran_ns.saturating_add(time.waited_ns);
-        let could = now.duration_since(*then).as_nanos() as f64 * self.vm.threads.len() as f64;
-        (could > 0.0).then(|| wanted(last).saturating_sub(wanted(first)) as f64 / could)
+        let capacity_ns = now.duration_since(*then).as_nanos() as f64 * self.vm.threads.len() as f64;
+        (capacity_ns > 0.0).then(|| wanted(last).saturating_sub(wanted(first)) as f64 / capacity_ns)
     }
 
     #[expect(clippy::cast_precision_loss, reason = "nanoseconds of a run are far below 2^52")]
@@ -218,14 +218,15 @@ fn cpu_time(vm: &VcpuThreads) -> Option<CpuTime> {
     })
 }
 
-/// A thread's `schedstat`: time on the CPU, time on a run queue, in nanoseconds (Documentation/scheduler/sched-stats.rst of the kernel).
+/// A thread's `schedstat`: time on the CPU, time on a run queue, in nanoseconds
+/// (Documentation/scheduler/sched-stats.rst of the kernel).
 fn thread_time(pid: u32, thread: u64) -> Option<CpuTime> {
     let text = fs::read_to_string(format!("/proc/{pid}/task/{thread}/schedstat")).ok()?;
     let mut fields = text.split_whitespace().map(|field| field.parse::<u64>().ok());
     Some(CpuTime { ran_ns: fields.next()??, waited_ns: fields.next()?? })
 }
 
-/// A process's memory that is in RAM (proc(5): the second field of `statm`, in pages).
+/// A process's resident memory (proc(5): the second field of `statm`, in pages).
 fn memory_mib(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/statm")).ok()?;
     let pages: u64 = text.split_whitespace().nth(1)?.parse().ok()?;
@@ -233,8 +234,8 @@ fn memory_mib(pid: u32) -> Option<u64> {
     Some(pages.saturating_mul(u64::try_from(page_bytes).ok()?) >> 20)
 }
 
-/// What a process has caused to be read from disks and written to them (proc(5): `io`, which only users who may trace
-/// the process can read).
+/// The total disk reads and writes caused by a process (proc(5): `io`, which only users who may trace the process can
+/// read).
 fn disk_mib(pid: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     let bytes = |field: &str| text.lines().find_map(|line| line.strip_prefix(field)?.trim().parse::<u64>().ok());
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vm_is_as_busy_as_its_threads_wanted_to_be() {
+    fn busy_counts_running_and_runnable_time() {
         let since = Instant::now();
         let vm = VcpuThreads { node: "n".to_owned(), pid: 1, threads: vec![1, 2] };
         let (first, last) = (CpuTime::default(), CpuTime::default());
@@ -292,14 +293,14 @@ mod tests {
         let state = tempfile::tempdir().unwrap();
         let record = run_dir(&state).await;
         let mut sampler = HostSampler::new(record.json_log("host.ndjson", HOST_MAX_BYTES));
-        // A thread that computes until it is told to end stands for a vCPU.
-        let (tell, told) = std::sync::mpsc::channel();
+        // A thread that spins until it is told to stop stands in for a vCPU.
+        let (id_sender, id_receiver) = std::sync::mpsc::channel();
         let (end, ended) = std::sync::mpsc::channel::<()>();
         let vcpu = std::thread::spawn(move || {
-            tell.send(nix::unistd::gettid().as_raw()).unwrap();
+            id_sender.send(nix::unistd::gettid().as_raw()).unwrap();
             while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {}
         });
-        let thread = u64::try_from(told.recv().unwrap()).unwrap();
+        let thread = u64::try_from(id_receiver.recv().unwrap()).unwrap();
         sampler.watch(VcpuThreads { node: "n".to_owned(), pid: std::process::id(), threads: vec![thread] });
         while sampler.seen().vms[0].cpu_wait_pct.is_none() {
             sampler.sample();

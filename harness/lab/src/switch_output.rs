@@ -1,4 +1,4 @@
-//! Records the output of switches. They print next to nothing, so what they do print is worth reading.
+//! Records the output of switches. They print almost nothing, so any output is worth reading.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,16 +9,16 @@ use tokio::time::MissedTickBehavior;
 use super::{Recorder, Stream};
 
 /// How often the output, which is kept in memory, is checked for new lines.
-const LISTEN_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Records every line that `output` gives until `died` completes, the last ones included.
+/// Records every line that `output` returns until `died` completes, including the final lines.
 pub(super) async fn record_output<T>(
     recorder: &Recorder,
     name: &str,
     output: impl Fn(&mut OutputPosition) -> NewOutput,
     died: impl Future<Output = T>,
 ) -> T {
-    let mut tick = tokio::time::interval(LISTEN_EVERY);
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut position = OutputPosition::default();
     tokio::pin!(died);
@@ -59,23 +59,23 @@ mod tests {
         let shell = CommandSpec::new("sw", "sh").args(["-c", script, gate.as_str()]);
         let shell = supervisor.spawn(shell).await.unwrap();
         let recorder = bench.pump.recorder();
-        let heard = record_output(&recorder, "sw", |position| shell.new_output(position), shell.exited());
-        let said_first = async {
+        let recording = record_output(&recorder, "sw", |position| shell.new_output(position), shell.exited());
+        let open_gate = async {
             while !std::fs::read_to_string(&log).unwrap_or_default().contains("sw: ") {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             tokio::fs::write(&gate, "go\n").await.unwrap();
         };
-        let (exit, ()) = tokio::join!(heard, said_first);
+        let (exit, ()) = tokio::join!(recording, open_gate);
         assert!(exit.success(), "{exit}");
         let text = bench.read("vde.log").await;
         text.lines().map(|line| line.split_once(' ').unwrap().1.to_owned()).collect()
     }
 
     #[tokio::test]
-    async fn what_is_said_on_both_outputs_is_recorded_once() {
+    async fn stdout_and_stderr_are_recorded_once() {
         let said = recorded("echo out1; echo err1 >&2; read go <$0; echo out2; echo err2 >&2; printf last").await;
-        // Which of two outputs was written to first is not known.
+        // The order between stdout and stderr is unknown.
         assert_eq!(said.iter().filter(|line| line.ends_with('1')).count(), 2, "{said:?}");
         let mut sorted = said.clone();
         sorted.sort();
@@ -83,15 +83,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_more_than_is_kept_is_counted_and_nothing_is_recorded_twice() {
+    async fn overflow_is_counted_and_nothing_is_recorded_twice() {
         let said = recorded("echo first; read go <$0; head -c 50000 /dev/zero | tr '\\0' x; echo; echo last").await;
         let lengths: Vec<_> = said.iter().map(String::len).collect();
         let all = |wanted: &str| said.iter().filter(|line| *line == wanted).count();
         assert_eq!((all("sw: first"), all("sw: last")), (1, 1), "{lengths:?}");
-        let told: usize = said.iter().map(|line| line.matches('x').count()).sum();
+        let kept: usize = said.iter().map(|line| line.matches('x').count()).sum();
         let count = |line: &str| line.strip_prefix("sw: (")?.split_once(" bytes of what")?.0.parse::<usize>().ok();
         let missed: usize = said.iter().filter_map(|line| count(line)).sum();
         assert!(missed > 0, "{lengths:?}");
-        assert_eq!(told + missed, 50_000, "{lengths:?}");
+        assert_eq!(kept + missed, 50_000, "{lengths:?}");
     }
 }

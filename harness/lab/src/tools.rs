@@ -1,19 +1,19 @@
-//! Runs the image builder's tools under the run's supervisor, which starts and ends all processes.
+//! Runs the image builder's tools under the run's supervisor, which starts and terminates all processes.
 
 use std::time::Duration;
 
 use images::tool::{ToolCommand, ToolError, ToolExit, ToolFuture, ToolRunner};
 use kvm::{CommandSpec, Process, Sink, Stdin, Supervisor};
 
-/// How long a tool may take to end by itself after SIGTERM.
+/// How long a tool may take to exit after SIGTERM.
 const GRACE: Duration = Duration::from_secs(3);
 /// How much of a tool's output an error can quote.
 const TAIL_BYTES: usize = 16 * 1024;
-/// Largest log kept of one tool.
+/// Size limit of one tool's log.
 const LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Runs tools as children of the harness: they end when their future is dropped, when the harness ends, and
-/// when it is killed.
+/// Runs tools as children of the harness. They are terminated when their future is dropped, and when the harness exits
+/// or is killed.
 #[derive(Debug, Clone)]
 pub struct OwnedTools {
     supervisor: Supervisor,
@@ -51,7 +51,7 @@ impl OwnedTools {
             }
             other => ToolError::Start { program: command.program.clone(), reason: other.to_string() },
         })?;
-        let mut owned = EndOnDrop { process: Some(process) };
+        let mut owned = TerminateOnDrop { process: Some(process) };
         let Some(process) = owned.process.as_ref() else {
             return Err(ToolError::Aborted { name: command.name, reason: "it is already gone".to_owned() });
         };
@@ -61,19 +61,20 @@ impl OwnedTools {
                 Ok(exit) => exit,
                 Err(_) => {
                     let ended = process.terminate(GRACE).await;
-                    let output_tail = tails(process);
+                    let output_tail = output_tails(process);
                     owned.process = None;
                     return Err(match ended {
                         Err(survivor) if !survivor.is_held_up() => {
                             ToolError::Aborted { name: command.name, reason: survivor.to_string() }
                         }
-                        // One that waits for a disk has its signal, and ends with that wait.
+                        // A process that is blocked on disk I/O has the signal pending, and exits when the I/O
+                        // completes.
                         _ => ToolError::DeadlineExceeded { name: command.name, deadline, output_tail },
                     });
                 }
             },
         };
-        let output_tail = tails(process);
+        let output_tail = output_tails(process);
         owned.process = None;
         Ok(ToolExit { code: exit.code, signal: exit.signal, output_tail })
     }
@@ -85,7 +86,7 @@ impl ToolRunner for OwnedTools {
     }
 }
 
-fn tails(process: &Process) -> String {
+fn output_tails(process: &Process) -> String {
     let (mut out, err) = (process.stdout_tail(), process.stderr_tail());
     if !out.is_empty() && !err.is_empty() && !out.ends_with('\n') {
         out.push('\n');
@@ -93,12 +94,12 @@ fn tails(process: &Process) -> String {
     out + &err
 }
 
-/// Ends a tool whose future is dropped while the tool is running.
-struct EndOnDrop {
+/// Terminates a tool if its future is dropped while it is running.
+struct TerminateOnDrop {
     process: Option<Process>,
 }
 
-impl Drop for EndOnDrop {
+impl Drop for TerminateOnDrop {
     fn drop(&mut self) {
         let Some(process) = self.process.take() else { return };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -128,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_deadline_ends_the_tool_and_keeps_its_words() {
+    async fn deadline_terminates_the_tool_and_keeps_its_output() {
         let supervisor = Supervisor::new().unwrap();
         let tools = OwnedTools::new(supervisor.clone());
         let error = tools.run(sh("echo started; exec sleep 600").deadline(Duration::from_secs(3))).await.unwrap_err();
@@ -145,7 +146,7 @@ mod tests {
         let tools = OwnedTools::new(supervisor.clone());
         let waited = tokio::time::timeout(Duration::from_millis(200), tools.run(sh("exec sleep 600"))).await;
         assert!(waited.is_err());
-        // The supervisor sees the tool's end; `shutdown` waits for it and reports what is left.
+        // The supervisor sees the tool exit; `shutdown` waits for that and reports any leftovers.
         assert!(supervisor.shutdown(Duration::from_secs(2)).await.is_empty());
         assert!(supervisor.running().is_empty());
     }

@@ -1,5 +1,5 @@
-//! Watches the processes of a lab: reports their ends and QEMU's events, records them as evidence, and raises the alarm
-//! where the run cannot go on.
+//! Watches the processes of a lab: reports their exits and QEMU's events, records them as evidence, and raises the
+//! alarm if the run cannot continue.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -18,8 +18,8 @@ use crate::evidence::{Recorder, Stream};
 use crate::switch_output::record_output;
 use crate::{console, lock};
 
-/// How many lines of its console are quoted for a guest that ended.
-const LAST_WORDS_LINES: usize = 6;
+/// How many console lines are quoted for a guest that has stopped.
+const CONSOLE_TAIL_LINES: usize = 6;
 
 /// Where observations of a process are reported and recorded.
 pub(crate) struct Watch {
@@ -29,7 +29,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Records the output of a switch until it has ended.
+    /// Records the output of a switch until it exits.
     pub(crate) async fn output<T>(
         &self,
         name: &str,
@@ -39,14 +39,14 @@ impl Watch {
         record_output(&self.recorder, name, output, died).await
     }
 
-    /// Records the end of a switch and raises the alarm. `part` says what has ended: `switch`.
+    /// Records the exit of a switch and raises the alarm. `part` is the kind of component, such as `switch`.
     pub(crate) async fn vde_ended(&self, part: &str, program: &str, name: &str, exit: ExitInfo, output_tail: String) {
         let (machine, what) = (format!("{part} {name}"), format!("{program} {exit}"));
         self.recorder.note(&Stream::vde(), "end", &format!("{machine}: {what}"));
         self.ended(exit, Alarm::ended(machine, false, what, output_tail)).await;
     }
 
-    /// Raises the alarm over the end of a process, unless it was stopped together with the harness.
+    /// Raises the alarm for a process exit, unless the process was stopped together with the harness.
     async fn ended(&self, exit: ExitInfo, alarm: Alarm) {
         let by = exit.signal.and_then(|signal| Signal::try_from(signal).ok());
         // QEMU treats these signals as a request to shut down, and exits with code 0.
@@ -68,15 +68,15 @@ pub(crate) struct WatchedVm {
 /// Nodes whose guests reset themselves, unexpectedly or as announced.
 #[derive(Debug, Default)]
 pub(crate) struct Resets {
-    /// Nodes that were reset unexpectedly: nothing of what ran there before is left.
-    surprising: Mutex<BTreeSet<String>>,
+    /// Nodes that were reset unexpectedly, which killed everything that ran on them.
+    unexpected: Mutex<BTreeSet<String>>,
     /// Nodes that are rebooted on purpose.
     announced: Mutex<BTreeSet<String>>,
 }
 
 impl Resets {
     pub(crate) fn is_surprising(&self, node: &str) -> bool {
-        lock(&self.surprising).contains(node)
+        lock(&self.unexpected).contains(node)
     }
 }
 
@@ -105,7 +105,7 @@ impl WatchedVm {
         Self { watch, vm, resets }
     }
 
-    /// Handles QEMU's events until QEMU has ended.
+    /// Handles QEMU's events until QEMU exits.
     pub(crate) async fn until_it_ends(self, mut events: broadcast::Receiver<VmEvent>) {
         loop {
             let event = tokio::select! {
@@ -117,8 +117,9 @@ impl WatchedVm {
                 Ok(VmEvent::Exited(exit)) => return self.ended(exit).await,
                 Err(RecvError::Closed) => return self.ended(self.vm.died().await).await,
                 Ok(event) => {
-                    self.reported(&event).await;
-                    // Recorded after the alarm, which has a text of its own: the classifier could raise another one over this line.
+                    self.handle_event(&event).await;
+                    // Record after raising the alarm, which has its own message: the classifier could raise a different
+                    // one for this line.
                     self.record(&event);
                 }
                 Err(RecvError::Lagged(lost)) => {
@@ -129,46 +130,46 @@ impl WatchedVm {
         }
     }
 
-    /// The end of a QEMU process, by itself or by a signal, is never blamed on k3s.
+    /// Handles the exit of QEMU. Whether it exited or was killed, k3s is never blamed.
     async fn ended(&self, exit: VmExit) {
         let what = format!("QEMU {}", exit.exit);
-        self.say(what.clone());
+        self.emit(what.clone());
         let alarm = Alarm::ended(self.vm.name().to_owned(), true, what, exit.stderr_tail.clone());
         self.watch.ended(exit.exit, alarm).await;
         self.record(&VmEvent::Exited(exit));
     }
 
-    async fn reported(&self, event: &VmEvent) {
+    async fn handle_event(&self, event: &VmEvent) {
         match event {
             VmEvent::GuestPanicked { .. } => {
-                self.say("GUEST_PANICKED: the guest's kernel panicked".to_owned());
-                let last_words = self.last_words().await;
-                self.ring("the guest's kernel panicked (GUEST_PANICKED)", last_words, Blame::Product);
+                self.emit("GUEST_PANICKED: the guest's kernel panicked".to_owned());
+                let console_tail = self.console_tail().await;
+                self.ring("the guest's kernel panicked (GUEST_PANICKED)", console_tail, Blame::Product);
             }
             VmEvent::Reset { guest: true, reason } => {
-                self.say(format!("RESET: the guest reset itself ({reason})"));
+                self.emit(format!("RESET: the guest reset itself ({reason})"));
                 if lock(&self.resets.announced).contains(self.vm.name()) {
                     return;
                 }
-                lock(&self.resets.surprising).insert(self.vm.name().to_owned());
-                self.ring("the guest reset itself (RESET)", self.last_words().await, Blame::Product);
+                lock(&self.resets.unexpected).insert(self.vm.name().to_owned());
+                self.ring("the guest reset itself (RESET)", self.console_tail().await, Blame::Product);
             }
             VmEvent::Shutdown { guest: true, reason } => {
-                self.say(format!("SHUTDOWN: the guest shut itself down ({reason})"));
-                self.shut_down().await;
+                self.emit(format!("SHUTDOWN: the guest shut itself down ({reason})"));
+                self.handle_shutdown().await;
             }
             VmEvent::Shutdown { guest: false, reason } | VmEvent::Reset { guest: false, reason } => {
-                self.say(format!("ended or reset from outside ({reason})"));
+                self.emit(format!("ended or reset from outside ({reason})"));
             }
-            VmEvent::Stop => self.say("STOP: its vCPUs are stopped".to_owned()),
+            VmEvent::Stop => self.emit("STOP: its vCPUs are stopped".to_owned()),
             VmEvent::Resume => {
-                self.say("RESUME: its vCPUs run again".to_owned());
+                self.emit("RESUME: its vCPUs run again".to_owned());
                 // The guest's clocks stood still while it was stopped.
                 self.watch.recorder.measure_clocks();
             }
             // QEMU stops a guest whose disk it cannot write (QAPI: BLOCK_IO_ERROR, action "stop").
             VmEvent::Other { name, data } if name == "BLOCK_IO_ERROR" && data["action"] == "stop" => {
-                self.say(format!("BLOCK_IO_ERROR: {DISK_NOT_WRITTEN} and its vCPUs are stopped"));
+                self.emit(format!("BLOCK_IO_ERROR: {DISK_NOT_WRITTEN} and its vCPUs are stopped"));
                 let why = data["reason"].as_str().unwrap_or("no reason is given");
                 let what = format!("{DISK_NOT_WRITTEN} ({why}) and its vCPUs are stopped (BLOCK_IO_ERROR)");
                 self.ring(&what, String::new(), Blame::Environment);
@@ -177,17 +178,17 @@ impl WatchedVm {
         }
     }
 
-    /// A guest's first program powers off if it cannot unpack the seed. Its reason is then on the console.
-    async fn shut_down(&self) {
-        let last_words = self.last_words().await;
-        let failed = last_words.lines().find_map(|line| guest_answers::console::from_mark(line, SEED_FAILED_MARK));
+    /// A guest's init powers off if it cannot unpack the seed. The reason is then on the console.
+    async fn handle_shutdown(&self) {
+        let console_tail = self.console_tail().await;
+        let failed = console_tail.lines().find_map(|line| guest_answers::console::from_mark(line, SEED_FAILED_MARK));
         match failed {
             Some(failed) => self.watch.bell.ring(Alarm::seed_failed(self.vm.name(), &failed)),
-            None => self.ring("the guest shut itself down (SHUTDOWN)", last_words, Blame::Product),
+            None => self.ring("the guest shut itself down (SHUTDOWN)", console_tail, Blame::Product),
         }
     }
 
-    fn say(&self, message: String) {
+    fn emit(&self, message: String) {
         self.watch.sink.emit(EventKind::MachineEvent { machine: self.vm.name().to_owned(), message });
     }
 
@@ -202,8 +203,8 @@ impl WatchedVm {
     }
 
     /// The last lines on a guest's console, to be quoted with the event that ended the guest.
-    async fn last_words(&self) -> String {
-        let lines = console::last_words(&self.vm.spec().console_log, LAST_WORDS_LINES).await;
+    async fn console_tail(&self) -> String {
+        let lines = console::last_words(&self.vm.spec().console_log, CONSOLE_TAIL_LINES).await;
         if lines.is_empty() { String::new() } else { format!("the last it said on its console:\n{}", lines.join("\n")) }
     }
 }
@@ -218,7 +219,7 @@ fn qmp_line(event: &VmEvent) -> (String, String) {
         VmEvent::Reset { guest, reason } => ("RESET", cause(guest, reason)),
         VmEvent::GuestPanicked { detail } => ("GUEST_PANICKED", detail.clone()),
         VmEvent::Other { name, data } => (name.as_str(), data.clone()),
-        // QEMU's last words are in its standard error, which is recorded separately.
+        // QEMU's last output is on its standard error, which is recorded separately.
         VmEvent::Exited(exit) => return ("exit".to_owned(), format!("QEMU {}", exit.exit)),
     };
     let data = if data.is_null() { String::new() } else { format!(" {data}") };

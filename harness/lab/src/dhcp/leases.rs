@@ -1,4 +1,4 @@
-//! The state of a network's DHCP clients: lets callers wait for a node's lease, and says why a node has none.
+//! The state of a network's DHCP clients. Callers can wait for a node's lease, or ask why a node has none.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::respond::{Answer, ClientRequest, Exchange};
 use plan::DhcpPlan;
 
-/// The most clients without a reservation that are remembered.
-const STRANGERS_MAX: usize = 16;
+/// Maximum number of tracked clients that have no reservation.
+const UNKNOWN_CLIENTS_MAX: usize = 16;
 
-/// One network's leases, as seen by its DHCP server. Clones see the same.
+/// One network's leases, as seen by its DHCP server. Clones share the same table.
 #[derive(Debug, Clone)]
 pub struct Leases {
     network: String,
@@ -32,7 +32,7 @@ pub(crate) struct LeaseWriter {
 #[derive(Debug, Clone, Default)]
 struct LeaseTable {
     clients: BTreeMap<Mac, Client>,
-    /// Clients without a reservation: what they call themselves, and how often they asked.
+    /// Clients without a reservation, with their host name and number of requests.
     strangers: BTreeMap<Mac, (Option<String>, u32)>,
 }
 
@@ -47,7 +47,7 @@ struct Client {
     leased_after: Option<Duration>,
 }
 
-/// The two sides of an empty table.
+/// Creates an empty lease table and returns its writer and reader.
 pub(crate) fn open(plan: &DhcpPlan) -> (LeaseWriter, Leases) {
     let (sender, table) = watch::channel(LeaseTable::default());
     let place = format!("switch {} port {}", plan.switch, plan.port);
@@ -55,12 +55,12 @@ pub(crate) fn open(plan: &DhcpPlan) -> (LeaseWriter, Leases) {
 }
 
 impl LeaseWriter {
-    /// Enters an exchange.
-    pub(super) fn enter(&self, exchange: &Exchange) {
+    /// Records an exchange.
+    pub(super) fn record(&self, exchange: &Exchange) {
         self.table.send_modify(|table| {
             if exchange.node.is_some() {
-                table.clients.entry(exchange.mac).or_default().enter(exchange);
-            } else if table.strangers.len() < STRANGERS_MAX || table.strangers.contains_key(&exchange.mac) {
+                table.clients.entry(exchange.mac).or_default().record(exchange);
+            } else if table.strangers.len() < UNKNOWN_CLIENTS_MAX || table.strangers.contains_key(&exchange.mac) {
                 let (name, times) = table.strangers.entry(exchange.mac).or_default();
                 *times = times.saturating_add(1);
                 if exchange.host_name.is_some() {
@@ -72,7 +72,7 @@ impl LeaseWriter {
 }
 
 impl Client {
-    fn enter(&mut self, exchange: &Exchange) {
+    fn record(&mut self, exchange: &Exchange) {
         let began = *self.first_asked.get_or_insert_with(Instant::now);
         match exchange.asked {
             ClientRequest::Discover => self.discovers = self.discovers.saturating_add(1),
@@ -108,7 +108,7 @@ impl Leases {
     }
 
     /// Waits until the client with this MAC has its lease, and returns the time from the client's first message to the
-    /// grant. Never returns if the server has ended, which raises the alarm.
+    /// grant. Never returns if the server has stopped; that raises the alarm instead.
     pub async fn leased(&self, mac: Mac) -> Duration {
         let mut table = self.table.clone();
         let leased = |table: &LeaseTable| table.clients.get(&mac).and_then(|client| client.leased_after);
@@ -140,7 +140,7 @@ impl Leases {
         }
     }
 
-    /// A message for each client that has asked but has no reservation.
+    /// One message for each client that sent a request but has no reservation.
     #[must_use]
     pub fn strangers(&self) -> Vec<String> {
         let named = |(mac, (name, times)): (&Mac, &(Option<String>, u32))| {

@@ -1,4 +1,5 @@
-//! The lab's DHCP server. It runs in this process, on a port of a switch, so that no node depends on another for its address.
+//! The lab's DHCP server. It runs in this process, on a port of a switch, so that no node depends on another for its
+//! address.
 //!
 //! It has only reservations: each planned MAC gets its planned address; other clients are recorded and get no answer.
 //! `respond` decides on the answers without I/O. This module receives and sends the frames, records each exchange in
@@ -18,7 +19,8 @@ pub use leases::Leases;
 use plan::DhcpPlan;
 use respond::{Record, Responder};
 
-/// Leases for tests: those of a network in which no client has asked for an address. They stay open for as long as the first value lives.
+/// For tests: the leases of a network in which no client has requested an address. They stay open as long as the first
+/// returned value lives.
 #[cfg(feature = "testing")]
 #[must_use]
 pub fn open_leases(plan: &DhcpPlan) -> (impl Sized + use<>, Leases) {
@@ -35,7 +37,7 @@ pub struct DhcpServer {
 }
 
 impl DhcpServer {
-    /// A server on `port` that has its exchanges recorded.
+    /// Creates a server on `port` that records its exchanges with `recorder`.
     #[must_use]
     pub fn new(plan: &DhcpPlan, port: Port, recorder: Recorder) -> (Self, Leases) {
         let (lease_writer, leases) = leases::open(plan);
@@ -43,7 +45,7 @@ impl DhcpServer {
         (Self { network: plan.network.clone(), port, responder, lease_writer, recorder }, leases)
     }
 
-    /// Serves until the port is closed, and returns the error that showed it.
+    /// Serves until the port is closed, and returns the resulting error.
     pub async fn serve(self) -> kvm::Error {
         let mut frame = vec![0_u8; FRAME_MAX_BYTES];
         loop {
@@ -57,18 +59,18 @@ impl DhcpServer {
             {
                 return error;
             }
-            if let Some(record) = &outcome.said {
+            if let Some(record) = &outcome.record {
                 self.record(record);
             }
-            // This comes last, so that code that waits for a lease finds it recorded.
-            if let Some(Record::Exchange(exchange)) = &outcome.said {
-                self.lease_writer.enter(exchange);
+            // Update the lease last, so that a task waiting for it finds the exchange already logged.
+            if let Some(Record::Exchange(exchange)) = &outcome.record {
+                self.lease_writer.record(exchange);
             }
         }
     }
 
     fn record(&self, record: &Record) {
-        // Repeated messages of one kind are only counted, so the kind has the client and the type of its message.
+        // Bursts of one kind are only counted, so the kind includes the client and the message type.
         let kind = match record {
             Record::Exchange(exchange) => format!("{} {}", exchange.mac, exchange.asked.name()),
             Record::Malformed(why) => (*why).to_owned(),

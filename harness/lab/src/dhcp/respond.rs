@@ -1,4 +1,5 @@
-//! Decides how the DHCP server answers a frame (RFC 2131, section 4.3). Pure: no clock, no socket, no memory of earlier frames.
+//! Decides how the DHCP server answers a frame (RFC 2131, section 4.3). Pure: no clock, no socket, no memory of earlier
+//! frames.
 //!
 //! The server has only reservations. A client whose MAC has one is always offered and granted the reserved address; all
 //! other clients get no answer. Relays, address pools and options beyond mask and times are out of scope.
@@ -25,16 +26,16 @@ pub(super) struct Responder {
 pub(super) struct Outcome {
     /// The frame to send.
     pub(super) reply: Option<Vec<u8>>,
-    /// What to record of it; `None` for a frame that is not DHCP.
-    pub(super) said: Option<Record>,
+    /// What to log about the frame; `None` if it is not DHCP.
+    pub(super) record: Option<Record>,
 }
 
-/// What is recorded of a frame.
+/// The log record for a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Record {
     /// A message of a client.
     Exchange(Exchange),
-    /// A frame for the server that it cannot read, and why.
+    /// A frame for the server that could not be parsed, with the reason.
     Malformed(&'static str),
 }
 
@@ -45,27 +46,27 @@ pub(super) struct Exchange {
     pub(super) mac: Mac,
     /// The node that has this MAC; `None` if no address is reserved for it.
     pub(super) node: Option<String>,
-    /// What the client calls itself.
+    /// The host name that the client sent.
     pub(super) host_name: Option<String>,
-    /// What it asked for.
+    /// The client's request.
     pub(super) asked: ClientRequest,
     /// The server's answer.
     pub(super) answer: Answer,
 }
 
-/// What a client asks for, by the state it is in (RFC 2131, section 4.3.2).
+/// A client's request, classified by the client's state (RFC 2131, section 4.3.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ClientRequest {
     Discover,
-    /// It takes up an offer.
+    /// The client accepts an offer.
     Select(Option<Ipv4Addr>),
-    /// It wants the address back that it had before it was restarted.
+    /// The client requests the address that it had before it restarted.
     Reboot(Ipv4Addr),
-    /// It wants its lease prolonged by the server that gave it.
+    /// The client asks the server that granted its lease to extend it.
     Renew(Ipv4Addr),
-    /// It wants its lease prolonged by any server.
+    /// The client asks any server to extend its lease.
     Rebind(Ipv4Addr),
-    /// It found its address in use.
+    /// The client found its address already in use.
     Decline(Option<Ipv4Addr>),
     Release(Ipv4Addr),
     Inform,
@@ -85,26 +86,26 @@ impl Responder {
         Self {
             own: ServerAddress { mac: plan.mac, address: plan.address, prefix: plan.prefix },
             lease_s: plan.lease_s,
-            reservations: plan.reservations.iter().map(|held| (held.mac, held.clone())).collect(),
+            reservations: plan.reservations.iter().map(|reservation| (reservation.mac, reservation.clone())).collect(),
         }
     }
 
     /// Handles one frame.
     pub(super) fn respond(&self, frame: &[u8]) -> Outcome {
         match wire::read(frame, self.own) {
-            Incoming::NotOurs => Outcome { reply: None, said: None },
-            Incoming::Malformed(why) => Outcome { reply: None, said: Some(Record::Malformed(why)) },
+            Incoming::NotOurs => Outcome { reply: None, record: None },
+            Incoming::Malformed(why) => Outcome { reply: None, record: Some(Record::Malformed(why)) },
             Incoming::WhoHas { mac, address } => {
-                Outcome { reply: Some(wire::is_at(self.own, mac, address)), said: None }
+                Outcome { reply: Some(wire::is_at(self.own, mac, address)), record: None }
             }
             Incoming::Message(message) => self.answer(&message),
         }
     }
 
     fn answer(&self, message: &Message) -> Outcome {
-        let held = self.reservations.get(&message.mac);
-        let asked = asked(message);
-        let answer = self.decide(message, asked, held);
+        let reservation = self.reservations.get(&message.mac);
+        let asked = classify_request(message);
+        let answer = self.decide(message, asked, reservation);
         let rapid = asked == ClientRequest::Discover;
         let reply = match answer {
             Answer::Offer(address) => Some(Reply::Offer { address, lease_s: self.lease_s }),
@@ -114,35 +115,35 @@ impl Responder {
         };
         let exchange = Exchange {
             mac: message.mac,
-            node: held.map(|held| held.node.clone()),
+            node: reservation.map(|reservation| reservation.node.clone()),
             host_name: message.host_name.clone(),
             asked,
             answer,
         };
         Outcome {
             reply: reply.map(|reply| wire::reply(message, self.own, reply)),
-            said: Some(Record::Exchange(exchange)),
+            record: Some(Record::Exchange(exchange)),
         }
     }
 
-    fn decide(&self, message: &Message, asked: ClientRequest, held: Option<&ReservationPlan>) -> Answer {
+    fn decide(&self, message: &Message, asked: ClientRequest, reservation: Option<&ReservationPlan>) -> Answer {
         if !message.relay.is_unspecified() {
             return Answer::Silence("it came through a relay");
         }
-        let Some(held) = held else { return Answer::Silence("its MAC has no reservation") };
-        let ack = Answer::Ack { address: held.address, lease_s: self.lease_s };
-        let of_another = message.server.is_some_and(|server| server != self.own.address);
+        let Some(reservation) = reservation else { return Answer::Silence("its MAC has no reservation") };
+        let ack = Answer::Ack { address: reservation.address, lease_s: self.lease_s };
+        let is_for_other_server = message.server.is_some_and(|server| server != self.own.address);
         match asked {
             ClientRequest::Discover if message.rapid_commit => ack,
-            ClientRequest::Discover => Answer::Offer(held.address),
-            ClientRequest::Select(_) | ClientRequest::Decline(_) | ClientRequest::Release(_) if of_another => {
+            ClientRequest::Discover => Answer::Offer(reservation.address),
+            ClientRequest::Select(_) | ClientRequest::Decline(_) | ClientRequest::Release(_) if is_for_other_server => {
                 Answer::Silence("it is meant for another DHCP server")
             }
             ClientRequest::Select(Some(address))
             | ClientRequest::Reboot(address)
             | ClientRequest::Renew(address)
             | ClientRequest::Rebind(address)
-                if address == held.address =>
+                if address == reservation.address =>
             {
                 ack
             }
@@ -157,8 +158,8 @@ impl Responder {
     }
 }
 
-/// RFC 2131, section 4.3.2: the state of a client that sends a REQUEST shows in the fields it fills in.
-fn asked(message: &Message) -> ClientRequest {
+/// Infers the client's state from the fields that its REQUEST fills in (RFC 2131, section 4.3.2).
+fn classify_request(message: &Message) -> ClientRequest {
     let current = message.client_address;
     match message.kind {
         Kind::Discover => ClientRequest::Discover,
@@ -175,7 +176,7 @@ fn asked(message: &Message) -> ClientRequest {
 }
 
 impl ClientRequest {
-    /// The message's own name.
+    /// The name of the DHCP message type.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Discover => "DISCOVER",

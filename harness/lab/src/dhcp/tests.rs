@@ -1,5 +1,5 @@
-//! Tests of the DHCP server: its answer to each message of a client, which is laid out here byte by byte, and a whole
-//! exchange over a real switch.
+//! Tests of the DHCP server: its answer to each client message, built here byte by byte, and a complete exchange over a
+//! real switch.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -46,7 +46,7 @@ fn plan() -> DhcpPlan {
     }
 }
 
-/// A client's message, laid out as in RFC 2131 and RFC 951, and not by the code with which the server reads it.
+/// A client message, encoded by hand following RFC 2131 and RFC 951, independently of the server's parser.
 #[derive(Clone)]
 struct Client {
     mac: Mac,
@@ -58,8 +58,8 @@ struct Client {
 }
 
 impl Client {
-    fn says(kind: u8) -> Self {
-        // networkd's client identifier by the MAC: hardware type 1 and the address.
+    fn of_type(kind: u8) -> Self {
+        // networkd's MAC-based client identifier: hardware type 1, then the address.
         let mut options = vec![53, 1, kind, 61, 7, 1];
         options.extend(CLIENT.octets());
         Self { mac: CLIENT, current: ZERO, relay: ZERO, to: Ipv4Addr::BROADCAST, broadcast: false, options }
@@ -131,27 +131,27 @@ fn checksum(bytes: &[u8]) -> u16 {
 }
 
 fn discover() -> Client {
-    Client::says(1)
+    Client::of_type(1)
 }
 
 fn request() -> Client {
-    Client::says(3)
+    Client::of_type(3)
 }
 
 fn respond(client: &Client) -> Outcome {
     Responder::new(&plan()).respond(&client.frame())
 }
 
-/// What was recorded of a client's message.
+/// The exchange recorded for a client message.
 #[track_caller]
 fn exchange(outcome: &Outcome) -> Exchange {
-    match &outcome.said {
+    match &outcome.record {
         Some(Record::Exchange(exchange)) => exchange.clone(),
         other => panic!("{other:?}"),
     }
 }
 
-/// A reply that was parsed, with every checksum verified: its receiver at each layer, and its options.
+/// A parsed reply with all checksums verified: its destination at each layer, and its options.
 struct Reply {
     mac: EthernetAddress,
     ip: Ipv4Addr,
@@ -208,7 +208,7 @@ const ACK: u8 = 5;
 const NAK: u8 = 6;
 
 #[test]
-fn a_discover_is_offered_the_reservation_to_the_client_alone() {
+fn discover_gets_a_unicast_offer_of_the_reserved_address() {
     let outcome = respond(&discover().option(12, b"server-1"));
     let reply = Reply::of(&outcome);
     assert_eq!((reply.kind, reply.yours, reply.transaction), (OFFER, FIRST, 0xdead_beef));
@@ -216,7 +216,7 @@ fn a_discover_is_offered_the_reservation_to_the_client_alone() {
     assert_eq!(reply.option(1).unwrap(), [255, 255, 255, 0]);
     assert_eq!(reply.option(54).unwrap(), SERVER.octets());
     assert_eq!([51, 58, 59].map(|kind| reply.seconds(kind)), [LEASE_S, LEASE_S / 2, LEASE_S / 8 * 7]);
-    // RFC 6842: the client's identifier comes back as it was.
+    // RFC 6842: the client identifier is echoed unchanged.
     assert_eq!(reply.option(61).unwrap(), [1, 0x52, 0x54, 0, 0, 0, 1]);
     // The server knows no router and no name server, so it names none.
     assert_eq!((reply.option(3), reply.option(6)), (None, None));
@@ -224,7 +224,7 @@ fn a_discover_is_offered_the_reservation_to_the_client_alone() {
 }
 
 #[test]
-fn who_can_only_hear_broadcasts_gets_one() {
+fn broadcast_flag_gets_a_broadcast_reply() {
     let reply = Reply::of(&respond(&Client { broadcast: true, ..discover() }));
     assert_eq!((reply.mac, reply.ip), (EthernetAddress::BROADCAST, Ipv4Addr::BROADCAST));
     assert_eq!(reply.yours, FIRST);
@@ -253,12 +253,12 @@ fn each_state_of_a_client_gets_its_answer() {
         (request().unicast_as(SECOND), ClientRequest::Renew(SECOND), nak),
         (rebind(FIRST), ClientRequest::Rebind(FIRST), ack),
         (rebind(SECOND), ClientRequest::Rebind(SECOND), nak),
-        // Neither an address nor a server: nothing that could be right.
+        // With neither an address nor a server, the request cannot be valid.
         (request(), ClientRequest::Rebind(ZERO), nak),
     ] {
         let outcome = respond(&client);
-        let Exchange { asked: was, answer: said, node, .. } = exchange(&outcome);
-        assert_eq!((was, said, node.as_deref()), (asked, answer, Some("server-1")));
+        let Exchange { asked: was, answer: answered, node, .. } = exchange(&outcome);
+        assert_eq!((was, answered, node.as_deref()), (asked, answer, Some("server-1")));
         let reply = Reply::of(&outcome);
         if answer == ack {
             assert_eq!((reply.kind, reply.yours, reply.ip), (ACK, FIRST, FIRST), "{asked:?}");
@@ -273,7 +273,7 @@ fn each_state_of_a_client_gets_its_answer() {
 }
 
 #[test]
-fn what_is_not_answered_is_recorded_with_the_reason() {
+fn unanswered_messages_are_recorded_with_the_reason() {
     let elsewhere = Ipv4Addr::new(192, 168, 1, 77);
     for (client, words) in [
         (discover().from(STRANGER), "52:54:00:00:00:09: DISCOVER: not answered, its MAC has no reservation"),
@@ -290,15 +290,15 @@ fn what_is_not_answered_is_recorded_with_the_reason() {
             "server-1 (52:54:00:00:00:01): DISCOVER: not answered, it came through a relay",
         ),
         (
-            Client::says(4).requested(FIRST).chosen(SERVER),
+            Client::of_type(4).requested(FIRST).chosen(SERVER),
             "server-1 (52:54:00:00:00:01): DECLINE of 192.168.1.1: not answered, it says that somebody else has the address",
         ),
         (
-            Client::says(7).chosen(SERVER).unicast_as(FIRST),
+            Client::of_type(7).chosen(SERVER).unicast_as(FIRST),
             "server-1 (52:54:00:00:00:01): RELEASE of 192.168.1.1: not answered, a reservation stays",
         ),
         (
-            Client::says(8).unicast_as(FIRST),
+            Client::of_type(8).unicast_as(FIRST),
             "server-1 (52:54:00:00:00:01): INFORM: not answered, there is nothing to inform of",
         ),
     ] {
@@ -309,7 +309,7 @@ fn what_is_not_answered_is_recorded_with_the_reason() {
 }
 
 #[test]
-fn frames_for_others_are_none_of_ours() {
+fn frames_for_other_hosts_are_ignored() {
     let responder = Responder::new(&plan());
     let mut to_another = discover().frame();
     to_another[..6].copy_from_slice(&CLIENT.octets());
@@ -319,7 +319,7 @@ fn frames_for_others_are_none_of_ours() {
     tagged.splice(12..12, [0x81, 0, 0, 200]);
     let another_host = Client { to: Ipv4Addr::new(192, 168, 1, 7), ..discover() }.frame();
     for frame in [&[][..], &[0xff; 13], &[0xff; 60], &to_another, &another_port, &another_host, &tagged] {
-        assert_eq!(responder.respond(frame), Outcome { reply: None, said: None }, "{frame:02x?}");
+        assert_eq!(responder.respond(frame), Outcome { reply: None, record: None }, "{frame:02x?}");
     }
 }
 
@@ -345,21 +345,21 @@ fn malformed_messages_are_recorded_and_never_answered() {
     ] {
         let outcome = responder.respond(&frame);
         assert_eq!(outcome.reply, None, "{words}");
-        assert_eq!(outcome.said.unwrap().to_string(), words);
+        assert_eq!(outcome.record.unwrap().to_string(), words);
     }
-    // Cut anywhere, or with any byte turned over: never a panic.
+    // Truncating the frame anywhere or inverting any byte must not cause a panic.
     for length in 0..good.len() {
         responder.respond(&good[..length]);
         responder.respond(&with(length, !good[length]));
     }
-    // Options that claim to be longer than the message, and a client identifier of a foreign kind.
+    // Options that claim to be longer than the message, and a client identifier of an unknown type.
     for options in [&[53, 1, 1, 50, 200, 1][..], &[53, 1, 1, 61, 7, 9, 1, 2, 3, 4, 5, 6], &[53], &[]] {
         responder.respond(&Client { options: options.to_vec(), ..discover() }.frame());
     }
 }
 
 #[test]
-fn the_servers_own_address_is_told_to_who_asks() {
+fn arp_requests_for_the_server_are_answered() {
     let responder = Responder::new(&plan());
     let who_has = |address: Ipv4Addr| {
         let mut frame = vec![0xff; 6];
@@ -381,32 +381,32 @@ fn the_servers_own_address_is_told_to_who_asks() {
     };
     assert_eq!(source_hardware_addr, EthernetAddress(SERVER_MAC.octets()));
     assert_eq!((source_protocol_addr, target_protocol_addr), (SERVER, FIRST));
-    assert_eq!(responder.respond(&who_has(SECOND)), Outcome { reply: None, said: None });
+    assert_eq!(responder.respond(&who_has(SECOND)), Outcome { reply: None, record: None });
 }
 
 #[test]
-fn why_a_node_has_no_lease_is_told_by_what_was_seen() {
+fn missing_lease_is_explained_by_the_observed_exchanges() {
     let plan = plan();
     let (book, leases) = leases::open(&plan);
-    let hears = |client: &Client| book.enter(&exchange(&respond(client)));
+    let receive = |client: &Client| book.record(&exchange(&respond(client)));
     assert_eq!(leases.why_not(CLIENT), "its DISCOVER was never seen on switch access port 3");
-    hears(&discover());
-    hears(&discover());
+    receive(&discover());
+    receive(&discover());
     assert_eq!(leases.why_not(CLIENT), "192.168.1.1 was offered to its 2 DISCOVERs and never requested");
-    hears(&request().requested(SECOND).chosen(SERVER));
+    receive(&request().requested(SECOND).chosen(SERVER));
     assert_eq!(leases.why_not(CLIENT), "its REQUEST of 192.168.1.2 was refused: another address is reserved for it");
-    hears(&Client::says(4).requested(FIRST).chosen(SERVER));
+    receive(&Client::of_type(4).requested(FIRST).chosen(SERVER));
     assert_eq!(leases.why_not(CLIENT), "it declined its address: somebody else has it");
     assert_eq!(leases.strangers(), Vec::<String>::new());
-    hears(&discover().from(STRANGER).option(12, b"server-2"));
-    hears(&discover().from(STRANGER));
+    receive(&discover().from(STRANGER).option(12, b"server-2"));
+    receive(&discover().from(STRANGER));
     assert_eq!(
         leases.strangers(),
         ["52:54:00:00:00:09, which calls itself server-2, has no reservation on network cluster and asked 2 times"]
     );
-    // However many strangers there are, only a bounded number is kept.
+    // The number of tracked unknown clients is bounded.
     for last in 0..=255 {
-        hears(&discover().from(Mac::new([2, 0, 0, 0, 0, last])));
+        receive(&discover().from(Mac::new([2, 0, 0, 0, 0, last])));
     }
     assert_eq!(leases.strangers().len(), 16);
 }
@@ -432,7 +432,7 @@ async fn a_lease_comes_over_a_real_switch_and_a_stranger_gets_none() {
     let serving = tokio::spawn(server.serve());
 
     let client = Port::plug(&switch, 1, "a client").await.unwrap();
-    let hears = async || {
+    let receive = async || {
         let mut frame = vec![0; FRAME_MAX_BYTES];
         let length = tokio::time::timeout(Duration::from_secs(5), client.receive(&mut frame)).await.unwrap().unwrap();
         Reply::read(&frame[..length])
@@ -445,13 +445,13 @@ async fn a_lease_comes_over_a_real_switch_and_a_stranger_gets_none() {
     assert_eq!(flooded[..length], discover().from(STRANGER).option(12, b"server-2").frame());
 
     client.send(&discover().frame()).await.unwrap();
-    assert_eq!(hears().await.kind, OFFER);
+    assert_eq!(receive().await.kind, OFFER);
     client.send(&request().requested(FIRST).chosen(SERVER).frame()).await.unwrap();
-    let granted = hears().await;
+    let granted = receive().await;
     assert_eq!((granted.kind, granted.yours), (ACK, FIRST));
     tokio::time::timeout(Duration::from_secs(5), leases.leased(CLIENT)).await.unwrap();
     client.send(&request().unicast_as(FIRST).frame()).await.unwrap();
-    assert_eq!((hears().await.kind, hears_nothing(&stranger).await), (ACK, true));
+    assert_eq!((receive().await.kind, received_nothing(&stranger).await), (ACK, true));
 
     let log = bench.read("dhcp.log").await;
     let lines: Vec<_> = log.lines().map(|line| line.split_once(' ').unwrap().1).collect();
@@ -470,15 +470,15 @@ async fn a_lease_comes_over_a_real_switch_and_a_stranger_gets_none() {
         "its DISCOVER was never seen on switch access port 3"
     );
 
-    // When the switch ends, the server ends, too.
+    // When the switch stops, so does the server.
     switch.stop(Duration::from_secs(3)).await.unwrap();
     let end = tokio::time::timeout(Duration::from_secs(5), serving).await.unwrap().unwrap();
     assert!(end.to_string().starts_with("switch port access:3 is closed"), "{end}");
     assert!(supervisor.shutdown(Duration::from_secs(3)).await.is_empty());
 }
 
-/// Whether no frame that is addressed to the stranger has come to a port so far.
-async fn hears_nothing(port: &Port) -> bool {
+/// Whether `port` has received no frame addressed to the unknown client so far.
+async fn received_nothing(port: &Port) -> bool {
     let mut frame = vec![0; FRAME_MAX_BYTES];
     while let Ok(Ok(length)) = tokio::time::timeout(Duration::from_millis(50), port.receive(&mut frame)).await {
         if frame[..length].starts_with(&STRANGER.octets()) {

@@ -1,7 +1,7 @@
 //! Parses the frames of DHCP clients and ARP requests, and builds the frames that answer them.
 //!
-//! Nothing that a guest sends makes this panic: smoltcp's parsers check lengths, checksums and fields, and the reason
-//! is named where they refuse a frame.
+//! No guest input can cause a panic here: smoltcp's parsers check lengths, checksums and fields. A rejected frame comes
+//! with the reason.
 
 use std::net::Ipv4Addr;
 
@@ -13,7 +13,8 @@ use smoltcp::wire::{
     Ipv4Repr, UdpPacket, UdpRepr,
 };
 
-/// Options beyond those smoltcp reads: RFC 2132 (host name, renewal and rebinding time, client identifier), RFC 4039 (rapid commit).
+/// Options beyond those smoltcp reads: RFC 2132 (host name, renewal and rebinding time, client identifier), RFC 4039
+/// (rapid commit).
 const OPTION_HOST_NAME: u8 = 12;
 const OPTION_MESSAGE: u8 = 56;
 const OPTION_RENEWAL_S: u8 = 58;
@@ -28,12 +29,12 @@ const HOP_LIMIT: u8 = 64;
 /// The longest host name that is shown, in bytes: a guest chooses it, and it goes into logs.
 const HOST_NAME_MAX_BYTES: usize = 63;
 
-/// What a frame is to a DHCP server.
+/// The classification of a received frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Incoming {
     /// A frame that is not for this server.
     NotOurs,
-    /// A frame for this server that it cannot read, and why.
+    /// A frame for this server that could not be parsed, with the reason.
     Malformed(&'static str),
     /// An ARP request for the server's own hardware address.
     WhoHas { mac: Mac, address: Ipv4Addr },
@@ -41,7 +42,7 @@ pub(super) enum Incoming {
     Message(Message),
 }
 
-/// A client's message, as much of it as a server without relays needs.
+/// The fields of a client message that a server without relays needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Message {
     pub(super) kind: Kind,
@@ -88,7 +89,7 @@ impl ServerAddress {
         Ipv4Addr::from_bits(u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0))
     }
 
-    fn takes(self, to: Ipv4Addr) -> bool {
+    fn accepts_destination(self, to: Ipv4Addr) -> bool {
         to == self.address || to.is_broadcast() || to == self.address | !self.mask()
     }
 }
@@ -101,13 +102,13 @@ pub(super) fn read(frame: &[u8], own: ServerAddress) -> Incoming {
         return Incoming::NotOurs;
     }
     match ethernet.ethertype() {
-        EthernetProtocol::Arp => who_has(ethernet.payload(), own),
-        EthernetProtocol::Ipv4 => message(ethernet.payload(), own),
+        EthernetProtocol::Arp => parse_arp(ethernet.payload(), own),
+        EthernetProtocol::Ipv4 => parse_dhcp(ethernet.payload(), own),
         _ => Incoming::NotOurs,
     }
 }
 
-fn who_has(payload: &[u8], own: ServerAddress) -> Incoming {
+fn parse_arp(payload: &[u8], own: ServerAddress) -> Incoming {
     match ArpPacket::new_checked(payload).and_then(|packet| ArpRepr::parse(&packet)) {
         Ok(ArpRepr::EthernetIpv4 {
             operation: ArpOperation::Request,
@@ -122,10 +123,10 @@ fn who_has(payload: &[u8], own: ServerAddress) -> Incoming {
     }
 }
 
-fn message(payload: &[u8], own: ServerAddress) -> Incoming {
+fn parse_dhcp(payload: &[u8], own: ServerAddress) -> Incoming {
     let checks = ChecksumCapabilities::default();
     let Ok(ip) = Ipv4Packet::new_checked(payload) else { return Incoming::NotOurs };
-    if ip.next_header() != IpProtocol::Udp || !own.takes(ip.dst_addr()) {
+    if ip.next_header() != IpProtocol::Udp || !own.accepts_destination(ip.dst_addr()) {
         return Incoming::NotOurs;
     }
     let Ok(header) = Ipv4Repr::parse(&ip, &checks) else {
@@ -174,7 +175,7 @@ fn message(payload: &[u8], own: ServerAddress) -> Incoming {
     })
 }
 
-/// A host name fit for a log: what is not part of one becomes `?`.
+/// Sanitizes a host name for logging: invalid characters become `?`.
 fn host_name(bytes: &[u8]) -> String {
     let safe_char = |byte: &u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' => char::from(*byte),
@@ -208,7 +209,7 @@ pub(super) fn reply(to: &Message, own: ServerAddress, reply: Reply<'_>) -> Vec<u
         Reply::Ack { address, lease_s, .. } => (DhcpMessageType::Ack, Some(address), Some(lease_s)),
         Reply::Nak { .. } => (DhcpMessageType::Nak, None, None),
     };
-    // RFC 2131, section 4.4.5: half of the lease, and seven eighths of it.
+    // RFC 2131, section 4.4.5: renew after half of the lease, rebind after seven eighths.
     let (renew_s, rebind_s) = lease_s.map_or((0, 0), |lease_s| (lease_s / 2, lease_s - lease_s / 8));
     let (renew_s, rebind_s) = (renew_s.to_be_bytes(), rebind_s.to_be_bytes());
     let mut options = Vec::new();
@@ -249,9 +250,9 @@ pub(super) fn reply(to: &Message, own: ServerAddress, reply: Reply<'_>) -> Vec<u
         additional_options: &options,
     };
     let mut body = vec![0; repr.buffer_len().max(BOOTP_MIN_BYTES)];
-    // The buffer is as long as the message says it is; a reply that did not fit would be empty, and dropped by the client.
+    // The buffer is sized for the message. If the reply did not fit, it would be empty and the client would drop it.
     let _ = repr.emit(&mut DhcpPacket::new_unchecked(body.as_mut_slice()));
-    // RFC 2131, section 4.1: a reply is broadcast if the client can receive nothing else, and a refusal always is.
+    // RFC 2131, section 4.1: a reply is broadcast if the client can only receive broadcasts. A NAK is always broadcast.
     let (mac, ip) = match address.filter(|_| !to.broadcast) {
         Some(address) => (EthernetAddress(to.mac.octets()), address),
         None => (EthernetAddress::BROADCAST, Ipv4Addr::BROADCAST),
@@ -269,7 +270,7 @@ fn udp(own: ServerAddress, (mac, ip): (EthernetAddress, Ipv4Addr), body: &[u8]) 
         payload_len: udp.header_len() + body.len(),
         hop_limit: HOP_LIMIT,
     };
-    let mut frame = framed(own, mac, EthernetProtocol::Ipv4, header.buffer_len() + header.payload_len);
+    let mut frame = ethernet_frame(own, mac, EthernetProtocol::Ipv4, header.buffer_len() + header.payload_len);
     let payload = &mut frame[EthernetFrame::<&[u8]>::header_len()..];
     header.emit(&mut Ipv4Packet::new_unchecked(&mut *payload), &checks);
     udp.emit(
@@ -277,7 +278,7 @@ fn udp(own: ServerAddress, (mac, ip): (EthernetAddress, Ipv4Addr), body: &[u8]) 
         &IpAddress::Ipv4(header.src_addr),
         &IpAddress::Ipv4(header.dst_addr),
         body.len(),
-        |room| room.copy_from_slice(body),
+        |buffer| buffer.copy_from_slice(body),
         &checks,
     );
     frame
@@ -293,12 +294,17 @@ pub(super) fn is_at(own: ServerAddress, mac: Mac, address: Ipv4Addr) -> Vec<u8> 
         target_hardware_addr: target,
         target_protocol_addr: address,
     };
-    let mut frame = framed(own, target, EthernetProtocol::Arp, repr.buffer_len());
+    let mut frame = ethernet_frame(own, target, EthernetProtocol::Arp, repr.buffer_len());
     repr.emit(&mut ArpPacket::new_unchecked(&mut frame[EthernetFrame::<&[u8]>::header_len()..]));
     frame
 }
 
-fn framed(own: ServerAddress, to: EthernetAddress, ethertype: EthernetProtocol, payload_bytes: usize) -> Vec<u8> {
+fn ethernet_frame(
+    own: ServerAddress,
+    to: EthernetAddress,
+    ethertype: EthernetProtocol,
+    payload_bytes: usize,
+) -> Vec<u8> {
     let repr = EthernetRepr { src_addr: EthernetAddress(own.mac.octets()), dst_addr: to, ethertype };
     let mut frame = vec![0; repr.buffer_len() + payload_bytes];
     repr.emit(&mut EthernetFrame::new_unchecked(frame.as_mut_slice()));

@@ -20,7 +20,7 @@ fn two_labs_share_nothing_and_leave_nothing() {
 }
 
 #[test]
-fn claims_and_reaping_at_once_never_meet() {
+fn concurrent_claims_and_reaping_do_not_interfere() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     std::thread::scope(|scope| {
@@ -39,23 +39,23 @@ fn claims_and_reaping_at_once_never_meet() {
 }
 
 #[test]
-fn reaping_spares_the_living() {
+fn reaping_spares_running_labs() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let living = LabDirs::claim(&folders).unwrap();
     let dead = folders.state.join("labs/zzzzzz");
     fs::create_dir(&dead).unwrap();
     fs::write(dead.join("lock"), "").unwrap();
-    drop(make_linked(&dead, &folders.runtime.join("zzzzzz")).unwrap());
+    drop(create_linked_sockets_folder(&dead, &folders.runtime.join("zzzzzz")).unwrap());
     let reaped = reap(&folders);
     assert!(matches!(&reaped[..], [(id, Ok(()))] if id == "zzzzzz"), "{reaped:?}");
     assert!(living.disks().exists());
     assert!(!dead.exists() && !folders.runtime.join("zzzzzz").exists());
 }
 
-/// Any user can make `/tmp/harness-UID` first.
+/// Any user can create `/tmp/harness-UID` first.
 #[test]
-fn a_runtime_folder_that_is_not_ours_stops_nobody() {
+fn foreign_runtime_folder_falls_back_to_tmp() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let runtime = folders.runtime.clone();
@@ -74,13 +74,13 @@ fn a_runtime_folder_that_is_not_ours_stops_nobody() {
         squat();
         let mut lab = LabDirs::claim(&folders).unwrap();
         let sockets = lab.sockets().to_owned();
-        assert_eq!(sockets, in_tmp(lab.id()), "{what}");
+        assert_eq!(sockets, tmp_sockets_path(lab.id()), "{what}");
         assert!(sockets.as_str().len() <= 40 && is_own_folder(&sockets), "{what}: {sockets}");
         assert_eq!(lab.disks().join(SOCKETS).read_link_utf8().unwrap(), sockets, "{what}");
-        // From here on, this is a killed run: the next one finds both folders.
+        // Simulate a killed run: the next run must find both folders.
         let disks = lab.disks().to_owned();
         assert!(reap(&folders).is_empty(), "{what}: its lock is held");
-        drop(lab.held.take().unwrap());
+        drop(lab.locks.take().unwrap());
         assert!(matches!(&reap(&folders)[..], [(_, Ok(()))]), "{what}");
         assert!(!sockets.exists() && !disks.exists(), "{what}");
         let _ = fs::remove_file(&runtime).or_else(|_| fs::remove_dir(&runtime));
@@ -93,15 +93,15 @@ fn dead_lab(folders: &Folders, id: &str) -> (Utf8PathBuf, Utf8PathBuf) {
     let dead = folders.state.join("labs").join(id);
     fs::create_dir_all(&dead).unwrap();
     fs::write(dead.join(LOCK), "").unwrap();
-    let theirs = folders.state.with_file_name("theirs");
-    fs::create_dir_all(theirs.join("images")).unwrap();
-    fs::write(theirs.join("images/one"), "").unwrap();
-    (dead, theirs)
+    let unrelated = folders.state.with_file_name("theirs");
+    fs::create_dir_all(unrelated.join("images")).unwrap();
+    fs::write(unrelated.join("images/one"), "").unwrap();
+    (dead, unrelated)
 }
 
 /// NFS keeps a removed file in its folder while it is open, and then the folder cannot be removed.
 #[test]
-fn a_labs_folder_goes_after_its_lock_was_released() {
+fn lab_folder_is_removed_after_its_lock_is_released() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let (dead, _) = dead_lab(&folders, "zzzzzz");
@@ -119,13 +119,13 @@ fn a_labs_folder_goes_after_its_lock_was_released() {
 fn a_link_named_sockets_is_not_followed() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
-    let (dead, theirs) = dead_lab(&folders, "zzzzzz");
-    std::os::unix::fs::symlink(&theirs, dead.join(SOCKETS)).unwrap();
+    let (dead, unrelated) = dead_lab(&folders, "zzzzzz");
+    std::os::unix::fs::symlink(&unrelated, dead.join(SOCKETS)).unwrap();
     let reaped = reap(&folders);
     assert!(
         matches!(&reaped[..], [(_, Err(error))] if record::error::chain_of(error).join(": ").contains("only a link"))
     );
-    assert!(theirs.join("images/one").exists());
+    assert!(unrelated.join("images/one").exists());
     assert!(!dead.exists() && reap(&folders).is_empty(), "it is said once");
 }
 
@@ -133,27 +133,27 @@ fn a_link_named_sockets_is_not_followed() {
 fn nothing_is_reaped_through_a_link_to_other_folders() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
-    let (_, theirs) = dead_lab(&folders, "zzzzzz");
+    let (_, unrelated) = dead_lab(&folders, "zzzzzz");
     // This folder looks like a lab's: it has such a name and a lock file.
-    fs::write(theirs.join("images/lock"), "").unwrap();
+    fs::write(unrelated.join("images/lock"), "").unwrap();
     let labs = folders.state.join("labs");
     fs::rename(&labs, folders.state.join("moved")).unwrap();
-    std::os::unix::fs::symlink(&theirs, &labs).unwrap();
+    std::os::unix::fs::symlink(&unrelated, &labs).unwrap();
     assert!(reap(&folders).is_empty());
-    assert!(theirs.join("images/one").exists());
-    // A lab can still be made there, and removes only its own folder.
+    assert!(unrelated.join("images/one").exists());
+    // A lab can still be created there, and removes only its own folder.
     let lab = LabDirs::claim(&folders).unwrap();
     assert!(lab.disks().exists());
     lab.remove().unwrap();
-    assert_eq!(fs::read_dir(&theirs).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(&unrelated).unwrap().count(), 1);
 }
 
 #[test]
-fn a_folder_that_is_no_labs_stays() {
+fn non_lab_folders_are_kept() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let labs = folders.state.join("labs");
-    let long_ago = std::time::SystemTime::now() - 2 * MAKING_MAX;
+    let long_ago = std::time::SystemTime::now() - 2 * CREATION_MAX;
     for (name, content) in [("images", Some("one")), ("empty2", None), ("elsewhere", Some(LOCK))] {
         fs::create_dir_all(labs.join(name)).unwrap();
         if let Some(file) = content {
@@ -168,7 +168,7 @@ fn a_folder_that_is_no_labs_stays() {
 
 /// The copy may be a backup of the state folder, or a restored one.
 #[test]
-fn a_copy_of_a_living_labs_folder_takes_no_sockets_from_it() {
+fn reaping_a_copy_keeps_the_sockets_of_the_running_lab() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let living = LabDirs::claim(&folders).unwrap();

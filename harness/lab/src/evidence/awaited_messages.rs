@@ -1,4 +1,4 @@
-//! Waits for texts in the journals, which a phase or a step may ask for.
+//! Lets a phase or step wait for a text to appear in the journals.
 
 use std::sync::{Arc, Weak};
 
@@ -27,24 +27,24 @@ impl AwaitedMessage {
     }
 }
 
-/// All texts that are awaited. One whose [`AwaitedMessage`] was dropped is forgotten.
+/// All awaited texts. An entry is removed once its [`AwaitedMessage`] has been dropped.
 #[derive(Debug, Default)]
 pub(super) struct Listeners(Vec<Weak<AwaitedMessage>>);
 
 impl Listeners {
     pub(super) fn add(&mut self, node: Option<&str>, text: &str) -> Arc<AwaitedMessage> {
         let logged = watch::Sender::new(false);
-        let words = Arc::new(AwaitedMessage { node: node.map(str::to_owned), text: text.to_owned(), logged });
-        self.0.push(Arc::downgrade(&words));
-        words
+        let message = Arc::new(AwaitedMessage { node: node.map(str::to_owned), text: text.to_owned(), logged });
+        self.0.push(Arc::downgrade(&message));
+        message
     }
 
-    /// Looks for the awaited texts in a line of a node's journal.
-    pub(super) fn hear(&mut self, node: &str, line: &str) {
-        self.0.retain(|words| {
-            let Some(words) = words.upgrade() else { return false };
-            if words.node.as_deref().is_none_or(|wanted| wanted == node) && line.contains(&words.text) {
-                words.logged.send_replace(true);
+    /// Matches a line of a node's journal against the awaited texts.
+    pub(super) fn match_line(&mut self, node: &str, line: &str) {
+        self.0.retain(|message| {
+            let Some(message) = message.upgrade() else { return false };
+            if message.node.as_deref().is_none_or(|wanted| wanted == node) && line.contains(&message.text) {
+                message.logged.send_replace(true);
             }
             true
         });
@@ -56,17 +56,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn words_are_heard_from_who_has_to_say_them() {
+    async fn message_matches_only_on_the_requested_node() {
         let mut listeners = Listeners::default();
         let (of_any, of_one) = (listeners.add(None, "no such flag"), listeners.add(Some("a"), "no such flag"));
-        listeners.hear("a", "something else");
+        listeners.match_line("a", "something else");
         assert!(!of_any.was_logged() && !of_one.was_logged());
-        listeners.hear("b", "k3s: no such flag: x");
+        listeners.match_line("b", "k3s: no such flag: x");
         assert!(of_any.was_logged() && !of_one.was_logged());
-        listeners.hear("a", "k3s: no such flag: x");
+        listeners.match_line("a", "k3s: no such flag: x");
         of_one.until_logged().await;
         drop(of_one);
-        listeners.hear("a", "x");
+        listeners.match_line("a", "x");
         assert_eq!(listeners.0.len(), 1, "who does not listen any more is forgotten");
     }
 }

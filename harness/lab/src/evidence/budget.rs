@@ -1,66 +1,67 @@
 //! Limits how much of a node's journal is kept, so that a program that floods it neither fills the disk nor displaces
-//! what other programs say.
+//! the output of other programs.
 //!
-//! Each writer has a share of the file. What it says after that is held in memory, the latest part of it only, and added to the
-//! file at the end of the run.
+//! Each origin has a quota in the file. Once it is used up, the origin's most recent lines are buffered in memory and
+//! appended to the file at the end of the run.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 
 use guest_answers::journal::Origin;
 
-/// The most that is kept of what one unit, systemd or the kernel says first on a node: real k3s says some MiB an hour, and a
-/// goroutine dump has two.
+/// Quota for the first lines of one unit, systemd or the kernel on a node. Real k3s logs a few MiB per hour, and a
+/// goroutine dump is 2 MiB.
 pub(super) const ORIGIN_MAX_BYTES: u64 = 32 * 1024 * 1024;
-/// The most that is kept of what all units together say first that are not under test. With the shares of systemd, the kernel and
-/// k3s, and what all of them say last, this stays below the largest journal.
+/// Combined quota for the first lines of all units that are not under test. Together with the quotas of systemd, the
+/// kernel and k3s and all buffered lines, this stays below the journal's size limit.
 const UNITS_MAX_BYTES: u64 = 96 * 1024 * 1024;
-/// The most that is kept of what systemd, the kernel or a unit under test says last, and of what any other unit does. All of it
-/// is in memory.
+/// Size of the in-memory buffer for the last lines of systemd, the kernel or a unit under test, and (below) of any
+/// other unit.
 const LAST_MAX_BYTES: usize = 4 * 1024 * 1024;
 const LAST_OF_UNIT_MAX_BYTES: usize = 256 * 1024;
-/// The units under test. What other units say takes nothing from their shares.
+/// The units under test. Output of other units does not count against their quotas.
 const UNDER_TEST: [&str; 2] = ["k3s-server.service", "k3s-agent.service"];
-/// The most units that are counted separately; further ones count as one, since a guest's root can make any number.
+/// Maximum number of separately counted origins. Further ones count as one, since root in a guest can create any number
+/// of units.
 const ORIGINS_MAX: usize = 32;
 /// How many origins are named in the message about missing lines.
 const NAMED_MAX: usize = 4;
 
-/// What becomes of a line.
+/// What to do with a line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Keep {
-    /// It is to be written to the file.
+    /// Write the line to the file now.
     Now(String),
-    /// It is held for the end of the file, as the first line of its origin.
+    /// The line is buffered for the end of the file, and is the first of its origin to exceed the quota.
     FirstHeld,
-    /// It is held.
+    /// The line is buffered.
     Held,
 }
 
-/// What is kept of one node's journal.
+/// The quota accounting for one node's journal.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
-    spent: BTreeMap<Origin, Spent>,
+    usage: BTreeMap<Origin, Usage>,
     units_bytes: u64,
-    /// How many lines were held.
+    /// Number of lines buffered so far.
     held: u64,
-    /// Lines of journalctl that were no entries.
+    /// Number of journalctl output lines that were not valid entries.
     pub(super) malformed: u64,
 }
 
 #[derive(Debug, Default)]
-struct Spent {
+struct Usage {
     bytes: u64,
-    /// Whether the share is used up.
+    /// Whether the quota is used up.
     is_full: bool,
-    /// The latest lines since then, numbered over all origins, and their bytes.
+    /// The most recent lines over the quota, with a sequence number shared by all origins, and their total size.
     last: VecDeque<(u64, String)>,
     last_bytes: usize,
     lost: u64,
 }
 
-impl Spent {
-    /// Holds a line, and drops the oldest ones for which there is no more room.
+impl Usage {
+    /// Buffers a line, and drops the oldest lines that no longer fit.
     fn hold(&mut self, number: u64, line: String, max_bytes: usize) {
         self.last_bytes += line.len();
         self.last.push_back((number, line));
@@ -74,57 +75,58 @@ impl Spent {
 }
 
 impl Budget {
-    /// Decides what becomes of a line. Once a line was held, all later ones of its origin are, so that the first part has no gaps.
+    /// Decides what to do with a line. Once a line is buffered, so are all later lines of its origin, so that the first
+    /// part has no gaps.
     pub(super) fn take(&mut self, origin: &Origin, line: String) -> Keep {
         let has_own_quota = match origin {
             Origin::Systemd | Origin::Kernel => true,
             Origin::Unit(unit) => UNDER_TEST.contains(&unit.as_str()),
             Origin::Other => false,
         };
-        let has_own_entry = has_own_quota || self.spent.contains_key(origin) || self.spent.len() < ORIGINS_MAX;
+        let has_own_entry = has_own_quota || self.usage.contains_key(origin) || self.usage.len() < ORIGINS_MAX;
         let origin = if has_own_entry { origin } else { &Origin::Other };
-        let spent = match self.spent.get_mut(origin) {
-            Some(spent) => spent,
-            None => self.spent.entry(origin.clone()).or_default(),
+        let usage = match self.usage.get_mut(origin) {
+            Some(usage) => usage,
+            None => self.usage.entry(origin.clone()).or_default(),
         };
         let bytes = line.len() as u64;
         let fits =
-            spent.bytes + bytes <= ORIGIN_MAX_BYTES && (has_own_quota || self.units_bytes + bytes <= UNITS_MAX_BYTES);
-        if !spent.is_full && fits {
-            spent.bytes += bytes;
+            usage.bytes + bytes <= ORIGIN_MAX_BYTES && (has_own_quota || self.units_bytes + bytes <= UNITS_MAX_BYTES);
+        if !usage.is_full && fits {
+            usage.bytes += bytes;
             self.units_bytes += if has_own_quota { 0 } else { bytes };
             return Keep::Now(line);
         }
         self.held += 1;
-        spent.hold(self.held, line, if has_own_quota { LAST_MAX_BYTES } else { LAST_OF_UNIT_MAX_BYTES });
-        if std::mem::replace(&mut spent.is_full, true) { Keep::Held } else { Keep::FirstHeld }
+        usage.hold(self.held, line, if has_own_quota { LAST_MAX_BYTES } else { LAST_OF_UNIT_MAX_BYTES });
+        if std::mem::replace(&mut usage.is_full, true) { Keep::Held } else { Keep::FirstHeld }
     }
 
-    /// Takes out the lines that are held, in the order in which they came.
+    /// Removes and returns the buffered lines, in order of arrival.
     pub(super) fn take_held(&mut self) -> Vec<String> {
-        let mut held: Vec<_> = self.spent.values_mut().flat_map(|spent| std::mem::take(&mut spent.last)).collect();
+        let mut held: Vec<_> = self.usage.values_mut().flat_map(|usage| std::mem::take(&mut usage.last)).collect();
         held.sort_unstable_by_key(|(number, _)| *number);
         held.into_iter().map(|(_, line)| line).collect()
     }
 
-    /// A message about what is missing; `None` if nothing is.
+    /// A message about the lines that were lost, or `None` if there are none.
     pub(super) fn lost(&self) -> Option<String> {
-        let mut lossy: Vec<_> = self.spent.iter().filter(|(_, spent)| spent.lost > 0).collect();
-        lossy.sort_by_key(|(_, spent)| std::cmp::Reverse(spent.lost));
-        let all: u64 = lossy.iter().map(|(_, spent)| spent.lost).sum();
-        let mut words = String::new();
+        let mut lossy: Vec<_> = self.usage.iter().filter(|(_, usage)| usage.lost > 0).collect();
+        lossy.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.lost));
+        let all: u64 = lossy.iter().map(|(_, usage)| usage.lost).sum();
+        let mut message = String::new();
         if all > 0 {
-            let named = lossy.iter().take(NAMED_MAX).map(|(origin, spent)| format!("{origin} {}", spent.lost));
+            let named = lossy.iter().take(NAMED_MAX).map(|(origin, usage)| format!("{origin} {}", usage.lost));
             let named = named.collect::<Vec<_>>().join(", ");
             let more =
                 if lossy.len() > NAMED_MAX { format!(" and {} more", lossy.len() - NAMED_MAX) } else { String::new() };
-            write!(words, "{all} lines of its journal are not in journal.log ({named}{more})").ok()?;
+            write!(message, "{all} lines of its journal are not in journal.log ({named}{more})").ok()?;
         }
         if self.malformed > 0 {
-            let and = if words.is_empty() { "" } else { "; " };
-            write!(words, "{and}{} lines of journalctl were no entries", self.malformed).ok()?;
+            let and = if message.is_empty() { "" } else { "; " };
+            write!(message, "{and}{} lines of journalctl were no entries", self.malformed).ok()?;
         }
-        (!words.is_empty()).then_some(words)
+        (!message.is_empty()).then_some(message)
     }
 }
 
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_costs_only_who_floods() {
+    fn flood_only_affects_its_origin() {
         let mut budget = Budget::default();
         assert!(matches!(budget.take(&unit("liar"), mib(32)), Keep::Now(_)));
         assert_eq!(budget.take(&unit("liar"), mib(1)), Keep::FirstHeld);
@@ -155,7 +157,7 @@ mod tests {
 
     /// The end of a long run is what explains its failure.
     #[test]
-    fn of_a_long_run_the_beginning_and_the_end_are_kept() {
+    fn long_run_keeps_its_first_and_last_lines() {
         let (mut budget, k3s) = (Budget::default(), unit("k3s-server.service"));
         let line = |n: usize| format!("{n} {}", "x".repeat(1000));
         let kept_now = (0..100_000).filter(|&n| matches!(budget.take(&k3s, line(n)), Keep::Now(_))).count();
@@ -170,11 +172,11 @@ mod tests {
     }
 
     #[test]
-    fn units_without_number_share_what_units_have() {
+    fn any_number_of_units_share_one_quota() {
         let mut budget = Budget::default();
         let kept = (0..1_000).filter(|n| matches!(budget.take(&unit(&format!("u{n}")), mib(1)), Keep::Now(_))).count();
         assert!(kept as u64 * (1 << 20) <= UNITS_MAX_BYTES, "{kept} MiB");
-        assert_eq!(budget.spent.len(), ORIGINS_MAX + 1);
+        assert_eq!(budget.usage.len(), ORIGINS_MAX + 1);
         for origin in [Origin::Systemd, unit("k3s-server.service")] {
             assert!(matches!(budget.take(&origin, mib(1)), Keep::Now(_)), "what counts has a share of its own");
         }
@@ -182,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_lost_is_not_spoken_of() {
+    fn loss_is_only_reported_if_there_is_any() {
         let mut budget = Budget::default();
         budget.take(&unit("k3s"), "said".to_owned());
         assert_eq!(budget.lost(), None);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use record::run_clock;
 
-/// How many lines of one kind pass one by one within a window; the rest are counted.
+/// How many lines of one kind are logged individually within a window; the rest are only counted.
 const BURST_LINES: u32 = 10;
 /// Length of that window.
 const BURST_WINDOW: Duration = Duration::from_secs(10);
@@ -26,43 +26,43 @@ struct Burst {
     began: Instant,
     began_at: Timestamp,
     passed: u32,
-    held: u64,
+    suppressed: u64,
     last: String,
 }
 
 impl Bursts {
-    /// Whether a line passes; otherwise it is counted.
+    /// Returns whether the line should be logged. If not, it is counted.
     pub(super) fn admit(&mut self, kind: &str, text: &str) -> bool {
         let kind = if self.kinds.len() >= KINDS_MAX && !self.kinds.contains_key(kind) { "" } else { kind };
         let burst = self.kinds.entry(kind.to_owned()).or_insert_with(|| Burst {
             began: Instant::now(),
             began_at: run_clock::now(),
             passed: 0,
-            held: 0,
+            suppressed: 0,
             last: String::new(),
         });
         if burst.passed < BURST_LINES {
             burst.passed += 1;
             return true;
         }
-        burst.held += 1;
+        burst.suppressed += 1;
         text.clone_into(&mut burst.last);
         false
     }
 
-    /// One line for each kind whose window is over and that had lines which were only counted. With `all`, windows that
-    /// are not over are included.
+    /// Returns a summary line for each kind whose window has expired and that had suppressed lines. With `all`,
+    /// unexpired windows are included.
     pub(super) fn due(&mut self, all: bool) -> Vec<String> {
         let mut lines = Vec::new();
         self.kinds.retain(|kind, burst| {
             if !all && burst.began.elapsed() < BURST_WINDOW {
                 return true;
             }
-            if burst.held > 0 {
+            if burst.suppressed > 0 {
                 let kind = if kind.is_empty() { "other lines" } else { kind };
                 lines.push(format!(
                     "{kind}: {} more since {}, the last: {}",
-                    burst.held,
+                    burst.suppressed,
                     burst.began_at.strftime("%H:%M:%S"),
                     burst.last
                 ));

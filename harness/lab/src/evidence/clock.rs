@@ -1,7 +1,7 @@
 //! Guests' clocks: measured against the host's, recorded, and used to put every line on the host's clock.
 //!
-//! A line of a journal is placed by its time since the guest's boot, which nobody can set: a guest whose clock is wrong, or
-//! is set in the middle of a run, still has its lines where they belong.
+//! A journal line is timestamped from the guest's monotonic time since boot, which cannot be set. Lines therefore get
+//! the right time even if the guest's wall clock is wrong or is set during a run.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,14 +17,14 @@ use record::GuestClock;
 use record::event::EventKind;
 use record::run_clock;
 
-/// How far the guest's clock has to move against its time since boot to count as having been set, and how far that time has to go back
-/// to be of another boot.
+/// How far the guest's wall clock must jump relative to its uptime to count as having been set. Also how far the uptime
+/// must go back to count as a reboot.
 const STEP_US: u64 = 500_000;
-/// Most measurements of one guest in a run, but for the last one, and the shortest time between two.
+/// Maximum number of measurements of one guest in a run, not counting the final one, and the minimum time between two.
 const READINGS_MAX: u32 = 64;
 pub(super) const PAUSE: Duration = Duration::from_secs(5);
 
-/// Converts a reading to the form in which it is recorded, on the clock of all evidence.
+/// Converts a reading to its recorded form, on the run's clock.
 fn clock_of(reading: &ClockReading) -> GuestClock {
     let measured_at = run_clock::at(reading.moment);
     let micros = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
@@ -37,13 +37,13 @@ fn clock_of(reading: &ClockReading) -> GuestClock {
     }
 }
 
-/// Guests' clocks that are being set, for as long as this value lives.
+/// Marks the guests' clocks as being set until this value is dropped.
 #[must_use = "the clocks count as set as soon as this value is dropped"]
 pub struct ClocksBeingSet(Recorder);
 
 impl Recorder {
-    /// Announces that the guests' clocks are going to be off, and then set. Until then, they are measured only to place the lines of the
-    /// journals: how far they are off is neither recorded nor warned about.
+    /// Announces that the guests' clocks will be wrong for a while and then set. Until then, they are measured only to
+    /// timestamp journal lines; their offset is not recorded and causes no warning.
     pub fn announce_setting_of_clocks(&self) -> ClocksBeingSet {
         self.shared.clocks_are_being_set.store(true, Ordering::Relaxed);
         ClocksBeingSet(self.clone())
@@ -57,23 +57,23 @@ impl Drop for ClocksBeingSet {
     }
 }
 
-/// The clock of one guest over a run.
-pub(super) struct ClockBook {
+/// Tracks the clock of one guest during a run.
+pub(super) struct ClockTracker {
     guest: Guest,
     shared: Arc<Shared>,
     clock: Option<GuestClock>,
     readings: u32,
-    /// When the next measurement may be made, and whether one was asked for before that.
+    /// The earliest time for the next measurement, and whether one has already been requested.
     next: Instant,
     measurement_pending: bool,
-    /// The guest's time since boot, by the last entry seen.
+    /// The guest's uptime at the last entry seen.
     since_boot_us: u64,
-    /// The guest's clock less its time since boot, by the last entry seen.
+    /// The guest's wall clock minus its uptime, at the last entry seen.
     difference_us: Option<i64>,
     warned_us: i64,
 }
 
-impl ClockBook {
+impl ClockTracker {
     pub(super) fn new(guest: Guest, shared: Arc<Shared>) -> Self {
         Self {
             guest,
@@ -99,7 +99,7 @@ impl ClockBook {
         }
     }
 
-    /// Waits until a measurement that was put off can be made. Never returns if there is none. Cancel-safe.
+    /// Waits until a deferred measurement is due. Never returns if there is none. Cancel-safe.
     pub(super) async fn due(&self) {
         if !self.measurement_pending {
             return std::future::pending().await;
@@ -143,13 +143,14 @@ impl ClockBook {
         self.shared.sink.warn(format!("{text}; its lines are shown on the host's clock"));
     }
 
-    /// The time on the host's clock at which an entry was written, and whether the guest's clock has to be measured again: it was set
-    /// just before the entry, or the guest has rebooted.
+    /// Returns the host time at which an entry was written, and whether the guest's clock must be measured again
+    /// because it was just set or the guest has rebooted.
     pub(super) fn place(&mut self, realtime_us: u64, monotonic_us: u64) -> (Option<Timestamp>, bool) {
         let before_us = std::mem::replace(&mut self.since_boot_us, monotonic_us);
         let has_rebooted = before_us.saturating_sub(monotonic_us) > STEP_US;
         if has_rebooted {
-            // The measurement was of the boot before. Until the next one, entries are placed by the guest's own time.
+            // The measurement belongs to the previous boot. Until the next one, entries keep the guest's own
+            // timestamps.
             self.clock = None;
         }
         let own = i64::try_from(realtime_us).ok();
@@ -169,16 +170,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_line_of_a_new_boot_is_not_placed_by_the_boot_before() {
+    async fn reboot_invalidates_the_previous_measurement() {
         let (bench, sshd) = (Bench::new().await, Sshd::start());
-        let mut book = ClockBook::new(sshd.guest().await, Arc::clone(&bench.pump.shared));
+        let mut tracker = ClockTracker::new(sshd.guest().await, Arc::clone(&bench.pump.shared));
         let booted_at = Timestamp::from_second(1_800_000_000).unwrap();
         let clock =
             GuestClock { schema_version: 1, measured_at: booted_at, offset_us: 0, uncertainty_us: 0, booted_at };
-        book.clock = Some(clock);
-        // An entry so many seconds after the first boot of the guest, and after the boot that it is of.
+        tracker.clock = Some(clock);
+        // Places an entry, given its seconds since the guest's first boot and since the current boot.
         let mut place = |after_first_s: u64, since_boot_s: u64| {
-            let (at, again) = book.place((1_800_000_000 + after_first_s) * 1_000_000, since_boot_s * 1_000_000);
+            let (at, again) = tracker.place((1_800_000_000 + after_first_s) * 1_000_000, since_boot_s * 1_000_000);
             (at.unwrap().duration_since(booted_at).as_secs(), again)
         };
         assert_eq!(place(600, 600), (600, false));

@@ -1,11 +1,11 @@
-//! Decides whether it is worth waiting for a k3s that exits again and again, by comparing its starts.
+//! Detects a k3s crash loop that is not worth waiting for, by comparing successive starts.
 //!
-//! systemd restarts k3s whenever it ends, and a k3s that is starved of CPU may exit several times before it is up. So
-//! k3s is given up only after [`SAME_END_MAX`] starts in a row that ended in the same way, or [`NO_PROGRESS_MAX`] that
-//! ended in any way, with none better than those before. A start is better if it reached a further stage, reached the
-//! same stage noticeably sooner, or lived noticeably longer.
+//! systemd restarts k3s whenever it exits, and a k3s that is starved of CPU may exit several times before it is up. So
+//! the wait is aborted only after [`SAME_END_MAX`] consecutive starts that exited in the same way, or
+//! [`NO_PROGRESS_MAX`] that exited in any way, with none better than those before. A start is better if it reached a
+//! further stage, reached the same stage noticeably sooner, or ran noticeably longer.
 //!
-//! The count begins anew after a start in which k3s was up, or which may have failed because of another node: that node
+//! The count is reset after a start in which k3s was up, or which may have failed because of another node: that node
 //! did not answer, was down, or has made progress in the meantime.
 
 use std::collections::BTreeMap;
@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use guest_answers::journal::{Exits, JournalEntry, Origin};
 
-/// After this many equal ends in a row, the next one would be the same.
+/// After this many identical exits in a row, the next one is assumed to be the same.
 const SAME_END_MAX: usize = 3;
-/// After this many ends in a row without any progress, k3s is given up even if they differ.
+/// After this many exits in a row without progress, the wait is aborted even if they differ.
 const NO_PROGRESS_MAX: usize = 6;
-/// The least time by which a start has to be sooner or longer to be better.
+/// The minimum amount by which a start must be faster or run longer to count as better.
 const NOTICEABLE: Duration = Duration::from_secs(5);
 
-/// What k3s and its etcd print on their way, in any version; each is a stage of a start.
+/// Messages that k3s and its etcd log during startup, in any version. Each marks a stage of a start.
 const STAGES: [&str; 12] = [
     "Starting k3s",
     "starting an etcd server",
@@ -36,12 +36,12 @@ const STAGES: [&str; 12] = [
     "is up and running",
 ];
 
-/// How a program of Go says why it ends itself, and k3s where one of its parts has failed.
-const LAST_WORDS: [&str; 6] =
+/// Markers of the message that a Go program logs before it exits, or that k3s logs when one of its components fails.
+const FATAL_MARKERS: [&str; 6] =
     ["level=fatal ", "level=panic ", "FATA[", "panic: ", "fatal error: ", "Shutdown request received: "];
 
-/// What error messages say of a server that does not answer, or not yet.
-const SILENCE: [&str; 12] = [
+/// Fragments of error messages about a server that does not answer, or not yet.
+const UNREACHABLE_MARKERS: [&str; 12] = [
     "connection refused",
     "connection reset",
     "no route to host",
@@ -61,10 +61,10 @@ const SILENCE: [&str; 12] = [
 pub(super) struct StuckK3s {
     /// How often it has exited since its last progress.
     pub(super) ends: usize,
-    /// Whether it ended in the same way each time.
+    /// Whether it exited in the same way each time.
     pub(super) same: bool,
-    /// The last reason that it gave for ending itself.
-    pub(super) last_word: String,
+    /// The last fatal message that it logged.
+    pub(super) fatal_message: String,
 }
 
 /// The starts of all k3s units that are waited for.
@@ -82,7 +82,7 @@ struct Node {
     exits: Exits,
     /// The starts that have ended since its last progress.
     ended: Vec<Start>,
-    /// Whether it runs, as systemd sees it, and whether it ever did.
+    /// Whether systemd considers the unit up, and whether it ever did.
     up: bool,
     was_up: bool,
     /// The stages that any of its starts has reached.
@@ -102,10 +102,10 @@ struct Start {
     lived: Duration,
     /// Whether it was up, as systemd sees it.
     up: bool,
-    /// How its main process exited, as far as systemd has said so.
+    /// How its main process exited, if systemd has reported it.
     exit: String,
-    last_word: String,
-    /// The exit and the last word, without what differs each time.
+    fatal_message: String,
+    /// The exit status and fatal message, without the parts that vary between starts.
     end: String,
     /// The sum of the other nodes' `progress` when this start began.
     others: u64,
@@ -114,9 +114,9 @@ struct Start {
 /// The state of the other nodes, which a start may have depended on.
 struct Others {
     progress: u64,
-    /// One of them was up, or may have been, so that this one may need it.
+    /// Another node was up, or may have been, so this node may depend on it.
     relied_on: bool,
-    /// One of them was up and is not.
+    /// Another node was up and is now down.
     away: bool,
 }
 
@@ -131,7 +131,7 @@ impl Starts {
         self.nodes.insert(node.to_owned(), expected);
     }
 
-    /// Forgets the starts that have ended on some nodes: a disturbance may be why.
+    /// Forgets the past exits on the selected nodes, because a disturbance may have caused them.
     pub(super) fn forget_ends(&mut self, on: impl Fn(&str) -> bool) {
         self.nodes.iter_mut().filter(|(name, _)| on(name)).for_each(|(_, node)| node.ended.clear());
     }
@@ -146,8 +146,8 @@ impl Starts {
         seen
     }
 
-    /// Handles a journal entry. Returns a value if it shows that waiting for this k3s is hopeless. With `disturbed`,
-    /// another node may be away on purpose that was never seen up.
+    /// Handles a journal entry. Returns `Some` if it shows that waiting for this k3s is hopeless. With `disturbed`,
+    /// another node that was never seen up may be down on purpose.
     pub(super) fn take(&mut self, node: &str, entry: &JournalEntry, disturbed: bool) -> Option<StuckK3s> {
         let is_expected = |own: &&Node| entry.monotonic_us >= own.since_us && entry.unit.as_ref() == Some(&own.unit);
         self.nodes.get(node).filter(is_expected)?;
@@ -158,19 +158,21 @@ impl Starts {
             own.exited(entry);
         }
         match entry.origin() {
-            Origin::Unit(_) => own.take_line(entry),
+            Origin::Unit(_) => own.observe_line(entry),
             Origin::Systemd if entry.unit_started(&own.unit) => {
                 (own.up, own.was_up, own.start.up) = (true, true, true);
                 own.progress += 1;
             }
-            // This comes seconds after the exit. By now the last words of k3s are here, which reach the journal in another way.
+            // This entry comes seconds after the exit. By now the last output of k3s, which reaches the journal by a
+            // different path, has arrived.
             Origin::Systemd if entry.restart_scheduled(&own.unit) => {
-                let hopeless = own.begins_again(&others)?;
+                let hopeless = own.on_restart(&others)?;
                 if disturbed {
-                    // No alarm was raised. If k3s still makes no progress after the disturbance, one is to be.
+                    // No alarm is raised now. Keep watching, to raise one if k3s still makes no progress after the
+                    // disturbance.
                     own.ended.clear();
                 } else {
-                    // This is reported once: the wait for this k3s ends with it.
+                    // Report this only once: it ends the wait for this k3s.
                     self.nodes.remove(node);
                 }
                 return Some(hopeless);
@@ -182,12 +184,13 @@ impl Starts {
 }
 
 impl Node {
-    /// Handles a line of k3s, or of what runs in it.
-    fn take_line(&mut self, entry: &JournalEntry) {
+    /// Handles a line logged by k3s or another process of its unit.
+    fn observe_line(&mut self, entry: &JournalEntry) {
         let began_us = *self.start.began_us.get_or_insert(entry.monotonic_us);
-        if LAST_WORDS.iter().any(|word| entry.message.contains(word)) || entry.is_klog_fatal() {
-            // All of it: k3s names the cause last, and the redactor would not know a part of a secret.
-            self.start.last_word.clone_from(&entry.message);
+        if FATAL_MARKERS.iter().any(|word| entry.message.contains(word)) || entry.is_klog_fatal() {
+            // Keep the entire message: k3s names the cause last, and the redactor would not recognize a truncated
+            // secret.
+            self.start.fatal_message.clone_from(&entry.message);
         }
         for (n, stage) in STAGES.iter().enumerate() {
             let bit = 1 << n;
@@ -208,30 +211,32 @@ impl Node {
         self.start.exit = exit.join(" ");
     }
 
-    /// Judges the start that has just ended, as systemd starts k3s again.
-    fn begins_again(&mut self, others: &Others) -> Option<StuckK3s> {
+    /// Evaluates the start that has just ended, when systemd restarts k3s.
+    fn on_restart(&mut self, others: &Others) -> Option<StuckK3s> {
         let next = Start { others: others.progress, ..Start::default() };
-        let mut left = std::mem::replace(&mut self.start, next);
-        left.end = format!("{} {}", left.exit, without_figures(&left.last_word));
-        let is_of_others = others.relied_on && SILENCE.iter().any(|word| left.last_word.contains(word));
-        if left.up || is_of_others || others.away || others.progress != left.others {
+        let mut finished = std::mem::replace(&mut self.start, next);
+        finished.end = format!("{} {}", finished.exit, without_numbers(&finished.fatal_message));
+        let is_caused_by_others =
+            others.relied_on && UNREACHABLE_MARKERS.iter().any(|word| finished.fatal_message.contains(word));
+        if finished.up || is_caused_by_others || others.away || others.progress != finished.others {
             self.ended.clear();
             return None;
         }
-        if left.is_better_than(&self.ended) {
+        if finished.is_better_than(&self.ended) {
             self.ended.clear();
         }
-        self.ended.push(left);
+        self.ended.push(finished);
         self.judge()
     }
 
     fn judge(&self) -> Option<StuckK3s> {
         let last = self.ended.last()?;
         let equal = self.ended.iter().rev().take_while(|other| other.end == last.end).count();
-        // An exit without a reason may have any cause, such as a kill or a line that was lost. So such exits never count as the same.
-        let same = equal >= SAME_END_MAX && !last.last_word.is_empty();
+        // An exit without a message may have any cause, such as a kill or a lost line. Such exits never count as
+        // identical.
+        let same = equal >= SAME_END_MAX && !last.fatal_message.is_empty();
         let ends = if same { equal } else { self.ended.len() };
-        (same || ends >= NO_PROGRESS_MAX).then(|| StuckK3s { ends, same, last_word: last.last_word.clone() })
+        (same || ends >= NO_PROGRESS_MAX).then(|| StuckK3s { ends, same, fatal_message: last.fatal_message.clone() })
     }
 }
 
@@ -249,8 +254,8 @@ impl Start {
     }
 }
 
-/// A text without the words that have digits: times, process ids, ports, hashes.
-fn without_figures(text: &str) -> String {
+/// Removes the words that contain digits: times, process ids, ports, hashes.
+fn without_numbers(text: &str) -> String {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
     words.filter(|word| !word.bytes().any(|byte| byte.is_ascii_digit())).collect::<Vec<_>>().join(" ")
 }
@@ -266,7 +271,7 @@ mod tests {
     const TIMEOUT: &str = "level=fatal msg=\"apiserver exited: failed to retrieve openAPI spec: request timed out\"";
     const FLAG: &str = "level=fatal msg=\"flag provided but not defined: -no-such-flag\"";
 
-    /// Journals of some nodes, each with a clock of its own.
+    /// Simulated journals of several nodes.
     #[derive(Default)]
     struct Journals {
         starts: Starts,
@@ -290,13 +295,13 @@ mod tests {
             self.starts.take(node, &JournalEntry::parse(fields.to_string().as_bytes()).unwrap(), self.disturbed)
         }
 
-        fn says(&mut self, node: &str, after_s: u64, message: &str) {
+        fn log(&mut self, node: &str, after_s: u64, message: &str) {
             let of_unit = json!({ "_TRANSPORT": "stdout", "_SYSTEMD_UNIT": UNIT, "MESSAGE": message });
             assert_eq!(self.entry(node, after_s, of_unit), None);
         }
 
         /// k3s exits, and is started again.
-        fn leaves(&mut self, node: &str) -> Option<StuckK3s> {
+        fn exit_and_restart(&mut self, node: &str) -> Option<StuckK3s> {
             assert_eq!(self.systemd(node, message_id::UNIT_PROCESS_EXIT), None);
             self.systemd(node, message_id::UNIT_RESTART_SCHEDULED)
         }
@@ -316,11 +321,11 @@ mod tests {
         /// A start that reaches some stages, ten seconds apart, and ends after some more time.
         fn start(&mut self, node: &str, stages: usize, then_s: u64, last_word: &str) -> Option<StuckK3s> {
             for stage in &STAGES[..stages] {
-                self.says(node, 10, stage);
+                self.log(node, 10, stage);
             }
             let now = self.now_s;
-            self.says(node, then_s, &format!("time=\"{now}\" {last_word}"));
-            self.leaves(node)
+            self.log(node, then_s, &format!("time=\"{now}\" {last_word}"));
+            self.exit_and_restart(node)
         }
     }
 
@@ -331,11 +336,11 @@ mod tests {
         assert_eq!(journals.start("server-1", 1, 1, FLAG), None);
         let hopeless = journals.start("server-1", 1, 1, FLAG).unwrap();
         assert_eq!((hopeless.ends, hopeless.same), (3, true));
-        assert!(hopeless.last_word.contains("no-such-flag"), "{hopeless:?}");
+        assert!(hopeless.fatal_message.contains("no-such-flag"), "{hopeless:?}");
     }
 
     #[test]
-    fn a_start_that_is_better_begins_anew() {
+    fn better_start_resets_the_count() {
         for better in [(6, 60), (5, 90)] {
             let mut journals = Journals::of(&["server-1"]);
             assert_eq!(journals.start("server-1", 5, 60, TIMEOUT), None);
@@ -347,10 +352,10 @@ mod tests {
         // A start that gets as far, but sooner, is better: the work of the first start is already done.
         let mut journals = Journals::of(&["server-1"]);
         for pause_s in [60, 40, 25, 10] {
-            journals.says("server-1", 0, STAGES[0]);
-            journals.says("server-1", pause_s, STAGES[1]);
-            journals.says("server-1", 70 - pause_s, TIMEOUT);
-            assert_eq!(journals.leaves("server-1"), None, "{pause_s}");
+            journals.log("server-1", 0, STAGES[0]);
+            journals.log("server-1", pause_s, STAGES[1]);
+            journals.log("server-1", 70 - pause_s, TIMEOUT);
+            assert_eq!(journals.exit_and_restart("server-1"), None, "{pause_s}");
         }
     }
 
@@ -360,16 +365,16 @@ mod tests {
         for _ in 0..20 {
             assert_eq!(journals.start("server-1", 5, 60, TIMEOUT), None);
             assert_eq!(journals.start("server-1", 5, 60, TIMEOUT), None);
-            journals.says("server-1", 10, STAGES[0]);
+            journals.log("server-1", 10, STAGES[0]);
             journals.up("server-1");
-            journals.says("server-1", 360, "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
-            assert_eq!(journals.leaves("server-1"), None);
+            journals.log("server-1", 360, "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
+            assert_eq!(journals.exit_and_restart("server-1"), None);
         }
     }
 
-    /// As measured with a real k3s on a starved host: the joining k3s exits each time that it finds no first server.
+    /// Observed with real k3s on a starved host: the joining k3s exits whenever it cannot reach the first server.
     #[test]
-    fn a_joiner_is_not_given_up_for_what_the_first_server_does() {
+    fn joining_node_is_not_blamed_for_the_first_server() {
         let mut journals = Journals::of(&["server-1"]);
         journals.up("server-1");
         journals.starts.expect("server-2", UNIT, 0);
@@ -379,8 +384,8 @@ mod tests {
             assert_eq!(journals.start("server-2", 1, 1, eof), None);
         }
         // The first server is down.
-        journals.says("server-1", 10, "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
-        assert_eq!(journals.leaves("server-1"), None);
+        journals.log("server-1", 10, "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
+        assert_eq!(journals.exit_and_restart("server-1"), None);
         for _ in 0..10 {
             assert_eq!(journals.start("server-2", 1, 1, "level=fatal msg=\"not now\""), None);
         }
@@ -392,21 +397,21 @@ mod tests {
     }
 
     #[test]
-    fn a_k3s_whose_part_fails_each_time_says_why() {
+    fn repeated_component_failure_is_reported_with_its_message() {
         let mut journals = Journals::of(&["server-1"]);
         let mut given_up = None;
         for _ in 0..3 {
-            journals.says("server-1", 1, "level=error msg=\"Shutdown request received: \\\"kubelet exited: no\\\"\"");
-            journals.says("server-1", 0, "level=info msg=\"the other parts stop\"");
+            journals.log("server-1", 1, "level=error msg=\"Shutdown request received: \\\"kubelet exited: no\\\"\"");
+            journals.log("server-1", 0, "level=info msg=\"the other parts stop\"");
             given_up = journals.systemd("server-1", message_id::UNIT_RESTART_SCHEDULED);
         }
         let hopeless = given_up.unwrap();
-        assert!(hopeless.same && hopeless.last_word.contains("kubelet exited: no"), "{hopeless:?}");
+        assert!(hopeless.same && hopeless.fatal_message.contains("kubelet exited: no"), "{hopeless:?}");
     }
 
-    /// systemd tells of no exit with status 0.
+    /// systemd does not log an exit with status 0.
     #[test]
-    fn a_server_that_left_without_an_exit_is_away_until_it_is_up_again() {
+    fn server_restarted_without_an_exit_entry_counts_as_down() {
         let mut journals = Journals::of(&["server-1"]);
         journals.up("server-1");
         journals.starts.expect("server-2", UNIT, 0);
@@ -427,7 +432,7 @@ mod tests {
         }
         let given_up = |journals: &mut Journals| (1..=9).find(|_| journals.start("server-2", 1, 1, FLAG).is_some());
         assert_eq!(given_up(&mut journals), Some(3));
-        // It is watched on, since no alarm was raised.
+        // The node is still watched, since no alarm was raised.
         assert_eq!((1..=2).find(|_| journals.start("server-2", 1, 1, FLAG).is_some()), None);
         journals.disturbed = false;
         journals.starts.forget_ends(|_| true);
@@ -435,11 +440,11 @@ mod tests {
     }
 
     #[test]
-    fn ends_without_a_word_or_with_many_take_longer() {
+    fn exits_with_no_or_differing_messages_take_longer_to_detect() {
         let mut journals = Journals::of(&["server-1"]);
-        let ends: Vec<_> = (0..6).map(|_| journals.leaves("server-1")).collect();
+        let ends: Vec<_> = (0..6).map(|_| journals.exit_and_restart("server-1")).collect();
         assert!(ends[..5].iter().all(Option::is_none), "{ends:?}");
-        assert_eq!(ends[5], Some(StuckK3s { ends: 6, same: false, last_word: String::new() }));
+        assert_eq!(ends[5], Some(StuckK3s { ends: 6, same: false, fatal_message: String::new() }));
         let mut journals = Journals::of(&["server-1"]);
         let words = ["a", "b", "c", "d", "e", "f"].map(|word| format!("level=fatal msg={word}"));
         let given_up = words.iter().position(|word| journals.start("server-1", 1, 1, word).is_some());
@@ -447,14 +452,14 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_waited_for_counts() {
+    fn only_expected_starts_are_counted() {
         let mut journals = Journals::default();
         for _ in 0..9 {
             assert_eq!(journals.start("server-1", 1, 1, FLAG), None);
         }
         let now_us = journals.now_s * 1_000_000;
         journals.starts.expect("server-1", UNIT, now_us + 1);
-        assert_eq!(journals.leaves("server-1"), None);
+        assert_eq!(journals.exit_and_restart("server-1"), None);
         let given_up = (1..=9).find(|_| journals.start("server-1", 1, 1, FLAG).is_some());
         assert_eq!(given_up, Some(3));
     }

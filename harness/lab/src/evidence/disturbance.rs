@@ -1,5 +1,5 @@
-//! Deliberate disturbances of the cluster. What the evidence shows meanwhile is kept, but what a disturbance can cause raises no
-//! alarm. Which failures these are is said in the catalogue, as `deliberate_cause`.
+//! Deliberate disturbances of the cluster. Evidence is still recorded during one, but failures that the disturbance can
+//! cause raise no alarm. The catalogue marks these failures with `deliberate_cause`.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use scenario::Role;
 use super::{Recorder, Shared, lock};
 use record::run_clock;
 
-/// A deliberate disturbance, for as long as this value lives: a step, or longer, as for a node that stays off. Several may go on at
-/// a time.
+/// A deliberate disturbance that lasts until this value is dropped: for one step, or longer, as for a node that stays
+/// off. Several may be active at once.
 #[must_use = "the disturbance is over as soon as this value is dropped"]
 pub struct Disturbance {
     shared: Arc<Shared>,
@@ -32,8 +32,8 @@ impl Disturbed {
         }
     }
 
-    /// Whether this can be why the k3s of a node exits. A server needs the others for its quorum, and perhaps a helper that has the
-    /// datastore. No other node needs an agent.
+    /// Whether this disturbance can make the k3s on `node` exit. A server needs the other servers for quorum, and
+    /// possibly a helper that hosts the datastore. No other node depends on an agent.
     fn can_end_k3s_of(&self, node: &str) -> bool {
         match self {
             Self::Cluster => true,
@@ -43,14 +43,14 @@ impl Disturbed {
 }
 
 impl Recorder {
-    /// Announces that the whole cluster is about to be disturbed on purpose. Only what no disturbance causes, such as the panic of
-    /// a guest's kernel, still raises the alarm.
+    /// Announces that the whole cluster is about to be disturbed on purpose. Only failures that no disturbance causes,
+    /// such as a guest kernel panic, still raise the alarm.
     pub fn announce_disturbance(&self) -> Disturbance {
         self.disturb(Disturbed::Cluster)
     }
 
-    /// Announces that a node is about to be disturbed on purpose. On other nodes, only what this can cause there, such as the loss of
-    /// the etcd leader, raises no alarm.
+    /// Announces that a node is about to be disturbed on purpose. On other nodes, the alarm is suppressed only for
+    /// failures that this can cause, such as the loss of the etcd leader.
     pub fn announce_disturbance_of(&self, node: &str, role: Role) -> Disturbance {
         self.disturb(Disturbed::Node(node.to_owned(), role))
     }
@@ -65,19 +65,19 @@ impl Recorder {
 impl Drop for Disturbance {
     fn drop(&mut self) {
         lock(&self.shared.classifier).end_disturbance(self.of.node(), run_clock::now());
-        let mut going_on = lock(&self.shared.disturbed);
-        if let Some(at) = going_on.iter().position(|other| *other == self.of) {
-            going_on.swap_remove(at);
+        let mut active = lock(&self.shared.disturbed);
+        if let Some(at) = active.iter().position(|other| *other == self.of) {
+            active.swap_remove(at);
         }
-        let rest = going_on.clone();
-        drop(going_on);
+        let rest = active.clone();
+        drop(active);
         let is_over = |node: &str| self.of.can_end_k3s_of(node) && !rest.iter().any(|other| other.can_end_k3s_of(node));
         lock(&self.shared.starts).forget_ends(is_over);
     }
 }
 
 impl Shared {
-    /// Whether a deliberate disturbance goes on that can be why the k3s of this node exits.
+    /// Whether an active disturbance can make the k3s on `node` exit.
     pub(super) fn is_disturbed(&self, node: &str) -> bool {
         lock(&self.disturbed).iter().any(|disturbed| disturbed.can_end_k3s_of(node))
     }
@@ -97,12 +97,12 @@ mod tests {
     const REJECTED: &str =
         "level=fatal msg=\"preparing server: failed to validate token: https://10.0.0.1:6443/v1-k3s: 401\"";
 
-    fn say(bench: &Bench, node: &str, text: &str) {
+    fn log_line(bench: &Bench, node: &str, text: &str) {
         bench.pump.observe(&Evidence::new(Some(node), Source::journal(), Some(run_clock::now()), text));
     }
 
-    /// The node of the alarm.
-    fn rung(bench: &Bench) -> Option<String> {
+    /// The node for which the alarm was raised, if any.
+    fn alarmed_node(bench: &Bench) -> Option<String> {
         match bench.guard.alarm()? {
             Alarm::Fatal { node, .. } => node,
             other => panic!("{other:?}"),
@@ -110,28 +110,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_expected_failure_ends_no_later_step_and_a_new_one_does() {
+    async fn expected_failure_does_not_abort_a_later_step_but_a_new_one_does() {
         let bench = Bench::new().await;
         tokio::time::pause();
         let step = bench.pump.recorder().announce_disturbance();
-        say(&bench, "server-2", REJECTED);
+        log_line(&bench, "server-2", REJECTED);
         drop(step);
         tokio::time::advance(Duration::from_secs(300)).await;
         bench.pump.shared.poll();
-        assert_eq!(rung(&bench), None);
-        say(&bench, "server-2", REJECTED);
+        assert_eq!(alarmed_node(&bench), None);
+        log_line(&bench, "server-2", REJECTED);
         tokio::time::advance(Duration::from_secs(59)).await;
         bench.pump.shared.poll();
-        assert_eq!(rung(&bench), None, "it has a minute to recover");
-        // Only the time that has passed counts, whatever the host's time of day is: that has hardly moved in this test.
+        assert_eq!(alarmed_node(&bench), None, "it has a minute to recover");
+        // Only monotonic time counts, not the host's wall clock, which has hardly moved in this test.
         tokio::time::advance(Duration::from_secs(2)).await;
         bench.pump.shared.poll();
-        assert_eq!(rung(&bench).as_deref(), Some("server-2"));
+        assert_eq!(alarmed_node(&bench).as_deref(), Some("server-2"));
     }
 
     #[tokio::test]
-    async fn a_k3s_that_gets_no_further_is_heard_unless_an_outage_can_be_why() {
-        for (off, role, heard) in [
+    async fn stuck_k3s_raises_the_alarm_unless_an_outage_explains_it() {
+        for (off, role, alarms) in [
             ("agent-1", Role::Agent, true),
             ("server-2", Role::Server, false),
             ("db", Role::Helper, false),
@@ -139,24 +139,24 @@ mod tests {
         ] {
             let bench = Bench::new().await;
             let outage = bench.pump.recorder().announce_disturbance_of(off, role);
-            let stuck = StuckK3s { ends: 3, same: true, last_word: "level=fatal msg=no".to_owned() };
+            let stuck = StuckK3s { ends: 3, same: true, fatal_message: "level=fatal msg=no".to_owned() };
             let give_up = || bench.pump.shared.give_up("server-1", "k3s-server.service", run_clock::now(), &stuck);
             give_up();
-            assert_eq!(rung(&bench).is_some(), heard, "{off} is off");
+            assert_eq!(alarmed_node(&bench).is_some(), alarms, "{off} is off");
             drop(outage);
             give_up();
-            assert_eq!(rung(&bench).as_deref(), Some("server-1"), "{off} is on again");
+            assert_eq!(alarmed_node(&bench).as_deref(), Some("server-1"), "{off} is on again");
         }
     }
 
     #[tokio::test]
-    async fn a_panic_elsewhere_is_heard_while_a_node_is_off() {
+    async fn kernel_panic_raises_the_alarm_while_another_node_is_off() {
         let bench = Bench::new().await;
         let _off = bench.pump.recorder().announce_disturbance_of("server-2", Role::Server);
         let _step = bench.pump.recorder().announce_disturbance();
-        say(&bench, "server-1", "panic: bootstrap data already found and encrypted with different token");
-        assert_eq!(rung(&bench), None, "the step's own doing");
-        say(&bench, "server-1", "Kernel panic - not syncing: Fatal exception");
-        assert_eq!(rung(&bench).as_deref(), Some("server-1"));
+        log_line(&bench, "server-1", "panic: bootstrap data already found and encrypted with different token");
+        assert_eq!(alarmed_node(&bench), None, "the step's own doing");
+        log_line(&bench, "server-1", "Kernel panic - not syncing: Fatal exception");
+        assert_eq!(alarmed_node(&bench).as_deref(), Some("server-1"));
     }
 }

@@ -9,7 +9,7 @@ use verdict::dialect::ansi;
 use verdict::{Evidence, Source, SourceKind};
 
 use super::budget::{Keep, ORIGIN_MAX_BYTES};
-use super::clock::ClockBook;
+use super::clock::ClockTracker;
 use super::restarts::RestartNote;
 use super::{NodeJournalEntry, Shared, lock};
 use guest::{Guest, Journal, Since};
@@ -19,25 +19,25 @@ use record::RecordLog;
 use record::event::EventKind;
 use record::run_clock;
 
-/// The largest journal of a node that is kept in the run folder: a backstop above the limits for each writer. The
-/// classifier sees the rest nevertheless.
+/// Size limit of a node's journal in the run folder, as a backstop above the per-origin quotas. The classifier still
+/// sees the rest.
 const JOURNAL_MAX_BYTES: u64 = 256 * 1024 * 1024;
-/// Longest message handed to code that waits for an entry: it decides by the entry's fields, and needs no long text.
+/// Size limit of a message passed to waiters. They match on the entry's fields and need no long text.
 const WAITER_MESSAGE_MAX_BYTES: usize = 1024;
-/// How many entries are taken in a row before other work has its turn: a guest that floods its journal never pauses.
-const TURN_ENTRIES: usize = 256;
-/// How many of the lines that were held are written at once, and how long writing them may be waited for.
-const LINES_AT_ONCE: usize = 256;
-const ADDING_MAX: Duration = Duration::from_secs(5);
+/// How many entries are handled in a row before yielding to other tasks: a guest that floods its journal never pauses.
+const ENTRIES_PER_YIELD: usize = 256;
+/// How many buffered lines are written per batch, and how long to keep waiting for batches to be flushed.
+const BATCH_LINES: usize = 256;
+const FLUSH_MAX: Duration = Duration::from_secs(5);
 
-/// How long reading a journal is put off while the guest is busy.
+/// How long reading a journal is deferred while the guest is busy.
 const BUSY_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn follow(guest: Guest, since: Since, busy: impl Future<Output = ()>, shared: Arc<Shared>) {
     let node = guest.node().to_owned();
-    let log = shared.record.log(&file_of(&node), JOURNAL_MAX_BYTES);
+    let log = shared.record.log(&journal_path(&node), JOURNAL_MAX_BYTES);
     let _ = tokio::time::timeout(BUSY_MAX, busy).await;
-    let mut clock = ClockBook::new(guest.clone(), Arc::clone(&shared));
+    let mut clock = ClockTracker::new(guest.clone(), Arc::clone(&shared));
     // Subscribed before the first measurement, so that a request made during it is not missed.
     let mut measure = shared.measure.subscribe();
     let mut at_once = *measure.borrow_and_update();
@@ -49,14 +49,14 @@ pub(super) async fn follow(guest: Guest, since: Since, busy: impl Future<Output 
         tokio::select! {
             entry = journal.next() => {
                 let Some(entry) = entry else { return };
-                let mut again = take_entry(&node, entry, &log, &mut clock, &shared);
-                for _ in 1..TURN_ENTRIES {
+                let mut again = handle_entry(&node, entry, &log, &mut clock, &shared);
+                for _ in 1..ENTRIES_PER_YIELD {
                     // The entries after a reboot wait for the measurement.
                     if again {
                         break;
                     }
                     let Some(entry) = journal.try_next() else { break };
-                    again = take_entry(&node, entry, &log, &mut clock, &shared);
+                    again = handle_entry(&node, entry, &log, &mut clock, &shared);
                 }
                 lock(&shared.budgets).entry(node.clone()).or_default().malformed = journal.malformed();
                 // While entries are ready, `select!` never waits. This gives other tasks on the thread their turn.
@@ -78,7 +78,13 @@ pub(super) async fn follow(guest: Guest, since: Since, busy: impl Future<Output 
 }
 
 /// Handles one entry. Returns whether the guest's clock has to be measured again.
-fn take_entry(node: &str, mut entry: JournalEntry, log: &RecordLog, clock: &mut ClockBook, shared: &Shared) -> bool {
+fn handle_entry(
+    node: &str,
+    mut entry: JournalEntry,
+    log: &RecordLog,
+    clock: &mut ClockTracker,
+    shared: &Shared,
+) -> bool {
     let (at, again) = clock.place(entry.realtime_us, entry.monotonic_us);
     let pid = entry.pid.map_or_else(String::new, |pid| format!("[{pid}]"));
     let redactor = shared.record.redactor();
@@ -91,13 +97,13 @@ fn take_entry(node: &str, mut entry: JournalEntry, log: &RecordLog, clock: &mut 
     let message = redactor.clean(&entry.message);
     let stamp = at.unwrap_or_else(run_clock::now);
     let mut take = |line: &str| {
-        // Colours come off as they do in the classifier, so that a later diagnosis of the file sees the same, and whoever waits for words
-        // finds those that the file has.
+        // Strip colours as the classifier does, so that a later diagnosis of the file sees the same text, and waiters
+        // match the text that is in the file.
         let plain = ansi::strip(line.as_bytes());
         let line = String::from_utf8_lossy(&plain);
         let text = format!("{who}: {line}");
-        lock(&shared.listeners).hear(node, &line);
-        keep(node, stamp, &text, entry.origin(), log, shared);
+        lock(&shared.listeners).match_line(node, &line);
+        write_or_buffer(node, stamp, &text, entry.origin(), log, shared);
         shared.observe(&Evidence::new(Some(node), Source::journal_of(kind), at, text));
     };
     message.lines().for_each(&mut take);
@@ -109,17 +115,18 @@ fn take_entry(node: &str, mut entry: JournalEntry, log: &RecordLog, clock: &mut 
     if let (Some(hopeless), Some(unit)) = (hopeless, &entry.unit) {
         shared.give_up(node, unit, stamp, &hopeless);
     }
-    // Waits need only the entries of systemd and of a kubelet that gave up. Others could make them miss these.
+    // Waiters only need entries from systemd and from a kubelet that gave up. Other entries could push these out of the
+    // queue.
     if *entry.origin() != Origin::Systemd && !entry.kubelet_gave_up() {
         return again;
     }
-    tell_of_restart(node, &entry, stamp, shared);
+    report_restart(node, &entry, stamp, shared);
     if entry.message.len() > WAITER_MESSAGE_MAX_BYTES {
         entry.message.truncate(entry.message.floor_char_boundary(WAITER_MESSAGE_MAX_BYTES));
         entry.message.shrink_to_fit();
         entry.message_cut = true;
     }
-    // An error only means that no wait is going on.
+    // An error only means that there is no waiter.
     let _ = shared.entries.send(Arc::new(NodeJournalEntry { node: node.to_owned(), entry }));
     again
 }
@@ -129,8 +136,8 @@ fn line_start(node: &str, stamp: Timestamp) -> String {
     format!("{} {node} ", stamp.strftime("%Y-%m-%dT%H:%M:%S%.6f+0000"))
 }
 
-/// Writes a line, or holds it for the end of the file if its writer has used up its share.
-fn keep(node: &str, stamp: Timestamp, text: &str, origin: &Origin, log: &RecordLog, shared: &Shared) {
+/// Writes a line, or buffers it for the end of the file if its origin has used up its quota.
+fn write_or_buffer(node: &str, stamp: Timestamp, text: &str, origin: &Origin, log: &RecordLog, shared: &Shared) {
     let start = line_start(node, stamp);
     let line = start.clone() + text;
     let mut budgets = lock(&shared.budgets);
@@ -153,30 +160,31 @@ fn keep(node: &str, stamp: Timestamp, text: &str, origin: &Origin, log: &RecordL
     }
 }
 
-/// Adds to each node's file what those said last whose share was used up.
+/// Appends to each node's file the buffered last lines of the origins that used up their quota.
 pub(super) async fn add_held_lines(shared: &Shared) {
     let held: Vec<_> =
         lock(&shared.budgets).iter_mut().map(|(node, budget)| (node.clone(), budget.take_held())).collect();
     let began = Instant::now();
     for (node, lines) in held.into_iter().filter(|(_, lines)| !lines.is_empty()) {
-        let log = shared.record.log(&file_of(&node), JOURNAL_MAX_BYTES);
+        let log = shared.record.log(&journal_path(&node), JOURNAL_MAX_BYTES);
         let start = line_start(&node, run_clock::now());
         log.line(format!("{start}harness: (the last lines of those who have said more than there is room for)"));
-        for lines in lines.chunks(LINES_AT_ONCE) {
+        for lines in lines.chunks(BATCH_LINES) {
             lines.iter().for_each(|line| log.line(line.as_str()));
-            // The queue of what is to be written has no room for all of them. On a disk that is too slow, it counts what it loses.
-            if began.elapsed() < ADDING_MAX {
+            // The write queue cannot hold all lines at once. If the disk is too slow, the queue counts the lines that
+            // it drops.
+            if began.elapsed() < FLUSH_MAX {
                 let _ = shared.record.flush().await;
             }
         }
     }
 }
 
-fn file_of(node: &str) -> String {
+fn journal_path(node: &str) -> String {
     format!("nodes/{node}/journal.log")
 }
 
-fn tell_of_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shared) {
+fn report_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shared) {
     let Some(unit) = entry.unit.as_deref().filter(|unit| unit.starts_with("k3s")) else { return };
     if !entry.restart_scheduled(unit) {
         return;
@@ -194,7 +202,7 @@ fn tell_of_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Sha
 mod tests {
     use std::os::unix::fs::symlink;
 
-    use super::super::restarts::TOLD_MAX;
+    use super::super::restarts::RESTART_EVENTS_MAX;
     use super::super::testing;
     use super::*;
     use crate::Alarm;
@@ -226,28 +234,28 @@ mod tests {
         entry_with("k3s-server.service: Scheduled restart job, restart counter is at 9.", fields)
     }
 
-    fn systemds() -> serde_json::Value {
+    fn systemd_fields() -> serde_json::Value {
         serde_json::json!({ "_TRANSPORT": "journal", "_PID": "1", "_UID": "0", "_COMM": "systemd" })
     }
 
-    fn liars() -> serde_json::Value {
+    fn forger_fields() -> serde_json::Value {
         serde_json::json!({
             "_TRANSPORT": "journal", "_PID": "181", "_UID": "0", "_COMM": "logger", "_SYSTEMD_UNIT": "liar.service",
         })
     }
 
     #[tokio::test]
-    async fn a_journal_that_cannot_be_kept_is_classified_all_the_same() {
+    async fn unwritable_journal_is_still_classified() {
         let mut bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
         let sshd = Sshd::start();
-        let mut clock = ClockBook::new(sshd.guest().await, Arc::clone(&shared));
+        let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         symlink("/dev/full", bench.record.path().join("journal.log")).unwrap();
         let log = bench.record.log("journal.log", 1 << 20);
         let long = format!("level=info msg=\"{}\"", "x".repeat(20_000));
-        take_entry("server-2", entry(&long), &log, &mut clock, &shared);
+        handle_entry("server-2", entry(&long), &log, &mut clock, &shared);
         let panic = "panic: bootstrap data already found and encrypted with different token";
-        take_entry("server-2", entry(panic), &log, &mut clock, &shared);
+        handle_entry("server-2", entry(panic), &log, &mut clock, &shared);
         assert!(
             matches!(bench.guard.alarm(), Some(Alarm::Fatal { meaning, .. }) if meaning.starts_with("FM-2")),
             "{:?}",
@@ -260,32 +268,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn colours_come_off_and_what_else_a_terminal_acts_on_is_escaped() {
+    async fn colours_are_stripped_and_control_characters_escaped() {
         let bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
         let sshd = Sshd::start();
-        let mut clock = ClockBook::new(sshd.guest().await, Arc::clone(&shared));
+        let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let log = bench.record.log("journal.log", 1 << 20);
         let awaited = bench.pump.recorder().listen_for(None, "FATA[0000]");
-        take_entry("server-1", entry("\x1b[31mFATA\x1b[0m[0000] \x07 \u{9b}2J"), &log, &mut clock, &shared);
+        handle_entry("server-1", entry("\x1b[31mFATA\x1b[0m[0000] \x07 \u{9b}2J"), &log, &mut clock, &shared);
         assert!(awaited.was_logged(), "it is looked for as the file has it");
         let text = read(&bench.record, "journal.log").await;
         assert!(text.ends_with(" server-1 k3s[7]: FATA[0000] \\x07 \\x9b2J\n"), "{text}");
     }
 
     #[tokio::test]
-    async fn what_the_run_knows_to_be_secret_is_kept_nowhere() {
+    async fn known_secrets_are_redacted() {
         let bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
         shared.record.redactor().learn(text::redact::Secret::new("the-secret-of-this-run")).unwrap();
         let sshd = Sshd::start();
-        let mut clock = ClockBook::new(sshd.guest().await, Arc::clone(&shared));
+        let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let log = bench.record.log("journal.log", 1 << 20);
-        let said = entry_with(
+        let with_secrets = entry_with(
             "got the-sec\x1b[31mret-of-this-run\nand dGhlLXNlY3JldC1vZi10aGlzLXJ1bg==\ntoken: x1",
             serde_json::json!({ "SYSLOG_IDENTIFIER": "the-secret-of-this-run", "_TRANSPORT": "stdout" }),
         );
-        take_entry("server-1", said, &log, &mut clock, &shared);
+        handle_entry("server-1", with_secrets, &log, &mut clock, &shared);
         let text = read(&bench.record, "journal.log").await;
         let lines: Vec<&str> = text.lines().map(|line| line.split_once(" server-1 ").unwrap().1).collect();
         let who = "[redacted][7]:";
@@ -296,16 +304,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_waits_get_is_bounded_and_the_file_has_all_of_it() {
+    async fn waiters_get_truncated_messages_and_the_file_gets_full_ones() {
         let bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
         let mut entries = bench.pump.recorder().subscribe();
         let sshd = Sshd::start();
-        let mut clock = ClockBook::new(sshd.guest().await, Arc::clone(&shared));
+        let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let log = bench.record.log("journal.log", 1 << 20);
-        let mut long = entry_with(&"y".repeat(16_000), systemds());
+        let mut long = entry_with(&"y".repeat(16_000), systemd_fields());
         long.message_cut = true;
-        take_entry("server-1", long, &log, &mut clock, &shared);
+        handle_entry("server-1", long, &log, &mut clock, &shared);
         assert_eq!(entries.try_recv().unwrap().entry.message.len(), WAITER_MESSAGE_MAX_BYTES);
         let text = read(&bench.record, "journal.log").await;
         assert!(text.starts_with("2026-11-21T02:32:30.000000+0000 server-1 systemd[1]: yyyy"), "{}", &text[..80]);
@@ -314,21 +322,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restart_counts_from_systemd_alone_and_a_forged_line_is_the_liars() {
+    async fn only_systemd_restarts_count_and_forged_lines_name_their_sender() {
         let mut bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
         let mut waits = bench.pump.recorder().subscribe();
         let sshd = Sshd::start();
-        let mut clock = ClockBook::new(sshd.guest().await, Arc::clone(&shared));
+        let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let log = bench.record.log("journal.log", 1 << 20);
-        take_entry("server-1", restart(liars()), &log, &mut clock, &shared);
+        handle_entry("server-1", restart(forger_fields()), &log, &mut clock, &shared);
         assert!(bench.pump.recorder().restarts().is_empty());
         assert!(waits.try_recv().is_err(), "a wait is shown what a liar says");
-        take_entry("server-1", restart(systemds()), &log, &mut clock, &shared);
+        handle_entry("server-1", restart(systemd_fields()), &log, &mut clock, &shared);
         assert_eq!(bench.pump.recorder().restarts()[0].restarts, 9);
         assert!(waits.try_recv().unwrap().entry.restart_scheduled("k3s-server.service"));
-        let told = events(&mut bench.events).filter(|event| matches!(event, EventKind::UnitRestarted { .. })).count();
-        assert_eq!(told, 1);
+        let reported =
+            events(&mut bench.events).filter(|event| matches!(event, EventKind::UnitRestarted { .. })).count();
+        assert_eq!(reported, 1);
         let text = read(&bench.record, "journal.log").await;
         let who: Vec<_> = text.lines().map(|line| line.split(' ').nth(2).unwrap()).collect();
         assert_eq!(who, ["liar.service[181]:", "systemd[1]:"], "{text}");
@@ -341,38 +350,38 @@ mod tests {
         })
     }
 
-    /// A million lines, most of them of a program that forges systemd's entries, and thousands of real restarts among them.
+    /// A million lines, mostly from a program that forges systemd entries, with thousands of real restarts among them.
     #[tokio::test]
     async fn a_flood_costs_bounded_records_and_events_and_is_counted() {
         const LINES: u32 = 1_000_000;
         let mut bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
         let sshd = Sshd::start();
-        let mut clock = ClockBook::new(sshd.guest().await, Arc::clone(&shared));
+        let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let record = bench.record.clone();
-        let log = record.log(&file_of("server-1"), JOURNAL_MAX_BYTES);
-        let (forged, mut truly) = (restart(liars()), restart(systemds()));
-        let plain = entry_with("nothing that is known to the classifier, over and over again", liars());
+        let log = record.log(&journal_path("server-1"), JOURNAL_MAX_BYTES);
+        let (forged, mut genuine) = (restart(forger_fields()), restart(systemd_fields()));
+        let plain = entry_with("nothing that is known to the classifier, over and over again", forger_fields());
         for n in 0..LINES {
-            truly.restarts = Some(n / 500 + 1);
+            genuine.restarts = Some(n / 500 + 1);
             let entry = match n % 500 {
-                0 => &truly,
+                0 => &genuine,
                 n if n % 10 == 0 => &forged,
                 _ => &plain,
             };
-            take_entry("server-1", entry.clone(), &log, &mut clock, &shared);
+            handle_entry("server-1", entry.clone(), &log, &mut clock, &shared);
             if n % 5_000 == 0 {
-                // The disk keeps up with this flood: what is lost here is what the journal's bounds lose.
+                // Let the disk keep up, so that lines are lost only to the journal's quotas.
                 record.flush().await.unwrap();
             }
         }
-        take_entry("server-1", entry("the last of k3s"), &log, &mut clock, &shared);
+        handle_entry("server-1", entry("the last of k3s"), &log, &mut clock, &shared);
         assert_eq!(bench.pump.recorder().restarts()[0].restarts, LINES / 500);
         assert!(shared.entries.is_empty(), "nobody waits, and nothing is kept for it");
         drop(shared);
         let classifier = bench.pump.finish().await.classifier;
         assert!(classifier.observed() > u64::from(LINES), "the classifier was shown less");
-        let text = read(&record, &file_of("server-1")).await;
+        let text = read(&record, &journal_path("server-1")).await;
         assert!((text.len() as u64) < ORIGIN_MAX_BYTES + (1 << 20), "{} bytes", text.len());
         let (first, last) = text.split_once("harness: (the last lines of those who").unwrap();
         assert!(first.contains("k3s[7]: the last of k3s\n"), "the flood has cost what k3s says");
@@ -381,12 +390,13 @@ mod tests {
         assert_eq!(text.matches("(the last lines of liar.service are at the end").count(), 1);
         assert_eq!(text.lines().filter(|line| line.contains(" systemd[1]: ")).count(), LINES as usize / 500);
         let events: Vec<_> = events(&mut bench.events).collect();
-        let told = events.iter().filter(|event| matches!(event, EventKind::UnitRestarted { .. })).count();
-        assert_eq!(told, TOLD_MAX as usize);
+        let reported = events.iter().filter(|event| matches!(event, EventKind::UnitRestarted { .. })).count();
+        assert_eq!(reported, RESTART_EVENTS_MAX as usize);
         assert!(events.len() < 100, "{} events", events.len());
         let lost = LINES as usize - LINES as usize / 500 - kept;
         let stated = format!("{lost} lines of its journal are not in journal.log (liar.service {lost})");
-        let said = |event: &EventKind| matches!(event, EventKind::Warning { message } if message.contains(&stated));
-        assert!(events.iter().any(said), "{stated}: {events:?}");
+        let is_loss_warning =
+            |event: &EventKind| matches!(event, EventKind::Warning { message } if message.contains(&stated));
+        assert!(events.iter().any(is_loss_warning), "{stated}: {events:?}");
     }
 }

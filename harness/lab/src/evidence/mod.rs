@@ -1,9 +1,9 @@
-//! Collects evidence while a run goes on: the journals and consoles of the guests, events and output of QEMU and the
-//! switches, SSH connections, and the load of the host.
+//! Collects evidence during a run: the journals and consoles of the guests, events and output of QEMU and the switches,
+//! SSH connections, and the load of the host.
 //!
-//! Every line goes to the run folder and to the classifier, which may raise the alarm. Lines of journals also go to the waits
-//! that need them. All of them are put on the host's clock, as it went when the run began. Losing evidence causes a warning and
-//! never changes a verdict.
+//! Every line goes to the run folder and to the classifier, which may raise the alarm. Journal lines also go to the
+//! waits that need them. All lines are timestamped with the host's clock as it was set when the run began. Losing
+//! evidence causes a warning and never changes a verdict.
 //!
 //! | in the run folder | what |
 //! |---|---|
@@ -11,9 +11,9 @@
 //! | `nodes/NAME/console.log` | its serial console |
 //! | `nodes/NAME/qemu.log` | QEMU's standard error |
 //! | `nodes/NAME/qmp.log` | QEMU's events |
-//! | `nodes/NAME/ssh.log` | connections to the guest: made, failed, lost |
+//! | `nodes/NAME/ssh.log` | connections to the guest: established, failed, lost |
 //! | `nodes/NAME/clock.json` | the guest's clock against the host's |
-//! | `vde.log` | the switches and links: what they say, their ends |
+//! | `vde.log` | the switches and links: their output and exits |
 //! | `host.ndjson` | the host, each second |
 
 mod awaited_messages;
@@ -55,20 +55,21 @@ use disturbance::Disturbed;
 use record::run_clock;
 pub use restarts::restarted_since;
 
-/// How many journal entries a wait may lag behind before it has to look at the unit itself: some MiB at most.
+/// How many journal entries a waiter may lag behind before it has to query the unit itself. Uses a few MiB at most.
 const JOURNAL_QUEUE: usize = 4096;
-/// How often the host is sampled, and how often fatal signs are checked whose allowance may have run out without another line.
+/// How often the host is sampled, and how often fatal signs are polled, since their allowance can expire without a new
+/// line.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-/// Largest log of what was seen from the host.
-const SEEN_MAX_BYTES: u64 = 4 * 1024 * 1024;
-/// Largest copy of a file that QEMU writes: a console is unplugged at about this size.
+/// Size limit of the log of each host-side stream.
+const STREAM_LOG_MAX_BYTES: u64 = 4 * 1024 * 1024;
+/// Size limit for the copy of a file that QEMU writes. A console is disconnected at about this size.
 const QEMU_FILE_MAX_BYTES: u64 = 64 * 1024 * 1024;
-/// How long the followers may make no progress while they read what was written last, for example on a disk that stalls.
-const CLOSING: Duration = Duration::from_secs(1);
-/// How long they may take in all: a starved host is slow, and the last lines of a console may be what explains the run.
+/// How long the file followers may make no progress during shutdown, for example on a stalled disk.
+const CLOSING_STALL_MAX: Duration = Duration::from_secs(1);
+/// Total time limit for that shutdown. A starved host is slow, and the last lines of a console may explain the run.
 const CLOSING_MAX: Duration = Duration::from_secs(5);
 
-/// A journal entry that waits may need, and the node it is from. It is of systemd, or of a kubelet that gave up.
+/// A journal entry that waiters may need, and its node. It comes from systemd, or from a kubelet that gave up.
 #[derive(Debug, Clone)]
 pub struct NodeJournalEntry {
     /// The node.
@@ -81,9 +82,9 @@ struct Shared {
     classifier: Mutex<Classifier>,
     restarts: Mutex<Restarts>,
     starts: Mutex<Starts>,
-    /// What is disturbed on purpose at this time.
+    /// The active deliberate disturbances.
     disturbed: Mutex<Vec<Disturbed>>,
-    /// The k3s that were given up, by node.
+    /// The alarm for each node whose k3s is considered stuck.
     given_up: watch::Sender<BTreeMap<String, Alarm>>,
     /// The texts that are awaited in the journals.
     listeners: Mutex<Listeners>,
@@ -94,9 +95,10 @@ struct Shared {
     bell: AlarmBell,
     sink: EventSink,
     record: RunDir,
-    /// What was seen from the host, by file.
-    seen: Mutex<BTreeMap<String, SeenLog>>,
-    /// Each change asks for the guests' clocks to be measured again. The value says how often that was to be done at once.
+    /// The logs of the host-side streams, by file name.
+    seen: Mutex<BTreeMap<String, StreamLog>>,
+    /// Each change requests a new measurement of the guests' clocks. The value counts the requests for an immediate
+    /// one.
     measure: watch::Sender<u32>,
     /// Whether the guests' clocks are being set.
     clocks_are_being_set: AtomicBool,
@@ -104,13 +106,13 @@ struct Shared {
     closing: watch::Sender<bool>,
 }
 
-struct SeenLog {
+struct StreamLog {
     log: RecordLog,
     bursts: Bursts,
     stream: Stream,
 }
 
-/// A source of evidence on the host, which has a log file of its own.
+/// A source of evidence on the host, with its own log file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stream {
     node: Option<String>,
@@ -164,12 +166,12 @@ pub struct EvidenceSoFar {
     pub classifier: Classifier,
     /// Restarts of units.
     pub restarts: Vec<UnitRestarts>,
-    /// What was seen of the host.
+    /// The results of sampling the host.
     pub host: HostSeen,
 }
 
 impl Recorder {
-    /// What is known now, for a run that ends before its evidence is closed.
+    /// A snapshot of the evidence, for a run that ends before its evidence is closed.
     #[must_use]
     pub fn so_far(&self) -> EvidenceSoFar {
         self.shared.so_far()
@@ -193,8 +195,8 @@ impl Recorder {
         self.shared.entries.subscribe()
     }
 
-    /// Takes a line of some kind (`RESET`, `lost`) into the evidence. Of a burst of one kind, the first ten lines are kept
-    /// and the rest are counted.
+    /// Records a line of the given kind (`RESET`, `lost`) as evidence. In a burst of one kind, the first ten lines are
+    /// kept and the rest are counted.
     pub fn note(&self, stream: &Stream, kind: &str, text: &str) {
         self.shared.note(stream, kind, text);
     }
@@ -212,12 +214,14 @@ impl Recorder {
         lock(&self.shared.sampler).busy(node)
     }
 
-    /// Asks for the guests' clocks to be measured again, as after a VM was stopped for a while. Does not wait for the result.
+    /// Asks for the guests' clocks to be measured again, as after a VM was stopped for a while. Does not wait for the
+    /// result.
     pub fn measure_clocks(&self) {
         self.shared.measure.send_modify(|_| ());
     }
 
-    /// As [`Recorder::measure_clocks`], but without the pause between two measurements, as for a run that is about to end.
+    /// As [`Recorder::measure_clocks`], but without the pause between two measurements, as for a run that is about to
+    /// end.
     pub fn measure_clocks_at_once(&self) {
         self.shared.measure.send_modify(|at_once| *at_once += 1);
     }
@@ -226,14 +230,14 @@ impl Recorder {
 /// Collects evidence from the moment a source is added until [`EvidencePump::finish`].
 pub struct EvidencePump {
     shared: Arc<Shared>,
-    /// Tasks that follow files. They end by themselves when the evidence is closed.
+    /// Tasks that follow files. They exit on their own when the evidence is closed.
     files: JoinSet<()>,
     /// Tasks that follow journals and sample the host. They are aborted when the evidence is closed.
     tasks: JoinSet<()>,
 }
 
 impl EvidencePump {
-    /// A pump that classifies by `classifier` and rings `bell`.
+    /// Creates a pump that passes evidence to `classifier` and raises alarms with `bell`.
     #[must_use]
     pub fn new(classifier: Classifier, sampler: HostSampler, bell: AlarmBell, sink: EventSink, record: RunDir) -> Self {
         let (entries, _) = broadcast::channel(JOURNAL_QUEUE);
@@ -262,19 +266,19 @@ impl EvidencePump {
                 polled.poll();
                 lock(&polled.sampler).sample();
                 polled.bursts(false);
-                // An interval would make up for the samples that were missed while the host stood still, all at once.
+                // Not an interval, which would fire all missed ticks at once after the host has stalled.
                 tokio::time::sleep(SAMPLE_EVERY).await;
             }
         });
         Self { shared, files: JoinSet::new(), tasks }
     }
 
-    /// Takes one line into the evidence, for what the harness itself has seen.
+    /// Passes an observation by the harness itself to the classifier.
     pub fn observe(&self, evidence: &Evidence) {
         self.shared.observe(evidence);
     }
 
-    /// Samples from now on how much of the host's CPUs a VM gets.
+    /// Starts sampling how much host CPU time a VM gets.
     pub fn watch_vcpus(&self, vm: VcpuThreads) {
         lock(&self.shared.sampler).watch(vm);
     }
@@ -285,13 +289,15 @@ impl EvidencePump {
         Recorder { shared: Arc::clone(&self.shared) }
     }
 
-    /// Follows the journal of a guest into its node's folder. This begins once `busy` has completed, or after a second at the
-    /// latest, and the guest's clock was measured: reading what a boot has logged takes an emulated CPU most of a second.
+    /// Follows the journal of a guest into its node's folder. Starts after `busy` has completed (or one second has
+    /// passed) and the guest's clock has been measured. The delay is there because reading the boot log takes an
+    /// emulated CPU most of a second.
     pub fn follow_journal(&mut self, guest: Guest, since: Since, busy: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(journal::follow(guest, since, busy, Arc::clone(&self.shared)));
     }
 
-    /// Follows a console's file. A line with `seed_failed_mark` means that the guest could not unpack its seed, and raises the alarm.
+    /// Follows a console's file. A line with `seed_failed_mark` means that the guest could not unpack its seed, and
+    /// raises the alarm.
     pub fn follow_console(&mut self, node: &str, raw: Utf8PathBuf, seed_failed_mark: &'static str) {
         self.follow_file(node, raw, Source::console(), Some(seed_failed_mark));
     }
@@ -303,21 +309,21 @@ impl EvidencePump {
 
     fn follow_file(&mut self, node: &str, raw: Utf8PathBuf, source: Source, seed_failed_mark: Option<&'static str>) {
         let stream = Stream { node: Some(node.to_owned()), source };
-        // The file is made at once: if it stays empty, nothing was written.
+        // Create the file right away, so that an empty file shows that nothing was written.
         self.shared.record.keep(&stream.file(), "");
         let log = self.shared.record.log(&stream.file(), QEMU_FILE_MAX_BYTES);
         let followed = tail::Followed { node: node.to_owned(), raw, source: stream.source, seed_failed_mark };
         self.files.spawn(tail::follow(followed, log, Arc::clone(&self.shared)));
     }
 
-    /// Ends all following and hands back what was learnt.
+    /// Stops all followers and returns the collected evidence.
     pub async fn finish(mut self) -> EvidenceSoFar {
         self.shared.closing.send_replace(true);
         let began = Instant::now();
         let observed = || lock(&self.shared.classifier).observed();
         while !self.files.is_empty() && began.elapsed() < CLOSING_MAX {
             let before = observed();
-            let ended = tokio::time::timeout(CLOSING, self.files.join_next()).await;
+            let ended = tokio::time::timeout(CLOSING_STALL_MAX, self.files.join_next()).await;
             if ended.is_err() && observed() == before {
                 break;
             }
@@ -332,7 +338,7 @@ impl EvidencePump {
         self.tasks.shutdown().await;
         self.shared.bursts(true);
         journal::add_held_lines(&self.shared).await;
-        self.shared.tell_lost();
+        self.shared.warn_about_lost_lines();
         self.shared.so_far()
     }
 }
@@ -356,8 +362,8 @@ impl Shared {
     fn note(&self, stream: &Stream, kind: &str, text: &str) {
         let text = self.record.redactor().clean(text);
         let mut seen = lock(&self.seen);
-        let log = seen.entry(stream.file()).or_insert_with(|| self.seen_log(stream));
-        // Bursts are summed up here as well as by the timer, which stops with the verdict even if the lab is kept.
+        let log = seen.entry(stream.file()).or_insert_with(|| self.open_stream_log(stream));
+        // Summarize bursts here as well as in the timer, which stops with the verdict even if the lab is kept.
         for line in log.bursts.due(false) {
             self.keep(log, &line);
         }
@@ -375,8 +381,8 @@ impl Shared {
         }
     }
 
-    /// Warns, at the end, of lines of the journals that are in no record.
-    fn tell_lost(&self) {
+    /// At the end of the run, warns about journal lines that were not recorded.
+    fn warn_about_lost_lines(&self) {
         for (node, budget) in &*lock(&self.budgets) {
             if let Some(lost) = budget.lost() {
                 self.sink.warn(format!("{node}: {lost}; the classifier has seen all that was read"));
@@ -387,12 +393,12 @@ impl Shared {
         }
     }
 
-    fn seen_log(&self, stream: &Stream) -> SeenLog {
-        let log = self.record.log(&stream.file(), SEEN_MAX_BYTES);
-        SeenLog { log, bursts: Bursts::default(), stream: stream.clone() }
+    fn open_stream_log(&self, stream: &Stream) -> StreamLog {
+        let log = self.record.log(&stream.file(), STREAM_LOG_MAX_BYTES);
+        StreamLog { log, bursts: Bursts::default(), stream: stream.clone() }
     }
 
-    fn keep(&self, seen: &mut SeenLog, text: &str) {
+    fn keep(&self, seen: &mut StreamLog, text: &str) {
         let now = run_clock::now();
         for line in text.lines() {
             seen.log.line(format!("{} {line}", now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ")));

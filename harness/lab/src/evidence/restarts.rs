@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use verdict::UnitRestarts;
 
-/// The most events about restarts of one unit of a node. A run that goes well has up to five; a unit that is restarted
-/// each second would cause thousands.
-pub(super) const TOLD_MAX: u32 = 32;
-/// The most units that are counted in a run: k3s has two on each node, but a guest's root can make more.
+/// Maximum number of restart events per unit and node. A healthy run has up to five; a unit that restarts every second
+/// would cause thousands.
+pub(super) const RESTART_EVENTS_MAX: u32 = 32;
+/// Maximum number of units counted in a run. k3s has two on each node, but root in a guest can create more.
 const UNITS_MAX: usize = 64;
 
 /// The restarts of a run.
@@ -22,28 +22,28 @@ pub(super) struct Restarts {
 #[derive(Debug, Default)]
 struct Counted {
     restarts: u32,
-    /// systemd's own count, as it last told it.
+    /// The restart counter that systemd last reported.
     by_systemd: u32,
     events_sent: u32,
     last_at: Option<Timestamp>,
-    /// The times between the restarts that became events.
+    /// The intervals between the restarts that became events.
     apart_ms: Vec<u64>,
 }
 
-/// What an event says of a restart.
+/// The data of a restart event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RestartNote {
     /// Restarts so far.
     pub(super) restarts: u32,
-    /// How long after the one before it came.
+    /// Time since the previous restart.
     pub(super) apart_ms: Option<u64>,
-    /// Whether further ones are only counted.
+    /// Whether this is the last event: further restarts are only counted.
     pub(super) last: bool,
 }
 
 impl Restarts {
-    /// Counts a restart that systemd has scheduled. `by_systemd` is systemd's own count, which begins anew when somebody starts the
-    /// unit, and when the guest boots. Returns what an event should say of the restart, if there is to be one.
+    /// Counts a restart that systemd has scheduled. `by_systemd` is systemd's own counter, which is reset when the unit
+    /// is started explicitly and when the guest boots. Returns the data for an event, if one should be emitted.
     pub(super) fn take(
         &mut self,
         node: &str,
@@ -61,15 +61,15 @@ impl Restarts {
         let before = std::mem::replace(&mut counted.by_systemd, by_systemd);
         let more = if by_systemd > before { by_systemd - before } else { by_systemd };
         counted.restarts = counted.restarts.saturating_add(more);
-        if counted.events_sent >= TOLD_MAX {
+        if counted.events_sent >= RESTART_EVENTS_MAX {
             return None;
         }
         counted.events_sent += 1;
         let since = counted.last_at.replace(at).map(|last| at.duration_since(last).as_millis());
-        // If the clock was set back in between, the time is not known.
+        // If the clock was set back in between, the interval is unknown.
         let apart_ms = since.and_then(|ms| u64::try_from(ms).ok());
         counted.apart_ms.extend(apart_ms);
-        Some(RestartNote { restarts: counted.restarts, apart_ms, last: counted.events_sent == TOLD_MAX })
+        Some(RestartNote { restarts: counted.restarts, apart_ms, last: counted.events_sent == RESTART_EVENTS_MAX })
     }
 
     /// The restarts of all units that are counted.
@@ -83,7 +83,7 @@ impl Restarts {
         self.units.iter().map(of).collect()
     }
 
-    /// A message about restarts that are in no unit's count; `None` without any.
+    /// A message about restarts of untracked units, or `None` if there are none.
     pub(super) fn uncounted(&self) -> Option<String> {
         (self.others > 0)
             .then(|| format!("{} restarts of units beyond the first {UNITS_MAX} are in no count", self.others))
@@ -97,7 +97,7 @@ pub fn restarted_since(before: &[UnitRestarts], now: Vec<UnitRestarts>) -> Vec<U
         let earlier = before.iter().find(|old| (&old.node, &old.unit) == (&unit.node, &unit.unit));
         let earlier = earlier.map_or(0, |old| old.restarts);
         unit.restarts = unit.restarts.saturating_sub(earlier);
-        // There is one time between restarts less than there are restarts.
+        // There is one interval fewer than there are restarts.
         let gaps = (unit.restarts as usize).saturating_sub(1).min(unit.apart_ms.len());
         unit.apart_ms.drain(..unit.apart_ms.len() - gaps);
         (unit.restarts > 0).then_some(unit)
@@ -110,11 +110,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_are_counted_and_the_first_ones_told() {
+    fn all_restarts_are_counted_and_the_first_are_reported() {
         let (mut restarts, now) = (Restarts::default(), Timestamp::UNIX_EPOCH);
-        let told: Vec<_> = (1..=1000).filter_map(|n| restarts.take("server-1", "k3s.service", Some(n), now)).collect();
-        assert_eq!(told.len(), TOLD_MAX as usize);
-        assert_eq!(told.iter().filter(|told| told.last).count(), 1);
+        let notes: Vec<_> = (1..=1000).filter_map(|n| restarts.take("server-1", "k3s.service", Some(n), now)).collect();
+        assert_eq!(notes.len(), RESTART_EVENTS_MAX as usize);
+        assert_eq!(notes.iter().filter(|note| note.last).count(), 1);
         let first = restarts.take("server-2", "k3s.service", None, now);
         assert_eq!(first, Some(RestartNote { restarts: 1, apart_ms: None, last: false }));
         let counts: Vec<_> = restarts.all().iter().map(|unit| unit.restarts).collect();
@@ -130,14 +130,14 @@ mod tests {
     fn restarts_after_a_deliberate_restart_are_counted() {
         let mut restarts = Restarts::default();
         let by_systemd = [1, 1, 2, 1, 4];
-        let told = by_systemd.map(|n| {
-            restarts.take("server-1", "k3s.service", Some(n), Timestamp::UNIX_EPOCH).map(|told| told.restarts)
+        let notes = by_systemd.map(|n| {
+            restarts.take("server-1", "k3s.service", Some(n), Timestamp::UNIX_EPOCH).map(|note| note.restarts)
         });
-        assert_eq!(told, [1, 2, 3, 4, 7].map(Some), "the entries of two restarts were lost at the end");
+        assert_eq!(notes, [1, 2, 3, 4, 7].map(Some), "the entries of two restarts were lost at the end");
     }
 
     #[test]
-    fn how_far_apart_they_are_is_known() {
+    fn intervals_between_restarts_are_recorded() {
         let mut restarts = Restarts::default();
         let mut at = |second| restarts.take("server-1", "k3s.service", None, Timestamp::from_second(second).unwrap());
         let apart: Vec<_> = [100, 160, 520, 500].into_iter().map(|second| at(second).unwrap().apart_ms).collect();
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_since_is_told_by_itself() {
+    fn restarted_since_returns_only_new_restarts() {
         let unit = |node: &str, restarts, apart_ms: &[u64]| UnitRestarts {
             node: node.to_owned(),
             unit: "k3s-server.service".to_owned(),

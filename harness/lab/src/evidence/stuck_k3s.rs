@@ -1,5 +1,5 @@
-//! Tells those who wait for a k3s that it gets no further, however much time is left: by the alarm, or only the step that has
-//! disturbed the cluster on purpose.
+//! Notifies waiters that a k3s is making no progress, however much time is left. This raises the alarm or, during a
+//! deliberate disturbance, notifies only the step that caused it.
 
 use guest_answers::output::quoted;
 use jiff::Timestamp;
@@ -12,20 +12,19 @@ use super::{Recorder, Shared, lock};
 use crate::alarm::Alarm;
 
 impl Recorder {
-    /// Watches a k3s that was started at `since_us` of its guest's time since boot: if it exits again and again without
-    /// getting any further, the alarm is raised. While a deliberate disturbance can be why, there is no alarm: see
-    /// [`Recorder::k3s_is_stuck`].
+    /// Watches a k3s that was started at guest uptime `since_us`, and raises the alarm if it keeps exiting without
+    /// progress. No alarm is raised while a deliberate disturbance may be the cause: see [`Recorder::k3s_is_stuck`].
     pub fn expect_k3s(&self, node: &str, unit: &str, since_us: u64) {
         self.shared.given_up.send_modify(|given_up| drop(given_up.remove(node)));
         lock(&self.shared.starts).expect(node, unit, since_us);
     }
 
-    /// Waits until the k3s of a node gets no further, and returns why.
+    /// Waits until the k3s of a node is considered stuck, and returns the reason.
     pub async fn k3s_is_stuck(&self, node: &str) -> Failure {
         let mut changes = self.shared.given_up.subscribe();
         loop {
-            let found = changes.borrow_and_update().get(node).map(Alarm::to_failure);
-            if let Some(failure) = found {
+            let stuck = changes.borrow_and_update().get(node).map(Alarm::to_failure);
+            if let Some(failure) = stuck {
                 return failure;
             }
             // `self` holds the sender, so the channel stays open.
@@ -35,13 +34,13 @@ impl Recorder {
 }
 
 impl Shared {
-    /// Gives up a k3s that makes no progress.
+    /// Marks a k3s as stuck, and raises the alarm unless a disturbance may be the cause.
     pub(super) fn give_up(&self, node: &str, unit: &str, at: Timestamp, hopeless: &StuckK3s) {
-        let StuckK3s { ends, same, last_word } = hopeless;
+        let StuckK3s { ends, same, fatal_message } = hopeless;
         let how = if *same { "with the same last word" } else { "" };
         let name = format!("{} left {ends} times in a row {how}", quoted(unit));
         let name = name.trim_end().to_owned();
-        let line = quoted(&self.record.redactor().clean(last_word));
+        let line = quoted(&self.record.redactor().clean(fatal_message));
         let meaning = format!("{name}, and got no further in between: the rest of the time would not help");
         let alarm = Alarm::Fatal { node: Some(node.to_owned()), meaning, line: line.clone(), blame: Blame::Product };
         self.given_up.send_modify(|given_up| drop(given_up.insert(node.to_owned(), alarm.clone())));

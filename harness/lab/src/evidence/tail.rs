@@ -16,24 +16,25 @@ use record::RecordLog;
 use record::blocking::blocking;
 use record::run_clock;
 
-/// How often the files are looked at: a `read` on the host, nothing in the guest.
+/// How often the files are polled. This costs one `read` on the host and nothing in the guest.
 const POLL: Duration = Duration::from_millis(100);
-/// Most bytes of one file taken per look.
+/// Maximum number of bytes per read.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// Longest line kept; a console that never ends its line is cut here.
 const LINE_BYTES: usize = 8 * 1024;
-/// Most chunks taken at one time: a guest that floods its console is read at some MiB a second, and the rest of the harness goes on.
-const CHUNKS_PER_LOOK: usize = 8;
-/// Most chunks taken at the end, for what was written last.
+/// Maximum number of chunks per poll. A guest that floods its console is read at a few MiB per second, without blocking
+/// the rest of the harness.
+const CHUNKS_PER_POLL: usize = 8;
+/// Maximum number of chunks in the final poll.
 const LAST_CHUNKS: usize = 256;
 
 /// A file that QEMU writes, and how its lines are used.
 pub(super) struct Followed {
     pub(super) node: String,
-    /// The file as QEMU writes it, in the lab's folder. It is there once QEMU has been started.
+    /// The file that QEMU writes, in the lab's folder. It exists once QEMU has started.
     pub(super) raw: Utf8PathBuf,
     pub(super) source: Source,
-    /// A line with this mark says that the guest could not unpack its seed.
+    /// A line with this mark means that the guest could not unpack its seed.
     pub(super) seed_failed_mark: Option<&'static str>,
 }
 
@@ -50,13 +51,13 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
             _ = tick.tick() => false,
             _ = closing.wait_for(|closing| *closing) => true,
         };
-        for _ in 0..if last { LAST_CHUNKS } else { CHUNKS_PER_LOOK } {
-            let (looked, lines) = blocking(move || {
-                let lines = tail.more();
+        for _ in 0..if last { LAST_CHUNKS } else { CHUNKS_PER_POLL } {
+            let (advanced, lines) = blocking(move || {
+                let lines = tail.next_lines();
                 (tail, lines)
             })
             .await;
-            tail = looked;
+            tail = advanced;
             let lines = lines.unwrap_or_else(|error| {
                 if !warned {
                     let origin = &followed.source.origin;
@@ -66,15 +67,15 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
                 None
             });
             let Some(lines) = lines else { break };
-            take(&followed, &shared, &log, lines);
+            record_lines(&followed, &shared, &log, lines);
             tokio::task::yield_now().await;
         }
         if last {
-            // The last line may have no line end, and is often the one that explains the failure.
+            // The last line may lack a newline, and is often the one that explains the failure.
             let rest = std::mem::take(&mut tail.partial);
             if !rest.is_empty() {
                 let rest = String::from_utf8_lossy(&rest).into_owned();
-                take(&followed, &shared, &log, vec![rest]);
+                record_lines(&followed, &shared, &log, vec![rest]);
             }
             let unread = blocking(move || tail.unread_bytes()).await;
             if unread > 0 {
@@ -85,20 +86,21 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
     }
 }
 
-fn take(followed: &Followed, shared: &Shared, log: &RecordLog, lines: Vec<String>) {
+fn record_lines(followed: &Followed, shared: &Shared, log: &RecordLog, lines: Vec<String>) {
     let node = &followed.node;
     for line in lines {
         if let Some(why) = followed.seed_failed_mark.and_then(|mark| guest_answers::console::from_mark(&line, mark)) {
             shared.bell.ring(Alarm::seed_failed(node, &why));
         }
         let line = shared.record.redactor().clean(&line).into_owned();
-        // As in a journal: colours come off here as they do in the classifier, so that a later diagnosis of the file sees the same.
+        // As for journals: strip colours as the classifier does, so that a later diagnosis of the file sees the same
+        // text.
         log.line(String::from_utf8_lossy(&ansi::strip(line.as_bytes())));
         shared.observe(&Evidence::new(Some(node), followed.source.clone(), Some(run_clock::now()), line));
     }
 }
 
-/// Reads what was added to a file, line by line.
+/// Reads the lines appended to a file.
 struct Tail {
     path: Utf8PathBuf,
     offset: u64,
@@ -110,8 +112,8 @@ impl Tail {
         Self { path, offset: 0, partial: Vec::new() }
     }
 
-    /// The next chunk's lines; `None` at the end of the file, or where there is none yet.
-    fn more(&mut self) -> io::Result<Option<Vec<String>>> {
+    /// Returns the lines of the next chunk; `None` at the end of the file, or if the file does not exist yet.
+    fn next_lines(&mut self) -> io::Result<Option<Vec<String>>> {
         let mut file = match fs::File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             opened => opened?,
@@ -158,17 +160,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("console.log");
         let mut tail = Tail::new(path.clone());
-        assert_eq!(tail.more().unwrap(), None, "QEMU has not been started yet");
+        assert_eq!(tail.next_lines().unwrap(), None, "QEMU has not been started yet");
         fs::write(&path, "one\r\ntw").unwrap();
-        assert_eq!(tail.more().unwrap().unwrap(), ["one"]);
-        assert_eq!(tail.more().unwrap(), None);
+        assert_eq!(tail.next_lines().unwrap().unwrap(), ["one"]);
+        assert_eq!(tail.next_lines().unwrap(), None);
         let mut file = fs::OpenOptions::new().append(true).open(&path).unwrap();
         file.write_all(b"o\n\xff\xfe\n").unwrap();
-        assert_eq!(tail.more().unwrap().unwrap(), ["two", "\u{fffd}\u{fffd}"]);
+        assert_eq!(tail.next_lines().unwrap().unwrap(), ["two", "\u{fffd}\u{fffd}"]);
         file.write_all(&vec![b'x'; LINE_BYTES + 10]).unwrap();
         file.write_all(b"\n").unwrap();
         assert_eq!(tail.unread_bytes(), LINE_BYTES as u64 + 11);
-        let lines = tail.more().unwrap().unwrap();
+        let lines = tail.next_lines().unwrap().unwrap();
         assert_eq!(tail.unread_bytes(), 0);
         assert_eq!(lines.iter().map(String::len).collect::<Vec<_>>(), [LINE_BYTES, 10]);
     }

@@ -1,4 +1,4 @@
-//! For tests: an evidence pump with the shipped catalogue and a run folder of its own.
+//! For tests: an evidence pump with the shipped catalogue and a temporary run folder.
 
 use verdict::Classifier;
 
@@ -33,7 +33,7 @@ impl Bench {
         warnings(&mut self.events)
     }
 
-    /// A file of the run folder, with all that was recorded.
+    /// Reads a file of the run folder, including everything recorded so far.
     pub(crate) async fn read(&self, name: &str) -> String {
         read(&self.record, name).await
     }

@@ -29,7 +29,7 @@ async fn a_burst_of_events_is_bounded_in_the_folder_and_counted() {
 }
 
 #[tokio::test]
-async fn refused_lost_and_made_again_connections_are_in_the_folder_with_counts() {
+async fn refused_lost_and_reestablished_connections_are_logged_with_counts() {
     let bench = Bench::new().await;
     let sshd = Sshd::start_with(generate_ed25519("host").unwrap(), Door::Refusing);
     let mut target = sshd.target();
@@ -60,7 +60,7 @@ async fn refused_lost_and_made_again_connections_are_in_the_folder_with_counts()
 }
 
 #[tokio::test]
-async fn a_console_that_cannot_be_read_warns_once_and_what_qemu_says_last_is_read() {
+async fn unreadable_console_warns_once_and_last_qemu_output_is_read() {
     let mut bench = Bench::new().await;
     let record = bench.record.clone();
     let lab = tempfile::tempdir().unwrap();
@@ -76,7 +76,7 @@ async fn a_console_that_cannot_be_read_warns_once_and_what_qemu_says_last_is_rea
     }
     assert!(told.len() == 1 && told[0].contains("what console says cannot be read"), "{told:?}");
     std::fs::write(&stderr, "qemu-system-x86_64: failed to initialize kvm: Permission denied\n").unwrap();
-    // This looks at the console once more.
+    // This polls the console once more.
     let classifier = bench.pump.finish().await.classifier;
     assert_eq!(warnings(&mut bench.events), Vec::<String>::new());
     let failed = verdict::Context { health: verdict::Health::Failed, ..verdict::Context::default() };
@@ -85,20 +85,20 @@ async fn a_console_that_cannot_be_read_warns_once_and_what_qemu_says_last_is_rea
     assert_eq!(kept, "qemu-system-x86_64: failed to initialize kvm: Permission denied\n");
 }
 
-/// What QEMU has written is kept like a journal: whole, without secrets, and with nothing in it that a terminal obeys.
+/// QEMU's output is recorded like a journal: complete, redacted and without terminal control sequences.
 #[tokio::test]
-async fn a_console_is_kept_line_by_line_to_its_last_word() {
+async fn console_is_recorded_up_to_its_unterminated_last_line() {
     let mut bench = Bench::new().await;
     let record = bench.record.clone();
     let lab = tempfile::tempdir().unwrap();
     let raw = Utf8Path::from_path(lab.path()).unwrap().join("server-1.console");
     bench.pump.follow_console("server-1", raw.clone(), "mark");
-    let mut said = "\x1b[31m[ 1.0] red\x1b[0m\r\n\x1b]0;owned\x07 K3S_TOKEN=secret\n".to_owned();
-    // This is more than one look reads, and all of it is written just before the end.
+    let mut output = "\x1b[31m[ 1.0] red\x1b[0m\r\n\x1b]0;owned\x07 K3S_TOKEN=secret\n".to_owned();
+    // This is more than one poll reads, and all of it is written just before the end.
     for n in 0..100 {
-        said.push_str(&format!("[ 2.0] numbered {n} {}\n", "x".repeat(7000)));
+        output.push_str(&format!("[ 2.0] numbered {n} {}\n", "x".repeat(7000)));
     }
-    std::fs::write(&raw, said + "broken off in").unwrap();
+    std::fs::write(&raw, output + "broken off in").unwrap();
     let _ = bench.pump.finish().await;
     let kept = read(&record, "nodes/server-1/console.log").await;
     let lines: Vec<&str> = kept.lines().collect();
@@ -107,13 +107,13 @@ async fn a_console_is_kept_line_by_line_to_its_last_word() {
     assert_eq!((lines.len(), *lines.last().unwrap()), (103, "broken off in"));
 }
 
-/// As on a starved host, or where a disk stalls.
+/// This happens on a starved host, or when a disk stalls.
 #[tokio::test]
-async fn last_lines_that_are_not_read_in_time_are_missed() {
+async fn files_not_read_in_time_cause_a_warning() {
     let mut bench = Bench::new().await;
     let lab = tempfile::tempdir().unwrap();
     let console = Utf8Path::from_path(lab.path()).unwrap().join("server-1.console");
-    // Opening it blocks until somebody writes.
+    // Opening a FIFO blocks until it has a writer.
     nix::unistd::mkfifo(console.as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
     bench.pump.follow_console("server-1", console.clone(), "mark");
     bench.pump.follow_qemu("server-1", console.with_extension("stderr"));
@@ -124,7 +124,7 @@ async fn last_lines_that_are_not_read_in_time_are_missed() {
 }
 
 #[tokio::test]
-async fn samples_that_were_missed_are_not_made_up_for() {
+async fn missed_samples_are_skipped() {
     let bench = Bench::new().await;
     let record = bench.record.clone();
     // Lets the first sample be taken.
@@ -148,7 +148,7 @@ async fn a_recorder_outlives_the_verdict() {
     assert!(lines.contains("QMP SHUTDOWN"), "{lines}");
 }
 
-/// The next measurement of a clock, within `limit`.
+/// Waits up to `limit` for the next clock measurement.
 async fn measured(bench: &mut Bench, limit: Duration) -> Option<()> {
     let next = async {
         loop {
@@ -161,7 +161,7 @@ async fn measured(bench: &mut Bench, limit: Duration) -> Option<()> {
 }
 
 #[tokio::test]
-async fn a_measurement_asked_for_too_soon_is_put_off_and_the_last_one_is_made_at_once() {
+async fn early_measurement_is_deferred_and_the_final_one_is_immediate() {
     let mut bench = Bench::new().await;
     let sshd = Sshd::start();
     bench.pump.follow_journal(sshd.guest().await, Since::Boot, std::future::ready(()));

@@ -1,4 +1,4 @@
-//! The labs that live: picks the one that a command means, and makes its owner end it.
+//! Running labs: selects the one that a command refers to, and asks its owner to stop it.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -15,12 +15,12 @@ use scenario::Role;
 
 use super::{CLIENT_KEY, InventoryError, KNOWN_HOSTS, LabRecord, LabState, NodeEntry, RECORD, host_alias, read_record};
 
-/// How often [`LivingLab::ended`] looks whether the lab still lives.
-pub(super) const LIVES_EVERY: Duration = Duration::from_millis(250);
+/// How often [`LivingLab::ended`] checks whether the lab is still running.
+pub(super) const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often [`LivingLab::wait_gone`] tries to take the lab's lock.
-const LOCK_EVERY: Duration = Duration::from_millis(50);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A lab that lives.
+/// A running lab.
 #[derive(Debug, Clone)]
 pub struct LivingLab {
     /// Its folder.
@@ -30,10 +30,10 @@ pub struct LivingLab {
 }
 
 impl LivingLab {
-    /// The lab whose folder this is.
+    /// Loads the lab in folder `dir`.
     ///
     /// # Errors
-    /// [`InventoryError::Io`] where it has no record yet.
+    /// [`InventoryError::Io`] if it has no record yet.
     pub fn of(dir: &Utf8Path) -> Result<Self, InventoryError> {
         Ok(Self { dir: dir.to_owned(), record: read_record(dir)? })
     }
@@ -50,10 +50,11 @@ impl LivingLab {
         self.dir.join(KNOWN_HOSTS)
     }
 
-    /// The options with which ssh reaches the guests: this lab's keys and no others, ssh_config(5).
+    /// The ssh_config(5) options for reaching the guests with this lab's keys and no others.
     #[must_use]
     pub fn ssh_options(&self) -> [(&'static str, String); 8] {
-        // In both of these options, `%` begins a token. `ssh -i` would look for the file under the name with two of them.
+        // In both path options, `%` starts a token and must be doubled. `ssh -i` cannot be used: it would check for the
+        // file under the escaped name.
         let path = |file: Utf8PathBuf| format!("\"{}\"", file.as_str().replace('%', "%%"));
         [
             ("IdentityFile", path(self.client_key())),
@@ -67,7 +68,7 @@ impl LivingLab {
         ]
     }
 
-    /// What `ssh -F` needs to reach the guests by their names.
+    /// A config file for `ssh -F` that makes the guests reachable by name.
     #[must_use]
     pub fn ssh_config(&self) -> String {
         let host = |node: &NodeEntry| {
@@ -107,7 +108,7 @@ impl LivingLab {
         !self.record.nodes.is_empty()
     }
 
-    /// The lab, for what needs its machines.
+    /// Returns the lab if it has machines, for commands that need them.
     ///
     /// # Errors
     /// [`InventoryError::NoMachine`].
@@ -121,18 +122,18 @@ impl LivingLab {
         self.record.owner.lives(&self.dir)
     }
 
-    /// Whether its time is over: it is kept, and its expiry has passed.
+    /// Whether the lab is kept and its expiry time has passed.
     #[must_use]
     pub fn expired(&self, now: Timestamp) -> bool {
         self.record.state == LabState::Kept && self.record.expires.is_some_and(|expires| expires <= now)
     }
 
-    /// Ends the lab: sends each signal in turn to the owner, which has the time that is given with it to release the
-    /// lab. Calls `on_timeout` for every signal that had no effect in time, and returns `false` if none had.
-    /// [`crate::dirs::reap`] removes what a killed owner leaves.
+    /// Stops the lab: sends each signal in turn to the owner, and waits the accompanying duration for it to release the
+    /// lab. Calls `on_timeout` for every signal that had no effect in time, and returns `false` if none had any.
+    /// [`crate::dirs::reap`] removes the leftovers of a killed owner.
     ///
     /// # Errors
-    /// [`InventoryError`] where the owner cannot be signalled or waited for.
+    /// [`InventoryError`] if the owner cannot be signalled or waited for.
     pub fn end(
         &self,
         steps: &[(Signal, Duration)],
@@ -151,15 +152,16 @@ impl LivingLab {
         Ok(false)
     }
 
-    /// Sends a signal to the owner, and SIGCONT after it, since a stopped process reacts only to SIGKILL. Returns
-    /// `false` if the owner has already ended.
+    /// Sends a signal to the owner, followed by SIGCONT, since a stopped process reacts only to SIGKILL. Returns
+    /// `false` if the owner has already exited.
     ///
     /// # Errors
-    /// [`InventoryError::Signal`] where the system refuses.
+    /// [`InventoryError::Signal`] if the signal cannot be sent.
     pub fn signal(&self, signal: Signal) -> Result<bool, InventoryError> {
         let owner = self.record.owner;
         let failed = |source| InventoryError::Signal { lab: self.record.lab.clone(), pid: owner.pid, source };
-        // The process is opened first and its identity checked after that, so that the signal reaches the process that was checked.
+        // The process is opened first and its identity checked after that, so that the signal reaches the process that
+        // was checked.
         let Some(process) = PidFd::open(owner.pid).map_err(failed)? else { return Ok(false) };
         if !self.lives() {
             return Ok(false);
@@ -170,26 +172,26 @@ impl LivingLab {
     /// Waits until the lab has ended: its record is gone, or its owner is. Cancel-safe.
     pub async fn ended(&self) {
         while self.lives() && self.dir.join(RECORD).exists() {
-            tokio::time::sleep(LIVES_EVERY).await;
+            tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
     }
 
-    /// Waits until the owner removes or releases the lab's lock, which it does once all else of the lab is gone, or by dying. Returns
-    /// `false` if the limit passes first.
+    /// Waits until the lab's lock is removed or released. That happens once the owner has removed the rest of the lab,
+    /// or when it dies. Returns `false` if `limit` expires first.
     ///
     /// # Errors
-    /// [`InventoryError::Io`] where the lock cannot be tried.
+    /// [`InventoryError::Io`] if the lock file cannot be opened or locked.
     pub fn wait_gone(&self, limit: Duration) -> Result<bool, InventoryError> {
         let path = self.dir.join("lock");
         let began = Instant::now();
         loop {
-            // It is not kept open: on NFS, the lab's folder could not be removed then.
+            // Do not keep the file open: on NFS, that would prevent removing the lab's folder.
             let file = match fs::OpenOptions::new().write(true).open(&path) {
                 Ok(file) => file,
                 // The folder is removed right after this file. On NFS, it may stay for longer.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     while self.dir.exists() && began.elapsed() < limit {
-                        std::thread::sleep(LOCK_EVERY);
+                        std::thread::sleep(LOCK_POLL_INTERVAL);
                     }
                     return Ok(true);
                 }
@@ -204,21 +206,21 @@ impl LivingLab {
             if left.is_zero() {
                 return Ok(false);
             }
-            // flock(2) has no other way to give up a wait. A thread that is left waiting would take the lock later, from whoever
-            // removes the lab.
-            std::thread::sleep(left.min(LOCK_EVERY));
+            // Poll, because flock(2) has no timeout. A thread left blocking on it would later take the lock away from
+            // the process that removes the lab.
+            std::thread::sleep(left.min(LOCK_POLL_INTERVAL));
         }
     }
 }
 
-/// All labs that live, oldest first.
+/// All running labs, oldest first.
 #[must_use]
 pub fn living(folders: &Folders) -> Vec<LivingLab> {
     let Ok(entries) = folders.state.join("labs").read_dir_utf8() else { return Vec::new() };
     let mut labs: Vec<LivingLab> = entries
         .filter_map(Result::ok)
         .filter_map(|entry| {
-            // A lab without a record is being made. One whose record cannot be read is being removed.
+            // A lab without a record is being created. A lab with an unreadable record is being removed.
             let record = read_record(entry.path()).ok()?;
             record.owner.lives(entry.path()).then(|| LivingLab { dir: entry.path().to_owned(), record })
         })
@@ -227,28 +229,28 @@ pub fn living(folders: &Folders) -> Vec<LivingLab> {
     labs
 }
 
-/// Picks the lab that is named or, if none is, the only one. One without machines counts only where no lab has some.
+/// Picks the named lab or, if none is named, the only one. Labs without machines count only if no lab has any.
 ///
 /// # Errors
 /// [`InventoryError`] with the choices.
 pub fn pick_lab(labs: Vec<LivingLab>, lab: Option<&str>, state: &Utf8Path) -> Result<LivingLab, InventoryError> {
     let ids: Vec<String> = labs.iter().map(|one| one.record.lab.clone()).collect();
-    let mut fitting: Vec<LivingLab> =
+    let mut matching: Vec<LivingLab> =
         labs.into_iter().filter(|one| lab.is_none_or(|lab| one.record.lab == lab)).collect();
-    if fitting.iter().any(LivingLab::has_machines) {
-        fitting.retain(LivingLab::has_machines);
+    if matching.iter().any(LivingLab::has_machines) {
+        matching.retain(LivingLab::has_machines);
     }
-    match (fitting.len(), lab) {
-        (1, _) => fitting.pop().ok_or_else(|| InventoryError::NoLab { state: state.to_owned() }),
+    match (matching.len(), lab) {
+        (1, _) => matching.pop().ok_or_else(|| InventoryError::NoLab { state: state.to_owned() }),
         (0, Some(lab)) if !ids.is_empty() => {
             Err(InventoryError::UnknownLab { lab: lab.to_owned(), living: ids.join(", ") })
         }
         (0, _) => Err(InventoryError::NoLab { state: state.to_owned() }),
-        _ => Err(InventoryError::SeveralLabs { labs: fitting.into_iter().map(|one| one.record.lab).collect() }),
+        _ => Err(InventoryError::SeveralLabs { labs: matching.into_iter().map(|one| one.record.lab).collect() }),
     }
 }
 
-/// Picks a node, of the lab that is named or of the only one that has such a node.
+/// Picks a node from the named lab, or from the only lab that has a node of that name.
 ///
 /// # Errors
 /// [`InventoryError`] with the choices.
@@ -270,16 +272,16 @@ pub fn pick_node(
         .iter()
         .flat_map(|one| one.record.nodes.iter().map(|node| format!("{} in lab {}", node.name, one.record.lab)))
         .collect();
-    let mut fitting: Vec<(LivingLab, NodeEntry)> = labs
+    let mut matching: Vec<(LivingLab, NodeEntry)> = labs
         .into_iter()
         .filter_map(|one| {
             let entry = one.record.nodes.iter().find(|entry| entry.name == node)?.clone();
             Some((one, entry))
         })
         .collect();
-    if fitting.len() > 1 {
-        let labs = fitting.iter().map(|(one, _)| one.record.lab.clone()).collect();
+    if matching.len() > 1 {
+        let labs = matching.iter().map(|(one, _)| one.record.lab.clone()).collect();
         return Err(InventoryError::SeveralNodes { node: node.to_owned(), labs });
     }
-    fitting.pop().ok_or_else(|| InventoryError::UnknownNode { node: node.to_owned(), choices })
+    matching.pop().ok_or_else(|| InventoryError::UnknownNode { node: node.to_owned(), choices })
 }

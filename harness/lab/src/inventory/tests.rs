@@ -1,4 +1,4 @@
-//! Tests of the inventory: which labs live, which node a command means, and which process is signalled.
+//! Tests of the inventory: which labs are running, which node a command refers to, and which process is signalled.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ fn lab(folders: &Folders, id: &str, owner: Owner, started_s: i64, nodes: &[&str]
 }
 
 #[test]
-fn the_start_time_is_found_behind_any_name() {
+fn start_time_is_parsed_after_any_program_name() {
     let stat = "42 (a) R (b)) S 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 987654 20 21";
     assert_eq!(start_ticks(stat), Some(987_654));
     assert_eq!(start_ticks("42 (x) S 1 2"), None);
@@ -63,9 +63,9 @@ fn an_owner_is_known_by_id_and_start() {
     assert!(!Owner { start_ticks: this.start_ticks + 1, ..this }.lives(nowhere));
 }
 
-/// As where `/proc` is mounted with `hidepid`.
+/// This is needed when `/proc` is mounted with `hidepid`.
 #[test]
-fn an_owner_that_is_hidden_is_known_by_its_lock() {
+fn hidden_owner_is_recognized_by_its_lock() {
     let base = tempfile::tempdir().unwrap();
     let lab = crate::LabDirs::claim(&folders(&base)).unwrap();
     let (this, lock) = (std::process::id(), lab.disks().join("lock"));
@@ -77,12 +77,12 @@ fn an_owner_that_is_hidden_is_known_by_its_lock() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_lab_is_seen_beside_other_waits() {
+async fn ended_completes_when_the_lab_is_removed() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     lab(&folders, "aaaaaa", Owner::this_process().unwrap(), 1, &["server-1"]);
     let living = living(&folders).remove(0);
-    let soon = tokio::time::timeout(living_lab::LIVES_EVERY * 2, living.ended()).await;
+    let soon = tokio::time::timeout(living_lab::LIVENESS_POLL_INTERVAL * 2, living.ended()).await;
     assert!(soon.is_err(), "a living lab is said to have ended");
     let ended = living.ended();
     let remove = async { fs::remove_dir_all(&living.dir).unwrap() };
@@ -104,7 +104,7 @@ fn only_labs_whose_owner_lives_are_listed_and_only_they_are_signalled() {
     assert_eq!(ids, ["aaaaaa", "bbbbbb"]);
     let dir = folders.state.join("labs/dead");
     let dead = LivingLab { record: read_record(&dir).unwrap(), dir };
-    // SIGKILL would end this very test if the start time were not compared.
+    // SIGKILL would kill this test process if the start time were not compared.
     assert!(!dead.signal(Signal::SIGKILL).unwrap());
 }
 
@@ -132,7 +132,7 @@ fn a_node_is_unique_or_the_choices_are_named() {
 }
 
 #[test]
-fn a_lab_without_machines_is_meant_only_where_no_lab_has_some() {
+fn lab_without_machines_is_picked_only_if_no_lab_has_any() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let (state, this) = (folders.state.as_path(), Owner::this_process().unwrap());
@@ -143,15 +143,15 @@ fn a_lab_without_machines_is_meant_only_where_no_lab_has_some() {
     let pick = |lab| pick_lab(living(&folders), lab, state).map(|one| one.record.lab);
     let node = || pick_node(living(&folders), None, "server-1", state).map(|(one, _)| one.record.lab);
     assert_eq!(pick(None).unwrap(), plan.lab);
-    let said = format!("no machine of lab {} has been started yet", plan.lab);
-    assert_eq!(node().unwrap_err().to_string(), said);
+    let expected = format!("no machine of lab {} has been started yet", plan.lab);
+    assert_eq!(node().unwrap_err().to_string(), expected);
     lab(&folders, "bbbbbb", this, 20, &["server-1"]);
     assert_eq!((pick(None).unwrap(), node().unwrap()), ("bbbbbb".to_owned(), "bbbbbb".to_owned()));
     assert_eq!(pick(Some(&plan.lab)).unwrap(), plan.lab);
 }
 
 #[test]
-fn a_kept_lab_says_until_when_and_its_files_are_private() {
+fn kept_lab_records_its_expiry_and_its_files_are_private() {
     use std::os::unix::fs::PermissionsExt as _;
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
@@ -165,15 +165,15 @@ fn a_kept_lab_says_until_when_and_its_files_are_private() {
     assert!(!dir.join("lab.json.part").exists());
 }
 
-/// As in the workspaces that Jenkins names after branches.
+/// Such paths occur in the workspaces that Jenkins names after branches.
 #[test]
 fn ssh_finds_the_keys_of_a_lab_whose_path_has_a_percent_sign() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     lab(&folders, "aaaaaa", Owner::this_process().unwrap(), 10, &["server-1"]);
-    let mut found = living(&folders).remove(0);
-    found.dir = "/jobs/feature%2Flogin/aaaaaa".into();
-    let config = found.ssh_config();
+    let mut running = living(&folders).remove(0);
+    running.dir = "/jobs/feature%2Flogin/aaaaaa".into();
+    let config = running.ssh_config();
     for line in [
         "IdentityFile \"/jobs/feature%%2Flogin/aaaaaa/client_key\"",
         "UserKnownHostsFile \"/jobs/feature%%2Flogin/aaaaaa/known_hosts\"",
@@ -183,7 +183,7 @@ fn ssh_finds_the_keys_of_a_lab_whose_path_has_a_percent_sign() {
 }
 
 #[test]
-fn the_end_of_a_lab_is_its_lock() {
+fn wait_gone_waits_for_the_lock() {
     use std::os::unix::fs::MetadataExt as _;
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
@@ -191,7 +191,7 @@ fn the_end_of_a_lab_is_its_lock() {
     lab(&folders, dirs.id(), Owner::this_process().unwrap(), 10, &[]);
     let one = living(&folders).pop().unwrap();
     assert!(!one.wait_gone(Duration::from_millis(50)).unwrap());
-    // An arrow marks those who wait for a lock. One who still did would take it from whoever removes the lab.
+    // An arrow marks a waiter for a lock. A leftover waiter would take the lock from the process that removes the lab.
     let lock = format!(":{} ", fs::metadata(one.dir.join("lock")).unwrap().ino());
     let locks = fs::read_to_string("/proc/locks").unwrap();
     assert!(!locks.lines().any(|line| line.contains("-> ") && line.contains(&lock)), "{locks}");
@@ -199,7 +199,7 @@ fn the_end_of_a_lab_is_its_lock() {
     assert!(one.wait_gone(Duration::from_secs(10)).unwrap());
 }
 
-/// The owner removes the lock first, and a disk may take its time for the folder.
+/// The owner removes the lock first, and removing the folder may take a while.
 #[test]
 fn a_lab_is_gone_when_its_folder_is() {
     let base = tempfile::tempdir().unwrap();
@@ -215,11 +215,11 @@ fn a_lab_is_gone_when_its_folder_is() {
     });
 }
 
-/// A process that holds the lab's lock, as an owner does, and ignores SIGTERM where it is `deaf`.
-fn owner_process(dir: &Utf8Path, deaf: bool) -> std::process::Child {
+/// A process that holds the lab's lock like an owner, and optionally ignores SIGTERM.
+fn owner_process(dir: &Utf8Path, ignores_sigterm: bool) -> std::process::Child {
     use std::io::Read as _;
     // Ignored signals stay ignored across an exec, and the descriptor stays open.
-    let trap = if deaf { "trap '' TERM; " } else { "" };
+    let trap = if ignores_sigterm { "trap '' TERM; " } else { "" };
     let script = format!("{trap}exec 9>\"$0\"; flock 9; echo; exec sleep 600");
     let mut child = std::process::Command::new("sh")
         .args(["-c", &script, dir.join("lock").as_str()])
@@ -235,46 +235,47 @@ fn owner_of(child: &std::process::Child) -> Owner {
     Owner { pid: child.id(), start_ticks: start_ticks(&stat).unwrap() }
 }
 
-/// Ends a lab with this owner. Returns the signals that did not end it, the one that did, and how long that took.
-fn end_with(deaf: bool, stopped: bool) -> (Vec<Signal>, Option<i32>, Duration) {
+/// Stops a lab with such an owner. Returns the signals that had no effect, the signal that killed it, and the time
+/// taken.
+fn end_with(ignores_sigterm: bool, stopped: bool) -> (Vec<Signal>, Option<i32>, Duration) {
     use std::os::unix::process::ExitStatusExt as _;
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let dir = folders.state.join("labs/abcdef");
     fs::create_dir_all(&dir).unwrap();
-    let mut child = owner_process(&dir, deaf);
+    let mut child = owner_process(&dir, ignores_sigterm);
     lab(&folders, "abcdef", owner_of(&child), 1, &[]);
     if stopped {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGSTOP).unwrap();
     }
     let steps = [
-        (Signal::SIGTERM, if deaf { Duration::from_millis(300) } else { Duration::from_secs(30) }),
+        (Signal::SIGTERM, if ignores_sigterm { Duration::from_millis(300) } else { Duration::from_secs(30) }),
         (Signal::SIGTERM, Duration::from_millis(200)),
         (Signal::SIGKILL, Duration::from_secs(10)),
     ];
-    let (mut in_vain, began) = (Vec::new(), std::time::Instant::now());
+    let (mut ineffective, began) = (Vec::new(), std::time::Instant::now());
     let labs = living(&folders);
-    assert!(labs[0].end(&steps, |signal, _| in_vain.push(signal)).unwrap());
+    assert!(labs[0].end(&steps, |signal, _| ineffective.push(signal)).unwrap());
     let took = began.elapsed();
     // A process closes its files, and with them the lock, a moment before it is gone.
     let signal = child.wait().unwrap().signal();
     assert!(living(&folders).is_empty());
     let reaped: Vec<String> = crate::dirs::reap(&folders).into_iter().map(|(lab, _)| lab).collect();
     assert_eq!(reaped, ["abcdef"], "the lab is gone, but its folder stays");
-    (in_vain, signal, took)
+    (ineffective, signal, took)
 }
 
 #[test]
-fn an_owner_that_ignores_what_it_is_asked_is_killed() {
-    let (in_vain, signal, took) = end_with(true, false);
-    assert_eq!((in_vain.as_slice(), signal), ([Signal::SIGTERM; 2].as_slice(), Some(Signal::SIGKILL as i32)));
+fn owner_that_ignores_sigterm_is_killed() {
+    let (ineffective, signal, took) = end_with(true, false);
+    assert_eq!((ineffective.as_slice(), signal), ([Signal::SIGTERM; 2].as_slice(), Some(Signal::SIGKILL as i32)));
     assert!(took >= Duration::from_millis(500), "each step had its time: {took:?}");
 }
 
 #[test]
-fn an_owner_that_was_stopped_is_let_go_on_to_hear_it() {
-    let (in_vain, signal, _) = end_with(false, true);
-    assert_eq!((in_vain.as_slice(), signal), ([].as_slice(), Some(Signal::SIGTERM as i32)));
+fn stopped_owner_is_continued_to_receive_the_signal() {
+    let (ineffective, signal, _) = end_with(false, true);
+    assert_eq!((ineffective.as_slice(), signal), ([].as_slice(), Some(Signal::SIGTERM as i32)));
 }
 
 #[test]
@@ -282,11 +283,11 @@ fn only_a_kept_lab_expires() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     lab(&folders, "abcdef", Owner::this_process().unwrap(), 1, &[]);
-    let mut found = living(&folders).remove(0);
+    let mut running = living(&folders).remove(0);
     let at = |second| Timestamp::from_second(second).unwrap();
-    assert!(!found.expired(at(9)));
-    found.record.expires = Some(at(5));
-    assert!(!found.expired(at(9)), "its run is going on");
-    found.record.state = LabState::Kept;
-    assert!(found.expired(at(5)) && !found.expired(at(4)));
+    assert!(!running.expired(at(9)));
+    running.record.expires = Some(at(5));
+    assert!(!running.expired(at(9)), "its run is going on");
+    running.record.state = LabState::Kept;
+    assert!(running.expired(at(5)) && !running.expired(at(4)));
 }

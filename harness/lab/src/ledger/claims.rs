@@ -1,10 +1,12 @@
-//! Reads and writes the ledger's files. A [`LockedLedger`] holds this user's lock and, where that could be had, the lock of all users.
+//! Reads and writes the ledger's files. A [`LockedLedger`] holds this user's lock and, if available, the lock shared by
+//! all users.
 //!
-//! Reading the ledger takes a bounded time, whatever other users have put there: the entries of a folder, the claims and the
-//! bytes of each claim are limited, and opening another user's file never blocks. What is left out is reported as a warning.
+//! Reading the ledger takes bounded time, whatever other users have put there: the number of folder entries, the number
+//! of claims and the size of each claim are limited, and opening another user's file never blocks. Anything skipped is
+//! reported as a warning.
 //!
-//! A user's folder has the user's lock, `lock`, and a file `NUMBER-LAB` for each claim. NUMBER is one more than the
-//! largest one of all living claims that were seen when the claim was made.
+//! A user's folder contains the user's lock, `lock`, and a file `NUMBER-LAB` for each claim. NUMBER is one more than
+//! the highest number among the live claims seen when the claim was made.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,28 +23,28 @@ use super::folders::{self, Places};
 use super::lock::{LockedClaim, is_held};
 use super::{Claim, Entry, Ledger, LedgerError, MAX_CLAIMS};
 
-/// Largest file that can be a claim.
+/// Maximum size of a claim file.
 const MAX_CLAIM_BYTES: u64 = 64 * 1024;
 
 /// How long to wait for this user's lock. A process holds it for milliseconds, unless it was stopped or is stuck.
 const OWN_LOCK_MAX: Duration = Duration::from_secs(5);
 
-/// Most entries of a user's folder that are looked at.
+/// Maximum number of entries scanned in a user's folder.
 const MAX_ENTRIES: usize = 1024;
-/// Most claims of one of another user's folders that are read.
+/// Maximum number of claims read from one folder of another user.
 const MAX_CLAIMS_OF_OTHER: usize = 32;
 
 /// The largest number that another user's claim can have, so that the number after it cannot overflow.
 const MAX_NUMBER: u64 = 1 << 48;
-/// Most vCPUs a lab can ask for: nodes of a scenario times vCPUs of a node.
+/// Maximum vCPUs that a lab can request: the maximum nodes per scenario times the maximum vCPUs per node.
 const MAX_VCPUS: u32 = 9 * 64;
-/// Most memory a lab can ask for, in MiB: nodes of a scenario times memory of a node.
+/// Maximum memory that a lab can request, in MiB: the maximum nodes per scenario times the maximum memory per node.
 const MAX_MEMORY_MIB: u64 = 9 * 65_536;
 
-/// A claim's place in the order of all claims: its number, its user's id, its file's path.
+/// The sort key of a claim: its number, its user's id, and its file's path.
 pub(super) type Order<'a> = (u64, u32, &'a str);
 
-/// A claim in the ledger, of a living owner.
+/// A claim in the ledger whose owner is running.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Claimed {
     pub(super) number: u64,
@@ -53,14 +55,19 @@ pub(super) struct Claimed {
 }
 
 impl Claimed {
-    /// Its place in the order of all claims. Two claims that could not see each other may have the same number: then the user's id decides.
+    /// Its sort key. Two claims that could not see each other may have the same number; the user id then breaks the
+    /// tie.
     pub(super) fn order(&self) -> Order<'_> {
         (self.number, self.user, self.path.as_str())
     }
 
     /// Opens its file.
     pub(super) fn open(&self) -> io::Result<File> {
-        if self.entry.user.is_some() { folders::open_of(self.user, &self.path) } else { open_claim(&self.path, false) }
+        if self.entry.user.is_some() {
+            folders::open_owned_by(self.user, &self.path)
+        } else {
+            open_claim(&self.path, false)
+        }
     }
 }
 
@@ -68,11 +75,11 @@ impl Claimed {
 #[derive(Debug)]
 pub struct Ticket {
     claim: Claim,
-    /// The claim's entry in the ledger; `None` if the run goes on without the ledger.
+    /// The claim's entry in the ledger; `None` if the run continues without the ledger.
     entered: Option<Entered>,
 }
 
-/// A claim's place in the ledger.
+/// This process's entry in the ledger, with its locked file.
 #[derive(Debug)]
 struct Entered {
     number: u64,
@@ -94,17 +101,17 @@ impl Ticket {
         self.entered.is_some()
     }
 
-    /// A claim of a run that goes on without the ledger.
+    /// A ticket for a run that continues without the ledger.
     pub(super) fn alone(claim: Claim) -> Self {
         Self { claim, entered: None }
     }
 
-    /// Its place in the order of all claims, as a claim of `user`. A claim that is not in the ledger comes last.
+    /// Its sort key, as a claim of `user`. A claim that is not in the ledger sorts last.
     pub(super) fn order(&self, user: u32) -> Order<'_> {
         self.entered.as_ref().map_or(Self::LAST, |entered| (entered.number, user, entered.path.as_str()))
     }
 
-    /// The place behind all claims.
+    /// The key that sorts after all claims.
     pub(super) const LAST: Order<'static> = (u64::MAX, u32::MAX, "");
 
     #[cfg(test)]
@@ -124,12 +131,13 @@ impl Drop for Entered {
     }
 }
 
-/// The ledger, locked against this user's other processes and, where possible, against those of all users ([`folders::common_lock`]).
+/// The ledger, locked against this user's other processes and, where possible, against those of all users
+/// ([`folders::common_lock`]).
 pub(super) struct LockedLedger {
     ledger: Ledger,
     dir: Utf8PathBuf,
     user: u32,
-    /// Why the common lock could not be had.
+    /// Why the common lock could not be acquired.
     unlocked: Option<String>,
     // Declared before `_lock`, so that it is released first.
     _common: Option<Flock<File>>,
@@ -137,7 +145,8 @@ pub(super) struct LockedLedger {
 }
 
 impl LockedLedger {
-    /// Takes the ledger's locks. This blocks while another process has them: for milliseconds as a rule, and for some seconds at most.
+    /// Acquires the ledger's locks. Blocks while another process holds them: usually for milliseconds, at most for a
+    /// few seconds.
     pub(super) fn open(ledger: &Ledger) -> Result<Self, LedgerError> {
         folders::prepare(&ledger.root)?;
         let dir = folders::own(ledger)?;
@@ -157,32 +166,33 @@ impl LockedLedger {
         self.user
     }
 
-    /// The claims whose owners live, in their order.
+    /// The claims whose owners are running, in order.
     pub(super) fn living(&self) -> Result<LivingClaims, LedgerError> {
         let mut read = with_others(self.own_living()?, folders::places(&self.ledger)?);
         read.warnings.extend(self.unlocked.clone());
         Ok(read)
     }
 
-    /// This user's claims whose owners live. The other ones are removed.
+    /// This user's claims whose owners are running. Stale claims are removed.
     fn own_living(&self) -> Result<Vec<Claimed>, LedgerError> {
         let entries = self.dir.read_dir_utf8().map_err(|source| io_error("reading", &self.dir, source))?;
         let mut living = Vec::new();
         let named = entries.take(MAX_ENTRIES).filter_map(|entry| {
             let entry = entry.ok()?;
-            Some((number_of(entry.file_name())?, entry.into_path()))
+            Some((parse_claim_number(entry.file_name())?, entry.into_path()))
         });
         for (number, path) in named.take(MAX_CLAIMS) {
             let mut file = match open_claim(&path, false) {
                 Ok(file) => file,
-                // Its owner has just ended.
+                // Its owner has just exited.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(source) => return Err(io_error("opening", &path, source)),
             };
             let mut text = String::new();
             let read = (&mut file).take(MAX_CLAIM_BYTES).read_to_string(&mut text);
             if !is_held(&file).map_err(|source| io_error("asking for the lock of", &path, source))? {
-                // The claim's owner has ended. Only a file that holds a claim is removed, in case this is not the ledger's folder.
+                // The claim's owner has exited. Only remove a file that contains a claim, in case this is not the
+                // ledger's folder.
                 if read.is_ok() && is_claim(&path, &text) {
                     remove(&path)?;
                 }
@@ -197,11 +207,12 @@ impl LockedLedger {
         Ok(living)
     }
 
-    /// Enters a claim behind all others, as they were read under this lock.
+    /// Adds a claim after `others`, which must have been read under this lock.
     pub(super) fn enter(&self, claim: Claim, admitted: bool, others: &[Claimed]) -> Result<Ticket, LedgerError> {
-        // A very large number of another user's claim is not counted on from, since other users ignore claims above MAX_NUMBER.
-        let believed = |claimed: &Claimed| claimed.entry.user.is_none() || claimed.number < MAX_NUMBER / 2;
-        let last = others.iter().filter(|claimed| believed(claimed)).map(|claimed| claimed.number).max();
+        // Do not continue from a very high number in another user's claim, since other users ignore claims above
+        // MAX_NUMBER.
+        let is_trusted = |claimed: &Claimed| claimed.entry.user.is_none() || claimed.number < MAX_NUMBER / 2;
+        let last = others.iter().filter(|claimed| is_trusted(claimed)).map(|claimed| claimed.number).max();
         let number = last.unwrap_or(0) + 1;
         let path = self.dir.join(format!("{number:010}-{}", claim.lab));
         let file = open_claim(&path, true).map_err(|source| io_error("making", &path, source))?;
@@ -233,8 +244,8 @@ impl LockedLedger {
         entered.write()
     }
 
-    /// Tells other labs whether a waiting claim waits for memory that only its own control group lacks.
-    pub(super) fn tell_group(&self, ticket: &mut Ticket, waits_in_group: bool) -> Result<(), LedgerError> {
+    /// Records, for other labs to see, whether a claim is waiting for memory that only its own control group lacks.
+    pub(super) fn set_waits_in_group(&self, ticket: &mut Ticket, waits_in_group: bool) -> Result<(), LedgerError> {
         let _ = self;
         let Some(entered) = ticket.entered.as_mut().filter(|entered| entered.entry.waits_in_group != waits_in_group)
         else {
@@ -247,8 +258,8 @@ impl LockedLedger {
 
 impl Entered {
     /// Writes the entry in place, since a new file would need a new lock. A process that reads without the ledger's
-    /// locks (because it has claimed nothing, or has waited for the common lock in vain) may see half of the entry, and
-    /// then ignores the claim this once.
+    /// locks (because it has claimed nothing, or timed out on the common lock) may see a partial entry, and then
+    /// ignores the claim for that read.
     fn write(&mut self) -> Result<(), LedgerError> {
         let io = |source| io_error("writing", &self.path, source);
         let bytes = serde_json::to_vec(&self.entry).map_err(|error| io(io::Error::other(error)))?;
@@ -257,16 +268,16 @@ impl Entered {
     }
 }
 
-/// The result of one look at the ledger.
+/// The result of reading the ledger once.
 #[derive(Debug, Default)]
 pub(super) struct LivingClaims {
-    /// The claims whose owners live, in their order.
+    /// The claims whose owners are running, in order.
     pub(super) claims: Vec<Claimed>,
     /// Warnings about what was ignored or left out.
     pub(super) warnings: Vec<String>,
 }
 
-/// A user's own claims with those of all others, in their order, and with the memory their VMs have taken.
+/// Merges this user's claims with those of all other users, sorts them, and fills in the memory that their VMs use.
 pub(super) fn with_others(own: Vec<Claimed>, places: Places) -> LivingClaims {
     let mut read = LivingClaims { claims: own, warnings: places.warnings };
     for (user, folder) in places.others {
@@ -275,7 +286,7 @@ pub(super) fn with_others(own: Vec<Claimed>, places: Places) -> LivingClaims {
                 .push(format!("the ledger has more than {MAX_CLAIMS} living claims; the others are not counted"));
             break;
         }
-        living_of(user, &folder, &mut read);
+        add_claims_of_user(user, &folder, &mut read);
     }
     read.claims.sort_by(|a, b| a.order().cmp(&b.order()));
     if !read.claims.is_empty() {
@@ -288,9 +299,9 @@ pub(super) fn with_others(own: Vec<Claimed>, places: Places) -> LivingClaims {
     read
 }
 
-/// Adds another user's claims whose owners live. Invalid claims are ignored with a warning, so that no user can claim
-/// more than a lab can ask for.
-fn living_of(user: u32, folder: &Utf8Path, read: &mut LivingClaims) {
+/// Adds another user's claims whose owners are running. Invalid claims are ignored with a warning, so that no user can
+/// claim more than a lab can request.
+fn add_claims_of_user(user: u32, folder: &Utf8Path, read: &mut LivingClaims) {
     let entries = match folder.read_dir_utf8() {
         Ok(entries) => entries,
         // The folder has just been removed.
@@ -300,12 +311,12 @@ fn living_of(user: u32, folder: &Utf8Path, read: &mut LivingClaims) {
             return;
         }
     };
-    let (mut looked_at, mut claims, mut ignored) = (0, 0, Vec::new());
+    let (mut scanned, mut claims, mut ignored) = (0, 0, Vec::new());
     for entry in entries.filter_map(Result::ok) {
-        looked_at += 1;
-        let number = number_of(entry.file_name());
+        scanned += 1;
+        let number = parse_claim_number(entry.file_name());
         claims += usize::from(number.is_some());
-        if looked_at > MAX_ENTRIES || claims > MAX_CLAIMS_OF_OTHER {
+        if scanned > MAX_ENTRIES || claims > MAX_CLAIMS_OF_OTHER {
             read.warnings.push(format!(
                 "user {user} has more in the ledger than is read ({MAX_ENTRIES} entries, {MAX_CLAIMS_OF_OTHER} claims); the \
                  rest of {folder} is not counted"
@@ -314,10 +325,10 @@ fn living_of(user: u32, folder: &Utf8Path, read: &mut LivingClaims) {
         }
         let Some(number) = number else { continue };
         let path = entry.into_path();
-        match foreign(user, number, &path) {
+        match read_foreign_claim(user, number, &path) {
             Ok(Some(entry)) => read.claims.push(Claimed { number, path, entry, user }),
             Ok(None) => {}
-            // Its owner has just ended.
+            // Its owner has just exited.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => ignored.push(format!("{path}: {error}")),
         }
@@ -329,10 +340,10 @@ fn living_of(user: u32, folder: &Utf8Path, read: &mut LivingClaims) {
     }
 }
 
-/// Another user's claim; `None` where its owner does not live.
-fn foreign(user: u32, number: u64, path: &Utf8Path) -> io::Result<Option<Entry>> {
-    let wrong = |what: &str| Err(io::Error::new(io::ErrorKind::InvalidData, what.to_owned()));
-    let mut file = folders::open_of(user, path)?;
+/// Reads another user's claim; `None` if its owner is not running.
+fn read_foreign_claim(user: u32, number: u64, path: &Utf8Path) -> io::Result<Option<Entry>> {
+    let invalid = |what: &str| Err(io::Error::new(io::ErrorKind::InvalidData, what.to_owned()));
+    let mut file = folders::open_owned_by(user, path)?;
     let mut text = String::new();
     let read = (&mut file).take(MAX_CLAIM_BYTES).read_to_string(&mut text);
     if !is_held(&file)? {
@@ -342,14 +353,14 @@ fn foreign(user: u32, number: u64, path: &Utf8Path) -> io::Result<Option<Entry>>
     read?;
     let mut entry: Entry = serde_json::from_str(&text)?;
     if number > MAX_NUMBER || entry.claim.vcpus > MAX_VCPUS || entry.claim.memory_mib > MAX_MEMORY_MIB {
-        return wrong("no lab asks for that much");
+        return invalid("no lab asks for that much");
     }
-    if !plain(&entry.claim.lab) || !plain(&entry.claim.scenario) {
-        return wrong("no lab has that name");
+    if !is_valid_name(&entry.claim.lab) || !is_valid_name(&entry.claim.scenario) {
+        return invalid("no lab has that name");
     }
     // A process that cannot be seen may be in another PID namespace. One that can be seen must belong to that user.
     if user_of(entry.pid).is_some_and(|of| of != user) {
-        return wrong("the process it names is not that user's");
+        return invalid("the process it names is not that user's");
     }
     entry.user = Some(user);
     Ok(Some(entry))
@@ -359,11 +370,11 @@ pub(super) fn io_error(action: &'static str, path: &Utf8Path, source: io::Error)
     LedgerError::Io { action, path: path.to_owned(), source }
 }
 
-/// Opens a file of the ledger, but follows no symbolic link. The file is closed in every program that this process
-/// starts (std's O_CLOEXEC), so that a lock ends with its owner and not with the owner's children.
-pub(super) fn open_claim(path: &Utf8Path, make: bool) -> io::Result<File> {
+/// Opens a file of the ledger without following symlinks. The file is closed on exec (std sets O_CLOEXEC), so that a
+/// lock is released when its owner exits and is not kept by the owner's children.
+pub(super) fn open_claim(path: &Utf8Path, create: bool) -> io::Result<File> {
     fs::OpenOptions::new()
-        .create(make)
+        .create(create)
         .truncate(false)
         .read(true)
         .write(true)
@@ -372,7 +383,7 @@ pub(super) fn open_claim(path: &Utf8Path, make: bool) -> io::Result<File> {
         .open(path)
 }
 
-/// Waits for a lock, whatever signals arrive meanwhile.
+/// Blocks until the lock is acquired, retrying on EINTR.
 pub(super) fn lock_blocking(mut file: File, arg: FlockArg) -> io::Result<Flock<File>> {
     loop {
         match Flock::lock(file, arg) {
@@ -383,24 +394,25 @@ pub(super) fn lock_blocking(mut file: File, arg: FlockArg) -> io::Result<Flock<F
     }
 }
 
-/// The user a process runs as: `Uid` of proc_pid_status(5); none where it is not seen.
+/// The user that a process runs as (`Uid` in proc_pid_status(5)); `None` if the process is not visible.
 fn user_of(pid: u32) -> Option<u32> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     status.lines().find_map(|line| line.strip_prefix("Uid:"))?.split_whitespace().next()?.parse().ok()
 }
 
-/// The number of a claim; none where a name is not a claim's.
-fn number_of(name: &str) -> Option<u64> {
+/// Parses the claim number from a file name; `None` if it is not the name of a claim.
+fn parse_claim_number(name: &str) -> Option<u64> {
     let (number, lab) = name.split_once('-')?;
-    if plain(lab) { number.parse().ok() } else { None }
+    if is_valid_name(lab) { number.parse().ok() } else { None }
 }
 
 /// Whether a text can be a lab's id or a scenario's name.
-fn plain(name: &str) -> bool {
+fn is_valid_name(name: &str) -> bool {
     name.len() <= 63 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-/// Whether a file holds the claim that its name says. An empty file counts, too: its owner was killed before it could write.
+/// Whether a file contains the claim that its name refers to. An empty file also counts: its owner was killed before it
+/// could write.
 fn is_claim(path: &Utf8Path, text: &str) -> bool {
     let of_lab = |entry: Entry| path.file_name().is_some_and(|name| name.ends_with(&format!("-{}", entry.claim.lab)));
     text.is_empty() || serde_json::from_str(text).is_ok_and(of_lab)
@@ -413,9 +425,9 @@ fn remove(path: &Utf8Path) -> Result<(), LedgerError> {
     }
 }
 
-/// Memory that the children of each process have taken: the sum of their `VmRSS` (proc_pid_status(5)), by parent. QEMU
-/// is a direct child of its harness and shares a guest's memory with no other process, so this is how much of the
-/// promised memory a lab has taken.
+/// The memory used by the children of each process: the sum of their `VmRSS` (proc_pid_status(5)), by parent. QEMU is a
+/// direct child of its harness and shares a guest's memory with no other process, so this is how much of its claimed
+/// memory a lab uses.
 fn rss_mib_by_parent() -> BTreeMap<u32, u64> {
     let mut kib_by_parent: BTreeMap<u32, u64> = BTreeMap::new();
     let processes = fs::read_dir("/proc").into_iter().flatten().filter_map(Result::ok);
@@ -423,7 +435,7 @@ fn rss_mib_by_parent() -> BTreeMap<u32, u64> {
         if !process.file_name().to_string_lossy().starts_with(|c: char| c.is_ascii_digit()) {
             continue;
         }
-        // It may have ended meanwhile.
+        // The process may have exited meanwhile.
         let Ok(status) = fs::read_to_string(process.path().join("status")) else { continue };
         let field = |name: &str| -> Option<u64> {
             status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()

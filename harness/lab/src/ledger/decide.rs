@@ -13,51 +13,51 @@ pub enum Decision {
     Admit,
     /// It waits for other labs to end.
     Wait(Obstacle),
-    /// It could not be admitted even if all other labs ended. It is refused where that stays so.
+    /// It could not be admitted even if all other labs ended. It is refused if that remains so.
     Refuse(Obstacle),
 }
 
-/// What is in the way of a claim.
+/// The reason why a claim cannot be admitted.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Obstacle {
     /// The claim asks for more memory than this machine can give, even if all other labs end.
     TooLittleMemory {
-        /// What is asked for.
+        /// The memory requested.
         asked_mib: u64,
-        /// What could be had if all labs ended.
+        /// The memory that would be available if all labs ended.
         to_be_had_mib: u64,
     },
     /// Other labs have been promised the memory.
     MemoryPromised {
-        /// What is asked for.
+        /// The memory requested.
         asked_mib: u64,
         /// What is available and not promised to another lab.
         left_mib: u64,
-        /// Whether a control group lacks it, and not the whole machine.
+        /// Whether the shortage is in a control group rather than on the whole machine.
         in_group: bool,
-        /// The labs that live, or wait before this one.
+        /// The labs that are running or queued ahead of this one.
         labs: Vec<Entry>,
     },
-    /// Other labs have the cores.
+    /// Other labs are using the cores.
     CoresTaken {
         /// The vCPUs asked for.
         asked: u32,
-        /// The vCPUs of the labs that live.
+        /// The vCPUs of the running labs.
         taken: u32,
-        /// The vCPUs that are admitted on this machine in all.
+        /// The total number of vCPUs allowed on this machine.
         admitted: u32,
-        /// The labs that live, or wait before this one.
+        /// The labs that are running or queued ahead of this one.
         labs: Vec<Entry>,
     },
-    /// An earlier lab is still waiting. Without it, there would be room for this one.
+    /// An earlier lab is still waiting. Otherwise, this one would fit.
     Queue {
-        /// The labs that live, followed by the earlier one that waits.
+        /// The running labs, followed by the earlier one that is waiting.
         labs: Vec<Entry>,
     },
 }
 
 impl Obstacle {
-    /// The labs whose end is waited for.
+    /// The labs that the claim is waiting for.
     #[must_use]
     pub fn labs(&self) -> &[Entry] {
         match self {
@@ -66,7 +66,7 @@ impl Obstacle {
         }
     }
 
-    /// Whether only a control group lacks memory, for this lab or for one of its group that it is behind.
+    /// Whether only a control group lacks memory, for this lab or for a lab of its group that is queued ahead of it.
     #[must_use]
     pub fn is_of_group(&self) -> bool {
         let is_behind = || self.labs().iter().any(|lab| !lab.admitted && lab.waits_in_group);
@@ -95,29 +95,30 @@ impl fmt::Display for Obstacle {
     }
 }
 
-/// Decides on `claim`, with `before` the claims that came before it, in their order.
+/// Decides on `claim`. `before` lists the earlier claims, in order.
 ///
 /// - A lab that is alone on the machine is admitted whatever its vCPUs. The plan warns of too many.
-/// - With other labs, it waits until all vCPUs together are no more than [`AdmissionPolicy::vcpus_per_core`] times the cores.
-/// - Its memory must be available, beyond what living labs were promised and have not taken yet. It waits if there will
-///   be enough once the other labs have ended, and is refused if not. All labs share the machine's memory; what a control group
-///   allows is shared by those in it.
-/// - An earlier claim that waits and could be admitted now goes first. One that could not holds up those behind it, unless it waits
-///   for memory of a control group that this process is not in.
+/// - With other labs, it waits until the total vCPUs are at most [`AdmissionPolicy::vcpus_per_core`] times the cores.
+/// - Its memory must be available, beyond what running labs have claimed but not used yet. It waits if there will
+///   be enough once the other labs have ended, and is refused if not. All labs share the machine's memory; the
+///   labs in a control group also share its limit.
+/// - An earlier waiting claim that could be admitted now goes first. If it could not, it blocks the claims behind it,
+///   unless it is waiting for memory of a control group that this process is not in.
 #[must_use]
 pub fn decide(claim: &Claim, before: &[Entry], host: &Host, policy: AdmissionPolicy) -> Decision {
     let mut living: Vec<&Entry> = before.iter().filter(|entry| entry.admitted).collect();
     for waiting in before.iter().filter(|entry| !entry.admitted) {
-        match decide_beside(&waiting.claim, &waiting.outside, &living, host, policy) {
+        match decide_given_admitted(&waiting.claim, &waiting.outside, &living, host, policy) {
             // It waits for memory of a control group that this process is not in, and does not hold up this claim.
             Decision::Admit if waiting.waits_in_group && (host.groups.is_empty() || !waiting.outside.is_empty()) => {}
             Decision::Admit => living.push(waiting),
-            // This claim is refused unless other programs free memory, and holds up nobody.
+            // The earlier claim will be refused unless other programs free memory, so it blocks no other claim.
             Decision::Refuse(_) => {}
             Decision::Wait(_) => {
-                // `claim` is behind one that waits: count that one as running, and see whether `claim` would fit beside it.
+                // `claim` is queued behind a waiting claim: count that one as running, and check whether `claim` would
+                // still fit.
                 living.push(waiting);
-                return match decide_beside(claim, &[], &living, host, policy) {
+                return match decide_given_admitted(claim, &[], &living, host, policy) {
                     refused @ Decision::Refuse(_) => refused,
                     waits @ Decision::Wait(_) => waits,
                     Decision::Admit => Decision::Wait(Obstacle::Queue { labs: owned(&living) }),
@@ -125,12 +126,12 @@ pub fn decide(claim: &Claim, before: &[Entry], host: &Host, policy: AdmissionPol
             }
         }
     }
-    decide_beside(claim, &[], &living, host, policy)
+    decide_given_admitted(claim, &[], &living, host, policy)
 }
 
-/// Decides on a claim, with `living` as the admitted ones. `outside` has the control groups of this process that the claim's own harness
-/// is not in; what others allow it is not known.
-fn decide_beside(
+/// Decides on a claim, given the admitted claims in `living`. `outside` lists the control groups of this process that
+/// the claim's harness is not in. The limits of its other groups are unknown.
+fn decide_given_admitted(
     claim: &Claim,
     outside: &[usize],
     living: &[&Entry],
@@ -140,13 +141,13 @@ fn decide_beside(
     let in_groups = host.groups.iter().enumerate().filter(|(place, _)| !outside.contains(place));
     let in_groups = in_groups.filter_map(|(place, group)| {
         let of_group: Vec<&Entry> = living.iter().copied().filter(|entry| !entry.outside.contains(&place)).collect();
-        memory_lacks(claim, &of_group, group.available_mib, true)
+        check_memory(claim, &of_group, group.available_mib, true)
     });
     let is_known = host.machine_available_mib > 0;
-    let on_machine = is_known.then(|| memory_lacks(claim, living, host.machine_available_mib, false)).flatten();
-    // Where one of them can never be enough, waiting for the others is in vain.
-    let lacks = in_groups.chain(on_machine);
-    if let Some(decision) = lacks.min_by_key(|decision| !matches!(decision, Decision::Refuse(_))) {
+    let on_machine = is_known.then(|| check_memory(claim, living, host.machine_available_mib, false)).flatten();
+    // A refusal takes precedence: if one limit can never be met, waiting for the others is pointless.
+    let shortages = in_groups.chain(on_machine);
+    if let Some(decision) = shortages.min_by_key(|decision| !matches!(decision, Decision::Refuse(_))) {
         return decision;
     }
     let taken: u32 = living.iter().fold(0, |sum, entry| sum.saturating_add(entry.claim.vcpus));
@@ -157,11 +158,12 @@ fn decide_beside(
     Decision::Admit
 }
 
-/// What is in the way of a claim to memory that it shares with `living`: that of a control group, or of the machine.
-fn memory_lacks(claim: &Claim, living: &[&Entry], available_mib: u64, in_group: bool) -> Option<Decision> {
+/// Checks a claim against memory that it shares with `living`, of a control group or of the machine. Returns `None` if
+/// the claim fits.
+fn check_memory(claim: &Claim, living: &[&Entry], available_mib: u64, in_group: bool) -> Option<Decision> {
     let asked_mib = claim.memory_mib;
-    // A lab whose processes cannot be seen may have taken all of its memory already. This assumes so, and lets the claim wait rather
-    // than refuse it.
+    // A lab whose processes are not visible may already use all of its memory. Assume that it does, so that the claim
+    // waits instead of being refused.
     let freed =
         |entry: &&Entry| entry.memory_used_mib.unwrap_or(if entry.admitted { entry.claim.memory_mib } else { 0 });
     let to_be_had_mib = available_mib + living.iter().map(freed).sum::<u64>();

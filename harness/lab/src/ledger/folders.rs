@@ -1,23 +1,22 @@
-//! The ledger's folders: one that all users of a host may add to, and in it one for each user.
+//! The ledger's folders: a shared one that all users of a host can add to, and one per user inside it.
 //!
 //! ```text
-//! /tmp/                              root's, mode 1777; a process that changes the ledger holds flock(2) of it, for milliseconds
-//! /tmp/harness-ledger-UID-XXXXXX/    one user's claims; others read them
+//! /tmp/                              owned by root, mode 1777; flock(2)ed for milliseconds to change the ledger
+//! /tmp/harness-ledger-UID-XXXXXX/    one user's claims; readable by other users
 //! ```
 //!
-//! No user can block the ledger by taking a name first. A user's folder is recognised by its owner: a folder that
-//! belongs to another user than its name says is ignored, and a harness that finds no folder of its own user makes one
-//! with a random name. The common lock is on the shared folder itself, which exists already. A shared folder that
-//! cannot be trusted (others may rename things in it, or it is a link or no folder at all) is not used, and the run
-//! goes on without the ledger.
+//! No user can block the ledger by taking a name first. A user's folder is recognised by its owner: a folder whose
+//! owner does not match its name is ignored, and a harness that finds no folder for its user creates one with a random
+//! name. The common lock is on the shared folder itself, which already exists. If the shared folder cannot be trusted
+//! (other users can rename its entries, or it is a symlink or not a folder), the run continues without the ledger.
 //!
-//! The files of other users are read and never written, through no link and within bounds, and invalid ones are ignored
-//! with a warning. Users can still do this to each other:
+//! Other users' files are only read, with size limits and without following symlinks. Invalid files are ignored with a
+//! warning. Users can still do this to each other:
 //!
-//! - claim as much as a lab can ask for, and so make others wait, for as long as their own policy allows;
-//! - keep the common lock, by which two claims made at the same time see each other: others wait for it for
-//!   [`COMMON_LOCK_MAX`] at every look, and go on without it;
-//! - fill the shared folder with more entries than are looked at: others warn of that, and see fewer labs, or none.
+//! - claim as much as a lab can ask for, which makes other users wait for as long as their policy allows;
+//! - hold the common lock, which lets two simultaneous claims see each other: other users then wait
+//!   [`COMMON_LOCK_MAX`] on every read, and continue without it;
+//! - fill the shared folder with more entries than are scanned: other users get a warning and see fewer labs, or none.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -33,50 +32,51 @@ use nix::fcntl::{AT_FDCWD, Flock, FlockArg, OFlag, RenameFlags, renameat2};
 use super::claims::{io_error, lock_blocking};
 use super::{Ledger, LedgerError};
 
-/// Environment variable that names another folder than [`DEFAULT`].
+/// Environment variable that overrides [`DEFAULT`].
 pub const LEDGER_ENV: &str = "HARNESS_LEDGER_DIR";
 
-/// The ledger's folder unless [`LEDGER_ENV`] names another. Of the folders that every user may write to, `/run/lock` is
-/// root's alone on many systems, and in `/dev/shm` logind removes a user's files at their last logout (`RemoveIPC=`,
-/// logind.conf(5)), even if a lab is kept.
+/// The ledger's folder unless [`LEDGER_ENV`] overrides it. The other world-writable folders are unsuitable: on many
+/// systems only root can write to `/run/lock`, and in `/dev/shm` logind removes a user's files at their last logout
+/// (`RemoveIPC=`, logind.conf(5)), even if a lab is kept.
 pub const DEFAULT: &str = "/tmp";
 
-/// How users' folders begin; their number and six random characters follow.
+/// The prefix of users' folder names. The user id and six random characters follow.
 const PREFIX: &str = "harness-ledger-";
 
-/// How long to wait for the common lock before going on without it.
+/// How long to wait for the common lock before continuing without it.
 const COMMON_LOCK_MAX: Duration = Duration::from_secs(2);
 
-/// Most entries of the folder that are looked at: some ten milliseconds.
+/// Maximum number of entries scanned in the shared folder. That takes tens of milliseconds.
 const MAX_ENTRIES: usize = 50_000;
-/// Most of them that look like a user's folder. Each is asked for its owner.
+/// Maximum number of entries named like a user's folder. The owner of each has to be checked.
 const MAX_CANDIDATES: usize = 12_000;
-/// Most users whose claims are read.
+/// Maximum number of users whose claims are read.
 const MAX_USERS: usize = 64;
-/// Most folders of one user whose claims are read. There is one, unless two were made at the same time while another
-/// process kept the common lock.
+/// Maximum number of folders read per user. A user has one, unless two were created at the same time while another
+/// process held the common lock.
 const MAX_FOLDERS: usize = 4;
 
-/// The ledger's folder: what the environment says, else the default.
+/// The ledger's folder: the value of [`LEDGER_ENV`], or the default.
 #[must_use]
 pub(super) fn host_wide() -> Utf8PathBuf {
     let named = std::env::var(LEDGER_ENV).ok().filter(|path| !path.is_empty());
-    // On some systems `/tmp` is a symbolic link. It belongs to root, as does the folder above it, so it can be followed.
+    // On some systems `/tmp` is a symbolic link. It belongs to root, as does the folder above it, so it can be
+    // followed.
     let default = || Utf8Path::new(DEFAULT).canonicalize_utf8().unwrap_or_else(|_| DEFAULT.into());
     named.map_or_else(default, Utf8PathBuf::from)
 }
 
-/// Makes the folder of all users where it is missing.
+/// Creates the shared folder if it is missing, and checks that it can be trusted.
 pub(super) fn prepare(root: &Utf8Path) -> Result<(), LedgerError> {
-    make(root, 0o1777)?;
-    trusted(root)
+    create_folder(root, 0o1777)?;
+    check_trusted(root)
 }
 
 /// Checks that only their owners can rename or remove the entries of a folder.
 ///
 /// # Errors
-/// [`LedgerError::Io`] with the reason, where others can do so, too.
-pub(super) fn trusted(root: &Utf8Path) -> Result<(), LedgerError> {
+/// [`LedgerError::Io`] with the reason, if other users can do so too.
+pub(super) fn check_trusted(root: &Utf8Path) -> Result<(), LedgerError> {
     let meta = fs::symlink_metadata(root).map_err(|source| io_error("looking at", root, source))?;
     let (owner, mode) = (meta.uid(), meta.mode());
     let why = if !meta.is_dir() {
@@ -92,33 +92,34 @@ pub(super) fn trusted(root: &Utf8Path) -> Result<(), LedgerError> {
     Err(io_error("taking into use", root, why))
 }
 
-/// Makes a folder of this mode, whatever the umask. If the path exists, it must be a folder and not a link.
+/// Creates a folder with this mode, regardless of the umask. If the path exists, it must be a folder and not a symlink.
 ///
-/// The folder gets its name only once it has its mode. So even if this process is killed in between, no other one finds
-/// a folder that it cannot use.
-fn make(path: &Utf8Path, mode: u32) -> Result<(), LedgerError> {
+/// The folder is renamed into place only after its mode is set. So even if this process is killed in between, no other
+/// process finds a folder that it cannot use.
+fn create_folder(path: &Utf8Path, mode: u32) -> Result<(), LedgerError> {
     if is_folder(path)? {
         return Ok(());
     }
-    let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
+    let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io_error("making the folder", path, io::ErrorKind::InvalidInput.into()));
     };
-    let making = |source| io_error("making the folder", path, source);
-    let staged = tempfile::Builder::new().prefix(&format!(".{name}.")).tempdir_in(above).map_err(making)?;
+    let create_error = |source| io_error("making the folder", path, source);
+    let staged = tempfile::Builder::new().prefix(&format!(".{name}.")).tempdir_in(parent).map_err(create_error)?;
     set_mode(staged.path(), mode).map_err(|source| io_error("setting the mode of", path, source))?;
-    match rename_where_nothing_is(staged.path(), path.as_std_path()) {
+    match rename_no_replace(staged.path(), path.as_std_path()) {
         Ok(()) => {
             // The folder has been renamed, so there is nothing left to remove.
             let _ = staged.keep();
             Ok(())
         }
-        // Another process has made it first.
+        // Another process created it first.
         Err(_) if is_folder(path)? => Ok(()),
-        Err(source) => Err(making(source)),
+        Err(source) => Err(create_error(source)),
     }
 }
 
-/// Sets the mode through the open folder and not by its name, which the owner of the folder above may give to something else.
+/// Sets the mode through a file descriptor, because the owner of the parent folder could point the name at something
+/// else.
 fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
     open_folder(path)?.set_permissions(Permissions::from_mode(mode))
 }
@@ -127,9 +128,10 @@ fn open_folder(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags((OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW).bits()).open(path)
 }
 
-fn rename_where_nothing_is(from: &Path, to: &Path) -> io::Result<()> {
+fn rename_no_replace(from: &Path, to: &Path) -> io::Result<()> {
     match renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_NOREPLACE) {
-        // Not every file system supports this flag (rename(2)). Without it, nothing but an empty folder can be replaced.
+        // Not every file system supports this flag (rename(2)). Without it, nothing but an empty folder can be
+        // replaced.
         Err(Errno::EINVAL) => fs::rename(from, to),
         renamed => Ok(renamed?),
     }
@@ -138,7 +140,7 @@ fn rename_where_nothing_is(from: &Path, to: &Path) -> io::Result<()> {
 /// Whether there is a folder of that name.
 ///
 /// # Errors
-/// [`LedgerError::Io`] where the name belongs to something else.
+/// [`LedgerError::Io`] if the path exists but is not a folder.
 fn is_folder(path: &Utf8Path) -> Result<bool, LedgerError> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => Ok(true),
@@ -151,7 +153,8 @@ fn is_folder(path: &Utf8Path) -> Result<bool, LedgerError> {
     }
 }
 
-/// Takes the lock that all users share, or returns why it cannot be had. It is a lock by flock(2), since that needs no right to write.
+/// Acquires the lock that all users share, or returns why that failed. It uses flock(2), which needs no write
+/// permission.
 pub(super) fn common_lock(root: &Utf8Path) -> Result<Flock<File>, String> {
     let lock = open_folder(root.as_std_path()).and_then(|folder| lock_within(folder, COMMON_LOCK_MAX));
     lock.map_err(|error| {
@@ -159,20 +162,20 @@ pub(super) fn common_lock(root: &Utf8Path) -> Result<Flock<File>, String> {
     })
 }
 
-/// Waits for a lock, but for no longer than `most`.
-pub(super) fn lock_within(file: File, most: Duration) -> io::Result<Flock<File>> {
+/// Waits at most `timeout` for an exclusive lock.
+pub(super) fn lock_within(file: File, timeout: Duration) -> io::Result<Flock<File>> {
     let (sender, receiver) = mpsc::sync_channel(1);
-    // Waiting for a lock cannot be cancelled, so a thread does it. A lock that comes too late is released.
+    // Waiting for a lock cannot be cancelled, so a thread does it. A lock that is acquired too late is released.
     let waiter = std::thread::Builder::new().name("ledger lock".to_owned());
     waiter.spawn(move || drop(sender.send(lock_blocking(file, FlockArg::LockExclusive))))?;
-    receiver.recv_timeout(most).unwrap_or_else(|_| {
-        let why = format!("another process has kept it for {} s", most.as_secs());
+    receiver.recv_timeout(timeout).unwrap_or_else(|_| {
+        let why = format!("another process has kept it for {} s", timeout.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, why))
     })
 }
 
-/// Opens a regular file for reading. This follows no symbolic link, and does not wait for the writer of a pipe.
-fn open_plain(path: &Utf8Path) -> io::Result<File> {
+/// Opens a regular file for reading, without following symlinks or blocking on a FIFO.
+fn open_regular_file(path: &Utf8Path) -> io::Result<File> {
     let flags = (OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
     if file.metadata()?.is_file() {
@@ -182,29 +185,29 @@ fn open_plain(path: &Utf8Path) -> io::Result<File> {
     }
 }
 
-/// What the folder of all users holds.
+/// The users' folders found in the shared folder.
 #[derive(Debug, Default)]
 pub(super) struct Places {
     /// This user's folder.
     pub(super) own: Option<Utf8PathBuf>,
-    /// Those of others, by user.
+    /// Other users' folders, with their user ids.
     pub(super) others: Vec<(u32, Utf8PathBuf)>,
     /// Warnings about folders that were ignored or left out.
     pub(super) warnings: Vec<String>,
-    /// Whether there are more entries than were looked at.
-    cut: bool,
+    /// Whether the scan stopped at a limit before it had seen all entries.
+    is_truncated: bool,
 }
 
-/// The folders of all users, each known by its owner.
+/// Scans for the folders of all users, identifying each by its owner.
 pub(super) fn places(ledger: &Ledger) -> Result<Places, LedgerError> {
     let Ledger { root, tag } = ledger;
     let me = nix::unistd::geteuid().as_raw();
     let mut places = Places::default();
-    let (mut own, mut strangers, mut candidates) = (Vec::new(), Vec::new(), 0_usize);
+    let (mut own, mut misnamed, mut candidates) = (Vec::new(), Vec::new(), 0_usize);
     let entries = fs::read_dir(root).map_err(|source| io_error("reading", root, source))?;
     for (n, entry) in entries.enumerate() {
         if n >= MAX_ENTRIES || candidates >= MAX_CANDIDATES {
-            places.cut = true;
+            places.is_truncated = true;
             break;
         }
         let Ok(entry) = entry else { continue };
@@ -224,21 +227,22 @@ pub(super) fn places(ledger: &Ledger) -> Result<Places, LedgerError> {
         } else if named.parse::<u32>().is_ok_and(|user| Some(user) == folder_of && user.to_string() == named) {
             places.others.push((meta.uid(), path));
         } else if named.parse::<u32>().is_ok() {
-            strangers.push((meta.uid(), path));
+            misnamed.push((meta.uid(), path));
         }
     }
-    // If two processes have each made a folder at the same time, both use the first. The other one is read like another user's.
+    // If two processes each created a folder at the same time, both use the first. The second is read like another
+    // user's.
     own.sort();
     let mut own = own.into_iter();
     places.own = own.next();
     places.others.extend(own.map(|path| (me, path)));
     places.bound();
-    if let Some((owner, path)) = strangers.first() {
-        let more = strangers.len() - 1;
+    if let Some((owner, path)) = misnamed.first() {
+        let more = misnamed.len() - 1;
         let more = if more == 0 { String::new() } else { format!(", and so are {more} more") };
         places.warnings.push(format!("{path} of user {owner} is no folder of the user it names and is ignored{more}"));
     }
-    if places.cut {
+    if places.is_truncated {
         places.warnings.push(format!(
             "{root} holds more than is looked at ({MAX_ENTRIES} entries, {MAX_CANDIDATES} of them for the ledger): labs of \
              other users may not be seen"
@@ -248,7 +252,7 @@ pub(super) fn places(ledger: &Ledger) -> Result<Places, LedgerError> {
 }
 
 impl Places {
-    /// Keeps no more users and folders than are read, in an order that does not depend on the file system's.
+    /// Limits the number of users and folders, in an order that does not depend on the file system.
     fn bound(&mut self) {
         self.others.sort();
         let (mut users, mut of_user, mut last) = (0, 0, None);
@@ -270,37 +274,38 @@ impl Places {
     }
 }
 
-/// This user's folder, made where there is none.
+/// Returns this user's folder, creating it if needed.
 pub(super) fn own(ledger: &Ledger) -> Result<Utf8PathBuf, LedgerError> {
     let Ledger { root, tag } = ledger;
     let usable = |own: Utf8PathBuf| {
-        // A process that was killed while making the folder has left it unreadable for others.
+        // A process that was killed while creating the folder may have left it unreadable for other users.
         set_mode(own.as_std_path(), 0o755).map_err(|source| io_error("setting the mode of", &own, source))?;
         Ok(own)
     };
     if let Some(own) = places(ledger)?.own {
         return usable(own);
     }
-    // The common lock keeps two processes from making two folders. Without it they may do so, and see each other's claims late.
+    // The common lock keeps two processes from creating two folders. Without it they may, and then see each other's
+    // claims late.
     let _lock = common_lock(root).ok();
-    let found = places(ledger)?;
-    if let Some(own) = found.own {
+    let rescanned = places(ledger)?;
+    if let Some(own) = rescanned.own {
         return usable(own);
     }
-    if found.cut {
+    if rescanned.is_truncated {
         let why = io::Error::other("it holds more entries than are looked at");
         return Err(io_error("looking for a folder of this user's in", root, why));
     }
-    let made = tempfile::Builder::new().prefix(&format!("{PREFIX}{tag}-")).tempdir_in(root);
-    let made = made.map_err(|source| io_error("making a folder in", root, source))?.keep();
-    Utf8PathBuf::from_path_buf(made)
+    let created = tempfile::Builder::new().prefix(&format!("{PREFIX}{tag}-")).tempdir_in(root);
+    let created = created.map_err(|source| io_error("making a folder in", root, source))?.keep();
+    Utf8PathBuf::from_path_buf(created)
         .map_err(|_| io_error("making a folder in", root, io::ErrorKind::InvalidData.into()))
         .and_then(usable)
 }
 
-/// Another user's file, if it belongs to that user.
-pub(super) fn open_of(user: u32, path: &Utf8Path) -> io::Result<File> {
-    let file = open_plain(path)?;
+/// Opens another user's file, and fails unless it belongs to that user.
+pub(super) fn open_owned_by(user: u32, path: &Utf8Path) -> io::Result<File> {
+    let file = open_regular_file(path)?;
     let owner = file.metadata()?.uid();
     if owner == user {
         return Ok(file);

@@ -1,9 +1,10 @@
-//! The lock that shows that a claim's owner still runs: an open file description lock on the claim's file (fcntl(2), `F_OFD_SETLK`).
+//! The lock that shows that a claim's owner still runs: an open file description lock on the claim's file (fcntl(2),
+//! `F_OFD_SETLK`).
 //!
-//! Like a lock by flock(2), it belongs to the open file and not to the process, and the kernel releases it when the
-//! last process that has this file open ends. But flock needs no write access: any user who can read a claim could keep
+//! Like a flock(2) lock, it belongs to the open file and not to the process, and the kernel releases it when the last
+//! process that has this file open exits. But flock needs no write access, so any user who can read a claim could keep
 //! it alive after its owner's death. This write lock needs the file to be open for writing, which only the claim's user
-//! (and root) can do. Any reader can take a read lock, but that does not count here.
+//! (and root) can do. Any reader can take a read lock, but read locks are ignored.
 
 use std::fs::File;
 use std::io;
@@ -27,9 +28,9 @@ impl LockedClaim {
 
 impl Drop for LockedClaim {
     fn drop(&mut self) {
-        // Closing the file is not enough: a child that is just being started may still have it open. If unlocking
-        // fails, the lock ends once that child has become another program.
-        let _ = fcntl(&self.0, FcntlArg::F_OFD_SETLK(&whole(libc::F_UNLCK)));
+        // Closing the file is not enough: a child that is being spawned may still have it open. If unlocking fails, the
+        // lock is released when that child calls exec.
+        let _ = fcntl(&self.0, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_UNLCK)));
     }
 }
 
@@ -49,22 +50,22 @@ impl DerefMut for LockedClaim {
 
 /// Locks a file that is open for writing, until the last process that has it open closes it.
 pub(super) fn lock(file: &File) -> io::Result<()> {
-    fcntl(file, FcntlArg::F_OFD_SETLK(&whole(libc::F_WRLCK)))?;
+    fcntl(file, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_WRLCK)))?;
     Ok(())
 }
 
-/// Whether a process that may write to a file has it locked. This takes no lock itself.
+/// Whether the file has a write lock. This takes no lock itself.
 pub(super) fn is_held(file: &File) -> io::Result<bool> {
     // This asks whether a read lock would be granted, which only a write lock prevents.
-    let mut lock = whole(libc::F_RDLCK);
+    let mut lock = whole_file_lock(libc::F_RDLCK);
     fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock))?;
     Ok(i32::from(lock.l_type) == libc::F_WRLCK)
 }
 
-/// Blocks while a process that may write to a file has it locked, whatever signals arrive meanwhile.
+/// Blocks while the file has a write lock, retrying on EINTR.
 pub(super) fn wait_while_held(file: &File) -> io::Result<()> {
     loop {
-        match fcntl(file, FcntlArg::F_OFD_SETLKW(&whole(libc::F_RDLCK))) {
+        match fcntl(file, FcntlArg::F_OFD_SETLKW(&whole_file_lock(libc::F_RDLCK))) {
             Ok(_) => return Ok(()),
             Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
@@ -72,8 +73,8 @@ pub(super) fn wait_while_held(file: &File) -> io::Result<()> {
     }
 }
 
-/// A lock of some kind on all of a file. `l_pid` has to be 0 for locks of open files.
-fn whole(kind: libc::c_int) -> libc::flock {
+/// Describes a lock of type `kind` on the entire file. `l_pid` must be 0 for open file description locks.
+fn whole_file_lock(kind: libc::c_int) -> libc::flock {
     let [kind, start] = [kind, libc::SEEK_SET].map(|value| libc::c_short::try_from(value).unwrap_or_default());
     libc::flock { l_type: kind, l_whence: start, l_start: 0, l_len: 0, l_pid: 0 }
 }
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_can_only_read_a_file_can_neither_keep_it_alive_nor_wait_for_readers() {
+    fn read_locks_neither_keep_a_claim_alive_nor_block_waiters() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("claim");
         std::fs::write(&path, "").unwrap();
@@ -96,7 +97,7 @@ mod tests {
 
         let foreign = reader();
         assert_eq!(LockedClaim::take(reader()).unwrap_err().raw_os_error(), Some(libc::EBADF));
-        fcntl(&foreign, FcntlArg::F_OFD_SETLK(&whole(libc::F_RDLCK))).unwrap();
+        fcntl(&foreign, FcntlArg::F_OFD_SETLK(&whole_file_lock(libc::F_RDLCK))).unwrap();
         let flocked = reader();
         flocked.lock().unwrap();
         assert!(!is_held(&reader()).unwrap());

@@ -1,14 +1,14 @@
-//! The ledger of the vCPUs and memory that living labs have claimed on this machine. It keeps them from sharing too few
-//! cores (FM-5), which can cost etcd its quorum (FM-1).
+//! The ledger of the vCPUs and memory that running labs have claimed on this machine. It keeps them from sharing too
+//! few cores (FM-5), which can cost etcd its quorum (FM-1).
 //!
-//! Every lab, before it starts anything, claims what its plan asks for. A claim is admitted, waits for other labs to
-//! end, or is refused where waiting cannot help. It is one file in the ledger's folder, locked (`lock.rs`) for as long
-//! as its owner lives: however an owner ends, its claim ends with it, and those that wait for it are woken by the kernel.
-//! A process that changes the ledger holds its locks, for milliseconds. All users of a host share the ledger; see
+//! Before it starts anything, every lab claims the resources in its plan. A claim is admitted, waits for other labs to
+//! end, or is refused if waiting cannot help. A claim is one file in the ledger's folder, locked (`lock.rs`) for as
+//! long as its owner runs. However the owner exits, its claim is released and the kernel wakes the waiters. A process
+//! that changes the ledger holds the ledger's locks for milliseconds. All users of a host share the ledger; see
 //! `folders.rs` for how one user's claims can affect another user's labs.
 //!
-//! Claims are admitted in the order they came: a small lab does not pass a large one that waits, or the large one would wait
-//! for ever. A lab that is alone never waits for cores, even if it asks for more than there are: the plan warns of that.
+//! Claims are admitted in order of arrival: a small lab does not overtake a large one, which could otherwise starve. A
+//! lab that is alone never waits for cores, even if it asks for more than there are; the plan warns about that.
 
 mod claims;
 mod decide;
@@ -33,23 +33,23 @@ pub use folders::{DEFAULT, LEDGER_ENV};
 use record::failure::Failure;
 use text::{human_ms, millis};
 
-/// The most claims of a ledger that are read.
+/// Maximum number of claims read from a ledger.
 const MAX_CLAIMS: usize = 256;
 
-/// What a lab takes of the machine.
+/// The resources that a lab needs from the machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The lab's id.
     pub lab: String,
     /// The scenario that it runs.
     pub scenario: String,
-    /// vCPUs over all its nodes.
+    /// Total vCPUs of its nodes.
     pub vcpus: u32,
-    /// Memory over all its nodes.
+    /// Total memory of its nodes.
     pub memory_mib: u64,
 }
 
-/// A claim of a living harness, as it stands in the ledger.
+/// The ledger entry for a claim of a running harness.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The claim.
@@ -57,28 +57,30 @@ pub struct Entry {
     pub claim: Claim,
     /// Whether it was admitted; otherwise it waits.
     pub admitted: bool,
-    /// Process id of its harness, whose children the VMs are.
+    /// Process id of its harness, which is the parent of the VMs.
     pub pid: u32,
-    /// When it was entered.
+    /// When it was added to the ledger.
     pub since: Timestamp,
-    /// How much of its memory its VMs have already taken; none where its processes cannot be seen, as another user's under
-    /// `hidepid` (proc(5)) or in another PID namespace.
+    /// How much of the claimed memory its VMs already use. `None` if its processes are not visible, such as another
+    /// user's under `hidepid` (proc(5)) or those in another PID namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_used_mib: Option<u64>,
     /// The user that it belongs to; `None` for this user's own claims.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<u32>,
-    /// Whether it waits for memory that only its own control group lacks. It holds up no labs of other groups then.
+    /// Whether it is waiting for memory that only its own control group lacks. If so, it does not block labs of other
+    /// groups.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub waits_in_group: bool,
-    /// The places in [`Host::groups`] of those control groups that the lab's harness is not in. The lab takes none of their memory.
+    /// The indices in [`Host::groups`] of the control groups that the lab's harness is not in. The lab uses none of
+    /// their memory.
     #[serde(skip)]
     pub outside: Vec<usize>,
 }
 
 impl Entry {
-    /// The entry, with those of these control groups of this process that its harness is not in. One whose processes cannot be seen may
-    /// be in all.
+    /// Fills in `outside` from `groups`, the control groups of this process. A harness whose processes are not visible
+    /// is assumed to be in all of them.
     #[must_use]
     pub fn placed(self, groups: &[MemoryGroup]) -> Self {
         let is_seen = self.memory_used_mib.is_some();
@@ -98,19 +100,19 @@ impl fmt::Display for Entry {
     }
 }
 
-/// What the machine can give.
+/// The machine's available resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// Cores the harness may use.
     pub cores: u32,
-    /// Memory that is available on the machine without swapping; 0 where that is not known, and then it is not checked.
+    /// Memory available on the machine without swapping. 0 means unknown, and disables the check.
     pub machine_available_mib: u64,
     /// The control groups that limit the memory of this process.
     pub groups: Vec<MemoryGroup>,
 }
 
 impl Host {
-    /// This machine, as it is now.
+    /// Reads the current state of this machine.
     #[must_use]
     pub fn now() -> Self {
         let HostFacts { cores, machine_available_mib, .. } = kvm::host_facts();
@@ -121,7 +123,7 @@ impl Host {
 /// How full the machine may get, and how long a claim waits.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct AdmissionPolicy {
-    /// vCPUs per core, over all labs, that are admitted while more than one lab lives.
+    /// Maximum vCPUs per core, over all labs, while more than one lab is running.
     pub vcpus_per_core: f64,
     /// How long a claim waits for other labs to end.
     pub wait_max: Duration,
@@ -147,19 +149,19 @@ pub struct Admission {
     pub policy: AdmissionPolicy,
 }
 
-/// A message to a run that waits for its claim.
+/// A progress message for a run that is waiting for its claim.
 #[derive(Debug, Clone, Copy)]
 pub enum ClaimProgress<'a> {
-    /// The obstacle, at first and whenever it changes.
+    /// The obstacle. Sent initially and whenever it changes.
     Waiting(&'a Obstacle),
-    /// Which part of the ledger is ignored, or why the run goes on without the ledger.
+    /// Which part of the ledger is ignored, or why the run continues without the ledger.
     Warning(&'a str),
 }
 
-/// Claims of living harnesses, and what was wrong with the ledger.
+/// The claims of running harnesses, and any problems with the ledger.
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
-    /// The claims, in the order they came.
+    /// The claims, in order of arrival.
     pub labs: Vec<Entry>,
     /// Warnings about other users' claims that were ignored.
     pub warnings: Vec<String>,
@@ -171,11 +173,11 @@ pub enum LedgerError {
     /// The ledger could not be read or written.
     #[error("{action} {path}")]
     Io {
-        /// What was tried.
+        /// The attempted operation.
         action: &'static str,
         /// The file or folder.
         path: Utf8PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The machine has too little memory, even if all other labs end.
@@ -184,7 +186,7 @@ pub enum LedgerError {
     /// Other labs did not end in time.
     #[error("{obstacle}, and no room was made within {}", human_ms(millis(*waited)))]
     InTheWay {
-        /// What was in the way last.
+        /// The most recent obstacle.
         obstacle: Obstacle,
         /// How long the claim has waited.
         waited: Duration,
@@ -192,7 +194,7 @@ pub enum LedgerError {
 }
 
 impl LedgerError {
-    /// The error as the failure of a run, with what to do about it.
+    /// Converts the error to the failure of a run, with a hint.
     #[must_use]
     pub fn to_failure(&self) -> Failure {
         let (context, hint) = match self {
@@ -216,32 +218,32 @@ impl LedgerError {
 #[derive(Debug, Clone)]
 pub struct Ledger {
     root: Utf8PathBuf,
-    /// The part of the name by which this user's folder is recognised: the user's number.
+    /// The part of the name that identifies this user's folder: the user id.
     tag: String,
 }
 
 impl Ledger {
-    /// The ledger that all harnesses of a host share: [`DEFAULT`], or what [`LEDGER_ENV`] names. This makes no folder.
+    /// The ledger that all harnesses of a host share: [`DEFAULT`], or the value of [`LEDGER_ENV`]. Creates no folder.
     #[must_use]
     pub fn host_wide() -> Self {
         Self::at(&folders::host_wide())
     }
 
-    /// The ledger in the folder `root`. This makes no folder.
+    /// The ledger in the folder `root`. Creates no folder.
     #[must_use]
     pub fn at(root: &Utf8Path) -> Self {
         Self { root: root.to_owned(), tag: nix::unistd::geteuid().to_string() }
     }
 
-    /// All claims of living harnesses, in the order they came, and how much memory their VMs have taken. A ledger that
-    /// does not exist yet is empty, and this makes no folder for a user who has claimed nothing yet.
+    /// Returns all claims of running harnesses in order of arrival, with the memory that their VMs use. A ledger that
+    /// does not exist yet is empty. No folder is created for a user who has not claimed anything yet.
     ///
     /// # Errors
     /// [`LedgerError::Io`].
     pub fn survey(&self) -> Result<Survey, LedgerError> {
         match std::fs::symlink_metadata(&self.root) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Survey::default()),
-            _ => folders::trusted(&self.root)?,
+            _ => folders::check_trusted(&self.root)?,
         }
         let places = folders::places(self)?;
         let read = if places.own.is_some() {
@@ -253,7 +255,7 @@ impl Ledger {
         Ok(Survey { labs, warnings: read.warnings })
     }
 
-    /// As [`Ledger::survey`], the claims alone.
+    /// Like [`Ledger::survey`], but returns only the claims.
     ///
     /// # Errors
     /// [`LedgerError::Io`].
@@ -261,10 +263,11 @@ impl Ledger {
         Ok(self.survey()?.labs)
     }
 
-    /// As [`Ledger::survey`], for callers that must not block: the process that holds the ledger's lock may have been stopped.
+    /// As [`Ledger::survey`], for callers that must not block: the process that holds the ledger's lock may have been
+    /// stopped.
     ///
     /// # Errors
-    /// [`LedgerError::Io`], also where the ledger could not be read within `deadline`.
+    /// [`LedgerError::Io`], also if the ledger could not be read within `deadline`.
     pub async fn survey_within(&self, deadline: Duration) -> Result<Survey, LedgerError> {
         let ledger = self.clone();
         let read = wait::in_thread(&self.root, move || ledger.survey());
@@ -277,21 +280,21 @@ impl Ledger {
         }
     }
 
-    /// Claims a part of the machine. While other labs are in the way, this waits for as long as `policy` says, and
-    /// reports the obstacle to `tell`. If the ledger cannot be used, that is also reported but is no error: the claim
-    /// is then decided as if this lab were alone on the host ([`Ticket::is_entered`]).
+    /// Claims resources of the machine. While other labs are in the way, this waits for as long as `policy` allows, and
+    /// reports the obstacle to `on_progress`. An unusable ledger is also reported but is not an error: the claim is
+    /// then decided as if this lab were alone on the host ([`Ticket::is_entered`]).
     ///
-    /// The claim ends with the [`Ticket`], or with this process. A call that is cancelled leaves no claim.
+    /// The claim is released when the [`Ticket`] is dropped or this process exits. A cancelled call leaves no claim.
     ///
     /// # Errors
-    /// [`LedgerError`] where the claim is refused, or other labs were in the way for too long.
+    /// [`LedgerError`] if the claim is refused, or other labs were in the way for too long.
     pub async fn admit(
         &self,
         claim: Claim,
         policy: AdmissionPolicy,
         host: impl Fn() -> Host + Send + Clone + 'static,
-        tell: impl FnMut(ClaimProgress<'_>) + Send,
+        on_progress: impl FnMut(ClaimProgress<'_>) + Send,
     ) -> Result<Ticket, LedgerError> {
-        wait::admit(self, claim, policy, host, tell).await
+        wait::admit(self, claim, policy, host, on_progress).await
     }
 }

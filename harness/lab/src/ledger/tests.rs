@@ -48,7 +48,7 @@ fn two_labs_share_the_cores_up_to_the_ratio() {
 }
 
 #[test]
-fn memory_that_nobody_can_free_is_refused_at_once() {
+fn memory_that_no_lab_can_free_is_refused_at_once() {
     let Decision::Refuse(obstacle) = decided(&claim("b", 1, 10_001), &[]) else { panic!() };
     assert!(obstacle.to_string().contains("10001 MiB of memory, 10000 MiB are to be had"), "{obstacle}");
     // An unknown amount of available memory is no reason to refuse.
@@ -72,14 +72,14 @@ fn memory_promised_to_others_is_waited_for() {
     assert!(matches!(decided(&claim("b", 1, 16_001), &[other]), Decision::Refuse(_)));
 }
 
-/// A control group that leaves so much memory.
+/// A control group with this much available memory.
 fn group(path: &str, available_mib: u64) -> MemoryGroup {
     MemoryGroup { controller: "", path: path.into(), available_mib }
 }
 
-/// As two services with `MemoryMax=16G` on a machine with 64 GiB.
+/// Models two services with `MemoryMax=16G` on a machine with 64 GiB.
 #[test]
-fn a_lab_of_another_control_group_takes_memory_of_the_machine_alone() {
+fn lab_in_another_control_group_only_counts_against_machine_memory() {
     let decided = |asked: u64, before: &Entry, machine_available_mib: u64| {
         let host = Host { machine_available_mib, groups: vec![group("/a.service", 16_000)], ..HOST };
         decide(&claim("b", 1, asked), std::slice::from_ref(before), &host, AdmissionPolicy::default())
@@ -100,17 +100,17 @@ fn a_lab_of_another_control_group_takes_memory_of_the_machine_alone() {
         decided(10_000, &other, 16_000),
         Decision::Wait(Obstacle::MemoryPromised { left_mib: 9_000, .. })
     ));
-    // The other group has taken what is missing here, and will give it back.
+    // The other group uses the memory that is missing here, and will release it.
     other.memory_used_mib = Some(12_000);
     let host = Host { machine_available_mib: 10_000, ..HOST };
     let decided_there = decide(&claim("b", 1, 12_000), std::slice::from_ref(&other), &host, AdmissionPolicy::default());
     assert!(matches!(decided_there, Decision::Wait(_)), "{decided_there:?}");
-    // What the other group leaves to a lab that waits there is not known here.
+    // The limit of the other group, in which a lab is waiting, is unknown here.
     let waiting = Entry { admitted: false, ..entry("a", 1, 20_000, false) };
     assert_eq!(decided(10_000, &Entry { outside: vec![0], ..waiting }, 61_000), Decision::Admit);
 }
 
-/// As two services with 16 GiB each, in a slice that has 20 GiB for both.
+/// Models two services with 16 GiB each, in a slice that has 20 GiB for both.
 #[test]
 fn every_control_group_around_a_lab_counts() {
     let groups = vec![group("/ci.slice/a.service", 16_000), group("/ci.slice", 20_000)];
@@ -128,18 +128,18 @@ fn every_control_group_around_a_lab_counts() {
 }
 
 #[test]
-fn who_waits_for_memory_of_its_group_holds_up_no_other_group() {
+fn waiting_for_group_memory_blocks_no_other_group() {
     let host = Host { machine_available_mib: 61_000, groups: vec![group("/a.service", 16_000)], ..HOST };
     let decided =
         |before: &Entry| decide(&claim("b", 3, 1_000), std::slice::from_ref(before), &host, AdmissionPolicy::default());
     let waiting = Entry { outside: vec![0], ..entry("a", 3, 1_000, false) };
     assert!(matches!(decided(&waiting), Decision::Wait(Obstacle::CoresTaken { .. })), "it can be admitted at any time");
     assert_eq!(decided(&Entry { waits_in_group: true, ..waiting.clone() }), Decision::Admit);
-    // In its own group, it keeps its place. Who is behind it there waits for the same.
+    // Within its own group, it keeps its place. Claims behind it there wait for the same memory.
     let before_us = Entry { waits_in_group: true, outside: Vec::new(), ..waiting };
     let Decision::Wait(obstacle) = decided(&before_us) else { panic!("it was passed") };
     assert!(obstacle.is_of_group(), "{obstacle}");
-    // A process without a limited group is in no group with it.
+    // A process without a limited group shares no group with it.
     let unlimited = Host { groups: Vec::new(), ..host };
     let in_a_group = Entry { waits_in_group: true, ..entry("a", 3, 1_000, false) };
     let decided = decide(&claim("b", 3, 1_000), &[in_a_group], &unlimited, AdmissionPolicy::default());
@@ -166,7 +166,7 @@ fn a_lab_that_cannot_be_seen_is_waited_for() {
 }
 
 #[test]
-fn who_waits_is_not_passed_by_who_came_later() {
+fn later_claim_does_not_overtake_a_waiting_one() {
     let living = entry("a", 3, 100, true);
     let large = entry("b", 4, 100, false);
     let small = claim("c", 1, 100);
@@ -179,25 +179,25 @@ fn who_waits_is_not_passed_by_who_came_later() {
 }
 
 #[test]
-fn a_turn_that_has_not_come_is_said_as_that() {
+fn queueing_is_reported_as_the_obstacle() {
     let before = [entry("a", 1, 6_000, true), entry("b", 1, 6_000, false)];
     let Decision::Wait(obstacle) = decided(&claim("c", 1, 0), &before) else { panic!() };
     assert!(obstacle.to_string().starts_with("it is not this lab's turn: lab a"), "{obstacle}");
     assert_eq!(obstacle.labs().len(), 2);
 }
 
-/// A callback for a claim that waits, and a receiver for the first obstacle that it is told.
+/// A progress callback, and a receiver for the first obstacle reported to it.
 fn first_obstacle() -> (impl FnMut(ClaimProgress<'_>) + Send, oneshot::Receiver<String>) {
-    let (tell, told) = oneshot::channel();
-    let mut tell = Some(tell);
-    let note = move |news: ClaimProgress<'_>| {
-        if let ClaimProgress::Waiting(obstacle) = news
-            && let Some(tell) = tell.take()
+    let (sender, receiver) = oneshot::channel();
+    let mut sender = Some(sender);
+    let note = move |progress: ClaimProgress<'_>| {
+        if let ClaimProgress::Waiting(obstacle) = progress
+            && let Some(sender) = sender.take()
         {
-            tell.send(obstacle.to_string()).unwrap();
+            sender.send(obstacle.to_string()).unwrap();
         }
     };
-    (note, told)
+    (note, receiver)
 }
 
 struct Fixture {
@@ -227,14 +227,14 @@ impl Fixture {
     }
 }
 
-/// The same ledger, as if this user were another one: the claims of [`Fixture::ledger`] are another user's here. Claims
-/// made here are not seen there, since `self` is no user's number.
+/// The same ledger from the view of another user: the claims of [`Fixture::ledger`] appear as foreign. Claims made
+/// through this view are not visible in the fixture's, since `self` is not a user id.
 fn elsewhere(fixture: &Fixture) -> Ledger {
     Ledger { tag: "self".to_owned(), ..fixture.ledger.clone() }
 }
 
 #[tokio::test]
-async fn a_ledger_nobody_made_is_empty_and_is_not_made_by_looking() {
+async fn missing_ledger_is_empty_and_not_created_by_reading() {
     let fixture = Fixture::new();
     assert!(fixture.labs().is_empty());
     assert!(!fixture.ledger.root.exists());
@@ -263,7 +263,7 @@ async fn of_two_claims_made_at_once_one_is_admitted() {
 }
 
 #[tokio::test]
-async fn who_waits_is_told_what_for_and_goes_on_when_that_ends() {
+async fn waiter_learns_the_obstacle_and_continues_when_it_is_gone() {
     let fixture = Fixture::new();
     let first = fixture.admit("a", 4, Duration::ZERO).await.unwrap();
     let ledger = fixture.ledger.clone();
@@ -307,7 +307,7 @@ async fn a_queue_of_five_is_served_in_its_order() {
 }
 
 #[tokio::test]
-async fn a_wait_that_is_cancelled_leaves_no_claim_and_holds_up_nobody() {
+async fn cancelled_wait_leaves_no_claim() {
     let fixture = Fixture::new();
     let _first = fixture.admit("a", 3, Duration::ZERO).await.unwrap();
     {
@@ -315,29 +315,29 @@ async fn a_wait_that_is_cancelled_leaves_no_claim_and_holds_up_nobody() {
         let admit = fixture.ledger.admit(claim("b", 4, 100), AdmissionPolicy::default(), || HOST, note);
         tokio::select! {
             _ = admit => panic!("there is no room"),
-            told = waiting => assert!(told.is_ok()),
+            receiver = waiting => assert!(receiver.is_ok()),
         }
     }
     assert_eq!(fixture.labs(), [("a".to_owned(), true)]);
     fixture.admit("c", 1, Duration::ZERO).await.unwrap();
 }
 
-/// Asks for memory on a host that has `at_first` available, and `then` as soon as the claim waits.
+/// Claims memory on a host that has `at_first` available, and `then` as soon as the claim starts waiting.
 async fn with_memory(fixture: &Fixture, asked_mib: u64, at_first: u64, then: u64) -> Result<Ticket, LedgerError> {
     let available = Arc::new(AtomicU64::new(at_first));
     let seen = available.clone();
     let host = move || Host { machine_available_mib: seen.load(Ordering::SeqCst), ..HOST };
-    let tell = |news: ClaimProgress<'_>| {
-        if matches!(news, ClaimProgress::Waiting(_)) {
+    let on_progress = |progress: ClaimProgress<'_>| {
+        if matches!(progress, ClaimProgress::Waiting(_)) {
             available.store(then, Ordering::SeqCst);
         }
     };
-    fixture.ledger.admit(claim("b", 1, asked_mib), AdmissionPolicy::default(), host, tell).await
+    fixture.ledger.admit(claim("b", 1, asked_mib), AdmissionPolicy::default(), host, on_progress).await
 }
 
 /// The memory of a killed lab's VMs is freed after the lab's claim has ended.
 #[tokio::test(start_paused = true)]
-async fn too_little_memory_refuses_a_claim_only_where_it_stays_so() {
+async fn claim_is_refused_only_if_the_memory_shortage_persists() {
     let fixture = Fixture::new();
     drop(with_memory(&fixture, 5_000, 1_000, 10_000).await.unwrap());
     let began = tokio::time::Instant::now();
@@ -346,7 +346,7 @@ async fn too_little_memory_refuses_a_claim_only_where_it_stays_so() {
     assert!(error.to_string().contains("1001 MiB are to be had"), "{error}");
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     assert!(fixture.labs().is_empty());
-    // Who does not want to wait is refused at once.
+    // A claim that may not wait is refused at once.
     let policy = AdmissionPolicy { wait_max: Duration::ZERO, ..AdmissionPolicy::default() };
     let began = tokio::time::Instant::now();
     let error = fixture.ledger.admit(claim("b", 1, 10_001), policy, || HOST, |_| ()).await.unwrap_err();
@@ -391,7 +391,7 @@ async fn no_reader_keeps_a_dead_claim_alive() {
     assert!(!left.exists());
 }
 
-/// The owner of the folder above may put another of this user's folders in the place of the ledger's.
+/// The owner of the parent folder could swap the ledger's folder for another folder of this user.
 #[tokio::test]
 async fn nothing_but_a_claim_is_ever_removed() {
     let fixture = Fixture::new();
@@ -412,7 +412,7 @@ async fn nothing_but_a_claim_is_ever_removed() {
 }
 
 #[tokio::test]
-async fn a_number_that_another_user_has_run_up_is_not_gone_on_from() {
+async fn numbering_ignores_a_huge_number_of_another_user() {
     let fixture = Fixture::new();
     let _theirs = fixture.admit("theirs", 1, Duration::ZERO).await.unwrap();
     let run_up = fixture.own().join(format!("{}-high", 1_u64 << 48));
@@ -428,12 +428,12 @@ async fn a_number_that_another_user_has_run_up_is_not_gone_on_from() {
 
 /// Kills a process that holds a claim while another waits for it.
 #[tokio::test]
-async fn the_death_of_an_owner_wakes_who_waits() {
+async fn death_of_an_owner_wakes_its_waiters() {
     let fixture = Fixture::new();
     drop(claims::LockedLedger::open(&fixture.ledger).unwrap());
     let file = fixture.own().join("0000000001-other");
     std::fs::write(&file, serde_json::to_string(&entry("other", 4, 100, true)).unwrap()).unwrap();
-    // A lock belongs to the open file, which is the child's alone as soon as that is started.
+    // A lock belongs to the open file, which only the child holds once it has started.
     let locked = std::fs::File::options().write(true).open(&file).unwrap();
     lock::lock(&locked).unwrap();
     let mut owner = std::process::Command::new("sleep").arg("600").stdin(locked).spawn().unwrap();
@@ -449,20 +449,20 @@ async fn the_death_of_an_owner_wakes_who_waits() {
 }
 
 #[tokio::test]
-async fn a_ledger_that_stays_locked_holds_up_nobody_for_longer_than_its_deadline() {
+async fn locked_ledger_blocks_no_caller_beyond_its_deadline() {
     let fixture = Fixture::new();
-    let book = claims::LockedLedger::open(&fixture.ledger).unwrap();
+    let locked = claims::LockedLedger::open(&fixture.ledger).unwrap();
     let error = fixture.ledger.survey_within(Duration::from_millis(100)).await.unwrap_err();
     assert!(record::error::chain_of(&error).join(": ").contains("another process keeps it locked"), "{error}");
     let given_up = tokio::time::timeout(Duration::from_millis(100), fixture.admit("a", 1, Duration::ZERO)).await;
     assert!(given_up.is_err());
-    drop(book);
-    // A caller that has given up has no claim, even if its thread gets the lock later.
+    drop(locked);
+    // A caller that has timed out has no claim, even if its thread gets the lock later.
     fixture.admit("b", 4, AdmissionPolicy::WAIT_MAX).await.unwrap();
 }
 
 #[tokio::test]
-async fn who_gives_up_says_who_was_in_the_way() {
+async fn timeout_names_the_labs_in_the_way() {
     let fixture = Fixture::new();
     let _first = fixture.admit("a", 4, Duration::ZERO).await.unwrap();
     let error = fixture.admit("b", 1, Duration::from_millis(200)).await.unwrap_err();
@@ -473,7 +473,7 @@ async fn who_gives_up_says_who_was_in_the_way() {
 }
 
 #[tokio::test]
-async fn the_memory_of_a_living_lab_is_seen_by_its_children() {
+async fn memory_use_of_a_lab_is_measured_from_its_children() {
     let fixture = Fixture::new();
     let _ticket = fixture.admit("a", 1, Duration::ZERO).await.unwrap();
     // The claim belongs to this process, whose child takes 48 MiB.

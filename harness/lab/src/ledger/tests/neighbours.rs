@@ -32,8 +32,8 @@ async fn another_user_makes_a_lab_wait_and_never_fail() {
     let _theirs = fixture.admit("theirs", 4, Duration::ZERO).await.unwrap();
     let mine = elsewhere(&fixture);
     let warnings = Mutex::new(Vec::new());
-    let note = |news: ClaimProgress<'_>| {
-        if let ClaimProgress::Warning(warning) = news {
+    let note = |progress: ClaimProgress<'_>| {
+        if let ClaimProgress::Warning(warning) = progress {
             warnings.lock().unwrap().push(warning.to_owned());
         }
     };
@@ -48,7 +48,7 @@ async fn another_user_makes_a_lab_wait_and_never_fail() {
 }
 
 #[tokio::test]
-async fn what_another_user_cannot_mean_is_ignored() {
+async fn invalid_claims_of_another_user_are_ignored() {
     use std::os::unix::fs::PermissionsExt as _;
     let fixture = Fixture::new();
     let _honest = fixture.admit("honest", 1, Duration::ZERO).await.unwrap();
@@ -78,7 +78,7 @@ async fn what_another_user_cannot_mean_is_ignored() {
     }
     std::os::unix::fs::symlink("/etc/passwd", fixture.own().join("0000000008-link")).unwrap();
     nix::unistd::mkfifo(fixture.own().join("0000000009-pipe").as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
-    // This folder belongs to another user than its name says.
+    // The owner of this folder does not match its name.
     let false_name = fixture.ledger.root.join("harness-ledger-4294967294-abcdef");
     std::fs::create_dir(&false_name).unwrap();
     std::fs::write(false_name.join("0000000001-x"), with(&|_| ())).unwrap();
@@ -91,7 +91,7 @@ async fn what_another_user_cannot_mean_is_ignored() {
 }
 
 #[tokio::test]
-async fn who_keeps_the_common_lock_holds_up_nobody_for_long() {
+async fn holding_the_common_lock_only_delays_other_claims() {
     let fixture = Fixture::new();
     drop(fixture.admit("a", 1, Duration::ZERO).await.unwrap());
     let lock = std::fs::File::open(&fixture.ledger.root).unwrap();
@@ -102,7 +102,7 @@ async fn who_keeps_the_common_lock_holds_up_nobody_for_long() {
 }
 
 #[test]
-fn a_folder_that_is_no_folder_is_an_error_that_names_the_way_out() {
+fn symlinked_ledger_is_an_error_that_names_the_override() {
     let base = tempfile::tempdir().unwrap();
     let base = Utf8Path::from_path(base.path()).unwrap();
     std::os::unix::fs::symlink("/tmp", base.join("ledger")).unwrap();
@@ -111,7 +111,7 @@ fn a_folder_that_is_no_folder_is_an_error_that_names_the_way_out() {
     assert!(text.contains("it is no folder") && text.contains(LEDGER_ENV), "{text}");
 }
 
-/// A process that is killed between two steps must not leave a folder that keeps others out for good.
+/// A process that is killed between two steps must not leave a folder that locks other users out permanently.
 #[test]
 fn a_folder_has_its_mode_as_soon_as_it_has_its_name() {
     use std::os::unix::fs::PermissionsExt as _;
