@@ -18,14 +18,14 @@ use crate::string_types::version_pattern;
 /// Where k3s looks for images to import before it asks a registry (k3s documentation, "Air-Gap Install").
 pub const GUEST_IMAGES_DIR: &str = "/var/lib/rancher/k3s/agent/images";
 
-/// File name endings with which k3s imports a file of [`GUEST_IMAGES_DIR`] (`tarfile.SupportedExtensions` of
-/// rancher/wharfie, the library with which it unpacks them).
+/// The file name suffixes that k3s imports from [`GUEST_IMAGES_DIR`] (`tarfile.SupportedExtensions` of rancher/wharfie,
+/// the library that k3s unpacks them with).
 const SUFFIXES: [&str; 8] = [".tar", ".tar.lz4", ".tar.bz2", ".tbz", ".tar.gz", ".tgz", ".tar.zst", ".tzst"];
 
-/// Most tarballs of one scenario.
+/// Maximum number of tarballs per scenario.
 const LIST_MAX: usize = 32;
 
-/// Where the tarballs of images come from that are laid into every guest.
+/// The source of the image tarballs that are copied into every guest.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub enum AirgapImages {
     /// No tarball: k3s pulls what it needs.
@@ -58,7 +58,7 @@ impl AirgapImages {
         }
     }
 
-    /// The source of each tarball, to be changed.
+    /// Mutable access to the source of each tarball.
     pub fn each_mut(&mut self) -> &mut [Self] {
         match self {
             Self::None => &mut [],
@@ -67,28 +67,28 @@ impl AirgapImages {
         }
     }
 
-    /// Reads sources as a command line has them: one, or several with commas between them (`file:app.tar,release`).
+    /// Parses the command-line form: one source, or several separated by commas (`file:app.tar,release`).
     ///
     /// # Errors
-    /// The first of them that is no source, and `none` beside others.
+    /// Fails on the first invalid source, or if `none` is combined with others.
     pub fn listed(text: &str) -> Result<Self, K3sError> {
-        let begins = |part: &str| matches!(part.split(':').next(), Some("file" | "release" | "none"));
+        let starts_source = |part: &str| matches!(part.split(':').next(), Some("file" | "release" | "none"));
         let mut parts: Vec<String> = Vec::new();
         for part in text.split(',') {
             match parts.last_mut() {
                 // The comma belongs to a file's name.
-                Some(last) if !begins(part) => last.extend([",", part]),
+                Some(last) if !starts_source(part) => last.extend([",", part]),
                 _ => parts.push(part.to_owned()),
             }
         }
         match parts.as_slice() {
             [one] => one.parse(),
-            _ => Self::together(parts.iter().map(|part| part.parse::<Self>()?.in_list()).collect::<Result<_, _>>()?),
+            _ => Self::from_list(parts.iter().map(|part| part.parse::<Self>()?.in_list()).collect::<Result<_, _>>()?),
         }
     }
 
-    /// These sources as one value. A single one is the same as if it stood outside a list.
-    fn together(mut all: Vec<Self>) -> Result<Self, K3sError> {
+    /// Combines sources into one value. A list of one is the same as the source by itself.
+    fn from_list(mut all: Vec<Self>) -> Result<Self, K3sError> {
         match all.len() {
             0 => Ok(Self::None),
             1 => Ok(all.remove(0)),
@@ -97,15 +97,16 @@ impl AirgapImages {
         }
     }
 
-    /// The source as an entry of a list, where `none` would contradict the others.
+    /// Validates the source as a list entry: `none` would contradict the others.
     fn in_list(self) -> Result<Self, K3sError> {
         if self.is_none() { Err(K3sError::AirgapNoneInList) } else { Ok(self) }
     }
 
-    /// The first k3s release that a tarball comes from, with `k3s` under test; `None` for local files and for no tarball.
+    /// The first k3s release that a tarball comes from, with `k3s` under test; `None` for local files and for no
+    /// tarball.
     ///
     /// # Errors
-    /// Where the tarball of the release under test is asked for, but what is under test is not a release.
+    /// Fails if the tarball of the release under test is requested, but `k3s` is not a release.
     pub fn version<'a>(&'a self, k3s: &'a K3sSource) -> Result<Option<&'a str>, K3sError> {
         match (self, k3s) {
             (Self::None | Self::File(_), _) => Ok(None),
@@ -121,7 +122,7 @@ impl AirgapImages {
     /// Checks that the tarballs given as files of this host exist and can be read.
     ///
     /// # Errors
-    /// Why the first that cannot be read cannot.
+    /// The error for the first file that cannot be read.
     pub fn check(&self) -> Result<(), K3sError> {
         for source in self.each() {
             let Self::File(path) = source else { continue };
@@ -135,29 +136,30 @@ impl AirgapImages {
         Ok(())
     }
 
-    /// What has to be fetched beside a k3s that nodes are upgraded to. Where they have the tarball of the release under test, they need
-    /// that of the new release, too; the other tarballs stay as they are.
+    /// The images to fetch along with the k3s that nodes are upgraded to. If the nodes have the tarball of the release
+    /// under test, they also need that of the new release. Other tarballs stay as they are.
     #[must_use]
     pub fn for_upgrade(&self, to: &K3sSource) -> Self {
         let has_release = self.each().contains(&Self::Release) && matches!(to, K3sSource::Release(_));
         if has_release { Self::Release } else { Self::None }
     }
 
-    /// The tarball of a new release, with the path at which nodes have that of the release under test.
+    /// Gives the tarball of a new release the guest path that the tarball of the release under test has.
     #[must_use]
     pub fn in_place(&self, mut tarball: GuestFile) -> GuestFile {
         let name = tarball.guest_path.rsplit('/').next().unwrap_or_default().to_owned();
         let has_name = |source: &&Self| !matches!(source, Self::File(path) if path.file_name() != Some(&name));
         let before = self.each().iter().take_while(|source| **source != Self::Release).filter(has_name).count();
-        tarball.guest_path = numbered(&name, before + 1);
+        tarball.guest_path = numbered_guest_path(&name, before + 1);
         tarball
     }
 
-    /// Finds the tarballs. Those of releases come from the cache below `cache`, into which they are downloaded if they are
-    /// missing; the leases that are returned keep them there.
+    /// Resolves the tarballs. Release tarballs come from the cache below `cache` and are downloaded if missing. The
+    /// returned leases keep them in the cache.
     ///
     /// # Errors
-    /// As [`AirgapImages::version`], and where a tarball cannot be read or downloaded, or is not the published one.
+    /// As [`AirgapImages::version`], and if a tarball cannot be read or downloaded, or does not match the published
+    /// digest.
     pub async fn resolve(
         &self,
         k3s: &K3sSource,
@@ -168,12 +170,12 @@ impl AirgapImages {
         let (mut files, mut leases) = (Vec::new(), Vec::new());
         for source in self.each() {
             let file = match source {
-                Self::File(path) => local(path).await?,
+                Self::File(path) => resolve_local(path).await?,
                 _ => {
                     let Some(version) = source.version(k3s)? else { continue };
                     let release = host_release(version)?;
-                    let found = release.airgap_images(cache, options, on_event).await;
-                    let file = found.map_err(|source| K3sError::Airgap {
+                    let fetched = release.airgap_images(cache, options, on_event).await;
+                    let file = fetched.map_err(|source| K3sError::Airgap {
                         version: version.to_owned(),
                         url: release.airgap_url(options),
                         from_elsewhere: release.airgap_from_elsewhere(cache),
@@ -183,30 +185,30 @@ impl AirgapImages {
                     GuestFile::from(file)
                 }
             };
-            add(file, &mut files);
+            add_with_unique_name(file, &mut files);
         }
         Ok((files, leases))
     }
 }
 
-/// Adds a tarball to those of the guests. The tarballs of two releases have one name, and files of two folders may have: the
-/// second is then called `2-NAME`.
-fn add(mut file: GuestFile, files: &mut Vec<GuestFile>) {
+/// Adds a tarball to the guests' files. The tarballs of two releases have the same name, as may files from two folders;
+/// the second is then called `2-NAME`.
+fn add_with_unique_name(mut file: GuestFile, files: &mut Vec<GuestFile>) {
     let name = file.guest_path.rsplit('/').next().unwrap_or_default().to_owned();
     let mut number = 2;
     while files.iter().any(|other| other.guest_path == file.guest_path) {
-        file.guest_path = numbered(&name, number);
+        file.guest_path = numbered_guest_path(&name, number);
         number += 1;
     }
     files.push(file);
 }
 
-/// Where the nth of several tarballs with one name lies in guests.
-fn numbered(name: &str, number: usize) -> String {
+/// The guest path of the nth tarball with a given name.
+fn numbered_guest_path(name: &str, number: usize) -> String {
     if number == 1 { format!("{GUEST_IMAGES_DIR}/{name}") } else { format!("{GUEST_IMAGES_DIR}/{number}-{name}") }
 }
 
-async fn local(path: &Utf8Path) -> Result<GuestFile, K3sError> {
+async fn resolve_local(path: &Utf8Path) -> Result<GuestFile, K3sError> {
     let owned = path.to_owned();
     let digest = tokio::task::spawn_blocking(move || files::sha256_file(&owned));
     let sha256 = digest
@@ -288,14 +290,14 @@ impl JsonSchema for AirgapImages {
     }
 }
 
-/// [`AirgapImages`] in a document that may have one source or a list of them. For a field's `#[serde(with = …)]`.
+/// Serde adapter (`#[serde(with = …)]`) for an [`AirgapImages`] field that may hold one source or a list.
 ///
-/// Whoever reads a list has to check the path of [each](AirgapImages::each_mut) file in it.
+/// Code that uses it must check the path of [each](AirgapImages::each_mut) file in the list.
 #[derive(Debug)]
 pub struct OneOrSeveral;
 
 impl OneOrSeveral {
-    /// Writes a list only where there are several.
+    /// Serializes as a list only if there are several sources.
     ///
     /// # Errors
     /// The serializer's.
@@ -306,7 +308,7 @@ impl OneOrSeveral {
     /// Reads one source, or a list of them.
     ///
     /// # Errors
-    /// An entry that is no source, or `none` in a list.
+    /// Fails on an invalid source, or on `none` in a list.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<AirgapImages, D::Error> {
         deserializer.deserialize_any(Self)
     }
@@ -324,7 +326,7 @@ impl<'de> Visitor<'de> for OneOrSeveral {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<AirgapImages, A::Error> {
-        /// An entry checks itself, so that an error has its place.
+        /// Validates each entry as it is deserialized, so that an error points to the entry.
         struct Entry(AirgapImages);
 
         impl<'de> Deserialize<'de> for Entry {
@@ -337,7 +339,7 @@ impl<'de> Visitor<'de> for OneOrSeveral {
         while let Some(Entry(images)) = list.next_element()? {
             all.push(images);
         }
-        AirgapImages::together(all).map_err(de::Error::custom)
+        AirgapImages::from_list(all).map_err(de::Error::custom)
     }
 }
 
@@ -361,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_read_as_they_are_shown() {
+    fn sources_round_trip_through_text() {
         for text in ["none", "release", "release:v1.35.0+k3s1", "file:images.tar", "file:/x/images.tar.zst"] {
             assert_eq!(text.parse::<AirgapImages>().unwrap().to_string(), text);
         }
@@ -375,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn several_sources_are_read_as_they_are_shown() {
+    fn several_sources_round_trip_through_text() {
         let count = |text: &str| {
             let read = AirgapImages::listed(text).unwrap();
             assert_eq!(read.to_string(), text);
@@ -405,12 +407,12 @@ mod tests {
         for wrong in ["[\"release\",\"none\"]", "[[\"release\"]]", "[\"a.tar\"]", "true", "null"] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
-        // Files of a list would pass by whoever checks the path of one.
+        // Files in a list would bypass code that only checks a single path.
         assert!(serde_json::from_str::<AirgapImages>(list).is_err());
     }
 
     #[test]
-    fn the_release_under_test_has_to_be_one() {
+    fn release_images_require_a_release_under_test() {
         let release = K3sSource::Release("v1.35.0+k3s1".to_owned());
         assert_eq!(AirgapImages::Release.version(&release).unwrap(), Some("v1.35.0+k3s1"));
         let other = AirgapImages::Version("v1.34.1+k3s1".to_owned());

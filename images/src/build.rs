@@ -1,4 +1,5 @@
-//! Builds guest images in two stages: packages are installed into a root file system, and an image is made of that.
+//! Builds guest images in two stages: first packages are installed into a root file system, then an image is created
+//! from it.
 //!
 //! The store keeps the results of both stages by digest. The first (mmdebstrap) depends only on the suite and the
 //! packages and takes most of the time. The second adds files and binaries and takes seconds, so trying another k3s
@@ -27,10 +28,11 @@ use crate::store::ID_LEN;
 use crate::tool::{ToolCommand, ToolRunner};
 use crate::{elf, hex, units};
 
-/// Version of the image's build steps. Increase it when the same recipe gives another image and no other part of the key changes.
+/// Version of the image build steps. Increase it when the same recipe produces a different image and no other part of
+/// the key changes.
 const BUILD_VERSION: u32 = 3;
 
-/// File of a root file system.
+/// The file name of a stored root file system.
 pub(crate) const ROOTFS_TAR: &str = "rootfs.tar";
 /// File of an image: the root file system.
 pub(crate) const ROOT: &str = "root.raw";
@@ -39,9 +41,9 @@ pub(crate) const KERNEL: &str = "vmlinuz";
 /// File of an image: the initrd.
 pub(crate) const INITRD: &str = "initrd.img";
 
-/// How long mmdebstrap may take: 40 s on an idle machine of 2 cores with a near mirror.
+/// Timeout for mmdebstrap. It takes 40 s on an idle 2-core machine with a nearby mirror.
 const ROOTFS_DEADLINE: Duration = Duration::from_secs(1200);
-/// How long unpacking and `mkfs.ext4` may take: 3 s on an idle machine of 2 cores.
+/// Timeout for unpacking and `mkfs.ext4`. They take 3 s on an idle 2-core machine.
 const IMAGE_DEADLINE: Duration = Duration::from_secs(300);
 /// How long `apt-config dump` may take.
 const APT_CONFIG_DEADLINE: Duration = Duration::from_secs(20);
@@ -51,12 +53,12 @@ pub(crate) const ROOTFS_MIB: u64 = 768;
 /// Disk space that the second stage needs, without the binaries: a tree and an image of 450 MiB each.
 const IMAGE_MIB: u64 = 1024;
 
-/// Unpacks a root file system, lays the overlay over it and fills an ext4 image with the tree. Device nodes are left out:
-/// an unprivileged user cannot make them, and the guest has devtmpfs. The inode tables are zeroed here, where it is
-/// free, so that no guest does it in the background.
+/// Unpacks a root file system, applies the overlay and creates an ext4 image from the tree. Device nodes are left out:
+/// an unprivileged user cannot create them, and the guest has devtmpfs. The inode tables are zeroed here, where it
+/// costs nothing, so that no guest does it in the background.
 ///
-/// The tree's own `tar` unpacks the overlay in a chroot: the tree has links with absolute paths (`/var/run`), which
-/// would otherwise lead a recipe's file into the host's folders.
+/// The tree's own `tar` unpacks the overlay in a chroot. The tree has symlinks with absolute targets (`/var/run`),
+/// through which a recipe's file could otherwise end up on the host.
 const IMAGE_SCRIPT: &str = r#"mkdir "$1/root"
 tar --extract --file "$2" --directory "$1/root" --numeric-owner --same-permissions --exclude './dev/*'
 chroot "$1/root" tar --extract --file - --numeric-owner --same-permissions --no-overwrite-dir < "$3"
@@ -66,12 +68,12 @@ exec mkfs.ext4 -q -F -t ext4 -L root -m 0 -i 32768 -J size=64 -E lazy_itable_ini
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum BuildEvent {
-    /// The image is there already; nothing is built.
+    /// The image is already in the store; nothing is built.
     Hit {
         /// Its identifier.
         id: String,
     },
-    /// A stored image, or the root file system for it, is damaged and is built again.
+    /// A stored image, or its root file system, is damaged and is rebuilt.
     Discarded {
         /// Its identifier.
         id: String,
@@ -97,7 +99,7 @@ pub enum BuildEvent {
 /// The callback that receives a build's events.
 pub(crate) type OnEvent<'a> = &'a (dyn Fn(BuildEvent) + Send + Sync);
 
-/// One image to be built: what it is made of, and its key.
+/// An image to be built: its inputs and its key.
 #[derive(Debug, Clone)]
 pub(crate) struct Plan {
     pub(crate) id: String,
@@ -116,7 +118,7 @@ impl Plan {
         let rootfs_key = rootfs.key();
         let mut hash = Sha256::new();
         hash.update(format!("image {BUILD_VERSION} {rootfs_key}\n{IMAGE_SCRIPT}\n{}\n", initrd::script(&[])));
-        // The recipe's fields have one order and its maps are sorted: the same recipe has the same text.
+        // The recipe's fields have a fixed order and its maps are sorted, so equal recipes serialize identically.
         let text = serde_json::to_vec(recipe)
             .map_err(|error| Error::Corrupt { path: recipe.name.clone().into(), reason: error.to_string() })?;
         hash.update((text.len() as u64).to_le_bytes());
@@ -140,24 +142,25 @@ impl Plan {
             .map_or_else(|| "none".to_owned(), |(_, binary)| binary.label.clone())
     }
 
-    /// Refuses programs that could not start in the root file system `tar`, because it lacks their loader, a library or a
-    /// symbol version. Does not read `tar` if all programs are linked statically, and passes if `tar` no longer exists.
+    /// Rejects programs that could not start in the root file system `tar`, because it lacks their loader, a library or
+    /// a symbol version. Does not read `tar` if all programs are linked statically, and passes if `tar` no longer
+    /// exists.
     pub(crate) fn check_start(&self, tar: &Utf8Path) -> Result<(), Error> {
-        let mut needing = Vec::new();
+        let mut dynamic = Vec::new();
         for (_, binary) in &self.binaries {
             let needs = Needs::of(&binary.path).map_err(Error::io("read", &binary.path))?;
-            if !needs.is_nothing() {
-                needing.push((binary, needs));
+            if !needs.is_static() {
+                dynamic.push((binary, needs));
             }
         }
-        if needing.is_empty() || !tar.exists() {
+        if dynamic.is_empty() || !tar.exists() {
             return Ok(());
         }
         let tree = Tree::open(tar)?;
-        let of_binaries = self.binaries.iter().flat_map(|(_, binary)| &binary.files).map(|file| &file.guest_path);
-        let laid: Vec<&str> = self.recipe.files.keys().chain(of_binaries).map(String::as_str).collect();
-        for (binary, needs) in needing {
-            if let Some(Missing { what, mend }) = needs.missing(&tree, &laid)? {
+        let binary_files = self.binaries.iter().flat_map(|(_, binary)| &binary.files).map(|file| &file.guest_path);
+        let added_paths: Vec<&str> = self.recipe.files.keys().chain(binary_files).map(String::as_str).collect();
+        for (binary, needs) in dynamic {
+            if let Some(Missing { what, mend }) = needs.missing(&tree, &added_paths)? {
                 let (program, recipe) = (binary.label.clone(), self.recipe.name.clone());
                 return Err(Error::CannotStart { program, recipe, what, mend });
             }
@@ -165,7 +168,7 @@ impl Plan {
         Ok(())
     }
 
-    /// Estimate of the most disk space that a build uses at any time.
+    /// Estimated peak disk usage of the build.
     pub(crate) fn wanted_mib(&self, has_rootfs: bool) -> u64 {
         let base = if has_rootfs { IMAGE_MIB } else { ROOTFS_MIB + IMAGE_MIB };
         // Each file exists three times: in the overlay's tar, in the tree and in the image.
@@ -179,7 +182,7 @@ impl Plan {
             .sum::<u64>()
     }
 
-    /// Makes the image in `work` from the root file system `tar`. Returns the manifest's entries for its files.
+    /// Builds the image in `work` from the root file system `tar`. Returns the manifest entries for its files.
     pub(crate) async fn build_image(
         &self,
         tar: &Utf8Path,
@@ -193,8 +196,8 @@ impl Plan {
         blocking(move || plan.prepare(&tar_path, &folder, &overlay_path)).await?;
 
         on_event(step("fill the file system".to_owned()));
-        let tree_mib = mib_of(tar)? + mib_of(&overlay)?;
-        builder.require_room(tree_mib)?;
+        let tree_mib = file_size_mib(tar)? + file_size_mib(&overlay)?;
+        builder.require_scratch_memory(tree_mib)?;
         let scratch = make_scratch(work)?;
         let root = work.join(ROOT);
         let args = [tar.to_string(), overlay.to_string(), root.to_string(), self.recipe.disk_mib.to_string()];
@@ -222,8 +225,8 @@ impl Plan {
         self.check_start(tar)?;
         let tree = Tree::open(tar)?;
 
-        // The shipped recipes have a cloud kernel. Whoever adds another one needs its drivers. Of several, take the last by name, which is
-        // the newest of a series.
+        // The shipped recipes have a cloud kernel. A recipe that adds another kernel needs its drivers, so prefer that
+        // one. Among several, take the last by name, which is the newest of a series.
         let kernels = tree.below("boot").filter(|path| path.starts_with("boot/vmlinuz-"));
         let kernel = kernels.max_by_key(|path| (!path.contains("-cloud-"), *path));
         let kernel = kernel.ok_or_else(|| lacks("kernel", KERNEL_HINT))?;
@@ -231,7 +234,7 @@ impl Plan {
         let image = tree.read(kernel)?.ok_or_else(|| lacks("kernel", KERNEL_HINT))?;
         write_file(&folder.join(KERNEL), &image)?;
 
-        // Where /lib is a link, as it is in Debian since bookworm, the tar has its files below usr/lib.
+        // If /lib is a symlink, as in Debian since bookworm, the tar has its files below usr/lib.
         let modules = ["usr/lib/modules", "lib/modules"].map(|folder| format!("{folder}/{version}"));
         let home = modules.iter().find(|home| tree.below(home).next().is_some());
         let home = home.ok_or_else(|| lacks("kernel modules", KERNEL_HINT))?;
@@ -311,7 +314,7 @@ impl Plan {
 }
 
 impl RootfsSpec {
-    /// Makes the root file system in `work`. Returns the manifest's entries for its files.
+    /// Builds the root file system in `work`. Returns the manifest entries for its files.
     pub(crate) async fn build(
         &self,
         work: &Utf8Path,
@@ -324,9 +327,9 @@ impl RootfsSpec {
         only_for_its_owner(&apt_files)?;
         let apt = apt_setup(&self.suite, &apt_files, runner).await?;
         apt.write(&apt_files)?;
-        // Without namespaces, the tree is on the disk while it is made, and what apt needs is in it.
-        let above = if builder == Builder::RootOfContainer { apt_files.as_path() } else { work };
-        let scratch = make_scratch(above)?;
+        // Without namespaces, the tree is built on disk and contains what apt needs, so keep it in the private folder.
+        let scratch_parent = if builder == Builder::RootOfContainer { apt_files.as_path() } else { work };
+        let scratch = make_scratch(scratch_parent)?;
         let args = self.argv(&apt, &apt_files, &work.join(ROOTFS_TAR));
         let command = builder.command("rootfs", &Scratch::at(&scratch), rootfs::SCRIPT, &args);
         let command = command.log(work.join("rootfs.log"));
@@ -340,7 +343,7 @@ fn step(what: String) -> BuildEvent {
     BuildEvent::Step { what }
 }
 
-/// Where this machine's apt gets the suite from. `work` is a folder for the log.
+/// Reads the sources and options that this machine's apt uses for the suite. `work` is a folder for the log.
 async fn apt_setup(suite: &str, work: &Utf8Path, runner: &dyn ToolRunner) -> Result<AptSetup, Error> {
     let doing = "read apt's configuration";
     // The output is read from the log: the tail that the runner returns may lack its beginning.
@@ -356,13 +359,13 @@ async fn apt_setup(suite: &str, work: &Utf8Path, runner: &dyn ToolRunner) -> Res
     let entries = folder.join("sources.list.d").read_dir_utf8().into_iter().flatten().flatten();
     let parts = entries.map(|entry| entry.into_path()).filter(|p| matches!(p.extension(), Some("list" | "sources")));
     for path in std::iter::once(folder.join("sources.list")).chain(parts) {
-        // A machine without apt's files builds from the archive's own mirrors.
+        // A machine without apt source lists builds from the archive's default mirrors.
         if let Ok(text) = std::fs::read_to_string(&path) {
             files.push((path, text));
         }
     }
     let mut options = apt_options(&dump);
-    // Names and passwords for mirrors and proxies (apt_auth.conf(5)), as far as this user can read them.
+    // Credentials for mirrors and proxies (apt_auth.conf(5)), if this user can read them.
     for (option, name) in [("netrc", "auth.conf"), ("netrcparts", "auth.conf.d")] {
         let path = folder.join(name);
         if path.exists() {
@@ -372,12 +375,12 @@ async fn apt_setup(suite: &str, work: &Utf8Path, runner: &dyn ToolRunner) -> Res
     Ok(AptSetup { sources: apt_sources(&files, suite), options })
 }
 
-/// The size of a file.
-fn mib_of(path: &Utf8Path) -> Result<u64, Error> {
+/// The size of a file in MiB.
+fn file_size_mib(path: &Utf8Path) -> Result<u64, Error> {
     Ok(std::fs::metadata(path).map_err(Error::io("look at", path))?.len() >> 20)
 }
 
-/// Makes the folder for the tools' temporary files, if it does not exist yet.
+/// Creates the folder for the tools' temporary files, if it does not exist yet.
 fn make_scratch(work: &Utf8Path) -> Result<Utf8PathBuf, Error> {
     let scratch = work.join("scratch");
     match std::fs::create_dir(&scratch) {
@@ -394,7 +397,7 @@ async fn run(runner: &dyn ToolRunner, doing: &str, program: &str, command: ToolC
     if exit.success() { Ok(()) } else { Err(Error::ToolFailed { doing, program: program.to_owned(), exit }) }
 }
 
-/// Runs file operations that take long on a thread where they do not block async tasks.
+/// Runs slow file operations on a blocking thread.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
@@ -422,7 +425,7 @@ fn header(mode: u32, size: u64) -> tar::Header {
     header
 }
 
-/// Adds a file of root's to a tar. Its time is 0, so that the same files give the same bytes.
+/// Adds a root-owned file to a tar. Its mtime is 0, so that the same files produce the same bytes.
 pub(crate) fn append<W: Write>(
     tar: &mut tar::Builder<W>,
     path: &str,

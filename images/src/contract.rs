@@ -10,15 +10,16 @@
 pub const CMDLINE: &str = "earlycon=uart8250,io,0x3f8 console=ttyS0 quiet loglevel=4 mitigations=off nokaslr panic=-1 \
                            net.ifnames=0 lsm= audit=0 nowatchdog";
 
-/// Additional kernel command line for guests whose CPU is emulated (TCG). It leaves the host less to emulate.
+/// Additional kernel command line for guests whose CPU is emulated (TCG). It reduces the work of emulation.
 ///
 /// - `norandmaps`: QEMU keeps translated code by its address, so programs and libraries at the same addresses in every
 ///   process are translated once.
 /// - `init_on_alloc=0 cryptomgr.notests`: no zeroing of memory that is written next, no self-tests of ciphers.
-/// - `no_timer_check`: the kernel looks for timer interrupts during a hundredth of a second, in which a busy host may
-///   not run the guest at all. It would then panic: "IO-APIC + timer doesn't work!". Under KVM, Linux skips this by itself.
-/// - `maxcpus=1`: the initrd starts the other CPUs when all drivers have found their devices. With QEMU 7.2, a CPU that ran while
-///   another one placed a device could write to where none is any more: QEMU crashed, or the guest hung, once in some hundred boots.
+/// - `no_timer_check`: the kernel expects timer interrupts within a hundredth of a second, in which a busy host may
+///   not run the guest at all. It would then panic: "IO-APIC + timer doesn't work!". Under KVM, Linux skips this.
+/// - `maxcpus=1`: the initrd starts the other CPUs once all drivers have found their devices. With QEMU 7.2, a CPU
+///   that ran while another one remapped a device could write to its old address. QEMU then crashed or the guest hung,
+///   once in a few hundred boots.
 pub const EMULATED_CMDLINE: &str = "norandmaps init_on_alloc=0 cryptomgr.notests no_timer_check maxcpus=1";
 
 /// Additional kernel command line for emulated guests, if the frequency of the host's time stamp counter is known. QEMU
@@ -39,20 +40,20 @@ pub const ROOT_SERIAL: &str = "root";
 /// Virtio serial of the read-only disk that holds the seed (a plain tar).
 pub const SEED_SERIAL: &str = "seed";
 
-/// Where the guest keeps the identifier of the image it runs, one line.
+/// The guest file that holds the image's identifier, as one line.
 pub const IMAGE_ID_PATH: &str = "/etc/harness/image";
 
-/// Where the guest keeps the identifier of the seed it was given, one line.
+/// The guest file that holds the seed's identifier, as one line.
 pub const SEED_ID_PATH: &str = "/etc/harness/seed";
 
 /// The file of a seed that names the interface which the initrd brings up before anything else runs. One line: name,
 /// MAC, IPv4 address and netmask in dotted form. A seed without it leaves the network to systemd alone.
 pub const EARLY_NETWORK_PATH: &str = "/etc/harness/early-network";
 
-/// What the initrd prints on the console, followed by the seed's identifier, once the root has the files of the seed.
+/// The initrd prints this on the console, followed by the seed's identifier, once the seed is unpacked into the root.
 pub const SEED_OK_MARK: &str = "harness-seed: ok ";
 
-/// What the initrd prints on the console, followed by the reason, before it halts the guest.
+/// The initrd prints this on the console, followed by the reason, before it halts the guest.
 pub const SEED_FAILED_MARK: &str = "harness-seed: FAILED ";
 
 /// Where the k3s binary lives in a guest.

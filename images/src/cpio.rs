@@ -1,4 +1,5 @@
-//! A writer of cpio archives as the kernel unpacks them ("newc": Documentation/driver-api/early-userspace/buffer-format).
+//! Writes cpio archives in the format that the kernel unpacks ("newc":
+//! Documentation/driver-api/early-userspace/buffer-format).
 
 /// Type bits of a regular file in `st_mode`.
 const S_IFREG: u32 = 0o100_000;
@@ -15,7 +16,7 @@ pub(crate) struct Archive {
 }
 
 impl Archive {
-    /// Adds a folder. Folders go before what is in them.
+    /// Adds a folder. A folder must be added before its contents.
     pub(crate) fn folder(&mut self, path: &str) {
         self.entry(path, S_IFDIR | 0o755, &[]);
     }

@@ -59,7 +59,7 @@ pub enum ElfError {
         /// The operating system's error.
         source: std::io::Error,
     },
-    /// The file is no ELF program.
+    /// The file is not an ELF program.
     #[error("{path} is not an ELF program: {found}")]
     NotElf {
         /// The file.
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_program_is_named() {
+    fn non_elf_files_are_described() {
         assert_eq!(parse(b""), Err("the file is empty".to_owned()));
         assert_eq!(parse(b"#!/bin/sh\n"), Err("a script".to_owned()));
         assert_eq!(parse(b"PK\x03\x04"), Err("it starts with 50 4b 03 04".to_owned()));

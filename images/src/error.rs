@@ -1,4 +1,4 @@
-//! The errors of making, storing and using images.
+//! Errors from building, storing and using images.
 
 use camino::Utf8PathBuf;
 use files::FileError;
@@ -28,7 +28,7 @@ pub enum Error {
     /// A folder that cannot hold images.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// A tool that could not be run to its end.
+    /// A tool could not be run to completion.
     #[error("{doing}: {source}")]
     Tool {
         /// What was being done.
@@ -43,23 +43,23 @@ pub enum Error {
         doing: String,
         /// The tool.
         program: String,
-        /// How it ended; the end of its log is shown with the message.
+        /// How it exited. The end of its log is shown with the message.
         exit: ToolExit,
     },
-    /// The files of an image do not fit into memory, where they are put together.
+    /// The files of an image do not fit into memory, where the image is assembled.
     #[error(
         "the image's files take {wanted_mib} MiB of memory while they are put together, and {free_mib} MiB of it are free"
     )]
     TooLittleMemory {
-        /// What they take.
+        /// The memory needed.
         wanted_mib: u64,
-        /// What is free, swap included.
+        /// The free memory, including swap.
         free_mib: u64,
     },
     /// A file operation failed.
     #[error("{0}")]
     Io(#[from] FileError),
-    /// The root file system a build made lacks something an image needs.
+    /// The built root file system lacks something that an image needs.
     #[error("the root file system of {recipe} has no {what}: {hint}")]
     RootfsLacks {
         /// The recipe.
@@ -89,7 +89,7 @@ pub enum Error {
         /// What differs.
         reason: String,
     },
-    /// An archive that is no frozen lab, or not a whole one.
+    /// An archive is not a frozen lab, or is incomplete.
     #[error("it cannot be taken over: {0}")]
     Archive(String),
     /// The program is shutting down.

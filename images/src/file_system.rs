@@ -1,4 +1,4 @@
-//! The file system that a folder is on: what it is called, whether images and virtual disks can lie on it, and how much is free.
+//! Inspects the file system of a folder: its name, whether it can hold images and virtual disks, and its free space.
 
 use std::time::Duration;
 
@@ -7,48 +7,48 @@ use nix::sys::statfs::{FsType, statfs};
 
 use crate::tool::{ToolCommand, ToolError, ToolRunner};
 
-/// Whether a file system suits folders for images and a lab's disks.
+/// Whether a file system is suitable for images and a lab's disks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Suits {
-    /// It does: it is local, or not known.
+pub(crate) enum Suitability {
+    /// Suitable: it is local, or unknown.
     Always,
-    /// It does while the network, the server or the program behind it answers. Until then, a request hangs.
-    WhileItAnswers,
-    /// It loses or blocks the writes of a virtual disk. With what it is, for people.
+    /// Suitable while the network, server or program behind it responds. Otherwise, requests hang.
+    WhileResponsive,
+    /// It loses or blocks the writes of a virtual disk. Holds a description for messages.
     Never(&'static str),
 }
 
-/// The file system that a path is on, by the magic that statfs(2) gives.
+/// The file system that a path is on, identified by its statfs(2) magic number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileSystem {
     magic: i64,
 }
 
-/// Magic, name and use (linux/magic.h, and the sources of those that are not part of Linux). WSL's mounts of Windows drives are 9p;
-/// those of WSL 1 have a magic of their own.
-const KNOWN: [(i64, &str, Suits); 22] = [
-    (0xEF53, "ext2/3/4", Suits::Always),
-    (0x5846_5342, "xfs", Suits::Always),
-    (0x9123_683E, "btrfs", Suits::Always),
-    (0x0102_1994, "tmpfs", Suits::Always),
-    (0x794C_7630, "overlay", Suits::Always),
-    (0xF2F5_2010, "f2fs", Suits::Always),
-    (0x2FC1_2FC1, "zfs", Suits::Always),
-    (0x6969, "nfs", Suits::WhileItAnswers),
-    (0x6573_5546, "fuse", Suits::WhileItAnswers),
-    (0x517B, "smb", Suits::WhileItAnswers),
-    (0xFF53_4D42, "cifs", Suits::WhileItAnswers),
-    (0xFE53_4D42, "smb2", Suits::WhileItAnswers),
-    (0x00C3_6400, "ceph", Suits::WhileItAnswers),
-    (0x5346_414F, "afs", Suits::WhileItAnswers),
-    (0x6B41_4653, "afs", Suits::WhileItAnswers),
-    (0x7375_7245, "coda", Suits::WhileItAnswers),
-    (0x7461_636F, "ocfs2", Suits::WhileItAnswers),
-    (0x0116_1970, "gfs2", Suits::WhileItAnswers),
-    (0x0BD0_0BD0, "lustre", Suits::WhileItAnswers),
-    (0x786F_4256, "vboxsf", Suits::WhileItAnswers),
-    (0x0102_1997, "9p", Suits::Never("9p (as a WSL drvfs or a shared folder)")),
-    (0x5346_4846, "drvfs", Suits::Never("drvfs")),
+/// Magic number, name and suitability (from linux/magic.h, or the sources of out-of-tree file systems). WSL mounts
+/// Windows drives as 9p; WSL 1 uses a separate magic number.
+const KNOWN: [(i64, &str, Suitability); 22] = [
+    (0xEF53, "ext2/3/4", Suitability::Always),
+    (0x5846_5342, "xfs", Suitability::Always),
+    (0x9123_683E, "btrfs", Suitability::Always),
+    (0x0102_1994, "tmpfs", Suitability::Always),
+    (0x794C_7630, "overlay", Suitability::Always),
+    (0xF2F5_2010, "f2fs", Suitability::Always),
+    (0x2FC1_2FC1, "zfs", Suitability::Always),
+    (0x6969, "nfs", Suitability::WhileResponsive),
+    (0x6573_5546, "fuse", Suitability::WhileResponsive),
+    (0x517B, "smb", Suitability::WhileResponsive),
+    (0xFF53_4D42, "cifs", Suitability::WhileResponsive),
+    (0xFE53_4D42, "smb2", Suitability::WhileResponsive),
+    (0x00C3_6400, "ceph", Suitability::WhileResponsive),
+    (0x5346_414F, "afs", Suitability::WhileResponsive),
+    (0x6B41_4653, "afs", Suitability::WhileResponsive),
+    (0x7375_7245, "coda", Suitability::WhileResponsive),
+    (0x7461_636F, "ocfs2", Suitability::WhileResponsive),
+    (0x0116_1970, "gfs2", Suitability::WhileResponsive),
+    (0x0BD0_0BD0, "lustre", Suitability::WhileResponsive),
+    (0x786F_4256, "vboxsf", Suitability::WhileResponsive),
+    (0x0102_1997, "9p", Suitability::Never("9p (as a WSL drvfs or a shared folder)")),
+    (0x5346_4846, "drvfs", Suitability::Never("drvfs")),
 ];
 
 impl FileSystem {
@@ -63,18 +63,18 @@ impl FileSystem {
         Ok(Self { magic })
     }
 
-    fn table_entry(self) -> Option<&'static (i64, &'static str, Suits)> {
+    fn table_entry(self) -> Option<&'static (i64, &'static str, Suitability)> {
         KNOWN.iter().find(|(magic, ..)| *magic == self.magic)
     }
 
-    /// Its name, or its magic where it is not known.
+    /// Its name, or its magic number if it is unknown.
     #[must_use]
     pub fn name(self) -> String {
         self.table_entry().map_or_else(|| format!("type {:#x}", self.magic), |(_, name, _)| (*name).to_owned())
     }
 
-    pub(crate) fn suits(self) -> Suits {
-        self.table_entry().map_or(Suits::Always, |(.., suits)| *suits)
+    pub(crate) fn suitability(self) -> Suitability {
+        self.table_entry().map_or(Suitability::Always, |(.., suitability)| *suitability)
     }
 }
 
@@ -95,7 +95,7 @@ pub enum FolderError {
         /// The file system's name.
         kind: &'static str,
     },
-    /// `syncfs` did not come back, or failed.
+    /// `syncfs` timed out or failed.
     #[error("the file system of {path} does not complete a sync: {reason}")]
     SyncFails {
         /// The folder.
@@ -113,7 +113,7 @@ pub enum FolderError {
         /// What is needed.
         wanted_mib: u64,
     },
-    /// The folder could not be looked at.
+    /// The folder's file system could not be queried.
     #[error("could not look at the file system of {path}: {source}")]
     Statfs {
         /// The folder.
@@ -128,27 +128,28 @@ fn file_system(path: &Utf8Path) -> Result<FileSystem, FolderError> {
     FileSystem::of(path).map_err(|source| FolderError::Statfs { path: path.to_owned(), source })
 }
 
-/// Refuses a folder that lies on 9p or drvfs. The folder must exist.
+/// Rejects a folder on 9p or drvfs. The folder must exist.
 ///
 /// # Errors
-/// Where the folder cannot hold disks, or cannot be looked at.
+/// Fails if the folder cannot hold disks, or its file system cannot be queried.
 pub fn check_folder_kind(path: &Utf8Path) -> Result<(), FolderError> {
-    match file_system(path)?.suits() {
-        Suits::Never(kind) => Err(FolderError::Unsuitable { path: path.to_owned(), kind }),
-        Suits::Always | Suits::WhileItAnswers => Ok(()),
+    match file_system(path)?.suitability() {
+        Suitability::Never(kind) => Err(FolderError::Unsuitable { path: path.to_owned(), kind }),
+        Suitability::Always | Suitability::WhileResponsive => Ok(()),
     }
 }
 
-/// Whether a sync of the folder can hang for good: its files are behind a network or another program, which may not answer.
+/// Whether a sync of the folder can hang forever, because its files are served by a network or another program that may
+/// not respond.
 ///
 /// # Errors
-/// Where the folder cannot be looked at.
+/// Fails if the file system cannot be queried.
 pub fn can_hang(path: &Utf8Path) -> Result<bool, FolderError> {
-    Ok(file_system(path)?.suits() == Suits::WhileItAnswers)
+    Ok(file_system(path)?.suitability() == Suitability::WhileResponsive)
 }
 
-/// Refuses a folder whose file system loses writes, or can hang for good and does not complete a `syncfs` now. A local disk is not
-/// asked for one: it completes it, however long that takes while others write.
+/// Rejects a folder whose file system loses writes, or can hang and does not complete a `syncfs` now. A local disk is
+/// not probed: its sync always completes, but can take long while other processes write.
 ///
 /// # Errors
 /// As [`check_folder_kind`] and [`sync_folder`].
@@ -157,10 +158,10 @@ pub async fn probe_folder(path: &Utf8Path, runner: &dyn ToolRunner) -> Result<()
     if can_hang(path)? { sync_folder(path, runner).await } else { Ok(()) }
 }
 
-/// Has a folder's file system complete a `syncfs`, in a child process with a deadline.
+/// Runs `syncfs` on a folder's file system, in a child process with a deadline.
 ///
 /// # Errors
-/// Where that fails or does not end in time.
+/// Fails if the sync fails or times out.
 pub async fn sync_folder(path: &Utf8Path, runner: &dyn ToolRunner) -> Result<(), FolderError> {
     let command = ToolCommand::new("sync probe", "sync").args(["-f", path.as_str()]).deadline(SYNC_PROBE_DEADLINE);
     let reason = match runner.run(command).await {
@@ -174,20 +175,20 @@ pub async fn sync_folder(path: &Utf8Path, runner: &dyn ToolRunner) -> Result<(),
     Err(FolderError::SyncFails { path: path.to_owned(), reason })
 }
 
-/// What an unprivileged user can still write in a folder's file system, in MiB.
+/// The space available to an unprivileged user in a folder's file system, in MiB.
 ///
 /// # Errors
-/// Where the folder cannot be looked at.
+/// Fails if the file system cannot be queried.
 pub fn free_mib(path: &Utf8Path) -> Result<u64, FolderError> {
     let stat = nix::sys::statvfs::statvfs(path.as_std_path())
         .map_err(|source| FolderError::Statfs { path: path.to_owned(), source })?;
     Ok(stat.blocks_available() * stat.fragment_size() / (1024 * 1024))
 }
 
-/// Refuses a folder whose file system has less free space than this.
+/// Checks that a folder's file system has at least `wanted_mib` of free space.
 ///
 /// # Errors
-/// Where there is less, with both figures, or where the folder cannot be looked at.
+/// Fails if there is less, with both figures, or if the file system cannot be queried.
 pub fn require_free(path: &Utf8Path, wanted_mib: u64) -> Result<(), FolderError> {
     let free_mib = free_mib(path)?;
     if free_mib < wanted_mib {
@@ -224,14 +225,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_local_can_hang_and_only_what_loses_writes_is_refused() {
+    fn file_systems_are_classified_by_magic_number() {
         #[expect(clippy::unnecessary_cast, reason = "the width of f_type differs between C libraries")]
-        let suits = |FsType(magic)| FileSystem { magic: magic as i64 }.suits();
-        assert_eq!([suits(EXT4_SUPER_MAGIC), suits(TMPFS_MAGIC)], [Suits::Always; 2]);
-        assert_eq!([suits(NFS_SUPER_MAGIC), suits(FUSE_SUPER_MAGIC)], [Suits::WhileItAnswers; 2]);
-        assert!(matches!(suits(FsType(0x0102_1997)), Suits::Never(kind) if kind.starts_with("9p")));
+        let suitability = |FsType(magic)| FileSystem { magic: magic as i64 }.suitability();
+        assert_eq!([suitability(EXT4_SUPER_MAGIC), suitability(TMPFS_MAGIC)], [Suitability::Always; 2]);
+        assert_eq!([suitability(NFS_SUPER_MAGIC), suitability(FUSE_SUPER_MAGIC)], [Suitability::WhileResponsive; 2]);
+        assert!(matches!(suitability(FsType(0x0102_1997)), Suitability::Never(kind) if kind.starts_with("9p")));
         assert_eq!(FileSystem { magic: 0x42 }.name(), "type 0x42");
-        assert_eq!(FileSystem { magic: 0x42 }.suits(), Suits::Always);
+        assert_eq!(FileSystem { magic: 0x42 }.suitability(), Suitability::Always);
     }
 
     #[test]
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_without_room_is_refused_with_both_figures() {
+    fn lack_of_space_is_reported_with_both_figures() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap();
         require_free(path, 0).unwrap();
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_fails_or_hangs_is_told() {
+    fn failed_or_hung_sync_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

@@ -6,19 +6,19 @@ use std::collections::BTreeSet;
 use crate::contract::{EARLY_NETWORK_PATH, ROOT_SERIAL, SEED_FAILED_MARK, SEED_ID_PATH, SEED_OK_MARK, SEED_SERIAL};
 use crate::cpio::Archive;
 
-/// Modules that every guest needs before its root is mounted, and those of the network and the random source: udev need
-/// not load a module for a device that works before udev starts.
+/// Modules that every guest needs before its root is mounted, plus the network and random number drivers. Loading those
+/// here saves udev from doing it.
 const MODULES: &[&str] = &["virtio_pci", "virtio_blk", "ext4", "virtio_net", "virtio_rng"];
 
-/// Modules that are loaded first if the kernel has them: ext4 asks for this one by its name when it mounts, which `modules.dep` does not
-/// tell. Kernels for real machines have both as modules.
-const BEFORE: &[&str] = &["crc32c_generic"];
+/// Modules that are loaded first if the kernel has them. ext4 requests this one by name when it mounts, which
+/// `modules.dep` does not show. Kernels for real machines have both as modules.
+const PRELOADED: &[&str] = &["crc32c_generic"];
 
 /// Modules that are loaded if the kernel has them. `pvpanic_mmio` reports a kernel panic to QEMU even if the console
 /// does not work. udev would not load it, since it is only triggered for disks and network links.
 const OPTIONAL: &[&str] = &["pvpanic_mmio"];
 
-/// The most modules that are loaded, dependencies included.
+/// Maximum number of modules that are loaded, including dependencies.
 const MAX_MODULES: usize = 64;
 
 /// The busybox applets that the script uses.
@@ -30,7 +30,7 @@ const APPLETS: &[&str] =
 pub(crate) struct ModuleLists<'a> {
     /// `modules.dep`: `path: dependency paths…`, where the last dependency has to be loaded first.
     pub(crate) dep: &'a str,
-    /// `modules.builtin`: paths of what is part of the kernel itself.
+    /// `modules.builtin`: paths of the modules that are built into the kernel.
     pub(crate) builtin: &'a str,
 }
 
@@ -39,8 +39,8 @@ impl ModuleLists<'_> {
     pub(crate) fn load_order(&self) -> Result<Vec<String>, String> {
         let mut order: Vec<String> = Vec::new();
         let mut seen = BTreeSet::new();
-        let is_there = |wanted: &&&str| self.dep.lines().any(|line| is_module(line, wanted));
-        let (before, optional) = (BEFORE.iter().filter(is_there), OPTIONAL.iter().filter(is_there));
+        let is_available = |wanted: &&&str| self.dep.lines().any(|line| is_module(line, wanted));
+        let (before, optional) = (PRELOADED.iter().filter(is_available), OPTIONAL.iter().filter(is_available));
         for wanted in before.chain(MODULES).chain(optional) {
             if self.builtin.lines().any(|path| module_name(path) == *wanted) {
                 continue;
@@ -50,7 +50,7 @@ impl ModuleLists<'_> {
                 (module_name(path) == *wanted).then_some((path, needs))
             });
             let (path, needs) = entry.ok_or_else(|| (*wanted).to_owned())?;
-            // depmod lists all dependencies, those of dependencies too, each before what it needs itself.
+            // depmod lists all dependencies, including transitive ones, each before its own dependencies.
             for path in needs.split_whitespace().rev().chain(std::iter::once(path)) {
                 if seen.insert(path.to_owned()) && order.len() < MAX_MODULES {
                     order.push(path.to_owned());
@@ -66,13 +66,14 @@ fn is_module(line: &str, name: &str) -> bool {
     line.split_once(':').is_some_and(|(path, _)| module_name(path) == name)
 }
 
-/// A module's name is that of its file, without `.ko` and the suffix of a compression, and with `_` for `-`.
+/// A module's name is its file name without `.ko` and any compression suffix, with `-` replaced by `_`.
 fn module_name(path: &str) -> String {
     let file = path.rsplit('/').next().unwrap_or(path);
     file.split(".ko").next().unwrap_or(file).replace('-', "_")
 }
 
-/// Builds the initrd. It is not compressed: an emulated CPU would lose more time by unpacking it than the smaller file saves.
+/// Builds the initrd. It is not compressed: an emulated CPU would lose more time by unpacking it than the smaller file
+/// saves.
 pub(crate) fn build(busybox: &[u8], modules: &[(String, Vec<u8>)]) -> Vec<u8> {
     let mut archive = Archive::default();
     for folder in ["bin", "dev", "proc", "sys", "root", "modules"] {
@@ -188,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ext4_asks_for_by_name_comes_before_it() {
+    fn crc32c_is_loaded_before_ext4() {
         let dep = format!("{DEP}kernel/fs/ext4/ext4.ko: kernel/fs/jbd2/jbd2.ko\nkernel/crypto/crc32c_generic.ko:\n");
         let order = ModuleLists { dep: &dep, builtin: "" }.load_order().unwrap();
         assert_eq!(module_name(&order[0]), "crc32c_generic", "{order:?}");
@@ -196,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tells_qemu_of_a_panic_is_loaded_where_there_is_such_a_module() {
+    fn pvpanic_is_loaded_if_available() {
         let dep = format!("{DEP}kernel/drivers/misc/pvpanic/pvpanic-mmio.ko: kernel/drivers/misc/pvpanic/pvpanic.ko\n");
         let lists = ModuleLists { dep: &dep, builtin: "kernel/fs/ext4/ext4.ko\n" };
         let order = lists.load_order().unwrap();

@@ -21,7 +21,7 @@ pub const STANDIN_ENV: &str = "HARNESS_STANDIN";
 /// File name of the stand-in's binary beside the harness.
 pub const STANDIN_NAME: &str = "k3s-standin";
 
-/// Version the stand-in gives itself.
+/// The version that the stand-in reports.
 pub const STANDIN_VERSION: &str = "v0.0.0-standin";
 
 /// A source of the k3s binary.
@@ -50,7 +50,7 @@ pub struct K3sBinary {
     pub properties: K3sProperties,
     /// Debian packages it needs in the image besides the recipe's.
     pub extra_packages: Vec<String>,
-    /// The tarballs of images that are laid into the guests with it.
+    /// The image tarballs that are copied into the guests with it.
     pub airgap_images: Vec<GuestFile>,
     /// The leases that keep the binary and the images in the download cache, if they are from there.
     pub leases: Vec<Lease>,
@@ -85,7 +85,7 @@ pub enum K3sError {
         /// The text after `release:`.
         version: String,
     },
-    /// The binary is no program for the guests.
+    /// The binary cannot run in the guests.
     #[error(transparent)]
     Elf(#[from] ElfError),
     /// The binary could not be read.
@@ -134,10 +134,10 @@ pub enum K3sError {
     AirgapName {
         /// The file's name.
         name: String,
-        /// The endings that k3s accepts.
+        /// The suffixes that k3s accepts.
         suffixes: String,
     },
-    /// A list of images says that there are none.
+    /// A list of images contains `none`.
     #[error("`none` means no air-gap images, and others are named beside it")]
     AirgapNoneInList,
     /// A list of images is too long.
@@ -166,7 +166,7 @@ pub enum K3sError {
         /// Why they could not be downloaded.
         source: Box<DownloadError>,
     },
-    /// A release was asked for where only this host's files are looked at.
+    /// A release was requested from a function that only resolves local files.
     #[error("k3s {version} is a release, which only a cache or a download can give")]
     NotLocal {
         /// The version asked for.
@@ -178,7 +178,7 @@ pub enum K3sError {
 }
 
 impl K3sError {
-    /// Whether the error is that a file does not exist, which may still be built.
+    /// Whether the error is about a missing file, which may not have been built yet.
     #[must_use]
     pub fn is_missing_file(&self) -> bool {
         match self {
@@ -190,14 +190,14 @@ impl K3sError {
         }
     }
 
-    /// Whether the error is that nothing may be downloaded: see [`Options::only_cached`].
+    /// Whether the error is that downloads are disabled: see [`Options::only_cached`].
     #[must_use]
     pub fn is_only_cached(&self) -> bool {
         matches!(self, Self::Release { source, .. } | Self::Airgap { source, .. }
             if matches!(**source, DownloadError::OnlyCached { .. }))
     }
 
-    /// Advice on what to do, if the message itself does not say it.
+    /// Advice on what to do, if the message itself does not give any.
     #[must_use]
     pub fn hint(&self) -> Option<String> {
         match self {
@@ -265,20 +265,20 @@ impl K3sSource {
     /// that is embedded in this program is first written below `cache`.
     ///
     /// # Errors
-    /// Where there is no such binary, or it is for another machine: no other source is tried instead. Also for a
-    /// release, which is not a file of this host: use [`K3sSource::resolve_with`] for these.
+    /// Fails if the binary is missing or built for another machine; no other source is tried instead. Also fails for a
+    /// release, which is not a local file: use [`K3sSource::resolve_with`] for those.
     pub fn resolve(&self, cache: &Utf8Path) -> Result<K3sBinary, K3sError> {
         match self {
             Self::File(path) => {
                 let sha256 = check_and_hash(path)?;
                 let label = format!("k3s from {path} (sha256 {})", &sha256[..12]);
-                Ok(self.found(path.clone(), sha256, label))
+                Ok(self.to_binary(path.clone(), sha256, label))
             }
             Self::Standin => {
                 let path = crate::standin::file(cache)?;
                 let sha256 = check_and_hash(&path)?;
                 let label = format!("stand-in {STANDIN_VERSION} (NOT real k3s)");
-                Ok(self.found(path, sha256, label))
+                Ok(self.to_binary(path, sha256, label))
             }
             Self::Release(version) => Err(K3sError::NotLocal { version: version.clone() }),
         }
@@ -299,14 +299,13 @@ impl K3sSource {
         }
     }
 
-    /// Finds the binary as [`K3sSource::resolve`] does, but also takes releases: they come from the cache below
-    /// `cache`, into which they are downloaded if they are missing. Adds the tarballs of container images
-    /// that `airgap_images` asks for.
+    /// Finds the binary like [`K3sSource::resolve`], but also accepts releases: they come from the cache below `cache`
+    /// and are downloaded if missing. Adds the tarballs of container images that `airgap_images` asks for.
     ///
-    /// Dropping the future ends a download at once; the next download continues it.
+    /// Dropping the future cancels a download at once; the next download resumes it.
     ///
     /// # Errors
-    /// As for [`K3sSource::resolve`], and where a release cannot be downloaded or is not what was published.
+    /// As for [`K3sSource::resolve`], and if a release cannot be downloaded or does not match the published digest.
     pub async fn resolve_with(
         &self,
         airgap_images: &AirgapImages,
@@ -335,7 +334,7 @@ impl K3sSource {
 
     async fn binary(&self, cache: &Utf8Path, options: &Options, on_event: OnEvent<'_>) -> Result<K3sBinary, K3sError> {
         let Self::Release(version) = self else {
-            // Hashing a binary takes a while; on a thread of its own, it does not keep a run from being interrupted.
+            // Hashing a binary takes a while. On a separate thread, it does not keep a run from being interrupted.
             let (source, cache) = (self.clone(), cache.to_owned());
             return tokio::task::spawn_blocking(move || source.resolve(&cache))
                 .await
@@ -349,11 +348,11 @@ impl K3sSource {
             source: Box::new(source),
         })?;
         let label = format!("k3s {version} (release, sha256 {})", file.sha256.get(..12).unwrap_or_default());
-        Ok(K3sBinary { leases: vec![file.lease], ..self.found(file.path, file.sha256, label) })
+        Ok(K3sBinary { leases: vec![file.lease], ..self.to_binary(file.path, file.sha256, label) })
     }
 
     /// The binary of this source, without images.
-    fn found(&self, path: Utf8PathBuf, sha256: String, label: String) -> K3sBinary {
+    fn to_binary(&self, path: Utf8PathBuf, sha256: String, label: String) -> K3sBinary {
         K3sBinary {
             path,
             sha256,
@@ -402,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sources_are_read_as_they_are_shown() {
+    fn sources_round_trip_through_text() {
         for text in ["standin", "file:/x/k3s", "file:k3s", "release:v1.35.0+k3s1", "release:v1.21.2-rc1+k3s1"] {
             assert_eq!(text.parse::<K3sSource>().unwrap().to_string(), text);
         }
@@ -429,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_program_is_refused() {
+    fn non_elf_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         std::fs::write(&path, "#!/bin/sh\n").unwrap();

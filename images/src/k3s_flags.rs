@@ -1,4 +1,4 @@
-//! Which flags `k3s server` and `k3s agent` take, and which of them a given k3s has.
+//! Which flags `k3s server` and `k3s agent` accept, and which of them a given k3s has.
 //!
 //! The table has the flags of all versions from v1.17 to `KNOWN_UP_TO`.
 
@@ -20,7 +20,7 @@ use self::table::{K3S_FLAGS, K3sFlag, Kind, Scope};
 /// The first minor version whose flags are known.
 const KNOWN_FROM: u32 = 17;
 
-/// The last releases whose flags are known, one of each minor version that was still maintained then.
+/// The latest releases whose flags are known, one for each minor version that was maintained at the time.
 const KNOWN_UP_TO: [(u32, u32); 4] = [(31, 14), (32, 11), (33, 7), (34, 3)];
 
 /// A flag that every k3s has. A program that does not contain this name cannot be searched for other flags.
@@ -42,7 +42,7 @@ pub fn is_of_agents(flag: &str) -> bool {
     find(flag).is_some_and(|flag| flag.scope != Scope::Server)
 }
 
-/// Whether a flag is a switch, which is on or off; `None` for one that is not known.
+/// Whether a flag is boolean; `None` for an unknown flag.
 #[must_use]
 pub fn is_switch(flag: &str) -> Option<bool> {
     find(flag).map(|flag| flag.kind == Kind::Bool)
@@ -54,19 +54,20 @@ pub fn all() -> impl Iterator<Item = &'static str> {
 }
 
 impl K3sSource {
-    /// Whether this k3s has each of these flags, as a server or as an agent; `None` where that is unknown. For a file,
-    /// its whole content is searched, which may take a while.
+    /// Whether this k3s has each of these flags, as a server or as an agent; `None` if that is unknown. For a file, its
+    /// entire content is searched, which may take a while.
     #[must_use]
     pub fn has_flags(&self, flags: &[&str]) -> Vec<Option<bool>> {
         match self {
-            // It takes the flags of today's k3s and no others.
+            // The stand-in accepts the flags of current k3s and no others.
             Self::Standin => {
                 flags.iter().map(|flag| Some(find(flag).is_some_and(|flag| flag.last.is_none()))).collect()
             }
-            Self::Release(version) => flags.iter().map(|flag| of_release(version, flag)).collect(),
+            Self::Release(version) => flags.iter().map(|flag| release_has_flag(version, flag)).collect(),
             Self::File(path) => {
-                // A file that cannot be searched counts as naming every flag. If it cannot be read, the run reports that.
-                let named = named_in(path, flags).ok().flatten().unwrap_or_else(|| vec![true; flags.len()]);
+                // A file that cannot be searched counts as naming every flag. If it cannot be read, the run reports
+                // that.
+                let named = search_binary(path, flags).ok().flatten().unwrap_or_else(|| vec![true; flags.len()]);
                 let has_flag = |(flag, named): (&&str, bool)| match (named, find(flag).is_some()) {
                     (false, _) => Some(false),
                     (true, true) => Some(true),
@@ -80,7 +81,7 @@ impl K3sSource {
 }
 
 /// Whether a release has a flag.
-fn of_release(version: &str, flag: &str) -> Option<bool> {
+fn release_has_flag(version: &str, flag: &str) -> Option<bool> {
     let (minor, patch) = minor_and_patch(version)?;
     let newest = KNOWN_UP_TO.iter().find(|(one, _)| *one == minor);
     let is_known_release = match newest {
@@ -88,14 +89,15 @@ fn of_release(version: &str, flag: &str) -> Option<bool> {
         None => (KNOWN_FROM..KNOWN_UP_TO[0].0).contains(&minor),
     };
     match find(flag) {
-        // The table does not say which version introduced a flag: patch releases of older versions did so, too.
+        // The table does not record which version introduced a flag, because flags were also backported to older
+        // versions.
         Some(flag) => Some(flag.last.is_none_or(|last| minor <= last)),
         None => is_known_release.then_some(false),
     }
 }
 
-/// Which of these names a program contains; `None` where its text is not that of a k3s, as with a packed program.
-fn named_in(program: &Utf8Path, names: &[&str]) -> io::Result<Option<Vec<bool>>> {
+/// Which of these names occur in a binary; `None` if its strings are not those of a k3s, as with a packed binary.
+fn search_binary(program: &Utf8Path, names: &[&str]) -> io::Result<Option<Vec<bool>>> {
     let mut text = Vec::new();
     File::open(program)?.take(MAX_BINARY_BYTES).read_to_end(&mut text)?;
     let searcher = AhoCorasick::new(names.iter().chain([&IN_EVERY_K3S])).map_err(io::Error::other)?;
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_is_asked_by_its_version() {
+    fn flags_of_a_release_follow_from_its_version() {
         let has = |version: &str, flag| K3sSource::Release(version.to_owned()).has_flags(&[flag])[0];
         for version in ["v1.17.0+k3s1", "v1.30.99+k3s1", "v1.34.3+k3s1"] {
             assert_eq!(has(version, "kubelet-arg"), Some(true), "{version}");
@@ -123,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_asked_by_its_text() {
+    fn flags_of_a_binary_follow_from_its_strings() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         let has = |text: &str| {
@@ -136,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_are_gone_are_those_of_older_releases() {
+    fn removed_flags_exist_only_in_older_releases() {
         let releases = ["v1.21.0+k3s1", "v1.25.3+k3s1", "v1.28.15+k3s1", "v1.29.0+k3s1", "v1.34.3+k3s1"];
         for (flag, with_it) in [("disable-api-server", 1), ("no-deploy", 2), ("multi-cluster-cidr", 3), ("tls-san", 5)]
         {

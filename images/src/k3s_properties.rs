@@ -11,12 +11,12 @@ use crate::k3s::K3sSource;
 /// What a k3s can do and needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct K3sProperties {
-    /// Whether it takes arguments for etcd (`--etcd-arg`): k3s does since v1.21.7 and v1.22.4.
+    /// Whether it accepts arguments for etcd (`--etcd-arg`), as k3s does since v1.21.7 and v1.22.4.
     pub etcd_arg: bool,
-    /// Whether the feature gate `CSIMigration` exists and can be closed, as until Kubernetes 1.24. Its kubelets then
-    /// need no CSINode; otherwise they give up after 25 s if a slow API server does not register their node.
+    /// Whether the feature gate `CSIMigration` exists and can be disabled, as up to Kubernetes 1.24. With it disabled,
+    /// kubelets need no CSINode; otherwise they give up after 25 s if a slow API server does not register their node.
     pub csi_gate: bool,
-    /// How slow guests may be for it; `None` if it has formed clusters on every host.
+    /// The maximum guest slowdown that it tolerates; `None` if it has formed clusters on every host.
     pub slowest: Option<Slowest>,
 }
 
@@ -25,17 +25,17 @@ pub struct K3sProperties {
 pub struct Slowest {
     /// A cluster with one server.
     pub one_server: u32,
-    /// A cluster with more.
+    /// A cluster with several servers.
     pub more_servers: u32,
 }
 
 impl Slowest {
     /// The limits of real k3s, measured with Kubernetes 1.22 on two cores. With guests 6 to 9 times slower than
-    /// hardware, one server was Ready after 3 to 7 minutes, but the second of two left again and again, because of
-    /// time-outs that no flag of k3s changes.
+    /// hardware, one server was Ready after 3 to 7 minutes, but the second of two kept exiting because of timeouts that
+    /// no k3s flag changes.
     pub const REAL: Self = Self { one_server: 10, more_servers: 4 };
 
-    /// The limit for a cluster with so many servers.
+    /// The limit for a cluster with this many servers.
     #[must_use]
     pub fn of(self, servers: usize) -> u32 {
         if servers > 1 { self.more_servers } else { self.one_server }
@@ -43,7 +43,8 @@ impl Slowest {
 }
 
 impl K3sSource {
-    /// The properties of the k3s that comes from this source. Reads the whole binary if it is a file, which may take a while.
+    /// The properties of the k3s that comes from this source. Reads the whole binary if it is a file, which may take a
+    /// while.
     #[must_use]
     pub fn properties(&self) -> K3sProperties {
         match self {
@@ -67,7 +68,7 @@ impl K3sSource {
     }
 }
 
-/// Minor versions of Kubernetes in which the feature gate `CSIMigration` is open and can be closed.
+/// Minor versions of Kubernetes in which the feature gate `CSIMigration` is enabled and can be disabled.
 const CSI_GATE: std::ops::RangeInclusive<u32> = 17..=24;
 
 /// Minor version and patch: `(22, 4)` of `v1.22.4-rc1+k3s1`.
@@ -79,20 +80,21 @@ pub(crate) fn minor_and_patch(version: &str) -> Option<(u32, u32)> {
     }
 }
 
-/// Whether the name of the flag stands in the program.
+/// Whether the binary contains the name of the flag.
 fn has_etcd_arg(program: &Utf8Path) -> io::Result<bool> {
     let mut found = false;
-    parted(program, b'-', |before, after| {
+    scan_separators(program, b'-', |before, after| {
         found = before.ends_with(b"etcd") && after.starts_with(b"arg");
         !found
     })?;
     Ok(found)
 }
 
-/// Whether all versions of k3s that the program names have the feature gate. `false` if it names none: its version is unknown.
+/// Whether all versions of k3s that the program names have the feature gate. `false` if it names none: its version is
+/// unknown.
 fn has_csi_gate(program: &Utf8Path) -> io::Result<bool> {
     let (mut named, mut all) = (false, true);
-    parted(program, b'+', |before, after| {
+    scan_separators(program, b'+', |before, after| {
         if after.starts_with(b"k3s") {
             let end = &before[before.len().saturating_sub(LONGEST_VERSION)..];
             let version =
@@ -106,18 +108,18 @@ fn has_csi_gate(program: &Utf8Path) -> io::Result<bool> {
     Ok(named && all)
 }
 
-/// More bytes than any version has before its `+`.
+/// An upper bound on the length of a version before its `+`.
 const LONGEST_VERSION: usize = 24;
 
-/// Calls `go_on` with what is before and after each byte `at` of a program, until it returns `false`.
-fn parted(program: &Utf8Path, at: u8, mut go_on: impl FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
+/// Calls `visit` with the segments before and after each `separator` byte of a binary, until it returns `false`.
+fn scan_separators(program: &Utf8Path, separator: u8, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
     let mut program = BufReader::with_capacity(1 << 20, File::open(program)?);
     let (mut before, mut after) = (Vec::new(), Vec::new());
-    program.read_until(at, &mut before)?;
-    while before.pop_if(|last| *last == at).is_some() {
+    program.read_until(separator, &mut before)?;
+    while before.pop_if(|last| *last == separator).is_some() {
         after.clear();
-        program.read_until(at, &mut after)?;
-        if !go_on(&before, &after) {
+        program.read_until(separator, &mut after)?;
+        if !visit(&before, &after) {
             break;
         }
         std::mem::swap(&mut before, &mut after);
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_came_with_patches_of_two_versions() {
+    fn etcd_arg_exists_since_v1_21_7_and_v1_22_4() {
         for version in ["v1.21.7+k3s1", "v1.22.4+k3s1", "v1.22.4-rc1+k3s1", "v1.23.0+k3s1", "v1.35.0+k3s1", "v2.0.0"] {
             assert!(release(version).etcd_arg, "{version}");
         }
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gate_was_locked_in_one() {
+    fn csi_gate_can_be_disabled_from_v1_17_to_v1_24() {
         for (version, gate) in [
             ("v1.16.15+k3s1", false),
             ("v1.17.0+k3s1", true),
@@ -158,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_asked_by_its_text() {
+    fn properties_of_a_binary_follow_from_its_strings() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         for (text, expected) in [

@@ -1,4 +1,5 @@
-//! Advisory file locks (flock(2)). The kernel releases them when the process that holds them ends, for whatever reason.
+//! Advisory file locks (flock(2)). The kernel releases them when the process that holds them exits, for whatever
+//! reason.
 
 use std::fs::{File, OpenOptions};
 use std::time::Duration;
@@ -9,8 +10,8 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::error::Error;
 
-/// How often a lock that is awaited is tried.
-const TRY_EVERY: Duration = Duration::from_millis(50);
+/// How often a busy lock is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A lock that is held.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ fn open(path: &Utf8Path) -> Result<File, Error> {
     OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(Error::io("open lock", path))
 }
 
-fn attempt(path: &Utf8Path, file: File, arg: FlockArg) -> Result<Result<Held, File>, Error> {
+fn try_lock(path: &Utf8Path, file: File, arg: FlockArg) -> Result<Result<Held, File>, Error> {
     match Flock::lock(file, arg) {
         Ok(lock) => Ok(Ok(Held { lock })),
         Err((file, Errno::EWOULDBLOCK)) => Ok(Err(file)),
@@ -39,16 +40,16 @@ fn attempt(path: &Utf8Path, file: File, arg: FlockArg) -> Result<Result<Held, Fi
 
 /// Takes the exclusive lock on the file `path`. If it is locked already, calls `busy` and then waits. Cancel-safe.
 pub(crate) async fn exclusive(path: &Utf8Path, busy: impl FnOnce()) -> Result<Held, Error> {
-    let mut file = match attempt(path, open(path)?, FlockArg::LockExclusiveNonblock)? {
+    let mut file = match try_lock(path, open(path)?, FlockArg::LockExclusiveNonblock)? {
         Ok(held) => return Ok(held),
         Err(file) => file,
     };
     busy();
     loop {
-        // flock(2) has no other way to give up a wait. A thread that is left waiting would take the lock later, and whoever tries it at
-        // that moment would find it in use.
-        tokio::time::sleep(TRY_EVERY).await;
-        file = match attempt(path, file, FlockArg::LockExclusiveNonblock)? {
+        // Poll, because flock(2) has no timeout. A thread left blocking on it would take the lock later, and another
+        // caller trying it at that moment would find it busy.
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        file = match try_lock(path, file, FlockArg::LockExclusiveNonblock)? {
             Ok(held) => return Ok(held),
             Err(file) => file,
         };
@@ -57,27 +58,29 @@ pub(crate) async fn exclusive(path: &Utf8Path, busy: impl FnOnce()) -> Result<He
 
 /// Takes the exclusive lock on the file `path` without waiting; `None` if it is locked already.
 pub(crate) fn exclusive_now(path: &Utf8Path) -> Result<Option<Held>, Error> {
-    Ok(attempt(path, open(path)?, FlockArg::LockExclusiveNonblock)?.ok())
+    Ok(try_lock(path, open(path)?, FlockArg::LockExclusiveNonblock)?.ok())
 }
 
 /// Takes a shared lock on the file `path`, which must exist, without waiting; `None` if it is locked exclusively.
 pub(crate) fn shared(path: &Utf8Path) -> Result<Option<Held>, Error> {
     let file = File::open(path).map_err(Error::io("open lock", path))?;
-    Ok(attempt(path, file, FlockArg::LockSharedNonblock)?.ok())
+    Ok(try_lock(path, file, FlockArg::LockSharedNonblock)?.ok())
 }
 
-/// As [`shared`], and the lock can be made an exclusive one. Not for programs: none can be started while a file is open for writing.
-pub(crate) fn shared_to_be_raised(path: &Utf8Path) -> Result<Option<Held>, Error> {
-    Ok(attempt(path, open_existing(path)?, FlockArg::LockSharedNonblock)?.ok())
+/// Like [`shared`], but the lock can be upgraded to an exclusive one. Do not use it for executables: they cannot be
+/// started while they are open for writing.
+pub(crate) fn shared_upgradable(path: &Utf8Path) -> Result<Option<Held>, Error> {
+    Ok(try_lock(path, open_existing(path)?, FlockArg::LockSharedNonblock)?.ok())
 }
 
 /// Takes the exclusive lock on the file `path`, which must exist, without waiting; `None` if it is locked already.
 pub(crate) fn try_exclusive(path: &Utf8Path) -> Result<Option<Held>, Error> {
-    Ok(attempt(path, open_existing(path)?, FlockArg::LockExclusiveNonblock)?.ok())
+    Ok(try_lock(path, open_existing(path)?, FlockArg::LockExclusiveNonblock)?.ok())
 }
 
-/// Opens a file for a lock that may be exclusive. NFS grants that only on a file that is open for writing (flock(2)). Where that is
-/// refused, as for a program that runs or for another user's file, one that is open for reading does on other file systems.
+/// Opens a file for a lock that may be exclusive. NFS grants those only on files that are open for writing (flock(2)).
+/// If write access is refused, as for a running executable or another user's file, this falls back to read-only, which
+/// works on other file systems.
 fn open_existing(path: &Utf8Path) -> Result<File, Error> {
     use std::io::ErrorKind::{ExecutableFileBusy, PermissionDenied, ReadOnlyFilesystem};
     let opened = match OpenOptions::new().read(true).write(true).open(path) {
@@ -100,24 +103,24 @@ mod tests {
     }
 
     #[test]
-    fn locks_that_may_be_exclusive_are_on_files_that_nfs_grants_them_on() {
+    fn exclusive_and_upgradable_locks_open_the_file_for_writing() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("lease");
         std::fs::write(&path, "").unwrap();
         let alone = try_exclusive(&path).unwrap().unwrap();
         assert!(is_writable(&alone) && shared(&path).unwrap().is_none());
         drop(alone);
-        assert!(is_writable(&shared_to_be_raised(&path).unwrap().unwrap()));
+        assert!(is_writable(&shared_upgradable(&path).unwrap().unwrap()));
     }
 
     #[tokio::test]
-    async fn who_gives_up_a_lock_no_longer_waits_for_it() {
+    async fn cancelled_wait_leaves_no_waiter() {
         use std::os::unix::fs::MetadataExt as _;
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("lock");
         let held = exclusive(&path, || ()).await.unwrap();
         assert!(tokio::time::timeout(Duration::from_millis(200), exclusive(&path, || ())).await.is_err());
-        // An arrow marks those who wait.
+        // An arrow marks a waiter.
         let file = format!(":{} ", held.file().metadata().unwrap().ino());
         let locks = std::fs::read_to_string("/proc/locks").unwrap();
         assert!(!locks.lines().any(|line| line.contains("-> ") && line.contains(&file)), "{locks}");
@@ -126,7 +129,7 @@ mod tests {
     #[test]
     fn a_program_that_runs_can_be_locked() {
         let program = std::env::current_exe().unwrap();
-        let held = shared_to_be_raised(Utf8Path::from_path(&program).unwrap()).unwrap().unwrap();
+        let held = shared_upgradable(Utf8Path::from_path(&program).unwrap()).unwrap().unwrap();
         assert!(!is_writable(&held));
     }
 }

@@ -1,13 +1,13 @@
-//! Runs build tools that fork and mount in namespaces of their own, so that nothing of them is left behind.
+//! Runs build tools that fork and mount in separate namespaces, so that they leave nothing behind.
 //!
 //! mmdebstrap starts dozens of processes and mounts `/proc` in the tree that it builds. It runs in a PID and a mount
-//! namespace whose first process dies with `unshare`. One SIGKILL therefore ends all its processes and removes its
-//! mounts and its scratch folder, a tmpfs that exists only in that namespace. An unprivileged user gets the same as
-//! root of a user namespace (`newuidmap`).
+//! namespace whose first process dies with `unshare`. One SIGKILL therefore kills all its processes and removes its
+//! mounts and its scratch folder, a tmpfs that exists only in that namespace. An unprivileged user gets the same by
+//! becoming root of a user namespace (`newuidmap`).
 //!
-//! Root of a container may not be allowed to make namespaces (containerd and Docker take CAP_SYS_ADMIN from it). There,
-//! the same tools run without them and make the same image: the harness ends their process group, and the next build
-//! removes a scratch folder that was left.
+//! Root in a container may not be allowed to create namespaces (containerd and Docker drop CAP_SYS_ADMIN). The same
+//! tools then run without them and produce the same image: the harness kills their process group, and the next build
+//! removes any leftover scratch folder.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::tool::{ToolCommand, ToolRunner};
 /// How long entering the namespaces may take.
 const PROBE_DEADLINE: Duration = Duration::from_secs(20);
 
-/// A command that succeeds where this user can build images: it enters the builder's namespaces, mounts its scratch
-/// tmpfs over the folder `scratch` in there, and ends.
+/// A command that succeeds if this user can build images: it enters the builder's namespaces, mounts the scratch tmpfs
+/// over the folder `scratch`, and exits.
 pub fn probe_command(scratch: &Utf8Path) -> ToolCommand {
     let builder = if nix::unistd::geteuid().is_root() { Builder::Root } else { Builder::User };
     builder.command("namespace probe", &Scratch::at(scratch), "exit 0", &[]).deadline(PROBE_DEADLINE)
@@ -29,9 +29,9 @@ pub fn probe_command(scratch: &Utf8Path) -> ToolCommand {
 /// The kind of user that builds, which decides how the tools are contained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Builder {
-    /// Root that can make namespaces.
+    /// Root that can create namespaces.
     Root,
-    /// Root of a container that cannot make namespaces.
+    /// Root in a container that cannot create namespaces.
     RootOfContainer,
     /// An unprivileged user, who becomes root in a user namespace and has subordinate ids for the image's other users.
     User,
@@ -46,19 +46,19 @@ pub(crate) struct Scratch<'a> {
 }
 
 impl<'a> Scratch<'a> {
-    /// One that is large enough for the packages of a guest.
+    /// A scratch folder that is large enough for the packages of a guest.
     pub(crate) const fn at(folder: &'a Utf8Path) -> Self {
         Self { folder, mib: 6 << 10 }
     }
 
-    /// One that also holds files of so many MiB. They take a little more than their size: whole pages, and their folders.
+    /// Raises the size limit to hold `mib` MiB of files, plus a margin for page rounding and folders.
     pub(crate) fn holding(self, mib: u64) -> Self {
         Self { mib: self.mib.max(mib + mib / 8 + 256), ..self }
     }
 }
 
-/// Refuses files that do not fit into the memory that is free, swap included (`/proc/meminfo`, proc_meminfo(5)). Without this, the
-/// kernel would end some process. Figures that are not there refuse nothing.
+/// Checks that the files fit into free memory, including swap (`/proc/meminfo`, proc_meminfo(5)). Otherwise, the OOM
+/// killer would kill some process. Passes if the figures are missing.
 fn require_memory(wanted_mib: u64, meminfo: &str) -> Result<(), Error> {
     let mib = |name: &str| -> Option<u64> {
         let rest = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
@@ -73,12 +73,13 @@ fn require_memory(wanted_mib: u64, meminfo: &str) -> Result<(), Error> {
     }
 }
 
-/// Start of every script: the script ends at the first failure, files get the modes they are given, and the file system
-/// tools are found even if an unprivileged user's `PATH` has no `/sbin`.
+/// The start of every script: it exits on the first failure, sets a predictable umask, and finds the file system tools
+/// even if an unprivileged user's `PATH` has no `/sbin`.
 const PROLOGUE: &str = "set -eu\numask 022\nPATH=$PATH:/usr/sbin:/sbin\n";
 
 impl Builder {
-    /// Finds out which kind of user runs this program. For root, it tries to make the namespaces, with `work` as scratch folder.
+    /// Detects which kind of user runs this program. For root, it tries to create the namespaces, with `work` as the
+    /// scratch folder.
     pub(crate) async fn here(work: &Utf8Path, runner: &dyn ToolRunner) -> Result<Self, Error> {
         if !nix::unistd::geteuid().is_root() {
             return Ok(Self::User);
@@ -89,8 +90,8 @@ impl Builder {
         Ok(if exit.success() { Self::Root } else { Self::RootOfContainer })
     }
 
-    /// Refuses files of so many MiB that are to be put together in memory, where they do not fit.
-    pub(crate) fn require_room(self, mib: u64) -> Result<(), Error> {
+    /// Checks that `mib` MiB of files fit into memory, if the scratch folder is a tmpfs.
+    pub(crate) fn require_scratch_memory(self, mib: u64) -> Result<(), Error> {
         match self {
             Self::RootOfContainer => Ok(()),
             Self::Root | Self::User => {
@@ -99,18 +100,20 @@ impl Builder {
         }
     }
 
-    /// The command that runs `script` (POSIX shell; `$1` is the scratch folder) in the namespaces for this kind of user.
+    /// The command that runs `script` (POSIX shell; `$1` is the scratch folder) in the namespaces for this kind of
+    /// user.
     pub(crate) fn command(self, name: &str, scratch: &Scratch<'_>, script: &str, args: &[String]) -> ToolCommand {
-        const OWN: &[&str] = &["--mount", "--pid", "--fork", "--kill-child=KILL", "--mount-proc", "--", "/bin/sh"];
+        const NAMESPACE_ARGS: &[&str] =
+            &["--mount", "--pid", "--fork", "--kill-child=KILL", "--mount-proc", "--", "/bin/sh"];
         let tmpfs = format!("mount -t tmpfs -o size={}m,mode=0755 harness \"$1\"", scratch.mib);
-        let (program, user, own, own_scratch): (_, &[&str], _, _) = match self {
+        let (program, user, namespace_args, own_scratch): (_, &[&str], _, _) = match self {
             Self::RootOfContainer => ("/bin/sh", &[], &[][..], "chmod 0755 \"$1\""),
-            Self::Root => ("unshare", &[], OWN, tmpfs.as_str()),
-            Self::User => ("unshare", &["--user", "--map-root-user", "--map-auto"], OWN, tmpfs.as_str()),
+            Self::Root => ("unshare", &[], NAMESPACE_ARGS, tmpfs.as_str()),
+            Self::User => ("unshare", &["--user", "--map-root-user", "--map-auto"], NAMESPACE_ARGS, tmpfs.as_str()),
         };
         let script = format!("{PROLOGUE}{own_scratch}\n{script}");
         ToolCommand::new(name, program)
-            .args(user.iter().chain(own).copied())
+            .args(user.iter().chain(namespace_args).copied())
             .args(["-c", &script, "sh", scratch.folder.as_str()])
             .args(args.iter().cloned())
     }
@@ -121,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_needs_and_may_have_them_gets_namespaces() {
+    fn namespaces_depend_on_the_kind_of_user() {
         let scratch = Scratch::at(Utf8Path::new("/s"));
         let command = |builder: Builder| builder.command("t", &scratch, "exec \"$2\"", &["true".to_owned()]);
         let root = command(Builder::Root);
@@ -141,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn large_files_get_a_scratch_folder_that_holds_them_or_are_refused_for_want_of_memory() {
+    fn large_files_enlarge_the_scratch_folder_and_must_fit_into_memory() {
         let script = |mib| {
             let scratch = Scratch::at(Utf8Path::new("/s")).holding(mib);
             Builder::Root.command("t", &scratch, "exit 0", &[]).args[8].clone()

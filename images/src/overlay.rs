@@ -15,7 +15,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// The base is recorded by its absolute path and is not written to.
 ///
 /// # Errors
-/// Where `path` exists, or `qemu-img` is missing or fails.
+/// Fails if `path` exists, or if `qemu-img` is missing or fails.
 pub async fn create(base: &Utf8Path, path: &Utf8Path, runner: &dyn ToolRunner) -> Result<(), Error> {
     let base = base.canonicalize_utf8().map_err(Error::io("find base image", base))?;
     // qemu-img would overwrite an existing file without a warning.
@@ -31,7 +31,7 @@ pub async fn create(base: &Utf8Path, path: &Utf8Path, runner: &dyn ToolRunner) -
     Err(error)
 }
 
-/// Whether a disk is a qcow2 file that has its data in another file. The harness makes none.
+/// Whether a disk is a qcow2 file with an external data file. The harness never creates such disks.
 ///
 /// # Errors
 /// The system's error.
@@ -39,7 +39,8 @@ pub fn has_its_data_elsewhere(disk: &Utf8Path) -> std::io::Result<bool> {
     use std::io::Read as _;
     let mut header = Vec::new();
     std::fs::File::open(disk)?.take(80).read_to_end(&mut header)?;
-    // QEMU, docs/interop/qcow2.txt: bytes 72 to 79 are the incompatible features, of which bit 2 is the external data file.
+    // QEMU, docs/interop/qcow2.txt: bytes 72 to 79 are the incompatible features, of which bit 2 is the external data
+    // file.
     Ok(header.starts_with(b"QFI\xfb") && header.get(79).is_some_and(|features| features & 4 != 0))
 }
 
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_tells_whether_its_data_is_elsewhere() {
+    fn external_data_file_is_detected() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let is_elsewhere = |features: u8| {
             let header = [b"QFI\xfb".as_slice(), &[0; 75], &[features]].concat();

@@ -15,11 +15,11 @@ pub struct GuestBinary {
     pub label: String,
     /// Debian packages it needs besides the recipe's.
     pub extra_packages: Vec<String>,
-    /// Files that are laid into the image with it.
+    /// Files that are copied into the image with it.
     pub files: Vec<GuestFile>,
 }
 
-/// A file of this host that is laid into an image, owned by root.
+/// A file on this host that is copied into an image, owned by root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GuestFile {
     /// The file on this host.

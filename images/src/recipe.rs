@@ -14,13 +14,13 @@ use text::yaml::YamlError;
 /// Longest chain of `extends`.
 const MAX_EXTENDS: usize = 8;
 
-/// Limit in bytes for all files together that a recipe and those it extends lay over the tree: they are held in memory.
+/// Limit in bytes for the total size of the files of a recipe and those it extends, since they are held in memory.
 const FILES_BYTES_MAX: u64 = 256 << 20;
 
-/// Size of the root disk where a recipe states none, in MiB. The raw base is sparse: it takes only its content's space.
+/// Default size of the root disk, in MiB. The raw base is sparse: it only takes up space for its content.
 pub const DEFAULT_DISK_MIB: u32 = 8192;
 
-/// Recipes that are part of the program.
+/// Recipes that are embedded in the program.
 const EMBEDDED: &[(&str, &str)] = &[
     ("debian-k3s", include_str!("../recipes/debian-k3s.yaml")),
     ("debian-k3s-unbundled", include_str!("../recipes/debian-k3s-unbundled.yaml")),
@@ -37,7 +37,7 @@ pub struct Recipe {
     pub packages: BTreeSet<String>,
     /// Paths of packages that are left out of the image (dpkg's `path-exclude` patterns).
     pub exclude: BTreeSet<String>,
-    /// Files laid over the tree, by path in the guest.
+    /// Files added to the tree, by path in the guest.
     pub files: BTreeMap<String, RecipeFile>,
     /// systemd units.
     pub units: Units,
@@ -47,7 +47,7 @@ pub struct Recipe {
     pub disk_mib: u32,
 }
 
-/// A file laid over the tree, owned by root.
+/// A file added to the tree, owned by root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecipeFile {
     /// Permission bits.
@@ -56,15 +56,15 @@ pub struct RecipeFile {
     pub content: Vec<u8>,
 }
 
-/// Units to enable and to mask. No unit is in both: if recipes disagree, the one that extends the other decides.
+/// Units to enable and to mask. No unit is in both: if recipes disagree, the extending recipe wins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Units {
-    /// Units enabled by what their `[Install]` section says.
+    /// Units enabled according to their `[Install]` section.
     pub enable: BTreeSet<String>,
     /// Units linked to `/dev/null`.
     pub mask: BTreeSet<String>,
-    /// Units to enable that an extended recipe masks. Without the mask, they start even where they have no `[Install]` section: other units
-    /// want them.
+    /// Units to enable that an extended recipe masks. Once unmasked, they start even without an `[Install]` section,
+    /// because other units want them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unmasked: BTreeSet<String>,
 }
@@ -84,15 +84,15 @@ pub enum RecipeError {
     NotFound {
         /// The name asked for.
         name: String,
-        /// The folder that was looked into.
+        /// The folder that was searched.
         searched: Option<Utf8PathBuf>,
-        /// The names that are part of the program.
+        /// The names of the embedded recipes.
         shipped: Vec<&'static str>,
     },
     /// A recipe extends itself, directly or through others.
     #[error("recipes extend each other in a circle: {}", .chain.join(" -> "))]
     Cycle {
-        /// The chain, whose last recipe occurs in it before.
+        /// The chain, ending with the repeated recipe.
         chain: Vec<String>,
     },
     /// The chain of `extends` is too long.
@@ -101,7 +101,7 @@ pub enum RecipeError {
         /// The chain.
         chain: Vec<String>,
     },
-    /// Neither the recipe nor one it extends says which suite.
+    /// Neither the recipe nor any that it extends names a suite.
     #[error("recipe {name} names no suite, and neither does one it extends")]
     NoSuite {
         /// The recipe.
@@ -153,12 +153,12 @@ impl Recipes {
     /// Loads a recipe with everything it extends. `name` with a slash, or ending in `.yaml` or `.yml`, is a path.
     ///
     /// # Errors
-    /// Where it cannot be found or read, or does not hold a recipe.
+    /// Fails if the recipe cannot be found or read, or is invalid.
     pub fn load(&self, name: &str) -> Result<Recipe, RecipeError> {
         let mut chain: Vec<String> = Vec::new();
         let mut layers: Vec<Layer> = Vec::new();
         let mut next = Some((name.to_owned(), None::<Source>));
-        let mut room_bytes = FILES_BYTES_MAX;
+        let mut remaining_bytes = FILES_BYTES_MAX;
         while let Some((name, child)) = next {
             let source = self.find(&name, child.as_ref(), &chain)?;
             let seen = chain.contains(&source.key);
@@ -169,7 +169,7 @@ impl Recipes {
             if chain.len() > MAX_EXTENDS {
                 return Err(RecipeError::TooDeep { chain });
             }
-            let layer = Layer::read(&source, &mut room_bytes)?;
+            let layer = Layer::read(&source, &mut remaining_bytes)?;
             next = layer.raw.extends.clone().map(|parent| (parent, Some(source)));
             layers.push(layer);
         }
@@ -189,8 +189,8 @@ impl Recipes {
         names.into_iter().collect()
     }
 
-    /// Finds the recipe `name`. Either the user asks for it, or the recipe `child` extends it; then a path leads to a
-    /// file in or below the folder of `child`. `chain` has the recipes from the one asked for to `child`.
+    /// Finds the recipe `name`, which the user requested or the recipe `child` extends. In the latter case, a path must
+    /// point into the folder of `child`. `chain` lists the recipes from the requested one to `child`.
     fn find(&self, name: &str, child: Option<&Source>, chain: &[String]) -> Result<Source, RecipeError> {
         let read = |path: Utf8PathBuf| match files::read_document(&path) {
             Ok(text) => Ok(Source::of_file(path, text)),
@@ -217,7 +217,7 @@ impl Recipes {
             let path = folder.join(files::yaml_name(folder, name));
             if path.is_file() {
                 let source = read(path)?;
-                // A recipe can extend the shipped one that it takes the place of.
+                // A recipe can extend the shipped recipe that it shadows.
                 if shipped.is_none() || !chain.contains(&source.key) {
                     return Ok(source);
                 }
@@ -257,7 +257,7 @@ impl Recipe {
     }
 }
 
-/// Merges a chain, its first being the recipe asked for and its last the one that extends none.
+/// Merges a chain of layers, ordered from the requested recipe to the base recipe.
 fn merge(layers: Vec<Layer>) -> Result<Recipe, RecipeError> {
     let name = layers.first().map(|layer| layer.raw.name.clone()).unwrap_or_default();
     let mut recipe = Recipe {
@@ -276,7 +276,7 @@ fn merge(layers: Vec<Layer>) -> Result<Recipe, RecipeError> {
         recipe.packages.extend(layer.raw.packages);
         recipe.exclude.extend(layer.raw.exclude);
         for (path, _) in &layer.files {
-            // A unit that a recipe brings is not masked by one that it extends.
+            // A unit file that a recipe provides is not masked by a recipe that it extends.
             if let Some((_, unit)) = path.rsplit_once("/systemd/system/") {
                 recipe.units.mask.remove(unit);
             }

@@ -51,7 +51,7 @@ fn the_shipped_recipe_holds_to_the_guest_contract() {
 }
 
 #[test]
-fn a_recipe_extends_another_and_has_the_last_word() {
+fn extending_recipe_overrides_its_base() {
     let (_dir, recipes) = folder(&[
         (
             "mine.yaml",
@@ -77,14 +77,14 @@ fn a_recipe_extends_another_and_has_the_last_word() {
 }
 
 #[test]
-fn a_unit_that_the_shipped_recipe_masks_can_be_had_back() {
+fn unit_masked_by_the_shipped_recipe_can_be_restored() {
     let logind = "systemd-logind.service";
     let with = |text: &str| load_one(&format!("name: r\nextends: debian-k3s\n{text}")).unwrap().units;
     assert!(with("").mask.contains(logind) && with("").unmasked.is_empty());
     let enabled = with(&format!("units: {{enable: [{logind}]}}\n"));
     assert!(!enabled.mask.contains(logind) && enabled.unmasked.contains(logind));
-    let laid = with(&format!("files: [{{path: /etc/systemd/system/{logind}, content: '[Service]'}}]\n"));
-    assert!(!laid.mask.contains(logind), "the link of the mask would replace the file");
+    let replaced = with(&format!("files: [{{path: /etc/systemd/system/{logind}, content: '[Service]'}}]\n"));
+    assert!(!replaced.mask.contains(logind), "the link of the mask would replace the file");
     let file = "files: [{path: /lib/systemd/system/etcd.service, content: a}]\nunits: {mask: [etcd.service]}\n";
     assert!(with(file).mask.contains("etcd.service"), "the recipe has the last word");
 }
@@ -98,7 +98,7 @@ fn a_recipe_can_extend_a_shipped_one_and_be_named_by_its_path() {
 }
 
 #[test]
-fn an_extended_recipe_is_the_same_however_it_was_saved() {
+fn extended_recipe_may_be_utf16() {
     let (dir, recipes) = folder(&[("mine.yaml", "name: mine\nextends: ./base.yaml\n")]);
     let utf16 = "\u{feff}name: base\nsuite: bookworm\n".encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
     std::fs::write(dir.path().join("base.yaml"), utf16).unwrap();
@@ -106,13 +106,13 @@ fn an_extended_recipe_is_the_same_however_it_was_saved() {
 }
 
 #[test]
-fn a_file_wins_over_what_is_shipped() {
+fn recipe_file_takes_precedence_over_a_shipped_one() {
     let (_dir, recipes) = folder(&[("debian-k3s.yaml", "name: debian-k3s\nsuite: trixie\n")]);
     assert_eq!(recipes.load("debian-k3s").unwrap().suite, "trixie");
 }
 
 #[test]
-fn a_recipe_can_extend_the_shipped_one_that_it_takes_the_place_of() {
+fn recipe_can_extend_the_shipped_one_that_it_shadows() {
     let own = |parent: &str| format!("name: debian-k3s\nextends: {parent}\npackages: [nano]\n");
     for parent in ["debian-k3s", "debian-k3s-unbundled"] {
         let (dir, recipes) = folder(&[("debian-k3s.yaml", own(parent).as_str())]);
@@ -135,7 +135,7 @@ fn a_recipe_may_end_in_yml() {
 }
 
 #[test]
-fn circles_are_found_whatever_way_round() {
+fn cycles_and_overlong_chains_are_rejected() {
     let (_dir, recipes) = folder(&[
         ("a.yaml", "name: a\nextends: b\n"),
         ("b.yaml", "name: b\nextends: ./a.yaml\n"),
@@ -153,7 +153,7 @@ fn circles_are_found_whatever_way_round() {
 }
 
 #[test]
-fn what_is_missing_is_named() {
+fn missing_recipe_or_suite_is_reported() {
     let (_dir, recipes) = folder(&[("r.yaml", "name: r\nextends: nowhere\n"), ("s.yaml", "name: s\n")]);
     let error = recipes.load("r").unwrap_err().to_string();
     assert!(error.contains("\"nowhere\"") && error.contains("debian-k3s"), "{error}");
@@ -163,8 +163,8 @@ fn what_is_missing_is_named() {
 }
 
 #[test]
-fn faults_have_their_place_in_the_file() {
-    for (text, place, said) in [
+fn errors_point_to_their_line() {
+    for (text, place, expected) in [
         ("name: r\nsuit: bookworm\n", "r.yaml:2:", "suit"),
         ("name: r\nsuite: bookworm\npackages: [curl, --bad]\n", "r.yaml:3:", "--bad"),
         ("name: r\nsuite: bookworm\npackages: [\"a,b\"]\n", "r.yaml:3:", "a,b"),
@@ -184,12 +184,12 @@ fn faults_have_their_place_in_the_file() {
         ),
     ] {
         let error = error_of(text);
-        assert!(error.contains(place) && error.contains(said), "{text}\n{error}");
+        assert!(error.contains(place) && error.contains(expected), "{text}\n{error}");
     }
 }
 
 #[test]
-fn a_recipe_names_nothing_outside_of_its_folder() {
+fn paths_outside_the_recipe_folder_are_rejected() {
     let (dir, _) = folder(&[("secret", "of the host"), ("outside.yaml", "name: outside\nsuite: bookworm\n")]);
     let inner = Utf8Path::from_path(dir.path()).unwrap().join("recipes");
     std::fs::create_dir_all(inner.join("sub")).unwrap();
@@ -220,7 +220,7 @@ fn a_recipe_names_nothing_outside_of_its_folder() {
 }
 
 #[test]
-fn binaries_are_paired_with_their_places() {
+fn binaries_are_matched_with_their_guest_paths() {
     let recipe = load_one("name: r\nsuite: bookworm\nbinaries:\n  k3s: /usr/local/bin/k3s\n").unwrap();
     let binary = |name: &str| GuestBinary {
         name: name.to_owned(),

@@ -1,12 +1,13 @@
-//! Published releases of k3s: downloads their files, compares them with the published digests and keeps them in a cache.
+//! Published releases of k3s: downloads their files, compares them with the published digests and keeps them in a
+//! cache.
 //!
 //! The cache is `k3s/VERSION@SERVER/ARCHITECTURE/FILE` in the harness's cache folder. `SERVER` is a digest of the URL
-//! that the release was downloaded from, so a file from one server is never used for another. Beside each file is a
-//! record of its URL, digest, length and modification time, written once the whole file matched the release's list of
-//! digests. Every use compares the URL, the length and the time, and the whole content again if the time differs.
+//! that the release was downloaded from, so a file from one server is never used for another. Next to each file is a
+//! record of its URL, digest, length and modification time, written once the complete file has matched the release's
+//! list of digests. Every use checks the URL, the length and the time, and rehashes the content if the time differs.
 //!
-//! Earlier versions had one folder for all servers, `k3s/VERSION/ARCHITECTURE`. A file there is used where its record names the
-//! URL that is wanted; nothing is written there any more.
+//! Earlier versions had one folder for all servers, `k3s/VERSION/ARCHITECTURE`. A file there is used if its record
+//! names the wanted URL. Nothing is written there any more.
 
 use std::fmt;
 use std::os::unix::fs::PermissionsExt as _;
@@ -31,10 +32,10 @@ pub(crate) const FOLDER: &str = "k3s";
 /// The lock file in a release's folder. A process holds it while it downloads into that folder.
 pub(crate) const LOCK: &str = "lock";
 
-/// The largest k3s binary that is accepted; in 2025 they have 75 MB.
+/// Size limit of a k3s binary. In 2025, they are about 75 MB.
 pub(crate) const MAX_BINARY_BYTES: u64 = 512 * 1024 * 1024;
 
-/// The largest tarball of images that is accepted; uncompressed ones have 800 MB.
+/// Size limit of an image tarball. Uncompressed ones are about 800 MB.
 const MAX_IMAGES_BYTES: u64 = 3 * 1024 * 1024 * 1024;
 
 /// An architecture k3s is released for and guests can have.
@@ -119,12 +120,12 @@ pub(crate) struct Record {
     pub(crate) url: String,
     pub(crate) sha256: String,
     bytes: u64,
-    /// Time of the last change since the epoch, in nanoseconds.
+    /// Modification time, in nanoseconds since the epoch.
     modified_ns: u64,
     fetched: jiff::Timestamp,
 }
 
-/// The kind of a release's file, which decides its mode and its largest size.
+/// The kind of a release's file, which determines its mode and size limit.
 #[derive(Clone, Copy)]
 enum Kind {
     Binary,
@@ -153,42 +154,42 @@ impl From<ReleaseFile> for GuestFile {
     }
 }
 
-enum Found {
+enum CacheLookup {
     Usable(ReleaseFile),
     Absent,
     Damaged(String),
 }
 
 impl Release {
-    /// The release `version`, such as `v1.35.0+k3s1`; `None` where no release can be called that.
+    /// The release `version`, such as `v1.35.0+k3s1`; `None` if that is not a valid version.
     #[must_use]
     pub fn new(version: &str, arch: Arch) -> Option<Self> {
         is_version(version).then(|| Self { version: version.to_owned(), arch })
     }
 
-    /// The URL of its binary, as messages show it; an error message where the configured base URL is not valid.
+    /// The URL of its binary, formatted for messages; an error message if the configured base URL is invalid.
     #[must_use]
     pub fn binary_url(&self, options: &Options) -> String {
-        self.shown_url(self.arch.binary(), options)
+        self.display_url(self.arch.binary(), options)
     }
 
-    /// The URL of the tarball of its images, in the same form. Current releases have a zstd tarball, so this is that one's.
+    /// The URL of its image tarball, in the same form. This names the zstd tarball, which current releases have.
     #[must_use]
     pub fn airgap_url(&self, options: &Options) -> String {
-        self.shown_url(&self.airgap_names()[0], options)
+        self.display_url(&self.airgap_names()[0], options)
     }
 
-    fn shown_url(&self, name: &str, options: &Options) -> String {
+    fn display_url(&self, name: &str, options: &Options) -> String {
         let url = options.url(&self.version, name);
         url.map_or_else(|error| error.to_string(), |url| crate::download::public_url(&url))
     }
 
-    /// The binary that the cache has from another server.
+    /// The path of a cached copy of the binary from another server.
     pub(crate) fn binary_from_elsewhere(&self, cache: &Utf8Path) -> Option<Utf8PathBuf> {
         release_cache::find(cache, &self.version, self.arch, &[self.arch.binary().to_owned()])
     }
 
-    /// The tarball of images that the cache has from another server.
+    /// The path of a cached copy of the image tarball from another server.
     pub(crate) fn airgap_from_elsewhere(&self, cache: &Utf8Path) -> Option<Utf8PathBuf> {
         release_cache::find(cache, &self.version, self.arch, &self.airgap_names())
     }
@@ -200,7 +201,7 @@ impl Release {
     /// The k3s binary: from the cache below `cache`, or downloaded into it.
     ///
     /// # Errors
-    /// Where it cannot be downloaded, is not what was published, or is for another machine.
+    /// Fails if it cannot be downloaded, does not match the published digest, or is for another machine.
     pub async fn binary(
         &self,
         cache: &Utf8Path,
@@ -210,11 +211,11 @@ impl Release {
         self.ensure(cache, &[self.arch.binary().to_owned()], Kind::Binary, options, on_event).await
     }
 
-    /// The tarball of the images k3s would otherwise pull, for guests without a registry: zstd, or gzip where the release
-    /// is older than that. It belongs into [`GUEST_IMAGES_DIR`].
+    /// The tarball of the images that k3s would otherwise pull, for guests without a registry: zstd, or gzip for older
+    /// releases. It belongs in [`GUEST_IMAGES_DIR`].
     ///
     /// # Errors
-    /// Where it cannot be downloaded or is not what was published.
+    /// Fails if it cannot be downloaded or does not match the published digest.
     pub async fn airgap_images(
         &self,
         cache: &Utf8Path,
@@ -227,7 +228,7 @@ impl Release {
     /// The cache's folder for this release's files from the server of `options`.
     ///
     /// # Errors
-    /// Where the options name no URL.
+    /// Fails if the base URL in `options` is invalid.
     pub fn folder(&self, cache: &Utf8Path, options: &Options) -> Result<Utf8PathBuf, DownloadError> {
         let server = Sha256::digest(crate::download::public_url(&options.url(&self.version, "")?));
         let name = format!("{}@{}", self.version, hex(&server[..8]));
@@ -235,17 +236,17 @@ impl Release {
     }
 
     /// Looks for the file `name` from `url` in the folder where earlier versions of the harness kept it.
-    async fn look_in_shared(
+    async fn look_up_legacy(
         &self,
         cache: &Utf8Path,
         name: &str,
         kind: Kind,
         url: &str,
-    ) -> Result<Found, DownloadError> {
+    ) -> Result<CacheLookup, DownloadError> {
         let folder = cache.join(FOLDER).join(&self.version).join(self.arch.name());
         match read_record(&folder, name) {
-            Some(record) if record.url == url => self.look(&folder, name, kind, url).await,
-            _ => Ok(Found::Absent),
+            Some(record) if record.url == url => self.look_up(&folder, name, kind, url).await,
+            _ => Ok(CacheLookup::Absent),
         }
     }
 
@@ -262,11 +263,11 @@ impl Release {
         let url = |name: &str| options.url(&self.version, name).map(|url| crate::download::public_url(&url));
         for name in names {
             let url = url(name)?;
-            let mut found = self.look(&folder, name, kind, &url).await?;
-            if !matches!(found, Found::Usable(_)) {
-                found = self.look_in_shared(cache, name, kind, &url).await?;
+            let mut lookup = self.look_up(&folder, name, kind, &url).await?;
+            if !matches!(lookup, CacheLookup::Usable(_)) {
+                lookup = self.look_up_legacy(cache, name, kind, &url).await?;
             }
-            if let Found::Usable(file) = found {
+            if let CacheLookup::Usable(file) = lookup {
                 on_event(DownloadEvent::Cached { path: file.path.clone() });
                 return Ok(file);
             }
@@ -282,13 +283,13 @@ impl Release {
         // The previous holder of the lock may have downloaded the file.
         for name in names {
             let path = folder.join(name);
-            match self.look(&folder, name, kind, &url(name)?).await? {
-                Found::Usable(file) => {
+            match self.look_up(&folder, name, kind, &url(name)?).await? {
+                CacheLookup::Usable(file) => {
                     on_event(DownloadEvent::Cached { path: file.path.clone() });
                     return Ok(file);
                 }
-                Found::Absent => {}
-                Found::Damaged(reason) => {
+                CacheLookup::Absent => {}
+                CacheLookup::Damaged(reason) => {
                     std::fs::remove_file(&path).map_err(DownloadError::io("remove", path.as_path()))?;
                     on_event(DownloadEvent::Damaged { path, reason });
                 }
@@ -310,13 +311,14 @@ impl Release {
             lock: held,
         };
         let bytes = fetch(&client, &wanted, on_event).await?;
-        let file = self.adopt(&wanted, &folder, name, kind, bytes)?;
+        let file = self.install_download(&wanted, &folder, name, kind, bytes)?;
         on_event(DownloadEvent::Finished { path: file.path.clone(), bytes });
         Ok(file)
     }
 
-    /// Renames a complete partial file to its name in the cache. The record is written first, so that no file is without one.
-    fn adopt(
+    /// Renames a complete partial file to its name in the cache. The record is written first, so that no file is
+    /// without one.
+    fn install_download(
         &self,
         wanted: &DownloadTarget,
         folder: &Utf8Path,
@@ -353,39 +355,45 @@ impl Release {
         let lease = lease(folder, name)?.ok_or_else(|| {
             DownloadError::io("take", path.as_path())(std::io::Error::other("it is gone as soon as it was there"))
         })?;
-        Ok(file_of(path, &record, lease))
+        Ok(release_file(path, &record, lease))
     }
 
     /// Looks for the file `name` in a folder of the cache. Its record has to name `url`.
-    async fn look(&self, folder: &Utf8Path, name: &str, kind: Kind, url: &str) -> Result<Found, DownloadError> {
+    async fn look_up(
+        &self,
+        folder: &Utf8Path,
+        name: &str,
+        kind: Kind,
+        url: &str,
+    ) -> Result<CacheLookup, DownloadError> {
         let path = folder.join(name);
-        let Some(lease) = lease(folder, name)? else { return Ok(Found::Absent) };
+        let Some(lease) = lease(folder, name)? else { return Ok(CacheLookup::Absent) };
         let metadata = match std::fs::metadata(&path) {
             Ok(metadata) => metadata,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Found::Absent),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(CacheLookup::Absent),
             Err(error) => return Err(DownloadError::io("look at", path)(error)),
         };
         let Some(mut record) = read_record(folder, name) else {
-            return Ok(Found::Damaged("there is no record of its digest".to_owned()));
+            return Ok(CacheLookup::Damaged("there is no record of its digest".to_owned()));
         };
         if (&record.version, record.arch, record.file.as_str()) != (&self.version, self.arch, name) {
             let what = format!("its record is of {} {} {}", record.file, record.version, record.arch);
-            return Ok(Found::Damaged(what));
+            return Ok(CacheLookup::Damaged(what));
         }
         if record.url != url {
-            return Ok(Found::Damaged(format!("it was fetched from {}", record.url)));
+            return Ok(CacheLookup::Damaged(format!("it was fetched from {}", record.url)));
         }
         if record.sha256.len() != 64 || !record.sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Ok(Found::Damaged("its record holds no digest".to_owned()));
+            return Ok(CacheLookup::Damaged("its record holds no digest".to_owned()));
         }
         if metadata.len() != record.bytes {
             let what = format!("it has {} bytes, {} were recorded", metadata.len(), record.bytes);
-            return Ok(Found::Damaged(what));
+            return Ok(CacheLookup::Damaged(what));
         }
         if matches!(kind, Kind::Binary)
             && let Err(error) = elf::check(&path, self.arch.machine())
         {
-            return Ok(Found::Damaged(error.to_string()));
+            return Ok(CacheLookup::Damaged(error.to_string()));
         }
         if modified_ns(&metadata) != record.modified_ns {
             let to_hash = path.clone();
@@ -393,7 +401,7 @@ impl Release {
             let digest =
                 digest.map_err(|_| DownloadError::Interrupted)?.map_err(DownloadError::io("read", path.as_path()))?;
             if digest != record.sha256 {
-                return Ok(Found::Damaged(format!("its sha256 is {digest}, {} was recorded", record.sha256)));
+                return Ok(CacheLookup::Damaged(format!("its sha256 is {digest}, {} was recorded", record.sha256)));
             }
             record.modified_ns = modified_ns(&metadata);
             if let Err(error) = write_record(folder, &record) {
@@ -401,12 +409,12 @@ impl Release {
                 tracing::warn!(%error, "the cached file is read as a whole at every use");
             }
         }
-        Ok(Found::Usable(file_of(path, &record, lease)))
+        Ok(CacheLookup::Usable(release_file(path, &record, lease)))
     }
 }
 
-/// Whether a text is a release's version: `vMAJOR.MINOR.PATCH`, then any of `-rc1`, `+k3s1`. Such a text cannot lead
-/// out of its folder in a URL or in the cache.
+/// Whether a text is a release's version: `vMAJOR.MINOR.PATCH`, optionally followed by suffixes such as `-rc1` and
+/// `+k3s1`. Such a text cannot escape its folder in a URL or in the cache.
 pub(crate) fn is_version(text: &str) -> bool {
     let Some(rest) = text.strip_prefix('v') else { return false };
     let core: &str = rest.split(['-', '+']).next().unwrap_or_default();
@@ -417,7 +425,7 @@ pub(crate) fn is_version(text: &str) -> bool {
         && rest.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'+'))
 }
 
-fn file_of(path: Utf8PathBuf, record: &Record, lease: Lease) -> ReleaseFile {
+fn release_file(path: Utf8PathBuf, record: &Record, lease: Lease) -> ReleaseFile {
     let guest_path = if record.file == record.arch.binary() {
         "/usr/local/bin/k3s".to_owned()
     } else {
@@ -431,7 +439,7 @@ fn lease(folder: &Utf8Path, name: &str) -> Result<Option<Lease>, DownloadError> 
         .map_err(|error| DownloadError::Lock { reason: error.to_string() })
 }
 
-/// The record of a file; `None` where there is none that can be read.
+/// The record of a file; `None` if it is missing or unreadable.
 pub(crate) fn read_record(folder: &Utf8Path, name: &str) -> Option<Record> {
     std::fs::read(record_path(folder, name)).ok().and_then(|text| serde_json::from_slice(&text).ok())
 }

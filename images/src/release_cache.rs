@@ -1,8 +1,9 @@
 //! Lists the files in the cache of releases ([`crate::release`]), and removes unused ones.
 //!
-//! Every process holds a shared lock (flock(2)) on the files that it uses. The modification time of a file's record is when
-//! the file was last used. A process that downloads into a folder holds the folder's lock file, which is never removed: a
-//! process that waits for a removed lock file could begin to download at the same time as one that has made a new one.
+//! Every process holds a shared lock (flock(2)) on the files that it uses. The modification time of a file's record is
+//! when the file was last used. A process that downloads into a folder locks the folder's lock file, which is never
+//! removed: a process waiting on a removed lock file could start downloading at the same time as one that has created a
+//! new one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +35,8 @@ impl PartialEq for Lease {
 impl Eq for Lease {}
 
 impl Lease {
-    /// Takes a lease on the file at `path`, and notes the use in its record; `None` where the file is gone or being removed.
+    /// Takes a lease on the file at `path`, and marks its record as used. Returns `None` if the file is gone or being
+    /// removed.
     pub(crate) fn take(path: &Utf8Path, record: &Utf8Path) -> Result<Option<Self>, Error> {
         use std::os::unix::fs::MetadataExt as _;
         let held = match lock::shared(path) {
@@ -43,13 +45,13 @@ impl Lease {
             Err(Error::Io(error)) if error.source.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        // The file may have been removed after it was opened: `path` then leads to another file or to none.
-        let number = |meta: std::fs::Metadata| (meta.dev(), meta.ino());
-        let locked = held.file().metadata().map(number).map_err(Error::io("look at", path))?;
-        if std::fs::metadata(path).map(number).ok() != Some(locked) {
+        // The file may have been removed after it was opened: `path` then refers to another file or to none.
+        let file_id = |meta: std::fs::Metadata| (meta.dev(), meta.ino());
+        let locked = held.file().metadata().map(file_id).map_err(Error::io("look at", path))?;
+        if std::fs::metadata(path).map(file_id).ok() != Some(locked) {
             return Ok(None);
         }
-        // The time of the last use only matters for `gc`: the file can be used even if the time cannot be noted.
+        // The time of last use only matters for `gc`, so the file is usable even if the time cannot be set.
         if let Err(error) = std::fs::File::open(record).and_then(|file| file.set_modified(SystemTime::now())) {
             tracing::debug!(%record, %error, "could not note the use");
         }
@@ -72,14 +74,14 @@ pub struct DownloadInfo {
     pub disk_bytes: u64,
     /// The URL that it was downloaded from.
     pub url: String,
-    /// When it was last asked for, RFC 3339.
+    /// When it was last used, RFC 3339.
     pub last_used: String,
 }
 
 /// All files of releases in the cache below `cache`, by version, architecture and name.
 ///
 /// # Errors
-/// Where the cache cannot be read. A file without a record cannot be used and is left out.
+/// Fails if the cache cannot be read. A file without a record is unusable and is left out.
 pub fn list(cache: &Utf8Path) -> Result<Vec<DownloadInfo>, Error> {
     let mut found = Vec::new();
     for folder in folders(cache)? {
@@ -113,24 +115,24 @@ pub(crate) fn find(cache: &Utf8Path, version: &str, arch: Arch, names: &[String]
     })
 }
 
-/// Removes the files of releases that are not in use and were last used `unused_for` ago or earlier, partial downloads
-/// that have not been continued for as long, and files without a record, which cannot be used. What cannot be removed is in the report,
-/// and does not end this.
+/// Removes release files that are not in use and have been unused for at least `unused_for`, partial downloads of the
+/// same age, and files without a record, which are unusable. Failures to remove something are listed in the report and
+/// do not abort the collection.
 ///
 /// # Errors
-/// Where the cache cannot be read.
+/// Fails if the cache cannot be read.
 pub async fn gc(cache: &Utf8Path, unused_for: Duration) -> Result<GcReport, Error> {
     let cache = cache.to_owned();
     blocking(move || {
         let mut report = GcReport::default();
         for folder in folders(&cache)? {
             let relative = folder.strip_prefix(&cache).unwrap_or(&folder).to_owned();
-            // The harness makes no links in its cache, so what is behind one is not its own.
-            if folder.ancestors().take_while(|above| *above != cache).any(Utf8Path::is_symlink) {
+            // The harness creates no symlinks in its cache, so the target of one does not belong to it.
+            if folder.ancestors().take_while(|ancestor| *ancestor != cache).any(Utf8Path::is_symlink) {
                 tracing::warn!(%folder, "nothing is removed there: a link leads to it");
                 continue;
             }
-            if let Err(error) = collect(&folder, &relative, unused_for, &mut report) {
+            if let Err(error) = gc_folder(&folder, &relative, unused_for, &mut report) {
                 report.failed.push(format!("{relative}: {error}"));
             }
         }
@@ -140,7 +142,7 @@ pub async fn gc(cache: &Utf8Path, unused_for: Duration) -> Result<GcReport, Erro
     .await
 }
 
-fn collect(folder: &Utf8Path, relative: &Utf8Path, unused_for: Duration, report: &mut GcReport) -> Result<(), Error> {
+fn gc_folder(folder: &Utf8Path, relative: &Utf8Path, unused_for: Duration, report: &mut GcReport) -> Result<(), Error> {
     // The lock file is created if it is missing, so that no download into the folder can begin meanwhile.
     let lock = folder.join(LOCK);
     std::fs::OpenOptions::new().create(true).append(true).open(&lock).map_err(Error::io("open lock", &lock))?;
@@ -151,15 +153,15 @@ fn collect(folder: &Utf8Path, relative: &Utf8Path, unused_for: Duration, report:
     let names = names(folder)?;
     for name in &names {
         let what = format!("{relative}/{name}");
-        if let Err(error) = collect_file(folder, &names, name, &what, unused_for, report) {
+        if let Err(error) = gc_file(folder, &names, name, &what, unused_for, report) {
             report.failed.push(format!("{what}: {error}"));
         }
     }
     Ok(())
 }
 
-/// Removes one of the files with these names, if it is unused. `what` is its name in the report.
-fn collect_file(
+/// Removes the file `name`, one of the folder's `names`, if it is unused. `what` is its name in the report.
+fn gc_file(
     folder: &Utf8Path,
     names: &BTreeSet<String>,
     name: &str,
@@ -190,11 +192,11 @@ fn collect_file(
     if !stale {
         return Ok(());
     }
-    let _alone = match lock::try_exclusive(&folder.join(name)) {
+    let _exclusive = match lock::try_exclusive(&folder.join(name)) {
         // It was the temporary file of a record, which has been renamed since.
         Err(Error::Io(error)) if error.source.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         tried => match tried? {
-            Some(alone) => alone,
+            Some(exclusive) => exclusive,
             None => {
                 report.in_use.push(what.to_owned());
                 return Ok(());
@@ -209,7 +211,7 @@ fn collect_file(
     Ok(())
 }
 
-/// The folders that files lie in: `k3s/VERSION@SERVER/ARCHITECTURE`, and `k3s/VERSION/ARCHITECTURE` of earlier versions.
+/// The folders that hold files: `k3s/VERSION@SERVER/ARCHITECTURE`, and `k3s/VERSION/ARCHITECTURE` of earlier versions.
 fn folders(cache: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Error> {
     let mut found = vec![cache.join(FOLDER)];
     for _ in ["version", "architecture"] {
@@ -242,7 +244,7 @@ fn names(folder: &Utf8Path) -> Result<BTreeSet<String>, Error> {
     Ok(names)
 }
 
-/// When a file was last changed; the epoch where that is unknown.
+/// A file's modification time, or the epoch if it is unknown.
 fn modified(path: &Utf8Path) -> SystemTime {
     std::fs::metadata(path).and_then(|meta| meta.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }
@@ -261,10 +263,10 @@ mod tests {
 
     /// The store and the cache of releases are both in the cache folder, which can be part of a checkout.
     #[tokio::test]
-    async fn no_collection_of_the_cache_goes_through_a_link() {
+    async fn gc_does_not_follow_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         let cache = Utf8Path::from_path(dir.path()).unwrap();
-        // As deep in folders as the files of releases.
+        // At the same depth as the files of releases.
         let photo = cache.join("theirs/of/2024/photo");
         fs::create_dir_all(photo.parent().unwrap()).unwrap();
         fs::write(&photo, "").unwrap();
@@ -285,10 +287,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_removed_does_not_keep_the_rest() {
+    async fn gc_continues_after_a_failed_removal() {
         let dir = tempfile::tempdir().unwrap();
         let cache = Utf8Path::from_path(dir.path()).unwrap();
-        // Folders cannot be removed as files are, and one in the place of the lock cannot be locked.
+        // Folders cannot be removed like files, and a folder in place of the lock file cannot be locked.
         for folder in ["k3s/v1/amd64/a", "k3s/v1/amd64/b.json", "k3s/v0/amd64/lock"] {
             fs::create_dir_all(cache.join(folder)).unwrap();
         }

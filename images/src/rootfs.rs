@@ -9,32 +9,32 @@ use crate::error::Error;
 use crate::hex;
 use crate::recipe::Recipe;
 
-/// Version of this build step. Increase it when the same arguments give another root file system.
+/// Version of this build step. Increase it when the same arguments produce a different root file system.
 const BUILD_VERSION: u32 = 1;
 
-/// Runs mmdebstrap with the scratch folder for its temporary files. It makes no initrd (Debian's kernel hook looks at
-/// `INITRD=No`): images have the harness's own.
+/// Runs mmdebstrap with the scratch folder for its temporary files. No initrd is generated (Debian's kernel hook
+/// honours `INITRD=No`), since images use the harness's own.
 pub(crate) const SCRIPT: &str = "export TMPDIR=\"$1\" INITRD=No\nshift\nexec mmdebstrap \"$@\"";
 
-/// Removes from the tree what belongs to the machine that built it, SSH host keys (each node gets its own by its seed)
-/// and package lists.
+/// Removes from the tree the build machine's settings, SSH host keys (each node gets its own from its seed) and package
+/// lists.
 const STRIP_HOOK: &str = "rm -rf \"$1\"/etc/ssh/ssh_host_*_key* \"$1\"/etc/hostname \"$1\"/etc/resolv.conf \
      \"$1\"/etc/apt/apt.conf.d/99mmdebstrap \"$1\"/boot/initrd.img* \"$1\"/var/lib/apt/lists/* \"$1\"/var/log/apt \
      \"$1\"/var/log/*.log \"$1\"/var/cache/debconf/*-old";
 
-/// Removes apt's sources from the tree: they are those of the machine that built it, and can have passwords in them. Like the sources,
-/// this is not part of the key.
+/// Removes apt's sources from the tree: they are the build machine's and may contain passwords. Like the sources, this
+/// is not part of the key.
 const SOURCES_HOOK: &str = "rm -rf \"$1\"/etc/apt/sources.list \"$1\"/etc/apt/sources.list.d/*";
 
-/// Names of the files that mmdebstrap reads an [`AptSetup`] from. It knows a list of sources by its ending.
+/// Names of the files that mmdebstrap reads an [`AptSetup`] from. It recognizes a source list by its suffix.
 const SOURCES_FILE: &str = "mirrors.list";
 const OPTIONS_FILE: &str = "options.conf";
 
-/// Debian's archive keys, as the package `debian-archive-keyring` of Debian and Ubuntu has them below `/usr/share`.
+/// The path of Debian's archive keys below `/usr/share`, as installed by `debian-archive-keyring` on Debian and Ubuntu.
 const KEYRING: &str = "keyrings/debian-archive-keyring.gpg";
 
-/// Debian's archive keys, with which mmdebstrap checks packages; `None` where this machine does not have them. Other distributions may
-/// have them in another of the folders that programs share data in (`XDG_DATA_DIRS`).
+/// Finds Debian's archive keys, with which mmdebstrap verifies packages; `None` if this machine does not have them.
+/// Other distributions may keep them in another data folder (`XDG_DATA_DIRS`).
 #[must_use]
 pub fn archive_keyring() -> Option<Utf8PathBuf> {
     let shared = std::env::var("XDG_DATA_DIRS").unwrap_or_default();
@@ -42,7 +42,7 @@ pub fn archive_keyring() -> Option<Utf8PathBuf> {
     folders.map(|folder| Utf8Path::new(folder).join(KEYRING)).find(|path| path.exists())
 }
 
-/// A root file system to be made.
+/// A root file system to be built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RootfsSpec {
     pub(crate) suite: String,
@@ -50,18 +50,19 @@ pub(crate) struct RootfsSpec {
     pub(crate) exclude: BTreeSet<String>,
 }
 
-/// Where packages come from. This depends on the machine that builds, not on what is built, so it is not part of the key.
+/// Where packages come from. This depends on the machine that builds, not on what is built, so it is not part of the
+/// key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AptSetup {
-    /// Lines of a `sources.list`; none means the archive's own mirrors.
+    /// Lines of a `sources.list`. Empty means the archive's default mirrors.
     pub(crate) sources: Vec<String>,
     /// apt options, such as a proxy.
     pub(crate) options: Vec<String>,
 }
 
 impl AptSetup {
-    /// Writes the files that [`RootfsSpec::argv`] names. Sources and proxies can have passwords in them, and every user can read a command
-    /// line, so `folder` has to be one that only its owner can open.
+    /// Writes the files that [`RootfsSpec::argv`] names. Sources and proxies may contain passwords, so they are kept
+    /// off the command line, which every user can read. `folder` must be accessible only to its owner.
     pub(crate) fn write(&self, folder: &Utf8Path) -> Result<(), Error> {
         let text = |lines: &[String], end: &str| lines.iter().map(|line| format!("{line}{end}\n")).collect::<String>();
         for (name, text) in [(SOURCES_FILE, text(&self.sources, "")), (OPTIONS_FILE, text(&self.options, ";"))] {
@@ -104,13 +105,14 @@ impl RootfsSpec {
         args
     }
 
-    /// Arguments of [`SCRIPT`] that make the tree and write it to `out`. `apt` was written to the folder `apt_files`.
+    /// The arguments of [`SCRIPT`] that build the tree and write it to `out`. `apt` must have been written to the
+    /// folder `apt_files`.
     pub(crate) fn argv(&self, apt: &AptSetup, apt_files: &Utf8Path, out: &Utf8Path) -> Vec<String> {
         let mut args = self.fixed_args();
         args.push(format!("--customize-hook={SOURCES_HOOK}"));
         args.push(format!("--aptopt={}", apt_files.join(OPTIONS_FILE)));
-        // Packages come from the archive's own mirrors here: this machine's apt may be another distribution's and not
-        // trust Debian's keys.
+        // Packages come from the archive's default mirrors here. This machine's apt may belong to another distribution
+        // and not trust Debian's keys.
         if let (true, Some(keyring)) = (apt.sources.is_empty(), archive_keyring()) {
             args.push(format!("--keyring={keyring}"));
         }
@@ -123,7 +125,7 @@ impl RootfsSpec {
     }
 }
 
-/// Options of the machine's apt that reaching a mirror may depend on, out of `apt-config dump`.
+/// Extracts from `apt-config dump` the options that may be needed to reach a mirror.
 pub(crate) fn apt_options(dump: &str) -> Vec<String> {
     const PREFIXES: &[&str] = &[
         "Acquire::http::",
@@ -142,7 +144,7 @@ pub(crate) fn apt_options(dump: &str) -> Vec<String> {
     dump.lines().map(str::trim).filter(wanted).map(|line| line.trim_end_matches(';').to_owned()).collect()
 }
 
-/// The folder with apt's sources, out of `apt-config dump`.
+/// Extracts the folder of apt's sources from `apt-config dump`.
 pub(crate) fn apt_folder(dump: &str) -> Utf8PathBuf {
     let value = |name: &str, default: &str| {
         let mut lines = dump.lines().filter_map(|line| line.split_once(' '));
@@ -152,38 +154,39 @@ pub(crate) fn apt_folder(dump: &str) -> Utf8PathBuf {
     Utf8PathBuf::from(value("Dir", "/")).join(value("Dir::Etc", "etc/apt"))
 }
 
-/// The machine's own sources of `suite`, as lines for mmdebstrap: only the suite, its updates and its security updates,
-/// component main, from what is signed by Debian's archive keys. Empty where there are none. A source keeps its [`OPTIONS`]: apt may
-/// trust a keyring for that source alone, or take an archive only because of them.
+/// The machine's own sources for `suite`, as lines for mmdebstrap; empty if there are none. Only includes the suite,
+/// its updates and its security updates, component main, from sources signed by Debian's archive keys. A source keeps
+/// its [`OPTIONS`]: apt may trust a keyring for that source alone, or accept an archive only because of them.
 pub(crate) fn apt_sources(files: &[(Utf8PathBuf, String)], suite: &str) -> Vec<String> {
     let mut lines = BTreeSet::new();
     for (path, text) in files {
         if path.extension() == Some("sources") {
             for stanza in text.split("\n\n") {
-                lines.extend(deb822(stanza, suite));
+                lines.extend(parse_deb822_stanza(stanza, suite));
             }
         } else {
-            lines.extend(text.lines().filter_map(|line| one_line(line, suite)));
+            lines.extend(text.lines().filter_map(|line| parse_one_line_source(line, suite)));
         }
     }
-    // Without the suite itself (a machine that has only its updates, say) the archive's own mirrors are the better source.
+    // If the suite itself is missing (for example, the machine only lists its updates), the default mirrors are the
+    // better source.
     let has_base = lines.iter().any(|line| line.rsplit(' ').nth(1) == Some(suite));
     if has_base { lines.into_iter().collect() } else { Vec::new() }
 }
 
-/// What decides whether apt trusts a source (sources.list(5)).
+/// The options that determine whether apt trusts a source (sources.list(5)).
 const OPTIONS: [&str; 3] = ["signed-by", "trusted", "check-valid-until"];
 
-/// Whether `found` is the suite, its updates or its security updates.
-fn belongs(found: &str, suite: &str) -> bool {
-    found == suite || matches!(found.strip_prefix(suite), Some("-updates" | "-security"))
+/// Whether `candidate` is the suite, its updates or its security updates.
+fn belongs_to_suite(candidate: &str, suite: &str) -> bool {
+    candidate == suite || matches!(candidate.strip_prefix(suite), Some("-updates" | "-security"))
 }
 
 fn signed_by_debian(value: &str) -> bool {
     value.split(['/', ',', ' ']).any(|part| part.starts_with("debian-archive-"))
 }
 
-fn one_line(line: &str, suite: &str) -> Option<String> {
+fn parse_one_line_source(line: &str, suite: &str) -> Option<String> {
     let rest = line.trim().strip_prefix("deb ")?.trim();
     let (options, rest) = match rest.strip_prefix('[') {
         Some(inner) => inner.split_once(']')?,
@@ -191,14 +194,15 @@ fn one_line(line: &str, suite: &str) -> Option<String> {
     };
     let given = options.split_whitespace().filter_map(|option| option.split_once('='));
     let options: Vec<(&str, &str)> = given.filter(|(name, _)| OPTIONS.contains(name)).collect();
-    let mut words = rest.split_whitespace();
-    let (uri, found) = (words.next()?, words.next()?);
-    let is_wanted = is_debians(&options) && belongs(found, suite) && words.any(|component| component == "main");
+    let mut fields = rest.split_whitespace();
+    let (uri, found) = (fields.next()?, fields.next()?);
+    let is_wanted =
+        may_be_debian_source(&options) && belongs_to_suite(found, suite) && fields.any(|component| component == "main");
     is_wanted.then(|| source(&options, uri, found))
 }
 
 /// Whether a source with these options may be one of Debian's: it names Debian's keys, or none.
-fn is_debians(options: &[(&str, &str)]) -> bool {
+fn may_be_debian_source(options: &[(&str, &str)]) -> bool {
     options.iter().all(|(name, value)| *name != "signed-by" || signed_by_debian(value))
 }
 
@@ -208,7 +212,7 @@ fn source(options: &[(&str, &str)], uri: &str, suite: &str) -> String {
     format!("deb {options}{uri} {suite} main")
 }
 
-fn deb822(stanza: &str, suite: &str) -> Vec<String> {
+fn parse_deb822_stanza(stanza: &str, suite: &str) -> Vec<String> {
     let field = |name: &str| -> Option<String> {
         let mut lines = stanza
             .lines()
@@ -225,14 +229,14 @@ fn deb822(stanza: &str, suite: &str) -> Vec<String> {
     let values = OPTIONS.map(|name| field(name).map(|value| value.split_whitespace().collect::<Vec<_>>().join(",")));
     let options: Vec<(&str, &str)> =
         OPTIONS.iter().zip(&values).filter_map(|(name, value)| Some((*name, value.as_deref()?))).collect();
-    if !is_debians(&options) {
+    if !may_be_debian_source(&options) {
         return Vec::new();
     }
     let (uris, suites) = (field("URIs").unwrap_or_default(), field("Suites").unwrap_or_default());
     let pairs = uris.split_whitespace().flat_map(|uri| {
         suites
             .split_whitespace()
-            .filter(|found| belongs(found, suite))
+            .filter(|found| belongs_to_suite(found, suite))
             .map(|found| source(&options, uri, found))
             .collect::<Vec<_>>()
     });
@@ -252,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_is_of_the_content_and_not_of_the_mirror() {
+    fn key_depends_on_the_content_only() {
         let base = spec();
         assert_eq!(base.key(), spec().key());
         let mut more = spec();
@@ -264,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_apt_needs_is_in_files_and_not_in_the_arguments() {
+    fn apt_credentials_are_passed_in_files_not_arguments() {
         let dir = tempfile::tempdir().unwrap();
         let folder = Utf8Path::from_path(dir.path()).unwrap();
         let source = "deb http://ci:TOKEN@m/debian bookworm main";
@@ -299,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn the_machines_own_debian_sources_are_taken_and_no_others() {
+    fn only_debian_sources_of_the_host_are_used() {
         let files = [
             (
                 Utf8PathBuf::from("debian.sources"),
@@ -346,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn the_archives_own_mirrors_are_checked_with_debians_keys() {
+    fn default_mirrors_are_verified_with_debian_keys() {
         let argv = |apt: &AptSetup| spec().argv(apt, Utf8Path::new("/apt"), Utf8Path::new("/o.tar"));
         let named = |argv: Vec<String>| argv.iter().any(|arg| arg.starts_with("--keyring="));
         assert_eq!(named(argv(&AptSetup::default())), archive_keyring().is_some());
@@ -355,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn apts_folder_is_where_apt_says() {
+    fn apt_folder_is_read_from_the_config_dump() {
         assert_eq!(
             apt_folder("APT \"\";\nDir \"/\";\nDir::Etc \"etc/apt\";\nDir::Etc::main \"apt.conf\";\n"),
             "/etc/apt"
@@ -365,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn proxies_are_taken_along_and_empty_settings_are_not() {
+    fn proxy_options_are_kept_and_empty_ones_dropped() {
         let dump = "APT::Architecture \"amd64\";\nAcquire::http::Proxy \"http://p:3128\";\nAcquire::https::Proxy \"\";\n\
                     Acquire::Check-Valid-Until \"false\";\nAcquire::Languages \"none\";\n";
         assert_eq!(

@@ -8,13 +8,13 @@ use camino::{Utf8Path, Utf8PathBuf};
 
 use crate::error::Error;
 
-/// The most files of a tar that are indexed; Debian trees of this kind have about fifteen thousand.
+/// Maximum number of indexed files. Debian trees of this kind have about fifteen thousand.
 const MAX_FILES: usize = 500_000;
 
 /// Largest file that is read into memory, in bytes.
 const MAX_READ_BYTES: u64 = 128 * 1024 * 1024;
 
-/// Links that are followed to find one file.
+/// Maximum number of links followed to find one file.
 const MAX_LINKS: usize = 8;
 
 /// An index of the files of an uncompressed tar.
@@ -22,9 +22,9 @@ const MAX_LINKS: usize = 8;
 pub(crate) struct Tree {
     path: Utf8PathBuf,
     file: File,
-    /// Path without leading `./` or `/` to offset and size.
+    /// Offset and size of each file, by its path without a leading `./` or `/`.
     files: BTreeMap<String, (u64, u64)>,
-    /// Links by their paths, with what they lead to.
+    /// The target of each link, by its path.
     links: BTreeMap<String, String>,
 }
 
@@ -40,7 +40,7 @@ impl Tree {
             if files.len() + links.len() >= MAX_FILES {
                 break;
             }
-            let name = plain(&entry.path_bytes());
+            let name = normalize_path(&entry.path_bytes());
             match entry.header().entry_type() {
                 tar::EntryType::Regular => {
                     files.insert(name, (entry.raw_file_position(), entry.size()));
@@ -49,7 +49,7 @@ impl Tree {
                     let target = entry.link_name_bytes().unwrap_or_default();
                     let is_relative = kind == tar::EntryType::Symlink && !target.starts_with(b"/");
                     let folder = if is_relative { name.rsplit_once('/').map_or("", |(folder, _)| folder) } else { "" };
-                    let target = format!("{folder}/{}", plain(&target));
+                    let target = format!("{folder}/{}", normalize_path(&target));
                     links.insert(name, target.trim_start_matches('/').to_owned());
                 }
                 _ => {}
@@ -64,13 +64,13 @@ impl Tree {
         self.files.contains_key(path) || self.links.contains_key(path)
     }
 
-    /// The path of a file of this name, wherever it is. Links are followed as far as they lead to a file beside them.
+    /// Finds a file by name in any folder. Links are followed, but `..` in their targets is not resolved.
     pub(crate) fn find(&self, name: &str) -> Option<&str> {
-        let is_it = |path: &&String| path.rsplit('/').next() == Some(name);
-        if let Some(path) = self.files.keys().find(is_it) {
+        let has_name = |path: &&String| path.rsplit('/').next() == Some(name);
+        if let Some(path) = self.files.keys().find(has_name) {
             return Some(path);
         }
-        let mut path = self.links.keys().find(is_it)?;
+        let mut path = self.links.keys().find(has_name)?;
         for _ in 0..MAX_LINKS {
             match self.links.get(path) {
                 Some(target) => path = target,
@@ -86,7 +86,7 @@ impl Tree {
         names.filter(move |name| name.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/')))
     }
 
-    /// The content of the first of `names` that is there, and which one it is.
+    /// The first of `names` that exists, with its content.
     pub(crate) fn read_any<'a>(&self, names: &[&'a str]) -> Result<Option<(&'a str, Vec<u8>)>, Error> {
         for name in names {
             if let Some(content) = self.read(name)? {
@@ -96,7 +96,7 @@ impl Tree {
         Ok(None)
     }
 
-    /// A file's content, if it is there.
+    /// A file's content, if it exists.
     pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         let Some((offset, size)) = self.files.get(name.trim_start_matches('/')) else { return Ok(None) };
         if *size > MAX_READ_BYTES {
@@ -109,7 +109,7 @@ impl Tree {
 }
 
 /// A path as it is looked up: without leading `./` or `/`.
-fn plain(path: &[u8]) -> String {
+fn normalize_path(path: &[u8]) -> String {
     String::from_utf8_lossy(path).trim_start_matches("./").trim_start_matches('/').to_owned()
 }
 

@@ -30,7 +30,7 @@ pub struct SeedFile {
 /// Why a seed was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
-    /// A path that cannot be laid over a root.
+    /// A path that is not valid in a seed.
     #[error("seed file path {path:?} {reason}")]
     Path {
         /// The path.
@@ -38,7 +38,7 @@ pub enum SeedError {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// More than a seed may hold.
+    /// The content exceeds the size limit of a seed.
     #[error("seed holds {bytes} bytes, more than the {MAX_CONTENT_BYTES} a seed may hold")]
     TooLarge {
         /// The content's size in bytes.
@@ -68,8 +68,8 @@ pub fn id(files: &[SeedFile]) -> String {
     digits
 }
 
-/// Writes `files` as a tar to `path`, with [`SEED_ID_PATH`] holding `id` as its last file: where that file is in the
-/// guest, all the others are.
+/// Writes `files` as a tar to `path`. The last file is [`SEED_ID_PATH`], containing `id`: if that file exists in the
+/// guest, so do all the others.
 ///
 /// The size is a multiple of 512, as a disk's must be. Modification times are 0: the same files give the same bytes.
 pub fn write(files: &[SeedFile], id: &str, path: &Utf8Path) -> Result<(), SeedError> {
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_in_comes_out() {
+    fn files_round_trip_through_the_tar() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("seed.tar");
         let long = format!("/etc/{}/{}", "d".repeat(90), "f".repeat(90));

@@ -12,7 +12,7 @@ use object::{Endianness, ReadCache};
 use crate::error::Error;
 use crate::rootfs_tar::Tree;
 
-/// Debian packages of libraries that are not named by the rule of Debian's policy (8.1, "Run-time shared libraries").
+/// Debian packages of libraries whose names do not follow Debian's policy (8.1, "Run-time shared libraries").
 const PACKAGES: [(&str, &str); 11] = [
     ("libc.so.6", "libc6"),
     ("libcrypto.so.3", "libssl3"),
@@ -27,13 +27,13 @@ const PACKAGES: [(&str, &str); 11] = [
     ("ld-linux-aarch64.so.1", "libc6"),
 ];
 
-/// What a program asks its loader for.
+/// The dynamic linking requirements of a program.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Needs {
     /// The loader itself; none for a statically linked program.
     interpreter: Option<String>,
     libraries: Vec<String>,
-    /// Versions of symbols, each with the library that has to have it: `libc.so.6`, `GLIBC_2.34`.
+    /// Symbol versions, each with the library that must define it: `libc.so.6`, `GLIBC_2.34`.
     versions: Vec<(String, String)>,
 }
 
@@ -83,16 +83,16 @@ impl Needs {
     }
 
     /// Whether it is linked statically.
-    pub(crate) fn is_nothing(&self) -> bool {
+    pub(crate) fn is_static(&self) -> bool {
         self.interpreter.is_none()
     }
 
-    /// The first thing that neither `tree` nor `laid` has, the latter being the paths of the files that are laid over
-    /// the tree. A library may be in any folder: the loader's search path is not considered.
-    pub(crate) fn missing(&self, tree: &Tree, laid: &[&str]) -> Result<Option<Missing>, Error> {
+    /// Returns the first requirement that is neither in `tree` nor in `added_paths`, the files added on top of the
+    /// tree. A library may be in any folder: the loader's search path is not considered.
+    pub(crate) fn missing(&self, tree: &Tree, added_paths: &[&str]) -> Result<Option<Missing>, Error> {
         let Some(interpreter) = &self.interpreter else { return Ok(None) };
-        // Where /lib is a link, the tree has its files below usr/lib.
-        let has = |path: &str| tree.has(path) || tree.has(&format!("usr{path}")) || laid.contains(&path);
+        // If /lib is a symlink, the tree has its files below usr/lib.
+        let has = |path: &str| tree.has(path) || tree.has(&format!("usr{path}")) || added_paths.contains(&path);
         if !has(interpreter) {
             let name = interpreter.rsplit('/').next().unwrap_or_default();
             let mend = if name.starts_with("ld-musl-") {
@@ -102,9 +102,9 @@ impl Needs {
             };
             return Ok(Some(Missing { what: format!("the loader {interpreter}"), mend: mend.to_owned() }));
         }
-        let is_laid = |name: &str| laid.iter().any(|path| path.rsplit('/').next() == Some(name));
+        let is_added = |name: &str| added_paths.iter().any(|path| path.rsplit('/').next() == Some(name));
         for library in &self.libraries {
-            if tree.find(library).is_none() && !is_laid(library) {
+            if tree.find(library).is_none() && !is_added(library) {
                 let mend = format!("add {} to `packages`", package_of(library));
                 return Ok(Some(Missing { what: library.clone(), mend }));
             }
@@ -112,7 +112,7 @@ impl Needs {
         for (library, version) in &self.versions {
             let Some(content) = tree.find(library).map(|path| tree.read(path)).transpose()?.flatten() else { continue };
             let defined = format!("\0{version}\0");
-            if !is_laid(library) && !content.windows(defined.len()).any(|text| text == defined.as_bytes()) {
+            if !is_added(library) && !content.windows(defined.len()).any(|text| text == defined.as_bytes()) {
                 let mend = "build it on that release of Debian or an earlier one, or link it statically".to_owned();
                 return Ok(Some(Missing { what: format!("{version} of {library}, which is older there"), mend }));
             }
@@ -121,8 +121,8 @@ impl Needs {
     }
 }
 
-/// The Debian package that a library is in, as Debian's policy names it: `libsqlite3.so.0` is in `libsqlite3-0`, `libseccomp.so.2` in
-/// `libseccomp2`.
+/// The Debian package that a library is in, as Debian's policy names it: `libsqlite3.so.0` is in `libsqlite3-0`,
+/// `libseccomp.so.2` in `libseccomp2`.
 fn package_of(library: &str) -> String {
     if let Some((_, package)) = PACKAGES.iter().find(|(name, _)| *name == library) {
         return (*package).to_owned();
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_image_lacks_is_named_with_what_brings_it() {
+    fn missing_requirement_is_named_with_a_fix() {
         let dir = tempfile::tempdir().unwrap();
         let needs = Needs {
             interpreter: Some("/lib64/ld-linux-x86-64.so.2".to_owned()),
@@ -174,8 +174,8 @@ mod tests {
             versions: vec![("libc.so.6".to_owned(), "GLIBC_2.38".to_owned())],
         };
         let (loader, libc) = ("usr/lib64/ld-linux-x86-64.so.2", "usr/lib/x86_64-linux-gnu/libc.so.6");
-        let missing = |files: &[(&str, &str)], laid: &[&str]| {
-            let missing = needs.missing(&tree(&dir, files), laid).unwrap();
+        let missing = |files: &[(&str, &str)], added_paths: &[&str]| {
+            let missing = needs.missing(&tree(&dir, files), added_paths).unwrap();
             missing.map(|missing| format!("{}: {}", missing.what, missing.mend))
         };
         let told = missing(&[(libc, "")], &[]).unwrap();
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_needs_of_a_program_are_read() {
-        // This test program is linked dynamically where Rust builds for GNU's C library.
+        // This test program is linked dynamically when built for glibc.
         let needs = Needs::of("/proc/self/exe".into()).unwrap();
         if cfg!(target_env = "gnu") {
             assert!(needs.interpreter.as_deref().is_some_and(|path| path.contains("/ld-linux-")), "{needs:?}");
@@ -200,6 +200,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let short = Utf8PathBuf::from_path_buf(dir.path().join("k3s")).unwrap();
         std::fs::write(&short, b"\x7fELF\x02").unwrap();
-        assert!(Needs::of(&short).unwrap().is_nothing());
+        assert!(Needs::of(&short).unwrap().is_static());
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the binary of the k3s stand-in: where the environment says, beside the harness, or embedded in it.
+//! Finds the binary of the k3s stand-in: from the environment, next to the harness, or embedded in it.
 
 use std::fs;
 use std::io::Write as _;
@@ -14,18 +14,19 @@ use crate::error::Error;
 use crate::k3s::{K3sError, STANDIN_ENV, STANDIN_NAME};
 use crate::store::GcReport;
 
-/// The cache's folder for stand-ins that were embedded in a harness. The modification time of each is when it was last used.
+/// The cache's folder for stand-ins that were embedded in a harness. The modification time of each is when it was last
+/// used.
 const FOLDER: &str = "standin";
-/// For how long a stand-in may be needed after a run has asked for it.
+/// How long a stand-in may still be needed after a run has requested it.
 const NEEDED_FOR: Duration = Duration::from_secs(3600);
 
 /// The stand-in's binary, which `ci/package` embeds in the harness.
 #[cfg(feature = "embedded-standin")]
-const INSIDE: Option<&[u8]> = Some(include_bytes!(env!("HARNESS_EMBEDDED_STANDIN")));
+const EMBEDDED: Option<&[u8]> = Some(include_bytes!(env!("HARNESS_EMBEDDED_STANDIN")));
 #[cfg(not(feature = "embedded-standin"))]
-const INSIDE: Option<&[u8]> = None;
+const EMBEDDED: Option<&[u8]> = None;
 
-/// A place the stand-in was found in.
+/// Where the stand-in was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StandinPlace {
     /// A file of this host.
@@ -54,10 +55,10 @@ impl serde::Serialize for StandinPlace {
 /// # Errors
 /// [`K3sError::StandinMissing`].
 pub fn find() -> Result<StandinPlace, K3sError> {
-    find_in(std::env::var(STANDIN_ENV).ok(), std::env::current_exe().ok(), INSIDE.is_some())
+    find_in(std::env::var(STANDIN_ENV).ok(), std::env::current_exe().ok(), EMBEDDED.is_some())
 }
 
-fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_inside: bool) -> Result<StandinPlace, K3sError> {
+fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_embedded: bool) -> Result<StandinPlace, K3sError> {
     // A path from the environment is not checked here, and no other place is tried if it is wrong: reading it will
     // report the error.
     if let Some(path) = env.filter(|path| !path.is_empty()) {
@@ -68,7 +69,7 @@ fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_inside: boo
         .and_then(|exe| exe.parent().map(|folder| folder.join(STANDIN_NAME)));
     match beside {
         Some(path) if path.is_file() => Ok(StandinPlace::File(path)),
-        _ if has_inside => Ok(StandinPlace::Inside),
+        _ if has_embedded => Ok(StandinPlace::Inside),
         Some(path) => Err(K3sError::StandinMissing { looked: path.into_string() }),
         None => Err(K3sError::StandinMissing { looked: format!("{STANDIN_NAME} beside the harness") }),
     }
@@ -77,25 +78,25 @@ fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_inside: boo
 /// The path of the stand-in's binary. An embedded one is first written below `cache`.
 ///
 /// # Errors
-/// Where there is no stand-in, or the cache cannot be written.
+/// Fails if there is no stand-in, or the cache cannot be written.
 pub(crate) fn file(cache: &Utf8Path) -> Result<Utf8PathBuf, K3sError> {
     match find()? {
         StandinPlace::File(path) => Ok(path),
-        StandinPlace::Inside => lay(INSIDE.unwrap_or_default(), cache),
+        StandinPlace::Inside => write_to_cache(EMBEDDED.unwrap_or_default(), cache),
     }
 }
 
 /// Writes the program into the cache, in a folder that is named by its digest. A file that is there already is used
 /// only if its content is the same.
-fn lay(program: &[u8], cache: &Utf8Path) -> Result<Utf8PathBuf, K3sError> {
+fn write_to_cache(program: &[u8], cache: &Utf8Path) -> Result<Utf8PathBuf, K3sError> {
     let folder = cache.join(FOLDER).join(crate::hex(&sha2::Sha256::digest(program)));
     let path = folder.join(STANDIN_NAME);
-    if fs::read(&path).is_ok_and(|there| there == program) {
-        // Where the time cannot be set, the file is at worst removed too early, and written again.
+    if fs::read(&path).is_ok_and(|cached| cached == program) {
+        // If the time cannot be set, the file is at worst removed too early and written again.
         let _ = fs::File::open(&path).and_then(|file| file.set_modified(SystemTime::now()));
         return Ok(path);
     }
-    let laid = || {
+    let write = || {
         fs::create_dir_all(&folder)?;
         let mut staged = tempfile::NamedTempFile::new_in(&folder)?;
         staged.write_all(program)?;
@@ -103,30 +104,30 @@ fn lay(program: &[u8], cache: &Utf8Path) -> Result<Utf8PathBuf, K3sError> {
         staged.persist(&path).map_err(|failed| failed.error)?;
         Ok(())
     };
-    laid().map_err(FileError::of::<K3sError>("lay the k3s stand-in at", path.as_path()))?;
+    write().map_err(FileError::of::<K3sError>("lay the k3s stand-in at", path.as_path()))?;
     Ok(path)
 }
 
-/// Removes the stand-ins from the cache that were last used `unused_for` ago or earlier: each version of the harness has its own.
+/// Removes cached stand-ins that have been unused for at least `unused_for`. Each version of the harness has its own.
 pub(crate) fn gc(cache: &Utf8Path, unused_for: Duration, report: &mut GcReport) -> Result<(), Error> {
     let folder = cache.join(FOLDER);
-    // The harness makes no links in its cache, so what is behind one is not its own.
+    // The harness creates no symlinks in its cache, so the target of one does not belong to it.
     if !folder.symlink_metadata().is_ok_and(|meta| meta.is_dir()) {
         return Ok(());
     }
     for entry in folder.read_dir_utf8().map_err(Error::io("read folder", &folder))? {
         let entry = entry.map_err(Error::io("read folder", &folder))?;
-        let of_one = entry.path();
+        let version_dir = entry.path();
         if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             continue;
         }
-        // A harness that was killed while it wrote the program has left a folder without it.
-        let used = of_one.join(STANDIN_NAME).symlink_metadata().or_else(|_| of_one.symlink_metadata());
+        // A harness that was killed while writing the program leaves a folder without it.
+        let used = version_dir.join(STANDIN_NAME).symlink_metadata().or_else(|_| version_dir.symlink_metadata());
         let used = used.and_then(|meta| meta.modified()).ok();
         let unused = used.and_then(|used| used.elapsed().ok()).unwrap_or_default();
         if unused >= unused_for.max(NEEDED_FOR) {
-            let bytes = crate::file_system::disk_bytes(of_one);
-            let removed = remove_tree(of_one).map_err(Error::io("remove", of_one));
+            let bytes = crate::file_system::disk_bytes(version_dir);
+            let removed = remove_tree(version_dir).map_err(Error::io("remove", version_dir));
             report.note(format!("{FOLDER}/{}", entry.file_name()), bytes, removed);
         }
     }
@@ -143,13 +144,14 @@ mod tests {
     fn stand_ins_that_were_not_used_for_a_while_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let cache = Utf8Path::from_path(dir.path()).unwrap();
-        let [old, used] = [b"of an earlier version", b"of this very version."].map(|text| lay(text, cache).unwrap());
+        let [old, used] =
+            [b"of an earlier version", b"of this very version."].map(|text| write_to_cache(text, cache).unwrap());
         for path in [&old, &used] {
             let long_ago = SystemTime::now() - 3 * NEEDED_FOR;
             fs::File::open(path).unwrap().set_modified(long_ago).unwrap();
         }
-        lay(b"of this very version.", cache).unwrap();
-        // A harness that was killed while it wrote has left this.
+        write_to_cache(b"of this very version.", cache).unwrap();
+        // The leftover of a harness that was killed while writing.
         fs::write(old.with_file_name(".tmpXXXXXX"), "of an ear").unwrap();
         let mut report = GcReport::default();
         gc(cache, Duration::ZERO, &mut report).unwrap();
@@ -177,17 +179,17 @@ mod tests {
     }
 
     #[test]
-    fn the_program_inside_is_laid_once_and_a_damaged_one_is_laid_again() {
+    fn embedded_program_is_written_once_and_again_if_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let cache = Utf8Path::from_path(dir.path()).unwrap();
-        let path = lay(b"program", cache).unwrap();
+        let path = write_to_cache(b"program", cache).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"program");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o755);
         let made = fs::metadata(&path).unwrap().ino();
-        assert_eq!(lay(b"program", cache).unwrap(), path);
+        assert_eq!(write_to_cache(b"program", cache).unwrap(), path);
         assert_eq!(fs::metadata(&path).unwrap().ino(), made);
         fs::write(&path, "damaged").unwrap();
-        assert_eq!(fs::read(lay(b"program", cache).unwrap()).unwrap(), b"program");
-        assert_ne!(lay(b"another", cache).unwrap(), path);
+        assert_eq!(fs::read(write_to_cache(b"program", cache).unwrap()).unwrap(), b"program");
+        assert_ne!(write_to_cache(b"another", cache).unwrap(), path);
     }
 }

@@ -5,14 +5,14 @@
 //! STORE/rootfs/KEY/       rootfs.tar, manifest.json, lease
 //! STORE/images/ID/        root.raw, vmlinuz, initrd.img, manifest.json, lease
 //! STORE/clusters/ID/      the memory and the disk of every node, keys, manifest.json, lease
-//! STORE/tmp/              what is being built or removed; if nobody holds the lock, everything here is a leftover
+//! STORE/tmp/              builds and removals in progress; only leftovers if no process holds the lock
 //! ```
 //!
-//! An artifact is made in `tmp`, sealed (read-only, on the disk, with size, time and digest in its manifest) and then
-//! renamed to its identifier, which is a digest of everything it is made of. So every artifact outside of `tmp` is
-//! complete, and different variants never share a name. A file that has been written to, truncated or lost since is
-//! noticed by its size and time before every use, and by its digest in [`Store::verify`]. Where only the time differs, as in copies of
-//! a store, the digest decides.
+//! An artifact is built in `tmp`, sealed (made read-only, synced to disk, with size, time and digest in its manifest)
+//! and then renamed to its identifier, which is a digest of all its inputs. So every artifact outside of `tmp` is
+//! complete, and different variants never share a name. A file that has since been modified, truncated or lost is
+//! detected by its size and time before every use, and by its digest in [`Store::verify`]. If only the time differs, as
+//! in copies of a store, the digest decides.
 //!
 //! An image's `root.raw` is mostly holes: its digest covers the non-zero blocks only. The files of frozen clusters have
 //! a CRC-32, all others a plain SHA-256.
@@ -93,15 +93,15 @@ pub struct Store {
 pub(crate) const IMAGES: &str = "images";
 const ROOTFS: &str = "rootfs";
 pub(crate) const TMP: &str = "tmp";
-/// The name of an artifact that was moved out of its place, in its temporary folder.
-const TAKEN_OUT: &str = "discarded";
+/// The name that a removed artifact gets inside its temporary folder.
+const DISCARDED: &str = "discarded";
 
 impl Store {
-    /// Opens the store at `dir`, which is created if it is missing. Refuses folders on 9p or drvfs; whether the file
-    /// system completes a sync is for [`file_system::probe_folder`] to find out.
+    /// Opens the store at `dir`, which is created if it is missing. Rejects folders on 9p or drvfs. Use
+    /// [`file_system::probe_folder`] to check that the file system completes a sync.
     ///
     /// # Errors
-    /// Where the folder cannot be made or cannot hold images.
+    /// Fails if the folder cannot be created or cannot hold images.
     pub fn open(dir: &Utf8Path) -> Result<Self, Error> {
         std::fs::create_dir_all(dir).map_err(Error::io("create folder", dir))?;
         let dir = dir.canonicalize_utf8().map_err(Error::io("find folder", dir))?;
@@ -110,7 +110,7 @@ impl Store {
             let part = dir.join(part);
             std::fs::create_dir_all(&part).map_err(Error::io("create folder", &part))?;
         }
-        // The store removes unused files from these folders, so none of them may be a link to somebody else's files.
+        // The store removes unused files from these folders, so none of them may be a symlink to unrelated files.
         let store = Folder::open(&dir).map_err(Error::io("open folder", &dir))?;
         for part in [IMAGES, ROOTFS, CLUSTERS, TMP] {
             store.folder(part).map_err(Error::io("keep images in", dir.join(part)))?;
@@ -123,21 +123,22 @@ impl Store {
         &self.dir
     }
 
-    /// The paths that the image of [`Store::ensure`] has in a store at `dir`, whether it has been built or not. Does no I/O.
+    /// The paths that the image of [`Store::ensure`] has in a store at `dir`, whether it has been built or not. Does no
+    /// I/O.
     ///
     /// # Errors
-    /// Where the binaries are not those the recipe asks for.
+    /// Fails if the binaries are not those that the recipe asks for.
     pub fn files_of(dir: &Utf8Path, recipe: &Recipe, binaries: &[GuestBinary]) -> Result<ImageFiles, Error> {
         Ok(ImageFiles::within(&dir.join(IMAGES).join(Plan::new(recipe, binaries)?.id)))
     }
 
     /// Returns the image of `recipe` with `binaries`, which is built if it is not in the store.
     ///
-    /// Of several callers, in this process or others, one builds and the others wait for it. Dropping the future ends
-    /// the build. A build that does not finish leaves nothing that could be mistaken for an image.
+    /// If there are several callers, in this process or others, one builds and the others wait for it. Dropping the
+    /// future cancels the build. An unfinished build leaves nothing that could be mistaken for an image.
     ///
     /// # Errors
-    /// Where the image is not there and cannot be built; the end of the tool's log is part of the message.
+    /// Fails if the image is missing and cannot be built. The message includes the end of the tool's log.
     pub async fn ensure(
         &self,
         recipe: &Recipe,
@@ -204,7 +205,7 @@ impl Store {
         self.rootfs(&spec, tools, on_event).await.map(drop)
     }
 
-    /// Finds out which kind of user builds here, and reports if builds have to do without namespaces. The caller holds
+    /// Detects which kind of user is building, and reports if builds have to run without namespaces. The caller holds
     /// the store's lock.
     async fn builder(&self, runner: &dyn ToolRunner, on_event: OnEvent<'_>) -> Result<Builder, Error> {
         let builder = Builder::here(&TempFolder::new(&self.dir)?.dir, runner).await?;
@@ -214,7 +215,7 @@ impl Store {
         Ok(builder)
     }
 
-    /// Returns the tar of a root file system, which is made if it is missing. The caller holds the store's lock.
+    /// Returns the tar of a root file system, building it if it is missing. The caller holds the store's lock.
     async fn rootfs(
         &self,
         spec: &RootfsSpec,
@@ -231,10 +232,10 @@ impl Store {
         Ok(self.register(ROOTFS, work, &Manifest::new(&key, &name, "", None, files))?.join(ROOTFS_TAR))
     }
 
-    /// The image `id` with a lease on it; `None` where it is not in the store or is being removed.
+    /// The image `id` with a lease on it; `None` if it is not in the store or is being removed.
     ///
     /// # Errors
-    /// Where it is in the store but its files differ from its manifest.
+    /// Fails if it is in the store but its files differ from its manifest.
     pub fn image(&self, id: &str) -> Result<Option<Image>, Error> {
         let Some((folder, manifest, lease)) = self.lease(IMAGES, id)? else { return Ok(None) };
         let root_sha256 = manifest.digest_of(ROOT).unwrap_or_default().to_owned();
@@ -256,12 +257,12 @@ impl Store {
 
     pub(crate) fn lease(&self, part: &str, id: &str) -> Result<Option<(Utf8PathBuf, Manifest, Held)>, Error> {
         let folder = self.dir.join(part).join(id);
-        // A frozen lab from another machine names its image: that must not become a path out of the store.
+        // The id may come from a frozen lab of another machine, and must not become a path outside the store.
         if !is_id(id) || !folder.exists() {
             return Ok(None);
         }
         let path = folder.join(LEASE);
-        let lease = match lock::shared_to_be_raised(&path) {
+        let lease = match lock::shared_upgradable(&path) {
             Ok(Some(lease)) => lease,
             Ok(None) => return Ok(None),
             Err(Error::Io(error)) if error.source.kind() == std::io::ErrorKind::NotFound => {
@@ -278,14 +279,14 @@ impl Store {
         if let Some(reason) = manifest.check(&folder) {
             return Err(Error::Corrupt { path: folder, reason });
         }
-        // The time of the last use only matters for `gc`: the image can be used even if the time cannot be noted.
+        // The time of last use only matters for `gc`, so the image is usable even if the time cannot be set.
         if let Err(error) = std::fs::File::open(&path).and_then(|file| file.set_modified(SystemTime::now())) {
             tracing::debug!(%path, %error, "could not note the use");
         }
         Ok(Some((folder, manifest, lease)))
     }
 
-    /// Returns what `find` finds. If that is damaged, it is discarded and reported, and the result is `None`. The
+    /// Returns the result of `find`. A damaged artifact is discarded and reported, and the result is then `None`. The
     /// caller holds the store's lock.
     fn usable_or_discard<T>(
         &self,
@@ -315,20 +316,20 @@ impl Store {
         Ok(folder)
     }
 
-    /// As [`Store::register`], but an artifact that has the identifier already makes room for the new one. It is deleted when that
-    /// has its place. A process that is killed meanwhile leaves one of the two there.
+    /// Like [`Store::register`], but replaces an existing artifact with the same identifier. The old one is deleted
+    /// once the new one is in place. If the process is killed meanwhile, one of the two remains.
     pub(crate) fn replace(&self, part: &str, work: TempFolder, manifest: &Manifest) -> Result<(), Error> {
         work.keep_only(manifest)?;
         manifest.store(&work.dir)?;
         let folder = self.dir.join(part).join(&manifest.id);
         match exchange(&work.dir, &folder) {
-            // The old one is in the temporary folder's place now, and goes with it.
+            // The old artifact is now the temporary folder, and is removed with it.
             Ok(()) => {}
             Err(Errno::NOENT) => std::fs::rename(&work.dir, &folder).map_err(Error::io("register", &folder))?,
-            // Some network file systems cannot exchange two names (renameat2(2)), and containers cannot do so with a folder of their
-            // image: a killed process can leave neither there.
+            // Some network file systems cannot exchange two names (renameat2(2)), and containers cannot for a folder
+            // from their image. In that case, a killed process may leave neither artifact.
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP | Errno::XDEV) => {
-                self.replace_in_two(part, &work, manifest)?;
+                self.replace_by_two_renames(part, &work, manifest)?;
             }
             Err(error) => return Err(Error::io("register", &folder)(error.into())),
         }
@@ -336,34 +337,35 @@ impl Store {
     }
 
     /// Moves the old artifact out of its place, and then the new one in.
-    fn replace_in_two(&self, part: &str, work: &TempFolder, manifest: &Manifest) -> Result<(), Error> {
+    fn replace_by_two_renames(&self, part: &str, work: &TempFolder, manifest: &Manifest) -> Result<(), Error> {
         let folder = self.dir.join(part).join(&manifest.id);
-        let old = self.take_out(part, &manifest.id)?;
+        let old = self.move_to_temp(part, &manifest.id)?;
         std::fs::rename(&work.dir, &folder).map_err(|error| {
-            // If the old one was there, it gets its place back.
-            let _ = std::fs::rename(old.dir.join(TAKEN_OUT), &folder);
+            // Restore the old artifact, if there was one.
+            let _ = std::fs::rename(old.dir.join(DISCARDED), &folder);
             Error::io("register", &folder)(error)
         })
     }
 
-    /// Removes an artifact, if it is there: it is moved out of its place before its files are deleted. The caller holds the store's
-    /// lock.
+    /// Removes an artifact, if it is there: it is moved out of its place before its files are deleted. The caller holds
+    /// the store's lock.
     pub(crate) fn discard(&self, part: &str, id: &str) -> Result<(), Error> {
-        self.take_out(part, id).map(drop)
+        self.move_to_temp(part, id).map(drop)
     }
 
-    /// Moves an artifact, if it is there, into a temporary folder. One that cannot be moved is removed.
-    fn take_out(&self, part: &str, id: &str) -> Result<TempFolder, Error> {
+    /// Moves an artifact, if it exists, into a temporary folder. If it cannot be moved, it is removed in place.
+    fn move_to_temp(&self, part: &str, id: &str) -> Result<TempFolder, Error> {
         use std::io::ErrorKind::{CrossesDevices, NotFound};
         let folder = self.dir.join(part).join(id);
         let work = TempFolder::new(&self.dir)?;
-        let taken_out = match std::fs::rename(&folder, work.dir.join(TAKEN_OUT)) {
-            // In a container, a folder of its image cannot be moved (overlayfs). All in it can be removed.
+        let result = match std::fs::rename(&folder, work.dir.join(DISCARDED)) {
+            // In a container, a folder from the container's image cannot be moved (overlayfs), but its contents can be
+            // removed.
             Err(error) if error.kind() == CrossesDevices => remove_tree(&folder),
             Err(error) if error.kind() == NotFound => Ok(()),
             moved => moved,
         };
-        taken_out.map(|()| work).map_err(Error::io("remove", &folder))
+        result.map(|()| work).map_err(Error::io("remove", &folder))
     }
 
     fn entries(&self, part: &str) -> Result<Vec<String>, Error> {
@@ -382,7 +384,7 @@ impl Store {
     }
 }
 
-/// Has two folders change places, at one moment.
+/// Atomically exchanges two folders.
 fn exchange(one: &Utf8Path, other: &Utf8Path) -> Result<(), Errno> {
     renameat_with(CWD, one.as_std_path(), CWD, other.as_std_path(), RenameFlags::EXCHANGE)
 }

@@ -1,4 +1,4 @@
-//! The temporary folder in which an artifact of the store is made.
+//! The temporary folder in which an artifact of the store is built.
 
 use camino::{Utf8Path, Utf8PathBuf};
 
@@ -20,7 +20,7 @@ impl TempFolder {
         let dir = tempfile::Builder::new().prefix("").tempdir_in(&tmp).map_err(Error::io("create folder in", &tmp))?;
         let path = Utf8PathBuf::from_path_buf(dir.keep())
             .map_err(|path| Error::Corrupt { path: tmp, reason: format!("{} is not UTF-8", path.display()) })?;
-        // Others may read images; a lab of another user can share the store.
+        // Images are world-readable, so that another user's lab can share the store.
         let work = Self { dir: path };
         std::fs::set_permissions(&work.dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))
             .map_err(Error::io("set mode of", &work.dir))?;
@@ -43,7 +43,8 @@ impl TempFolder {
 
 impl Drop for TempFolder {
     fn drop(&mut self) {
-        // After a registration, the folder has been renamed. After a failure, the next build removes what cannot be removed here.
+        // After registration, the folder has been renamed away. After a failure, the next build removes anything that
+        // cannot be removed here.
         if let Err(error) = remove_tree(&self.dir) {
             tracing::warn!(path = %self.dir, %error, "could not remove a build's leftovers");
         }

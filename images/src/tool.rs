@@ -1,4 +1,4 @@
-//! How this crate has external tools run: it describes a command, and a [`ToolRunner`] of its caller runs it.
+//! Running external tools: this crate describes a command, and the caller's [`ToolRunner`] runs it.
 //!
 //! The harness starts and owns all its processes in one place, so this crate starts none itself.
 
@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 
-/// The future a [`ToolRunner`] hands back.
+/// The future that a [`ToolRunner`] returns.
 pub type ToolFuture<'a> = Pin<Box<dyn Future<Output = Result<ToolExit, ToolError>> + Send + 'a>>;
 
 /// Runs tools on behalf of this crate.
 ///
-/// Dropping the returned future must end the tool and, as far as the platform allows, what the tool started. A tool that
-/// outlives its deadline is ended and answered with [`ToolError::DeadlineExceeded`]. An exit that is not a success is an
-/// `Ok`: whether it is a failure is the caller's judgement.
+/// Dropping the returned future must terminate the tool and, as far as the platform allows, its children. A tool that
+/// exceeds its deadline is terminated and results in [`ToolError::DeadlineExceeded`]. An unsuccessful exit is an `Ok`:
+/// the caller decides whether it is a failure.
 pub trait ToolRunner: Send + Sync {
-    /// Runs one tool to its end.
+    /// Runs one tool to completion.
     fn run<'a>(&'a self, command: ToolCommand) -> ToolFuture<'a>;
 }
 
@@ -28,13 +28,13 @@ pub struct ToolCommand {
     pub name: String,
     /// The program, looked up in `PATH` unless it holds a slash.
     pub program: String,
-    /// Arguments, the program itself not among them.
+    /// Arguments, not including the program itself.
     pub args: Vec<String>,
     /// Variables added to the caller's environment.
     pub env: Vec<(String, String)>,
-    /// Working directory; the caller's where absent.
+    /// Working directory. Defaults to the caller's.
     pub cwd: Option<Utf8PathBuf>,
-    /// File that gets stdout and stderr, both, as they come.
+    /// A file that receives both stdout and stderr as they are written.
     pub log: Option<Utf8PathBuf>,
     /// How long the tool may take in all.
     pub deadline: Option<Duration>,
@@ -80,12 +80,12 @@ impl ToolCommand {
     }
 }
 
-/// How a tool ended.
+/// How a tool exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ToolExit {
     /// Exit status, if it exited.
     pub code: Option<i32>,
-    /// Signal, if one ended it.
+    /// The signal that killed it, if any.
     pub signal: Option<i32>,
     /// The end of what it wrote to stdout and stderr, bounded by the runner.
     pub output_tail: String,
@@ -108,7 +108,7 @@ impl std::fmt::Display for ToolExit {
     }
 }
 
-/// Why a tool did not run to its end.
+/// Why a tool did not run to completion.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
     /// The program is not on this machine.
@@ -117,7 +117,7 @@ pub enum ToolError {
         /// The program asked for.
         program: String,
     },
-    /// The program is there and could not be started.
+    /// The program exists but could not be started.
     #[error("could not start {program}: {reason}")]
     Start {
         /// The program asked for.
@@ -125,14 +125,14 @@ pub enum ToolError {
         /// The operating system's error.
         reason: String,
     },
-    /// The deadline passed; the tool has been ended.
+    /// The deadline passed and the tool was terminated.
     #[error("{name} did not end within {deadline:?}{}", tail_block(.output_tail))]
     DeadlineExceeded {
         /// The command's name.
         name: String,
         /// The deadline it had.
         deadline: Duration,
-        /// The end of what it wrote.
+        /// The end of its output.
         output_tail: String,
     },
     /// The runner is shutting down or otherwise cannot serve.
@@ -140,12 +140,12 @@ pub enum ToolError {
     Aborted {
         /// The command's name.
         name: String,
-        /// Why the tool was not run to its end.
+        /// Why the tool was not run to completion.
         reason: String,
     },
 }
 
-/// A tool's last lines as an indented block that follows a message, empty where there are none.
+/// Formats a tool's last lines as an indented block to append to a message. Empty if there are none.
 pub(crate) fn tail_block(tail: &str) -> String {
     const LINES: usize = 20;
     let lines: Vec<&str> = tail.lines().filter(|line| !line.trim().is_empty()).collect();

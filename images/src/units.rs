@@ -1,11 +1,12 @@
-//! Enabling systemd units without running systemd: links as the `[Install]` section asks for (systemd.unit(5)).
+//! Enables systemd units without running systemd, by creating the symlinks that `[Install]` specifies
+//! (systemd.unit(5)).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::Error;
 use crate::recipe::Recipe;
 
-/// Units followed through `Also=`, at most.
+/// Maximum number of units followed through `Also=`.
 const MAX_UNITS: usize = 64;
 
 /// Where links of enabled and masked units go.
@@ -13,12 +14,12 @@ const SYSTEM_DIR: &str = "/etc/systemd/system";
 
 /// The links that enable and mask the recipe's units: path in the guest to target.
 ///
-/// `unit_file` finds a unit's path and text; a unit that the recipe itself brings comes before one of a package. An instance
-/// that has no file of its own, such as `wg-quick@wg0.service`, has that of its template, `wg-quick@.service`.
+/// `unit_file` finds a unit's path and text; a unit from the recipe takes precedence over one from a package. An
+/// instance without its own file, such as `wg-quick@wg0.service`, uses that of its template, `wg-quick@.service`.
 ///
 /// # Errors
-/// Where a unit to enable does not exist, has no `[Install]` section that does anything, or is a template that only its
-/// instances can be started from.
+/// Fails if a unit to enable does not exist, has no effective `[Install]` section, or is a template without a default
+/// instance.
 pub(crate) fn links(
     recipe: &Recipe,
     mut unit_file: impl FnMut(&str) -> Result<Option<(String, String)>, Error>,
@@ -100,7 +101,7 @@ struct Install {
 }
 
 impl Install {
-    /// Reads the section of a unit's file. The file of a template has the name of its instance in place of `%i`.
+    /// Parses the `[Install]` section of a unit file, replacing `%i` with the instance name.
     fn parse(text: &str, unit: &UnitName<'_>) -> Self {
         let mut install = Self::default();
         let mut inside = false;
@@ -128,7 +129,7 @@ impl Install {
 
     /// The links that lead to the unit's file, below [`SYSTEM_DIR`].
     fn links(&self, unit: &UnitName<'_>) -> Vec<String> {
-        // A template cannot be started: its default instance is, if it has one.
+        // A template cannot be started itself, so its default instance is used, if it has one.
         let instance = unit.instance.filter(|instance| !instance.is_empty()).or(self.default_instance.as_deref());
         let started = match (unit.instance, instance) {
             (None, _) => Some(format!("{}.{}", unit.prefix, unit.kind)),

@@ -1,4 +1,4 @@
-//! A whole build with the real tools. It installs packages, so it runs only when asked for:
+//! A complete build with the real tools. It installs packages, so it runs only on request:
 //!
 //! `IMAGES_STORE=/tmp/store IMAGES_K3S=/bin/busybox cargo test -p images --test real_build -- --ignored --nocapture`
 
@@ -22,13 +22,13 @@ async fn the_shipped_recipe_builds_and_is_then_a_hit() {
     let store = Store::open(&dir).unwrap();
 
     let start = Instant::now();
-    let told = |event| println!("{:7.2} s {event:?}", start.elapsed().as_secs_f64());
-    let image = store.ensure(&recipe, std::slice::from_ref(&binary), &common::Runner, &told).await.unwrap();
+    let on_event = |event| println!("{:7.2} s {event:?}", start.elapsed().as_secs_f64());
+    let image = store.ensure(&recipe, std::slice::from_ref(&binary), &common::Runner, &on_event).await.unwrap();
     println!("{image:#?}");
     assert!(image.files.root.is_file() && image.files.kernel.is_file() && image.files.initrd.is_file());
 
     let again = Instant::now();
-    let hit = store.ensure(&recipe, &[binary], &common::Runner, &told).await.unwrap();
+    let hit = store.ensure(&recipe, &[binary], &common::Runner, &on_event).await.unwrap();
     assert_eq!(hit.id, image.id);
     assert!(again.elapsed() < Duration::from_millis(500), "{:?}", again.elapsed());
     println!("hit after {:?}", again.elapsed());
@@ -38,12 +38,12 @@ async fn the_shipped_recipe_builds_and_is_then_a_hit() {
 }
 
 /// Runs tools as on a machine with another apt configuration and without gpg.
-struct Elsewhere {
+struct ForeignAptRunner {
     apt_config: Utf8PathBuf,
     path: String,
 }
 
-impl ToolRunner for Elsewhere {
+impl ToolRunner for ForeignAptRunner {
     fn run<'a>(&'a self, mut command: ToolCommand) -> ToolFuture<'a> {
         command.env.push(("APT_CONFIG".to_owned(), self.apt_config.to_string()));
         command.env.push(("PATH".to_owned(), self.path.clone()));
@@ -51,7 +51,7 @@ impl ToolRunner for Elsewhere {
     }
 }
 
-/// Ubuntu's apt trusts Ubuntu's keys alone, and knows no source of Debian's.
+/// Ubuntu's apt trusts only Ubuntu's keys, and has no Debian sources.
 #[tokio::test]
 #[ignore = "installs packages from a Debian mirror; takes a minute"]
 async fn a_machine_whose_apt_trusts_no_key_of_debians_builds_too() {
@@ -71,7 +71,7 @@ async fn a_machine_whose_apt_trusts_no_key_of_debians_builds_too() {
     let gpg = write("bin/gpg", "#!/bin/sh\nexit 127\n".to_owned());
     std::fs::set_permissions(gpg, std::fs::Permissions::from_mode(0o755)).unwrap();
     let apt_config = write("apt.conf", format!("Dir::Etc \"{dir}/apt\";\nAcquire::Check-Valid-Until \"false\";\n"));
-    let tools = Elsewhere { apt_config, path: format!("{dir}/bin:{}", std::env::var("PATH").unwrap()) };
+    let tools = ForeignAptRunner { apt_config, path: format!("{dir}/bin:{}", std::env::var("PATH").unwrap()) };
 
     let recipe = Recipes::default().load("debian-k3s").unwrap();
     let binary = K3sSource::File("/proc/self/exe".into()).resolve(dir).unwrap().guest_binary();

@@ -1,4 +1,4 @@
-//! The HTTP client for downloads: sends requests, follows redirects, limits waiting times and retries.
+//! The HTTP client for downloads: sends requests, follows redirects, applies timeouts and retries.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -11,8 +11,8 @@ use super::error::classify;
 use super::{DownloadError, DownloadEvent, OnEvent, Options};
 use retry::{Class, retry};
 
-/// A download that receives fewer bytes than this within `stall_timeout` has stalled: a server that sends a few bytes
-/// now and then delays a run as much as one that is silent.
+/// A download that receives fewer bytes than this within `stall_timeout` has stalled: a server that trickles a few
+/// bytes delays a run as much as a silent one.
 const MIN_BYTES_PER_STALL: u64 = 1024;
 
 /// An HTTP client with its limits.
@@ -30,7 +30,7 @@ pub(super) struct Resume {
     pub(super) validator: Option<String>,
 }
 
-/// An answer whose body has not been read.
+/// A response whose body has not been read.
 pub(super) struct Answer {
     response: Response,
     url: String,
@@ -52,7 +52,7 @@ impl Client {
         Ok(Self { http, has_authorities, options })
     }
 
-    /// Asks for `url`, following redirects, until an answer with a body worth reading comes: 200, 206 or 416.
+    /// Requests `url` and follows redirects until a response has status 200, 206 or 416.
     pub(super) async fn open(&self, url: &Url, resume: Option<&Resume>) -> Result<Answer, DownloadError> {
         let asked = public_url(url);
         let mut target = url.clone();
@@ -67,12 +67,13 @@ impl Client {
                 }
                 301 | 302 | 303 | 307 | 308 => target = next_hop(&asked, &target, response.headers())?,
                 code => {
-                    // `Retry-After` asks for a pause only with these two; elsewhere it means something else (RFC 9110, 10.2.3).
+                    // `Retry-After` requests a pause only with these two codes; with others it means something else
+                    // (RFC 9110, 10.2.3).
                     let asked_to_wait = web::retry_after(response.headers(), jiff::Timestamp::now());
                     let retry_after = asked_to_wait.filter(|_| matches!(code, 429 | 503));
-                    let patient = retry_after.is_none_or(|wait| wait <= self.options.max_retry_after);
-                    let passing = matches!(code, 429 | 500 | 502 | 503 | 504);
-                    let class = if passing && patient { Class::Transient } else { Class::Permanent };
+                    let is_wait_acceptable = retry_after.is_none_or(|wait| wait <= self.options.max_retry_after);
+                    let is_transient = matches!(code, 429 | 500 | 502 | 503 | 504);
+                    let class = if is_transient && is_wait_acceptable { Class::Transient } else { Class::Permanent };
                     let (url, status) = (public_url(&target), status.to_string());
                     return Err(DownloadError::Status { url, status, code, retry_after, class });
                 }
@@ -105,7 +106,8 @@ impl Client {
         }
     }
 
-    /// Runs `attempt` with the retry policy. If the server asks for a longer pause than the policy has, that pause is kept.
+    /// Runs `attempt` with the retry policy. If the server requests a longer pause than the policy's, the server's is
+    /// used.
     pub(super) async fn retried<T, F, Fut>(
         &self,
         url: &Url,
@@ -117,18 +119,18 @@ impl Client {
         Fut: Future<Output = Result<T, DownloadError>>,
     {
         let not_before: Mutex<Option<Instant>> = Mutex::new(None);
-        let held = || not_before.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock_not_before = || not_before.lock().unwrap_or_else(PoisonError::into_inner);
         let on_retry = |attempt: u32, error: &DownloadError, pause: Duration| {
             let asked = match error {
                 DownloadError::Status { retry_after: Some(wait), .. } => *wait,
                 _ => Duration::ZERO,
             };
-            *held() = Some(Instant::now() + asked);
+            *lock_not_before() = Some(Instant::now() + asked);
             let (url, error) = (public_url(url), error.to_string());
             on_event(DownloadEvent::Retrying { url, attempt, error, pause: pause.max(asked) });
         };
         let result = retry(&self.options.policy, DownloadError::class, on_retry, |_| {
-            let until = held().take();
+            let until = lock_not_before().take();
             let run = attempt();
             async move {
                 if let Some(until) = until {
@@ -144,9 +146,12 @@ impl Client {
     pub(super) async fn text(&self, url: &Url, max_bytes: u64, on_event: OnEvent<'_>) -> Result<String, DownloadError> {
         let body = self.retried(url, on_event, || async {
             let mut answer = self.open(url, None).await?;
-            answer.expect_plain()?;
+            answer.expect_unencoded()?;
             if answer.code() != 200 {
-                return Err(DownloadError::Protocol { url: public_url(url), reason: answer.unasked() });
+                return Err(DownloadError::Protocol {
+                    url: public_url(url),
+                    reason: answer.describe_unexpected_range(),
+                });
             }
             let mut body = Vec::new();
             while let Some(chunk) = answer.chunk().await? {
@@ -171,8 +176,8 @@ impl Answer {
         &self.url
     }
 
-    /// Describes an answer of 206 or 416 to a request for the whole file, for an error message.
-    pub(super) fn unasked(&self) -> String {
+    /// Describes a 206 or 416 response to a request for the entire file, for an error message.
+    pub(super) fn describe_unexpected_range(&self) -> String {
         format!("{} to a request for the whole", self.response.status())
     }
 
@@ -183,18 +188,18 @@ impl Answer {
 
     /// First byte and total length of a part (RFC 9110, 14.4); the total may be unknown.
     pub(super) fn content_range(&self) -> Option<(u64, Option<u64>)> {
-        content_range(self.text_of(header::CONTENT_RANGE)?)
+        content_range(self.header_text(header::CONTENT_RANGE)?)
     }
 
-    /// What `If-Range` may carry for this answer: a strong entity tag, else the time of the last change (RFC 9110, 13.1.5).
+    /// The `If-Range` value for this response: a strong entity tag, or else the modification time (RFC 9110, 13.1.5).
     pub(super) fn validator(&self) -> Option<String> {
-        let tag = self.text_of(header::ETAG).filter(|tag| tag.starts_with('"'));
-        tag.or_else(|| self.text_of(header::LAST_MODIFIED)).map(str::to_owned)
+        let tag = self.header_text(header::ETAG).filter(|tag| tag.starts_with('"'));
+        tag.or_else(|| self.header_text(header::LAST_MODIFIED)).map(str::to_owned)
     }
 
-    /// Refuses a compressed body, since none was asked for.
-    pub(super) fn expect_plain(&self) -> Result<(), DownloadError> {
-        match self.text_of(header::CONTENT_ENCODING) {
+    /// Rejects a compressed body, since none was requested.
+    pub(super) fn expect_unencoded(&self) -> Result<(), DownloadError> {
+        match self.header_text(header::CONTENT_ENCODING) {
             None => Ok(()),
             Some(coding) if coding.eq_ignore_ascii_case("identity") => Ok(()),
             Some(coding) => Err(DownloadError::Protocol {
@@ -204,15 +209,15 @@ impl Answer {
         }
     }
 
-    fn text_of(&self, name: header::HeaderName) -> Option<&str> {
+    fn header_text(&self, name: header::HeaderName) -> Option<&str> {
         self.response.headers().get(name)?.to_str().ok()
     }
 
     /// The next bytes of the body.
     pub(super) async fn chunk(&mut self) -> Result<Option<impl std::ops::Deref<Target = [u8]> + use<>>, DownloadError> {
         loop {
-            let (end, came) = self.window;
-            if came >= MIN_BYTES_PER_STALL {
+            let (end, received) = self.window;
+            if received >= MIN_BYTES_PER_STALL {
                 self.window = (Instant::now() + self.stall_timeout, 0);
                 continue;
             }
@@ -231,10 +236,11 @@ impl Answer {
     }
 }
 
-/// A URL as messages show it: without a password, and without a query, which signs the address of a stored release.
+/// Formats a URL for messages: without credentials, and without the query, which may hold the signature of a release's
+/// storage URL.
 pub(crate) fn public_url(url: &Url) -> String {
     let mut url = url.clone();
-    // Both fail only for URLs without a host, which http and https ones have.
+    // Both fail only for URLs without a host, and http and https URLs always have one.
     let _ = url.set_password(None);
     let _ = url.set_username("");
     url.set_query(None);
@@ -277,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn redirects_go_on_but_never_down() {
+    fn redirects_are_followed_but_never_downgraded() {
         assert_eq!(hop("https://a/x/k3s", "/y").unwrap(), "https://a/y");
         assert_eq!(hop("https://a/x/k3s", "//b/y?sig=1").unwrap(), "https://b/y?sig=1");
         assert_eq!(hop("http://a/x", "https://b/").unwrap(), "https://b/");
@@ -294,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_contradicts_itself_is_none() {
+    fn contradictory_content_range_is_rejected() {
         assert_eq!(content_range("bytes 5-9/10"), Some((5, Some(10))));
         assert_eq!(content_range("bytes 5-9/*"), Some((5, None)));
         for text in ["bytes 5-9/9", "bytes 9-5/10", "bytes */10", "items 5-9/10", "bytes 5-9", "bytes x-9/10"] {

@@ -1,4 +1,4 @@
-//! The errors of downloads, and which of them another attempt may overcome.
+//! Download errors, and which of them are worth retrying.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -22,10 +22,11 @@ pub enum DownloadError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The file is not in the cache, and nothing may be downloaded: see [`Options::only_cached`](super::Options::only_cached).
+    /// The file is not in the cache, and nothing may be downloaded: see
+    /// [`Options::only_cached`](super::Options::only_cached).
     #[error("{reason}")]
     OnlyCached {
-        /// Why not.
+        /// Why downloads are disabled.
         reason: String,
     },
     /// The value of a proxy variable cannot be used.
@@ -36,7 +37,7 @@ pub enum DownloadError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The HTTP client could not be made.
+    /// The HTTP client could not be created.
     #[error("the http client cannot be set up: {reason}")]
     Client {
         /// The reason.
@@ -60,7 +61,7 @@ pub enum DownloadError {
         /// Whether another attempt may succeed.
         class: Class,
     },
-    /// The server did not answer, or the answer stopped coming.
+    /// The server did not respond, or the response stalled.
     #[error("{url} stalled: {} within {} s", if *.began { "next to nothing came" } else { "no answer came" }, .after.as_secs_f64())]
     Stalled {
         /// The URL.
@@ -70,15 +71,15 @@ pub enum DownloadError {
         /// How long the client waited.
         after: Duration,
     },
-    /// The connection ended before the answer did.
+    /// The connection closed before the response was complete.
     #[error("the connection broke while {url} was read: {reason}")]
     Broken {
         /// The URL.
         url: String,
-        /// How the answer ended.
+        /// How the response ended.
         reason: String,
     },
-    /// The partial file cannot be continued; the next attempt starts from the beginning.
+    /// The partial file cannot be resumed; the next attempt starts from the beginning.
     #[error("{url} cannot be continued: {reason}")]
     NotResumable {
         /// The URL.
@@ -86,7 +87,7 @@ pub enum DownloadError {
         /// What the server now sends differently.
         reason: String,
     },
-    /// The server's answer is not HTTP as it should be.
+    /// The response violates the HTTP protocol.
     #[error("{url} gave a wrong answer: {reason}")]
     Protocol {
         /// The URL.
@@ -94,7 +95,7 @@ pub enum DownloadError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The server refused.
+    /// The server returned an error status.
     #[error("{url} answered {status}{}", wait(.retry_after.as_ref()))]
     Status {
         /// The URL.
@@ -116,7 +117,7 @@ pub enum DownloadError {
         /// Where to, and why that is not followed.
         reason: String,
     },
-    /// The file is larger than one of its kind can be.
+    /// The file exceeds the size limit for its kind.
     #[error("{url} is larger than {limit} bytes, which no such file is")]
     TooLarge {
         /// The URL.
@@ -202,20 +203,22 @@ impl DownloadError {
     }
 }
 
-/// Turns an error of the HTTP library, from before or during an answer, into a [`DownloadError`].
+/// Converts an error of the HTTP library, from before or during a response, into a [`DownloadError`].
 pub(super) fn classify(url: &str, proxy: Option<&str>, error: &reqwest::Error) -> DownloadError {
-    let reason = innermost(error);
+    let reason = innermost_message(error);
     let url = url.to_owned();
     let io = causes(error).find_map(|cause| cause.downcast_ref::<std::io::Error>()).map(std::io::Error::kind);
     let hyper = causes(error).find_map(|cause| cause.downcast_ref::<hyper::Error>());
     if error.is_connect() {
-        let class = if connection_may_pass(io, error.is_timeout()) { Class::Transient } else { Class::Permanent };
+        let class =
+            if is_transient_connect_error(io, error.is_timeout()) { Class::Transient } else { Class::Permanent };
         return DownloadError::Connect { url, proxy: proxy.map(str::to_owned), reason, class };
     }
     if error.is_builder() {
         return DownloadError::Client { reason };
     }
-    // A message that cannot be parsed is from a server that does not speak HTTP; one that ends early is a broken connection.
+    // A message that cannot be parsed is from a server that does not speak HTTP; one that ends early is a broken
+    // connection.
     match hyper {
         Some(hyper) if hyper.is_parse() || hyper.is_parse_too_large() => DownloadError::Protocol { url, reason },
         _ => DownloadError::Broken { url, reason },
@@ -224,7 +227,7 @@ pub(super) fn classify(url: &str, proxy: Option<&str>, error: &reqwest::Error) -
 
 /// Whether a failed connection may succeed later: yes if it was lost or timed out, no if the port is closed, the name
 /// is unknown or the certificate is not trusted.
-fn connection_may_pass(io: Option<ErrorKind>, timed_out: bool) -> bool {
+fn is_transient_connect_error(io: Option<ErrorKind>, timed_out: bool) -> bool {
     timed_out
         || matches!(
             io,
@@ -238,7 +241,7 @@ fn connection_may_pass(io: Option<ErrorKind>, timed_out: bool) -> bool {
         )
 }
 
-fn innermost(error: &reqwest::Error) -> String {
+fn innermost_message(error: &reqwest::Error) -> String {
     let reasons: Vec<String> = causes(error).skip(1).map(ToString::to_string).collect();
     reasons.last().cloned().unwrap_or_else(|| "no reason was given".to_owned()).to_lowercase()
 }
@@ -248,11 +251,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_lost_is_tried_again_and_what_is_refused_is_not() {
-        assert!(connection_may_pass(Some(ErrorKind::ConnectionReset), false));
-        assert!(connection_may_pass(None, true));
-        assert!(!connection_may_pass(Some(ErrorKind::ConnectionRefused), false));
-        assert!(!connection_may_pass(Some(ErrorKind::InvalidData), false), "a certificate that is not trusted");
-        assert!(!connection_may_pass(None, false), "a name that is not known");
+    fn lost_connections_are_retried_and_refused_ones_are_not() {
+        assert!(is_transient_connect_error(Some(ErrorKind::ConnectionReset), false));
+        assert!(is_transient_connect_error(None, true));
+        assert!(!is_transient_connect_error(Some(ErrorKind::ConnectionRefused), false));
+        assert!(!is_transient_connect_error(Some(ErrorKind::InvalidData), false), "a certificate that is not trusted");
+        assert!(!is_transient_connect_error(None, false), "a name that is not known");
     }
 }

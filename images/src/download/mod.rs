@@ -1,8 +1,9 @@
-//! Downloads files whose digest is known. Interrupted downloads are continued, and a file is used only once it is complete.
+//! Downloads files whose digest is known. Interrupted downloads are resumed, and a file is used only once it is
+//! complete.
 //!
-//! What is retried is decided by [`DownloadError::class`]: time-outs, lost connections and the answers 429, 500, 502, 503
-//! and 504. A refusal, a missing file and a wrong digest are not. Dropping the future of a download ends it at once and
-//! leaves a part that the next one continues.
+//! [`DownloadError::class`] decides what is retried: the HTTP statuses 429, 500, 502, 503 and 504, timeouts and lost
+//! connections. A refusal, a missing file and a wrong digest are not retried. Dropping the future of a download cancels
+//! it at once and leaves a partial file that the next download resumes.
 
 mod client;
 mod error;
@@ -23,30 +24,29 @@ pub(crate) use part::{DownloadTarget, fetch};
 pub use proxy::ProxyVars;
 pub(crate) use sums::Sums;
 
-/// Environment variable that names another server than [`RELEASE_BASE_URL`].
+/// Environment variable that overrides [`RELEASE_BASE_URL`].
 pub const BASE_URL_ENV: &str = "HARNESS_K3S_BASE_URL";
 
-/// Where k3s publishes its releases; a release's files lie in a folder named by its version.
+/// Where k3s publishes its releases. A release's files are in a folder named after its version.
 pub const RELEASE_BASE_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
 
-/// Largest list of digests that is read.
+/// Size limit of a list of digests.
 const MAX_SUMS_BYTES: u64 = 256 * 1024;
 
 /// The server from which files are downloaded, with time limits, retries and proxies.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Options {
-    /// The http or https URL below which every release has its folder, where somebody has chosen one. Otherwise, it is
-    /// [`RELEASE_BASE_URL`].
+    /// The http or https URL below which every release has its folder. Defaults to [`RELEASE_BASE_URL`].
     pub base_url: Option<String>,
-    /// Why nothing may be downloaded from there, in words; `None` where it may. What is in the cache is used all the same.
+    /// If set, downloads are disabled and this is the reason. Cached files are still used.
     pub only_cached: Option<String>,
-    /// How long making a connection may take.
+    /// Timeout for connecting.
     pub connect_timeout: Duration,
-    /// How long a server may send nothing, or next to nothing.
+    /// How long a server may send nothing, or almost nothing.
     pub stall_timeout: Duration,
     /// The longest pause a server may ask for. If it asks for a longer one, the download fails.
     pub max_retry_after: Duration,
-    /// Redirects that are followed for one request.
+    /// Maximum number of redirects per request.
     pub max_redirects: u32,
     /// How often and after which pauses transient errors are retried.
     pub policy: Policy,
@@ -63,7 +63,8 @@ impl Default for Options {
             stall_timeout: Duration::from_secs(30),
             max_retry_after: Duration::from_secs(60),
             max_redirects: 5,
-            // Elapsed time counts from the first attempt: a slow line that breaks late still gets its further attempts.
+            // Elapsed time counts from the first attempt, so the limit is high: a slow download that breaks late must
+            // still be retried.
             policy: Policy::Exponential {
                 initial: Duration::from_millis(500),
                 max_interval: Duration::from_secs(10),
@@ -83,22 +84,22 @@ impl Options {
         Self { base_url, proxies: ProxyVars::from_env(), ..Self::default() }
     }
 
-    /// The same options with `base_url`, where one is given: an explicit URL takes precedence over the environment.
+    /// Overrides `base_url` if one is given: an explicit URL takes precedence over the environment.
     #[must_use]
     pub fn with_base_url(mut self, base_url: Option<&str>) -> Self {
         self.base_url = base_url.map(str::to_owned).or(self.base_url);
         self
     }
 
-    /// Whether files could be fetched from below `base_url`.
+    /// Checks that `base_url` is a usable base URL.
     ///
     /// # Errors
-    /// Where it is no http or https URL.
+    /// Fails if it is not an http or https URL.
     pub fn check_base_url(base_url: &str) -> Result<(), DownloadError> {
         Self::default().with_base_url(Some(base_url)).url("v0.0.0", "").map(drop)
     }
 
-    /// The URL of a release's file. The `+` of a version is escaped: servers read a bare one as a blank.
+    /// The URL of a release's file. The `+` of a version is escaped, since servers read a bare one as a space.
     pub(crate) fn url(&self, version: &str, name: &str) -> Result<Url, DownloadError> {
         let base_url = self.base_url.as_deref().unwrap_or(RELEASE_BASE_URL);
         // What comes before an @ may hold a password.
@@ -121,7 +122,7 @@ pub enum DownloadEvent {
         /// The file.
         path: Utf8PathBuf,
     },
-    /// Another process has the same download under way.
+    /// Another process is downloading the same file.
     Waiting {
         /// The lock that is waited for.
         lock: Utf8PathBuf,
@@ -133,20 +134,20 @@ pub enum DownloadEvent {
         /// What differs.
         reason: String,
     },
-    /// A server begins to send.
+    /// The server has started sending.
     Started {
         /// The URL.
         url: String,
-        /// Bytes that were there already.
+        /// Bytes that were already on disk.
         resumed_from: u64,
-        /// The whole length in bytes, where the server says it.
+        /// The total length in bytes, if the server reports it.
         total: Option<u64>,
     },
     /// More data has arrived.
     Progress {
         /// Bytes received so far, those of earlier attempts included.
         received: u64,
-        /// The whole length in bytes, where the server says it.
+        /// The total length in bytes, if the server reports it.
         total: Option<u64>,
     },
     /// An attempt failed and another follows.
@@ -160,12 +161,12 @@ pub enum DownloadEvent {
         /// The pause before the next attempt.
         pause: Duration,
     },
-    /// A file put together from several attempts has the wrong digest; it is downloaded again in one piece.
+    /// A resumed download has the wrong digest; the file is downloaded again from the start.
     Restarted {
         /// The URL.
         url: String,
     },
-    /// The file is whole, its digest is the published one, and it is in the cache.
+    /// The file is complete, has the published digest, and is in the cache.
     Finished {
         /// The file.
         path: Utf8PathBuf,

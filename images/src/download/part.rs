@@ -1,8 +1,8 @@
-//! Downloads one file: continues a partial one where possible, and compares the digest of the whole with the published one.
+//! Downloads one file: resumes a partial download if possible, and compares the final digest with the published one.
 //!
-//! A note beside the partial file says which file it is a part of. A part is continued only if its note names the digest
-//! that is wanted now and the server confirms (by `If-Range`, entity tag and length) that it still serves the same file.
-//! If the digest of a file put together from several parts is wrong, the file is downloaded once more in one piece.
+//! A note next to the partial file identifies the file that it is a part of. A download is resumed only if its note
+//! names the wanted digest and the server confirms (by `If-Range`, entity tag and length) that it still serves the same
+//! file. If a resumed download has the wrong digest, the file is downloaded once more from the start.
 
 use std::fs::{File, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
@@ -34,7 +34,7 @@ pub(crate) struct DownloadTarget {
     pub(crate) lock: Arc<Held>,
 }
 
-/// The note beside a partial file: which file it is a part of.
+/// The note next to a partial file, which identifies the file that it is a part of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Note {
@@ -48,13 +48,13 @@ impl DownloadTarget {
         Utf8PathBuf::from(format!("{}.json", self.part))
     }
 
-    /// The length and the note of a partial file that can be continued. Removes one that cannot.
+    /// Returns the length and note of a partial file that can be resumed. Removes one that cannot.
     fn load(&self) -> Result<Option<(u64, Note)>, DownloadError> {
         let note: Option<Note> =
             std::fs::read(self.note_path()).ok().and_then(|text| serde_json::from_slice(&text).ok());
-        // The harness makes no link here: a link is removed, and its target stays as it is.
+        // The harness never creates a symlink here. If there is one, it is removed and its target is left alone.
         let length =
-            std::fs::symlink_metadata(&self.part).ok().filter(std::fs::Metadata::is_file).map(|found| found.len());
+            std::fs::symlink_metadata(&self.part).ok().filter(std::fs::Metadata::is_file).map(|meta| meta.len());
         match (note, length) {
             (Some(note), Some(offset))
                 if note.sha256 == self.sha256
@@ -80,7 +80,7 @@ impl DownloadTarget {
         Ok(())
     }
 
-    /// Removes the note of a partial file that has become the complete one.
+    /// Removes the note once the download is complete.
     pub(crate) fn forget(&self) {
         // A note without a part is overwritten by the next download.
         let _ = std::fs::remove_file(self.note_path());
@@ -101,10 +101,10 @@ pub(crate) async fn fetch(
     wanted: &DownloadTarget,
     on_event: OnEvent<'_>,
 ) -> Result<u64, DownloadError> {
-    let mut again = false;
+    let mut is_restarted = false;
     loop {
         let resumed = client.retried(&wanted.url, on_event, || attempt(client, wanted, on_event)).await?;
-        let (found, bytes, note) = judge(&wanted.part, Arc::clone(&wanted.lock)).await?;
+        let (found, bytes, note) = sync_and_hash(&wanted.part, Arc::clone(&wanted.lock)).await?;
         if found == wanted.sha256 {
             return Ok(bytes);
         }
@@ -112,26 +112,26 @@ pub(crate) async fn fetch(
         let url = public_url(&wanted.url);
         // If the file came in one piece, the server serves a wrong one. If it was put together from parts, it is
         // downloaded once more.
-        if !resumed || again {
+        if !resumed || is_restarted {
             return Err(DownloadError::Digest { url, found, expected: wanted.sha256.clone(), note });
         }
-        again = true;
+        is_restarted = true;
         on_event(DownloadEvent::Restarted { url });
     }
 }
 
-/// Makes one request. Returns whether it continued an earlier part.
+/// Makes one request. Returns whether it resumed a partial file.
 async fn attempt(client: &Client, wanted: &DownloadTarget, on_event: OnEvent<'_>) -> Result<bool, DownloadError> {
-    let there = wanted.load()?;
-    let resume = there.as_ref().map(|(offset, note)| Resume { offset: *offset, validator: note.validator.clone() });
-    if let Some((offset, Note { total: Some(total), .. })) = &there
+    let partial = wanted.load()?;
+    let resume = partial.as_ref().map(|(offset, note)| Resume { offset: *offset, validator: note.validator.clone() });
+    if let Some((offset, Note { total: Some(total), .. })) = &partial
         && offset == total
     {
         return Ok(true);
     }
     let mut answer = client.open(&wanted.url, resume.as_ref()).await?;
-    answer.expect_plain()?;
-    let start = match start_of(&answer, there.as_ref()) {
+    answer.expect_unencoded()?;
+    let start = match body_offset(&answer, partial.as_ref()) {
         Ok(start) => start,
         Err(error) => {
             wanted.discard()?;
@@ -156,7 +156,7 @@ async fn attempt(client: &Client, wanted: &DownloadTarget, on_event: OnEvent<'_>
             Ok(Some(chunk)) => chunk,
             Ok(None) => break,
             Err(error) => {
-                // What came is kept for the next attempt.
+                // Keep the received bytes for the next attempt.
                 writer.flush().await?;
                 return Err(error);
             }
@@ -180,11 +180,11 @@ async fn attempt(client: &Client, wanted: &DownloadTarget, on_event: OnEvent<'_>
     }
 }
 
-/// Where in the file the body of an answer begins.
-fn start_of(answer: &Answer, there: Option<&(u64, Note)>) -> Result<u64, DownloadError> {
+/// The file offset at which the response body starts.
+fn body_offset(answer: &Answer, partial: Option<&(u64, Note)>) -> Result<u64, DownloadError> {
     let url = || answer.url().to_owned();
     let differs = |reason: String| Err(DownloadError::NotResumable { url: url(), reason });
-    match (answer.code(), there) {
+    match (answer.code(), partial) {
         // The server sends the whole file, because it has changed or because the server does not support ranges.
         (200, _) => Ok(0),
         (206, Some((offset, note))) => {
@@ -205,11 +205,13 @@ fn start_of(answer: &Answer, there: Option<&(u64, Note)>) -> Result<u64, Downloa
             }
         }
         (416, Some((offset, _))) => differs(format!("it has no byte {offset}")),
-        (_, None) | (_, Some(_)) => Err(DownloadError::Protocol { url: url(), reason: answer.unasked() }),
+        (_, None) | (_, Some(_)) => {
+            Err(DownloadError::Protocol { url: url(), reason: answer.describe_unexpected_range() })
+        }
     }
 }
 
-/// Appends to a partial file, in large pieces and on threads where this does not block async tasks.
+/// Appends to a partial file in large pieces, on blocking threads.
 struct Writer {
     /// `None` only while a write is under way.
     file: Option<File>,
@@ -260,7 +262,7 @@ impl Writer {
 }
 
 /// Syncs a file to disk. Returns its digest, its length, and a remark if it is empty or looks like a web page.
-async fn judge(path: &Utf8Path, lock: Arc<Held>) -> Result<(String, u64, &'static str), DownloadError> {
+async fn sync_and_hash(path: &Utf8Path, lock: Arc<Held>) -> Result<(String, u64, &'static str), DownloadError> {
     let path = path.to_owned();
     let work = move || {
         let _lock = lock;
@@ -270,12 +272,12 @@ async fn judge(path: &Utf8Path, lock: Arc<Held>) -> Result<(String, u64, &'stati
         let mut head = Vec::with_capacity(16);
         (&mut file).take(16).read_to_end(&mut head).map_err(DownloadError::io("read", path.as_path()))?;
         let digest = files::sha256_file(&path).map_err(DownloadError::io("read", path.as_path()))?;
-        Ok((digest, bytes, note(&head)))
+        Ok((digest, bytes, content_remark(&head)))
     };
     tokio::task::spawn_blocking(work).await.map_err(|_| DownloadError::Interrupted)?
 }
 
-fn note(head: &[u8]) -> &'static str {
+fn content_remark(head: &[u8]) -> &'static str {
     match head.iter().find(|byte| !byte.is_ascii_whitespace()) {
         None => " (it is empty)",
         Some(b'<') => " (it looks like a web page)",

@@ -13,9 +13,9 @@ pub struct ProxyVars {
     pub http: Option<String>,
     /// `https_proxy` or `HTTPS_PROXY`: for https URLs.
     pub https: Option<String>,
-    /// `all_proxy` or `ALL_PROXY`: where the scheme's own variable is not set.
+    /// `all_proxy` or `ALL_PROXY`: used if the scheme's own variable is not set.
     pub all: Option<String>,
-    /// `no_proxy` or `NO_PROXY`: names, addresses and networks that are asked directly.
+    /// `no_proxy` or `NO_PROXY`: names, addresses and networks that are contacted directly.
     pub none: Option<String>,
 }
 
@@ -36,12 +36,12 @@ impl ProxyVars {
         }
     }
 
-    /// The proxies for the HTTP client. One of an unsupported kind is left out: [`Self::check`] refuses the URLs that
-    /// would go through it.
+    /// The proxies for the HTTP client. A proxy of an unsupported kind is left out: [`Self::check`] rejects the URLs
+    /// that would go through it.
     pub(super) fn proxies(&self) -> Result<Vec<Proxy>, DownloadError> {
         let mut proxies = Vec::with_capacity(2);
         for scheme in ["http", "https"] {
-            let Some((variable, Ok(url))) = self.of(scheme) else { continue };
+            let Some((variable, Ok(url))) = self.for_scheme(scheme) else { continue };
             let proxy = if scheme == "http" { Proxy::http(url) } else { Proxy::https(url) };
             let proxy =
                 proxy.map_err(|error| DownloadError::Proxy { variable, reason: error.without_url().to_string() })?;
@@ -52,21 +52,21 @@ impl ProxyVars {
 
     /// Refuses a URL that would go through a proxy of an unsupported kind.
     pub(super) fn check(&self, url: &Url) -> Result<(), DownloadError> {
-        let Some((_, Err(error))) = self.of(url.scheme()) else { return Ok(()) };
-        // The proxy's address does not matter here: this only finds out whether `no_proxy` excepts the URL.
+        let Some((_, Err(error))) = self.for_scheme(url.scheme()) else { return Ok(()) };
+        // The proxy's address does not matter here: this only checks whether `no_proxy` exempts the URL.
         let proxy = Matcher::builder().all("http://proxy").no(self.none.clone().unwrap_or_default()).build();
         let is_excepted = url.as_str().parse().is_ok_and(|url| proxy.intercept(&url).is_none());
         if is_excepted { Ok(()) } else { Err(error) }
     }
 
-    /// The proxy a URL of this scheme goes through unless `no_proxy` excepts it, as messages show it.
+    /// The proxy that a URL of this scheme goes through unless `no_proxy` exempts it, formatted for messages.
     pub(super) fn host_and_port(&self, scheme: &str) -> Option<String> {
-        let url = self.of(scheme)?.1.ok()?;
+        let url = self.for_scheme(scheme)?.1.ok()?;
         Some(format!("{}:{}", url.host_str()?, url.port_or_known_default()?))
     }
 
-    /// The proxy for URLs of this scheme, and the variable that names it: the scheme's own, or else that for all.
-    fn of(&self, scheme: &str) -> Option<(&'static str, Result<Url, DownloadError>)> {
+    /// The proxy for URLs of this scheme, and the variable that names it: the scheme's own, or else `all_proxy`.
+    fn for_scheme(&self, scheme: &str) -> Option<(&'static str, Result<Url, DownloadError>)> {
         let own = if scheme == "http" { ("http_proxy", &self.http) } else { ("https_proxy", &self.https) };
         let (variable, text) =
             [own, ("all_proxy", &self.all)].into_iter().find_map(|(name, text)| Some((name, text.as_ref()?)))?;
@@ -74,12 +74,12 @@ impl ProxyVars {
     }
 }
 
-/// A proxy's URL; without a scheme it is one for http, as `host:port` is commonly written.
+/// Parses a proxy URL. The scheme defaults to http, since proxies are commonly written as `host:port`.
 fn parse(text: &str, variable: &'static str) -> Result<Url, DownloadError> {
     let fail = |reason: String| DownloadError::Proxy { variable, reason };
     let text = text.trim();
     let full = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
-    // The text may hold a password and is not repeated.
+    // The text may contain a password, so the error does not quote it.
     let url = Url::parse(&full).map_err(|error| fail(error.to_string()))?;
     match url.scheme() {
         "http" | "https" if url.has_host() => Ok(url),
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_of_another_kind_is_refused_only_where_it_counts() {
+    fn unsupported_proxy_is_rejected_only_if_it_would_be_used() {
         let socks = ("ALL_PROXY", "socks5://p:1");
         let both = [("HTTPS_PROXY", "http://proxy.example:3128"), socks];
         assert_eq!(vars(&both).proxies().unwrap().len(), 1);

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_refused() {
+    fn malformed_lists_are_rejected() {
         let digest = "0".repeat(64);
         assert_eq!(Sums::parse("").unwrap_err(), "it is empty");
         assert!(Sums::parse("<!DOCTYPE html>\n").unwrap_err().contains("line 1 is \"<!DOCTYPE html>\""));

@@ -1,4 +1,4 @@
-//! One recipe of a chain as it is written: read and checked on its own.
+//! A single recipe of a chain as written, parsed and validated on its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use super::{RecipeError, RecipeFile};
 
 /// The text of a recipe, and where it is from.
 pub(super) struct Source {
-    /// Identity of the recipe, by which a circle of `extends` is noticed.
+    /// The recipe's identity, used to detect cycles of `extends`.
     pub(super) key: String,
     pub(super) file: String,
     pub(super) text: String,
@@ -20,7 +20,7 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn of_file(path: Utf8PathBuf, text: String) -> Self {
         let folder = path.parent().map(Utf8Path::to_owned);
-        // The canonical path is the recipe's identity: a circle may go round through `..`.
+        // The canonical path is the recipe's identity, since a cycle may go through `..`.
         let key = path.canonicalize_utf8().unwrap_or_else(|_| path.clone()).into_string();
         Self { key, file: path.into_string(), text, folder }
     }
@@ -47,9 +47,9 @@ impl Source {
 pub(super) struct Raw {
     /// Its name, also the name of its file.
     pub(super) name: String,
-    /// A recipe this one adds to: a name, or a path in its own folder or below it.
+    /// A recipe that this one extends: a name, or a path in this recipe's folder or below it.
     pub(super) extends: Option<String>,
-    /// Debian suite, such as `bookworm`; the extended recipe's where absent.
+    /// Debian suite, such as `bookworm`. Defaults to that of the extended recipe.
     pub(super) suite: Option<String>,
     /// Size of the root disk in MiB.
     #[schemars(range(min = 1024, max = 262_144))]
@@ -60,13 +60,13 @@ pub(super) struct Raw {
     /// Paths of packages to leave out (dpkg's `path-exclude` patterns).
     #[serde(default)]
     pub(super) exclude: Vec<String>,
-    /// Files laid over the tree, owned by root.
+    /// Files added to the image, owned by root.
     #[serde(default)]
     pub(super) files: Vec<RawFile>,
     /// systemd units.
     #[serde(default)]
     pub(super) units: RawUnits,
-    /// Binaries that whoever builds supplies: name to path in the guest.
+    /// Binaries supplied at build time: a map from name to path in the guest.
     #[serde(default)]
     pub(super) binaries: BTreeMap<String, String>,
 }
@@ -79,7 +79,7 @@ pub(super) struct RawFile {
     pub(super) path: String,
     /// Permission bits, octal, in quotes: `"0644"`.
     pub(super) mode: Option<String>,
-    /// Its content; or else `source`.
+    /// Its content, as an alternative to `source`.
     pub(super) content: Option<String>,
     /// A file with its content, in the recipe's own folder or below it.
     pub(super) source: Option<String>,
@@ -104,8 +104,8 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    /// Parses and checks a recipe, and subtracts the size of its files from `room_bytes`.
-    pub(super) fn read(source: &Source, room_bytes: &mut u64) -> Result<Self, RecipeError> {
+    /// Parses and validates a recipe, and subtracts the size of its files from `remaining_bytes`.
+    pub(super) fn read(source: &Source, remaining_bytes: &mut u64) -> Result<Self, RecipeError> {
         let raw: Raw = yaml::parse(&source.text, &source.file)?;
         let at = |path: &[Segment], message: String| YamlError::at(&source.text, &source.file, path, message);
 
@@ -121,7 +121,8 @@ impl Layer {
                 .into());
         }
         for (index, package) in raw.packages.iter().enumerate() {
-            // Debian Policy 5.6.7, and `:arch`; nothing that mmdebstrap would take for another kind of argument.
+            // Debian Policy 5.6.7, plus `:arch`. This excludes anything that mmdebstrap would parse as another kind of
+            // argument.
             check_token(package, |c| {
                 c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '+' | '-' | '.' | ':')
             })
@@ -160,7 +161,7 @@ impl Layer {
                 let path = ["files".into(), index.into(), "path".into()];
                 return Err(at(&path, format!("file {} is there twice", file.path)).into());
             }
-            *room_bytes = room_bytes.checked_sub(read.content.len() as u64).ok_or_else(|| {
+            *remaining_bytes = remaining_bytes.checked_sub(read.content.len() as u64).ok_or_else(|| {
                 let message = "the files of a recipe hold more than 256 MiB together".to_owned();
                 at(&["files".into(), index.into(), "path".into()], message)
             })?;
@@ -171,7 +172,7 @@ impl Layer {
 }
 
 impl RecipeFile {
-    /// Checks one file of a recipe, and reads its content if that is in a file of its own.
+    /// Validates one file of a recipe, and loads its content if that is in a separate file.
     fn read(source: &Source, index: usize, file: &RawFile) -> Result<Self, RecipeError> {
         let at = |path: &[Segment], message: String| YamlError::at(&source.text, &source.file, path, message);
         let here = |field: &str| -> Vec<Segment> { vec!["files".into(), index.into(), field.into()] };

@@ -1,4 +1,4 @@
-//! Upkeep of the store: lists and verifies what is in it, and removes what is not used.
+//! Store maintenance: lists and verifies artifacts, and removes unused ones.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -19,21 +19,21 @@ use files::folder::remove_tree;
 pub struct ImageInfo {
     /// Its identifier.
     pub id: String,
-    /// The recipe's name, of a cluster the scenario's; empty where the manifest cannot be read.
+    /// The recipe's name, or the scenario's for a cluster. Empty if the manifest cannot be read.
     pub name: String,
     /// Label of the k3s in it.
     pub k3s: String,
     /// When it was built or frozen, RFC 3339.
     pub created: String,
-    /// When it was last asked for, RFC 3339.
+    /// When it was last used, RFC 3339.
     pub last_used: String,
     /// The disk space that it uses, in bytes.
     pub disk_bytes: u64,
-    /// Why it cannot be used, if that shows without reading its files.
+    /// Why it is unusable, if that can be seen without reading its files.
     pub fault: Option<String>,
 }
 
-/// What [`Store::verify`] found of one artifact.
+/// The result of [`Store::verify`] for one artifact.
 #[derive(Debug, Clone, Serialize)]
 pub struct Verification {
     /// `image`, `rootfs` or `cluster`.
@@ -51,7 +51,7 @@ pub struct Verification {
 pub struct GcReport {
     /// What was removed, by path below the store or the cache.
     pub removed: Vec<String>,
-    /// What is unused for long enough, but cannot be removed because something holds it.
+    /// Entries that are old enough to be removed, but are currently locked.
     pub in_use: Vec<String>,
     /// What could not be removed, each with the reason.
     pub failed: Vec<String>,
@@ -70,7 +70,7 @@ impl GcReport {
         self
     }
 
-    /// Notes that something was removed, or why not. Returns whether it is gone.
+    /// Records a removal or its failure. Returns whether the entry is gone.
     pub(crate) fn note(&mut self, what: String, disk_bytes: u64, removed: Result<(), Error>) -> bool {
         match &removed {
             Ok(()) => {
@@ -87,7 +87,7 @@ impl Store {
     /// All images, newest first.
     ///
     /// # Errors
-    /// Where the store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn list(&self) -> Result<Vec<ImageInfo>, Error> {
         self.infos(IMAGES)
     }
@@ -95,7 +95,7 @@ impl Store {
     /// All frozen clusters, newest first.
     ///
     /// # Errors
-    /// Where the store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn clusters(&self) -> Result<Vec<ImageInfo>, Error> {
         self.infos(CLUSTERS)
     }
@@ -129,10 +129,11 @@ impl Store {
         Ok(found)
     }
 
-    /// Reads every byte of everything in the store and compares it with what was registered. What is being replaced or removed is left out.
+    /// Reads every artifact in full and compares it with its manifest. Artifacts that are being replaced or removed are
+    /// skipped.
     ///
     /// # Errors
-    /// Where the store cannot be read. Damaged artifacts are no error of this call: they are in the result.
+    /// Fails if the store cannot be read. Damaged artifacts are not an error: they are listed in the result.
     pub async fn verify(&self) -> Result<Vec<Verification>, Error> {
         let store = self.clone();
         blocking(move || {
@@ -140,8 +141,9 @@ impl Store {
             for (kind, part) in [("image", IMAGES), ("rootfs", ROOTFS), ("cluster", CLUSTERS)] {
                 for id in store.ids(part)? {
                     let folder = store.dir.join(part).join(&id);
-                    // An artifact without a lease file is damaged, or has gone meanwhile: its manifest tells.
-                    let lease = lock::shared_to_be_raised(&folder.join(LEASE));
+                    // An artifact without a lease file is damaged or has just been removed; loading its manifest shows
+                    // which.
+                    let lease = lock::shared_upgradable(&folder.join(LEASE));
                     if matches!(lease, Ok(None)) {
                         continue;
                     }
@@ -161,12 +163,13 @@ impl Store {
         .await
     }
 
-    /// Removes leftovers of builds, damaged artifacts, and all artifacts that are not in use, were last used
-    /// `unused_for` ago or earlier, and from which no remaining artifact was made. Where the rest takes more than `max_bytes`, those that
-    /// were used longest ago go, too. What cannot be removed is in the report, and does not end this.
+    /// Removes leftovers of builds, damaged artifacts, and all artifacts that are not in use, have been unused for at
+    /// least `unused_for`, and are not the source of a remaining artifact. If the rest exceeds `max_bytes`, the least
+    /// recently used are removed too. Failures to remove something are listed in the report and do not abort the
+    /// collection.
     ///
     /// # Errors
-    /// Where the store cannot be read.
+    /// Fails if the store cannot be read.
     pub async fn gc(&self, unused_for: Duration, max_bytes: Option<u64>) -> Result<GcReport, Error> {
         let _lock = lock::exclusive(&self.dir.join("build.lock"), || {}).await?;
         let mut report = GcReport::default();
@@ -178,11 +181,11 @@ impl Store {
         }
         let now = SystemTime::now();
         let unused_for = match max_bytes {
-            Some(max_bytes) => unused_for.min(longest_unused(self.uses(now)?, max_bytes)),
+            Some(max_bytes) => unused_for.min(eviction_age(self.uses(now)?, max_bytes)),
             None => unused_for,
         };
         let mut needed = std::collections::BTreeSet::new();
-        // Artifacts come before those that they were made from.
+        // Visit derived artifacts before their sources.
         for part in [CLUSTERS, IMAGES, ROOTFS] {
             for id in self.ids(part)? {
                 let folder = self.dir.join(part).join(&id);
@@ -197,11 +200,11 @@ impl Store {
         Ok(report)
     }
 
-    /// Removes an artifact, unless somebody uses it. Returns whether it is gone.
+    /// Removes an artifact, unless it is in use. Returns whether it is gone.
     fn remove_unused(&self, part: &str, id: &str, report: &mut GcReport) -> bool {
         let (folder, what) = (self.dir.join(part).join(id), format!("{part}/{id}"));
         let lease = folder.join(LEASE);
-        // An artifact without a lease file is damaged, and nobody can hold a lease on it.
+        // An artifact without a lease file is damaged, and no process can hold a lease on it.
         let held = if lease.exists() { lock::try_exclusive(&lease).map(|held| held.map(Some)) } else { Ok(Some(None)) };
         match held {
             Ok(None) => {
@@ -213,17 +216,17 @@ impl Store {
         }
     }
 
-    /// How long each artifact has not been used, and the disk space that it takes. Where another was made from it, both go together, so
-    /// that it counts as used when that one was.
+    /// The idle time and disk usage of each artifact. A source artifact must stay as long as those derived from it, so
+    /// their uses count as its own.
     fn uses(&self, now: SystemTime) -> Result<Vec<(Duration, u64)>, Error> {
-        let (mut uses, mut by_others) = (Vec::new(), BTreeMap::new());
-        // Artifacts come before those that they were made from.
+        let (mut uses, mut unused_by_derived) = (Vec::new(), BTreeMap::new());
+        // Visit derived artifacts before their sources.
         for part in [CLUSTERS, IMAGES, ROOTFS] {
             for id in self.ids(part)? {
                 let folder = self.dir.join(part).join(&id);
-                let unused = by_others.get(&id).copied().into_iter().fold(unused(&folder, now), Duration::min);
+                let unused = unused_by_derived.get(&id).copied().into_iter().fold(unused(&folder, now), Duration::min);
                 if let Some(source) = Manifest::load(&folder).ok().flatten().and_then(|manifest| manifest.made_from) {
-                    let least = by_others.entry(source).or_insert(unused);
+                    let least = unused_by_derived.entry(source).or_insert(unused);
                     *least = unused.min(*least);
                 }
                 uses.push((unused, file_system::disk_bytes(&folder)));
@@ -232,17 +235,17 @@ impl Store {
         Ok(uses)
     }
 
-    /// Removes what killed processes have left half-made in the store at `dir`, which can be gigabytes. Leaves everything as it is while
-    /// another process builds or removes something. Returns whether anything was removed.
+    /// Removes the partial artifacts that killed processes have left in the store at `dir`, which can be gigabytes.
+    /// Does nothing while another process builds or removes something. Returns whether anything was removed.
     ///
     /// # Errors
-    /// Where the store cannot be opened, or something in it cannot be removed.
+    /// Fails if the store cannot be opened, or something in it cannot be removed.
     pub fn remove_leftovers(dir: &Utf8Path) -> Result<bool, Error> {
         if !dir.join(TMP).exists() {
             return Ok(false);
         }
         let store = Self::open(dir)?;
-        // The lock is taken only if it is needed: some who find it in use do without what they wanted to store.
+        // Take the lock only if needed: some callers skip storing their artifact when they find it busy.
         if store.entries(TMP)?.is_empty() {
             return Ok(false);
         }
@@ -260,8 +263,8 @@ impl Store {
     }
 }
 
-/// How long an artifact may be unused so that all of those that are left fit into `max_bytes`.
-fn longest_unused(mut uses: Vec<(Duration, u64)>, max_bytes: u64) -> Duration {
+/// The idle time at which artifacts must be removed so that the rest fits into `max_bytes`.
+fn eviction_age(mut uses: Vec<(Duration, u64)>, max_bytes: u64) -> Duration {
     uses.sort_unstable();
     let mut all_bytes = 0;
     let first_too_many = uses.into_iter().find(|(_, bytes)| {
@@ -271,12 +274,12 @@ fn longest_unused(mut uses: Vec<(Duration, u64)>, max_bytes: u64) -> Duration {
     first_too_many.map_or(Duration::MAX, |(unused, _)| unused)
 }
 
-/// How long an artifact has not been used. One whose last use is in the future, as the clock was set back, counts as used just now.
+/// How long an artifact has been unused. A last use in the future, after the clock was set back, counts as just now.
 fn unused(folder: &Utf8Path, now: SystemTime) -> Duration {
     now.duration_since(last_used(folder)).unwrap_or_default()
 }
 
-/// When an artifact was last asked for; the epoch where that is unknown.
+/// When an artifact was last used, or the epoch if that is unknown.
 fn last_used(folder: &Utf8Path) -> SystemTime {
     std::fs::metadata(folder.join(LEASE)).and_then(|meta| meta.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }
@@ -287,16 +290,16 @@ mod tests {
     use crate::manifest::{DigestKind, FileEntry};
 
     #[test]
-    fn what_was_used_longest_ago_goes_first() {
+    fn least_recently_used_is_evicted_first() {
         let uses = || [(30, 4), (10, 2), (20, 3)].map(|(s, bytes)| (Duration::from_secs(s), bytes)).to_vec();
-        assert_eq!(longest_unused(uses(), 9), Duration::MAX, "all of them fit");
-        assert_eq!(longest_unused(uses(), 8), Duration::from_secs(30));
-        assert_eq!(longest_unused(uses(), 5), Duration::from_secs(30));
-        assert_eq!(longest_unused(uses(), 4), Duration::from_secs(20));
-        assert_eq!(longest_unused(uses(), 1), Duration::from_secs(10));
+        assert_eq!(eviction_age(uses(), 9), Duration::MAX, "all of them fit");
+        assert_eq!(eviction_age(uses(), 8), Duration::from_secs(30));
+        assert_eq!(eviction_age(uses(), 5), Duration::from_secs(30));
+        assert_eq!(eviction_age(uses(), 4), Duration::from_secs(20));
+        assert_eq!(eviction_age(uses(), 1), Duration::from_secs(10));
     }
 
-    /// Puts an artifact into a store that was last used so many seconds ago.
+    /// Adds an artifact that was last used `unused_s` seconds ago.
     fn artifact(store: &Store, part: &str, id: &str, made_from: Option<String>, unused_s: u64) {
         let folder = store.dir().join(part).join(id);
         std::fs::create_dir_all(&folder).unwrap();
@@ -311,9 +314,9 @@ mod tests {
         letters.repeat(16)
     }
 
-    /// An image that a cluster is frozen on stays as long as that one, however long ago a run has asked for it.
+    /// The image of a frozen cluster stays as long as the cluster, however long ago the image itself was used.
     #[tokio::test]
-    async fn a_limit_is_kept_where_what_is_newer_needs_the_oldest() {
+    async fn size_limit_spares_an_old_image_that_a_newer_cluster_needs() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
         artifact(&store, IMAGES, &id("aa"), None, 1000);
@@ -324,7 +327,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_being_removed_is_not_called_damaged() {
+    async fn verify_skips_artifacts_being_removed() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
         artifact(&store, CLUSTERS, &id("aa"), None, 10);
@@ -337,13 +340,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_removed_does_not_keep_the_rest() {
+    async fn gc_continues_after_a_failed_removal() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
         artifact(&store, CLUSTERS, &id("aa"), Some(id("cc")), 10);
         artifact(&store, CLUSTERS, &id("bb"), None, 10);
         artifact(&store, IMAGES, &id("cc"), None, 10);
-        // A folder cannot be locked as a lease is.
+        // A folder cannot be locked like a lease file.
         let lease = store.dir().join(CLUSTERS).join(id("aa")).join(LEASE);
         std::fs::remove_file(&lease).unwrap();
         std::fs::create_dir(&lease).unwrap();
@@ -354,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_left_half_made_goes_once_nobody_builds() {
+    fn leftovers_are_removed_once_no_build_is_running() {
         let dir = tempfile::tempdir().unwrap();
         let dir = Utf8Path::from_path(dir.path()).unwrap().join("images");
         assert!(!Store::remove_leftovers(&dir).unwrap() && !dir.exists());
@@ -369,9 +372,10 @@ mod tests {
         assert!(!Store::remove_leftovers(&dir).unwrap());
     }
 
-    /// In a container, folders of its image can be removed, but not moved. Here, another file system is in the way.
+    /// In a container, folders from its image can be removed but not moved. This simulates that with a second file
+    /// system.
     #[tokio::test]
-    async fn what_cannot_be_moved_is_removed_where_it_is() {
+    async fn unmovable_artifact_is_removed_in_place() {
         let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
         let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
         artifact(&store, ROOTFS, &id("aa"), None, 10);

@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test]
 async fn a_release_is_fetched_once_and_used_without_the_server_afterwards() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
     let file = bench.fetch(&server.base()).await.unwrap();
     assert_eq!(file.path, bench.folder().join("k3s"));
     assert_eq!((file.sha256.as_str(), file.bytes), (digest(&k3s()).as_str(), 700_000));
@@ -24,12 +24,12 @@ async fn a_release_is_fetched_once_and_used_without_the_server_afterwards() {
 }
 
 #[tokio::test]
-async fn what_one_server_calls_a_release_is_not_used_for_anothers() {
+async fn release_from_one_server_is_not_used_for_another() {
     let bench = Bench::new();
     let other = program(62, 600_000);
     let served = other.clone();
-    let one = site(&k3s(), |_, _| Reply::ok(&k3s())).await;
-    let two = site(&other, move |_, _| Reply::ok(&served)).await;
+    let one = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let two = release_server(&other, move |_, _| Reply::ok(&served)).await;
     for _ in 0..2 {
         assert_eq!(bench.fetch(&one.base()).await.unwrap().sha256, digest(&k3s()));
         assert_eq!(bench.fetch(&two.base()).await.unwrap().sha256, digest(&other));
@@ -49,7 +49,10 @@ async fn what_one_server_calls_a_release_is_not_used_for_anothers() {
 #[tokio::test]
 async fn a_cache_of_an_earlier_version_is_used_for_the_server_it_was_filled_from() {
     let bench = Bench::new();
-    let (one, two) = (site(&k3s(), |_, _| Reply::ok(&k3s())).await, site(&k3s(), |_, _| Reply::ok(&k3s())).await);
+    let (one, two) = (
+        release_server(&k3s(), |_, _| Reply::ok(&k3s())).await,
+        release_server(&k3s(), |_, _| Reply::ok(&k3s())).await,
+    );
     drop(bench.fetch(&one.base()).await.unwrap());
     let shared = bench.cache().join("k3s").join(VERSION);
     std::fs::rename(bench.folder().parent().unwrap(), &shared).unwrap();
@@ -62,9 +65,9 @@ async fn a_cache_of_an_earlier_version_is_used_for_the_server_it_was_filled_from
 }
 
 #[tokio::test]
-async fn two_at_once_download_once() {
+async fn concurrent_fetches_download_once() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
     let base = server.base();
     let (one, two) = tokio::join!(bench.fetch(&base), bench.fetch(&base));
     assert_eq!(one.unwrap(), two.unwrap());
@@ -77,7 +80,7 @@ async fn architectures_never_share_a_file() {
     let bench = Bench::new();
     let arm = program(183, 700_000);
     let list = sums(&[("k3s-arm64", &arm)]);
-    let (amd_server, served) = (site(&k3s(), |_, _| Reply::ok(&k3s())).await, arm.clone());
+    let (amd_server, served) = (release_server(&k3s(), |_, _| Reply::ok(&k3s())).await, arm.clone());
     let arm_server = Server::start(move |request, _| match request.path().rsplit('/').next() {
         Some("sha256sum-arm64.txt") => Reply::ok(list.as_bytes()),
         Some("k3s-arm64") => Reply::ok(&served),
@@ -102,7 +105,7 @@ async fn the_wrong_machine_under_the_right_name_and_digest_is_refused() {
     let bench = Bench::new();
     let arm = program(183, 4_096);
     let served = arm.clone();
-    let server = site(&arm, move |_, _| Reply::ok(&served)).await;
+    let server = release_server(&arm, move |_, _| Reply::ok(&served)).await;
     let error = bench.fetch(&server.base()).await.unwrap_err();
     let text = error.to_string();
     assert!(matches!(error, DownloadError::Elf { .. }), "{text}");
@@ -111,9 +114,9 @@ async fn the_wrong_machine_under_the_right_name_and_digest_is_refused() {
 }
 
 #[tokio::test]
-async fn a_cached_file_that_changed_is_noticed_and_fetched_anew() {
+async fn changed_cached_file_is_detected_and_fetched_again() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
     let file = bench.fetch(&server.base()).await.unwrap();
 
     // A file that is too short.
@@ -131,7 +134,7 @@ async fn a_cached_file_that_changed_is_noticed_and_fetched_anew() {
     std::fs::remove_file(bench.folder().join("k3s.json")).unwrap();
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(server.asked("/k3s").len(), 4);
-    // A file that was written again with the same content is read as a whole, but not downloaded.
+    // A file that was rewritten with the same content is rehashed, but not downloaded.
     std::fs::write(&file.path, k3s()).unwrap();
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(server.asked("/k3s").len(), 4);
@@ -140,7 +143,7 @@ async fn a_cached_file_that_changed_is_noticed_and_fetched_anew() {
 #[tokio::test]
 async fn a_dropped_download_leaves_a_part_that_the_next_one_continues() {
     let bench = Bench::new();
-    let server = site(&k3s(), |request, _| match request.range() {
+    let server = release_server(&k3s(), |request, _| match request.range() {
         None => Reply::ok(&k3s()).cut(700_000, 600_000).hang(),
         Some(start) => Reply::rest(&k3s(), start, "\"one\""),
     })
@@ -149,9 +152,9 @@ async fn a_dropped_download_leaves_a_part_that_the_next_one_continues() {
     {
         // Like Ctrl-C, this drops the future in the middle of the download.
         let (sender, mut seen) = tokio::sync::mpsc::unbounded_channel();
-        let told = move |event| drop(sender.send(event));
+        let on_event = move |event| drop(sender.send(event));
         let (options, release) = (options(&base), release(Arch::Amd64));
-        let download = release.binary(bench.cache(), &options, &told);
+        let download = release.binary(bench.cache(), &options, &on_event);
         let enough = async {
             while let Some(event) = seen.recv().await {
                 if matches!(event, DownloadEvent::Progress { received, .. } if received >= 600_000) {
@@ -176,7 +179,7 @@ async fn a_dropped_download_leaves_a_part_that_the_next_one_continues() {
 #[tokio::test]
 async fn a_part_of_another_publication_is_not_continued() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
     let folder = release(Arch::Amd64).folder(bench.cache(), &options(&server.base())).unwrap();
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join("k3s.part"), [7; 1_000]).unwrap();
@@ -187,9 +190,9 @@ async fn a_part_of_another_publication_is_not_continued() {
 }
 
 #[tokio::test]
-async fn what_nobody_uses_is_listed_and_collected() {
+async fn unused_files_are_listed_and_collected() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
     assert!(images::release_cache::list(bench.cache()).unwrap().is_empty(), "a cache nobody made is empty");
     let gc = async |unused_s| images::release_cache::gc(bench.cache(), Duration::from_secs(unused_s)).await.unwrap();
     assert_eq!(gc(0).await, images::store::GcReport::default());
@@ -224,7 +227,7 @@ async fn what_nobody_uses_is_listed_and_collected() {
 }
 
 #[tokio::test]
-async fn parts_are_kept_for_a_while_and_what_is_being_fetched_is_left_alone() {
+async fn gc_spares_recent_partial_files_and_active_downloads() {
     let bench = Bench::new();
     std::fs::create_dir_all(bench.folder()).unwrap();
     for name in ["k3s.part", "k3s.part.json", "gone.json", "unrecorded"] {
@@ -243,7 +246,7 @@ async fn parts_are_kept_for_a_while_and_what_is_being_fetched_is_left_alone() {
 }
 
 #[tokio::test]
-async fn the_images_for_guests_without_a_registry_come_the_same_way() {
+async fn air_gap_images_are_fetched_like_the_binary() {
     let (zst, gz) = ("k3s-airgap-images-amd64.tar.zst", "k3s-airgap-images-amd64.tar.gz");
     for (listed, expected) in [(vec![gz, zst], Some(zst)), (vec![gz], Some(gz)), (vec!["k3s"], None)] {
         let bench = Bench::new();

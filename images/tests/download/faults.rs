@@ -1,13 +1,13 @@
-//! Servers and lines that fail in the middle, and answers that are refusals.
+//! Servers and connections that fail midway, and error responses.
 
 use std::time::Instant;
 
 use super::*;
 
 #[tokio::test]
-async fn a_cut_download_goes_on_where_it_stopped() {
+async fn interrupted_download_is_resumed() {
     let bench = Bench::new();
-    let server = site(&k3s(), |request, _| match request.range() {
+    let server = release_server(&k3s(), |request, _| match request.range() {
         None => Reply::ok(&k3s()).cut(700_000, 300_001),
         Some(start) if start < 500_000 => {
             let rest = 700_000 - start;
@@ -32,7 +32,7 @@ async fn a_cut_download_goes_on_where_it_stopped() {
 #[tokio::test]
 async fn a_server_that_knows_no_ranges_sends_everything_again() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, number| match number {
+    let server = release_server(&k3s(), |_, number| match number {
         1 => Reply::ok(&k3s()).cut(700_000, 300_000),
         _ => Reply::ok(&k3s()),
     })
@@ -43,11 +43,11 @@ async fn a_server_that_knows_no_ranges_sends_everything_again() {
 }
 
 #[tokio::test]
-async fn a_file_that_changes_between_the_parts_is_not_put_together() {
+async fn file_that_changes_between_requests_is_not_spliced() {
     let old = || program(62, 650_000);
     // A correct server: `If-Range` no longer matches, so it sends the whole new file.
     let bench = Bench::new();
-    let server = site(&k3s(), move |request, _| match (request.range(), request.header("if-range")) {
+    let server = release_server(&k3s(), move |request, _| match (request.range(), request.header("if-range")) {
         (None, _) => Reply::new("200 OK", &[("ETag", "\"old\"")], &old()).cut(650_000, 300_000),
         (Some(_), Some("\"old\"")) => Reply::new("200 OK", &[("ETag", "\"new\"")], &k3s()),
         other => panic!("{other:?}"),
@@ -59,7 +59,7 @@ async fn a_file_that_changes_between_the_parts_is_not_put_together() {
     // A server that ignores If-Range and shows another tag, or another length.
     for tag in ["\"new\"", "\"old\""] {
         let bench = Bench::new();
-        let server = site(&k3s(), move |request, number| match (number, request.range()) {
+        let server = release_server(&k3s(), move |request, number| match (number, request.range()) {
             (1, _) => Reply::new("200 OK", &[("ETag", "\"old\"")], &old()).cut(650_000, 300_000),
             (2, Some(start)) => Reply::rest(&k3s(), start, tag),
             (3, None) => Reply::ok(&k3s()),
@@ -70,9 +70,9 @@ async fn a_file_that_changes_between_the_parts_is_not_put_together() {
         assert!(bench.retries()[1].0.contains("cannot be continued: it was"), "{:?}", bench.retries());
     }
 
-    // A server that sends nothing by which the two files can be told apart: the digest reveals the mistake.
+    // A server that sends no validator to distinguish the two files: the digest reveals the mistake.
     let bench = Bench::new();
-    let server = site(&k3s(), |request, number| match (number, request.range()) {
+    let server = release_server(&k3s(), |request, number| match (number, request.range()) {
         (1, _) => Reply::new("200 OK", &[], &[9; 700_000]).cut(700_000, 300_000),
         (2, Some(start)) => Reply::rest(&k3s(), start, "W/\"weak\""),
         (3, None) => Reply::ok(&k3s()),
@@ -86,9 +86,9 @@ async fn a_file_that_changes_between_the_parts_is_not_put_together() {
 }
 
 #[tokio::test]
-async fn a_server_that_breaks_off_and_lies_is_not_asked_for_ever() {
+async fn wrong_digest_after_resuming_restarts_only_once() {
     let bench = Bench::new();
-    let server = site(&k3s(), |request, _| match request.range() {
+    let server = release_server(&k3s(), |request, _| match request.range() {
         None => Reply::new("200 OK", &[], &[9; 700_000]).cut(700_000, 300_000),
         Some(start) => Reply::rest(&[9; 700_000], start, "W/\"weak\""),
     })
@@ -100,9 +100,9 @@ async fn a_server_that_breaks_off_and_lies_is_not_asked_for_ever() {
 }
 
 #[tokio::test]
-async fn a_part_longer_than_the_file_is_given_up() {
+async fn partial_file_longer_than_the_original_is_discarded() {
     let bench = Bench::new();
-    let server = site(&k3s(), |request, number| match (number, request.range()) {
+    let server = release_server(&k3s(), |request, number| match (number, request.range()) {
         (1, _) => Reply::ok(&k3s()).cut(700_000, 300_000),
         (2, Some(_)) => Reply::new("416 Range Not Satisfiable", &[("Content-Range", "bytes */200000")], b""),
         (3, None) => Reply::ok(&k3s()),
@@ -114,37 +114,37 @@ async fn a_part_longer_than_the_file_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_silent_server_is_left_in_time() {
-    let hasty = |base: &str| Options {
+async fn stalled_server_times_out() {
+    let short_timeouts = |base: &str| Options {
         connect_timeout: Duration::from_secs(1),
         stall_timeout: Duration::from_secs(1),
         ..options(base)
     };
     // The server stalls in the middle of the body: what has arrived is kept.
     let bench = Bench::new();
-    let server = site(&k3s(), |request, _| match request.range() {
+    let server = release_server(&k3s(), |request, _| match request.range() {
         None => Reply::ok(&k3s()).cut(700_000, 400_000).hang(),
         Some(start) => Reply::rest(&k3s(), start, "\"one\""),
     })
     .await;
-    bench.fetch_with(&hasty(&server.base())).await.unwrap();
+    bench.fetch_with(&short_timeouts(&server.base())).await.unwrap();
     assert_eq!(server.asked("/k3s")[1].range(), Some(400_000));
     assert!(bench.retries()[0].0.contains("stalled: next to nothing came within 1 s"), "{:?}", bench.retries());
 
     // The server is not silent, but sends next to nothing.
     let bench = Bench::new();
-    let server = site(&k3s(), |_, number| match number {
+    let server = release_server(&k3s(), |_, number| match number {
         1 => Reply::ok(&k3s()).cut(700_000, 400_000).drip(),
         _ => Reply::ok(&k3s()),
     })
     .await;
-    bench.fetch_with(&hasty(&server.base())).await.unwrap();
+    bench.fetch_with(&short_timeouts(&server.base())).await.unwrap();
     assert!(bench.retries()[0].0.contains("stalled: next to nothing came"), "{:?}", bench.retries());
 
     // The server never answers.
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::default().hang()).await;
-    let error = bench.fetch_with(&hasty(&server.base())).await.unwrap_err();
+    let server = release_server(&k3s(), |_, _| Reply::default().hang()).await;
+    let error = bench.fetch_with(&short_timeouts(&server.base())).await.unwrap_err();
     assert!(error.to_string().contains("stalled: no answer came within 2 s"), "{error}");
     assert_eq!(server.asked("/k3s").len(), 4);
 }
@@ -153,23 +153,24 @@ async fn a_silent_server_is_left_in_time() {
 async fn lost_connections_are_tried_again() {
     let bench = Bench::new();
     let list = sums(&[("k3s", &k3s())]);
-    let server = Server::rude(2, move |request, number| match (request.path().ends_with(".txt"), number) {
-        (true, _) => Reply::ok(list.as_bytes()),
-        (false, 1) => Reply::raw("HTTP/1.1 200 OK\r\nContent-Len"),
-        (false, 2) => Reply::raw(""),
-        (false, _) => Reply::ok(&k3s()),
-    })
-    .await;
+    let server =
+        Server::start_with_resets(2, move |request, number| match (request.path().ends_with(".txt"), number) {
+            (true, _) => Reply::ok(list.as_bytes()),
+            (false, 1) => Reply::raw("HTTP/1.1 200 OK\r\nContent-Len"),
+            (false, 2) => Reply::raw(""),
+            (false, _) => Reply::ok(&k3s()),
+        })
+        .await;
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(bench.retries().len(), 4);
     assert!(bench.retries().iter().all(|(error, _)| error.contains("the connection broke")), "{:?}", bench.retries());
 }
 
 #[tokio::test]
-async fn answers_that_may_pass_are_tried_again_and_no_others() {
+async fn only_transient_statuses_are_retried() {
     for code in ["500 Internal Server Error", "502 Bad Gateway", "503 Service Unavailable", "504 Gateway Timeout"] {
         let bench = Bench::new();
-        let server = site(&k3s(), move |_, number| match number {
+        let server = release_server(&k3s(), move |_, number| match number {
             1 => Reply::new(code, &[], b"later"),
             _ => Reply::ok(&k3s()),
         })
@@ -181,21 +182,21 @@ async fn answers_that_may_pass_are_tried_again_and_no_others() {
         ["400 Bad Request", "401 Unauthorized", "403 Forbidden", "404 Not Found", "410 Gone", "501 Not Implemented"]
     {
         let bench = Bench::new();
-        let server = site(&k3s(), move |_, _| Reply::new(code, &[], b"never")).await;
+        let server = release_server(&k3s(), move |_, _| Reply::new(code, &[], b"never")).await;
         let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
         assert!(text.ends_with(&format!("/r/v9.9.9%2Bk3s1/k3s answered {code}")), "{text}");
         assert_eq!(server.asked("/k3s").len(), 1, "{code}");
     }
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::new("503 Service Unavailable", &[], b"")).await;
+    let server = release_server(&k3s(), |_, _| Reply::new("503 Service Unavailable", &[], b"")).await;
     bench.fetch(&server.base()).await.unwrap_err();
     assert_eq!(server.asked("/k3s").len(), 4, "attempts are bounded");
 }
 
 #[tokio::test]
-async fn a_pause_a_server_asks_for_is_kept_within_bounds() {
+async fn retry_after_is_honoured_up_to_a_limit() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, number| match number {
+    let server = release_server(&k3s(), |_, number| match number {
         1 => Reply::new("429 Too Many Requests", &[("Retry-After", "1")], b""),
         _ => Reply::ok(&k3s()),
     })
@@ -206,7 +207,8 @@ async fn a_pause_a_server_asks_for_is_kept_within_bounds() {
     assert_eq!(bench.retries()[0].1, Duration::from_secs(1));
 
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::new("429 Too Many Requests", &[("Retry-After", "3600")], b"")).await;
+    let server =
+        release_server(&k3s(), |_, _| Reply::new("429 Too Many Requests", &[("Retry-After", "3600")], b"")).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.ends_with("answered 429 Too Many Requests and asks to wait 3600 s"), "{text}");
     assert_eq!(server.asked("/k3s").len(), 1);
@@ -215,7 +217,7 @@ async fn a_pause_a_server_asks_for_is_kept_within_bounds() {
 #[tokio::test]
 async fn a_wrong_digest_is_final_and_leaves_nothing() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(&program(62, 1_000))).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(&program(62, 1_000))).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.contains(&digest(&k3s())) && text.contains(&digest(&program(62, 1_000))), "{text}");
     assert_eq!(server.asked("/k3s").len(), 1);
@@ -223,7 +225,7 @@ async fn a_wrong_digest_is_final_and_leaves_nothing() {
 
     // A captive portal that answers every request with its own page.
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(b"<!DOCTYPE html><title>Sign in</title>")).await;
+    let server = release_server(&k3s(), |_, _| Reply::ok(b"<!DOCTYPE html><title>Sign in</title>")).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.ends_with("(it looks like a web page)"), "{text}");
     let bench = Bench::new();
@@ -233,7 +235,7 @@ async fn a_wrong_digest_is_final_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn answers_nobody_asked_for_are_refused_at_once() {
+async fn unexpected_responses_are_rejected_at_once() {
     let cases: [(Reply, &str); 4] = [
         (Reply::new("200 OK", &[("Content-Encoding", "gzip")], b"x"), "coding \"gzip\""),
         (Reply::rest(&k3s(), 5, "\"one\""), "206 Partial Content to a request for the whole"),
@@ -242,7 +244,7 @@ async fn answers_nobody_asked_for_are_refused_at_once() {
     ];
     for (reply, expected) in cases {
         let bench = Bench::new();
-        let server = site(&k3s(), move |_, _| reply.clone()).await;
+        let server = release_server(&k3s(), move |_, _| reply.clone()).await;
         let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
         assert!(text.contains(expected), "{text}");
         assert_eq!(server.asked("/k3s").len(), 1, "{text}");
@@ -250,7 +252,7 @@ async fn answers_nobody_asked_for_are_refused_at_once() {
     // Far more data than the file can have, with and without a `Content-Length`.
     let huge = "HTTP/1.1 200 OK\r\nContent-Length: 999999999999\r\n\r\n";
     let bench = Bench::new();
-    let server = site(&k3s(), move |_, _| Reply::raw(huge).hang()).await;
+    let server = release_server(&k3s(), move |_, _| Reply::raw(huge).hang()).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(text.contains("is larger than 536870912 bytes"), "{text}");
     let bench = Bench::new();

@@ -36,7 +36,7 @@ impl Bench {
         Utf8Path::from_path(self.dir.path()).unwrap()
     }
 
-    /// The release's folder: the only one there is, or where earlier versions had it.
+    /// The release's folder: the only existing one, or else the location used by earlier versions.
     fn folder(&self) -> Utf8PathBuf {
         let releases = self.cache().join("k3s");
         let found = releases.read_dir_utf8().ok().and_then(|mut entries| entries.next());
@@ -48,11 +48,11 @@ impl Bench {
     }
 
     async fn fetch_with(&self, options: &Options) -> Result<ReleaseFile, DownloadError> {
-        let told = |event| self.events.lock().unwrap().push(event);
-        release(Arch::Amd64).binary(self.cache(), options, &told).await
+        let on_event = |event| self.events.lock().unwrap().push(event);
+        release(Arch::Amd64).binary(self.cache(), options, &on_event).await
     }
 
-    /// The pauses and reasons of attempts that were followed by others.
+    /// The error and pause of each retried attempt.
     fn retries(&self) -> Vec<(String, Duration)> {
         let events = self.events.lock().unwrap();
         let retries = events.iter().filter_map(|event| match event {
@@ -66,7 +66,7 @@ impl Bench {
         self.events.lock().unwrap().iter().any(wanted)
     }
 
-    /// What lies in the release's folder, without the lock.
+    /// The files in the release's folder, except the lock.
     fn files(&self) -> Vec<String> {
         let Ok(entries) = std::fs::read_dir(self.folder()) else { return Vec::new() };
         let mut names: Vec<String> =
@@ -96,7 +96,7 @@ fn options(base: &str) -> Options {
 /// A program for the machine with this number in an ELF header (62: x86_64, 183: aarch64), of `bytes` bytes.
 fn program(machine: u8, bytes: usize) -> Vec<u8> {
     let mut content = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0, machine, 0];
-    // Bytes that differ from place to place, so that a piece at the wrong one is noticed.
+    // Random bytes, so that a piece at the wrong offset is detected.
     let mut random = fastrand::Rng::with_seed(1);
     content.resize_with(bytes, || random.u8(..));
     content
@@ -108,8 +108,8 @@ fn k3s() -> Vec<u8> {
     K3S.clone()
 }
 
-/// An address of this machine at which nothing listens. The socket that has it stays open, so that no other program gets it.
-fn nobody() -> SocketAddr {
+/// A local address at which nothing listens. Its socket stays open, so that no other program can take it.
+fn closed_address() -> SocketAddr {
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let address = socket.local_addr().unwrap();
@@ -125,8 +125,8 @@ fn sums(files: &[(&str, &[u8])]) -> String {
     files.iter().map(|(name, content)| format!("{}  {name}\n", digest(content))).collect()
 }
 
-/// A release's folder in which `/k3s` is answered by `answer`; the list of digests names `published`.
-async fn site(published: &[u8], answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Server {
+/// A server for one release. `answer` handles `/k3s`, and the list of digests has that of `published`.
+async fn release_server(published: &[u8], answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Server {
     let list = sums(&[("k3s", published), ("k3s-airgap-images-amd64.tar.gz", b"other")]);
     Server::start(move |request, number| match request.path() {
         "/r/v9.9.9%2Bk3s1/sha256sum-amd64.txt" => Reply::ok(list.as_bytes()),

@@ -1,4 +1,4 @@
-//! An HTTP/1.1 server on loopback that misbehaves as it is told.
+//! An HTTP/1.1 server on loopback with scripted misbehaviour.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ impl Request {
     }
 }
 
-/// What a connection does after a request; then it is closed.
+/// The bytes to send for a request, and what the connection does afterwards.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reply {
     bytes: Vec<u8>,
@@ -105,11 +105,14 @@ impl Drop for Server {
 impl Server {
     /// Starts a server. `answer` gets a request and its number among those for the same path, from 1.
     pub(crate) async fn start(answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Self {
-        Self::rude(0, answer).await
+        Self::start_with_resets(0, answer).await
     }
 
     /// As `start`, but the first `resets` connections are reset before the request is read.
-    pub(crate) async fn rude(resets: usize, answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static) -> Self {
+    pub(crate) async fn start_with_resets(
+        resets: usize,
+        answer: impl Fn(&Request, usize) -> Reply + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let requests = Arc::new(Mutex::new(Vec::new()));
@@ -163,7 +166,7 @@ async fn serve(mut stream: TcpStream, seen: &Mutex<Vec<Request>>, answer: &(dyn 
         seen.iter().filter(|other| other.path() == request.path()).count()
     };
     let reply = answer(&request, number);
-    // A client that left is no fault of the server's.
+    // A client that has disconnected is not an error.
     let _ = stream.write_all(&reply.bytes).await;
     let _ = stream.flush().await;
     match reply.then {

@@ -1,4 +1,4 @@
-//! The ways to a server: redirects, proxies, ports where nothing listens.
+//! Routes to a server: redirects, proxies, and ports where nothing listens.
 
 use images::{AirgapImages, K3sSource};
 
@@ -7,7 +7,7 @@ use super::*;
 #[tokio::test]
 async fn redirects_are_followed_with_the_range() {
     let bench = Bench::new();
-    let server = site(&k3s(), |request, _| match (request.path(), request.range()) {
+    let server = release_server(&k3s(), |request, _| match (request.path(), request.range()) {
         ("/moved", None) => Reply::ok(&k3s()).cut(700_000, 300_000),
         ("/moved", Some(start)) => Reply::rest(&k3s(), start, "\"one\""),
         _ => Reply::new("302 Found", &[("Location", "/moved")], b"over there"),
@@ -20,7 +20,7 @@ async fn redirects_are_followed_with_the_range() {
 #[tokio::test]
 async fn redirects_are_bounded_and_go_nowhere_else() {
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::new("302 Found", &[("Location", "/moved")], b"")).await;
+    let server = release_server(&k3s(), |_, _| Reply::new("302 Found", &[("Location", "/moved")], b"")).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(
         text.contains("/k3s redirects more than 3 times, at last to http://") && text.ends_with("/moved"),
@@ -33,7 +33,7 @@ async fn redirects_are_bounded_and_go_nowhere_else() {
         (vec![], "redirects without saying where to"),
     ] {
         let bench = Bench::new();
-        let server = site(&k3s(), move |_, _| Reply::new("301 Moved Permanently", &headers, b"")).await;
+        let server = release_server(&k3s(), move |_, _| Reply::new("301 Moved Permanently", &headers, b"")).await;
         let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
         assert!(text.ends_with(expected), "{text}");
         assert_eq!(server.asked("/k3s").len(), 1);
@@ -41,7 +41,7 @@ async fn redirects_are_bounded_and_go_nowhere_else() {
 }
 
 #[tokio::test]
-async fn proxies_are_used_and_excepted() {
+async fn proxies_are_used_unless_exempted() {
     let list = sums(&[("k3s", &k3s())]);
     let proxy = Server::start(move |request, _| match request.path() {
         "http://k3s.invalid/r/v9.9.9%2Bk3s1/sha256sum-amd64.txt" => Reply::ok(list.as_bytes()),
@@ -52,7 +52,7 @@ async fn proxies_are_used_and_excepted() {
     let address = proxy.address.to_string();
     let with = |base: &str, proxies: ProxyVars| Options { proxies, ..options(base) };
     // `http_proxy` takes precedence over `all_proxy`, even if the latter could not be used.
-    let all = Some(format!("socks5://{}", nobody()));
+    let all = Some(format!("socks5://{}", closed_address()));
     let http = ProxyVars { http: Some(address.clone()), all, ..ProxyVars::default() };
 
     let bench = Bench::new();
@@ -68,10 +68,10 @@ async fn proxies_are_used_and_excepted() {
     assert!(tunnels[0].header("proxy-authorization").unwrap().starts_with("Basic "));
     assert_eq!(tunnels.len(), 1);
 
-    // A URL that `no_proxy` excepts is requested directly: nothing listens at the proxy's address.
+    // A URL that `no_proxy` exempts is requested directly: nothing listens at the proxy's address.
     let bench = Bench::new();
-    let server = site(&k3s(), |_, _| Reply::ok(&k3s())).await;
-    let nobody = nobody().to_string();
+    let server = release_server(&k3s(), |_, _| Reply::ok(&k3s())).await;
+    let nobody = closed_address().to_string();
     let nowhere = Some(nobody.clone());
     let excepted =
         ProxyVars { all: nowhere.clone(), none: Some("example.org,127.0.0.0/8".into()), ..ProxyVars::default() };
@@ -83,12 +83,12 @@ async fn proxies_are_used_and_excepted() {
 }
 
 #[tokio::test]
-async fn a_release_that_cannot_be_had_names_its_url_and_both_ways_out() {
+async fn unavailable_release_names_its_url_and_both_alternatives() {
     let bench = Bench::new();
     let source: K3sSource = format!("release:{VERSION}").parse().unwrap();
-    let options = Options { base_url: Some(format!("http://{}/r", nobody())), ..Options::default() };
-    let told = |event| bench.events.lock().unwrap().push(event);
-    let error = source.resolve_with(&AirgapImages::None, bench.cache(), &options, &told).await.unwrap_err();
+    let options = Options { base_url: Some(format!("http://{}/r", closed_address())), ..Options::default() };
+    let on_event = |event| bench.events.lock().unwrap().push(event);
+    let error = source.resolve_with(&AirgapImages::None, bench.cache(), &options, &on_event).await.unwrap_err();
     assert_eq!(bench.retries(), [], "what is refused is not tried again");
     let text = error.to_string();
     assert!(text.starts_with("k3s v9.9.9+k3s1 could not be had from http://127.0.0.1:"), "{text}");
@@ -100,7 +100,7 @@ async fn a_release_that_cannot_be_had_names_its_url_and_both_ways_out() {
 }
 
 #[tokio::test]
-async fn a_release_is_labelled_as_what_it_is() {
+async fn release_label_has_version_and_digest() {
     let bench = Bench::new();
     let arch = std::env::consts::ARCH;
     let (machine, asset, list) = match arch {
@@ -131,8 +131,8 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     let binary = if arch == Arch::Amd64 { "k3s" } else { "k3s-arm64" };
     let tarball = format!("k3s-airgap-images-{arch}.tar.zst");
     let list = sums(&[(binary, &k3s), (&tarball, b"images")]);
-    let there = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let (served, names) = (there.clone(), (binary.to_owned(), tarball.clone()));
+    let is_published = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let (served, names) = (is_published.clone(), (binary.to_owned(), tarball.clone()));
     let server = Server::start(move |request, _| match request.path().rsplit('/').next().unwrap() {
         name if name.ends_with(".txt") => Reply::ok(list.as_bytes()),
         name if name == names.0 => Reply::ok(&k3s),
@@ -151,7 +151,7 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
         assert!(hint.contains(part), "{part}: {hint}");
     }
 
-    there.store(true, std::sync::atomic::Ordering::SeqCst);
+    is_published.store(true, std::sync::atomic::Ordering::SeqCst);
     let binary = source.resolve_with(&AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap();
     let file = &binary.guest_binary().files[0];
     assert_eq!(file.guest_path, format!("/var/lib/rancher/k3s/agent/images/{tarball}"));
@@ -166,19 +166,19 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     let binary = source.resolve_with(&AirgapImages::File(own), bench.cache(), &options, &|_| {}).await.unwrap();
     let files = binary.guest_binary().files;
     assert_eq!(files[0].guest_path, "/var/lib/rancher/k3s/agent/images/own.tar");
-    // Two tarballs of one name are both laid into the guests.
+    // Two tarballs with the same name are both copied into the guests.
     let other = bench.cache().join("other");
     std::fs::create_dir(&other).unwrap();
     std::fs::write(other.join("own.tar"), b"other").unwrap();
     let both = format!("file:{0}/own.tar,file:{0}/other/own.tar,release", bench.cache());
     let both = AirgapImages::listed(&both).unwrap();
     let binary = source.resolve_with(&both, bench.cache(), &options, &|_| {}).await.unwrap();
-    let laid: Vec<(&str, &str)> = (binary.airgap_images.iter())
+    let copied: Vec<(&str, &str)> = (binary.airgap_images.iter())
         .map(|file| (file.guest_path.rsplit('/').next().unwrap(), file.sha256.as_str()))
         .collect();
     let expected = [("own.tar", digest(b"own")), ("2-own.tar", digest(b"other")), (&tarball, digest(b"images"))];
-    assert_eq!(laid, expected.each_ref().map(|(name, sha256)| (*name, sha256.as_str())));
-    // With an upgrade come the images of the new release alone. They take the place of those of the old one.
+    assert_eq!(copied, expected.each_ref().map(|(name, sha256)| (*name, sha256.as_str())));
+    // An upgrade fetches only the images of the new release. They replace those of the old one.
     let new = source.resolve_with(&both.for_upgrade(&source), bench.cache(), &options, &|_| {}).await.unwrap();
     assert_eq!(new.airgap_images.len(), 1);
     assert_eq!(both.in_place(new.airgap_images[0].clone()), binary.airgap_images[2]);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use images::{BuildEvent, Error, GuestBinary, Image, Recipe, Recipes, Store};
 
-use tools::{Mood, Tools};
+use tools::{Behaviour, Tools};
 
 struct Bench {
     dir: tempfile::TempDir,
@@ -35,7 +35,7 @@ impl Bench {
         Self { dir, store, recipe, events: Mutex::new(Vec::new()) }
     }
 
-    /// A program for this host; `salt` makes it another one.
+    /// A program for this host. A different `salt` gives a different program.
     fn k3s(&self, salt: &str) -> GuestBinary {
         let path = Utf8Path::from_path(self.dir.path()).unwrap().join(format!("k3s{salt}"));
         let mut header = vec![0x7f, b'E', b'L', b'F', 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 0];
@@ -76,7 +76,7 @@ fn damage(path: &Utf8Path, by: impl FnOnce(&Utf8Path)) {
 #[tokio::test]
 async fn a_second_build_is_a_hit() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     let image = bench.ensure(&tools, "").await.unwrap();
     assert_eq!((image.name.as_str(), image.k3s.as_str()), ("tiny", "k3s"));
     assert_eq!(std::fs::read_to_string(&image.files.kernel).unwrap(), "a kernel");
@@ -108,19 +108,19 @@ async fn root_of_a_container_builds_without_namespaces_and_says_so() {
         return println!("NOT TESTED: only root builds without namespaces");
     }
     let bench = Bench::new();
-    let tools = Tools::new(Mood::WithoutNamespaces);
+    let tools = Tools::new(Behaviour::WithoutNamespaces);
     bench.ensure(&tools, "").await.unwrap();
     assert_eq!(tools.runs(), (1, 1));
     assert!(matches!(&bench.events()[0], BuildEvent::Step { what } if what.contains("without namespaces")));
 }
 
-/// Layers of container images keep whole seconds only (containerd, `pkg/archive/tar.go`).
+/// Container image layers store times in whole seconds only (containerd, `pkg/archive/tar.go`).
 #[tokio::test]
-async fn packages_that_come_in_a_layer_are_those_that_were_installed() {
+async fn rootfs_with_truncated_mtimes_is_reused() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
-    let said = |event| bench.events.lock().unwrap().push(event);
-    bench.store.ensure_packages(&bench.recipe, &[], &tools, &said).await.unwrap();
+    let tools = Tools::new(Behaviour::Fine);
+    let on_event = |event| bench.events.lock().unwrap().push(event);
+    bench.store.ensure_packages(&bench.recipe, &[], &tools, &on_event).await.unwrap();
     assert_eq!(tools.runs(), (1, 0));
     let root = bench.store.dir().join("rootfs");
     let key = root.read_dir_utf8().unwrap().next().unwrap().unwrap().into_path();
@@ -136,7 +136,7 @@ async fn packages_that_come_in_a_layer_are_those_that_were_installed() {
 #[tokio::test]
 async fn another_binary_is_another_image_of_the_same_packages() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     let first = bench.ensure(&tools, "").await.unwrap();
     let second = bench.ensure(&tools, "-other").await.unwrap();
     assert_ne!(first.id, second.id);
@@ -148,9 +148,9 @@ async fn another_binary_is_another_image_of_the_same_packages() {
 }
 
 #[tokio::test]
-async fn files_beside_a_binary_are_laid_into_the_image_and_part_of_its_key() {
+async fn extra_files_are_added_to_the_image_and_its_key() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     let without = bench.ensure(&tools, "").await.unwrap();
     let with = |content: &[u8]| {
         let path = Utf8Path::from_path(bench.dir.path()).unwrap().join("images.tar.zst");
@@ -165,7 +165,7 @@ async fn files_beside_a_binary_are_laid_into_the_image_and_part_of_its_key() {
     };
     let one = ensure(&with(b"images")).await.unwrap();
     let expected = ("var/lib/rancher/k3s/agent/images/images.tar.zst".to_owned(), 0o644, 6);
-    assert!(tools.laid.lock().unwrap().contains(&expected), "{:?}", tools.laid);
+    assert!(tools.overlay_entries.lock().unwrap().contains(&expected), "{:?}", tools.overlay_entries);
     let mut other = with(b"others");
     let two = ensure(&other).await.unwrap();
     assert!(without.id != one.id && one.id != two.id && two.id != without.id);
@@ -180,9 +180,9 @@ async fn files_beside_a_binary_are_laid_into_the_image_and_part_of_its_key() {
 }
 
 #[tokio::test]
-async fn callers_at_once_get_one_build() {
+async fn concurrent_callers_share_one_build() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     let (a, b, c) = tokio::join!(bench.ensure(&tools, ""), bench.ensure(&tools, ""), bench.ensure(&tools, ""));
     let (a, b, c) = (a.unwrap(), b.unwrap(), c.unwrap());
     assert!(a.id == b.id && b.id == c.id);
@@ -193,27 +193,27 @@ async fn callers_at_once_get_one_build() {
 }
 
 #[tokio::test]
-async fn a_failed_build_leaves_nothing_and_shows_the_tools_last_words() {
+async fn failed_build_leaves_nothing_and_shows_the_tool_output() {
     for (tool, program) in [("rootfs", "mmdebstrap"), ("image", "mkfs.ext4")] {
         let bench = Bench::new();
-        let error = bench.ensure(&Tools::new(Mood::FailsHalfway(tool)), "").await.unwrap_err().to_string();
+        let error = bench.ensure(&Tools::new(Behaviour::FailsHalfway(tool)), "").await.unwrap_err().to_string();
         assert!(error.contains(&format!("{program} exited 25\n  | E: {tool} said this last")), "{error}");
         let left = bench.leftovers();
         assert!(left.iter().all(|name| name.starts_with("rootfs/") && tool == "image"), "{left:?}");
         // The next build is not disturbed.
-        bench.ensure(&Tools::new(Mood::Fine), "").await.unwrap();
+        bench.ensure(&Tools::new(Behaviour::Fine), "").await.unwrap();
     }
     let bench = Bench::new();
-    let error = bench.ensure(&Tools::new(Mood::OutOfTime("rootfs")), "").await.unwrap_err().to_string();
+    let error = bench.ensure(&Tools::new(Behaviour::OutOfTime("rootfs")), "").await.unwrap_err().to_string();
     assert!(error.contains("did not end within") && error.contains("E: rootfs said this last"), "{error}");
     assert!(bench.leftovers().is_empty(), "{:?}", bench.leftovers());
 }
 
 #[tokio::test]
-async fn a_build_that_is_given_up_leaves_nothing() {
+async fn cancelled_build_leaves_nothing() {
     for tool in ["rootfs", "image"] {
         let bench = Bench::new();
-        let tools = Tools::new(Mood::Hangs(tool));
+        let tools = Tools::new(Behaviour::Hangs(tool));
         tokio::select! {
             result = bench.ensure(&tools, "") => panic!("the tool hangs: {result:?}"),
             () = tools.hanging.notified() => {}
@@ -221,15 +221,15 @@ async fn a_build_that_is_given_up_leaves_nothing() {
         let left = bench.leftovers();
         assert!(!left.iter().any(|name| name.starts_with("tmp/") || name.starts_with("images/")), "{left:?}");
         // The lock is free again.
-        bench.ensure(&Tools::new(Mood::Fine), "").await.unwrap();
+        bench.ensure(&Tools::new(Behaviour::Fine), "").await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_waiter_that_is_given_up_does_not_keep_the_lock() {
+async fn cancelled_waiter_does_not_keep_the_lock() {
     let bench = Bench::new();
-    let hanging = Tools::new(Mood::Hangs("rootfs"));
-    let fine = Tools::new(Mood::Fine);
+    let hanging = Tools::new(Behaviour::Hangs("rootfs"));
+    let fine = Tools::new(Behaviour::Fine);
     {
         let builder = bench.ensure(&hanging, "");
         tokio::pin!(builder);
@@ -246,19 +246,19 @@ async fn a_waiter_that_is_given_up_does_not_keep_the_lock() {
 }
 
 #[tokio::test]
-async fn what_a_killed_build_left_is_swept_by_the_next() {
+async fn leftovers_of_a_killed_build_are_removed_by_the_next() {
     let bench = Bench::new();
     let left = bench.store.dir().join("tmp/abandoned/scratch");
     std::fs::create_dir_all(&left).unwrap();
     std::fs::write(left.join("rootfs.tar"), "half").unwrap();
-    bench.ensure(&Tools::new(Mood::Fine), "").await.unwrap();
+    bench.ensure(&Tools::new(Behaviour::Fine), "").await.unwrap();
     assert!(!left.exists());
 }
 
 #[tokio::test]
 async fn a_damaged_image_is_never_used() {
     type Damage = fn(&Utf8Path);
-    // With each, whether it shows before the file is read.
+    // The flag is whether the damage can be detected without reading the file.
     let damages: [(&str, bool, Damage); 5] = [
         ("root.raw", true, |path| std::fs::File::options().write(true).open(path).unwrap().set_len(7).unwrap()),
         ("root.raw", false, |path| {
@@ -271,7 +271,7 @@ async fn a_damaged_image_is_never_used() {
     ];
     for (name, shows, by) in damages {
         let bench = Bench::new();
-        let tools = Tools::new(Mood::Fine);
+        let tools = Tools::new(Behaviour::Fine);
         let image = bench.ensure(&tools, "").await.unwrap();
         let folder = image.files.root.parent().unwrap().to_owned();
         let id = image.id.clone();
@@ -293,7 +293,7 @@ async fn a_damaged_image_is_never_used() {
 #[tokio::test]
 async fn a_damaged_root_file_system_is_made_again() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     bench.ensure(&tools, "").await.unwrap();
     let part = bench.store.dir().join("rootfs");
     let key = part.read_dir_utf8().unwrap().next().unwrap().unwrap().into_path();
@@ -305,9 +305,9 @@ async fn a_damaged_root_file_system_is_made_again() {
 }
 
 #[tokio::test]
-async fn verify_finds_a_byte_that_changed_behind_the_times_back() {
+async fn verify_finds_a_changed_byte_despite_an_unchanged_mtime() {
     let bench = Bench::new();
-    let image = bench.ensure(&Tools::new(Mood::Fine), "").await.unwrap();
+    let image = bench.ensure(&Tools::new(Behaviour::Fine), "").await.unwrap();
     let modified = std::fs::metadata(&image.files.root).unwrap().modified().unwrap();
     damage(&image.files.root, |path| {
         let mut content = std::fs::read(path).unwrap();
@@ -324,7 +324,7 @@ async fn verify_finds_a_byte_that_changed_behind_the_times_back() {
 #[tokio::test]
 async fn gc_spares_what_is_in_use_or_recent() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     let image = bench.ensure(&tools, "").await.unwrap();
     let clone = image.clone();
     drop(image);
@@ -348,22 +348,22 @@ async fn gc_spares_what_is_in_use_or_recent() {
 
 #[tokio::test]
 async fn a_tree_that_lacks_something_says_what_to_add() {
-    for (lacks, said) in [
+    for (lacks, expected) in [
         ("vmlinuz", "has no kernel: add a kernel to `packages`"),
         ("virtio_blk", "has no kernel/virtio_blk.ko"),
         ("busybox", "has no static busybox: add busybox-static"),
         ("a.service", "has no unit a.service"),
     ] {
         let bench = Bench::new();
-        let error = bench.ensure(&Tools::new(Mood::Lacks(lacks)), "").await.unwrap_err().to_string();
-        assert!(error.contains(said), "{error}");
+        let error = bench.ensure(&Tools::new(Behaviour::Lacks(lacks)), "").await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_binary_that_changes_under_way_or_is_for_another_machine_is_refused() {
+async fn changed_or_foreign_binary_is_rejected() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     let mut binary = bench.k3s("");
     binary.sha256 = "0".repeat(64);
     let error = bench.store.ensure(&bench.recipe, &[binary.clone()], &tools, &|_| {}).await.unwrap_err();
@@ -382,7 +382,7 @@ async fn a_binary_that_changes_under_way_or_is_for_another_machine_is_refused() 
 #[cfg(target_env = "gnu")]
 async fn a_program_whose_libraries_the_image_lacks_is_refused_before_anything_starts() {
     let bench = Bench::new();
-    let tools = Tools::new(Mood::Fine);
+    let tools = Tools::new(Behaviour::Fine);
     let mut binary = bench.k3s("");
     bench.store.ensure(&bench.recipe, &[binary.clone()], &tools, &|_| {}).await.unwrap();
     binary.path = "/proc/self/exe".into();
@@ -396,12 +396,12 @@ async fn a_program_whose_libraries_the_image_lacks_is_refused_before_anything_st
 }
 
 #[tokio::test]
-async fn an_overlay_is_never_laid_over_another_file() {
+async fn overlay_never_overwrites_a_file() {
     let bench = Bench::new();
     let path: Utf8PathBuf = bench.store.dir().join("node.qcow2");
     std::fs::write(&path, "kept").unwrap();
-    let image = bench.ensure(&Tools::new(Mood::Fine), "").await.unwrap();
-    let error = images::overlay::create(&image.files.root, &path, &Tools::new(Mood::Fine)).await.unwrap_err();
+    let image = bench.ensure(&Tools::new(Behaviour::Fine), "").await.unwrap();
+    let error = images::overlay::create(&image.files.root, &path, &Tools::new(Behaviour::Fine)).await.unwrap_err();
     assert!(error.to_string().contains("could not create overlay"), "{error}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "kept");
 }

@@ -11,37 +11,37 @@ use tokio::sync::Notify;
 
 /// How the tools behave.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum Behaviour {
     Fine,
     /// The tool of this name writes half of its output and fails.
     FailsHalfway(&'static str),
-    /// The tool of this name writes half of its output and never ends.
+    /// The tool of this name writes half of its output and never exits.
     Hangs(&'static str),
-    /// The tool of this name is ended by its runner's deadline.
+    /// The tool of this name exceeds its deadline.
     OutOfTime(&'static str),
     /// mmdebstrap is fine, but its tree has no such file.
     Lacks(&'static str),
-    /// As in a container where no namespaces can be made.
+    /// Simulates a container in which namespaces cannot be created.
     WithoutNamespaces,
 }
 
 pub(crate) struct Tools {
-    mood: Mood,
+    behaviour: Behaviour,
     rootfs: AtomicU32,
     images: AtomicU32,
     pub(crate) hanging: Notify,
-    /// What was laid over the tree of the last image: path, mode, size.
-    pub(crate) laid: Mutex<Vec<(String, u32, u64)>>,
+    /// The overlay entries of the last image: path, mode, size.
+    pub(crate) overlay_entries: Mutex<Vec<(String, u32, u64)>>,
 }
 
 impl Tools {
-    pub(crate) fn new(mood: Mood) -> Self {
+    pub(crate) fn new(behaviour: Behaviour) -> Self {
         Self {
-            mood,
+            behaviour,
             rootfs: AtomicU32::new(0),
             images: AtomicU32::new(0),
             hanging: Notify::new(),
-            laid: Mutex::default(),
+            overlay_entries: Mutex::default(),
         }
     }
 
@@ -59,40 +59,40 @@ impl ToolRunner for Tools {
             std::fs::write(&log, "Acquire::Retries \"3\";\n").unwrap();
             let folder = log.parent().unwrap();
             let name = command.name.as_str();
-            if self.mood == Mood::WithoutNamespaces && command.program == "unshare" {
+            if self.behaviour == Behaviour::WithoutNamespaces && command.program == "unshare" {
                 let output_tail = "unshare: unshare failed: Operation not permitted\n".to_owned();
                 return Ok(ToolExit { code: Some(1), signal: None, output_tail });
             }
             let out = match name {
                 "rootfs" => {
                     self.rootfs.fetch_add(1, Ordering::SeqCst);
-                    if self.mood == Mood::WithoutNamespaces {
-                        // `sh -c SCRIPT sh SCRATCH …`: passwords for mirrors are in the tree that is made there.
+                    if self.behaviour == Behaviour::WithoutNamespaces {
+                        // `sh -c SCRIPT sh SCRATCH …`: the tree built there contains passwords for mirrors.
                         let above = Utf8Path::new(&command.args[3]).parent().unwrap();
                         assert_eq!(std::fs::metadata(above).unwrap().mode() & 0o777, 0o700, "{above}");
                     }
-                    Some((folder.join("rootfs.tar"), tree(self.mood)))
+                    Some((folder.join("rootfs.tar"), tree(self.behaviour)))
                 }
                 "image" => {
                     self.images.fetch_add(1, Ordering::SeqCst);
-                    *self.laid.lock().unwrap() = entries(&folder.join("overlay.tar"));
+                    *self.overlay_entries.lock().unwrap() = entries(&folder.join("overlay.tar"));
                     Some((folder.join("root.raw"), b"an ext4 file system".repeat(1000)))
                 }
                 _ => None,
             };
             let output_tail = format!("E: {name} said this last\n");
-            let bad = matches!(self.mood, Mood::FailsHalfway(n) | Mood::Hangs(n) | Mood::OutOfTime(n) if n == name);
+            let bad = matches!(self.behaviour, Behaviour::FailsHalfway(n) | Behaviour::Hangs(n) | Behaviour::OutOfTime(n) if n == name);
             if let Some((path, content)) = out {
                 let len = if bad { content.len() / 2 } else { content.len() };
                 std::fs::write(path, &content[..len]).unwrap();
             }
-            match self.mood {
-                Mood::FailsHalfway(_) if bad => Ok(ToolExit { code: Some(25), signal: None, output_tail }),
-                Mood::OutOfTime(_) if bad => {
+            match self.behaviour {
+                Behaviour::FailsHalfway(_) if bad => Ok(ToolExit { code: Some(25), signal: None, output_tail }),
+                Behaviour::OutOfTime(_) if bad => {
                     let deadline = command.deadline.unwrap();
                     Err(ToolError::DeadlineExceeded { name: command.name, deadline, output_tail })
                 }
-                Mood::Hangs(_) if bad => {
+                Behaviour::Hangs(_) if bad => {
                     self.hanging.notify_one();
                     std::future::pending().await
                 }
@@ -114,7 +114,7 @@ fn entries(tar: &Utf8Path) -> Vec<(String, u32, u64)> {
 }
 
 /// A tree with just what an image needs.
-fn tree(mood: Mood) -> Vec<u8> {
+fn tree(behaviour: Behaviour) -> Vec<u8> {
     let dep =
         "kernel/drivers/virtio/virtio_pci.ko:\nkernel/virtio_blk.ko:\nkernel/virtio_net.ko:\nkernel/virtio-rng.ko:\n";
     let mut tar = tar::Builder::new(Vec::new());
@@ -129,7 +129,7 @@ fn tree(mood: Mood) -> Vec<u8> {
         ("./usr/bin/busybox", "a busybox"),
         ("./lib/systemd/system/a.service", "[Install]\nWantedBy=multi-user.target\n"),
     ] {
-        if matches!(mood, Mood::Lacks(what) if path.contains(what)) {
+        if matches!(behaviour, Behaviour::Lacks(what) if path.contains(what)) {
             continue;
         }
         let mut header = tar::Header::new_gnu();
