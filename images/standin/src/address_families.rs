@@ -1,5 +1,5 @@
-//! The address families of a cluster: IPv4, IPv6 or both. Where only one can be used, it is the first.
-//! Source: k3s `pkg/cli/server/server.go`, `pkg/agent/run.go`.
+//! The address families of a cluster: IPv4, IPv6 or both. If only one can be used, the first is chosen. Source: k3s
+//! `pkg/cli/server/server.go`, `pkg/agent/run.go`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,7 +20,7 @@ impl Cidr {
         (prefix <= longest).then_some(Self { first, prefix })
     }
 
-    /// The address that comes `number` after the first.
+    /// The address at offset `number` in the range.
     pub(crate) fn address(self, number: u32) -> IpAddr {
         self.nth(u128::from(number))
     }
@@ -34,8 +34,8 @@ impl Cidr {
         }
     }
 
-    /// The ranges for the pods of single nodes, in the size that is kube-controller-manager's default.
-    pub(crate) fn of_nodes(self) -> impl Iterator<Item = Self> {
+    /// The per-node pod ranges, in kube-controller-manager's default size.
+    pub(crate) fn node_ranges(self) -> impl Iterator<Item = Self> {
         let (prefix, width) = if self.first.is_ipv4() { (24, 32) } else { (64, 128) };
         let count = if self.prefix <= prefix { 1_u128 << (prefix - self.prefix) } else { 0 };
         (0..count).map(move |n| Self { first: self.nth(n << (width - prefix)), prefix })
@@ -61,8 +61,8 @@ pub(crate) fn loopback(services: &[Cidr]) -> IpAddr {
     }
 }
 
-/// The address as the host in a URL.
-pub(crate) fn in_url(address: IpAddr) -> String {
+/// Formats the address as the host part of a URL.
+pub(crate) fn url_host(address: IpAddr) -> String {
     match address {
         IpAddr::V4(address) => address.to_string(),
         IpAddr::V6(address) => format!("[{address}]"),
@@ -102,40 +102,40 @@ mod tests {
     }
 
     #[test]
-    fn addresses_and_the_parts_of_nodes_are_counted_from_the_first() {
+    fn addresses_and_node_ranges_start_at_the_first_address() {
         for (text, first, parts) in [
             ("10.42.0.0/16", "10.42.0.1", ["10.42.0.0/24", "10.42.1.0/24"]),
             ("fd00:42::/56", "fd00:42::1", ["fd00:42::/64", "fd00:42:0:1::/64"]),
         ] {
             let cidr = Cidr::parse(text).unwrap();
             assert_eq!(cidr.address(1).to_string(), first);
-            assert_eq!(cidr.of_nodes().take(2).map(|part| part.to_string()).collect::<Vec<_>>(), parts);
+            assert_eq!(cidr.node_ranges().take(2).map(|part| part.to_string()).collect::<Vec<_>>(), parts);
         }
-        assert_eq!(Cidr::parse("10.42.0.0/24").unwrap().of_nodes().count(), 1);
-        assert_eq!(Cidr::parse("10.42.0.0/25").unwrap().of_nodes().count(), 0);
+        assert_eq!(Cidr::parse("10.42.0.0/24").unwrap().node_ranges().count(), 1);
+        assert_eq!(Cidr::parse("10.42.0.0/25").unwrap().node_ranges().count(), 0);
         for wrong in ["10.42.0.0", "10.42.0.0/33", "fd00::/129", "nonsense/8"] {
             assert_eq!(Cidr::parse(wrong), None, "{wrong}");
         }
     }
 
     #[test]
-    fn all_have_the_same_families() {
-        let found = |pods: &str, services: &str, node: &str| {
+    fn mismatched_families_are_rejected() {
+        let check = |pods: &str, services: &str, node: &str| {
             let node: Vec<IpAddr> = node.split(',').map(|ip| ip.parse().unwrap()).collect();
             mismatch(&cidrs(pods), &cidrs(services), &node)
         };
         let (v4, v6) = (["10.42.0.0/16", "10.43.0.0/16", "10.0.0.1"], ["fd00:42::/56", "fd00:43::/112", "fd00::1"]);
         let both = |n: usize| format!("{},{}", v4[n], v6[n]);
-        assert_eq!(found(v4[0], v4[1], v4[2]), None);
-        assert_eq!(found(v6[0], v6[1], v6[2]), None);
-        assert_eq!(found(&both(0), &both(1), &both(2)), None);
-        assert_eq!(found(v6[0], v6[1], &both(2)), None);
-        let refused = found(&both(0), v4[1], &both(2)).unwrap();
+        assert_eq!(check(v4[0], v4[1], v4[2]), None);
+        assert_eq!(check(v6[0], v6[1], v6[2]), None);
+        assert_eq!(check(&both(0), &both(1), &both(2)), None);
+        assert_eq!(check(v6[0], v6[1], &both(2)), None);
+        let refused = check(&both(0), v4[1], &both(2)).unwrap();
         assert!(
             refused.starts_with("cluster-cidr: [10.42.0.0/16 fd00:42::/56] and service-cidr: [10.43.0.0/16], must")
         );
-        let refused = found(&both(0), &both(1), v4[2]).unwrap();
+        let refused = check(&both(0), &both(1), v4[2]).unwrap();
         assert!(refused.contains("] and node-ip: [10.0.0.1], must share the same IP version"), "{refused}");
-        assert!(found(v4[0], v4[1], v6[2]).is_some());
+        assert!(check(v4[0], v4[1], v6[2]).is_some());
     }
 }

@@ -1,5 +1,5 @@
-//! `k3s agent`: joins by token through a server, gets its certificates there, and keeps its node
-//! object through the server's API. Waits and retries for ever, as k3s's agent does.
+//! `k3s agent`: joins through a server with a token, fetches its certificates there, and maintains its node object
+//! through the server's API. Waits and retries forever, as k3s's agent does.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,7 +86,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
     if let Err(error) = server::start_kubelet_port(&settings, &serving).await {
         return Exit::Fatal(error.to_string());
     }
-    let (tell, registered) = oneshot::channel();
+    let (registered_sender, registered) = oneshot::channel();
     let kubelet = Kubelet::new(settings, false, None, NodeApi::Remote(client));
     let ready = async {
         if registered.await.is_ok() {
@@ -96,7 +96,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        () = kubelet.run(tell) => Exit::Fatal("kubelet exited".to_owned()),
+        () = kubelet.run(registered_sender) => Exit::Fatal("kubelet exited".to_owned()),
         () = ready => Exit::Clean,
     }
 }
@@ -108,18 +108,18 @@ async fn configure(settings: &Settings, access: &Access, token: &Token) -> Resul
     layout::make_dir(&layout.agent(""), 0o755)?;
     let node_password = credentials::node_password(layout)?;
     let client = Client::new(access.endpoint.clone(), tls::client(&access.ca_pem, None)?);
-    let client = client_access::signed(client, token)?
+    let client = client_access::with_token(client, token)?
         .header("k3s-node-name", &settings.node_name)?
         .header("k3s-node-password", &node_password)?
         .header("k3s-node-ip", &joined(&settings.node_ips, ","))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     client_access::get(&client, "/v1-k3s/config").await?;
     let serving = text(&client_access::get(&client, "/v1-k3s/serving-kubelet.crt").await?);
-    let own = text(&client_access::get(&client, "/v1-k3s/client-kubelet.crt").await?);
+    let client_pair = text(&client_access::get(&client, "/v1-k3s/client-kubelet.crt").await?);
     let client_ca = client_access::get(&client, "/v1-k3s/client-ca.crt").await?;
     layout::write(&layout.agent("server-ca.crt"), 0o644, &access.ca_pem)?;
     layout::write(&layout.agent("client-ca.crt"), 0o644, &client_ca)?;
-    let (crt, key) = credentials::split_pair(&own);
+    let (crt, key) = credentials::split_pair(&client_pair);
     layout::write(&layout.agent("client-kubelet.crt"), 0o644, crt.as_bytes())?;
     layout::write(&layout.agent("client-kubelet.key"), 0o600, key.as_bytes())?;
     let identity = tls::identity_pem(crt.as_bytes(), key.as_bytes())?;

@@ -32,7 +32,7 @@ pub(crate) enum BootstrapError {
     File(#[from] FileError),
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// k3s panics with this.
+    /// k3s panics with this message.
     #[error("bootstrap data already found and encrypted with different token")]
     DifferentToken,
     #[error("cipher: message authentication failed")]
@@ -78,7 +78,7 @@ pub(crate) fn write(layout: &Layout, json: &[u8]) -> Result<bool, BootstrapError
     for (name, path) in files(layout) {
         let content = data.get(name).ok_or_else(|| format(&format!("{name} is missing")))?;
         let content = STANDARD.decode(content).map_err(|e| format(&e))?;
-        let before = layout::read_if_there(&path)?;
+        let before = layout::read_if_exists(&path)?;
         if before.as_ref().is_none_or(|b| b.as_bytes() != content) {
             replaced |= path.extension().is_some_and(|e| e == "crt");
             let mode = if path.extension().is_some_and(|e| e == "crt") { 0o644 } else { 0o600 };
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_one_token_seals_another_does_not_open() {
+    fn data_cannot_be_decrypted_with_another_token() {
         let sealed = encrypt("secret", b"data").unwrap();
         assert_eq!(decrypt("secret", &sealed).unwrap(), b"data");
         assert!(matches!(decrypt("other", &sealed), Err(BootstrapError::Cipher)));

@@ -1,4 +1,4 @@
-//! The command line, made into plain settings: `k3s server|agent|kubectl|etcd-snapshot|token|certificate|--version`.
+//! Parses the command line into settings: `k3s server|agent|kubectl|etcd-snapshot|token|certificate|--version`.
 
 mod subcommands;
 
@@ -34,26 +34,26 @@ pub(crate) enum Command {
     Help,
 }
 
-/// What `k3s etcd-snapshot` is to do.
+/// A `k3s etcd-snapshot` subcommand.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SnapshotCommand {
-    /// The snapshot's name begins with this.
+    /// Saves a snapshot with this name prefix.
     Save(String),
     List,
     Delete(Vec<String>),
 }
 
-/// The paths that a command needs which works with the files of an existing server.
+/// The paths needed by commands that work on an existing server's files.
 #[derive(Debug, Clone)]
 pub(crate) struct Local {
     pub(crate) layout: Layout,
     pub(crate) snapshots: PathBuf,
 }
 
-/// What `server --cluster-reset` is to do.
+/// The options of `server --cluster-reset`.
 #[derive(Debug)]
 pub(crate) struct Reset {
-    /// The snapshot whose content the datastore is to have.
+    /// The snapshot to restore the datastore from.
     pub(crate) snapshot: Option<PathBuf>,
 }
 
@@ -102,28 +102,28 @@ pub(crate) struct Settings {
     pub(crate) token: Option<String>,
     pub(crate) server_url: Option<String>,
     pub(crate) cluster_init: bool,
-    /// An etcd outside of the cluster that stores its objects. The servers then run none of their own.
+    /// An external etcd that stores the cluster's objects. The servers then run no embedded etcd.
     pub(crate) datastore: Option<Endpoint>,
-    /// Whether a server runs an etcd of its own, unless the datastore is outside the cluster.
+    /// Whether a server runs an embedded etcd, unless the datastore is external.
     pub(crate) etcd: bool,
     /// Whether a server has an API, controllers and a scheduler.
     pub(crate) control_plane: bool,
     pub(crate) reset: Option<Reset>,
     pub(crate) node_name: String,
-    /// The node's addresses, at least one. Its etcd and its API are reached by the first.
+    /// The node's addresses, at least one. Its etcd and its API use the first.
     pub(crate) node_ips: Vec<IpAddr>,
     pub(crate) node_ip: IpAddr,
     pub(crate) advertise: IpAddr,
     pub(crate) bind: Option<IpAddr>,
     pub(crate) https_port: u16,
-    /// The port of the paths by which nodes join, also of the API where that has no port of its own.
+    /// The port through which nodes join. It also serves the API, unless that has a separate port.
     pub(crate) supervisor_port: u16,
-    /// The address and port of the API, where it has a port of its own.
+    /// The address and port of the API, if it has a separate port.
     pub(crate) own_api: Option<SocketAddr>,
     pub(crate) flannel_iface: Option<String>,
     pub(crate) tls_sans: Vec<String>,
     pub(crate) node_labels: Vec<(String, String)>,
-    /// What `spec.taints` of the node is when it registers.
+    /// The node's `spec.taints` at registration.
     pub(crate) node_taints: Vec<serde_json::Value>,
     pub(crate) cluster_cidrs: Vec<Cidr>,
     pub(crate) service_cidrs: Vec<Cidr>,
@@ -139,7 +139,7 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Whether the node has an address of IPv6.
+    /// Whether the node has an IPv6 address.
     pub(crate) fn has_ipv6(&self) -> bool {
         self.node_ips.iter().any(IpAddr::is_ipv6)
     }
@@ -172,7 +172,7 @@ pub(crate) fn parse(args: &[String]) -> Result<Command, CliError> {
         "server" => Ok(Command::Server(Box::new(settings(rest, true)?))),
         "agent" => Ok(Command::Agent(Box::new(settings(rest, false)?))),
         "kubectl" => Ok(Command::Kubectl(rest.to_vec())),
-        // A server's configuration has flags that an agent's has not.
+        // Parse as a server, whose configuration has flags that an agent's lacks.
         "ctr" => Ok(Command::Ctr(ctr::parse(rest)?, local(&read(&[], true)?)?)),
         "etcd-snapshot" => subcommands::snapshot(rest),
         "token" => subcommands::token(rest),
@@ -243,7 +243,7 @@ fn datastore(endpoint: &str) -> Result<Endpoint, CliError> {
     Endpoint::of_url(endpoint, "http://", 2379).map_err(|_| CliError::Datastore)
 }
 
-fn number<T: std::str::FromStr>(values: &Values, flag: &'static str) -> Result<Option<T>, CliError> {
+fn parse_flag<T: std::str::FromStr>(values: &Values, flag: &'static str) -> Result<Option<T>, CliError> {
     values.last(flag).map(|v| v.parse().map_err(|_| CliError::Value { flag, value: v.to_owned() })).transpose()
 }
 
@@ -256,7 +256,8 @@ fn node_ips(values: &Values) -> Result<Vec<IpAddr>, CliError> {
     given.into_iter().map(parse).collect()
 }
 
-/// The address ranges of pods or services. If the flag is missing, k3s chooses a range in the family of the node's first address.
+/// The address ranges of pods or services. If the flag is missing, k3s chooses a range in the family of the node's
+/// first address.
 fn cidrs(values: &Values, flag: &'static str, node_ip: IpAddr, [ipv4, ipv6]: [&str; 2]) -> Result<Vec<Cidr>, CliError> {
     let mut given = values.list(flag);
     if given.is_empty() {
@@ -284,22 +285,23 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
     if let Some(why) = address_families::mismatch(&cluster_cidrs, &service_cidrs, &node_ips).filter(|_| server) {
         return Err(CliError::Families(why));
     }
-    let bind: Option<IpAddr> = number(values, "bind-address")?;
+    let bind: Option<IpAddr> = parse_flag(values, "bind-address")?;
     let mode = values.last("write-kubeconfig-mode").unwrap_or("600");
     let kubeconfig_mode = u32::from_str_radix(mode, 8)
         .map_err(|_| CliError::Value { flag: "write-kubeconfig-mode", value: mode.to_owned() })?;
     let (timing, mut without_effect) = Timing::of(values)?;
     let (etcd, control_plane) = (!values.is_set("disable-etcd"), !values.is_set("disable-apiserver"));
     // Without an API server, these have nothing to do in any case.
-    let moot = |flag: &str| !control_plane && matches!(flag, "disable-controller-manager" | "disable-scheduler");
-    without_effect.extend(values.without_effect().into_iter().filter(|flag| !moot(flag)).map(str::to_owned));
+    let is_irrelevant =
+        |flag: &str| !control_plane && matches!(flag, "disable-controller-manager" | "disable-scheduler");
+    without_effect.extend(values.without_effect().into_iter().filter(|flag| !is_irrelevant(flag)).map(str::to_owned));
     if !etcd && values.last("server").is_none() {
         return Err(CliError::NoEtcdToJoin);
     }
-    let https_port = number(values, "https-listen-port")?.unwrap_or(6443);
-    let supervisor_port = number(values, "supervisor-port")?.unwrap_or(https_port);
-    let api_port = number(values, "apiserver-port")?.unwrap_or(https_port + 1);
-    let api_address = number(values, "apiserver-bind-address")?;
+    let https_port = parse_flag(values, "https-listen-port")?.unwrap_or(6443);
+    let supervisor_port = parse_flag(values, "supervisor-port")?.unwrap_or(https_port);
+    let api_port = parse_flag(values, "apiserver-port")?.unwrap_or(https_port + 1);
+    let api_address = parse_flag(values, "apiserver-bind-address")?;
     let kubeconfig = values.last("write-kubeconfig").map_or_else(|| layout.kubeconfig(), PathBuf::from);
     let taints = values.list("node-taint").into_iter().map(|taint| kubelet_flags::taint(&taint));
     Ok(Settings {
@@ -319,11 +321,11 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
             .to_lowercase(),
         node_ips,
         node_ip,
-        advertise: number(values, "advertise-address")?.unwrap_or(node_ip),
+        advertise: parse_flag(values, "advertise-address")?.unwrap_or(node_ip),
         bind: bind.filter(|b| !b.is_unspecified()),
         https_port,
         supervisor_port,
-        // On 127.0.0.1, only k3s itself uses the API's own port. Here there is no such port.
+        // On 127.0.0.1, only k3s itself would use the separate API port, so the stand-in does not open it.
         own_api: api_address
             .filter(|_| supervisor_port != https_port)
             .map(|address| SocketAddr::new(address, api_port)),
@@ -331,7 +333,7 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
         tls_sans: values.list("tls-san"),
         node_labels: kubelet_flags::labels(&values.list("node-label")).map_err(CliError::Kubelet)?,
         node_taints: taints.collect::<Result<_, _>>().map_err(CliError::Kubelet)?,
-        loopback: number(values, "standin-loopback")?.unwrap_or_else(|| address_families::loopback(&service_cidrs)),
+        loopback: parse_flag(values, "standin-loopback")?.unwrap_or_else(|| address_families::loopback(&service_cidrs)),
         cluster_cidrs,
         service_cidrs,
         kubeconfig,
@@ -345,7 +347,7 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
     })
 }
 
-/// The arguments as k3s writes them on the node, without the token.
+/// The arguments as k3s records them on the node object, with the token masked.
 fn redact(args: &[String]) -> Vec<String> {
     let mut out = Vec::with_capacity(args.len());
     let mut hide = false;
@@ -395,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_says_why_it_cannot_start() {
+    fn invalid_server_settings_are_rejected() {
         let read = |more: &[&str]| {
             let args = [&["--node-name", "n", "--node-ip", "10.0.0.1"], more].concat();
             settings(&args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>(), true)
@@ -412,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_the_families_of_its_cluster_and_the_first_counts() {
+    fn node_families_must_match_the_cluster_and_the_first_is_primary() {
         let read = |line: &str| settings(&line.split(' ').map(str::to_owned).collect::<Vec<_>>(), true);
         let both = "--node-name n --node-ip fd00::1,10.0.0.1 --cluster-cidr fd00:42::/56,10.42.0.0/16";
         let s = read(&format!("{both} --service-cidr fd00:43::/112,10.43.0.0/16")).unwrap();

@@ -1,6 +1,5 @@
-//! Finds out by a join token whether a server can be trusted: fetches its CA bundle, compares it
-//! with the hash in the token, and then accepts only that CA's certificates. Source: k3s
-//! `pkg/clientaccess/token.go`.
+//! Uses a join token to establish trust in a server: fetches its CA bundle, compares it with the hash in the token, and
+//! then accepts only that CA's certificates. Source: k3s `pkg/clientaccess/token.go`.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use crate::logfmt;
 use crate::tls::{self, TlsError};
 use crate::token::{Token, TokenError};
 
-/// k3s's client time-out.
+/// k3s's client timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a server cannot be used.
@@ -43,7 +42,7 @@ pub(crate) enum GetError {
     Status { url: String, status: String, detail: String },
 }
 
-/// A server that proved to be of the token's cluster.
+/// A server that is verified to belong to the token's cluster.
 pub(crate) struct Access {
     pub(crate) endpoint: Endpoint,
     pub(crate) ca_pem: Vec<u8>,
@@ -61,7 +60,7 @@ pub(crate) async fn get(client: &Client, path: &str) -> Result<Bytes, GetError> 
     }
     let text = String::from_utf8_lossy(&body);
     let text = text.trim();
-    // Of a server that is not up yet, k3s shows only the status.
+    // For a server that is not up yet, k3s shows only the status.
     let detail = if text.is_empty() || status == StatusCode::SERVICE_UNAVAILABLE {
         String::new()
     } else {
@@ -70,8 +69,8 @@ pub(crate) async fn get(client: &Client, path: &str) -> Result<Bytes, GetError> 
     Err(GetError::Status { url, status: status.to_string(), detail })
 }
 
-/// The same client, which shows the token with every request.
-pub(crate) fn signed(client: Client, token: &Token) -> Result<Client, NetError> {
+/// Makes the client send the token with every request.
+pub(crate) fn with_token(client: Client, token: &Token) -> Result<Client, NetError> {
     match token.bootstrap {
         true => client.header("authorization", &format!("Bearer {}", token.password)),
         false => client.basic_auth(&token.user, &token.password),
@@ -95,6 +94,6 @@ pub(crate) async fn open(server_url: &str, token: &Token) -> Result<Access, Acce
         );
     }
     token.check_ca(&ca_pem)?;
-    let client = signed(trusting, token)?;
+    let client = with_token(trusting, token)?;
     Ok(Access { endpoint, ca_pem, client })
 }

@@ -1,5 +1,5 @@
-//! The authorities and certificates of a server under the names k3s gives them, and the
-//! credentials made of them (kubeconfigs, passwd, node password).
+//! A server's CAs and certificates, under the names that k3s gives them, and the credentials derived from them
+//! (kubeconfigs, passwd, node password).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -7,14 +7,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
-use crate::address_families::in_url;
+use crate::address_families::url_host;
 use crate::cli::Settings;
 use crate::host;
 use crate::layout::{self, FileError, Layout};
 use crate::pki::{Ca, Leaf, PkiError, load_or_create_key};
 use crate::token::{TokenError, random_hex};
 
-/// Why credentials cannot be made.
+/// Why credentials cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertsError {
     #[error(transparent)]
@@ -45,7 +45,7 @@ const CLIENTS: &[(&str, &str, Option<&str>, &str)] = &[
 ];
 
 /// Files that an agent has received from a server. Servers have them, too, for their own agent.
-pub(crate) const OF_AGENTS: &[&str] =
+pub(crate) const AGENT_FILES: &[&str] =
     &["client-kubelet.crt", "client-kubelet.key", "serving-kubelet.crt", "serving-kubelet.key"];
 
 /// Every certificate in `tls` that an authority signed, with its key.
@@ -56,14 +56,14 @@ pub(crate) fn signed() -> Vec<(String, String)> {
     names.map(|name| (format!("{name}.crt"), format!("{name}.key"))).collect()
 }
 
-/// Creates missing authorities and certificates. `void` says that the authorities were replaced, so
-/// that every certificate is issued again.
-pub(crate) fn ensure(settings: &Settings, void: bool) -> Result<Authorities, CertsError> {
+/// Creates missing authorities and certificates. With `reissue_all`, the authorities were replaced and every
+/// certificate is issued again.
+pub(crate) fn ensure(settings: &Settings, reissue_all: bool) -> Result<Authorities, CertsError> {
     let layout = &settings.layout;
     let load = |name: &str, prefix: &str| -> Result<Ca, PkiError> {
         let mut ca =
             Ca::load_or_create(&layout.tls(&format!("{name}.crt")), &layout.tls(&format!("{name}.key")), prefix)?;
-        ca.fresh |= void;
+        ca.fresh |= reissue_all;
         Ok(ca)
     };
     let pair = |name: &str| (layout.tls(&format!("{name}.crt")), layout.tls(&format!("{name}.key")));
@@ -197,13 +197,13 @@ fn is_dns_name(name: &str) -> bool {
         })
 }
 
-/// A kubeconfig that names its files, as those below `server/cred` do.
+/// A kubeconfig that refers to its certificates by path, like those below `server/cred`.
 fn file_kubeconfig(layout: &Layout, settings: &Settings, client: &str) -> String {
     format!(
         "apiVersion: v1\nclusters:\n- cluster:\n    server: https://{host}:{port}\n    certificate-authority: {ca}\n  name: local\n\
          contexts:\n- context:\n    cluster: local\n    namespace: default\n    user: user\n  name: Default\n\
          current-context: Default\nkind: Config\npreferences: {{}}\nusers:\n- name: user\n  user:\n    client-certificate: {crt}\n    client-key: {key}\n",
-        host = in_url(settings.bind.unwrap_or(settings.loopback)),
+        host = url_host(settings.bind.unwrap_or(settings.loopback)),
         port = settings.https_port,
         ca = layout.tls("server-ca.crt").display(),
         crt = layout.tls(&format!("{client}.crt")).display(),
@@ -220,7 +220,7 @@ pub(crate) fn write_admin_kubeconfig(settings: &Settings) -> Result<(), CertsErr
          contexts:\n- context:\n    cluster: default\n    user: default\n  name: default\n\
          current-context: default\nkind: Config\npreferences: {{}}\nusers:\n- name: default\n  user:\n    client-certificate-data: {crt}\n    client-key-data: {key}\n",
         ca = embed("server-ca.crt")?,
-        host = in_url(settings.bind.unwrap_or(settings.loopback)),
+        host = url_host(settings.bind.unwrap_or(settings.loopback)),
         port = settings.https_port,
         crt = embed("client-admin.crt")?,
         key = embed("client-admin.key")?,
@@ -233,7 +233,7 @@ pub(crate) fn write_admin_kubeconfig(settings: &Settings) -> Result<(), CertsErr
 
 /// The password of servers in `cred/passwd`, if there is one.
 pub(crate) fn stored_password(layout: &Layout) -> Result<Option<String>, CertsError> {
-    let text = layout::read_if_there(&layout.cred("passwd"))?.unwrap_or_default();
+    let text = layout::read_if_exists(&layout.cred("passwd"))?.unwrap_or_default();
     Ok(text.lines().find_map(|l| {
         let mut fields = l.split(',');
         let password = fields.next()?;
@@ -256,10 +256,10 @@ pub(crate) fn write_secrets(layout: &Layout, password: &str, initialised: bool) 
     Ok(())
 }
 
-/// The password that binds this node's name to this node, made at the first start.
+/// The password that binds this node's name to this node, generated at the first start.
 pub(crate) fn node_password(layout: &Layout) -> Result<String, CertsError> {
     let path = layout.node_password();
-    if let Some(text) = layout::read_if_there(&path)?.filter(|t| !t.trim().is_empty()) {
+    if let Some(text) = layout::read_if_exists(&path)?.filter(|t| !t.trim().is_empty()) {
         return Ok(text.trim().to_owned());
     }
     let password = random_hex(16)?;
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_cannot_stand_in_a_certificate_are_left_out() {
+    fn invalid_dns_names_are_rejected() {
         assert!(is_dns_name("server-1") && is_dns_name("a.b"));
         assert!(!is_dns_name("under_score") && !is_dns_name("-x") && !is_dns_name("10.0.0.1") && !is_dns_name(""));
     }

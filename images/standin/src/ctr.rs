@@ -1,5 +1,5 @@
-//! `k3s ctr images import` and `ls`: reads which images a tarball has, and keeps their names. Nothing is unpacked, since the
-//! stand-in runs no containers.
+//! `k3s ctr images import` and `ls`: reads and records the names of the images in a tarball. Nothing is unpacked, since
+//! the stand-in runs no containers.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,17 +11,17 @@ use serde::Deserialize;
 use crate::cli::CliError;
 use crate::layout::{self, FileError, Layout};
 
-/// The largest list of images that is read from a tarball.
+/// Size limit of the image list in a tarball.
 const LIST_MAX_BYTES: u64 = 1024 * 1024;
 
-/// What `k3s ctr` is to do.
+/// A `k3s ctr` subcommand.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CtrCommand {
     Import(PathBuf),
     List,
 }
 
-/// Why images were not imported; the words are containerd's where it has any.
+/// Why images were not imported. The messages are containerd's if it has an equivalent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CtrError {
     #[error("ctr: open {}: {source}", path.display())]
@@ -51,7 +51,7 @@ struct Manifest {
     annotations: std::collections::BTreeMap<String, String>,
 }
 
-/// Reads the words after `ctr`.
+/// Parses the arguments after `ctr`.
 pub(crate) fn parse(args: &[String]) -> Result<CtrCommand, CliError> {
     let mut words =
         args.iter().map(String::as_str).filter(|word| (*word == "-" || !word.starts_with('-')) && *word != "k8s.io");
@@ -62,10 +62,10 @@ pub(crate) fn parse(args: &[String]) -> Result<CtrCommand, CliError> {
     }
 }
 
-/// Carries out the command. Returns what it prints.
+/// Runs the command and returns its output.
 pub(crate) fn run(command: &CtrCommand, layout: &Layout) -> Result<String, CtrError> {
     let list = layout.agent("containerd/standin-images");
-    let known = layout::read_if_there(&list)?.unwrap_or_default();
+    let known = layout::read_if_exists(&list)?.unwrap_or_default();
     let CtrCommand::Import(path) = command else { return Ok(known) };
     let names = names(path)?;
     let all: BTreeSet<&str> = known.lines().chain(names.iter().map(String::as_str)).collect();
@@ -74,7 +74,7 @@ pub(crate) fn run(command: &CtrCommand, layout: &Layout) -> Result<String, CtrEr
     Ok(names.iter().map(|name| format!("unpacking {name}...done\n")).collect())
 }
 
-/// The names of the images in a tarball, or in the input for `-`.
+/// The names of the images in a tarball, or in standard input for `-`.
 fn names(path: &Path) -> Result<Vec<String>, CtrError> {
     if path == Path::new("-") {
         return names_in(io::stdin());

@@ -1,7 +1,8 @@
-//! Leader election as in client-go, on lease objects in etcd, for the three components that end k3s when they lose their lease.
+//! Leader election as in client-go, on lease objects in etcd, for the three components that make k3s exit when they
+//! lose their lease.
 //!
-//! Source: client-go `tools/leaderelection`. These details decide when a server that gets too little CPU ends: each
-//! renewal gets the whole deadline again, each request half of it, and a candidate that has never led waits forever.
+//! Source: client-go `tools/leaderelection`. These details determine when a CPU-starved server exits: each renewal gets
+//! the full deadline again, each request gets half of it, and a candidate that has never led waits forever.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::timing::{ElectionTiming, Timing};
 /// Where the leases of all components are in etcd.
 const FOLDER: &str = "/registry/leases/kube-system/";
 
-/// A component of the control plane that works only where it leads.
+/// A control plane component that is active only while it is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Component {
     ControllerManager,
@@ -38,8 +39,8 @@ impl Component {
     }
 }
 
-/// Runs the components of a server until one of them has lost its election; says which. `controllers` is what
-/// kube-controller-manager does where it leads.
+/// Runs the components of a server until one of them loses its election, and returns that one. `controllers` is the
+/// work of kube-controller-manager while it leads.
 pub(crate) async fn run(
     etcd: &Arc<EtcdClient>,
     identity: &str,
@@ -60,15 +61,15 @@ pub(crate) async fn run(
     }
 }
 
-/// The leases in etcd. The candidates of a server look at theirs at the same moments, and are answered by one request.
+/// The leases in etcd. A server's candidates poll theirs at the same moments, so they share one request.
 struct Leases {
     etcd: Arc<EtcdClient>,
-    /// All that were there when they were read last, and when that was.
+    /// The time of the last read, and the leases that it returned.
     last: Mutex<Option<(Instant, Vec<KeyValue>)>>,
 }
 
 impl Leases {
-    /// One of them, as it was when all of them were read last: by this call, or by one that ended after this one had begun.
+    /// Returns one lease, from a read by this call or by a concurrent one that finished after this call began.
     async fn get(&self, key: &str, limit: Duration) -> Result<Option<KeyValue>, EtcdError> {
         let asked = Instant::now();
         let mut last = timeout(limit, self.last.lock()).await.map_err(|_| NetError::Timeout)?;
@@ -91,9 +92,10 @@ struct Elector {
     component: Component,
     identity: String,
     times: ElectionTiming,
-    /// Revision of another candidate's lease, and when it was first seen. This host's clock decides when that lease has expired.
+    /// Revision of another candidate's lease, and when it was first seen. This host's clock decides when that lease has
+    /// expired.
     seen: Option<(i64, Instant)>,
-    /// The lease as this candidate has written it last, unless something has gone wrong since.
+    /// The lease as this candidate last wrote it; `None` after any failure.
     held: Option<HeldLease>,
 }
 
@@ -109,7 +111,7 @@ impl Elector {
         Self { leases, component, identity, times, seen: None, held: None }
     }
 
-    fn lock(&self) -> String {
+    fn lock_name(&self) -> String {
         format!("kube-system/{}", self.component.name())
     }
 
@@ -117,13 +119,13 @@ impl Elector {
     async fn lead(&mut self, work: impl Future<Output = ()>) {
         self.acquire().await;
         tokio::select! {
-            () = self.keep() => {}
+            () = self.keep_renewing() => {}
             () = async { work.await; std::future::pending().await } => {}
         }
     }
 
     async fn acquire(&mut self) {
-        let lock = self.lock();
+        let lock = self.lock_name();
         logfmt::klog('I', "leaderelection.go:248", &format!("attempting to acquire leader lease {lock}..."));
         while !self.try_lease(None).await {
             tokio::time::sleep(self.times.retry_period).await;
@@ -132,15 +134,15 @@ impl Elector {
     }
 
     /// Returns when a renewal has failed for the whole deadline.
-    async fn keep(&mut self) {
+    async fn keep_renewing(&mut self) {
         while self.renew().await {
             tokio::time::sleep(self.times.retry_period).await;
         }
-        let message = format!("failed to renew lease {}: timed out waiting for the condition", self.lock());
+        let message = format!("failed to renew lease {}: timed out waiting for the condition", self.lock_name());
         logfmt::klog('I', "leaderelection.go:283", &message);
     }
 
-    /// One renewal, tried again and again until the deadline.
+    /// Renews the lease once, retrying until the deadline.
     async fn renew(&mut self) -> bool {
         let deadline = Instant::now() + self.times.renew_deadline;
         loop {
@@ -155,28 +157,28 @@ impl Elector {
         }
     }
 
-    /// One try to take or renew the lease. What goes wrong is logged.
+    /// One attempt to acquire or renew the lease. Errors are logged.
     async fn try_lease(&mut self, deadline: Option<Instant>) -> bool {
         match self.exchange(deadline).await {
             Ok(leading) => leading,
             Err((place, what, error)) => {
-                logfmt::klog('E', place, &format!("{what}: {}", self.in_gos_words(&error)));
+                logfmt::klog('E', place, &format!("{what}: {}", self.format_like_client_go(&error)));
                 false
             }
         }
     }
 
     async fn exchange(&mut self, deadline: Option<Instant>) -> Result<bool, (&'static str, String, EtcdError)> {
-        let (lock, etcd) = (self.lock(), Arc::clone(&self.leases.etcd));
+        let (lock, etcd) = (self.lock_name(), Arc::clone(&self.leases.etcd));
         let key = format!("{FOLDER}{}", self.component.name());
-        // A request has half of the renew deadline, and no more than is left of it.
+        // A request gets half of the renew deadline, or the remaining time if that is less.
         let limit = || {
             let left = deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
             left.min(self.times.renew_deadline / 2)
         };
         let retrieving = |error| ("leaderelection.go:330", format!("error retrieving resource lock {lock}"), error);
-        // Like that of newer releases, a leader writes what it has written before without reading it. Where that fails, its next
-        // try begins with reading.
+        // As in newer releases, a leader rewrites its lease without reading it first. If that fails, its next attempt
+        // starts with a read.
         if let Some(held) = self.held.take() {
             let lease = self.lease(&object_fields::now_text(), &held.acquired, held.transitions);
             let renewed = etcd.put_if(&key, &lease, Expect::Revision(held.revision), limit()).await;
@@ -231,7 +233,7 @@ impl Elector {
 
     /// The error as client-go logs it. etcd's refusals pass through the API server unchanged; a connection error names
     /// the API server's URL.
-    fn in_gos_words(&self, error: &EtcdError) -> String {
+    fn format_like_client_go(&self, error: &EtcdError) -> String {
         match error {
             EtcdError::Net(error) => format!(
                 "Get \"https://127.0.0.1:6444/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{}?timeout={}s\": {error}",

@@ -1,11 +1,11 @@
-//! How the program ends: k3s's last lines and exit statuses, and the signals that stop it.
+//! How the program exits: k3s's last lines and exit statuses, and the signals that stop it.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::election::Component;
 use crate::logfmt::{self, Level};
 
-/// Why the program ends, which decides its exit status.
+/// Why the program exits, which determines its exit status.
 #[derive(Debug)]
 pub(crate) enum Exit {
     /// Asked to stop: status 0.
@@ -85,7 +85,7 @@ impl Stop {
         Ok(Self { term: signal(SignalKind::terminate())?, int: signal(SignalKind::interrupt())? })
     }
 
-    /// Returns when the program is to stop. Cancel-safe.
+    /// Waits for a signal to stop. Cancel-safe.
     pub(crate) async fn wait(&mut self) {
         let name = tokio::select! {
             _ = self.term.recv() => "terminated",

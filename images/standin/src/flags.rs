@@ -7,8 +7,8 @@ use crate::k3s_flags::Kind::{Bool, List, Value};
 use crate::k3s_flags::Scope::{Agent, Both, Server};
 use crate::k3s_flags::{K3S_FLAGS, K3sFlag, flag};
 
-/// The flags that the stand-in acts on; the others are accepted and said to have no effect. It never runs some components: leaving them
-/// out is what it does anyway.
+/// The flags that the stand-in acts on; the others are accepted with a warning that they have no effect. Flags that
+/// disable components it never runs count as effective.
 const EFFECTIVE: &[&str] = &[
     "advertise-address",
     "advertise-port",
@@ -80,9 +80,9 @@ const VARIABLES: &[(&str, &str)] = &[
     ("K3S_DEBUG", "debug"),
 ];
 
-/// Hidden flags for tests on one host: another /etc/rancher, another address than 127.0.0.1, and leaving the host's modules and sysctls as
-/// they are, with an etcd that does not wait for the disk. A guest never sets them.
-const OWN: &[K3sFlag] = &[
+/// Hidden flags for tests on one host: a different /etc/rancher, a loopback address other than 127.0.0.1, and leaving
+/// the host's modules and sysctls unchanged (which also disables etcd's fsync). A guest never sets them.
+const STANDIN_FLAGS: &[K3sFlag] = &[
     flag("standin-etc-dir", Value, Both),
     flag("standin-loopback", Value, Both),
     flag("standin-keep-host", Bool, Both),
@@ -130,11 +130,11 @@ pub(crate) fn is_switch(name: &str) -> bool {
     [true, false].into_iter().find_map(|server| find(name, server)).is_some_and(|flag| flag.kind == Bool)
 }
 
-/// The flag of this name, long or short, where today's k3s has it as a server or as an agent.
+/// The flag with this long or short name, if current k3s has it in the given mode (server or agent).
 fn find(name: &str, server: bool) -> Option<&'static K3sFlag> {
     let name = SHORT.iter().find(|(short, _)| *short == name).map_or(name, |(_, name)| *name);
     let other = if server { Agent } else { Server };
-    K3S_FLAGS.iter().chain(OWN).find(|flag| flag.name == name && flag.last.is_none() && flag.scope != other)
+    K3S_FLAGS.iter().chain(STANDIN_FLAGS).find(|flag| flag.name == name && flag.last.is_none() && flag.scope != other)
 }
 
 /// Parses `args`. Scalars that are not given come from the environment.
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_flags_are_refused_in_k3s_words() {
+    fn unknown_flags_are_rejected_with_the_k3s_message() {
         let error = parse(&args("--no-deploy traefik"), true, |_| None).unwrap_err();
         assert_eq!(error.to_string(), "flag provided but not defined: -no-deploy");
         let error = parse(&["--disable traefik".to_owned()], true, |_| None).unwrap_err();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_gives_way_to_the_command_line() {
+    fn command_line_overrides_the_environment() {
         let env = |name: &str| (name == "K3S_TOKEN").then(|| "from-env".to_owned());
         assert_eq!(parse(&[], true, env).unwrap().last("token"), Some("from-env"));
         assert_eq!(parse(&args("-t x"), true, env).unwrap().last("token"), Some("x"));

@@ -59,7 +59,7 @@ pub(crate) fn default_address() -> Option<IpAddr> {
     socket.local_addr().ok().map(|a| a.ip()).filter(|ip| !ip.is_unspecified())
 }
 
-/// All addresses of this host except for link-local ones of IPv6.
+/// All addresses of this host except IPv6 link-local ones.
 pub(crate) fn local_addresses() -> Vec<IpAddr> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let mut found = parse_fib_trie(&read("/proc/net/fib_trie"));
@@ -67,7 +67,8 @@ pub(crate) fn local_addresses() -> Vec<IpAddr> {
     found
 }
 
-/// Each line has an address in 32 digits, the interface's number, the prefix, the scope, flags and the interface's name.
+/// Each line has an address in 32 digits, the interface's number, the prefix, the scope, flags and the interface's
+/// name.
 fn parse_if_inet6(text: &str) -> Vec<IpAddr> {
     let address = |line: &str| {
         let mut fields = line.split_whitespace();
@@ -94,7 +95,7 @@ fn parse_fib_trie(text: &str) -> Vec<IpAddr> {
     found
 }
 
-/// Whether a network interface of that name is there.
+/// Whether a network interface of that name exists.
 pub(crate) fn interface_exists(name: &str) -> bool {
     !name.contains('/') && Path::new("/sys/class/net").join(name).exists()
 }
@@ -105,7 +106,7 @@ pub(crate) fn overlay_supported() -> bool {
         .is_ok_and(|t| t.lines().any(|l| l.split_whitespace().last() == Some("overlay")))
 }
 
-/// Loads kernel modules. Returns whether all of them are there then.
+/// Loads kernel modules. Returns whether all of them were loaded.
 async fn modprobe(modules: &[&str]) -> bool {
     let child = tokio::process::Command::new("modprobe")
         .args(["-a", "--"])
@@ -124,7 +125,7 @@ pub(crate) async fn prepare(has_ipv6: bool) {
     let of_ipv6 = if has_ipv6 { (MODULES_V6, SYSCTLS_V6) } else { (&[][..], &[][..]) };
     let is_missing = |module: &&str| !Path::new("/sys/module").join(module).exists();
     let missing: Vec<&str> = MODULES.iter().chain(of_ipv6.0).copied().filter(is_missing).collect();
-    // One program for all of them: the node is not registered before they are loaded.
+    // Try a single modprobe call first: the node is not registered until the modules are loaded.
     let all_loaded = !missing.is_empty() && modprobe(&missing).await;
     for module in missing {
         if all_loaded || modprobe(&[module]).await {
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interface_is_there_or_not() {
+    fn existing_interfaces_are_detected() {
         assert!(interface_exists("lo"));
         assert!(!interface_exists("no-such-iface"));
         assert!(!interface_exists("../lo"));

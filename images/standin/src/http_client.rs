@@ -23,12 +23,13 @@ use tokio_rustls::TlsConnector;
 use crate::host;
 
 const MAX_BODY_BYTES: usize = 16 << 20;
-/// How many connections are kept. A server's leases, controllers and kubelet alone use five at once, and clients of its API more.
+/// Maximum number of idle connections. A server's leases, controllers and kubelet alone use five at once, and clients
+/// of its API use more.
 const MAX_IDLE: usize = 16;
 /// How long one of several peers may take to accept a connection before the next one is tried.
-const NEXT_AFTER: Duration = Duration::from_secs(1);
+const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a request failed, in Go's words.
+/// Why a request failed, with Go's error messages.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NetError {
     #[error("dial tcp {addr}: {cause}")]
@@ -119,7 +120,7 @@ type Sender = SendRequest<Full<Bytes>>;
 /// A client of one endpoint.
 pub(crate) struct Client {
     pub(crate) endpoint: Endpoint,
-    /// Where several endpoints serve the same: all of them, in the order in which they are tried. Otherwise empty.
+    /// If there are several equivalent endpoints: all of them, in the order in which they are tried. Otherwise empty.
     peers: Mutex<Vec<Endpoint>>,
     /// None for plain HTTP.
     tls: Option<Arc<ClientConfig>>,
@@ -134,7 +135,7 @@ impl std::fmt::Debug for Client {
     }
 }
 
-/// A whole answer.
+/// A complete response.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
@@ -157,7 +158,7 @@ impl Client {
         }
     }
 
-    /// Has new connections go to any of these endpoints. The one that has answered last is tried first.
+    /// Sets the endpoints that new connections may use. The one that last accepted a connection is tried first.
     pub(crate) fn follow(&self, peers: &[Endpoint]) {
         let mut known = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|peer| peers.contains(peer));
@@ -188,7 +189,7 @@ impl Client {
         Ok(self)
     }
 
-    /// One request, its whole answer within `timeout`.
+    /// Sends one request and reads the complete response within `timeout`.
     pub(crate) async fn request(
         &self,
         method: Method,
@@ -198,7 +199,7 @@ impl Client {
     ) -> Result<Answer, NetError> {
         let answer = tokio::time::timeout(timeout, self.exchange(method, path, Bytes::from(body))).await;
         answer.unwrap_or_else(|_| {
-            // The machine of a peer may be off. Then none of the connections that are kept to it leads anywhere.
+            // A peer's machine may be off, in which case all idle connections to it are dead.
             if !self.peers.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
                 self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
             }
@@ -229,8 +230,8 @@ impl Client {
         Ok(Answer { status, body })
     }
 
-    /// A request whose answer is read as it comes, on a connection of its own. The connection
-    /// ends when the returned sender is dropped.
+    /// Sends a request on a dedicated connection, for a streamed response. The connection closes when the returned
+    /// sender is dropped.
     pub(crate) async fn open(
         &self,
         method: Method,
@@ -280,7 +281,7 @@ impl Client {
         let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut last = None;
         for peer in peers {
-            match tokio::time::timeout(NEXT_AFTER, dial(&peer)).await.unwrap_or(Err(NetError::Timeout)) {
+            match tokio::time::timeout(PEER_CONNECT_TIMEOUT, dial(&peer)).await.unwrap_or(Err(NetError::Timeout)) {
                 Ok((addr, tcp)) => {
                     let mut known = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
                     known.sort_by_key(|other| *other != peer);
@@ -298,14 +299,17 @@ impl Client {
     async fn connect(&self) -> Result<Sender, NetError> {
         let (endpoint, addr, tcp) = self.dial().await?;
         let _ = tcp.set_nodelay(true);
-        let Some(tls) = &self.tls else { return self.speak(tcp).await };
+        let Some(tls) = &self.tls else { return self.start_http(tcp).await };
         let name = ServerName::try_from(endpoint.host.clone()).map_err(|_| NetError::Url(endpoint.host))?;
         let stream = TlsConnector::from(Arc::clone(tls)).connect(name, tcp).await.map_err(|e| tls_error(addr, &e))?;
-        self.speak(stream).await
+        self.start_http(stream).await
     }
 
-    /// Begins HTTP on a connection.
-    async fn speak(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> Result<Sender, NetError> {
+    /// Starts HTTP on a connection.
+    async fn start_http(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    ) -> Result<Sender, NetError> {
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|e| self.hyper_error(&e))?;
         tokio::spawn(async move {
             // The request that waits for an answer gets the error.
@@ -351,7 +355,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_come_apart() {
+    fn urls_are_parsed_into_endpoints() {
         let parse = |u: &str| Endpoint::parse(u, 6443).map(|e| e.to_string());
         assert_eq!(parse("https://192.168.1.1:6443").unwrap(), "192.168.1.1:6443");
         assert_eq!(parse("https://server-1/").unwrap(), "server-1:6443");
@@ -362,14 +366,14 @@ mod tests {
 
     #[test]
     fn system_errors_read_like_go() {
-        let say = |kind: io::ErrorKind| go_errno(&io::Error::from(kind));
-        assert_eq!(say(io::ErrorKind::ConnectionRefused), "connection refused");
-        assert_eq!(say(io::ErrorKind::HostUnreachable), "no route to host");
-        assert_eq!(say(io::ErrorKind::NetworkUnreachable), "network is unreachable");
+        let message = |kind: io::ErrorKind| go_errno(&io::Error::from(kind));
+        assert_eq!(message(io::ErrorKind::ConnectionRefused), "connection refused");
+        assert_eq!(message(io::ErrorKind::HostUnreachable), "no route to host");
+        assert_eq!(message(io::ErrorKind::NetworkUnreachable), "network is unreachable");
     }
 
     #[tokio::test]
-    async fn a_refused_connection_is_said_in_gos_words() {
+    async fn refused_connection_has_the_go_message() {
         // A socket that does not listen: no other program gets its port.
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -380,7 +384,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_says_nothing_is_a_timeout_in_gos_words() {
+    async fn silent_server_has_the_go_timeout_message() {
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = Endpoint { host: "127.0.0.1".into(), port: silent.local_addr().unwrap().port() };
         let client = Client::new(endpoint, crate::tls::insecure_client().unwrap());

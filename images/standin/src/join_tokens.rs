@@ -24,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Start of the Secrets' keys in etcd.
 pub(crate) const PREFIX: &str = "/registry/secrets/kube-system/bootstrap-token-";
 
-/// What `k3s token` is to do.
+/// A `k3s token` subcommand.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum TokenCommand {
     /// Create a token that expires after `ttl`, or never.
@@ -129,13 +129,14 @@ async fn delete(local: &Local, ids: &[String]) -> Result<(), TokensError> {
     Ok(())
 }
 
-/// Encrypts the bootstrap data with the new token. Servers go on with the old one until they are restarted with the new one.
+/// Encrypts the bootstrap data with the new token. Servers keep using the old one until they are restarted with the new
+/// one.
 async fn rotate(local: &Local, old: Option<&str>, new: &str) -> Result<(), TokensError> {
     let old = match old {
         Some(old) => old.to_owned(),
         None => layout::read(&local.layout.server("token"))?,
     };
-    let (old, new) = (Token::parse(&old, "server")?, Token::parse(new, "server")?.of_server()?);
+    let (old, new) = (Token::parse(&old, "server")?, Token::parse(new, "server")?.require_server_token()?);
     bootstrap::rotate(&etcd(local)?, &old.password, &new.password).await?;
     crate::print("Token rotated, restart k3s nodes with new token\n");
     Ok(())
@@ -156,18 +157,18 @@ pub(crate) async fn is_known(etcd: &EtcdClient, token: &str) -> bool {
     let Some((id, secret)) = token.split_once('.') else { return false };
     let found = etcd.get(&format!("{PREFIX}{id}"), CALL_TIMEOUT).await;
     let found = found.ok().flatten().and_then(|kv| store::object(&kv).ok());
-    found.is_some_and(|known| field(&known, "token-secret") == secret && !is_over(&known))
+    found.is_some_and(|known| field(&known, "token-secret") == secret && !is_expired(&known))
 }
 
-fn is_over(secret: &Value) -> bool {
+fn is_expired(secret: &Value) -> bool {
     expiration(secret).is_some_and(|at| at <= Timestamp::now())
 }
 
-/// Removes those of the cluster's `tokens` that have expired. Called by the server whose kube-controller-manager leads.
+/// Removes the expired tokens among `tokens`. Called by the server whose kube-controller-manager is the leader.
 pub(crate) async fn clean(etcd: &EtcdClient, tokens: &[KeyValue]) {
     let removed = async {
         for kv in tokens {
-            if is_over(&store::object(kv)?) {
+            if is_expired(&store::object(kv)?) {
                 etcd.delete(&kv.key, CALL_TIMEOUT).await?;
             }
         }

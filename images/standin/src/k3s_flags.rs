@@ -2,7 +2,7 @@
 //!
 //! The crate `images` includes this file, too, since the stand-in depends on no crate of the project.
 
-/// What a flag takes.
+/// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Bool,
@@ -24,7 +24,7 @@ pub(crate) struct K3sFlag {
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
     pub(crate) scope: Scope,
-    /// The last minor version that has it, where it is gone.
+    /// For a removed flag, the last minor version that has it.
     pub(crate) last: Option<u32>,
 }
 
@@ -32,7 +32,7 @@ pub(crate) const fn flag(name: &'static str, kind: Kind, scope: Scope) -> K3sFla
     K3sFlag { name, kind, scope, last: None }
 }
 
-const fn gone(name: &'static str, kind: Kind, scope: Scope, last: u32) -> K3sFlag {
+const fn removed(name: &'static str, kind: Kind, scope: Scope, last: u32) -> K3sFlag {
     K3sFlag { name, kind, scope, last: Some(last) }
 }
 
@@ -56,7 +56,7 @@ pub(crate) const K3S_FLAGS: &[K3sFlag] = &[
     flag("cluster-init", Bool, Server),
     flag("cluster-reset", Bool, Server),
     flag("cluster-reset-restore-path", Value, Server),
-    gone("cluster-secret", Value, Both, 25),
+    removed("cluster-secret", Value, Both, 25),
     flag("config", Value, Both),
     flag("container-runtime-endpoint", Value, Both),
     flag("data-dir", Value, Both),
@@ -69,7 +69,7 @@ pub(crate) const K3S_FLAGS: &[K3sFlag] = &[
     flag("default-runtime", Value, Both),
     flag("disable", List, Server),
     flag("disable-agent", Bool, Server),
-    gone("disable-api-server", Bool, Server, 21),
+    removed("disable-api-server", Bool, Server, 21),
     flag("disable-apiserver", Bool, Server),
     flag("disable-apiserver-lb", Bool, Agent),
     flag("disable-cloud-controller", Bool, Server),
@@ -80,7 +80,7 @@ pub(crate) const K3S_FLAGS: &[K3sFlag] = &[
     flag("disable-kube-proxy", Bool, Server),
     flag("disable-network-policy", Bool, Server),
     flag("disable-scheduler", Bool, Server),
-    gone("disable-selinux", Bool, Both, 25),
+    removed("disable-selinux", Bool, Both, 25),
     flag("docker", Bool, Both),
     flag("egress-selector-mode", Value, Server),
     flag("embedded-registry", Bool, Server),
@@ -132,9 +132,9 @@ pub(crate) const K3S_FLAGS: &[K3sFlag] = &[
     flag("kubelet-arg", List, Both),
     flag("lb-server-port", Value, Both),
     flag("log", Value, Both),
-    gone("multi-cluster-cidr", Bool, Server, 28),
-    gone("no-deploy", List, Server, 25),
-    gone("no-flannel", Bool, Both, 25),
+    removed("multi-cluster-cidr", Bool, Server, 28),
+    removed("no-deploy", List, Server, 25),
+    removed("no-flannel", Bool, Both, 25),
     flag("node-external-dns", List, Both),
     flag("node-external-ip", List, Both),
     flag("node-internal-dns", List, Both),

@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const UPDATE_ATTEMPTS: u32 = 5;
 
-/// Why the node object could not be brought up to date.
+/// Why the node object could not be updated.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubeletError {
     #[error(transparent)]
@@ -116,7 +116,7 @@ impl Kubelet {
         Self { settings, facts: host::node_facts(), control_plane, etcd_name, api }
     }
 
-    /// What keeps the node from being Ready, if anything.
+    /// Why the node is not Ready, or `None` if it is.
     fn not_ready_reason(&self, node: &Value) -> Option<String> {
         let network = "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:";
         if !host::overlay_supported() {
@@ -137,7 +137,7 @@ impl Kubelet {
         None
     }
 
-    fn describe(&self, node: &mut Value) {
+    fn fill_in_node(&self, node: &mut Value) {
         let s = &self.settings;
         let (ip, ips) = (s.node_ip.to_string(), joined(&s.node_ips, ","));
         node["apiVersion"] = json!("v1");
@@ -171,12 +171,12 @@ impl Kubelet {
             ("k3s.io/internal-ip", ips.as_str()),
             ("k3s.io/node-args", args.as_str()),
         ];
-        let of_flannel = |address: &IpAddr| match address {
+        let flannel_annotation = |address: &IpAddr| match address {
             IpAddr::V4(_) => ("flannel.alpha.coreos.com/public-ip", address.to_string()),
             IpAddr::V6(_) => ("flannel.alpha.coreos.com/public-ipv6", address.to_string()),
         };
-        let of_flannel: Vec<_> = s.node_ips.iter().map(of_flannel).collect();
-        annotations.extend(of_flannel.iter().map(|(key, value)| (*key, value.as_str())));
+        let flannel_annotations: Vec<_> = s.node_ips.iter().map(flannel_annotation).collect();
+        annotations.extend(flannel_annotations.iter().map(|(key, value)| (*key, value.as_str())));
         if let Some(name) = &self.etcd_name {
             annotations.push(("etcd.k3s.cattle.io/node-name", name));
             annotations.push(("etcd.k3s.cattle.io/node-address", &ip));
@@ -205,19 +205,19 @@ impl Kubelet {
     }
 
     /// Brings the node object up to date. Returns whether the node is Ready.
-    async fn beat(&self) -> Result<bool, KubeletError> {
+    async fn update_status(&self) -> Result<bool, KubeletError> {
         let name = &self.settings.node_name;
         for attempt in 1.. {
             let found = self.api.get(name).await?;
             let create = found.is_none();
             let now = object_fields::now_text();
             let mut node = found.unwrap_or_else(|| {
-                // Only a new node gets the taints: later they are an administrator's.
+                // Only a new node gets the taints: afterwards, the administrator manages them.
                 let taints = Some(&self.settings.node_taints).filter(|taints| !taints.is_empty());
                 let spec = taints.map_or_else(|| json!({}), |taints| json!({"taints": taints}));
                 json!({"metadata": {"creationTimestamp": now, "uid": new_uid()}, "spec": spec, "status": {}})
             });
-            self.describe(&mut node);
+            self.fill_in_node(&mut node);
             let reason = self.not_ready_reason(&node);
             for (kind, word) in [("MemoryPressure", "Memory"), ("DiskPressure", "Disk"), ("PIDPressure", "PID")] {
                 let (reason, message) = match word {
@@ -253,15 +253,15 @@ impl Kubelet {
         Ok(false)
     }
 
-    /// Registers the node, then renews its heartbeat forever. `registered` gets the first success.
+    /// Registers the node, then renews its heartbeat forever. `registered` is notified of the first success.
     pub(crate) async fn run(self, registered: tokio::sync::oneshot::Sender<()>) {
         let mut registered = Some(registered);
         let mut was_ready = false;
         loop {
-            let pause = match self.beat().await {
+            let pause = match self.update_status().await {
                 Ok(ready) => {
-                    if let Some(tell) = registered.take() {
-                        let _ = tell.send(());
+                    if let Some(sender) = registered.take() {
+                        let _ = sender.send(());
                     }
                     if ready && !was_ready {
                         logfmt::klog(

@@ -1,9 +1,9 @@
-//! What `--node-label` and `--node-taint` may say of a node. With anything else, the kubelet does not start, and k3s ends.
+//! Validates `--node-label` and `--node-taint`. With an invalid value, the kubelet does not start and k3s exits.
 //! Sources: `pkg/kubelet/apis/well_known_labels.go` and `pkg/util/taints` of Kubernetes.
 
 use serde_json::{Value, json};
 
-/// The labels in the namespaces of Kubernetes that a node may give itself.
+/// The labels in Kubernetes' own namespaces that a node may set on itself.
 const ALLOWED: [&str; 11] = [
     "beta.kubernetes.io/arch",
     "beta.kubernetes.io/instance-type",
@@ -17,7 +17,7 @@ const ALLOWED: [&str; 11] = [
     "topology.kubernetes.io/region",
     "topology.kubernetes.io/zone",
 ];
-/// The namespaces of which it may give itself all labels.
+/// The namespaces in which a node may set any label.
 const ALLOWED_NAMESPACES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
@@ -28,7 +28,7 @@ fn is_in(key: &str, namespaces: &[&str]) -> bool {
     namespaces.iter().any(|namespace| prefix.strip_suffix(*namespace).is_some_and(is_below))
 }
 
-/// The labels by their keys, or why they are refused.
+/// Parses labels into keys and values, or returns why they are rejected.
 pub(crate) fn labels(given: &[String]) -> Result<Vec<(String, String)>, String> {
     let mut labels = Vec::with_capacity(given.len());
     for label in given {
@@ -54,7 +54,7 @@ pub(crate) fn labels(given: &[String]) -> Result<Vec<(String, String)>, String> 
     ))
 }
 
-/// A taint as a node has it, of `key=value:Effect` or `key:Effect`, or why it is refused.
+/// Parses `key=value:Effect` or `key:Effect` into a node's taint, or returns why it is rejected.
 pub(crate) fn taint(text: &str) -> Result<Value, String> {
     let refused = |why: &str| unparsable(text, "register-with-taints", why);
     let malformed = || refused(&format!("invalid taint spec: {text}"));
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_gives_itself_no_label_that_is_for_administrators() {
+    fn reserved_labels_are_rejected() {
         let refused = |label: &str| labels(&["disk=fast".to_owned(), label.to_owned()]).err().unwrap_or_default();
         for allowed in ["a=b", "node.kubernetes.io/x=y", "topology.kubernetes.io/zone=a", "mykubernetes.io/x=y", "a="] {
             assert_eq!(refused(allowed), "", "{allowed}");
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn taints_come_apart() {
+    fn taints_are_parsed() {
         assert_eq!(taint("a=b:NoSchedule").unwrap(), json!({"key": "a", "value": "b", "effect": "NoSchedule"}));
         assert_eq!(taint("a:NoExecute").unwrap()["value"], "");
         assert!(taint("a=b").unwrap_err().ends_with("invalid taint spec: a=b"));

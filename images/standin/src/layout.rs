@@ -51,17 +51,18 @@ impl Layout {
         self.server("db/reset-flag")
     }
 
-    /// The file of k3s's SQLite. Here it is empty, and says that the data in `db/etcd` stands for SQLite's.
+    /// The path of k3s's SQLite file. The stand-in leaves it empty, as a marker that the data in `db/etcd` stands in
+    /// for SQLite's.
     pub(crate) fn sqlite(&self) -> PathBuf {
         self.server("db/state.db")
     }
 
-    /// Whether a datastore is there already: k3s looks for the write-ahead log.
+    /// Whether a datastore already exists. Like k3s, this checks for the write-ahead log.
     pub(crate) fn datastore_exists(&self) -> bool {
         self.etcd("member/wal").is_dir()
     }
 
-    /// Makes the server's directories with the modes measured on real k3s.
+    /// Creates the server's directories with the modes observed on real k3s.
     pub(crate) fn make_server_dirs(&self) -> Result<(), FileError> {
         for dir in ["cred", "db/etcd", "db/snapshots", "manifests", "static/charts", "tls/temporary-certs"] {
             make_dir(&self.server(dir), 0o700)?;
@@ -79,7 +80,7 @@ pub(crate) fn make_dir(path: &Path, mode: u32) -> Result<(), FileError> {
     })
 }
 
-/// Writes a file so that a reader sees the old or the new content, never half of it.
+/// Writes a file atomically: a reader sees either the old or the new content.
 pub(crate) fn write(path: &Path, mode: u32, content: &[u8]) -> Result<(), FileError> {
     let error = |action| move |source| FileError { action, path: path.to_owned(), source };
     if let Some(parent) = path.parent() {
@@ -110,8 +111,8 @@ pub(crate) fn read(path: &Path) -> Result<String, FileError> {
     fs::read_to_string(path).map_err(|source| FileError { action: "open", path: path.to_owned(), source })
 }
 
-/// A file's text, or nothing where there is no such file.
-pub(crate) fn read_if_there(path: &Path) -> Result<Option<String>, FileError> {
+/// A file's text, or `None` if it does not exist.
+pub(crate) fn read_if_exists(path: &Path) -> Result<Option<String>, FileError> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -119,7 +120,7 @@ pub(crate) fn read_if_there(path: &Path) -> Result<Option<String>, FileError> {
     }
 }
 
-/// Removes a file that may not be there.
+/// Removes a file if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), FileError> {
     match fs::remove_file(path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {

@@ -1,4 +1,4 @@
-//! Reads answers that are streams with one JSON value in each line: watches and snapshots.
+//! Reads streamed responses with one JSON value per line: watches and snapshots.
 
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -7,7 +7,7 @@ use crate::http_client::NetError;
 
 const MAX_LINE_BYTES: usize = 8 << 20;
 
-/// An open answer. Dropping it ends its connection.
+/// An open response. Dropping it closes its connection.
 pub(crate) struct Lines {
     body: Incoming,
     buffer: Vec<u8>,
@@ -20,7 +20,7 @@ impl Lines {
         Self { body, buffer: Vec::new(), _connection: Box::new(connection) }
     }
 
-    /// The next line, or nothing at the end. Cancel-safe: what was read stays in the buffer.
+    /// The next line, or `None` at the end. Cancel-safe: data already read stays in the buffer.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, NetError> {
         loop {
             if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {

@@ -16,7 +16,7 @@ pub(crate) enum Level {
 }
 
 impl Level {
-    fn word(self) -> &'static str {
+    fn name(self) -> &'static str {
         match self {
             Self::Info => "info",
             Self::Warning => "warning",
@@ -56,13 +56,13 @@ fn quote(text: &str) -> String {
     out
 }
 
-fn bare(text: &str) -> bool {
+fn needs_no_quotes(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._/@^+".contains(&b))
 }
 
 fn format_logrus(at: Timestamp, level: Level, msg: &str) -> String {
-    let msg = if bare(msg) { msg.to_owned() } else { quote(msg) };
-    format!("time=\"{at:.9}\" level={} msg={msg}", level.word())
+    let msg = if needs_no_quotes(msg) { msg.to_owned() } else { quote(msg) };
+    format!("time=\"{at:.9}\" level={} msg={msg}", level.name())
 }
 
 fn format_klog(at: Timestamp, severity: char, pid: u32, place: &str, msg: &str) -> String {

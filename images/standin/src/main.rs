@@ -74,8 +74,8 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    // One thread is enough: a guest's CPU is often emulated, and little here can run side by side.
-    // It also starts etcd, whose parent-death signal comes when this thread ends.
+    // One thread is enough: a guest's CPU is often emulated, and there is little parallel work. This thread also starts
+    // etcd, whose parent-death signal is sent when this thread exits.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return ExitCode::from(Exit::Fatal(format!("starting the runtime: {error}")).report()),
@@ -89,7 +89,7 @@ fn main() -> ExitCode {
 async fn dispatch(command: Command) -> u8 {
     let settings = match command {
         Command::Version => {
-            // Like k3s, which names its version of Go on a second line.
+            // Like k3s, which prints its Go version on a second line.
             print(&format!("k3s version {}\ngo version none\n", version_line()));
             return 0;
         }

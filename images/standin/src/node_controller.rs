@@ -1,5 +1,6 @@
-//! The controllers of the server whose kube-controller-manager leads. They give new nodes a pod CIDR, set Ready=Unknown on
-//! nodes whose heartbeat has stopped, remove leaving servers from etcd, and run [`ObjectController`] for other objects.
+//! The controllers of the server whose kube-controller-manager leads. They give new nodes a pod CIDR, set Ready=Unknown
+//! on nodes whose heartbeat has stopped, remove leaving servers from etcd, and run [`ObjectController`] for other
+//! objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,14 +49,14 @@ impl NodeController {
         }
     }
 
-    /// One round of all controllers. What they look at is read by one request: mostly nothing has changed.
+    /// One round of all controllers. Their inputs are read in a single request, since usually nothing has changed.
     async fn round(&mut self, objects: &mut ObjectController) -> Result<(), ApiError> {
-        let [namespaces, accounts, definitions] = objects.looks_at()?;
+        let [namespaces, accounts, definitions] = objects.watched_prefixes()?;
         let (nodes, tokens) = ((kinds::core("nodes")?.prefix(None), 0), (join_tokens::PREFIX.to_owned(), 0));
-        let looks_at = [nodes, tokens, namespaces, accounts, definitions];
-        let (found, revision) = self.etcd.changed_since(&looks_at, CALL_TIMEOUT).await?;
+        let watched_prefixes = [nodes, tokens, namespaces, accounts, definitions];
+        let (found, revision) = self.etcd.changed_since(&watched_prefixes, CALL_TIMEOUT).await?;
         let [nodes, tokens, namespaces, accounts, definitions] = found;
-        // What is wrong with a node concerns no other controller.
+        // An error with a node must not stop the other controllers.
         let controlled = self.control_nodes(&nodes).await;
         objects.round([namespaces, accounts, definitions], revision).await;
         join_tokens::clean(&self.etcd, &tokens).await;
@@ -83,11 +84,11 @@ impl NodeController {
                 logfmt::klog('I', "range_allocator.go:373", &format!("Set node {name} PodCIDR to {cidrs:?}"));
                 node["spec"]["podCIDR"] = json!(cidrs.first());
                 node["spec"]["podCIDRs"] = json!(cidrs);
-                node_removal::hold(&mut node);
+                node_removal::add_finalizers(&mut node);
                 used.extend(cidrs);
                 changed = true;
             }
-            if self.silent(&name, &node, Instant::now()) {
+            if self.is_silent(&name, &node, Instant::now()) {
                 logfmt::klog(
                     'I',
                     "event.go:291",
@@ -120,7 +121,7 @@ impl NodeController {
     }
 
     /// Whether a node not yet marked has been silent for longer than the grace period.
-    fn silent(&mut self, name: &str, node: &Value, now: Instant) -> bool {
+    fn is_silent(&mut self, name: &str, node: &Value, now: Instant) -> bool {
         let Some(ready) = object_fields::condition(node, "Ready") else { return false };
         let heartbeat = ready["lastHeartbeatTime"].as_str().unwrap_or_default().to_owned();
         let seen = self.heartbeats.entry(name.to_owned()).or_insert_with(|| (heartbeat.clone(), now));
@@ -133,7 +134,7 @@ impl NodeController {
 
 /// For each address family, the first range for a node's pods that no node has yet.
 fn free_pod_cidrs(cluster: &[Cidr], used: &BTreeSet<String>) -> Option<Vec<String>> {
-    let free = |family: &Cidr| family.of_nodes().map(|part| part.to_string()).find(|part| !used.contains(part));
+    let free = |family: &Cidr| family.node_ranges().map(|part| part.to_string()).find(|part| !used.contains(part));
     cluster.iter().map(free).collect()
 }
 
@@ -151,13 +152,13 @@ mod tests {
         let start = Instant::now();
         let at = |s: u64| start + Duration::from_secs(s);
         object_fields::set_condition(&mut node, "Ready", "True", "r", "m", "t1");
-        assert!(!controller.silent("n", &node, at(0)));
-        assert!(!controller.silent("n", &node, at(40)));
-        assert!(controller.silent("n", &node, at(41)));
+        assert!(!controller.is_silent("n", &node, at(0)));
+        assert!(!controller.is_silent("n", &node, at(40)));
+        assert!(controller.is_silent("n", &node, at(41)));
         object_fields::set_condition(&mut node, "Ready", "True", "r", "m", "t2");
-        assert!(!controller.silent("n", &node, at(41)), "a new heartbeat starts the time anew");
+        assert!(!controller.is_silent("n", &node, at(41)), "a new heartbeat starts the time anew");
         object_fields::set_condition(&mut node, "Ready", "Unknown", "r", "m", "t2");
-        assert!(!controller.silent("n", &node, at(200)), "marked once is enough");
+        assert!(!controller.is_silent("n", &node, at(200)), "marked once is enough");
     }
 
     #[test]

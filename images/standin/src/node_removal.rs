@@ -1,4 +1,4 @@
-//! Cleans up after nodes that leave: removes their server from etcd's members, and the password that is stored for their name.
+//! Cleans up after nodes that leave: removes their server from etcd's members, and the password stored for their name.
 //! Source: k3s `pkg/etcd/member_controller.go`, `pkg/node/controller.go`.
 
 use std::time::Duration;
@@ -23,7 +23,7 @@ const NAME: &str = "etcd.k3s.cattle.io/node-name";
 const ADDRESS: &str = "etcd.k3s.cattle.io/node-address";
 
 /// Sets the finalizers of a new node.
-pub(crate) fn hold(node: &mut Value) {
+pub(crate) fn add_finalizers(node: &mut Value) {
     node["metadata"]["finalizers"] = json!(FINALIZERS);
 }
 
@@ -37,20 +37,20 @@ pub(crate) async fn release(etcd: &EtcdClient, node: &Value) -> Result<(), ApiEr
 
 /// Removes a server from etcd if the annotations of its node ask for that. Returns whether `node` has changed.
 pub(crate) async fn leave(etcd: &EtcdClient, node: &mut Value) -> Result<bool, ApiError> {
-    let said = |name: &str| node["metadata"]["annotations"][name].as_str().map(str::to_owned);
-    let (removed, current) = (said(REMOVED), said(NAME));
-    if !said(REMOVE).is_some_and(|wanted| wanted.eq_ignore_ascii_case("true")) {
+    let annotation = |name: &str| node["metadata"]["annotations"][name].as_str().map(str::to_owned);
+    let (removed, current) = (annotation(REMOVED), annotation(NAME));
+    if !annotation(REMOVE).is_some_and(|wanted| wanted.eq_ignore_ascii_case("true")) {
         return Ok(false);
     }
     if removed.is_some() && (current.is_none() || removed == current) {
         return Ok(false);
     }
-    let back = removed.is_some();
-    if !back {
+    let has_rejoined = removed.is_some();
+    if !has_rejoined {
         remove_member(etcd, node).await?;
     }
     let Some(annotations) = node["metadata"]["annotations"].as_object_mut() else { return Ok(false) };
-    if back {
+    if has_rejoined {
         // The server has joined again under another name, so the annotations are reset.
         annotations.remove(REMOVED);
         annotations.insert(REMOVE.to_owned(), json!("false"));
@@ -68,9 +68,9 @@ async fn remove_member(etcd: &EtcdClient, node: &Value) -> Result<(), ApiError> 
     let (Some(name), Some(address)) = (annotations[NAME].as_str(), annotations[ADDRESS].as_str()) else {
         return Ok(());
     };
-    let is_it = |url: &String| Endpoint::parse(url, 2380).is_ok_and(|peer| peer.host == address);
+    let has_address = |url: &String| Endpoint::parse(url, 2380).is_ok_and(|peer| peer.host == address);
     let members = etcd.member_list(CALL_TIMEOUT).await?;
-    let member = members.iter().find(|member| member.name == name && member.peer_urls.iter().any(is_it));
+    let member = members.iter().find(|member| member.name == name && member.peer_urls.iter().any(has_address));
     if let Some(member) = member {
         logfmt::info(format!("Removing name={name} id={} address={address} from etcd", member.id));
         etcd.member_remove(&member.id, CALL_TIMEOUT).await?;

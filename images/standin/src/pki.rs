@@ -19,7 +19,7 @@ use crate::{logfmt, x509};
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
 
-/// A certificate that cannot be made or read.
+/// A certificate that cannot be created or read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PkiError {
     #[error(transparent)]
@@ -52,7 +52,7 @@ pub(crate) struct Leaf<'a> {
     pub(crate) client: bool,
 }
 
-/// Sets the validity from now on and returns the text k3s logs of it.
+/// Sets the validity period, starting now, and returns it as k3s logs it.
 fn set_validity(params: &mut CertificateParams, years: u32) -> String {
     let since_epoch = u64::try_from(Timestamp::now().as_second()).unwrap_or_default();
     // Nodes whose clocks differ a little must accept each other's certificates.
@@ -80,9 +80,9 @@ fn ca_params(name: &str) -> CertificateParams {
 }
 
 impl Ca {
-    /// Loads the authority from `crt` and `key`, or makes one named `prefix@UNIXTIME`.
+    /// Loads the authority from `crt` and `key`, or creates one named `prefix@UNIXTIME`.
     pub(crate) fn load_or_create(crt: &Path, key: &Path, prefix: &str) -> Result<Self, PkiError> {
-        if let (Some(pem), Some(key_pem)) = (layout::read_if_there(crt)?, layout::read_if_there(key)?) {
+        if let (Some(pem), Some(key_pem)) = (layout::read_if_exists(crt)?, layout::read_if_exists(key)?) {
             let key = KeyPair::from_pem(&key_pem).map_err(rcgen_error("CA key"))?;
             let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
                 .map_err(|_| PkiError::NotACertificate(crt.to_owned()))?;
@@ -136,16 +136,16 @@ impl Ca {
         self.issue(crt, key, leaf)
     }
 
-    /// Issues the leaf with a key of its own (an existing key is kept).
+    /// Issues the leaf with its own key. An existing key is reused.
     pub(crate) fn issue(&self, crt: &Path, key: &Path, leaf: &Leaf<'_>) -> Result<(), PkiError> {
         let pair = load_or_create_key(key)?;
         Ok(layout::write(crt, 0o644, self.sign(leaf, &pair)?.as_bytes())?)
     }
 }
 
-/// A private key on disk, made if missing.
+/// Loads a private key from disk, generating it if it is missing.
 pub(crate) fn load_or_create_key(path: &Path) -> Result<KeyPair, PkiError> {
-    if let Some(pem) = layout::read_if_there(path)? {
+    if let Some(pem) = layout::read_if_exists(path)? {
         return KeyPair::from_pem(&pem).map_err(rcgen_error("private key"));
     }
     let pair = KeyPair::generate().map_err(rcgen_error("private key"))?;

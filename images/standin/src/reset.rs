@@ -1,5 +1,5 @@
-//! `k3s server --cluster-reset`: makes this server the only member of its cluster, with the datastore it has or with that
-//! of a snapshot, and ends. Source: k3s `pkg/etcd/etcd.go` (`Reset`, `Restore`), `pkg/cluster/managed.go`.
+//! `k3s server --cluster-reset`: makes this server the only member of its cluster, with its current datastore or one
+//! from a snapshot, and exits. Source: k3s `pkg/etcd/etcd.go` (`Reset`, `Restore`), `pkg/cluster/managed.go`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ use crate::{logfmt, notify};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(200);
-/// The most writes until etcd makes its first snapshot. Two are enough, but a slow disk takes its time.
+/// Maximum number of writes while waiting for etcd's first snapshot. Two are enough, but a slow disk takes a while.
 const FIRST_WRITES: u32 = 600;
 const ADDRESSES: &str = "k3s/apiaddresses";
 
@@ -96,7 +96,7 @@ async fn work(settings: &Arc<Settings>, reset: &Reset, running: &mut Option<Etcd
     if let Some(path) = &reset.snapshot {
         restore(settings, path)?;
     }
-    // A new name: otherwise a former member could take this member for itself.
+    // Use a new name: otherwise a former member could mistake this member for itself.
     let name = format!("{}-{}", settings.node_name, token::random_hex(4)?);
     layout::write(&layout.etcd("name"), 0o600, name.as_bytes())?;
     layout::write(&flag, 0o600, b"")?;
@@ -118,7 +118,7 @@ async fn work(settings: &Arc<Settings>, reset: &Reset, running: &mut Option<Etcd
         tokio::time::sleep(RETRY).await;
     }
     if reset.snapshot.is_some() {
-        begin_log(&client, &layout.etcd("member/snap")).await?;
+        force_first_snapshot(&client, &layout.etcd("member/snap")).await?;
     }
     // A snapshot may come from another server. Its authorities are then those of this cluster.
     if bootstrap::load(&client, layout, &password).await? {
@@ -132,8 +132,8 @@ async fn work(settings: &Arc<Settings>, reset: &Reset, running: &mut Option<Etcd
     Ok(())
 }
 
-/// Writes until etcd has made a snapshot of its own: see [`Purpose::Restore`].
-async fn begin_log(etcd: &EtcdClient, folder: &Path) -> Result<(), ResetError> {
+/// Writes until etcd has taken its own snapshot: see [`Purpose::Restore`].
+async fn force_first_snapshot(etcd: &EtcdClient, folder: &Path) -> Result<(), ResetError> {
     let has_snapshot = || {
         let mut entries = fs::read_dir(folder).into_iter().flatten().flatten();
         entries.any(|entry| entry.path().extension().is_some_and(|e| e == "snap"))
@@ -149,7 +149,7 @@ async fn begin_log(etcd: &EtcdClient, folder: &Path) -> Result<(), ResetError> {
     Err(ResetError::NoLog)
 }
 
-/// Makes a datastore from the snapshot and replaces the existing one with it. A snapshot that cannot be used changes nothing.
+/// Builds a datastore from the snapshot and replaces the existing one with it. An unusable snapshot changes nothing.
 fn restore(settings: &Settings, snapshot: &Path) -> Result<(), ResetError> {
     let (data, new) = (settings.layout.server("db/etcd"), settings.layout.server("db/etcd-new"));
     let error = |path: &Path| {

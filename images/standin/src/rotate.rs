@@ -46,7 +46,7 @@ fn rotate(local: &Local) -> Result<PathBuf, RotateError> {
         layout.agent(&name)
     };
     layout::make_dir(&backup, 0o700)?;
-    for file in credentials::OF_AGENTS {
+    for file in credentials::AGENT_FILES {
         let path = layout.agent(file);
         if path.exists() {
             copy_file(&path, &backup.join(file))?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use crate::address_families::{self, in_url};
+use crate::address_families::{self, url_host};
 use crate::api::{self, App, NodePassword, Paths};
 use crate::bootstrap::{self, BootstrapError};
 use crate::cli::Settings;
@@ -72,9 +72,9 @@ impl From<client_access::GetError> for ServerError {
 /// Everything that is prepared before etcd starts.
 struct Prepared {
     app: Arc<App>,
-    /// None where the server has no etcd of its own.
+    /// `None` if the server has no embedded etcd.
     etcd_name: Option<String>,
-    /// `initial-cluster` and whether it is there already; `None` where a datastore exists.
+    /// `initial-cluster` and whether that cluster already exists; `None` if a datastore exists.
     initial: Option<(String, bool)>,
     /// The server that was joined, for a learner's promotion.
     joined: Option<Access>,
@@ -121,7 +121,7 @@ pub(crate) async fn run(settings: Arc<Settings>, stop: &mut Stop) -> Exit {
     match etcd {
         None => {}
         Some(etcd) if matches!(exit, Exit::Clean) => etcd.stop().await,
-        // When real k3s fails, the etcd in it ends without a shutdown.
+        // When real k3s fails, its embedded etcd dies without a shutdown.
         Some(etcd) => etcd.kill().await,
     }
     exit
@@ -143,7 +143,7 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
         return prepare_external(settings, endpoint).await;
     }
     if let Some(text) = &settings.token {
-        Token::parse(text, "server")?.of_server()?;
+        Token::parse(text, "server")?.require_server_token()?;
     }
     if !settings.etcd {
         return prepare_without_etcd(settings).await;
@@ -151,7 +151,7 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
     let layout = &settings.layout;
     let initialised = layout.datastore_exists();
     layout.make_server_dirs()?;
-    let (mut void, mut joined) = (false, None);
+    let (mut ca_replaced, mut joined) = (false, None);
     match (&settings.server_url, initialised) {
         (_, true) if settings.cluster_init && layout.sqlite().exists() => {
             logfmt::info("Migrating content from sqlite to etcd");
@@ -163,14 +163,14 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
             let access = client_access::open(url, &Token::parse(text, "server")?).await?;
             logfmt::info("Managed etcd cluster not yet initialized");
             let data = client_access::get(&access.client, "/v1-k3s/server-bootstrap").await?;
-            void = bootstrap::write(layout, &data)?;
+            ca_replaced = bootstrap::write(layout, &data)?;
             joined = Some(access);
         }
         (None, false) if settings.cluster_init => logfmt::info("Managed etcd cluster initializing"),
         (None, false) => layout::write(&layout.sqlite(), 0o600, b"")?,
     }
     let password = password(settings)?;
-    let authorities = credentials::ensure(settings, void)?;
+    let authorities = credentials::ensure(settings, ca_replaced)?;
     credentials::write_secrets(layout, &password, initialised)?;
     credentials::serving(settings, &authorities)?;
     let etcd_name = etcd_name(settings)?;
@@ -194,9 +194,9 @@ async fn prepare_without_etcd(settings: &Arc<Settings>) -> Result<Prepared, Serv
     let url = settings.server_url.as_ref().ok_or(ServerError::NoDatastore)?;
     let text = settings.token.as_ref().ok_or(ServerError::TokenRequired)?;
     let access = client_access::open(url, &Token::parse(text, "server")?).await?;
-    let void = bootstrap::write(layout, &client_access::get(&access.client, "/v1-k3s/server-bootstrap").await?)?;
+    let ca_replaced = bootstrap::write(layout, &client_access::get(&access.client, "/v1-k3s/server-bootstrap").await?)?;
     let password = password(settings)?;
-    let authorities = credentials::ensure(settings, void)?;
+    let authorities = credentials::ensure(settings, ca_replaced)?;
     credentials::write_secrets(layout, &password, false)?;
     credentials::serving(settings, &authorities)?;
     let etcd = remote::open(&access.client, etcd_tls(layout)?).await?;
@@ -210,12 +210,12 @@ async fn prepare_external(settings: &Arc<Settings>, endpoint: &Endpoint) -> Resu
     layout.make_server_dirs()?;
     let password = password(settings)?;
     let etcd = EtcdClient::plain(endpoint.clone());
-    let void = match bootstrap::load(&etcd, layout, &password).await {
+    let ca_replaced = match bootstrap::load(&etcd, layout, &password).await {
         // Nothing is stored under this token. Data under another token is noticed when this server stores its own.
         Err(BootstrapError::DifferentToken) => false,
         loaded => loaded?,
     };
-    let authorities = credentials::ensure(settings, void)?;
+    let authorities = credentials::ensure(settings, ca_replaced)?;
     credentials::write_secrets(layout, &password, false)?;
     credentials::serving(settings, &authorities)?;
     Ok(Prepared { app: app(settings, authorities, password, etcd), etcd_name: None, initial: None, joined: None })
@@ -224,7 +224,7 @@ async fn prepare_external(settings: &Arc<Settings>, endpoint: &Endpoint) -> Resu
 /// The name of this server's etcd member, `NODE-<8 hex>`, kept in `db/etcd/name`.
 fn etcd_name(settings: &Settings) -> Result<String, ServerError> {
     let path = settings.layout.etcd("name");
-    if let Some(name) = layout::read_if_there(&path)?.filter(|n| !n.trim().is_empty()) {
+    if let Some(name) = layout::read_if_exists(&path)?.filter(|n| !n.trim().is_empty()) {
         return Ok(name.trim().to_owned());
     }
     let name = format!("{}-{}", settings.node_name, token::random_hex(4)?);
@@ -243,8 +243,8 @@ fn app(settings: &Arc<Settings>, authorities: Authorities, password: String, etc
     Arc::new(App { settings, authorities, password, etcd: Arc::new(etcd), up })
 }
 
-/// Completes when the server's own etcd has ended, where it has one.
-async fn ended(etcd: &mut Option<EtcdProcess>) -> String {
+/// Completes when the server's embedded etcd exits, if it has one.
+async fn etcd_exited(etcd: &mut Option<EtcdProcess>) -> String {
     match etcd {
         Some(etcd) => etcd.exited().await,
         None => std::future::pending().await,
@@ -255,7 +255,7 @@ async fn ended(etcd: &mut Option<EtcdProcess>) -> String {
 async fn serve(settings: &Arc<Settings>, prepared: Prepared, etcd: &mut Option<EtcdProcess>) -> Exit {
     match bring_up(settings, prepared, etcd).await {
         Ok(Up { leader, registered }) => {
-            let tell = async {
+            let notify_ready = async {
                 if registered.await.is_ok() {
                     logfmt::info("k3s is up and running");
                     notify::notify("READY=1");
@@ -267,8 +267,8 @@ async fn serve(settings: &Arc<Settings>, prepared: Prepared, etcd: &mut Option<E
                     Ok(component) => Exit::ElectionLost(component),
                     Err(error) => Exit::Fatal(format!("controllers exited: {error}")),
                 },
-                status = ended(etcd) => Exit::Fatal(format!("etcd exited: {status}")),
-                () = tell => Exit::Clean,
+                status = etcd_exited(etcd) => Exit::Fatal(format!("etcd exited: {status}")),
+                () = notify_ready => Exit::Clean,
             }
         }
         Err(ServerError::Bootstrap(error @ BootstrapError::DifferentToken)) => Exit::Panic(error.to_string()),
@@ -298,7 +298,7 @@ async fn bring_up(
         let port = address.port();
         let listener = api::listen(Some(address.ip()), port).await;
         let listener = listener.map_err(|source| ServerError::Listen { port, source })?;
-        tokio::spawn(api::serve(listener, server_tls, Arc::clone(&app), Paths::OfApi));
+        tokio::spawn(api::serve(listener, server_tls, Arc::clone(&app), Paths::ApiOnly));
     }
 
     if let Some(etcd) = etcd {
@@ -310,8 +310,8 @@ async fn bring_up(
     save_bootstrap(settings, &app, joined).await?;
     // The API's own service has the first family only.
     let service_ip = settings.service_cidrs.first().map(|services| services.address(1).to_string());
-    found_cluster(&app.etcd, service_ip, port).await?;
-    forget_reset(settings, &app.etcd).await?;
+    create_initial_objects(&app.etcd, service_ip, port).await?;
+    clean_up_after_reset(settings, &app.etcd).await?;
 
     let token = format!("{}\n", token::format(app.authorities.server.pem.as_bytes(), "server", &app.password));
     layout::write(&layout.server("token"), 0o600, token.as_bytes())?;
@@ -321,14 +321,14 @@ async fn bring_up(
         logfmt::info(format!(
             "Running kube-apiserver --advertise-address={} --anonymous-auth=false --etcd-servers=https://{}:2379 --secure-port={port}",
             settings.advertise,
-            in_url(settings.loopback)
+            url_host(settings.loopback)
         ));
     }
     app.up.store(true, Ordering::Release);
     logfmt::info(format!("Node token is available at {}", layout.server("token").display()));
     logfmt::info(format!(
         "To join node to cluster: k3s agent -s https://{}:{join_port} -t ${{NODE_TOKEN}}",
-        in_url(settings.advertise)
+        url_host(settings.advertise)
     ));
     logfmt::info(format!("Wrote kubeconfig {}", settings.kubeconfig.display()));
     logfmt::info(format!("Run: k3s kubectl --kubeconfig {}", settings.kubeconfig.display()));
@@ -347,7 +347,7 @@ async fn bring_up(
             election::run(&etcd, &identity, &settings.timing, controllers, settings.cloud_controller).await
         }
     });
-    let (tell, registered) = oneshot::channel();
+    let (registered_sender, registered) = oneshot::channel();
     let etcd_name = etcd_name.filter(|_| !layout.sqlite().exists());
     let api = NodeApi::Local(Arc::clone(&app.etcd));
     let kubelet = Kubelet::new(Arc::clone(settings), settings.control_plane, etcd_name, api);
@@ -357,8 +357,8 @@ async fn bring_up(
         if !settings.keep_host {
             host::prepare(settings.has_ipv6()).await;
         }
-        prove_node(&etcd, &settings.node_name, &node_password).await;
-        kubelet.run(tell).await;
+        authenticate_node(&etcd, &settings.node_name, &node_password).await;
+        kubelet.run(registered_sender).await;
     });
     Ok(Up { leader, registered })
 }
@@ -406,7 +406,7 @@ async fn save_bootstrap(settings: &Settings, app: &App, mut joined: Option<Acces
 }
 
 /// Removes this node's password from the datastore after a reset: the node itself may have another one by then.
-async fn forget_reset(settings: &Settings, etcd: &EtcdClient) -> Result<(), ServerError> {
+async fn clean_up_after_reset(settings: &Settings, etcd: &EtcdClient) -> Result<(), ServerError> {
     let flag = settings.layout.reset_flag();
     if flag.exists() {
         api::forget_node_password(etcd, &settings.node_name).await.map_err(ApiError::from)?;
@@ -415,16 +415,16 @@ async fn forget_reset(settings: &Settings, etcd: &EtcdClient) -> Result<(), Serv
     Ok(())
 }
 
-/// Stores the objects that every cluster has. Tries again if the datastore does not answer.
-async fn found_cluster(etcd: &EtcdClient, service_ip: Option<String>, port: u16) -> Result<(), ServerError> {
+/// Stores the objects that every cluster has. Retries if the datastore does not answer.
+async fn create_initial_objects(etcd: &EtcdClient, service_ip: Option<String>, port: u16) -> Result<(), ServerError> {
     for _ in 1..SAVE_ATTEMPTS {
-        match controllers::found_cluster(etcd, service_ip.clone(), port).await {
+        match controllers::create_initial_objects(etcd, service_ip.clone(), port).await {
             Ok(()) => return Ok(()),
             Err(error) => logfmt::info(format!("Failed to test data store connection: {error}")),
         }
         tokio::time::sleep(SAVE_RETRY).await;
     }
-    Ok(controllers::found_cluster(etcd, service_ip, port).await?)
+    Ok(controllers::create_initial_objects(etcd, service_ip, port).await?)
 }
 
 /// Serves a server's kubelet port, with a certificate of the cluster.
@@ -450,8 +450,8 @@ pub(crate) async fn start_kubelet_port(settings: &Settings, pem: &str) -> Result
     Ok(())
 }
 
-/// Shows the node's password until it is accepted; a rejected node waits, as k3s's does.
-async fn prove_node(etcd: &EtcdClient, name: &str, password: &str) {
+/// Presents the node's password until it is accepted. A rejected node keeps waiting, as in k3s.
+async fn authenticate_node(etcd: &EtcdClient, name: &str, password: &str) {
     loop {
         let why = match api::check_node_password(etcd, name, password).await {
             Ok(NodePassword::Accepted) => return,

@@ -43,9 +43,9 @@ pub(crate) async fn run(command: &SnapshotCommand, local: &Local) -> Exit {
     result.map_or_else(|error| Exit::Fatal(error.to_string()), |()| Exit::Clean)
 }
 
-/// The node's name as the server has it, which may not be the host's.
+/// The node's name as the server uses it, which may differ from the host name.
 fn node_name(local: &Local) -> Result<String, FileError> {
-    let member = layout::read_if_there(&local.layout.etcd("name"))?;
+    let member = layout::read_if_exists(&local.layout.etcd("name"))?;
     let name = member.as_deref().and_then(|m| m.trim().rsplit_once('-')).map(|(name, _)| name.to_owned());
     Ok(name.or_else(host::hostname).unwrap_or_default())
 }
@@ -56,8 +56,8 @@ async fn save(local: &Local, prefix: &str) -> Result<(), SnapshotsError> {
         return Err(SnapshotsError::Name(prefix.to_owned()));
     }
     let folder = &local.snapshots;
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
-    made.map_err(|source| SnapshotsError::Folder { path: folder.clone(), source })?;
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    created.map_err(|source| SnapshotsError::Folder { path: folder.clone(), source })?;
     let path = folder.join(&name);
     logfmt::info(format!("Saving etcd snapshot to {}", path.display()));
     let endpoint = client_endpoint(&local.layout)?.ok_or(SnapshotsError::NoEndpoint)?;
@@ -76,11 +76,14 @@ fn list(folder: &Path) -> Result<String, SnapshotsError> {
         Ok(entries) => {
             for entry in entries {
                 let entry = entry.map_err(error)?;
-                let about = entry.metadata().map_err(error)?;
-                let modified = about.modified().ok().and_then(|m| Timestamp::try_from(m).ok()).unwrap_or_default();
+                let metadata = entry.metadata().map_err(error)?;
+                let modified = metadata.modified().ok().and_then(|m| Timestamp::try_from(m).ok()).unwrap_or_default();
                 let location = format!("file://{}", entry.path().display());
                 let name = entry.file_name().to_string_lossy().into_owned();
-                rows.push((modified.as_second(), [name, location, about.len().to_string(), format!("{modified:.0}")]));
+                rows.push((
+                    modified.as_second(),
+                    [name, location, metadata.len().to_string(), format!("{modified:.0}")],
+                ));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The time-outs that k3s passes on to its components, and their defaults.
+//! The timeouts that k3s passes on to its components, and their defaults.
 //!
 //! Sources: k3s `pkg/etcd` (heartbeat and election), client-go `leaderelection` (the lease's three times and how they
 //! relate), kube-controller-manager and kubelet (`--node-monitor-grace-period`, `--node-status-update-frequency`).
@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::cli::CliError;
 use crate::flags::Values;
 
-/// Flags with which components are given arguments of their own.
+/// Flags that pass arguments to individual components.
 const ETCD: &str = "etcd-arg";
 const CONTROLLER: &str = "kube-controller-manager-arg";
 const SCHEDULER: &str = "kube-scheduler-arg";
@@ -36,7 +36,7 @@ impl Default for ElectionTiming {
     }
 }
 
-/// The time-outs of the stand-in that can be set.
+/// The configurable timeouts of the stand-in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Timing {
     pub(crate) heartbeat_ms: u64,
@@ -65,16 +65,16 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// The time-outs that the command line sets, and the arguments that have no effect here.
+    /// Returns the timeouts that the command line sets, and the arguments that have no effect here.
     ///
     /// # Errors
-    /// A value that is no time, or times that leader election does not take.
+    /// Fails on an invalid duration, or on durations that leader election does not accept.
     pub(crate) fn of(values: &Values) -> Result<(Self, Vec<String>), CliError> {
         let mut timing = Self::default();
         let mut without_effect = Vec::new();
         for flag in [ETCD, CONTROLLER, SCHEDULER, CLOUD, KUBELET] {
             for argument in values.list(flag) {
-                if !timing.take(flag, &argument)? {
+                if !timing.apply_argument(flag, &argument)? {
                     without_effect.push(format!("{flag}={argument}"));
                 }
             }
@@ -85,8 +85,8 @@ impl Timing {
         Ok((timing, without_effect))
     }
 
-    /// Takes one argument of a component; `false` where it has no effect here.
-    fn take(&mut self, flag: &'static str, argument: &str) -> Result<bool, CliError> {
+    /// Applies one argument of a component. Returns `false` if it has no effect here.
+    fn apply_argument(&mut self, flag: &'static str, argument: &str) -> Result<bool, CliError> {
         let wrong = || CliError::Value { flag, value: argument.to_owned() };
         let (name, value) = argument.trim_start_matches('-').split_once('=').ok_or_else(wrong)?;
         let time = || go_duration(value).ok_or_else(wrong);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn components_arguments_change_the_time_outs_they_name() {
+    fn component_arguments_set_their_timeouts() {
         let (timing, without_effect) = timing(
             "--etcd-arg=heartbeat-interval=4000 --etcd-arg election-timeout=40000 --etcd-arg=quota-backend-bytes=1 \
              --kube-controller-manager-arg=leader-elect-lease-duration=150s \
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_leader_election_does_not_take_are_refused_in_its_words() {
+    fn invalid_election_times_are_rejected_like_client_go() {
         let lease = timing("--kube-controller-manager-arg=leader-elect-lease-duration=10s").unwrap_err();
         assert_eq!(lease.to_string(), "leaseDuration must be greater than renewDeadline");
         let retry = timing("--kube-scheduler-arg=leader-elect-retry-period=9s").unwrap_err();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_gos() {
+    fn durations_are_parsed_like_go() {
         for (text, ms) in [("150s", 150_000), ("2m30s", 150_000), ("1.5h", 5_400_000), ("500ms", 500), ("0", 0)] {
             assert_eq!(go_duration(text), Some(Duration::from_millis(ms)), "{text}");
         }

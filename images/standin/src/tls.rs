@@ -1,5 +1,4 @@
-//! rustls configurations of clients and servers: which authorities they trust, and which
-//! certificates they show.
+//! rustls configurations of clients and servers: which authorities they trust, and which certificates they present.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -83,7 +82,7 @@ pub(crate) fn insecure_client() -> Result<Arc<ClientConfig>, TlsError> {
     ))
 }
 
-/// A server. Clients may show a certificate of `client_ca`, but need not.
+/// A server. Clients may present a certificate from `client_ca`, but need not.
 pub(crate) fn server(identity: Identity, client_ca: Option<&[u8]>) -> Result<Arc<ServerConfig>, TlsError> {
     let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
     let builder = match client_ca {

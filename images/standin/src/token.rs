@@ -73,11 +73,11 @@ impl Token {
     }
 
     /// Refuses a bootstrap token, which servers cannot use.
-    pub(crate) fn of_server(self) -> Result<Self, TokenError> {
+    pub(crate) fn require_server_token(self) -> Result<Self, TokenError> {
         if self.bootstrap { Err(TokenError::NoServerToken) } else { Ok(self) }
     }
 
-    /// Compares the token's CA hash, where it has one, with the CA file a server handed out.
+    /// Compares the token's CA hash, if it has one, with the CA file that a server returned.
     pub(crate) fn check_ca(&self, ca_pem: &[u8]) -> Result<(), TokenError> {
         let cluster = ca_hash(ca_pem);
         match &self.ca_hash {
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_token_comes_apart_and_together() {
+    fn full_token_round_trips() {
         let text = format(b"pem", "server", "53c9e67a622ef81491bd70196aafc222");
         assert_eq!(text.len(), 108);
         let token = Token::parse(&format!("{text}\n"), "node").unwrap();
@@ -142,17 +142,17 @@ mod tests {
     }
 
     #[test]
-    fn a_token_for_agents_is_none_for_servers() {
+    fn bootstrap_token_is_rejected_for_servers() {
         for text in ["abcdef.0123456789abcdef".to_owned(), format!("K10{}::abcdef.0123456789abcdef", "a".repeat(64))] {
             let token = Token::parse(&text, "node").unwrap();
             assert_eq!((token.bootstrap, token.password.as_str()), (true, "abcdef.0123456789abcdef"));
-            assert_eq!(token.of_server(), Err(TokenError::NoServerToken));
+            assert_eq!(token.require_server_token(), Err(TokenError::NoServerToken));
         }
-        assert!(Token::parse("secret.word", "server").unwrap().of_server().is_ok());
+        assert!(Token::parse("secret.word", "server").unwrap().require_server_token().is_ok());
     }
 
     #[test]
-    fn broken_tokens_are_refused_in_k3s_words() {
+    fn malformed_tokens_are_rejected() {
         assert_eq!(Token::parse("", "server"), Err(TokenError::Empty));
         assert_eq!(Token::parse("K10abc::server:x", "server"), Err(TokenError::HashLength));
         assert_eq!(Token::parse("K10::x", "server"), Err(TokenError::Format));

@@ -15,12 +15,12 @@ use std::sync::OnceLock;
 
 const BUILT: &str = "v0.0.0-standin";
 const MARK: &str = "\nk3s-standin-version=";
-/// The mark, the longest version and the line's end.
+/// Enough for the mark, the longest version and a newline.
 const TAIL_BYTES: i64 = 64;
 
 static VERSION: OnceLock<String> = OnceLock::new();
 
-/// A line at the program's end that names no version.
+/// An invalid version line at the end of the program.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("the version at the end of this program is none: {0:?} (expected vN.N.N-standin)")]
 pub(crate) struct VersionError(String);

@@ -57,12 +57,12 @@ fn check_header(value: &str, password: &str) -> Option<bool> {
         let token = Token::parse(value.strip_prefix("Bearer ")?, "server").ok()?;
         (token.user, token.password)
     };
-    let known = matches!(user.as_str(), "server" | "node") && same(&given, password);
+    let known = matches!(user.as_str(), "server" | "node") && constant_time_eq(&given, password);
     known.then(|| user == "server")
 }
 
 /// Compares in constant time, so that the duration does not reveal where two texts differ.
-fn same(a: &str, b: &str) -> bool {
+fn constant_time_eq(a: &str, b: &str) -> bool {
     a.len() == b.len() && a.bytes().zip(b.bytes()).fold(0, |d, (x, y)| d | (x ^ y)) == 0
 }
 

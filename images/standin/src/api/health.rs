@@ -1,5 +1,5 @@
-//! `/healthz`, `/livez`, `/readyz`: lists the checks of a real API server. Only etcd's is really
-//! made (a linearizable read) and can fail; the others always pass.
+//! `/healthz`, `/livez`, `/readyz`: lists the checks of a real API server. Only the etcd check is actually performed (a
+//! linearizable read) and can fail; the others always pass.
 
 use std::time::Duration;
 

@@ -18,7 +18,7 @@ pub(super) enum Part {
     Scale,
 }
 
-/// What a path names: the objects of a kind, or one of them, or a part of it.
+/// The target of a path: all objects of a kind, one object, or a subresource of it.
 #[derive(Debug)]
 pub(super) struct Target {
     pub(super) kind: Kind,
@@ -46,8 +46,8 @@ async fn answer(
     body: Incoming,
 ) -> Result<Response<Body>, ApiError> {
     let get = parts.method == Method::GET || parts.method == Method::HEAD;
-    let words: Vec<&str> = path.trim_matches('/').split('/').collect();
-    let (group, version_name, rest) = match words.as_slice() {
+    let segments: Vec<&str> = path.trim_matches('/').split('/').collect();
+    let (group, version_name, rest) = match segments.as_slice() {
         ["version"] if get => return Ok(respond::json(200, &version())),
         ["openapi", "v2"] if get => return Ok(discovery::openapi(&parts.headers)),
         ["api"] if get => return Ok(discovery::core(app)),
@@ -93,7 +93,7 @@ async fn target(app: &App, group: &str, version: &str, rest: &[&str]) -> Result<
         _ => return Err(ApiError::no_such_path()),
     };
     let kind = kinds::find(&app.etcd, group, version, plural).await?;
-    // Objects of a namespace can be listed without naming it, but a single one is found only with it.
+    // Namespaced objects can be listed without a namespace, but a single one needs it.
     let fits = if kind.namespaced { namespace.is_some() || name.is_none() } else { namespace.is_none() };
     let has_part = match part {
         Part::Whole => true,

@@ -1,4 +1,4 @@
-//! The HTTPS API, on port 6443 unless told otherwise: k3s's supervisor paths, health, and Kubernetes' API of objects.
+//! The HTTPS API, on port 6443 by default: k3s's supervisor paths, health checks, and the Kubernetes object API.
 
 pub(crate) mod auth;
 mod discovery;
@@ -38,7 +38,7 @@ pub(crate) use respond::Body;
 pub(crate) use supervisor::{NodePassword, check_node_password, forget_node_password};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may wait for its next request: as long as at a real API server.
+/// How long a connection may be idle between requests, as on a real API server.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 const MAX_CONNECTIONS: usize = 256;
 
@@ -52,7 +52,7 @@ pub(crate) struct App {
     pub(crate) up: AtomicBool,
 }
 
-/// Listens on all addresses (IPv6 sockets take IPv4 too), or on one.
+/// Listens on `bind`, or on all addresses (IPv6 sockets also accept IPv4).
 pub(crate) async fn listen(bind: Option<IpAddr>, port: u16) -> std::io::Result<TcpListener> {
     match bind {
         Some(ip) => TcpListener::bind(SocketAddr::new(ip, port)).await,
@@ -73,10 +73,10 @@ pub(crate) enum Paths {
     /// The paths by which nodes join, and the API.
     All,
     /// The API alone.
-    OfApi,
+    ApiOnly,
 }
 
-/// Serves the API for ever.
+/// Serves the API forever.
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, app: Arc<App>, paths: Paths) {
     accept_loop(listener, tls, move |request, subject| {
         let app = Arc::clone(&app);
@@ -127,7 +127,7 @@ where
                 let answer = handler(request, subject.clone());
                 async move { Ok::<_, std::convert::Infallible>(answer.await) }
             });
-            // An error of a connection concerns only its client.
+            // A connection error only affects its client.
             let _ = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(IDLE_TIMEOUT)
@@ -151,7 +151,7 @@ async fn route(
     let query = selector::Query::parse(parts.uri.query().unwrap_or_default());
     let get = parts.method == Method::GET || parts.method == Method::HEAD;
     match path.as_str() {
-        _ if paths == Paths::OfApi => {}
+        _ if paths == Paths::ApiOnly => {}
         "/ping" if get => return respond::text(200, "pong"),
         "/cacerts" if get => return respond::text(200, &app.authorities.server.pem),
         _ => {}

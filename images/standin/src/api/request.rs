@@ -1,4 +1,4 @@
-//! What a client sends with a request: its body, bounded and decoded, and the options of a write.
+//! Reads a request's body, with a size limit, and the options of a write.
 
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -14,24 +14,24 @@ use crate::objects::error::{ApiError, Cause};
 const MAX_BODY_BYTES: usize = 3 << 20;
 /// A body that is longer than this is not read to its end.
 const MAX_DROPPED_BYTES: usize = 32 << 20;
-/// Limits the writes that are handled at the same time, and so the memory that their bodies take in a guest. Others wait.
+/// Limits the number of concurrent writes, and thus the memory that their bodies use in a guest. Further writes wait.
 static WRITES: Semaphore = Semaphore::const_new(8);
 
 /// A request's body. While it exists, it counts as one of the writes in `WRITES`.
-pub(super) struct Sent {
+pub(super) struct RequestBody {
     pub(super) bytes: Vec<u8>,
-    _turn: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
-pub(super) async fn read(mut body: Incoming) -> Result<Sent, ApiError> {
-    let turn = WRITES.acquire().await.map_err(|e| ApiError::new(500, "InternalError", e.to_string()))?;
+pub(super) async fn read(mut body: Incoming) -> Result<RequestBody, ApiError> {
+    let permit = WRITES.acquire().await.map_err(|e| ApiError::new(500, "InternalError", e.to_string()))?;
     let unreadable = |_| ApiError::bad_request("the request body could not be read");
     let (mut bytes, mut length) = (Vec::new(), 0);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(unreadable)?;
         let data = frame.data_ref().map(AsRef::as_ref).unwrap_or_default();
         length += data.len();
-        // The rest is read and dropped: most clients read an answer only after they have sent everything.
+        // The rest is read and discarded: most clients read the response only after they have sent everything.
         if length <= MAX_BODY_BYTES {
             bytes.extend_from_slice(data);
         } else if length > MAX_DROPPED_BYTES {
@@ -42,7 +42,7 @@ pub(super) async fn read(mut body: Incoming) -> Result<Sent, ApiError> {
         let message = format!("Request entity too large: limit is {MAX_BODY_BYTES}");
         return Err(ApiError::new(413, "RequestEntityTooLarge", message));
     }
-    Ok(Sent { bytes, _turn: turn })
+    Ok(RequestBody { bytes, _permit: permit })
 }
 
 /// The body's type without its parameters.
@@ -59,7 +59,7 @@ pub(super) fn unsupported(accepted: &str) -> ApiError {
 }
 
 /// An object in JSON or YAML.
-pub(super) fn object(parts: &Parts, sent: &Sent) -> Result<Value, ApiError> {
+pub(super) fn object(parts: &Parts, sent: &RequestBody) -> Result<Value, ApiError> {
     match content_type(parts) {
         "" | "application/json" => json(sent),
         "application/yaml" => yaml(sent),
@@ -67,13 +67,13 @@ pub(super) fn object(parts: &Parts, sent: &Sent) -> Result<Value, ApiError> {
     }
 }
 
-pub(super) fn json(sent: &Sent) -> Result<Value, ApiError> {
+pub(super) fn json(sent: &RequestBody) -> Result<Value, ApiError> {
     serde_json::from_slice(&sent.bytes)
         .map_err(|e| ApiError::bad_request(format!("couldn't get version/kind; json parse error: {e}")))
 }
 
-/// Reads YAML or JSON, which is a part of YAML.
-pub(super) fn yaml(sent: &Sent) -> Result<Value, ApiError> {
+/// Parses YAML, or JSON, which is a subset of YAML.
+pub(super) fn yaml(sent: &RequestBody) -> Result<Value, ApiError> {
     if sent.bytes.iter().find(|b| !b.is_ascii_whitespace()) == Some(&b'{') {
         return json(sent);
     }

@@ -1,4 +1,4 @@
-//! Answers: bodies, JSON, Kubernetes' Status objects.
+//! Responses: bodies, JSON, Kubernetes' Status objects.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use crate::objects::error::ApiError;
 
-/// The body of an answer: complete, or a stream of chunks.
+/// A response body: complete, or a stream of chunks.
 pub(crate) enum Body {
     Whole(Option<Bytes>),
     Stream(mpsc::Receiver<Bytes>),
@@ -40,7 +40,7 @@ impl hyper::body::Body for Body {
     }
 }
 
-fn answer(status: u16, content_type: &'static str, body: Body) -> Response<Body> {
+fn build_response(status: u16, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(content_type));
@@ -48,37 +48,37 @@ fn answer(status: u16, content_type: &'static str, body: Body) -> Response<Body>
 }
 
 pub(super) fn text(status: u16, body: &str) -> Response<Body> {
-    answer(status, "text/plain; charset=utf-8", Body::Whole(Some(Bytes::copy_from_slice(body.as_bytes()))))
+    build_response(status, "text/plain; charset=utf-8", Body::Whole(Some(Bytes::copy_from_slice(body.as_bytes()))))
 }
 
 pub(super) fn bytes(body: Vec<u8>) -> Response<Body> {
-    answer(200, "application/octet-stream", Body::Whole(Some(Bytes::from(body))))
+    build_response(200, "application/octet-stream", Body::Whole(Some(Bytes::from(body))))
 }
 
 pub(super) fn empty(status: u16) -> Response<Body> {
-    answer(status, "text/plain; charset=utf-8", Body::Whole(None))
+    build_response(status, "text/plain; charset=utf-8", Body::Whole(None))
 }
 
 pub(super) fn json(status: u16, body: &Value) -> Response<Body> {
-    answer(status, "application/json", Body::Whole(Some(Bytes::from(body.to_string()))))
+    build_response(status, "application/json", Body::Whole(Some(Bytes::from(body.to_string()))))
 }
 
 pub(super) fn stream(receiver: mpsc::Receiver<Bytes>) -> Response<Body> {
-    answer(200, "application/json", Body::Stream(receiver))
+    build_response(200, "application/json", Body::Stream(receiver))
 }
 
 pub(super) fn refusal(error: &ApiError) -> Response<Body> {
     json(error.code, &error.status())
 }
 
-/// A description in gnostic's protocol buffers.
+/// An OpenAPI document in gnostic's protobuf format.
 pub(super) fn protobuf(body: &'static [u8]) -> Response<Body> {
     let content_type = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-    answer(200, content_type, Body::Whole(Some(Bytes::from_static(body))))
+    build_response(200, content_type, Body::Whole(Some(Bytes::from_static(body))))
 }
 
-/// The 401 of an API server, to the byte as measured.
+/// An API server's 401 response, byte for byte as observed.
 pub(super) fn unauthorized() -> Response<Body> {
     let body = "{\n  \"kind\": \"Status\",\n  \"apiVersion\": \"v1\",\n  \"metadata\": {\n    \n  },\n  \"status\": \"Failure\",\n  \"message\": \"Unauthorized\",\n  \"reason\": \"Unauthorized\",\n  \"code\": 401\n}";
-    answer(401, "application/json", Body::Whole(Some(Bytes::from_static(body.as_bytes()))))
+    build_response(401, "application/json", Body::Whole(Some(Bytes::from_static(body.as_bytes()))))
 }

@@ -1,4 +1,4 @@
-//! The `scale` subresource: how many replicas an object wants, without the rest of it.
+//! The `scale` subresource: an object's desired number of replicas.
 
 use serde_json::{Value, json};
 

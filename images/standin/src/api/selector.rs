@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_selected_is_refused() {
+    fn unsupported_selectors_are_rejected() {
         assert!(filter("fieldSelector=spec.podCIDR=x").is_err());
         assert!(filter("labelSelector=a+b").is_err());
     }

@@ -1,6 +1,5 @@
-//! k3s's own paths: what servers (`/v1-k3s/server-bootstrap`, `/db/info`) and agents
-//! (`/v1-k3s/config`, certificates) fetch with the token.
-//! Statuses as measured: 403 for the anonymous, 401 for wrong credentials.
+//! k3s's own paths: what servers (`/v1-k3s/server-bootstrap`, `/db/info`) and agents (`/v1-k3s/config`, certificates)
+//! fetch with the token. Statuses are as observed: 403 for anonymous requests, 401 for wrong credentials.
 
 use std::time::Duration;
 
@@ -79,7 +78,7 @@ async fn kubelet(app: &App, path: &str, headers: &HeaderMap) -> Response<Body> {
     }
 }
 
-/// Whether a node has shown the password that is stored for its name.
+/// Whether a node presented the password that is stored for its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NodePassword {
     Accepted,
@@ -103,8 +102,7 @@ pub(crate) async fn forget_node_password(etcd: &EtcdClient, node: &str) -> Resul
     etcd.delete(&password_secret(node).1, CALL_TIMEOUT).await
 }
 
-/// Checks a node's password. The first node of a name sets it (a hash of it is stored); later ones
-/// must show the same.
+/// Checks a node's password. The first node with a name sets it (a hash is stored); later ones must present the same.
 pub(crate) async fn check_node_password(
     etcd: &EtcdClient,
     name: &str,

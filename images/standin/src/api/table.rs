@@ -1,5 +1,5 @@
-//! Shows objects as tables, which clients ask for if they print them. Common kinds have the columns of a real API
-//! server; the others have only name and age.
+//! Formats objects as tables, which clients request for printing. Common kinds have the columns of a real API server;
+//! the others have only name and age.
 
 use hyper::HeaderMap;
 use hyper::header::ACCEPT;
@@ -145,7 +145,7 @@ mod tests {
     use crate::objects::kinds::of_plural;
 
     #[test]
-    fn a_node_has_the_cells_that_people_look_for() {
+    fn node_table_has_the_usual_columns() {
         let node = json!({
             "metadata": {"name": "server-1", "creationTimestamp": "2026-11-21T02:32:29Z",
                 "labels": {"node-role.kubernetes.io/master": "true", "node-role.kubernetes.io/etcd": "true"}},
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_only_for_those_who_ask_first_for_them() {
+    fn table_must_be_the_first_accepted_type() {
         let wanted = |accept: &str| is_wanted(&HeaderMap::from_iter([(ACCEPT, accept.parse().unwrap())]));
         assert!(wanted("application/json;as=Table;v=v1;g=meta.k8s.io,application/json"));
         assert!(!wanted("application/json") && !wanted("*/*"));

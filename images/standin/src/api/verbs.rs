@@ -1,5 +1,5 @@
-//! Reads, lists, creates, changes and deletes objects. A write reads an object, changes and checks it, and stores it under
-//! the revision that was read. If another write comes in between, it starts over, unless the client has named the revision.
+//! Reads, lists, creates, changes and deletes objects. A write reads an object, changes and validates it, and stores it
+//! if its revision is unchanged. After a concurrent write it starts over, unless the client specified the revision.
 
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
@@ -19,7 +19,7 @@ use crate::objects::paths::Schema;
 use crate::objects::server_side_apply::{self, Writer};
 use crate::objects::{known_fields, merge, prepare, store, validate};
 
-/// How often a write is tried if other writes come in between.
+/// Maximum number of attempts for a write that conflicts with concurrent writes.
 const ATTEMPTS: u32 = 10;
 const PATCH_TYPES: &str = "application/json-patch+json, application/merge-patch+json, application/strategic-merge-patch+json, application/apply-patch+yaml";
 /// Namespaces that cannot be deleted.
@@ -93,7 +93,8 @@ fn writer(target: &Target, options: &Options) -> Writer {
     }
 }
 
-/// Fills in kind, name and namespace of an object from the path of the request, and refuses an object that contradicts it.
+/// Fills in kind, name and namespace of an object from the path of the request, and refuses an object that contradicts
+/// it.
 fn identify(target: &Target, object: &mut Value) -> Result<(), ApiError> {
     let kind = &target.kind;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -193,8 +194,8 @@ async fn store_new(
         server_side_apply::note_update(schema(kind), None, &mut object, &writer(target, options));
     }
     if options.dry_run {
-        let there = store::get(&app.etcd, kind, target.namespace.as_deref(), object_fields::name(&object)).await;
-        return match there {
+        let existing = store::get(&app.etcd, kind, target.namespace.as_deref(), object_fields::name(&object)).await;
+        return match existing {
             Ok(_) => Err(ApiError::already_exists(kind, object_fields::name(&object))),
             Err(error) if error.code == 404 => Ok(object),
             Err(error) => Err(error),
@@ -203,7 +204,7 @@ async fn store_new(
     store::create(&app.etcd, kind, object).await
 }
 
-/// Stores the next state of `old`; `None` where another write came in between.
+/// Stores the next state of `old`; `None` if there was a concurrent write.
 async fn store_next(
     app: &App,
     target: &Target,
@@ -242,7 +243,7 @@ async fn store_next(
         return Ok(Some(new));
     }
     let at = store::revision(old).unwrap_or_default();
-    if deletion::is_marked(&new) && !deletion::is_held(&new) {
+    if deletion::is_marked(&new) && !deletion::has_finalizers(&new) {
         return Ok(store::delete(&app.etcd, kind, &new, at).await?.map(|revision| store::with_revision(new, revision)));
     }
     store::replace(&app.etcd, kind, new, at).await
@@ -421,7 +422,7 @@ pub(super) async fn delete(
     Err(ApiError::modified(&target.kind, target.name.as_deref().unwrap_or_default()))
 }
 
-/// Deletes one object and returns the answer; `None` where it has changed since it was read.
+/// Deletes one object and returns the response; `None` if it has changed since it was read.
 async fn delete_one(app: &App, kind: &Kind, object: Value, dry_run: bool) -> Result<Option<Value>, ApiError> {
     let name = object_fields::name(&object);
     if kind.name == "Namespace" && !kind.custom && PROTECTED.contains(&name) {

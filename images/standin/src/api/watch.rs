@@ -16,7 +16,7 @@ use crate::etcd::watch::{Event, Message, Watch};
 use crate::objects::error::ApiError;
 use crate::objects::store::{self, Page};
 
-/// Number of events that wait for a slow client, which delays only its own watch.
+/// Number of events buffered for a slow client, which delays only its own watch.
 const QUEUE: usize = 16;
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(55);
 /// An API server's watches end after half an hour to an hour unless the client says otherwise.

@@ -1,4 +1,4 @@
-//! The command lines of `etcd-snapshot` and `token`, which have flags of their own besides those of a server.
+//! Parses `etcd-snapshot` and `token`, which have their own flags in addition to a server's.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use crate::flags::{self, FlagError};
 use crate::join_tokens::TokenCommand;
 use crate::timing::go_duration;
 
-/// Parses `etcd-snapshot`, which has flags of its own besides those of a server.
+/// Parses `etcd-snapshot`, which has its own flags in addition to a server's.
 pub(super) fn snapshot(args: &[String]) -> Result<Command, CliError> {
     let (verb, rest) = match args.split_first() {
         Some((verb, rest)) if !verb.starts_with('-') => (verb.as_str(), rest),
         // Without a verb k3s takes a snapshot.
         _ => ("save", args),
     };
-    let (mut name, mut words, mut flags) = ("on-demand".to_owned(), Vec::new(), Vec::new());
+    let (mut name, mut operands, mut flags) = ("on-demand".to_owned(), Vec::new(), Vec::new());
     let mut rest = rest.iter();
     while let Some(arg) = rest.next() {
         if let Some(value) = arg.strip_prefix("--name=") {
@@ -29,29 +29,29 @@ pub(super) fn snapshot(args: &[String]) -> Result<Command, CliError> {
                 flags.extend(rest.next().cloned());
             }
         } else {
-            words.push(arg.clone());
+            operands.push(arg.clone());
         }
     }
     let command = match verb {
         "save" => SnapshotCommand::Save(name),
         "ls" | "list" | "l" => SnapshotCommand::List,
-        "delete" if words.is_empty() => return Err(CliError::NoSnapshots),
-        "delete" => SnapshotCommand::Delete(words),
+        "delete" if operands.is_empty() => return Err(CliError::NoSnapshots),
+        "delete" => SnapshotCommand::Delete(operands),
         other => return Err(CliError::UnknownCommand(other.to_owned())),
     };
     Ok(Command::Snapshot(command, local(&read(&flags, true)?)?))
 }
 
-/// Parses `token`, which has flags of its own besides those of a server.
+/// Parses `token`, which has its own flags in addition to a server's.
 pub(super) fn token(args: &[String]) -> Result<Command, CliError> {
     let Some((verb, rest)) = args.split_first() else { return Ok(Command::Help) };
-    let (mut own, mut words, mut flags) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let (mut own, mut operands, mut flags) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut rest = rest.iter();
     while let Some(arg) = rest.next() {
         let (name, value) = arg.split_once('=').map_or((arg.as_str(), None), |(name, value)| (name, Some(value)));
         let known = match name.trim_start_matches('-') {
             _ if !name.starts_with('-') => {
-                words.push(arg.clone());
+                operands.push(arg.clone());
                 continue;
             }
             "t" | "token" => Some("token"),
@@ -70,12 +70,12 @@ pub(super) fn token(args: &[String]) -> Result<Command, CliError> {
         "create" => {
             let ttl = own.remove("ttl").unwrap_or_else(|| "24h".to_owned());
             let wrong = || CliError::Value { flag: "ttl", value: ttl.clone() };
-            let lasts = if ttl == "0" { Duration::ZERO } else { go_duration(&ttl).ok_or_else(wrong)? };
+            let lifetime = if ttl == "0" { Duration::ZERO } else { go_duration(&ttl).ok_or_else(wrong)? };
             let description = own.remove("description").unwrap_or_default();
-            TokenCommand::Create { ttl: Some(lasts).filter(|ttl| !ttl.is_zero()), description }
+            TokenCommand::Create { ttl: Some(lifetime).filter(|ttl| !ttl.is_zero()), description }
         }
         "list" => TokenCommand::List,
-        "delete" => TokenCommand::Delete(words),
+        "delete" => TokenCommand::Delete(operands),
         "rotate" => {
             let new = own.remove("new-token").ok_or_else(|| FlagError::NeedsArgument("new-token".to_owned()))?;
             TokenCommand::Rotate { old: own.remove("token"), new }

@@ -1,6 +1,6 @@
 //! Turns the database of an etcd snapshot into that of a new cluster. The database records how far etcd's log has been
-//! applied and who the members are, but a new cluster has an empty log and new members. Both are changed in place:
-//! numbers become zero, the lists of members empty. Everything else stays as etcd wrote it.
+//! applied and who the members are, but a new cluster has an empty log and new members. Both are reset in place: the
+//! counters are zeroed and the member lists emptied. Everything else stays as etcd wrote it.
 //!
 //! Sources: bbolt's file format (`page.go`, `bucket.go`, `db.go`), etcd's `etcdctl snapshot restore`.
 
@@ -16,7 +16,7 @@ const IS_BUCKET: u32 = 0x01;
 /// No database of this size has a deeper tree.
 const MAX_DEPTH: u32 = 32;
 
-/// A file that is no database of etcd's.
+/// A file that is not an etcd database.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("not an etcd database: {0}")]
 pub(crate) struct BoltError(&'static str);
@@ -55,7 +55,7 @@ impl Database<'_> {
         id.checked_mul(self.page_size).ok_or(BoltError("a page is too far away"))
     }
 
-    /// Looks a key up in the tree whose page is at `page`: where its value is, and whether that is a bucket.
+    /// Looks up a key in the tree rooted at `page`. Returns the byte range of its value, and whether that is a bucket.
     fn find(&self, page: usize, key: &[u8], depth: u32) -> Result<Option<(Range<usize>, bool)>, BoltError> {
         if depth > MAX_DEPTH {
             return Err(BoltError("its pages go round in circles"));
@@ -119,7 +119,7 @@ impl Database<'_> {
     }
 }
 
-/// Removes from the database in `bytes` what it records of its log and its members.
+/// Clears the applied log position and the members in the database in `bytes`.
 pub(crate) fn forget_cluster(bytes: &mut [u8]) -> Result<(), BoltError> {
     let mut database = Database { bytes, page_size: 0 };
     database.page_size = database.u32(PAGE_HEADER + 8)?;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_database_is_refused() {
+    fn invalid_databases_are_rejected() {
         let mut circle = [meta(2, 1), meta(2, 1), vec![0; 512]].concat();
         circle[1032..1034].copy_from_slice(&BRANCH.to_le_bytes());
         circle[1034] = 1;

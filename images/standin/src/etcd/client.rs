@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::http_client::{Client, Endpoint, NetError};
 
-/// Why etcd did not do what was asked.
+/// Why an etcd request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdError {
     #[error(transparent)]
@@ -55,7 +55,7 @@ pub(crate) struct Member {
     pub(crate) learner: bool,
 }
 
-/// What a conditional write expects of the key.
+/// The precondition of a conditional write.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Expect {
     Absent,
@@ -69,13 +69,13 @@ pub(crate) struct Range<'a> {
     pub(crate) prefix: &'a str,
     /// 0 is the newest.
     pub(crate) revision: i64,
-    /// 0 is without a limit.
+    /// 0 means no limit.
     pub(crate) limit: u32,
 }
 
-/// What a range holds.
+/// The result of a range request.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct RangeResult {
     pub(crate) kvs: Vec<KeyValue>,
     /// The store's revision.
     pub(crate) revision: i64,
@@ -172,13 +172,13 @@ impl EtcdClient {
     }
 
     /// Keys of a range (linearizable).
-    pub(crate) async fn range(&self, range: &Range<'_>, timeout: Duration) -> Result<Found, EtcdError> {
+    pub(crate) async fn range(&self, range: &Range<'_>, timeout: Duration) -> Result<RangeResult, EtcdError> {
         let body = json!({
             "key": encode(range.start), "range_end": encode(prefix_end(range.prefix)),
             "revision": range.revision.to_string(), "limit": range.limit.to_string(),
         });
         let answer = self.call("/v3/kv/range", &body, timeout).await?;
-        Ok(Found {
+        Ok(RangeResult {
             kvs: answer["kvs"].as_array().into_iter().flatten().map(key_value).collect::<Result<_, _>>()?,
             revision: number(&answer["header"]["revision"]),
             more: answer["more"].as_bool().unwrap_or_default(),
@@ -244,12 +244,12 @@ impl EtcdClient {
         Ok(answer["succeeded"].as_bool().unwrap_or_default().then(|| number(&answer["header"]["revision"])))
     }
 
-    /// Forgets every state before a revision.
+    /// Discards the history before a revision.
     pub(crate) async fn compact(&self, revision: i64, timeout: Duration) -> Result<(), EtcdError> {
         self.call("/v3/kv/compaction", &json!({"revision": revision.to_string()}), timeout).await.map(drop)
     }
 
-    /// Writes all of `pairs` at once if the first key is not there.
+    /// Atomically writes all of `pairs` if the first key does not exist.
     pub(crate) async fn put_all_if_absent(
         &self,
         pairs: &[(String, Vec<u8>)],
@@ -262,8 +262,8 @@ impl EtcdClient {
         self.call("/v3/kv/txn", &json!({"compare": [absent], "success": puts}), timeout).await.map(drop)
     }
 
-    /// Keys with each of the prefixes that have changed at or after the revision beside it, in one call; and the store's
-    /// revision.
+    /// For each prefix, returns the keys that changed at or after the accompanying revision, all in one call. Also
+    /// returns the store's revision.
     pub(crate) async fn changed_since<const N: usize>(
         &self,
         prefixes: &[(String, i64); N],

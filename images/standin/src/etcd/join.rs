@@ -12,7 +12,7 @@ use crate::http_client::{Client, Endpoint, NetError};
 use crate::logfmt;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the leader of k3s looks whether a learner can be promoted.
+/// How often k3s's leader checks whether a learner can be promoted.
 const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// A learner that has not caught up by then never will.
 const PROMOTE_ATTEMPTS: u32 = 600;
@@ -46,8 +46,8 @@ pub(super) async fn db_info(server: &Client) -> Result<Vec<Member>, JoinError> {
     Ok(members(&value))
 }
 
-/// A voting member that answers, but not the one with `own_peer_url`.
-async fn reach(
+/// Connects to a voting member other than the one with `own_peer_url`. Returns its client and the member list.
+async fn connect_to_voter(
     server: &Client,
     tls: &Arc<ClientConfig>,
     own_peer_url: &str,
@@ -79,13 +79,13 @@ pub(crate) async fn join(
     etcd_name: &str,
     peer_url: &str,
 ) -> Result<String, JoinError> {
-    let (client, list) = reach(server, tls, peer_url).await?;
+    let (client, list) = connect_to_voter(server, tls, peer_url).await?;
     let mut cluster = Vec::new();
     let mut add = true;
     for member in &list {
         let ours = member.peer_urls.iter().any(|u| u == peer_url);
         if ours && (member.name.is_empty() || member.name == etcd_name) {
-            // This server was added before but has never started: it takes that place.
+            // This server was added before but never started: reuse that membership.
             add = false;
             continue;
         }
@@ -124,7 +124,7 @@ pub(crate) async fn promote(server: &Client, tls: &Arc<ClientConfig>, peer_url: 
 }
 
 async fn try_promote(server: &Client, tls: &Arc<ClientConfig>, peer_url: &str) -> Result<(), JoinError> {
-    let (client, list) = reach(server, tls, peer_url).await?;
+    let (client, list) = connect_to_voter(server, tls, peer_url).await?;
     let own = list
         .iter()
         .find(|m| m.peer_urls.iter().any(|u| u == peer_url))

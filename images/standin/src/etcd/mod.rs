@@ -1,4 +1,4 @@
-//! The datastore: real etcd as a child process, spoken to through its JSON gateway.
+//! The datastore: real etcd as a child process, accessed through its JSON gateway.
 
 mod bolt;
 pub(crate) mod client;

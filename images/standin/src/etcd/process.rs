@@ -21,11 +21,11 @@ use crate::timing::Timing;
 const READY: &str = "serving client traffic";
 const STOP_GRACE: Duration = Duration::from_secs(3);
 const MAX_LINE_BYTES: usize = 64 << 10;
-/// How often etcd writes to its database what its log has already. It looks ten times a second by default, which an emulated
-/// guest feels even where there is nothing to write.
-const DATABASE_WRITTEN_EVERY: Duration = Duration::from_secs(1);
+/// How often etcd commits its log to its database. The default is ten times a second, which loads an emulated guest
+/// even if there is nothing to write.
+const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// etcd that does not start.
+/// Why etcd did not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdStartError {
     #[error(transparent)]
@@ -47,7 +47,8 @@ pub(crate) struct EtcdSpec<'a> {
     pub(crate) initial: Option<(String, bool)>,
     pub(crate) purpose: Purpose,
     pub(crate) timing: &'a Timing,
-    /// Whether etcd waits until the disk has its data, as k3s's does. Tests do without: a busy disk would decide about leases.
+    /// Whether etcd syncs its data to disk, as k3s's does. Tests disable this, since a busy disk could make leases
+    /// expire.
     pub(crate) fsync: bool,
 }
 
@@ -57,8 +58,8 @@ pub(crate) enum Purpose {
     Serve,
     /// To forget all other members.
     Reset,
-    /// To begin a cluster with the content of a snapshot. That content is not in etcd's log, which new members are sent.
-    /// etcd therefore takes a snapshot of its own after the first entries, and then sends new members the whole datastore.
+    /// To start a cluster from a snapshot. That content is not in etcd's log, which is what new members receive. So
+    /// etcd takes its own snapshot after the first entries, and then sends new members the entire datastore.
     Restore,
 }
 
@@ -105,7 +106,7 @@ fn config_text(spec: &EtcdSpec<'_>) -> String {
          logger: zap\n\
          name: {name}\n\
          peer-transport-security:\n  cert-file: {tls}/peer-server-client.crt\n  client-cert-auth: true\n  key-file: {tls}/peer-server-client.key\n  trusted-ca-file: {tls}/peer-ca.crt\n",
-        batch_ns = DATABASE_WRITTEN_EVERY.as_nanos(),
+        batch_ns = BATCH_INTERVAL.as_nanos(),
         client = url(ip, 2379),
         local = url(spec.loopback, 2379),
         metrics = std::net::SocketAddr::new(spec.loopback, 2381),
@@ -140,8 +141,8 @@ impl EtcdProcess {
             .args(["--pdeathsig", "KILL", "--", "etcd", "--config-file"])
             .arg(&config)
             .env_remove("NOTIFY_SOCKET")
-            // Little in it can run side by side. On several CPUs, Go wakes one more of them whenever anything happens, to
-            // look for work that is not there, which costs an emulated guest more than the work itself.
+            // etcd has little parallel work. With several CPUs, Go wakes another one on every event to search for work,
+            // which costs an emulated guest more than the work itself.
             .env("GOMAXPROCS", "1")
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -167,22 +168,22 @@ impl EtcdProcess {
             }
             status = self.child.wait() => return Err(EtcdStartError::Exited(describe(status))),
         }
-        // Its standard error is closed: it is ending.
+        // Its standard error is closed, so it is exiting.
         Err(EtcdStartError::Exited(describe(self.child.wait().await)))
     }
 
-    /// How etcd ended. Cancel-safe.
+    /// Waits until etcd exits, and describes how. Cancel-safe.
     pub(crate) async fn exited(&mut self) -> String {
         describe(self.child.wait().await)
     }
 
-    /// Ends etcd with SIGKILL.
+    /// Kills etcd with SIGKILL.
     pub(crate) async fn kill(mut self) {
-        // This fails only if etcd has ended already.
+        // This fails only if etcd has already exited.
         let _ = self.child.kill().await;
     }
 
-    /// Ends etcd with SIGTERM, and with SIGKILL if it is still running after `STOP_GRACE`.
+    /// Stops etcd with SIGTERM, and with SIGKILL if it is still running after `STOP_GRACE`.
     pub(crate) async fn stop(mut self) {
         if let Some(pid) = self.child.id().and_then(|p| i32::try_from(p).ok()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -210,8 +211,8 @@ async fn copy_lines(stderr: tokio::process::ChildStderr, ready: watch::Sender<bo
             Some(at) => (at + 1, true),
             None => (chunk.len(), false),
         };
-        let room = MAX_LINE_BYTES.saturating_sub(line.len());
-        line.extend_from_slice(&chunk[..take.min(room)]);
+        let remaining = MAX_LINE_BYTES.saturating_sub(line.len());
+        line.extend_from_slice(&chunk[..take.min(remaining)]);
         reader.consume(take);
         if ends {
             let text = String::from_utf8_lossy(&line);

@@ -1,5 +1,5 @@
-//! Reaches the cluster's etcd from a server that has none of its own (`--disable-etcd`), and follows its members as they change.
-//! Source: k3s `pkg/cluster/cluster.go` (`Start`), `pkg/cluster/managed.go` (`setupEtcdProxy`).
+//! Reaches the cluster's etcd from a server that has none of its own (`--disable-etcd`), and follows its members as
+//! they change. Source: k3s `pkg/cluster/cluster.go` (`Start`), `pkg/cluster/managed.go` (`setupEtcdProxy`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::etcd::join::{JoinError, db_info};
 use crate::http_client::{Client, Endpoint};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the members are looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often the member list is polled.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The addresses at which voting members serve clients.
 fn endpoints(members: &[Member]) -> Vec<Endpoint> {
@@ -31,11 +31,11 @@ pub(crate) async fn open(server: &Client, tls: Arc<ClientConfig>) -> Result<Etcd
     Ok(etcd)
 }
 
-/// Has the client reach those that are members now, for ever.
+/// Keeps the client's endpoints in sync with the current members, forever.
 pub(crate) async fn follow_members(etcd: Arc<EtcdClient>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
-        // Where no member answers, those that are known may come back.
+        tokio::time::sleep(POLL_INTERVAL).await;
+        // If no member answers, keep the known ones: they may come back.
         let members = etcd.member_list(CALL_TIMEOUT).await.map(|members| endpoints(&members)).unwrap_or_default();
         if !members.is_empty() {
             etcd.http.follow(&members);

@@ -1,4 +1,4 @@
-//! Carries out the commands of `k3s kubectl`.
+//! Runs the commands of `k3s kubectl`.
 
 use std::io::Read as _;
 use std::time::Duration;
@@ -16,25 +16,25 @@ use crate::objects::kinds::Kind;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// A kind, and the names of the objects that are meant; no names mean all objects.
-struct Wanted {
+/// A kind, and the names of the selected objects. No names means all objects.
+struct Selection {
     kind: Kind,
     names: Vec<String>,
 }
 
 /// Reads `TYPE[,TYPE] NAME...` or `TYPE/NAME...`.
-async fn wanted(server: &Server, words: &[String]) -> Result<Vec<Wanted>, KubectlError> {
-    let mut wanted: Vec<Wanted> = Vec::new();
+async fn wanted(server: &Server, words: &[String]) -> Result<Vec<Selection>, KubectlError> {
+    let mut wanted: Vec<Selection> = Vec::new();
     if words.iter().any(|word| word.contains('/')) {
         for word in words {
             let (kind, name) = word.split_once('/').ok_or(KubectlError::Usage)?;
-            wanted.push(Wanted { kind: server.kind(kind).await?, names: vec![name.to_owned()] });
+            wanted.push(Selection { kind: server.kind(kind).await?, names: vec![name.to_owned()] });
         }
         return Ok(wanted);
     }
     let (kinds, names) = words.split_first().ok_or(KubectlError::Usage)?;
     for kind in kinds.split(',') {
-        wanted.push(Wanted { kind: server.kind(kind).await?, names: names.to_vec() });
+        wanted.push(Selection { kind: server.kind(kind).await?, names: names.to_vec() });
     }
     Ok(wanted)
 }
@@ -45,7 +45,7 @@ fn full_name(kind: &Kind, name: &str) -> String {
 }
 
 /// The API paths of the objects of a kind that a command line selects.
-fn paths(server: &Server, request: &Request, wanted: &Wanted) -> Vec<String> {
+fn paths(server: &Server, request: &Request, wanted: &Selection) -> Vec<String> {
     let path = server.path(&wanted.kind, None, request.all_namespaces);
     if !wanted.names.is_empty() {
         return wanted.names.iter().map(|name| format!("{path}/{}", encode(name))).collect();
@@ -56,7 +56,7 @@ fn paths(server: &Server, request: &Request, wanted: &Wanted) -> Vec<String> {
 }
 
 /// The objects of a kind that a command line selects.
-async fn find(server: &Server, request: &Request, wanted: &Wanted) -> Result<Vec<Value>, KubectlError> {
+async fn find(server: &Server, request: &Request, wanted: &Selection) -> Result<Vec<Value>, KubectlError> {
     let mut found = Vec::new();
     for path in paths(server, request, wanted) {
         let mut answer = match server.get(&path).await {
@@ -77,7 +77,7 @@ async fn find(server: &Server, request: &Request, wanted: &Wanted) -> Result<Vec
 }
 
 /// Prints the objects of a kind as a table.
-async fn print_table(server: &Server, request: &Request, wanted: &Wanted) -> Result<(), KubectlError> {
+async fn print_table(server: &Server, request: &Request, wanted: &Selection) -> Result<(), KubectlError> {
     let mut whole: Option<Value> = None;
     for path in paths(server, request, wanted) {
         let mut table = match server.table(&path).await {
@@ -118,7 +118,7 @@ pub(super) async fn get(server: &Server, request: &Request) -> Result<(), Kubect
     }
     let whole = match objects.as_slice() {
         [one] if single => one.clone(),
-        // A single object that is missing, and may be, gives no output, not an empty list.
+        // A single missing object with `--ignore-not-found` gives no output, not an empty list.
         [] if single => return Ok(()),
         _ => json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": objects}),
     };
@@ -135,7 +135,7 @@ pub(super) async fn get(server: &Server, request: &Request) -> Result<(), Kubect
     Ok(())
 }
 
-/// The objects in a file, or in standard input for `-`; lists are taken apart.
+/// The objects in a file, or in standard input for `-`. Lists are flattened.
 fn read(path: &str) -> Result<Vec<Value>, KubectlError> {
     let error = |detail: String| KubectlError::File { path: path.to_owned(), detail };
     let mut text = String::new();
@@ -228,13 +228,13 @@ pub(super) async fn delete(server: &Server, request: &Request) -> Result<(), Kub
     let deadline = request.timeout.map(|timeout| Instant::now() + timeout);
     for (kind, name, path) in targets.iter().filter(|_| request.wait) {
         let gone = wait_for(server, path, name, |object| object.is_none());
-        until(deadline, gone, &full_name(kind, name)).await?;
+        with_deadline(deadline, gone, &full_name(kind, name)).await?;
     }
     Ok(())
 }
 
-/// Runs `work`, which fails if it does not end by the deadline.
-async fn until(
+/// Runs `work`, and fails if it does not finish by the deadline.
+async fn with_deadline(
     deadline: Option<Instant>,
     work: impl Future<Output = Result<(), KubectlError>>,
     what: &str,
@@ -313,7 +313,7 @@ pub(super) async fn wait(server: &Server, request: &Request, condition: &Conditi
                 server.get(&path).await?;
             }
             let resource = format!("{}/{name}", one.kind.plural);
-            until(deadline, wait_for(server, &path, &name, |o| holds(condition, o)), &resource).await?;
+            with_deadline(deadline, wait_for(server, &path, &name, |o| holds(condition, o)), &resource).await?;
             crate::print(&format!("{shown} condition met\n"));
         }
     }

@@ -9,7 +9,7 @@ enum Step {
     Field(String),
     Index(i64),
     All,
-    /// Items whose field (by its names) has the value.
+    /// The items whose field, given as a path of names, has this value.
     Where(Vec<String>, String),
 }
 
@@ -91,12 +91,12 @@ fn select<'a>(values: Vec<&'a Value>, step: &Step) -> Vec<&'a Value> {
     values.into_iter().flat_map(one).collect()
 }
 
-/// Texts without quotes, everything else as JSON.
+/// Formats strings without quotes, and everything else as JSON.
 fn show(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Fills a template in; `None` where it cannot be read.
+/// Renders a template; `None` if it cannot be parsed.
 pub(crate) fn render(template: &str, object: &Value) -> Option<String> {
     let mut out = String::new();
     let mut rest = template;

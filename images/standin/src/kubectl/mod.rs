@@ -13,7 +13,7 @@ use crate::http_client::NetError;
 use crate::kubectl::args::Verb;
 use crate::kubectl::server::Server;
 
-/// Why kubectl cannot answer.
+/// Why a kubectl command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubectlError {
     #[error(
@@ -39,7 +39,7 @@ pub(crate) enum KubectlError {
 }
 
 impl KubectlError {
-    /// Whether the server said that the object is not there.
+    /// Whether the server reported that the object does not exist.
     fn is_not_found(&self) -> bool {
         matches!(self, Self::Server { reason, .. } if reason == "NotFound")
     }

@@ -1,4 +1,4 @@
-//! The API client of `k3s kubectl`. Connects by a kubeconfig and finds kinds by any of their names.
+//! The API client of `k3s kubectl`. Connects using a kubeconfig, and resolves kinds by any of their names.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(crate) struct Server {
     pub(crate) namespace: String,
 }
 
-/// What is encoded in a URL: all but letters, digits and these four.
+/// The characters to percent-encode in a URL: all except letters, digits and these four.
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Percent-encodes a text for a URL.

@@ -16,8 +16,8 @@ use crate::objects::{prepare, store};
 use crate::{logfmt, object_fields};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long former states of objects are kept, as a real API server keeps them.
-const KEPT: Duration = Duration::from_secs(5 * 60);
+/// How long old revisions of objects are kept, as on a real API server.
+const RETENTION: Duration = Duration::from_secs(5 * 60);
 /// Finalizer that keeps a deleted definition until its objects are gone.
 const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
@@ -33,8 +33,12 @@ fn new_object(kind: &Kind, mut object: Value) -> Value {
     object
 }
 
-/// Stores the namespaces and the service that every cluster has, all at once, where they are not there yet.
-pub(crate) async fn found_cluster(etcd: &EtcdClient, service_ip: Option<String>, port: u16) -> Result<(), ApiError> {
+/// Atomically creates the namespaces and the service that every cluster has, unless they already exist.
+pub(crate) async fn create_initial_objects(
+    etcd: &EtcdClient,
+    service_ip: Option<String>,
+    port: u16,
+) -> Result<(), ApiError> {
     let (namespaces, services) = (core("namespaces")?, core("services")?);
     let mut objects: Vec<(String, Vec<u8>)> = ["default", "kube-system", "kube-public", "kube-node-lease"]
         .iter()
@@ -72,13 +76,14 @@ impl ObjectController {
         Self { etcd, ca_pem, seen: 0, oldest: None }
     }
 
-    /// What it looks at in each round: all namespaces and their accounts, and the definitions that have changed.
-    pub(crate) fn looks_at(&self) -> Result<[(String, i64); 3], ApiError> {
+    /// The prefixes that it reads in each round: all namespaces and their accounts, and the definitions that have
+    /// changed.
+    pub(crate) fn watched_prefixes(&self) -> Result<[(String, i64); 3], ApiError> {
         let (namespaces, accounts) = (core("namespaces")?, core("serviceaccounts")?);
         Ok([(namespaces.prefix(None), 0), (accounts.prefix(None), 0), (definitions()?.prefix(None), self.seen + 1)])
     }
 
-    /// Sees once to what was `found` there at a revision.
+    /// Runs one round on `found`, the keys of those prefixes at `revision`.
     pub(crate) async fn round(&mut self, found: [Vec<KeyValue>; 3], revision: i64) {
         if let Err(error) = self.control(found, revision).await {
             logfmt::klog('E', "namespace_controller.go:162", &format!("syncing namespaces: {error}"));
@@ -92,7 +97,7 @@ impl ObjectController {
             if deletion::is_marked(&namespace) {
                 self.empty_namespace(namespace, &name).await?;
             } else if !accounts.iter().any(|kv| kv.key.ends_with(&format!("/{name}/default"))) {
-                self.furnish_namespace(&name).await?;
+                self.populate_namespace(&name).await?;
             }
         }
         let mut done = true;
@@ -105,22 +110,22 @@ impl ObjectController {
         self.compact(revision).await
     }
 
-    /// Lets etcd forget what is older than [`KEPT`]: watches and pages from then are refused as too old.
+    /// Compacts the history older than [`RETENTION`]. Watches and list pages from before then are rejected as too old.
     async fn compact(&mut self, revision: i64) -> Result<(), ApiError> {
         let (since, old) = *self.oldest.get_or_insert((Instant::now(), revision));
-        if since.elapsed() < KEPT {
+        if since.elapsed() < RETENTION {
             return Ok(());
         }
         self.oldest = Some((Instant::now(), revision));
         match self.etcd.compact(old, CALL_TIMEOUT).await {
-            // Another server did it, before it lost the lead.
+            // Another server compacted it before losing the leadership.
             Err(error) if error.is_compacted() => Ok(()),
             compacted => Ok(compacted?),
         }
     }
 
     /// Creates the `default` ServiceAccount and the ConfigMap with the CA's certificate in a namespace.
-    async fn furnish_namespace(&self, namespace: &str) -> Result<(), ApiError> {
+    async fn populate_namespace(&self, namespace: &str) -> Result<(), ApiError> {
         let (maps, accounts) = (core("configmaps")?, core("serviceaccounts")?);
         let ca =
             json!({"metadata": {"name": "kube-root-ca.crt", "namespace": namespace}, "data": {"ca.crt": self.ca_pem}});
@@ -142,12 +147,12 @@ impl ObjectController {
         }
         if left == 0 {
             namespace["spec"]["finalizers"] = json!([]);
-            self.finish(&core("namespaces")?, namespace).await?;
+            self.update_or_delete(&core("namespaces")?, namespace).await?;
         }
         Ok(())
     }
 
-    /// Deletes all objects of a kind and says how many wait for their finalizers.
+    /// Deletes all objects of a kind, and returns how many are still waiting for their finalizers.
     async fn delete_all(&self, kind: &Kind, namespace: Option<&str>) -> Result<usize, ApiError> {
         let mut left = 0;
         let page = store::Page::default();
@@ -160,17 +165,18 @@ impl ObjectController {
         Ok(left)
     }
 
-    /// Deletes an object that is marked for deletion and has no finalizers left; writes any other. Returns `false` if
-    /// another write came in between.
-    async fn finish(&self, kind: &Kind, object: Value) -> Result<bool, ApiError> {
+    /// Deletes an object that is marked for deletion and has no finalizers left; updates any other. Returns `false` if
+    /// there was a concurrent write.
+    async fn update_or_delete(&self, kind: &Kind, object: Value) -> Result<bool, ApiError> {
         let at = store::revision(&object).unwrap_or_default();
-        if deletion::is_marked(&object) && !deletion::is_held(&object) {
+        if deletion::is_marked(&object) && !deletion::has_finalizers(&object) {
             return Ok(store::delete(&self.etcd, kind, &object, at).await?.is_some());
         }
         Ok(store::replace(&self.etcd, kind, object, at).await?.is_some())
     }
 
-    /// Makes the kind of a new definition available, or removes a deleted one with its objects. Returns whether that is complete.
+    /// Makes the kind of a new definition available, or removes a deleted one with its objects. Returns whether that is
+    /// complete.
     async fn control_definition(&self, mut definition: Value) -> Result<bool, ApiError> {
         let kind = definitions()?;
         if deletion::is_marked(&definition) {
@@ -184,7 +190,7 @@ impl ObjectController {
             if let Some(held) = definition["metadata"]["finalizers"].as_array_mut() {
                 held.retain(|f| f != CLEANUP);
             }
-            return self.finish(&kind, definition).await;
+            return self.update_or_delete(&kind, definition).await;
         }
         if object_fields::condition(&definition, "Established").is_some() {
             return Ok(true);
@@ -199,7 +205,7 @@ impl ObjectController {
             Some(held) => held.push(json!(CLEANUP)),
             None => definition["metadata"]["finalizers"] = json!([CLEANUP]),
         }
-        self.finish(&kind, definition).await
+        self.update_or_delete(&kind, definition).await
     }
 }
 

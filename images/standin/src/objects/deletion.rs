@@ -1,4 +1,5 @@
-//! Deletes objects at once, or marks those with finalizers for the controllers that set these.
+//! Deletes objects at once, or marks them for deletion if they have finalizers, for the responsible controllers to act
+//! on.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,7 @@ use crate::objects::error::ApiError;
 use crate::objects::kinds::Kind;
 use crate::objects::store;
 
-/// What became of an object that was to be deleted.
+/// The outcome of a deletion.
 #[derive(Debug)]
 pub(crate) enum Deleted {
     Gone(Value),
@@ -15,8 +16,8 @@ pub(crate) enum Deleted {
     Marked(Value),
 }
 
-/// Whether something has to happen before the object can go.
-pub(crate) fn is_held(object: &Value) -> bool {
+/// Whether finalizers keep the object from being removed.
+pub(crate) fn has_finalizers(object: &Value) -> bool {
     let any = |list: &Value| list.as_array().is_some_and(|l| !l.is_empty());
     // Namespaces have finalizers in their specification, too.
     any(&object["metadata"]["finalizers"]) || (object["kind"] == "Namespace" && any(&object["spec"]["finalizers"]))
@@ -27,7 +28,7 @@ pub(crate) fn is_marked(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-/// Deletes what was read as `object`; `None` where it has changed since.
+/// Deletes `object`; `None` if it has changed since it was read.
 pub(crate) async fn delete(
     etcd: &EtcdClient,
     kind: &Kind,
@@ -35,7 +36,7 @@ pub(crate) async fn delete(
     now: &str,
 ) -> Result<Option<Deleted>, ApiError> {
     let at = store::revision(&object).unwrap_or_default();
-    if !is_held(&object) {
+    if !has_finalizers(&object) {
         let gone = store::delete(etcd, kind, &object, at).await?;
         return Ok(gone.map(|revision| Deleted::Gone(store::with_revision(object, revision))));
     }

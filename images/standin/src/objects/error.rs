@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::etcd::client::EtcdError;
 use crate::objects::kinds::Kind;
 
-/// A refusal that becomes a Status object.
+/// An API error, which is sent as a Status object.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct ApiError {
@@ -16,7 +16,7 @@ pub(crate) struct ApiError {
     details: Value,
 }
 
-/// One field that is wrong, as a cause of an `Invalid` refusal.
+/// One invalid field, as a cause of an `Invalid` error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cause {
     pub(crate) reason: &'static str,
@@ -80,7 +80,7 @@ impl ApiError {
         Self::about(kind, name, 409, "Conflict", message)
     }
 
-    /// Another write came in between.
+    /// The object was modified concurrently.
     pub(crate) fn modified(kind: &Kind, name: &str) -> Self {
         let why = "the object has been modified; please apply your changes to the latest version and try again";
         Self::conflict(kind, name, why)
@@ -107,7 +107,7 @@ impl ApiError {
         Self { code: 409, reason: "Conflict", message, details: json!({"causes": cause_list(causes)}) }
     }
 
-    /// Adds a cause that has no field.
+    /// Sets a single cause in the error's details.
     pub(crate) fn because(mut self, reason: &str, message: &str, field: &str) -> Self {
         self.details["causes"] = json!([{"reason": reason, "message": message, "field": field}]);
         self

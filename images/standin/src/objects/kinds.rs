@@ -1,5 +1,5 @@
-//! Which kinds the API has: those that people apply to a k3s cluster, and those of CustomResourceDefinitions that are
-//! established. Storage paths are those of a real API server.
+//! The kinds that the API serves: those commonly applied to a k3s cluster, and those of established
+//! CustomResourceDefinitions. Storage paths are those of a real API server.
 
 use serde_json::{Value, json};
 

@@ -1,12 +1,13 @@
-//! Refuses misspelt fields of an applied configuration, as an API server does. Only parts that hardly ever get a new field are checked,
-//! and all others stored as they are. The lists are those of client-go (`applyconfigurations`) in December 2026.
+//! Rejects misspelt fields in an applied configuration, as an API server does. Only parts that rarely get new fields
+//! are checked; all others are stored as they are. The lists are those of client-go (`applyconfigurations`) in December
+//! 2026.
 
 use serde_json::Value;
 
 use crate::objects::error::ApiError;
 use crate::objects::kinds::Kind;
 use crate::objects::prepare::pod_spec;
-use crate::objects::validate::misfit;
+use crate::objects::validate::schema_mismatch;
 
 const METADATA: &str = "annotations creationTimestamp deletionGracePeriodSeconds deletionTimestamp finalizers generateName \
      generation labels managedFields name namespace ownerReferences resourceVersion selfLink uid";
@@ -15,7 +16,7 @@ const CONTAINER: &str = "args command env envFrom hostCgroupNamespace image imag
      terminationMessagePath terminationMessagePolicy tty volumeDevices volumeMounts workingDir";
 
 /// The fields that `spec` of a kind can have.
-fn of_spec(kind: &Kind) -> Option<&'static str> {
+fn spec_fields(kind: &Kind) -> Option<&'static str> {
     match (kind.group.as_str(), kind.name.as_str()) {
         ("apps", "Deployment") => Some(
             "minReadySeconds paused progressDeadlineSeconds replicas revisionHistoryLimit selector strategy template",
@@ -25,16 +26,16 @@ fn of_spec(kind: &Kind) -> Option<&'static str> {
     }
 }
 
-/// Refuses an object with a field that its part does not have.
+/// Rejects an object with an unknown field in one of the checked parts.
 pub(crate) fn check(kind: &Kind, object: &Value) -> Result<(), ApiError> {
     if kind.custom {
         return Ok(());
     }
     let mut parts = vec![(".metadata".to_owned(), &object["metadata"], METADATA)];
-    parts.extend(of_spec(kind).map(|fields| (".spec".to_owned(), &object["spec"], fields)));
+    parts.extend(spec_fields(kind).map(|fields| (".spec".to_owned(), &object["spec"], fields)));
     if let Some(spec) = pod_spec(kind) {
         let path = spec.replace('/', ".");
-        // Those of a pod itself are the object's own.
+        // The pod template's metadata. For a Pod, this is the object's own.
         let metadata = format!("{}/metadata", spec.trim_end_matches("/spec"));
         parts.extend(object.pointer(&metadata).map(|part| (metadata.replace('/', "."), part, METADATA)));
         for list in ["containers", "initContainers"] {
@@ -46,7 +47,7 @@ pub(crate) fn check(kind: &Kind, object: &Value) -> Result<(), ApiError> {
     for (path, part, fields) in parts {
         let mut names = part.as_object().into_iter().flat_map(|part| part.keys());
         if let Some(name) = names.find(|name| !fields.split(' ').any(|field| field == name.as_str())) {
-            return Err(misfit(kind, object, &format!("{path}.{name}: field not declared in schema")));
+            return Err(schema_mismatch(kind, object, &format!("{path}.{name}: field not declared in schema")));
         }
     }
     Ok(())

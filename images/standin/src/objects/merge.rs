@@ -25,7 +25,7 @@ pub(crate) fn merge_patch(target: &mut Value, patch: &Value) {
     }
 }
 
-/// RFC 6902, as far as test, add, replace, remove, copy and move go.
+/// RFC 6902, with the operations test, add, replace, remove, copy and move.
 pub(crate) fn json_patch(target: &mut Value, patch: &Value) -> Result<(), ApiError> {
     let operations = patch.as_array().ok_or_else(|| ApiError::bad_request("a JSON patch is a list of operations"))?;
     for operation in operations {
@@ -59,7 +59,7 @@ pub(crate) fn json_patch(target: &mut Value, patch: &Value) -> Result<(), ApiErr
     Ok(())
 }
 
-/// The value that holds what a JSON pointer names, and the name in it.
+/// The parent of the value that a JSON pointer refers to, and the value's name in it.
 fn parent<'a>(target: &'a mut Value, pointer: &str) -> Option<(&'a mut Value, String)> {
     let (parent, name) = pointer.rsplit_once('/')?;
     Some((target.pointer_mut(parent)?, name.replace("~1", "/").replace("~0", "~")))
@@ -118,7 +118,7 @@ fn strategic(schema: Schema, target: &mut Value, patch: &Value, path: &mut Path)
             }
             continue;
         }
-        // `$setElementOrder` only concerns people who read the list; the other directives are handled above.
+        // `$setElementOrder` only affects the order for readers; the other directives are handled above.
         if name.starts_with('$') {
             continue;
         }
@@ -127,8 +127,8 @@ fn strategic(schema: Schema, target: &mut Value, patch: &Value, path: &mut Path)
             continue;
         }
         path.push(Step::Field(name.clone()));
-        let there = target.entry(name.clone()).or_insert(Value::Null);
-        match (there.as_array_mut(), value.as_array(), schema.list(path)) {
+        let existing = target.entry(name.clone()).or_insert(Value::Null);
+        match (existing.as_array_mut(), value.as_array(), schema.list(path)) {
             (Some(items), Some(changes), ListKind::Keyed(keys)) => {
                 strategic_list(schema, items, changes, keys[0], path);
             }
@@ -136,8 +136,8 @@ fn strategic(schema: Schema, target: &mut Value, patch: &Value, path: &mut Path)
                 let new: Vec<Value> = changes.iter().filter(|c| !items.contains(c)).cloned().collect();
                 items.extend(new);
             }
-            (_, Some(_), _) => *there = value.clone(),
-            _ => strategic(schema, there, value, path),
+            (_, Some(_), _) => *existing = value.clone(),
+            _ => strategic(schema, existing, value, path),
         }
         path.pop();
     }

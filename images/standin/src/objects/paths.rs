@@ -1,6 +1,6 @@
 //! Paths to the values in an object, down to the items of lists that Kubernetes treats as maps (`containers` by their
-//! name). Kubernetes' schema says which lists and maps are merged and which are one value; the tables here cover the
-//! kinds that people apply. Source: `listType`, `listMapKey` and `structType` in `k8s.io/api`.
+//! name). Kubernetes' schema defines which lists and maps are merged and which are atomic; the tables here cover the
+//! commonly applied kinds. Source: `listType`, `listMapKey` and `structType` in `k8s.io/api`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,11 +19,11 @@ pub(crate) enum Step {
 
 pub(crate) type Path = Vec<Step>;
 
-/// How items of a list are told apart.
+/// How the items of a list are identified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListKind {
-    /// The list is one value.
-    Whole,
+    /// The list is a single value.
+    Atomic,
     Set,
     /// By these fields.
     Keyed(&'static [&'static str]),
@@ -41,12 +41,12 @@ pub(crate) struct PathError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Schema {
     BuiltIn,
-    /// The schema of a custom kind: maps are merged and lists are one value, except in `metadata`.
+    /// The schema of a custom kind: maps are merged and lists are atomic, except in `metadata`.
     Custom,
 }
 
-/// Names of maps that are one value and are not merged.
-const WHOLE_MAPS: &[&str] = &[
+/// Names of maps that are atomic and are not merged.
+const ATOMIC_MAPS: &[&str] = &[
     "configMapKeyRef",
     "fieldRef",
     "labelSelector",
@@ -62,13 +62,13 @@ const WHOLE_MAPS: &[&str] = &[
 ];
 
 impl Schema {
-    pub(crate) fn is_whole_map(self, path: &[Step]) -> bool {
-        self == Self::BuiltIn && matches!(path.last(), Some(Step::Field(name)) if WHOLE_MAPS.contains(&name.as_str()))
+    pub(crate) fn is_atomic_map(self, path: &[Step]) -> bool {
+        self == Self::BuiltIn && matches!(path.last(), Some(Step::Field(name)) if ATOMIC_MAPS.contains(&name.as_str()))
     }
 
     /// How the list at `path` is merged.
     pub(crate) fn list(self, path: &[Step]) -> ListKind {
-        use ListKind::{Keyed, Set, Whole};
+        use ListKind::{Atomic, Keyed, Set};
         let field = |step: Option<&Step>| match step {
             Some(Step::Field(name)) => name.clone(),
             _ => String::new(),
@@ -79,7 +79,7 @@ impl Schema {
         match (name.as_str(), self) {
             ("finalizers", _) if parent == "metadata" => Set,
             ("ownerReferences", _) => Keyed(&["uid"]),
-            (_, Self::Custom) => Whole,
+            (_, Self::Custom) => Atomic,
             (
                 "containers"
                 | "initContainers"
@@ -98,15 +98,15 @@ impl Schema {
             ("addresses", _) if parent == "status" => Keyed(&["type"]),
             ("hostAliases", _) => Keyed(&["ip"]),
             ("topologySpreadConstraints", _) => Keyed(&["topologyKey", "whenUnsatisfiable"]),
-            _ => Whole,
+            _ => Atomic,
         }
     }
 }
 
-/// The step to an item of a list, `None` where the list is whole.
+/// The step to an item of a list; `None` if the list is atomic.
 pub(crate) fn item_step(kind: ListKind, item: &Value) -> Result<Option<Step>, String> {
     match kind {
-        ListKind::Whole => Ok(None),
+        ListKind::Atomic => Ok(None),
         ListKind::Set => Ok(Some(Step::Member(item.to_string()))),
         ListKind::Keyed(keys) => {
             let mut found = Map::new();
@@ -143,8 +143,8 @@ pub(crate) fn show(path: &[Step]) -> String {
     text
 }
 
-/// Every value of an object that can have an owner, by its path: scalars, whole lists and maps, empty ones, and the
-/// items of keyed lists (as `null`).
+/// Every value of an object that can have an owner, by its path: scalars, atomic or empty lists and maps, and the items
+/// of keyed lists (as `null`).
 pub(crate) fn leaves(schema: Schema, object: &Value) -> Result<BTreeMap<Path, Value>, PathError> {
     let mut found = BTreeMap::new();
     collect(schema, object, &mut Vec::new(), &mut found)?;
@@ -153,14 +153,14 @@ pub(crate) fn leaves(schema: Schema, object: &Value) -> Result<BTreeMap<Path, Va
 
 fn collect(schema: Schema, value: &Value, path: &mut Path, found: &mut BTreeMap<Path, Value>) -> Result<(), PathError> {
     match value {
-        Value::Object(map) if !map.is_empty() && !schema.is_whole_map(path) => {
+        Value::Object(map) if !map.is_empty() && !schema.is_atomic_map(path) => {
             for (name, value) in map {
                 path.push(Step::Field(name.clone()));
                 collect(schema, value, path, found)?;
                 path.pop();
             }
         }
-        Value::Array(items) if !items.is_empty() && schema.list(path) != ListKind::Whole => {
+        Value::Array(items) if !items.is_empty() && schema.list(path) != ListKind::Atomic => {
             let kind = schema.list(path);
             for (index, item) in items.iter().enumerate() {
                 let error = |why: String| PathError { path: show(path), why: format!("element {index}: {why}") };
@@ -184,7 +184,7 @@ fn collect(schema: Schema, value: &Value, path: &mut Path, found: &mut BTreeMap<
     Ok(())
 }
 
-/// Removes what is at `path`, and the maps and lists that are empty without it.
+/// Removes the value at `path`, and any maps and lists that become empty as a result.
 pub(crate) fn remove(schema: Schema, value: &mut Value, path: &[Step], done: usize) {
     let Some(step) = path.get(done) else { return };
     let last = done + 1 == path.len();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_without_keys_are_refused_in_the_apis_words() {
+    fn missing_and_duplicate_list_keys_are_rejected() {
         let pod = json!({"spec": {"containers": [{"image": "x"}]}});
         assert_eq!(
             leaves(Schema::BuiltIn, &pod).unwrap_err().to_string(),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_removed_takes_empty_parents_along() {
+    fn removal_also_removes_empty_parents() {
         let mut object =
             json!({"metadata": {"labels": {"a": "1"}}, "spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
         let label = [Step::Field("metadata".into()), Step::Field("labels".into()), Step::Field("a".into())];

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::objects::error::{ApiError, Cause};
 use crate::objects::paths::{self, ListKind, Path, PathError, Schema, Step};
 
-/// Number of managers by update that are kept apart. Beyond it, the oldest ones are merged, as in the real API.
+/// Maximum number of separate `Update` managers. Beyond it, the oldest ones are merged, as in the real API.
 const MAX_UPDATERS: usize = 10;
 
 /// Fields of `metadata` without an owner: they name the object, or the API server sets them.
@@ -178,13 +178,18 @@ pub(crate) fn note_update(schema: Schema, old: Option<&Value>, new: &mut Value, 
             // The changed fields are given to the writer below.
             manager.fields.retain(|path| after.contains_key(path) && !changed.contains(path));
         }
-        take(&mut managers, writer, false, |fields| fields.extend(changed));
+        change_ownership(&mut managers, writer, false, |fields| fields.extend(changed));
     }
     write(new, managers);
 }
 
 /// Changes which fields a writer owns. The entry's time changes only if the fields do.
-fn take(managers: &mut Vec<Manager>, writer: &Writer, apply: bool, change: impl FnOnce(&mut BTreeSet<Path>)) {
+fn change_ownership(
+    managers: &mut Vec<Manager>,
+    writer: &Writer,
+    apply: bool,
+    change: impl FnOnce(&mut BTreeSet<Path>),
+) {
     let at = managers.iter().position(|m| m.is(writer, apply));
     let mut manager = at.map_or_else(
         || Manager {
@@ -259,7 +264,7 @@ pub(crate) fn apply(
             paths::remove(schema, &mut merged, path, 0);
         }
     }
-    take(&mut managers, writer, true, |fields| *fields = wanted.into_keys().collect());
+    change_ownership(&mut managers, writer, true, |fields| *fields = wanted.into_keys().collect());
     write(&mut merged, managers);
     Ok(merged)
 }
@@ -309,25 +314,25 @@ fn drop_nulls(value: &mut Value) {
 
 fn merge(schema: Schema, live: &mut Value, config: &Value, path: &mut Path) {
     match (live, config) {
-        (Value::Object(live), Value::Object(config)) if !schema.is_whole_map(path) => {
+        (Value::Object(live), Value::Object(config)) if !schema.is_atomic_map(path) => {
             for (name, value) in config {
                 path.push(Step::Field(name.clone()));
                 match live.get_mut(name) {
-                    Some(there) => merge(schema, there, value, path),
+                    Some(existing) => merge(schema, existing, value, path),
                     None => drop(live.insert(name.clone(), value.clone())),
                 }
                 path.pop();
             }
         }
-        (Value::Array(live), Value::Array(config)) if schema.list(path) != ListKind::Whole => {
+        (Value::Array(live), Value::Array(config)) if schema.list(path) != ListKind::Atomic => {
             let kind = schema.list(path);
             let step = |item: &Value| paths::item_step(kind, item).ok().flatten();
             for item in config {
                 let Some(wanted) = step(item) else { continue };
-                match live.iter_mut().find(|there| step(there).as_ref() == Some(&wanted)) {
-                    Some(there) => {
+                match live.iter_mut().find(|existing| step(existing).as_ref() == Some(&wanted)) {
+                    Some(existing) => {
                         path.push(wanted);
-                        merge(schema, there, item, path);
+                        merge(schema, existing, item, path);
                         path.pop();
                     }
                     None => live.push(item.clone()),
@@ -363,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_manager_no_longer_mentions_goes() {
+    fn fields_no_longer_applied_are_removed() {
         let first = applied(None, &app(Some(3), &["a", "b"]), "one", false).unwrap();
         let second = applied(Some(&first), &app(None, &["b"]), "one", false).unwrap();
         assert_eq!(second["spec"], app(None, &["b"])["spec"]);
@@ -378,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_manager_set_is_a_conflict_unless_it_is_forced() {
+    fn changing_a_foreign_field_conflicts_unless_forced() {
         let mut live = applied(None, &app(Some(3), &["a"]), "one", false).unwrap();
         let before = live.clone();
         live["spec"]["replicas"] = json!(5);

@@ -1,5 +1,5 @@
 //! Objects in etcd, as JSON below `/registry/`, where a real API server keeps them. `metadata.resourceVersion` is not
-//! stored: it is the key's revision. A write says which revision it replaces, so that none is lost.
+//! stored: it is the key's revision. A write names the revision that it replaces, so that no update is lost.
 
 use std::time::Duration;
 
@@ -86,7 +86,7 @@ pub(crate) async fn delete(etcd: &EtcdClient, kind: &Kind, object: &Value, at: i
 /// Which part of a list is asked for.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
-    /// 0 is without a limit.
+    /// 0 means no limit.
     pub(crate) limit: u32,
     /// Where the last page ended, and its revision.
     pub(crate) from: Option<(String, i64)>,
@@ -115,7 +115,7 @@ impl Page {
 pub(crate) struct List {
     pub(crate) items: Vec<Value>,
     pub(crate) revision: i64,
-    /// The token for the next page, where there is one.
+    /// The token for the next page, if there is one.
     pub(crate) next: Option<String>,
 }
 
@@ -129,19 +129,19 @@ pub(crate) async fn list(
     let prefix = kind.prefix(namespace);
     let (mut start, mut revision) = (prefix.clone(), 0);
     if let Some((last, at)) = &page.from {
-        // The token comes from a client: it must not lead out of what the path names.
+        // The token comes from a client, and must not point outside the requested prefix.
         if !last.starts_with(&prefix) {
             return Err(ApiError::bad_request("continue key is not valid"));
         }
         (start, revision) = (format!("{last}\0"), *at);
     }
-    let (mut items, mut bytes, mut at_once) = (Vec::new(), 0, MAX_KEYS);
+    let (mut items, mut bytes, mut batch_size) = (Vec::new(), 0, MAX_KEYS);
     loop {
-        let limit = if page.limit == 0 { at_once } else { (page.limit - count(&items)).min(at_once) };
+        let limit = if page.limit == 0 { batch_size } else { (page.limit - count(&items)).min(batch_size) };
         let found = match etcd.range(&Range { start: &start, prefix: &prefix, revision, limit }, CALL_TIMEOUT).await {
             Ok(found) => found,
             Err(EtcdError::Net(NetError::TooLarge)) if limit > 1 => {
-                at_once = limit / 2;
+                batch_size = limit / 2;
                 continue;
             }
             Err(error) => return Err(error.into()),

@@ -15,7 +15,7 @@ enum Type {
     Text,
     Number,
     Bool,
-    /// A map of texts.
+    /// A map of strings.
     Texts,
 }
 
@@ -115,7 +115,7 @@ fn fields(kind: &Kind) -> &'static [(&'static str, Type)] {
     }
 }
 
-/// A field whose value has another type than its kind gives it.
+/// A field whose value has the wrong type for its kind.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WrongType {
     path: String,
@@ -124,7 +124,7 @@ pub(crate) struct WrongType {
 }
 
 impl WrongType {
-    /// The refusal of a whole object (POST, PUT and patches other than apply).
+    /// The error for a complete object (POST, PUT and patches other than apply).
     pub(crate) fn undecodable(&self, kind: &Kind) -> ApiError {
         ApiError::bad_request(format!(
             "{name} in version {:?} cannot be handled as a {name}: json: cannot unmarshal {} into Go struct field {name}.{} of type {}",
@@ -136,14 +136,19 @@ impl WrongType {
         ))
     }
 
-    /// The refusal of an applied configuration.
+    /// The error for an applied configuration.
     pub(crate) fn untyped(&self, kind: &Kind, object: &Value) -> ApiError {
-        misfit(kind, object, &format!(".{}: expected {}, got {}", self.path, self.expected.schema_name(), self.found))
+        schema_mismatch(
+            kind,
+            object,
+            &format!(".{}: expected {}, got {}", self.path, self.expected.schema_name(), self.found),
+        )
     }
 }
 
-/// The refusal of an applied configuration that does not fit the schema of its kind. Like the real API's, it has no reason.
-pub(crate) fn misfit(kind: &Kind, object: &Value, why: &str) -> ApiError {
+/// The error for an applied configuration that does not fit the schema of its kind. Like the real API's, it has no
+/// reason.
+pub(crate) fn schema_mismatch(kind: &Kind, object: &Value, why: &str) -> ApiError {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
     let (namespace, name, version) = (text("namespace"), text("name"), kind.api_version());
     let kind = &kind.name;
@@ -151,7 +156,7 @@ pub(crate) fn misfit(kind: &Kind, object: &Value, why: &str) -> ApiError {
     ApiError::new(500, "", message)
 }
 
-fn find_wrong(value: &Value, path: &str, expected: Type) -> Option<&'static str> {
+fn find_wrong_type(value: &Value, path: &str, expected: Type) -> Option<&'static str> {
     let Some((name, rest)) = path.split_once('.').or(Some((path, ""))).filter(|(name, _)| !name.is_empty()) else {
         return (!expected.fits(value)).then_some(match value {
             Value::Bool(_) => "bool",
@@ -162,21 +167,21 @@ fn find_wrong(value: &Value, path: &str, expected: Type) -> Option<&'static str>
         });
     };
     if name == "*" {
-        return value.as_array().into_iter().flatten().find_map(|item| find_wrong(item, rest, expected));
+        return value.as_array().into_iter().flatten().find_map(|item| find_wrong_type(item, rest, expected));
     }
-    value.get(name).and_then(|value| find_wrong(value, rest, expected))
+    value.get(name).and_then(|value| find_wrong_type(value, rest, expected))
 }
 
 /// The first value of the wrong type.
 pub(crate) fn types(kind: &Kind, object: &Value) -> Result<(), WrongType> {
     for (path, expected) in ALL.iter().chain(fields(kind)) {
-        if let Some(found) = find_wrong(object, path, *expected) {
+        if let Some(found) = find_wrong_type(object, path, *expected) {
             return Err(WrongType { path: (*path).to_owned(), expected: *expected, found });
         }
     }
     let Some(at) = pod_spec(kind) else { return Ok(()) };
     for (path, expected) in POD {
-        if let Some(found) = object.pointer(at).and_then(|spec| find_wrong(spec, path, *expected)) {
+        if let Some(found) = object.pointer(at).and_then(|spec| find_wrong_type(spec, path, *expected)) {
             let path = format!("{}.{path}", at.trim_start_matches('/').replace('/', "."));
             return Err(WrongType { path, expected: *expected, found });
         }
@@ -326,7 +331,7 @@ pub(crate) fn change(kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiErr
             let message = "Forbidden: field is immutable when `immutable` is set".to_owned();
             causes.push(Cause { reason: "FieldValueForbidden", field: "data".to_owned(), message });
         }
-        ("", "Pod") if fixed_of_pod(old) != fixed_of_pod(new) => {
+        ("", "Pod") if immutable_pod_spec(old) != immutable_pod_spec(new) => {
             let message = "Forbidden: pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
             causes.push(Cause { reason: "FieldValueForbidden", field: "spec".to_owned(), message: message.to_owned() });
         }
@@ -336,7 +341,7 @@ pub(crate) fn change(kind: &Kind, old: &Value, new: &Value) -> Result<(), ApiErr
 }
 
 /// A pod's specification without the fields that may change.
-fn fixed_of_pod(pod: &Value) -> Value {
+fn immutable_pod_spec(pod: &Value) -> Value {
     let mut spec = pod["spec"].clone();
     if let Some(map) = spec.as_object_mut() {
         map.remove("activeDeadlineSeconds");
@@ -357,7 +362,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_value_of_the_wrong_type_is_named_in_the_decoders_words() {
+    fn wrong_type_is_reported_like_the_go_decoder() {
         let kind = of_plural("apps", "deployments").unwrap();
         let app = json!({"metadata": {"name": "a", "namespace": "n"}, "spec": {"replicas": "three"}});
         let wrong = types(&kind, &app).unwrap_err();
@@ -375,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_required_is_a_cause_each() {
+    fn each_missing_field_is_a_cause() {
         let kind = of_plural("", "pods").unwrap();
         let error = object(&kind, &json!({"metadata": {}, "spec": {"containers": [{"name": "a"}]}})).unwrap_err();
         assert_eq!(

@@ -78,7 +78,7 @@ fn images_are_listed_on_a_server_with_a_configuration() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_brings_back_what_was_there_and_servers_join_anew() {
+async fn snapshot_restores_the_data_and_servers_join_again() {
     let mut first = Node::new(12, 1);
     let mut second = Node::new(12, 2);
     first.start("server", &["--cluster-init"]);

@@ -1,5 +1,5 @@
-//! One node for a test: the stand-in on loopback addresses of the test's own /24, its directories,
-//! its log, its sd_notify socket. Dropping it ends the process and removes the directories.
+//! One node for a test: the stand-in on loopback addresses of the test's own /24, with its directories, log and
+//! sd_notify socket. Dropping it kills the process and removes the directories.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -32,7 +32,7 @@ pub(crate) struct Node {
     dir: tempfile::TempDir,
     child: Option<Child>,
     notify: UnixDatagram,
-    /// Locked: keeps the addresses from other runs of the tests on this machine.
+    /// A locked file that keeps other test runs on this machine from using the same addresses.
     _address: fs::File,
 }
 
@@ -43,7 +43,7 @@ impl Node {
         let notify = UnixDatagram::bind(dir.path().join("notify")).unwrap();
         notify.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
         let address = std::env::temp_dir().join(format!("k3s-standin-127.77.{net}.{host}"));
-        // This fails if the file is there, which may be another user's.
+        // This fails if the file exists, possibly owned by another user.
         let _ = fs::File::create_new(&address);
         let address = fs::File::open(address).unwrap();
         address.lock().unwrap();
@@ -94,7 +94,7 @@ impl Node {
         self.child = Some(c.spawn().unwrap());
     }
 
-    /// Runs a command to its end on this node's files. Returns its exit status and its whole output.
+    /// Runs a command to completion on this node's files. Returns its exit status and all its output.
     pub(crate) fn run(&self, args: &[&str]) -> (i32, String) {
         let mut c = Command::new(&self.program);
         c.args(args);
@@ -103,8 +103,8 @@ impl Node {
             c.arg("--standin-etc-dir").arg(self.path("etc"));
         }
         let out = c.stdin(Stdio::null()).output().unwrap();
-        let said = [out.stdout, out.stderr].concat();
-        (out.status.code().unwrap(), String::from_utf8_lossy(&said).into_owned())
+        let output = [out.stdout, out.stderr].concat();
+        (out.status.code().unwrap(), String::from_utf8_lossy(&output).into_owned())
     }
 
     /// Waits for systemd's READY=1.
@@ -131,7 +131,7 @@ impl Node {
         children.split_whitespace().next().unwrap().parse().unwrap()
     }
 
-    /// Waits for the end of the process.
+    /// Waits for the process to exit.
     pub(crate) fn wait_exit(&mut self, timeout: Duration) -> ExitStatus {
         let mut child = self.child.take().unwrap();
         let deadline = Instant::now() + timeout;
@@ -153,13 +153,13 @@ impl Node {
         nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal).unwrap();
     }
 
-    /// Ends the process with SIGTERM and returns its exit status.
+    /// Stops the process with SIGTERM and returns its exit status.
     pub(crate) fn stop(&mut self) -> ExitStatus {
         self.signal(nix::sys::signal::Signal::SIGTERM);
         self.wait_exit(START_TIMEOUT)
     }
 
-    /// One HTTPS request; nothing is verified but that there is an answer.
+    /// Sends one HTTPS request and returns the status and body, without checking either.
     pub(crate) async fn request(
         &self,
         path: &str,
@@ -181,7 +181,7 @@ impl Node {
         serde_json::from_str(&body).unwrap()
     }
 
-    /// Lets etcd forget every state before a revision.
+    /// Compacts etcd's history before a revision.
     pub(crate) async fn compact(&self, revision: &str) {
         let [certificate, key] = ["crt", "key"].map(|ext| self.server(&format!("tls/etcd/client.{ext}")));
         let ca = self.server("tls/etcd/server-ca.crt");
@@ -268,9 +268,9 @@ impl Api {
     ) -> Option<serde_json::Value> {
         let selector = format!("fieldSelector=metadata.name%3D{name}");
         let list = self.get(&format!("{collection}?{selector}")).await;
-        let there = list["items"].as_array().unwrap().first();
-        if done(there) {
-            return there.cloned();
+        let current = list["items"].as_array().unwrap().first();
+        if done(current) {
+            return current.cloned();
         }
         let version = list["metadata"]["resourceVersion"].as_str().unwrap();
         let mut events =
@@ -377,7 +377,7 @@ async fn open(
     sender.send_request(request.body(Full::default()).unwrap()).await.unwrap()
 }
 
-/// Whether a process has ended, even if it is still a zombie.
+/// Whether a process has exited, even if it is still a zombie.
 pub(crate) fn gone(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat"))
         .map_or(true, |stat| stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with(['Z', 'X'])))

@@ -132,7 +132,8 @@ async fn check_statuses(node: &Node) {
     assert_eq!(node.request("/api/v1/nonsense", None, Some("client-admin")).await.0, 404);
 }
 
-/// Checks the last log lines of a server whose leases ran out, and its status, which depends on the component that lost first.
+/// Checks the last log lines of a server whose leases ran out, and its status, which depends on the component that lost
+/// first.
 #[track_caller]
 fn assert_lost_election(log: &str, status: Option<i32>) {
     assert!(log.contains("failed to renew lease kube-system/"), "{log}");
@@ -149,8 +150,8 @@ fn assert_lost_election(log: &str, status: Option<i32>) {
     }
 }
 
-/// The arguments of a first server that bears a datastore without a quorum for almost a minute.
-fn patient() -> Vec<String> {
+/// The arguments of a first server that tolerates a loss of quorum for almost a minute.
+fn long_lease_args() -> Vec<String> {
     let components = ["kube-controller-manager", "kube-scheduler", "kube-cloud-controller-manager"];
     let longer = components.iter().flat_map(|component| {
         ["lease-duration=60s", "renew-deadline=50s"].map(|time| format!("--{component}-arg=leader-elect-{time}"))
@@ -158,13 +159,13 @@ fn patient() -> Vec<String> {
     std::iter::once("--cluster-init".to_owned()).chain(longer).collect()
 }
 
-/// A datastore that does not answer for longer than the renew deadline ends the server that leads. With longer
-/// time-outs, the server stays.
+/// If the datastore does not answer for longer than the renew deadline, the leading server exits. With longer timeouts,
+/// it keeps running.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn time_outs_decide_whether_a_silent_datastore_is_the_end() {
+async fn timeouts_decide_whether_a_stalled_datastore_is_fatal() {
     let (mut plain, mut scaled) = (Node::new(4, 1), Node::new(4, 2));
     plain.start("server", &["--cluster-init"]);
-    scaled.start("server", &patient().iter().map(String::as_str).collect::<Vec<_>>());
+    scaled.start("server", &long_lease_args().iter().map(String::as_str).collect::<Vec<_>>());
     plain.wait_ready();
     scaled.wait_ready();
     for component in ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager"] {
@@ -185,7 +186,7 @@ async fn time_outs_decide_whether_a_silent_datastore_is_the_end() {
     assert_eq!(scaled.stop().code(), Some(0));
 }
 
-/// An etcd outside of any cluster. Dropping it ends the process.
+/// An etcd outside of any cluster. Dropping it kills the process.
 struct Database {
     etcd: std::process::Child,
     _folder: tempfile::TempDir,
@@ -281,7 +282,7 @@ async fn a_cluster_forms_and_lives() {
     assert!(node["spec"]["podCIDR"].as_str().unwrap().starts_with("10.42."));
     assert_eq!(other.get("/version").await["gitVersion"], "v0.0.0-standin");
 
-    // SIGKILL also ends etcd. One of two members is no quorum: the other server is not ready, and then ends.
+    // SIGKILL also kills etcd. One of two members is no quorum: the other server becomes unready, and then exits.
     let etcd = second.etcd_pid();
     second.signal(Signal::SIGKILL);
     second.wait_exit(START_TIMEOUT);
@@ -304,9 +305,9 @@ async fn a_cluster_forms_and_lives() {
     assert_eq!(agent.stop().code(), Some(0));
 }
 
-/// As with k3s, a server without any flags has SQLite, and goes over to etcd with `--cluster-init`.
+/// As with k3s, a server without any flags uses SQLite, and migrates to etcd with `--cluster-init`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_server_goes_over_from_sqlite_to_etcd() {
+async fn server_migrates_from_sqlite_to_etcd() {
     let mut node = Node::new(22, 1);
     node.start("server", &["--node-taint", "first=yes:NoSchedule"]);
     node.wait_ready();
@@ -328,11 +329,11 @@ async fn a_server_goes_over_from_sqlite_to_etcd() {
     assert!(node.log().contains("Migrating content from sqlite to etcd"));
 }
 
-/// SIGTERM also ends a server's etcd. Until both are back, the other server has no quorum.
+/// SIGTERM also stops a server's etcd. Until both are back, the other server has no quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_restarts_on_its_data() {
     let (mut first, mut second) = (Node::new(6, 1), Node::new(6, 2));
-    first.start("server", &patient().iter().map(String::as_str).collect::<Vec<_>>());
+    first.start("server", &long_lease_args().iter().map(String::as_str).collect::<Vec<_>>());
     first.wait_ready();
     let (url, token) = (first.url(), first.token());
     let joining = ["--server", &url, "--token", &token];
@@ -347,9 +348,10 @@ async fn a_server_restarts_on_its_data() {
     assert_eq!(first.members().await.as_array().map(Vec::len), Some(2));
 }
 
-/// One server has etcd and the control plane, one has etcd only, one the control plane only. The last one goes on without the first.
+/// One server has etcd and the control plane, one has only etcd, and one only the control plane. The last one keeps
+/// working without the first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn servers_have_the_parts_that_their_flags_leave() {
+async fn servers_run_only_the_components_not_disabled() {
     let (mut first, mut etcd, mut control) = (Node::new(21, 1), Node::new(21, 2), Node::new(21, 3));
     first.start("server", &["--cluster-init"]);
     first.wait_ready();

@@ -1,4 +1,4 @@
-//! Objects of any kind on a real server: what a client may do with them and what it is refused.
+//! Objects of any kind on a real server: which client requests succeed and which are rejected.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ fn reason((code, answer): &(u16, Value)) -> (u16, &str) {
     (*code, answer["reason"].as_str().unwrap_or_default())
 }
 
-/// Makes a namespace and waits until pods can be made in it.
+/// Creates a namespace and waits until pods can be created in it.
 async fn make_namespace(api: &Api, name: &str) {
     let (code, made) = api.post("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await;
     assert_eq!((code, &made["status"]["phase"]), (201, &json!("Active")), "{made}");
@@ -57,7 +57,7 @@ async fn objects_are_applied_watched_and_deleted_on_every_server() {
     pages(&api).await;
     too_old(&api, &first).await;
     definitions(&api, &other).await;
-    ends(&api, &other).await;
+    deletions(&api, &other).await;
 }
 
 async fn discovery(api: &Api) {
@@ -272,7 +272,7 @@ async fn definitions(api: &Api, other: &Api) {
 
 /// An object is deleted at once, or when its last finalizer is removed. With a namespace,
 /// everything in it is deleted.
-async fn ends(api: &Api, other: &Api) {
+async fn deletions(api: &Api, other: &Api) {
     let map = format!("{CONFIG_MAPS}/a");
     let (code, gone) = api.delete(&map).await;
     assert_eq!((code, &gone["status"], &gone["details"]["kind"]), (200, &json!("Success"), &json!("configmaps")));

@@ -1,4 +1,4 @@
-//! What a node must refuse, in k3s's words and with its exit status.
+//! What a node must reject, with k3s's messages and exit statuses.
 
 use std::io::Read as _;
 use std::process::Command;
@@ -9,8 +9,8 @@ use crate::common::{BIN, Node, START_TIMEOUT};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const DIFFERENT: &str = "panic: bootstrap data already found and encrypted with different token\n\ngoroutine ";
 
-/// The URL of a server that refuses connections as long as the socket is open, which does not listen.
-fn nobody(address: &str) -> (tokio::net::TcpSocket, String) {
+/// A bound socket that does not listen, and its URL. Connections are refused as long as the socket is open.
+fn refusing_server(address: &str) -> (tokio::net::TcpSocket, String) {
     let closed = tokio::net::TcpSocket::new_v4().unwrap();
     closed.bind(address.parse().unwrap()).unwrap();
     (closed, format!("https://{address}"))
@@ -25,7 +25,7 @@ fn data_of_another_token_panics() {
     assert_eq!(node.stop().code(), Some(0));
 
     // The same datastore, another token: as a new cluster and as one that joins (without a request to it).
-    let (_closed, nobody) = nobody("127.77.2.99:6443");
+    let (_closed, nobody) = refusing_server("127.77.2.99:6443");
     for args in [vec!["--cluster-init"], vec!["--server", &nobody]] {
         let args = [args, vec!["--token", "another"]].concat();
         node.start("server", &args);
@@ -41,7 +41,7 @@ fn data_of_another_token_panics() {
 }
 
 #[test]
-fn joins_that_cannot_be_say_why() {
+fn failed_joins_report_the_reason() {
     let mut first = Node::new(3, 1);
     first.start("server", &["--cluster-init"]);
     first.wait_ready();
@@ -52,7 +52,7 @@ fn joins_that_cannot_be_say_why() {
     let zeros = "0".repeat(64);
     let wrong_hash = token.replace(&hash, &zeros);
     let prefix = "level=fatal msg=\"starting kubernetes: preparing server: ";
-    let (_closed, nobody) = nobody("127.77.3.99:6443");
+    let (_closed, nobody) = refusing_server("127.77.3.99:6443");
     for (args, expected) in [
         (vec!["--server", &url], format!("{prefix}K3S_TOKEN is required to join a cluster\"")),
         (
@@ -102,9 +102,9 @@ fn joins_that_cannot_be_say_why() {
     });
 }
 
-/// A joining server ends if the server that it joins closes the connection, and if that one still waits for its quorum.
+/// A joining server exits if the server that it joins closes the connection or is still waiting for its quorum.
 #[test]
-fn a_server_that_is_not_up_ends_who_joins() {
+fn joining_a_server_that_is_not_up_is_fatal() {
     let (mut first, mut second, mut joiner) = (Node::new(5, 1), Node::new(5, 2), Node::new(5, 3));
     first.start("server", &["--cluster-init"]);
     first.wait_ready();

@@ -7,16 +7,16 @@ use crate::common::{Node, wait_until};
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn agents_join_with_tokens_of_their_own_until_these_end() {
+fn agents_join_with_bootstrap_tokens_until_they_expire() {
     let (mut first, mut agent, mut late) = (Node::new(16, 1), Node::new(16, 2), Node::new(16, 3));
     first.start("server", &["--cluster-init"]);
     first.wait_ready();
-    let make = |ttl: &str| {
+    let create = |ttl: &str| {
         let (code, said) = first.run(&["token", "create", "--ttl", ttl, "--description", "for a test"]);
         assert_eq!(code, 0, "{said}");
         said.trim().to_owned()
     };
-    let (for_ever, short) = (make("0"), make("1s"));
+    let (for_ever, short) = (create("0"), create("1s"));
     let url = first.url();
     agent.start("agent", &["--server", &url, "--token", &for_ever]);
     agent.wait_ready();
@@ -39,7 +39,7 @@ fn agents_join_with_tokens_of_their_own_until_these_end() {
 }
 
 #[test]
-fn servers_go_on_with_the_token_that_they_are_given() {
+fn server_restarts_with_a_rotated_token() {
     let mut first = Node::new(17, 1);
     first.start("server", &["--cluster-init"]);
     first.wait_ready();
