@@ -1,8 +1,8 @@
 //! Runs work that may block on a disk on separate threads, which can be abandoned.
 //!
-//! A disk that stalls can block a thread for any length of time. On one of the runtime's two workers, that would break every
-//! deadline. So everything that touches the state or the cache folder during a run is done here. A caller that gives up
-//! waiting abandons the thread, and its result is dropped.
+//! A stalled disk can block a thread indefinitely. On one of the runtime's two workers, that would break every
+//! deadline, so all access to the state and cache folders during a run goes through this module. A caller that stops
+//! waiting abandons the thread, and the result is dropped.
 
 use std::future::Future;
 
@@ -22,21 +22,21 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// Runs a future that waits for events and may also block. If the caller gives up, the future is cancelled as soon as its
-/// present step no longer blocks.
+/// Runs a future that both awaits and may block. If the caller stops waiting, the future is cancelled at its next await
+/// point.
 pub async fn aside<T, F>(work: impl FnOnce() -> F + Send + 'static) -> T
 where
     F: Future<Output = T>,
     T: Send + 'static,
 {
     let runtime = Handle::current();
-    // The caller's future holds this sender. When the caller gives up, it is dropped, and that cancels the work.
-    let (_wanted, given_up) = oneshot::channel::<()>();
+    // The caller's future holds this sender. Dropping the future drops the sender, which cancels the work.
+    let (_cancel_on_drop, cancelled) = oneshot::channel::<()>();
     let done = blocking(move || {
         runtime.block_on(async {
             tokio::select! {
                 done = work() => Some(done),
-                _ = given_up => None,
+                _ = cancelled => None,
             }
         })
     });
@@ -54,12 +54,12 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_blocks_holds_up_nobody_and_can_be_given_up() {
+    async fn blocking_work_can_be_abandoned_without_blocking_the_caller() {
         let (go, wait) = mpsc::channel::<()>();
-        let (told, ended) = mpsc::channel();
+        let (sender, ended) = mpsc::channel();
         let work = blocking(move || {
             let _ = wait.recv();
-            let _ = told.send(());
+            let _ = sender.send(());
         });
         assert!(tokio::time::timeout(Duration::from_millis(50), work).await.is_err());
         drop(go);
@@ -67,17 +67,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_given_up_between_its_steps_is_cancelled() {
+    async fn abandoned_future_is_cancelled_at_its_next_await() {
         struct SendWhenDropped(mpsc::Sender<()>);
         impl Drop for SendWhenDropped {
             fn drop(&mut self) {
                 let _ = self.0.send(());
             }
         }
-        let (told, ended) = mpsc::channel();
-        let told = SendWhenDropped(told);
+        let (sender, ended) = mpsc::channel();
+        let sender = SendWhenDropped(sender);
         let work = aside(move || async move {
-            let _told = told;
+            let _sender = sender;
             std::future::pending::<()>().await;
         });
         assert!(tokio::time::timeout(Duration::from_millis(50), work).await.is_err());

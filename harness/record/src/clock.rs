@@ -1,18 +1,18 @@
-//! A guest's clock against the host's, as the run folder keeps it.
+//! The offset of a guest's clock from the host's, as stored in the run folder.
 
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// A guest's clock that is off by this much is worth a warning. Less is normal: a guest takes the time from an RTC that
-/// counts whole seconds, and where its vCPUs are emulated or starved, the second it reads is over before it is set.
-const OFF_MS: u64 = 3_000;
+/// A clock offset of this size causes a warning. Less is normal: a guest sets its clock from an RTC with a resolution
+/// of one second, and with emulated or starved vCPUs that second has passed before the clock is set.
+const OFFSET_WARNING_MS: u64 = 3_000;
 
-/// `nodes/NAME/clock.json`: a guest's clock against the host's, as last measured.
+/// `nodes/NAME/clock.json`: the last measured offset of a guest's clock from the host's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestClock {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// When it was measured, on the host's clock.
     pub measured_at: Timestamp,
@@ -20,14 +20,14 @@ pub struct GuestClock {
     pub offset_us: i64,
     /// The offset is wrong by at most this much, microseconds.
     pub uncertainty_us: u64,
-    /// When the guest's time since boot was zero, on the host's clock. The times of this node's journal and kernel log are
-    /// computed from it.
+    /// When the guest booted, on the host's clock. The timestamps of this node's journal and kernel log are computed
+    /// from it.
     pub booted_at: Timestamp,
 }
 
 impl GuestClock {
-    /// Adds a later measurement. The boot time of the more precise one is kept, unless the two contradict each other: if a
-    /// VM was stopped for a while, its boot time has moved.
+    /// Merges in a later measurement. Keeps the more precise boot time, unless the two contradict each other: pausing a
+    /// VM shifts its boot time.
     #[must_use]
     pub fn then(self, later: Self) -> Self {
         let moved = later.booted_at.duration_since(self.booted_at).unsigned_abs();
@@ -37,8 +37,7 @@ impl GuestClock {
         Self { booted_at, ..later }
     }
 
-    /// A warning about a clock that is off, `None` for one that is not: `clock: server-2: the guest's clock is 3600.0 s
-    /// behind the host's …`.
+    /// Returns a warning if the clock is off: `clock: server-2: the guest's clock is 3600.0 s behind the host's …`.
     #[must_use]
     pub fn off(&self, node: &str) -> Option<String> {
         if self.offset_us.unsigned_abs() < self.limit_us() {
@@ -56,7 +55,7 @@ impl GuestClock {
     /// The smallest offset that is worth a warning, microseconds.
     #[must_use]
     pub fn limit_us(&self) -> u64 {
-        (OFF_MS * 1000).max(self.uncertainty_us.saturating_mul(2))
+        (OFFSET_WARNING_MS * 1000).max(self.uncertainty_us.saturating_mul(2))
     }
 
     /// Converts a time since the guest's boot to the host's clock.
@@ -77,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn the_surer_boot_stays_until_it_is_contradicted() {
+    fn more_precise_boot_time_is_kept_unless_contradicted() {
         let first = clock(1_000, 0, 50);
         assert_eq!(first.then(clock(1_060, 7, 80)), clock(1_000, 7, 80));
         assert_eq!(first.then(clock(1_060, 7, 20)), clock(1_060, 7, 20));

@@ -4,14 +4,14 @@ use crate::RecordError;
 use crate::exit::Blame;
 use text::causes;
 
-/// An error a command ends with.
+/// An error that ends a command.
 #[derive(Debug)]
 pub struct CommandError {
     /// Who is to blame; decides the exit code.
     pub blame: Blame,
-    /// Outermost first, each a lowercase fragment.
+    /// The error and its causes, outermost first, each a lowercase fragment.
     pub chain: Vec<String>,
-    /// What to do about it.
+    /// How to fix it.
     pub hint: Option<String>,
 }
 
@@ -28,14 +28,14 @@ impl CommandError {
         Self { blame, chain: vec![message.into()], hint: None }
     }
 
-    /// Adds what to do about it.
+    /// Adds a hint on how to fix the error.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// The error as it is printed to a person.
+    /// Formats the error for the terminal.
     #[must_use]
     pub fn render(&self) -> String {
         let mut out = String::new();
@@ -60,24 +60,24 @@ impl CommandError {
     }
 }
 
-/// What to do about a folder in which there is no space. Unless it is told otherwise, a collection keeps what was used within two
-/// weeks, and so often everything.
+/// The hint for a full disk. It names `--unused-days 0` because garbage collection by default keeps whatever was used
+/// in the last two weeks, which is often everything.
 pub const NO_SPACE_HINT: &str = "make room (`df -h`, `harness clean`; `harness image gc --unused-days 0` removes all images and frozen labs that no run uses), or choose other folders with --state-dir and --cache-dir";
 
-/// What to do about a folder that cannot be written.
+/// The hint for a folder that is not writable.
 const NOT_WRITABLE_HINT: &str = "choose folders that can be written with --state-dir and --cache-dir";
 
-/// What to do about a folder that cannot be used, where that is the root cause of an error.
+/// Returns a hint if the root cause of `error` is a full or unwritable folder.
 #[must_use]
 pub fn storage_hint(error: &(dyn std::error::Error + 'static)) -> Option<&'static str> {
     use std::io::ErrorKind;
     let kind = causes(error).filter_map(|error| error.downcast_ref::<std::io::Error>()).last()?.kind();
     // Access to a device or a program may be denied, too, and other folders would not help there.
-    let of_a_folder = || causes(error).any(|error| error.is::<RecordError>() || error.is::<files::FileError>());
+    let is_folder_error = || causes(error).any(|error| error.is::<RecordError>() || error.is::<files::FileError>());
     match kind {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Some(NO_SPACE_HINT),
         ErrorKind::ReadOnlyFilesystem => Some(NOT_WRITABLE_HINT),
-        ErrorKind::PermissionDenied if of_a_folder() => Some(NOT_WRITABLE_HINT),
+        ErrorKind::PermissionDenied if is_folder_error() => Some(NOT_WRITABLE_HINT),
         _ => None,
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn folders_without_space_or_rights_come_with_a_way_out_and_devices_do_not() {
+    fn storage_hint_is_given_for_folders_but_not_devices() {
         let folder = |errno: i32| RecordError::Io {
             action: "making the folder",
             path: "/x".into(),

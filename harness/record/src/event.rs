@@ -1,4 +1,4 @@
-//! The events of a run: the only interface between it and everything that shows or records it.
+//! The events of a run: the only interface between the run and the code that displays or records it.
 //!
 //! The runner emits [`Event`]s; the terminal, the plain log, NDJSON and the run folder's
 //! `events.ndjson` are fed from the same stream, so they cannot disagree. Nothing here prints.
@@ -24,14 +24,14 @@ pub struct Event {
     pub event: EventKind,
 }
 
-/// A part of a run that is reported by itself: a phase, a node's part of one, or a step.
+/// A separately reported part of a run: a phase, one node's share of a phase, or a step.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Part {
     /// The phase.
     pub phase: Phase,
-    /// The node, where it is one node's part.
+    /// The node, if the part belongs to a single node.
     pub node: Option<String>,
-    /// The step, where it is one: `3 the app answers`.
+    /// The step, if the part is one: `3 the app answers`.
     pub step: Option<String>,
 }
 
@@ -47,26 +47,26 @@ impl Part {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PhaseOutcome {
-    /// It did what it is for.
+    /// It succeeded.
     Ok,
-    /// It did not; the verdict says why.
+    /// It failed; the verdict says why.
     Failed,
-    /// The run was interrupted while it was going on.
+    /// The run was interrupted while it was in progress.
     Interrupted,
     /// There was nothing to do (for example no joiner in a one-node scenario).
     Skipped,
 }
 
-/// A test case of a program that a step has run, by the program's own report.
+/// A test case from the report of a program that a step ran.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct TestRecord {
-    /// Its class, where it has one, and its name.
+    /// Its class, if any, and its name.
     pub name: String,
     /// How it ended.
     pub outcome: PhaseOutcome,
     /// How long it took.
     pub elapsed_ms: u64,
-    /// Why it did not pass; empty where it did.
+    /// Why it did not pass; empty if it passed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
@@ -83,7 +83,7 @@ pub enum EventKind {
         scenario: String,
         /// The profile's name.
         profile: String,
-        /// Which k3s is under test, in words that say whether it is real k3s.
+        /// A description of the k3s under test, including whether it is real k3s.
         k3s: String,
         /// Names of the nodes, in plan order.
         nodes: Vec<String>,
@@ -94,7 +94,7 @@ pub enum EventKind {
     HostMeasured {
         /// `kvm` or `tcg`.
         accel: String,
-        /// Why this acceleration.
+        /// Why this acceleration was chosen.
         reason: String,
         /// How many times slower than the reference a guest runs here.
         slowdown: f64,
@@ -103,55 +103,55 @@ pub enum EventKind {
         /// vCPUs asked for by the plan, over all nodes.
         vcpus: u32,
     },
-    /// Something a person should know which does not decide the run.
+    /// A warning that does not affect the verdict.
     Warning {
         /// The warning.
         message: String,
     },
-    /// A phase began; with a node, that node's part of it.
+    /// A phase began, or one node's part of it if `node` is set.
     PhaseStarted {
         /// The phase.
         phase: Phase,
-        /// The node, where the phase runs per node.
+        /// The node, if the phase runs per node.
         node: Option<String>,
-        /// The step, in the phase that has some: `3 the app answers`.
+        /// The step, in the `steps` phase: `3 the app answers`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         step: Option<String>,
-        /// When it will be given up.
+        /// Its timeout, in milliseconds.
         deadline_ms: u64,
         /// What it waits for.
         waits_for: String,
     },
-    /// A phase moved on, in a way worth a word to somebody watching.
+    /// A phase made progress that is worth showing.
     PhaseProgress {
         /// The phase.
         phase: Phase,
-        /// The node, where the phase runs per node.
+        /// The node, if the phase runs per node.
         node: Option<String>,
-        /// The step, in the phase that has some: `3 the app answers`.
+        /// The step, in the `steps` phase: `3 the app answers`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         step: Option<String>,
-        /// The news.
+        /// The progress message.
         message: String,
     },
     /// A phase ended.
     PhaseFinished {
         /// The phase.
         phase: Phase,
-        /// The node, where the phase runs per node.
+        /// The node, if the phase runs per node.
         node: Option<String>,
-        /// The step, in the phase that has some: `3 the app answers`.
+        /// The step, in the `steps` phase: `3 the app answers`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         step: Option<String>,
         /// How it ended.
         outcome: PhaseOutcome,
         /// How long it took.
         phase_elapsed_ms: u64,
-        /// How many attempts it took (1 where nothing was retried).
+        /// How many attempts it took (1 if nothing was retried).
         attempts: u32,
-        /// The outcome in words.
+        /// A description of the outcome.
         note: String,
-        /// What was restarted meanwhile, on any node.
+        /// Units that restarted in the meantime, on any node.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         restarts: Vec<UnitRestarts>,
         /// The test cases of a program that a step has run.
@@ -164,16 +164,16 @@ pub enum EventKind {
         node: String,
         /// The bond.
         bond: String,
-        /// The NIC, as the guest calls it.
+        /// The NIC's name in the guest.
         leg: String,
     },
     /// The first and later latencies of a joiner's path to the first server.
     PrewarmMeasured {
         /// The joiner.
         node: String,
-        /// One entry per attempt: handshake of TCP, then of TLS, in milliseconds; `null` where it failed.
+        /// The TCP handshake time of each attempt, in milliseconds; `null` if it failed.
         tcp_ms: Vec<Option<f64>>,
-        /// See `tcp_ms`.
+        /// The same for the TLS handshake that follows.
         tls_ms: Vec<Option<f64>>,
     },
     /// A systemd unit exited and was started again.
@@ -184,15 +184,15 @@ pub enum EventKind {
         unit: String,
         /// Restarts of it seen so far in this run.
         restarts: u32,
-        /// How long after the one before it came, milliseconds.
+        /// Time since the previous restart, in milliseconds.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         apart_ms: Option<u64>,
-        /// Exit status as systemd words it.
+        /// The exit status as systemd reports it.
         detail: String,
     },
-    /// The evidence is sufficient: whatever waits ends now.
+    /// The evidence is sufficient for a verdict, so all waits are aborted.
     ///
-    /// From `printed_at` to the `at` of the next `phase-finished` that failed is what the end of a wait took.
+    /// The time from `printed_at` to the `at` of the next failed `phase-finished` is how long aborting took.
     FatalSign {
         /// The node.
         node: Option<String>,
@@ -200,9 +200,9 @@ pub enum EventKind {
         id: Option<String>,
         /// Name of the mode or look-alike.
         name: String,
-        /// The rule that holds.
+        /// The rule that matched.
         rule: String,
-        /// When the last line it rests on was printed, on the host's clock.
+        /// When the last line of the evidence was printed, on the host's clock.
         printed_at: Option<Timestamp>,
         /// That line.
         line: String,
@@ -215,14 +215,14 @@ pub enum EventKind {
         offset_us: i64,
         /// The offset is wrong by at most this much, microseconds.
         uncertainty_us: u64,
-        /// When the guest's time since boot was zero, on the host's clock.
+        /// When the guest booted, on the host's clock.
         booted_at: Timestamp,
     },
     /// QEMU or a switch reported something: STOP, RESET, GUEST_PANICKED, an exit.
     MachineEvent {
         /// The node or switch.
         machine: String,
-        /// The event in words.
+        /// A description of the event.
         message: String,
     },
     /// The user or the system asked the run to end.
@@ -236,23 +236,23 @@ pub enum EventKind {
         passed: bool,
         /// The exit code of the process.
         exit_code: u8,
-        /// One line.
+        /// A one-line summary.
         summary: String,
-        /// What the evidence showed, one line; none for a run that passed, or where no mode explains it.
+        /// What the evidence showed, in one line; absent if the run passed or no failure mode explains it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         finding: Option<String>,
         /// All restarts of units.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         restarts: Vec<UnitRestarts>,
-        /// What was seen of the host.
+        /// What was observed on the host.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         host: Option<HostFacts>,
     },
 }
 
 impl EventKind {
-    /// Whether a run can be followed without this event. Where events come faster than they are read, minor ones are dropped
-    /// first: a guest can cause any number of them, while the plan bounds the others.
+    /// Whether a run can be followed without this event. If events arrive faster than they are read, minor ones are
+    /// dropped first: a guest can cause any number of them, while the plan bounds the others.
     #[must_use]
     pub(crate) fn is_minor(&self) -> bool {
         match self {

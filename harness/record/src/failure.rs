@@ -9,26 +9,26 @@ use verdict::Phase;
 /// The message for a VM that QEMU has stopped because its disk could not be written.
 pub const DISK_NOT_WRITTEN: &str = "its disk could not be written";
 
-/// The first thing that ended a run before it was done.
+/// The first failure that ended a run early.
 #[derive(Debug, Clone, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Failure {
-    /// Who is to blame as far as the failing step can tell; the classifier may know better.
+    /// Who is to blame according to the failing step. The classifier may override it.
     pub blame: Blame,
     /// The phase that failed.
     pub phase: Option<Phase>,
-    /// The node it failed on, where it was one.
+    /// The node it failed on, if any.
     pub node: Option<String>,
-    /// The step of the scenario that failed, where it was one: `3 the app answers`.
+    /// The step of the scenario that failed, if any: `3 the app answers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// Outermost first, each a lowercase fragment.
+    /// The error and its causes, outermost first, each a lowercase fragment.
     pub chain: Vec<String>,
-    /// What to do about it.
+    /// How to fix it.
     pub hint: Option<String>,
-    /// Whether it is a deadline that passed.
+    /// Whether a deadline expired.
     #[serde(default)]
     pub timed_out: bool,
-    /// Whether a program of a step has ended by itself, with another result than wanted. Its own words are in the chain.
+    /// Whether a step's program exited on its own with an unexpected result. Its output is in the chain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answered: bool,
 }
@@ -52,23 +52,23 @@ impl Failure {
         Self { chain, hint, ..Self::new(blame, "") }
     }
 
-    /// Whether a full disk of the host is the cause.
+    /// Whether the cause is a full disk on the host.
     #[must_use]
     pub fn is_no_space(&self) -> bool {
         self.chain.iter().any(|part| part.contains("o space left on device") || part.contains(DISK_NOT_WRITTEN))
     }
 
-    /// The environment's fault.
+    /// A failure for which the environment is to blame.
     pub fn environment(message: impl Into<String>) -> Self {
         Self::new(Blame::Environment, message)
     }
 
-    /// The product's fault.
+    /// A failure for which the product is to blame.
     pub fn product(message: impl Into<String>) -> Self {
         Self::new(Blame::Product, message)
     }
 
-    /// Names the node.
+    /// Sets the node, unless it is already set.
     #[must_use]
     pub fn on(mut self, node: &str) -> Self {
         self.node.get_or_insert_with(|| node.to_owned());
@@ -82,14 +82,14 @@ impl Failure {
         self
     }
 
-    /// Adds what to do about it.
+    /// Adds a hint on how to fix the failure.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
     }
 
-    /// Names the phase, unless a deeper step already has.
+    /// Sets the phase, unless it is already set.
     #[must_use]
     pub fn in_phase(mut self, phase: Phase) -> Self {
         self.phase.get_or_insert(phase);

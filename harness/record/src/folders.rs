@@ -1,4 +1,4 @@
-//! The folders that the harness keeps things in: records, downloads and sockets. Only their owner can read what is in them.
+//! The harness's folders for records, downloads and sockets. Only their owner can read their contents.
 
 use std::fs;
 use std::io;
@@ -9,16 +9,17 @@ use nix::fcntl::OFlag;
 
 use crate::RecordError;
 
-/// Makes a file that only its owner can read. An existing file is emptied; a link is an error, and its target is left alone.
+/// Creates a file that only its owner can read. An existing file is truncated; a symlink is an error and is not
+/// followed.
 ///
 /// # Errors
-/// What the system says.
+/// Fails if the file cannot be opened.
 pub fn private_file(path: &Utf8Path) -> io::Result<fs::File> {
     let mut options = fs::OpenOptions::new();
     options.create(true).truncate(true).write(true).mode(0o600).custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)
 }
 
-/// Makes a folder and its parents, readable by the owner only.
+/// Creates a folder and its parents, readable by the owner only.
 ///
 /// # Errors
 /// [`RecordError::Io`].
@@ -30,20 +31,20 @@ pub fn make_private_dir(path: &Utf8Path) -> Result<(), RecordError> {
     })
 }
 
-/// Folders the harness keeps things in.
+/// The harness's folders.
 #[derive(Debug, Clone)]
 pub struct Folders {
     /// Records of runs and live labs: `$XDG_STATE_HOME/harness`.
     pub state: Utf8PathBuf,
     /// Images and downloads: `$XDG_CACHE_HOME/harness`.
     pub cache: Utf8PathBuf,
-    /// Sockets. The path is short, as a socket's path has at most 107 bytes (`runtime_folder`). Where another user owns this
-    /// folder, a lab's sockets lie in a folder of their own (`LabDirs::sockets`).
+    /// Sockets. The path is short, because a socket path is limited to 107 bytes (`runtime_folder`). If another user
+    /// owns this folder, a lab's sockets go into a separate folder (`LabDirs::sockets`).
     pub runtime: Utf8PathBuf,
 }
 
 impl Folders {
-    /// The folders by the XDG base directory rules, each overridden by what is given.
+    /// Finds the folders by the XDG base directory rules. The arguments override them.
     ///
     /// # Errors
     /// [`RecordError::NoHome`].
@@ -66,22 +67,23 @@ impl Folders {
     }
 }
 
-/// Longest `$XDG_RUNTIME_DIR` that leaves room for a lab's sockets, in bytes.
+/// Maximum length in bytes of `$XDG_RUNTIME_DIR` for which a lab's socket paths still fit.
 const RUNTIME_BYTES_MAX: usize = 40;
 
-/// The folder for sockets, which may not exist yet. It is in `$XDG_RUNTIME_DIR` where only this user can write to that; else it is
-/// `/run/harness` for root, and `/tmp/harness-UID` for other users.
+/// Returns the folder for sockets, which may not exist yet. It is in `$XDG_RUNTIME_DIR` if only this user can write
+/// there; otherwise it is `/run/harness` for root and `/tmp/harness-UID` for other users.
 ///
-/// A service has no such variable, and does not get `/run/user/UID`: logind removes that after the user's last logout.
-fn runtime_folder(named: Option<Utf8PathBuf>, user: u32) -> Utf8PathBuf {
-    match named.filter(|dir| dir.as_str().len() <= RUNTIME_BYTES_MAX && is_own_folder(dir)) {
+/// Services do not have that variable. `/run/user/UID` is not used for them, because logind removes it after the user's
+/// last logout.
+fn runtime_folder(xdg_runtime_dir: Option<Utf8PathBuf>, user: u32) -> Utf8PathBuf {
+    match xdg_runtime_dir.filter(|dir| dir.as_str().len() <= RUNTIME_BYTES_MAX && is_own_folder(dir)) {
         Some(dir) => dir.join("harness"),
         None if user == 0 && is_own_folder(Utf8Path::new("/run")) => "/run/harness".into(),
         None => format!("/tmp/harness-{user}").into(),
     }
 }
 
-/// Whether it is a folder of this user's, not a link, in which no other user can make, rename or remove anything.
+/// Whether `path` is a folder (not a symlink) that this user owns and no other user can write to.
 #[must_use]
 pub fn is_own_folder(path: &Utf8Path) -> bool {
     use std::os::unix::fs::MetadataExt as _;
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sockets_go_where_nobody_else_can_reach() {
+    fn runtime_folder_is_not_writable_by_other_users() {
         let base = tempfile::Builder::new().prefix("h").tempdir_in("/tmp").unwrap();
         let base = Utf8Path::from_path(base.path()).unwrap();
         let user = nix::unistd::geteuid().as_raw();
@@ -111,7 +113,7 @@ mod tests {
         assert!(!usable(Utf8Path::new("/tmp")), "everybody's");
         fs::set_permissions(base, fs::Permissions::from_mode(0o770)).unwrap();
         assert!(!usable(base), "a group's");
-        // This would be there where the user is logged in.
+        // `/run/user/UID` exists if the user is logged in, but must not be used.
         assert!(!runtime_folder(None, user).starts_with("/run/user"));
         assert_eq!(runtime_folder(None, 4_294_967_294), "/tmp/harness-4294967294");
     }

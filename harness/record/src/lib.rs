@@ -2,17 +2,17 @@
 //!
 //! | file | concern |
 //! |---|---|
-//! | `event` | the one stream between a run and everything that shows or keeps it |
-//! | `exit` | who is to blame, and the exit code that says so |
-//! | `failure` | the first thing that ended a run |
+//! | `event` | the event stream between a run and the code that displays or records it |
+//! | `exit` | who is to blame, and the matching exit code |
+//! | `failure` | the first failure that ended a run |
 //! | `error` | the error a command ends with, and hints |
-//! | `read_back` | reads records back, of whatever version |
+//! | `read_back` | reads records written by any version |
 //! | `origin` | what a run tested, from which sources, on which machine, as which attempt |
 //! | `outcome` | how a run ended, in one word |
-//! | `report` | `verdict.json`: how a run went and ended |
+//! | `run_result` | `verdict.json`: how a run went and ended |
 //! | `folders` | where records, downloads and sockets are kept |
 //! | `run_dir` | the run folder, and the one thread that writes it |
-//! | `clock` | a document of the run folder: a guest's clock against the host's |
+//! | `clock` | `clock.json`: the offset of a guest's clock from the host's |
 //! | `run_clock` | the clock of a run's events and evidence |
 //! | `blocking` | runs work that may block on a disk, on threads that can be abandoned |
 

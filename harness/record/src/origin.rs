@@ -1,29 +1,30 @@
 //! Where a run comes from: what was tested, from which sources, on which machine, as which attempt of a campaign.
 //!
-//! Runs are compared over months and machines by this part of `run.json`. Facts that could not be found out are left out.
+//! This part of `run.json` is used to compare runs across time and machines. Unknown values are omitted.
 
 use serde::{Deserialize, Serialize};
 
-/// What [`Tested::steps`] has for a scenario without any of its steps.
+/// The value of [`Tested::steps`] for a run with none of its scenario's steps.
 const NO_STEPS: &str = "none";
 
-/// What was tested. Two runs are of the same test where all of it is the same, and the sources are, too.
+/// What was tested. Two runs belong to the same test if all these fields and the sources are equal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tested {
-    /// Whether it is a scenario of the harness or somebody's command.
+    /// Whether the test is a scenario or a user's command.
     pub kind: TestKind,
     /// SHA-256 of the scenario with its profile and recipe, or of the command's arguments; hexadecimal.
     pub digest: String,
     /// SHA-256 of the k3s binary, hexadecimal; empty for a command.
     pub k3s_sha256: String,
-    /// Which steps of the scenario it had, where it had not all: `until 3`, `from 4`, `none`.
+    /// Which of the scenario's steps were selected, if not all: `until 3`, `from 4`, `none`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub steps: String,
 }
 
 impl Tested {
-    /// The same without the steps before `from` and those after `until`. That is another test: its result says nothing of the whole scenario.
+    /// Excludes the steps before `from` and after `until`. This is a different test: its result does not apply to the
+    /// full scenario.
     #[must_use]
     pub fn only_steps(self, from: Option<usize>, until: Option<usize>) -> Self {
         let bounds = [("from", from), ("until", until)].into_iter();
@@ -32,7 +33,8 @@ impl Tested {
         Self { steps, ..self }
     }
 
-    /// What the test is called: by its scenario alone where it had all steps, and else with the steps: `mine, steps until 3`.
+    /// Returns the test's name: the scenario's name, followed by the steps if not all were selected:
+    /// `mine, steps until 3`.
     #[must_use]
     pub fn name(&self, scenario: &str) -> String {
         match self.steps.as_str() {
@@ -43,13 +45,13 @@ impl Tested {
     }
 }
 
-/// The scenario of a test that is called so: see [`Tested::name`]. Scenarios and commands have no comma in their names.
+/// Extracts the scenario from a test name (see [`Tested::name`]). Scenario and command names contain no comma.
 #[must_use]
 pub fn scenario_of(test: &str) -> &str {
     test.split(", ").next().unwrap_or(test)
 }
 
-/// What kind of test a run is of.
+/// The kind of test that a run executes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TestKind {
@@ -80,13 +82,13 @@ pub struct Origin {
 pub struct Sources {
     /// The commit, hexadecimal.
     pub commit: String,
-    /// The branch or tag; `None` where a commit was checked out by its number and the CI service names no branch.
+    /// The branch or tag; `None` if HEAD is detached and the CI service names no branch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub branch: Option<String>,
-    /// Whether there are changes that are not committed; none where that is not known.
+    /// Whether there are uncommitted changes; `None` if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dirty: Option<bool>,
-    /// A digest of these changes, so that two states of one work tree are told apart.
+    /// A digest of the uncommitted changes, to distinguish two states of one work tree.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes: Option<String>,
 }
@@ -101,7 +103,7 @@ pub struct CiJob {
     pub run: String,
     /// The job.
     pub job: String,
-    /// Where it can be looked at.
+    /// The URL of its web page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
 }
@@ -110,9 +112,9 @@ pub struct CiJob {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Runner {
-    /// Its name: the CI service's for it, or its host name.
+    /// The runner's name in the CI service, or its host name.
     pub name: String,
-    /// What machines of one kind have in common: processor, cores, memory.
+    /// The machine type: processor, cores, memory.
     pub kind: String,
 }
 
@@ -126,7 +128,7 @@ pub struct Attempt {
     pub number: u32,
     /// Its seed: `HARNESS_SEED` on the host and in the guests.
     pub seed: u64,
-    /// How often this attempt was run before and failed because of its environment.
+    /// How many earlier runs of this attempt failed because of the environment.
     pub rerun: u32,
     /// The shard, `3/10`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -138,16 +140,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_test_names_the_steps_that_it_has() {
+    fn test_name_includes_the_selected_steps() {
         let name = |from, until| Tested::default().only_steps(from, until).name("mine");
-        for (test, said) in [
+        for (test, expected) in [
             (name(None, None), "mine"),
             (name(None, Some(3)), "mine, steps until 3"),
             (name(Some(4), None), "mine, steps from 4"),
             (name(Some(4), Some(6)), "mine, steps from 4 until 6"),
             (name(None, Some(0)), "mine, no steps"),
         ] {
-            assert_eq!((test.as_str(), scenario_of(&test)), (said, "mine"));
+            assert_eq!((test.as_str(), scenario_of(&test)), (expected, "mine"));
         }
     }
 }

@@ -12,9 +12,9 @@ pub enum Outcome {
     Passed,
     /// It failed.
     Failed,
-    /// Somebody asked it to end; it says nothing of what it tested.
+    /// It was interrupted, so it has no result for its test.
     Interrupted,
-    /// It has no verdict: it goes on, or was killed.
+    /// It has no verdict: it is still running, or was killed.
     Unfinished,
 }
 
@@ -29,10 +29,10 @@ impl Outcome {
         }
     }
 
-    /// All of them.
+    /// All outcomes.
     pub const ALL: [Self; 4] = [Self::Passed, Self::Failed, Self::Interrupted, Self::Unfinished];
 
-    /// The word for it in documents and options.
+    /// The name used in documents and options.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -43,7 +43,7 @@ impl Outcome {
         }
     }
 
-    /// The mark that stands before it. A run that was interrupted has neither passed nor failed.
+    /// The symbol printed before a run. An interrupted run has neither passed nor failed.
     #[must_use]
     pub const fn mark(self) -> char {
         match self {
@@ -53,7 +53,7 @@ impl Outcome {
         }
     }
 
-    /// The word for it in a sentence.
+    /// The name used in sentences.
     #[must_use]
     pub const fn word(self) -> &'static str {
         match self {

@@ -1,6 +1,6 @@
 //! Reads records back, from this machine or another, and of any version of the harness.
 //!
-//! What an earlier version did not write is unknown, and what only a later version writes is ignored.
+//! Fields that an older version did not write get their defaults. Fields that only a newer version writes are ignored.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -15,17 +15,17 @@ use serde::{Deserialize, Deserializer};
 use crate::exit::Blame;
 use crate::origin::{Attempt, Origin, Tested};
 
-/// Largest document of a run folder that is read back, such as `verdict.json`; bytes. The test cases of each step take 2 MiB at
-/// most, so that there is room for seven steps with as many.
+/// Maximum size in bytes of a document that is read back, such as `verdict.json`. The test cases of one step take at
+/// most 2 MiB, so seven such steps fit.
 pub const DOCUMENT_BYTES_MAX: u64 = 16 << 20;
 
-/// What is said of a run that passed, where its scenario expects a failure.
+/// The message for a run that passed although its scenario expects a failure.
 pub(crate) const PASSED_UNEXPECTEDLY: &str = "it passed where the scenario expects a failure";
 
-/// Opens a regular file of a run folder; `None` where there is none. Links are refused, and a pipe does not block.
+/// Opens a regular file of a run folder; `None` if it does not exist. Symlinks are rejected, and a FIFO does not block.
 ///
 /// # Errors
-/// Those of the system, and one where the path is not a regular file.
+/// Fails on I/O errors, or if the path is not a regular file.
 pub fn open(path: &Utf8Path) -> io::Result<Option<File>> {
     let flags = (OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits();
     let file = match OpenOptions::new().read(true).custom_flags(flags).open(path) {
@@ -45,13 +45,14 @@ pub struct KeptHeader {
     pub scenario: String,
     /// When it began.
     pub started: Timestamp,
-    /// Which k3s, in words.
+    /// A description of the k3s under test.
     #[serde(default)]
     pub k3s: String,
     /// The command line.
     #[serde(default)]
     pub command: Vec<String>,
-    /// The options that say what is tested and how, with those from variables and `harness.yaml`, as `--name=value`.
+    /// The options that select what is tested and how, as `--name=value`, including those from environment variables
+    /// and `harness.yaml`.
     #[serde(default)]
     pub options: Vec<String>,
     /// Version of the harness.
@@ -68,40 +69,40 @@ pub struct KeptHeader {
     pub attempt: Option<Attempt>,
 }
 
-/// Reads a field that a newer harness may have written. A value that is not understood becomes the default, and the rest of
-/// the document still counts.
+/// Deserializes a field that a newer harness may have written. An unrecognized value becomes the default, so the rest
+/// of the document stays usable.
 ///
 /// # Errors
-/// Where the value is not valid JSON.
+/// Fails if the value is not valid JSON.
 pub fn known_or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(from: D) -> Result<T, D::Error> {
     let value = serde_json::Value::deserialize(from)?;
     Ok(serde_json::from_value(value).unwrap_or_default())
 }
 
-/// What the name of a step begins with, among the names of a run's parts.
-const STEP: &str = "step ";
+/// The prefix of part names that refer to steps.
+const STEP_PREFIX: &str = "step ";
 
 /// The name of a part of a run for readers of records: its phase, or its step as in `step 3 the app answers`.
 #[must_use]
 pub fn part_name(phase: &str, step: Option<&str>) -> String {
-    step.map_or_else(|| phase.to_owned(), |step| format!("{STEP}{step}"))
+    step.map_or_else(|| phase.to_owned(), |step| format!("{STEP_PREFIX}{step}"))
 }
 
-/// Whether the name of a part of a run is that of a step: the phase `steps` as a whole is none.
+/// Whether a part name refers to a single step. The `steps` phase itself does not count.
 #[must_use]
 pub fn is_step(part: &str) -> bool {
-    part.starts_with(STEP)
+    part.starts_with(STEP_PREFIX)
 }
 
-/// Whether a failure is the test's own: the product is to blame, or the scenario's configuration, as for `harness detect`. One with
-/// unknown blame counts as well, so that none gets lost.
+/// Whether a failure counts against the test: the product or the scenario's configuration is to blame, as in
+/// `harness detect`. Unknown blame counts too, so that no failure is lost.
 #[must_use]
 pub fn blames_test(blame: Option<Blame>) -> bool {
     !matches!(blame, Some(Blame::Environment | Blame::Harness | Blame::Interrupted))
 }
 
-/// The step that is the cause of a failure in `part`, if any. What a step has tested says best why it failed: a failure mode may
-/// explain it, and does not replace it. A step that the environment or the harness has spoiled says nothing of what it tests.
+/// Returns the step that caused a failure in `part`, if any. The step describes the failure best: a failure mode may
+/// explain it, but does not replace it. A step is not at fault if the environment or the harness is to blame.
 #[must_use]
 pub fn step_at_fault(blame: Option<Blame>, part: Option<&str>) -> Option<&str> {
     part.filter(|part| blames_test(blame) && is_step(part))
@@ -114,8 +115,8 @@ pub fn known_failure(mode: &str, name: &str, node: Option<&str>) -> String {
     format!("{mode} {name}{on_node}")
 }
 
-/// Why a run has failed though none of its phases has: it left something behind, or passed where its scenario expects a failure. `None`
-/// where it did neither.
+/// Returns why a run failed although none of its phases did: it left something behind, or passed although its scenario
+/// expects a failure. `None` if neither applies.
 #[must_use]
 pub fn failed_at_its_end(leftovers: &[String], failure_expected: bool) -> Option<String> {
     if leftovers.is_empty() {

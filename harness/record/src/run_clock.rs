@@ -1,5 +1,5 @@
-//! The clock of a run: the host's time of day when it was first read, and the time that has passed since. If the host's clock is set
-//! during a run, all events and all evidence still have their order and their distances.
+//! The clock of a run: the host's wall-clock time at first use, plus the monotonic time since. Events and evidence keep
+//! their order and spacing even if the host's clock is set during a run.
 
 use std::sync::LazyLock;
 
@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 static START: LazyLock<(Timestamp, Instant)> = LazyLock::new(|| (Timestamp::now(), Instant::now()));
 
-/// The present time on this clock.
+/// The current time on this clock.
 #[must_use]
 pub fn now() -> Timestamp {
     at(Instant::now())
 }
 
-/// A moment on this clock.
+/// Converts an instant to this clock.
 #[must_use]
 pub fn at(moment: Instant) -> Timestamp {
     let (start, began) = *START;

@@ -1,7 +1,7 @@
 //! The run folder: `$XDG_STATE_HOME/harness/runs/ID`, mode 0700.
 //!
-//! `run.json` is written before anything is started. Later failures to write records cause warnings and are counted, but
-//! never change a verdict.
+//! `run.json` is written before anything is started. Later failures to write records cause warnings and are counted,
+//! but never change a verdict.
 
 mod queue;
 mod writer;
@@ -24,42 +24,42 @@ use queue::{Job, Queue};
 
 /// How long a caller waits for a disk that makes no progress at all.
 const STALL_MAX: Duration = Duration::from_secs(3);
-/// How long a caller waits in all for a disk that is slow but makes progress.
+/// How long a caller waits in total for a disk that is slow but makes progress.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
 /// Largest `events.ndjson`: a hundred times what a run of many nodes emits.
 const EVENTS_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Why the records of a run could not be kept.
+/// Why the records of a run could not be stored.
 #[derive(Debug, Error)]
 pub enum RecordError {
-    /// A folder or file could not be made or written.
+    /// A folder or file could not be created or written.
     #[error("{action} {path}")]
     Io {
         /// What was tried.
         action: &'static str,
         /// The folder or file.
         path: Utf8PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The disk does not respond any more.
+    /// The disk has stopped responding.
     #[error("the disk of {path} does not answer: given up after {:.1} s, with {waiting} records to be written", after.as_secs_f64())]
     Stalled {
         /// The run folder.
         path: Utf8PathBuf,
-        /// How many records wait to be written.
+        /// How many records are still queued.
         waiting: usize,
         /// How long the caller has waited.
         after: Duration,
     },
-    /// There is no folder to keep something in, as no setting names one.
+    /// No setting specifies the folder.
     #[error("no folder for {what}: neither {flag} nor {variable} nor HOME is set")]
     NoHome {
-        /// What it is for.
+        /// What the folder is for.
         what: &'static str,
-        /// The flag that names one.
+        /// The flag that sets it.
         flag: &'static str,
-        /// The variable that names one.
+        /// The environment variable that sets it.
         variable: &'static str,
     },
 }
@@ -67,7 +67,7 @@ pub enum RecordError {
 /// `run.json`: what a run was asked to do, known before it does anything.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RunHeader {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// The run's id.
     pub run: String,
@@ -75,13 +75,14 @@ pub struct RunHeader {
     pub lab: String,
     /// The scenario.
     pub scenario: String,
-    /// Which k3s is under test, in words.
+    /// A description of the k3s under test.
     pub k3s: String,
     /// When the run began.
     pub started: Timestamp,
     /// The command line.
     pub command: Vec<String>,
-    /// The options that say what is tested and how, with those from variables and `harness.yaml`, as `--name=value`.
+    /// The options that select what is tested and how, as `--name=value`, including those from environment variables
+    /// and `harness.yaml`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
     /// Version of the harness.
@@ -99,7 +100,7 @@ pub struct RunHeader {
     pub attempt: Option<Attempt>,
 }
 
-/// A file of lines in the run folder.
+/// A line-based log file in the run folder.
 #[derive(Debug)]
 struct LogFile {
     name: String,
@@ -110,10 +111,10 @@ struct LogFile {
     is_events: bool,
 }
 
-/// Closes the queue when its last user is gone, so that the writer ends.
-struct Feed(Arc<Queue>);
+/// Closes the queue when its last user is dropped, so that the writer exits.
+struct Producer(Arc<Queue>);
 
-impl Drop for Feed {
+impl Drop for Producer {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -121,23 +122,23 @@ impl Drop for Feed {
 
 /// The folder of one run, and the only way to write into it.
 ///
-/// One thread writes, from a bounded queue. So recording something never waits for the disk, and what does not fit into the
-/// queue is counted ([`RecordsLost`]). Clones refer to the same folder.
+/// A single thread writes from a bounded queue, so recording never waits for the disk. Records that do not fit into the
+/// queue are counted ([`RecordsLost`]). Clones refer to the same folder.
 #[derive(Clone)]
 pub struct RunDir {
     path: Utf8PathBuf,
-    feed: Arc<Feed>,
-    /// Held by the large text that waits or is written.
+    producer: Arc<Producer>,
+    /// Held while a large text is queued or being written.
     large: Arc<Mutex<()>>,
     sink: EventSink,
     redactor: Redactor,
 }
 
-/// A file of the run folder that lines are added to. Clones refer to the same file.
+/// An append-only log file in the run folder. Clones refer to the same file.
 #[derive(Clone)]
 pub struct RecordLog {
     file: Arc<LogFile>,
-    feed: Arc<Feed>,
+    producer: Arc<Producer>,
     sink: EventSink,
 }
 
@@ -148,9 +149,9 @@ impl std::fmt::Debug for RunDir {
 }
 
 impl RecordLog {
-    /// Adds a line without waiting. [`RunDir::lost`] tells whether it could not be kept.
+    /// Appends a line without waiting. If it cannot be stored, [`RunDir::lost`] reports it.
     pub fn line(&self, text: impl Into<String>) {
-        let warning = self.feed.0.put(Job::Line { file: Arc::clone(&self.file), text: text.into() });
+        let warning = self.producer.0.put(Job::Line { file: Arc::clone(&self.file), text: text.into() });
         if let Some(warning) = warning {
             self.sink.warn(warning);
         }
@@ -158,11 +159,11 @@ impl RecordLog {
 }
 
 impl RunDir {
-    /// Makes the folder and writes `run.json` into it. `redactor` removes the secrets it knows from everything that is
-    /// written. Records that cannot be kept later on are reported to `sink`.
+    /// Creates the folder and writes `run.json` into it. `redactor` removes known secrets from everything that is
+    /// written. Records that are lost later are reported to `sink`.
     ///
     /// # Errors
-    /// [`RecordError`] where the state folder cannot be written or does not answer.
+    /// [`RecordError`] if the state folder cannot be written or does not respond.
     pub async fn create(
         state: &Utf8Path,
         header: &RunHeader,
@@ -171,19 +172,19 @@ impl RunDir {
     ) -> Result<Self, RecordError> {
         let path = state.join("runs").join(&header.run);
         let queue = Arc::new(Queue::default());
-        let feed = Arc::new(Feed(Arc::clone(&queue)));
+        let producer = Arc::new(Producer(Arc::clone(&queue)));
         writer::start(path.clone(), queue, redactor.clone(), sink.clone()).map_err(|source| RecordError::Io {
             action: "starting a thread for",
             path: path.clone(),
             source,
         })?;
-        let run = Self { path, feed, large: Arc::default(), sink: sink.clone(), redactor: redactor.clone() };
-        run.answered(|answer| Job::Begin { answer }).await?;
+        let run = Self { path, producer, large: Arc::default(), sink: sink.clone(), redactor: redactor.clone() };
+        run.request(|answer| Job::Begin { answer }).await?;
         run.write_json("run.json", header).await?;
         Ok(run)
     }
 
-    /// The folder's path, to be shown and read from.
+    /// The folder's path, for display and reading.
     #[must_use]
     pub fn path(&self) -> &Utf8Path {
         &self.path
@@ -195,29 +196,29 @@ impl RunDir {
         self.path().file_name().unwrap_or_default()
     }
 
-    /// The redactor that removes secrets from everything that is written here. Secrets that come up during the run have to
-    /// be made known to it.
+    /// The redactor that removes secrets from everything written here. Secrets that appear during the run must be
+    /// registered with it.
     #[must_use]
     pub fn redactor(&self) -> &Redactor {
         &self.redactor
     }
 
-    /// Makes the folder of one node's records.
+    /// Creates the folder for one node's records.
     ///
     /// # Errors
     /// [`RecordError`].
     pub async fn make_node(&self, node: &str) -> Result<(), RecordError> {
         let name = format!("nodes/{node}");
-        self.answered(|answer| Job::Folder { name, answer }).await
+        self.request(|answer| Job::Folder { name, answer }).await
     }
 
-    /// A file of lines, of at most `max_bytes`.
+    /// Returns a text log, limited to `max_bytes`.
     #[must_use]
     pub fn log(&self, name: &str, max_bytes: u64) -> RecordLog {
         self.lines(LogFile { name: name.to_owned(), max_bytes, json: false, is_events: false })
     }
 
-    /// A file of JSON, one document per line, of at most `max_bytes`.
+    /// Returns a log with one JSON document per line, limited to `max_bytes`.
     #[must_use]
     pub fn json_log(&self, name: &str, max_bytes: u64) -> RecordLog {
         self.lines(LogFile { name: name.to_owned(), max_bytes, json: true, is_events: false })
@@ -231,24 +232,24 @@ impl RunDir {
     }
 
     fn lines(&self, file: LogFile) -> RecordLog {
-        RecordLog { file: Arc::new(file), feed: Arc::clone(&self.feed), sink: self.sink.clone() }
+        RecordLog { file: Arc::new(file), producer: Arc::clone(&self.producer), sink: self.sink.clone() }
     }
 
-    /// Writes a text under this name, without waiting. An existing file is replaced atomically: a reader sees the old one,
-    /// the new one or none.
+    /// Writes a text under this name, without waiting. An existing file is replaced atomically: a reader sees the old
+    /// one, the new one or none.
     pub fn keep(&self, name: &str, text: impl Into<String>) {
         self.put(Job::Document { name: name.to_owned(), text: text.into(), json: false, answer: None });
     }
 
-    /// As [`RunDir::keep`], for a text of many MiB, and waits until it is written. It takes no room from other records: one such text is in
-    /// the queue at a time, and the next one waits for as long as its caller does.
+    /// Like [`RunDir::keep`], for a text of many MiB, but waits until it is written. It uses none of the queue capacity
+    /// of other records: only one such text is queued at a time, and the next waits for its turn without a timeout.
     ///
     /// # Errors
-    /// [`RecordError`], also where the disk does not answer.
+    /// [`RecordError`], including when the disk does not respond.
     pub async fn write_large(&self, name: &str, text: String) -> Result<(), RecordError> {
         let turn = Arc::clone(&self.large).lock_owned().await;
         let name = name.to_owned();
-        self.answered(|answer| Job::Large { name, text, turn, answer }).await
+        self.request(|answer| Job::Large { name, text, turn, answer }).await
     }
 
     /// As [`RunDir::keep`], for a JSON document.
@@ -262,7 +263,7 @@ impl RunDir {
     /// As [`RunDir::keep_json`], but waits until the file is written.
     ///
     /// # Errors
-    /// [`RecordError`], also where the disk does not answer.
+    /// [`RecordError`], including when the disk does not respond.
     pub async fn write_json<T: Serialize>(&self, name: &str, value: &T) -> Result<(), RecordError> {
         let text = json_text(value).map_err(|error| RecordError::Io {
             action: "encoding",
@@ -270,14 +271,14 @@ impl RunDir {
             source: io::Error::other(error),
         })?;
         let name = name.to_owned();
-        self.answered(|answer| Job::Document { name, text, json: true, answer: Some(answer) }).await
+        self.request(|answer| Job::Document { name, text, json: true, answer: Some(answer) }).await
     }
 
-    /// Writes `verdict.json` after everything that was recorded before it. `make` gets what was lost until then, and makes
-    /// the document; the same losses are returned. With `once`, an existing verdict is not replaced.
+    /// Writes `verdict.json` after all earlier records. `make` builds the document from the losses so far, which are
+    /// also returned. With `once`, an existing verdict is not replaced.
     ///
     /// # Errors
-    /// [`RecordError`], also where the disk does not answer.
+    /// [`RecordError`], including when the disk does not respond.
     pub async fn write_verdict<T: Serialize>(
         &self,
         once: bool,
@@ -285,7 +286,7 @@ impl RunDir {
     ) -> Result<Option<RecordsLost>, RecordError> {
         // Plain data can always be serialized; otherwise, the file would hold the error.
         let make = Box::new(move |lost| json_text(&make(lost)).unwrap_or_else(|error| error.to_string()));
-        self.answered(|answer| Job::Late { name: "verdict.json".to_owned(), make, once, answer }).await
+        self.request(|answer| Job::Late { name: "verdict.json".to_owned(), make, once, answer }).await
     }
 
     /// Waits until everything that was recorded before this is written, or lost.
@@ -293,39 +294,39 @@ impl RunDir {
     /// # Errors
     /// [`RecordError::Stalled`].
     pub async fn flush(&self) -> Result<(), RecordError> {
-        self.answered(|answer| Job::Barrier { answer }).await
+        self.request(|answer| Job::Barrier { answer }).await
     }
 
-    /// What could not be kept until now; `None` where everything was.
+    /// The records lost so far; `None` if there are none.
     #[must_use]
     pub fn lost(&self) -> Option<RecordsLost> {
-        self.feed.0.lost()
+        self.producer.0.lost()
     }
 
-    /// How many records wait to be written.
+    /// How many records are still to be written.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.feed.0.waiting()
+        self.producer.0.waiting()
     }
 
     fn put(&self, job: Job) {
-        if let Some(warning) = self.feed.0.put(job) {
+        if let Some(warning) = self.producer.0.put(job) {
             self.sink.warn(warning);
         }
     }
 
     /// Queues a job and waits for its answer, as long as the writer makes progress.
-    async fn answered<T>(&self, job: impl FnOnce(queue::Answer<T>) -> Job) -> Result<T, RecordError> {
+    async fn request<T>(&self, job: impl FnOnce(queue::Answer<T>) -> Job) -> Result<T, RecordError> {
         let (answer, mut reply) = oneshot::channel();
         self.put(job(answer));
         let began = Instant::now();
         loop {
-            let before = self.feed.0.progress();
+            let before = self.producer.0.progress();
             match tokio::time::timeout(STALL_MAX, &mut reply).await {
                 Ok(Ok(answer)) => return answer,
-                // The job did not fit into the queue, so the disk has not responded for long.
+                // The job did not fit into the queue, so the disk has been stalled for a long time.
                 Ok(Err(_)) => break,
-                Err(_) if self.feed.0.progress() > before && began.elapsed() < FLUSH_MAX => {}
+                Err(_) if self.producer.0.progress() > before && began.elapsed() < FLUSH_MAX => {}
                 Err(_) => break,
             }
         }

@@ -20,9 +20,9 @@ pub const SCHEMA_VERSION: u32 = 1;
 pub struct PhaseRecord {
     /// The phase.
     pub phase: Phase,
-    /// The node, where the phase runs per node.
+    /// The node, if the phase runs per node.
     pub node: Option<String>,
-    /// The step, in the phase that has some: `3 the app answers`.
+    /// The step, in the `steps` phase: `3 the app answers`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
     /// How it ended.
@@ -31,9 +31,9 @@ pub struct PhaseRecord {
     pub elapsed_ms: u64,
     /// How many attempts it took.
     pub attempts: u32,
-    /// The outcome in words.
+    /// A description of the outcome.
     pub note: String,
-    /// What was restarted meanwhile, on any node.
+    /// Units that restarted in the meantime, on any node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub restarts: Vec<UnitRestarts>,
     /// The test cases of a program that a step has run.
@@ -41,31 +41,31 @@ pub struct PhaseRecord {
     pub tests: Vec<TestRecord>,
 }
 
-/// An entry of the project's quarantine that names how a run failed: the failure is reported, and does not block.
+/// The quarantine entry that matches a run's failure. The failure is reported but does not block.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Quarantined {
-    /// The last day it holds, in UTC.
+    /// The last day on which it applies, in UTC.
     pub until: Date,
-    /// Who mends it.
+    /// Who is responsible for the fix.
     pub owner: String,
     /// Why it is in quarantine.
     pub reason: String,
-    /// Where the work on it is followed.
+    /// The issue that tracks the fix.
     pub tracker: String,
 }
 
 /// `verdict.json`.
 #[derive(Debug, Clone, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct RunReport {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// The run's id.
     pub run: String,
     /// The scenario.
     pub scenario: String,
-    /// Which k3s was under test, in words that say whether it was real k3s.
+    /// A description of the k3s under test, including whether it was real k3s.
     pub k3s: String,
-    /// What a pass of this run does not cover, such as the default time-outs of k3s.
+    /// What a pass of this run does not cover, such as the default timeouts of k3s.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
     /// Whether the run passed, an expected failure included.
@@ -74,7 +74,7 @@ pub struct RunReport {
     pub failure_expected: bool,
     /// The exit code of the process.
     pub exit_code: u8,
-    /// Who is to blame where the run did not pass.
+    /// Who is to blame if the run did not pass.
     pub blame: Option<Blame>,
     /// Why the exit code is 0 although the run did not pass.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -83,36 +83,36 @@ pub struct RunReport {
     pub failure: Option<Failure>,
     /// The classifier's verdict over all evidence.
     pub verdict: Verdict,
-    /// What else the classifier was told: the host, the restarts.
+    /// The classifier's other input: the host and the restarts.
     pub context: verdict::Context,
     /// Restarts of units, also of a run that passed.
     pub restarts: Vec<UnitRestarts>,
-    /// What would not go at teardown; a bug.
+    /// What teardown failed to remove. Any entry indicates a bug.
     pub leftovers: Vec<String>,
-    /// What was left where it is, as its disk did not answer at teardown; decides nothing.
+    /// What teardown left in place because its disk did not respond. Does not affect the verdict.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<String>,
-    /// What could not be kept of the records until this was written; decides nothing.
+    /// Records lost before this file was written. Does not affect the verdict.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub records_lost: Option<RecordsLost>,
     /// The phases with their times.
     pub phases: Vec<PhaseRecord>,
     /// How long the run took.
     pub elapsed_ms: u64,
-    /// The guest image its nodes had; none where it did not get that far.
+    /// The guest image its nodes had; none if it did not get that far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// How many times slower than the reference guests ran; none where that was not measured.
+    /// How many times slower than the reference guests ran; none if that was not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slowdown: Option<f64>,
     /// Folder of the records.
     pub run_dir: String,
 }
 
-/// A step and a node, as far as there are any.
+/// A step and a node, both optional.
 type StepOnNode<'a> = (Option<&'a str>, Option<&'a str>);
 
-/// Parts of steps that failed, without the one that is the run's own failure.
+/// Removes the run's own failure from a list of failed step parts.
 #[must_use]
 pub fn besides<'a, T>(
     mut parts: Vec<&'a T>,
@@ -120,7 +120,7 @@ pub fn besides<'a, T>(
     place: impl Fn(&'a T) -> StepOnNode<'a>,
 ) -> Vec<&'a T> {
     let is_of_step = |part: &&'a T| place(*part).0 == step;
-    // A part of the whole lab may have failed on a node, and a node's part because of another node.
+    // A lab-wide part may have failed on one node, and a node's part may have failed because of another node.
     let is_on_node = |part: &&'a T| is_of_step(part) && place(*part).1.is_none_or(|on| Some(on) == node);
     if let Some(own) = parts.iter().position(is_on_node).or_else(|| parts.iter().position(is_of_step)) {
         parts.remove(own);
@@ -135,18 +135,18 @@ impl RunReport {
         self.verdict.id.is_some() || self.verdict.look_alike.is_some()
     }
 
-    /// The failure mode or look-alike that is the cause of a failure: known failures are named by it, and counted by it. A run that
-    /// passed has none, nor has one in which a step found the product or the scenario at fault. What the step has tested is then
-    /// the cause, and a mode only may explain it.
+    /// The failure mode or look-alike that caused the failure. Known failures are named and counted by it. `None` if
+    /// the run passed, or if a step failed with the product or the scenario to blame: the step is then the cause, and a
+    /// mode can only explain it.
     #[must_use]
     pub fn mode(&self) -> Option<&str> {
         let verdict = &self.verdict;
         let id = verdict.id.as_deref().or_else(|| verdict.look_alike.as_ref().map(|look_alike| look_alike.id.as_str()));
-        id.filter(|_| !self.passed && !self.is_of_step())
+        id.filter(|_| !self.passed && !self.is_caused_by_step())
     }
 
     /// Whether a step of the scenario is the cause.
-    fn is_of_step(&self) -> bool {
+    fn is_caused_by_step(&self) -> bool {
         let step = self.failure.as_ref().and_then(|failure| failure.step.as_deref());
         step_at_fault(self.blame, Some(&part_name("", step))).is_some()
     }
@@ -166,7 +166,7 @@ impl RunReport {
         (self.is_explained() && !self.passed).then(|| self.verdict.headline())
     }
 
-    /// Why it ended as it did, in one line and in the words of the history: the mode that is the cause, or else what failed.
+    /// Why the run ended as it did, in one line and worded as in the history: the failure mode, or else what failed.
     #[must_use]
     pub fn cause(&self) -> String {
         let failure = self.failure.as_ref();
@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_of_which_no_phase_failed_says_why_it_did() {
+    fn cause_is_reported_when_no_phase_failed() {
         let verdict = json!({
             "schema_version": 2, "outcome": "passed", "name": "passed", "summary": "Every phase passed.", "confidence": "high",
             "reason": "the run passed", "evidence": [], "consequences": [], "contributing": [], "remedy": [],

@@ -1,4 +1,4 @@
-//! A run folder for the tests of what writes into one.
+//! Run folder fixtures for tests.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "only tests see it")]
 
@@ -30,7 +30,7 @@ pub fn header() -> RunHeader {
     }
 }
 
-/// Makes a run folder; also returns the events that have its warnings.
+/// Creates a run folder. Also returns the event queue that receives its warnings.
 pub async fn run_dir_told(state: &tempfile::TempDir) -> (RunDir, Events, EventSink) {
     let (sink, events) = EventSink::new();
     let state = Utf8Path::from_path(state.path()).unwrap();
@@ -41,7 +41,7 @@ pub async fn run_dir(state: &tempfile::TempDir) -> RunDir {
     run_dir_told(state).await.0
 }
 
-/// Reads a file of the run folder after everything that was recorded is written; empty where there is no such file.
+/// Flushes all records, then reads a file of the run folder. Returns an empty string if it does not exist.
 pub async fn read(record: &RunDir, name: &str) -> String {
     // Other tests may keep the disk busy for longer than a run waits.
     while let Err(stalled) = record.flush().await {
@@ -50,7 +50,7 @@ pub async fn read(record: &RunDir, name: &str) -> String {
     fs::read_to_string(record.path().join(name)).unwrap_or_default()
 }
 
-/// The warnings that have come since the last call.
+/// The warnings emitted since the last call.
 pub fn warnings(events: &mut Events) -> Vec<String> {
     let mut warnings = Vec::new();
     while let Next::Event(event) = events.try_next() {

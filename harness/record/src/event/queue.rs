@@ -1,7 +1,7 @@
 //! The bounded queue between the code that emits events and their one reader.
 //!
-//! Putting an event in never blocks and never waits for the reader: what does not fit is dropped and counted, and the reader
-//! is told how much that was.
+//! Pushing an event never blocks or waits for the reader. Events that do not fit are dropped and counted, and the
+//! reader gets a warning with the count.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,18 +13,18 @@ use tokio::time::Instant;
 use super::{Event, EventKind, Part};
 use crate::run_clock;
 
-/// Events that may wait for their reader. A run of three nodes has about 150 in all, a few at any one time.
+/// Maximum number of queued events. A three-node run emits about 150 in total, a few at a time.
 const EVENTS_MAX: usize = 1024;
-/// How many of them may be minor ones. The rest is kept for the events of phases, whose number the plan bounds.
+/// Maximum number of queued minor events. The rest is reserved for phase events, whose number the plan bounds.
 const MINOR_MAX: usize = 768;
-/// Bytes of all events that wait, as JSON. An event has about 200; the notes of failures quote some KiB of an output.
+/// Maximum size of all queued events, as JSON. A typical event has 200 bytes; failure notes quote a few KiB of output.
 const BYTES_MAX: usize = 2 * 1024 * 1024;
-/// How many of these bytes may be those of minor events.
+/// Maximum size of all queued minor events.
 const MINOR_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Default)]
 struct State {
-    /// The events that wait, each with its size in bytes.
+    /// The queued events, each with its size in bytes.
     waiting: VecDeque<(Event, usize)>,
     bytes: usize,
     minor: usize,
@@ -36,9 +36,9 @@ struct State {
 #[derive(Debug, Default)]
 struct Shared {
     state: Mutex<State>,
-    /// Wakes a reader that is a thread.
-    fed: Condvar,
-    /// Wakes a reader that is a task.
+    /// Wakes a blocking reader.
+    thread_waker: Condvar,
+    /// Wakes an async reader.
     task_waker: Notify,
 }
 
@@ -49,31 +49,31 @@ impl Shared {
     }
 
     fn wake(&self) {
-        self.fed.notify_one();
+        self.thread_waker.notify_one();
         self.task_waker.notify_one();
     }
 }
 
-/// Closes the queue when the last sink is gone.
+/// Closes the queue when the last sink is dropped.
 #[derive(Debug)]
-struct Feed(Arc<Shared>);
+struct Producer(Arc<Shared>);
 
-impl Drop for Feed {
+impl Drop for Producer {
     fn drop(&mut self) {
         self.0.state().closed = true;
         self.0.wake();
     }
 }
 
-/// Where the runner puts its events. Cheap to clone; never blocks the run.
+/// The sending half of the event queue. Cheap to clone; never blocks the run.
 #[derive(Debug, Clone)]
 pub struct EventSink {
-    feed: Arc<Feed>,
-    /// When it was made.
+    producer: Arc<Producer>,
+    /// When the sink was created.
     began: Instant,
 }
 
-/// The events that wait for their reader.
+/// The receiving half of the event queue.
 #[derive(Debug)]
 pub struct Events {
     shared: Arc<Shared>,
@@ -84,30 +84,30 @@ pub struct Events {
 pub enum Next {
     /// An event.
     Event(Box<Event>),
-    /// Nothing yet.
+    /// The queue is empty.
     Nothing,
-    /// Nothing any more: all sinks are gone.
+    /// The queue is empty and all sinks have been dropped.
     Closed,
 }
 
 impl EventSink {
-    /// A sink and what is put into it: at most 1024 events of 2 MiB in all (`EVENTS_MAX`, `BYTES_MAX`).
+    /// Creates a sink and its receiver. The queue holds at most 1024 events and 2 MiB (`EVENTS_MAX`, `BYTES_MAX`).
     #[must_use]
     pub fn new() -> (Self, Events) {
         let shared = Arc::new(Shared::default());
-        (Self { feed: Arc::new(Feed(Arc::clone(&shared))), began: Instant::now() }, Events { shared })
+        (Self { producer: Arc::new(Producer(Arc::clone(&shared))), began: Instant::now() }, Events { shared })
     }
 
-    /// Emits an event stamped with the present time. A change of the host's clock during the run does not count.
+    /// Emits an event stamped with the current time. Changes to the host's clock during the run have no effect on it.
     pub fn emit(&self, event: EventKind) {
         let now = Instant::now();
         self.pass(Event { at: run_clock::at(now), elapsed_ms: text::millis(now.duration_since(self.began)), event });
     }
 
-    /// Passes on an event that has its time already.
+    /// Forwards an event that already has a timestamp.
     pub fn pass(&self, event: Event) {
-        self.feed.0.state().put(event);
-        self.feed.0.wake();
+        self.producer.0.state().push(event);
+        self.producer.0.wake();
     }
 
     /// Emits a [`EventKind::Warning`].
@@ -123,7 +123,7 @@ impl EventSink {
 }
 
 impl Events {
-    /// The next event; `None` when all sinks are gone. Cancel-safe.
+    /// Waits for the next event; `None` once all sinks have been dropped. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Event> {
         loop {
             // A sink that wakes the reader between this check and the wait leaves a permit, so the wait ends at once.
@@ -135,34 +135,34 @@ impl Events {
         }
     }
 
-    /// As [`Events::recv`], for a thread.
+    /// The blocking version of [`Events::recv`].
     pub fn recv_blocking(&mut self) -> Option<Event> {
         let mut state = self.shared.state();
         loop {
-            match state.take() {
+            match state.pop() {
                 Next::Event(event) => return Some(*event),
                 Next::Closed => return None,
-                Next::Nothing => state = self.shared.fed.wait(state).unwrap_or_else(PoisonError::into_inner),
+                Next::Nothing => state = self.shared.thread_waker.wait(state).unwrap_or_else(PoisonError::into_inner),
             }
         }
     }
 
-    /// The next event, if there is one already.
+    /// Returns the next event without waiting.
     pub fn try_next(&mut self) -> Next {
-        self.shared.state().take()
+        self.shared.state().pop()
     }
 }
 
 impl State {
-    fn put(&mut self, event: Event) {
-        let bytes = size(&event);
+    fn push(&mut self, event: Event) {
+        let bytes = json_size(&event);
         let minor = event.event.is_minor();
         if minor && (self.minor >= MINOR_MAX || self.minor_bytes + bytes > MINOR_BYTES_MAX) {
             self.dropped += 1;
             return;
         }
-        while !self.fits(bytes) && !minor && self.drop_a_minor_one() {}
-        // The last event always fits, as it ends its readers; there is only one of it.
+        while !self.fits(bytes) && !minor && self.drop_oldest_minor() {}
+        // The final event is always accepted, because readers stop on it. There is only one.
         if !self.fits(bytes) && !matches!(event.event, EventKind::RunFinished { .. }) {
             self.dropped += 1;
             return;
@@ -179,16 +179,16 @@ impl State {
         self.waiting.len() < EVENTS_MAX && self.bytes + bytes <= BYTES_MAX
     }
 
-    fn drop_a_minor_one(&mut self) -> bool {
+    fn drop_oldest_minor(&mut self) -> bool {
         let Some(at) = self.waiting.iter().position(|(event, _)| event.event.is_minor()) else { return false };
         if let Some((event, bytes)) = self.waiting.remove(at) {
-            self.forget(&event, bytes);
+            self.release_capacity(&event, bytes);
             self.dropped += 1;
         }
         true
     }
 
-    fn forget(&mut self, event: &Event, bytes: usize) {
+    fn release_capacity(&mut self, event: &Event, bytes: usize) {
         self.bytes -= bytes;
         if event.event.is_minor() {
             self.minor -= 1;
@@ -196,8 +196,8 @@ impl State {
         }
     }
 
-    fn take(&mut self) -> Next {
-        // Dropped events are only reported when the reader has caught up, so that it does not get a notice for each of them.
+    fn pop(&mut self) -> Next {
+        // Report dropped events only once the reader has caught up, so that it does not get one notice per event.
         let last = matches!(self.waiting.front(), None | Some((Event { event: EventKind::RunFinished { .. }, .. }, _)));
         if self.dropped > 0 && (last || self.waiting.len() < MINOR_MAX / 2) {
             let message = format!("{} events came faster than they were read here and are left out", self.dropped);
@@ -209,7 +209,7 @@ impl State {
         }
         match self.waiting.pop_front() {
             Some((event, bytes)) => {
-                self.forget(&event, bytes);
+                self.release_capacity(&event, bytes);
                 Next::Event(Box::new(event))
             }
             None if self.closed => Next::Closed,
@@ -219,7 +219,7 @@ impl State {
 }
 
 /// An event's size as JSON.
-fn size(event: &Event) -> usize {
+fn json_size(event: &Event) -> usize {
     struct Count(usize);
     impl io::Write for Count {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
@@ -258,7 +258,7 @@ mod tests {
         });
     }
 
-    fn all(events: &mut Events) -> Vec<EventKind> {
+    fn drain(events: &mut Events) -> Vec<EventKind> {
         let mut seen = Vec::new();
         while let Next::Event(event) = events.try_next() {
             seen.push(event.event);
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_never_reads_costs_bounded_memory_and_no_phase() {
+    fn stalled_reader_bounds_memory_and_loses_no_phase_event() {
         let (sink, mut events) = EventSink::new();
         phase(&sink, "first");
         for n in 0..100_000 {
@@ -275,17 +275,17 @@ mod tests {
         }
         phase(&sink, "second");
         assert!(events.shared.state().waiting.len() <= EVENTS_MAX);
-        let seen = all(&mut events);
+        let seen = drain(&mut events);
         let phases = seen.iter().filter(|event| matches!(event, EventKind::PhaseFinished { .. })).count();
         assert_eq!(phases, 2);
         assert!(matches!(&seen[0], EventKind::PhaseFinished { note, .. } if note == "first"), "{:?}", seen[0]);
-        let told: Vec<_> = seen
+        let notices: Vec<_> = seen
             .iter()
             .filter(|event| matches!(event, EventKind::Warning { message } if message.ends_with("are left out")))
             .collect();
-        assert_eq!(told.len(), 1, "{told:?}");
+        assert_eq!(notices.len(), 1, "{notices:?}");
         let expected = format!("{} events came faster", 100_000 - MINOR_MAX);
-        assert!(matches!(told[0], EventKind::Warning { message } if message.starts_with(&expected)), "{told:?}");
+        assert!(matches!(notices[0], EventKind::Warning { message } if message.starts_with(&expected)), "{notices:?}");
     }
 
     #[test]
@@ -298,7 +298,7 @@ mod tests {
             phase(&sink, &"y".repeat(32 * 1024));
         }
         assert!(events.shared.state().bytes <= BYTES_MAX);
-        let phases = all(&mut events).iter().filter(|event| matches!(event, EventKind::PhaseFinished { .. })).count();
+        let phases = drain(&mut events).iter().filter(|event| matches!(event, EventKind::PhaseFinished { .. })).count();
         assert_eq!(phases, 40, "warnings made room for them");
         let state = events.shared.state();
         assert_eq!((state.bytes, state.minor, state.minor_bytes), (0, 0, 0));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_event_always_fits_and_comes_after_the_count() {
+    fn final_event_always_fits_and_follows_the_drop_notice() {
         let (sink, mut events) = EventSink::new();
         for _ in 0..2 * EVENTS_MAX {
             phase(&sink, "x");
@@ -336,15 +336,15 @@ mod tests {
             restarts: Vec::new(),
             host: None,
         });
-        let seen = all(&mut events);
+        let seen = drain(&mut events);
         assert!(matches!(seen.last(), Some(EventKind::RunFinished { .. })));
-        let told =
+        let is_notice =
             |event: &EventKind| matches!(event, EventKind::Warning { message } if message.starts_with("1024 events"));
-        assert!(seen.iter().any(told));
+        assert!(seen.iter().any(is_notice));
     }
 
     #[tokio::test]
-    async fn a_reader_is_woken_and_sees_the_end() {
+    async fn reader_is_woken_and_sees_the_queue_close() {
         let (sink, mut events) = EventSink::new();
         let reading = tokio::spawn(async move {
             let first = events.recv().await;

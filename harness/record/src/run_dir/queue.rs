@@ -1,4 +1,4 @@
-//! The bounded queue of what waits to be written into the run folder, and the count of what was lost.
+//! The bounded queue of records to be written to the run folder, and the count of lost records.
 //!
 //! Nothing that holds the lock touches a disk, so that adding a record never waits for one.
 
@@ -12,42 +12,42 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::{LogFile, RecordError};
 
-/// Most bytes of evidence that may wait: a busy journal (1 MB/s under emulation) writes this much while a disk stalls for
-/// some seconds.
+/// Queue limit in bytes for evidence. A busy journal (1 MB/s under emulation) writes this much while a disk stalls for
+/// a few seconds.
 const EVIDENCE_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Most bytes that may wait where an event is added: events still have room when evidence has used up its own.
+/// Queue limit in bytes for events. It is higher, so that events still fit when evidence has reached its limit.
 const EVENT_BYTES_MAX: usize = EVIDENCE_BYTES_MAX + 1024 * 1024;
-/// Most bytes that may wait where a whole document is added: room for two plans and two verdicts of some 100 KiB each, and
-/// the clocks.
+/// Queue limit in bytes for documents. It leaves space for two plans and two verdicts of a few 100 KiB each, and the
+/// clock files.
 const DOCUMENT_BYTES_MAX: usize = EVENT_BYTES_MAX + 3 * 1024 * 1024;
-/// Most records that may wait, for the same three kinds. The bounds in bytes are mostly reached first, as each record also
-/// counts [`ITEM_BYTES`].
+/// Queue limits in records, for the same three kinds. The byte limits are usually reached first, because each record
+/// also counts as [`ITEM_BYTES`].
 const EVIDENCE_ITEMS_MAX: usize = 48 * 1024;
 const EVENT_ITEMS_MAX: usize = EVIDENCE_ITEMS_MAX + 4 * 1024;
 const DOCUMENT_ITEMS_MAX: usize = EVENT_ITEMS_MAX + 1024;
-/// Bytes that a record takes in memory beside its text.
+/// Memory overhead of a record in addition to its text, in bytes.
 const ITEM_BYTES: usize = 160;
-/// Bytes that are assumed for a document that is only made when it is written.
+/// Assumed size of a document that is generated only when it is written.
 const LATE_BYTES: usize = 512 * 1024;
-/// Most bytes of lines that are written to a file at once.
+/// Maximum bytes of lines written to a file at once.
 const BATCH_BYTES: usize = 64 * 1024;
-/// Most files whose losses are counted separately: a run has some twenty per node.
+/// Maximum number of files whose losses are counted separately. A run has about twenty per node.
 const FILES_MAX: usize = 256;
 /// Where the losses of all other files are counted.
 const OTHER_FILES: &str = "other files";
 /// A write that takes this long causes a warning, and another one when it ends.
-const STALL_TOLD: Duration = Duration::from_secs(2);
+const STALL_WARNING_AFTER: Duration = Duration::from_secs(2);
 
-/// What of a run's records could not be kept.
+/// The records of a run that could not be stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct RecordsLost {
-    /// By the file they belong to, as it is called in the run folder.
+    /// The losses per file, keyed by its name in the run folder.
     pub files: BTreeMap<String, FileLost>,
     /// The longest time one write took; milliseconds.
     pub stalled_ms: u64,
 }
 
-/// What of one file could not be kept.
+/// The records of one file that could not be stored.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FileLost {
     /// Lines, or whole documents.
@@ -57,7 +57,7 @@ pub struct FileLost {
 }
 
 impl RecordsLost {
-    /// The losses in one line, for people.
+    /// Summarizes the losses in one line.
     #[must_use]
     pub fn line(&self) -> String {
         let (records, bytes) =
@@ -81,29 +81,29 @@ impl RecordsLost {
 /// The channel for the answer to a job.
 pub(super) type Answer<T> = oneshot::Sender<Result<T, RecordError>>;
 
-/// Makes a document right before it is written, from what was lost by then.
+/// Generates a document right before it is written, from the losses so far.
 pub(super) type Late = Box<dyn FnOnce(Option<RecordsLost>) -> String + Send>;
 
 /// Something for the writer to do.
 pub(super) enum Job {
-    /// Make the run folder, which must not exist yet.
+    /// Create the run folder, which must not exist yet.
     Begin { answer: Answer<()> },
-    /// Make a node's folder.
+    /// Create a node's folder.
     Folder { name: String, answer: Answer<()> },
     /// Add a line to a file.
     Line { file: Arc<LogFile>, text: String },
-    /// Put a whole document in place of the one there may be.
+    /// Write a document, replacing any existing one.
     Document { name: String, text: String, json: bool, answer: Option<Answer<()>> },
-    /// The same with a document that is made right before it is written. With `once`, an existing document is not replaced.
+    /// Like `Document`, but generated right before it is written. With `once`, an existing document is not replaced.
     Late { name: String, make: Late, once: bool, answer: Answer<Option<RecordsLost>> },
-    /// The same with a text of many MiB. There is only one of these at a time, until its `turn` is dropped.
+    /// Like `Document`, for a text of many MiB. The next one is not queued until `turn` is dropped.
     Large { name: String, text: String, turn: OwnedMutexGuard<()>, answer: Answer<()> },
     /// Answer when everything before this is done.
     Barrier { answer: Answer<()> },
 }
 
 impl Job {
-    /// The file it is for, and the bytes of its text.
+    /// The target file and the size of the text in bytes.
     fn record(&self) -> Option<(&str, usize)> {
         match self {
             Self::Line { file, text } => Some((&file.name, text.len() + 1)),
@@ -115,14 +115,14 @@ impl Job {
 
     fn cost(&self) -> usize {
         let text_bytes = match self {
-            // All other records keep their room.
+            // A large text does not count against the capacity for other records.
             Self::Large { .. } => 0,
             _ => self.record().map_or(0, |(_, bytes)| bytes),
         };
         ITEM_BYTES + text_bytes
     }
 
-    /// Most items and bytes that may wait in the queue, this job included.
+    /// The queue limits, in items and bytes, that apply when this job is added.
     fn bounds(&self) -> (usize, usize) {
         match self {
             Self::Line { file, .. } if file.is_events => (EVENT_ITEMS_MAX, EVENT_BYTES_MAX),
@@ -142,12 +142,12 @@ pub(super) struct Loss {
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Job>,
-    /// Bytes of the jobs that wait, and of those that are being written.
+    /// Bytes of the jobs that are queued or being written.
     bytes: usize,
-    /// Since when the writer has been at its present batch; `None` while it waits.
-    at_work: Option<Instant>,
-    /// Whether a warning was given that the present write takes long.
-    stall_told: bool,
+    /// When the writer started its current batch; `None` while it is idle.
+    busy_since: Option<Instant>,
+    /// Whether a warning about the current slow write has been emitted.
+    stall_reported: bool,
     /// How many batches are done, so that callers who wait can see progress.
     done: u64,
     closed: bool,
@@ -155,11 +155,11 @@ struct State {
     longest: Duration,
 }
 
-/// The queue, shared by those who put in and the writer.
+/// The queue shared by the producers and the writer.
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
-    fed: Condvar,
+    job_ready: Condvar,
 }
 
 impl Queue {
@@ -176,17 +176,17 @@ impl Queue {
         if state.waiting.len() < items_max && state.bytes + cost <= bytes_max {
             state.bytes += cost;
             state.waiting.push_back(job);
-            self.fed.notify_one();
-            return state.stall();
+            self.job_ready.notify_one();
+            return state.stall_warning();
         }
         let (file, bytes) = job.record()?;
         let lost = FileLost { records: 1, bytes: bytes as u64 };
         let why = "the disk does not take the records as fast as they come".to_owned();
-        state.lose(Loss { file: file.to_owned(), lost, why })
+        state.record_loss(Loss { file: file.to_owned(), lost, why })
     }
 
-    /// Waits for the next job. If it is a line, the lines after it for the same file come with it. Returns `None` when the
-    /// queue is closed and empty.
+    /// Waits for the next job. If it is a line, the lines after it for the same file come with it. Returns `None` when
+    /// the queue is closed and empty.
     pub(super) fn next(&self) -> Option<Vec<Job>> {
         let mut state = self.state();
         let first = loop {
@@ -196,7 +196,7 @@ impl Queue {
             if state.closed {
                 return None;
             }
-            state = self.fed.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.job_ready.wait(state).unwrap_or_else(PoisonError::into_inner);
         };
         let mut batch = vec![first];
         let mut bytes = 0;
@@ -208,24 +208,24 @@ impl Queue {
             bytes += text.len();
             batch.extend(state.waiting.pop_front());
         }
-        state.at_work = Some(Instant::now());
+        state.busy_since = Some(Instant::now());
         Some(batch)
     }
 
-    /// Bytes that a batch takes in the queue, until [`Queue::done`] gives them back.
+    /// Bytes of queue capacity that a batch uses until [`Queue::done`] releases them.
     pub(super) fn cost(batch: &[Job]) -> usize {
         batch.iter().map(Job::cost).sum()
     }
 
-    /// Notes that a batch is done, and what was lost of it. Returns the warnings to be shown.
+    /// Marks a batch as done and counts its losses. Returns the warnings to be shown.
     pub(super) fn done(&self, cost: usize, losses: Vec<Loss>) -> Vec<String> {
         let mut state = self.state();
         state.bytes -= cost;
         state.done += 1;
-        let took = state.at_work.take().map_or(Duration::ZERO, |since| since.elapsed());
+        let took = state.busy_since.take().map_or(Duration::ZERO, |since| since.elapsed());
         state.longest = state.longest.max(took);
-        let mut warnings: Vec<String> = losses.into_iter().filter_map(|loss| state.lose(loss)).collect();
-        if std::mem::take(&mut state.stall_told) {
+        let mut warnings: Vec<String> = losses.into_iter().filter_map(|loss| state.record_loss(loss)).collect();
+        if std::mem::take(&mut state.stall_reported) {
             warnings.push(format!("the disk of the run folder answers again, after {:.1} s", took.as_secs_f64()));
         }
         warnings
@@ -236,10 +236,10 @@ impl Queue {
         self.state().done
     }
 
-    /// What was lost so far; `None` where nothing was.
+    /// The records lost so far; `None` if there are none.
     pub(super) fn lost(&self) -> Option<RecordsLost> {
         let state = self.state();
-        let longest = state.longest.max(state.at_work.map_or(Duration::ZERO, |since| since.elapsed()));
+        let longest = state.longest.max(state.busy_since.map_or(Duration::ZERO, |since| since.elapsed()));
         let stalled_ms = text::millis(longest);
         (!state.lost.files.is_empty()).then(|| RecordsLost { stalled_ms, ..state.lost.clone() })
     }
@@ -247,18 +247,18 @@ impl Queue {
     /// Records that wait to be written, or are being written.
     pub(super) fn waiting(&self) -> usize {
         let state = self.state();
-        state.waiting.iter().filter(|job| job.record().is_some()).count() + usize::from(state.at_work.is_some())
+        state.waiting.iter().filter(|job| job.record().is_some()).count() + usize::from(state.busy_since.is_some())
     }
 
-    /// Lets the writer end when it has done what waits.
+    /// Makes the writer exit once the queue is drained.
     pub(super) fn close(&self) {
         self.state().closed = true;
-        self.fed.notify_one();
+        self.job_ready.notify_one();
     }
 
     #[cfg(test)]
-    pub(super) fn is_at_work(&self) -> bool {
-        self.state().at_work.is_some()
+    pub(super) fn is_busy(&self) -> bool {
+        self.state().busy_since.is_some()
     }
 
     #[cfg(test)]
@@ -269,7 +269,7 @@ impl Queue {
 
 impl State {
     /// Counts a loss. Returns a warning for the first loss of a file.
-    fn lose(&mut self, loss: Loss) -> Option<String> {
+    fn record_loss(&mut self, loss: Loss) -> Option<String> {
         let Loss { file, lost, why } = loss;
         let is_listed = self.lost.files.contains_key(&file);
         let file = if is_listed || self.lost.files.len() < FILES_MAX { file } else { OTHER_FILES.to_owned() };
@@ -280,10 +280,10 @@ impl State {
         warning
     }
 
-    /// The warning about a write that takes long; only once for each.
-    fn stall(&mut self) -> Option<String> {
-        let took = self.at_work?.elapsed();
-        if took < STALL_TOLD || std::mem::replace(&mut self.stall_told, true) {
+    /// Returns a warning if the current write is slow, at most once per write.
+    fn stall_warning(&mut self) -> Option<String> {
+        let took = self.busy_since?.elapsed();
+        if took < STALL_WARNING_AFTER || std::mem::replace(&mut self.stall_reported, true) {
             return None;
         }
         Some(format!(

@@ -5,29 +5,29 @@ use super::*;
 use crate::event::Events;
 use crate::testing::{header, read, run_dir, run_dir_told, warnings};
 
-const ROOM: u64 = 1 << 20;
+const LOG_BYTES_MAX: u64 = 1 << 20;
 
 async fn create(state: &tempfile::TempDir) -> Result<RunDir, RecordError> {
     let (sink, _events) = EventSink::new();
     RunDir::create(Utf8Path::from_path(state.path()).unwrap(), &header(), &Redactor::new(), &sink).await
 }
 
-/// A named pipe without a reader: a write to it blocks until somebody reads it.
+/// Creates a named pipe without a reader, so that writes block until it is read.
 fn fifo(record: &RunDir, name: &str) -> Utf8PathBuf {
     let path = record.path().join(name);
     nix::unistd::mkfifo(path.as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
     path
 }
 
-/// Waits until the writer is stuck in something.
-async fn stuck(record: &RunDir) {
-    while !record.feed.0.is_at_work() {
+/// Waits until the writer is busy with a job.
+async fn wait_until_busy(record: &RunDir) {
+    while !record.producer.0.is_busy() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn no_document_holds_what_is_secret() {
+async fn secrets_are_redacted_in_documents() {
     let state = tempfile::tempdir().unwrap();
     let (sink, _events) = EventSink::new();
     let command = ["harness", "--k3s-base-url", "https://me:pw@mirror/k3s"].map(str::to_owned).to_vec();
@@ -64,7 +64,7 @@ async fn two_runs_never_share_a_folder() {
 }
 
 #[tokio::test]
-async fn a_folder_whose_header_cannot_be_written_does_not_stay() {
+async fn folder_is_removed_if_its_header_cannot_be_written() {
     let state = tempfile::tempdir().unwrap();
     let run = create(&state).await.unwrap();
     fs::remove_file(run.path().join("run.json")).unwrap();
@@ -87,10 +87,10 @@ async fn a_failed_write_leaves_no_part_behind_and_is_counted() {
 }
 
 #[tokio::test]
-async fn whatever_is_kept_is_redacted_printable_and_in_order() {
+async fn records_are_redacted_printable_and_in_order() {
     let state = tempfile::tempdir().unwrap();
     let run = run_dir(&state).await;
-    let (log, json) = (run.log("nodes/a/x.log", ROOM), run.json_log("x.ndjson", ROOM));
+    let (log, json) = (run.log("nodes/a/x.log", LOG_BYTES_MAX), run.json_log("x.ndjson", LOG_BYTES_MAX));
     for n in 0..1000 {
         log.line(format!("{n}"));
     }
@@ -110,14 +110,14 @@ async fn whatever_is_kept_is_redacted_printable_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_file_that_blocks_holds_up_nobody_and_nothing_is_lost_when_it_goes_on() {
+async fn stalled_write_neither_blocks_callers_nor_loses_records() {
     let state = tempfile::tempdir().unwrap();
     let (run, mut events, _sink) = run_dir_told(&state).await;
     let path = fifo(&run, "blocked.log");
-    let (blocked, other) = (run.log("blocked.log", ROOM), run.log("other.log", ROOM));
+    let (blocked, other) = (run.log("blocked.log", LOG_BYTES_MAX), run.log("other.log", LOG_BYTES_MAX));
     let began = Instant::now();
     blocked.line("one");
-    stuck(&run).await;
+    wait_until_busy(&run).await;
     for n in 0..1000 {
         other.line(format!("{n}"));
     }
@@ -125,15 +125,15 @@ async fn a_file_that_blocks_holds_up_nobody_and_nothing_is_lost_when_it_goes_on(
     let stalled = run.flush().await.unwrap_err();
     assert!(matches!(stalled, RecordError::Stalled { waiting: 1001, .. }), "{stalled}");
     other.line("last");
-    let told = warnings(&mut events);
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert!(told[0].starts_with("the disk of the run folder has not answered for "), "{told:?}");
+    let messages = warnings(&mut events);
+    assert_eq!(messages.len(), 1, "{messages:?}");
+    assert!(messages[0].starts_with("the disk of the run folder has not answered for "), "{messages:?}");
     let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
     run.flush().await.unwrap();
     assert_eq!(read(&run, "other.log").await.lines().count(), 1001);
     assert_eq!(run.lost(), None);
-    let told = warnings(&mut events);
-    assert!(told.len() == 1 && told[0].contains("answers again, after "), "{told:?}");
+    let messages = warnings(&mut events);
+    assert!(messages.len() == 1 && messages[0].contains("answers again, after "), "{messages:?}");
     drop((run, blocked, other));
     assert_eq!(reader.join().unwrap(), "one\n");
 }
@@ -143,8 +143,8 @@ async fn flood(bytes: usize) -> (RunDir, Events, Utf8PathBuf, u64, tempfile::Tem
     let state = tempfile::tempdir().unwrap();
     let (run, events, _sink) = run_dir_told(&state).await;
     let path = fifo(&run, "blocked.log");
-    run.log("blocked.log", ROOM).line("x");
-    stuck(&run).await;
+    run.log("blocked.log", LOG_BYTES_MAX).line("x");
+    wait_until_busy(&run).await;
     let log = run.log("flood.log", u64::MAX);
     let records = 80 * 1024 * 1024 / (bytes + 160);
     let line = "y".repeat(bytes);
@@ -155,13 +155,13 @@ async fn flood(bytes: usize) -> (RunDir, Events, Utf8PathBuf, u64, tempfile::Tem
 }
 
 #[tokio::test]
-async fn a_queue_that_overflows_is_bounded_counts_what_it_drops_and_keeps_room_for_what_matters() {
+async fn full_queue_counts_drops_and_still_accepts_events_and_documents() {
     for bytes in [0, 100, 60_000] {
         let (run, mut events, path, records, _state) = flood(bytes).await;
-        assert!(run.feed.0.bytes() <= 8 * 1024 * 1024, "{} bytes wait", run.feed.0.bytes());
-        let told = warnings(&mut events);
-        let first = told.iter().filter(|told| told.starts_with("flood.log is not complete: ")).count();
-        assert_eq!(first, 1, "{told:?}");
+        assert!(run.producer.0.bytes() <= 8 * 1024 * 1024, "{} bytes wait", run.producer.0.bytes());
+        let messages = warnings(&mut events);
+        let first = messages.iter().filter(|message| message.starts_with("flood.log is not complete: ")).count();
+        assert_eq!(first, 1, "{messages:?}");
         run.events().line("{}");
         run.keep_json("plan.json", &1);
         let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
@@ -181,13 +181,13 @@ async fn a_queue_that_overflows_is_bounded_counts_what_it_drops_and_keeps_room_f
 }
 
 #[tokio::test]
-async fn a_large_text_takes_no_room_from_other_records() {
+async fn large_text_does_not_use_the_capacity_of_other_records() {
     let state = tempfile::tempdir().unwrap();
     let run = run_dir(&state).await;
     let path = fifo(&run, "blocked.log");
-    run.log("blocked.log", ROOM).line("x");
-    stuck(&run).await;
-    // More than the queue takes of other evidence.
+    run.log("blocked.log", LOG_BYTES_MAX).line("x");
+    wait_until_busy(&run).await;
+    // More than the queue's limit for other evidence.
     let text = "y".repeat(9 * 1024 * 1024);
     let written = ["a.txt", "b.txt"].map(|name| {
         let (run, text) = (run.clone(), text.clone());
@@ -197,12 +197,12 @@ async fn a_large_text_takes_no_room_from_other_records() {
     while run.waiting() < 2 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    run.log("journal.log", ROOM).line("one");
+    run.log("journal.log", LOG_BYTES_MAX).line("one");
     run.keep_json("plan.json", &1);
     assert_eq!((run.waiting(), run.lost()), (4, None), "the second text is not in the queue yet");
     let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
     for written in written {
-        // On a busy machine, the harness gives up waiting, and the text is written all the same.
+        // On a busy machine the call times out, but the text is still written.
         let _ = written.await.unwrap();
     }
     assert_eq!(read(&run, "journal.log").await, "one\n");
@@ -212,19 +212,19 @@ async fn a_large_text_takes_no_room_from_other_records() {
 }
 
 #[tokio::test]
-async fn a_full_disk_warns_once_per_file_and_what_follows_is_tried_all_the_same() {
+async fn full_disk_warns_once_per_file_and_later_writes_are_still_tried() {
     let state = tempfile::tempdir().unwrap();
     let (run, mut events, _sink) = run_dir_told(&state).await;
     symlink("/dev/full", run.path().join("full.log")).unwrap();
     symlink("/dev/full", run.path().join(".verdict.json.part")).unwrap();
-    let log = run.log("full.log", ROOM);
+    let log = run.log("full.log", LOG_BYTES_MAX);
     log.line("one");
     run.flush().await.unwrap();
     log.line("two");
     run.flush().await.unwrap();
-    let told = warnings(&mut events);
-    assert_eq!(told.len(), 1, "{told:?}");
-    assert!(told[0].starts_with("full.log is not complete: No space left on device"), "{told:?}");
+    let messages = warnings(&mut events);
+    assert_eq!(messages.len(), 1, "{messages:?}");
+    assert!(messages[0].starts_with("full.log is not complete: No space left on device"), "{messages:?}");
     fs::remove_file(run.path().join("full.log")).unwrap();
     fs::write(run.path().join("full.log"), "").unwrap();
     let error = run.write_verdict(false, |_| 1).await.unwrap_err();
@@ -233,10 +233,10 @@ async fn a_full_disk_warns_once_per_file_and_what_follows_is_tried_all_the_same(
 }
 
 #[tokio::test]
-async fn a_file_that_is_removed_under_its_writer_is_begun_anew_and_its_lines_are_counted() {
+async fn deleted_log_is_recreated_and_its_lines_count_as_lost() {
     let state = tempfile::tempdir().unwrap();
     let (run, mut events, _sink) = run_dir_told(&state).await;
-    let log = run.log("nodes/a/x.log", ROOM);
+    let log = run.log("nodes/a/x.log", LOG_BYTES_MAX);
     log.line("one");
     log.line("two");
     assert_eq!(read(&run, "nodes/a/x.log").await, "one\ntwo\n");
@@ -248,7 +248,7 @@ async fn a_file_that_is_removed_under_its_writer_is_begun_anew_and_its_lines_are
 }
 
 #[tokio::test]
-async fn a_log_that_reaches_its_size_keeps_what_it_has() {
+async fn log_at_its_size_limit_keeps_earlier_lines() {
     let state = tempfile::tempdir().unwrap();
     let (run, mut events, _sink) = run_dir_told(&state).await;
     let log = run.log("x.log", 8);
@@ -261,7 +261,7 @@ async fn a_log_that_reaches_its_size_keeps_what_it_has() {
 }
 
 #[tokio::test]
-async fn the_last_words_of_a_run_leave_a_verdict_that_is_there() {
+async fn write_verdict_once_keeps_an_existing_verdict() {
     let state = tempfile::tempdir().unwrap();
     let run = run_dir(&state).await;
     run.write_verdict(true, |_| "first").await.unwrap();

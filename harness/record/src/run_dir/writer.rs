@@ -1,7 +1,7 @@
 //! The one thread that writes into the run folder.
 //!
-//! Every text is redacted and made printable here, so that no record can get around that. A write that hangs only blocks
-//! this thread.
+//! All text is redacted and made printable here, so no record can bypass that. A write that hangs blocks only this
+//! thread.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,22 +18,22 @@ use super::{LogFile, RecordError};
 use crate::event::EventSink;
 use crate::folders::make_private_dir;
 
-/// Most files that are kept open; a run has five or six per node that grow.
+/// Maximum number of open files. A run has five or six growing files per node.
 const OPEN_MAX: usize = 128;
 
-/// Starts the thread. It ends when the queue is closed and empty.
+/// Starts the writer thread. It exits when the queue is closed and empty.
 ///
 /// # Errors
-/// Where the system allows no more threads.
+/// Fails if the thread cannot be spawned.
 pub(super) fn start(root: Utf8PathBuf, queue: Arc<Queue>, redactor: Redactor, sink: EventSink) -> io::Result<()> {
     let mut files = Files { root, redactor, open: BTreeMap::new() };
     std::thread::Builder::new().name("records".to_owned()).spawn(move || {
-        // Signals are for the runtime's threads: one that arrived here could cut a write short.
+        // Leave signals to the runtime's threads: a signal delivered here could cut a write short.
         let _ = nix::sys::signal::SigSet::all().thread_block();
         while let Some(batch) = queue.next() {
             let cost = Queue::cost(&batch);
             let mut losses = Vec::new();
-            let answer = files.work(batch, &queue, &mut losses);
+            let answer = files.run_batch(batch, &queue, &mut losses);
             for warning in queue.done(cost, losses) {
                 sink.warn(warning);
             }
@@ -53,16 +53,16 @@ struct Files {
     open: BTreeMap<String, OpenLog>,
 }
 
-/// A file of lines. At any time it holds whole lines only.
+/// An open log file. It only ever holds complete lines.
 struct OpenLog {
     file: File,
     content: FileLost,
-    /// Whether half a line may stand at its end.
+    /// Whether the file may end in a partial line.
     torn: bool,
 }
 
 impl Files {
-    fn work(&mut self, batch: Vec<Job>, queue: &Queue, losses: &mut Vec<Loss>) -> Reply {
+    fn run_batch(&mut self, batch: Vec<Job>, queue: &Queue, losses: &mut Vec<Loss>) -> Reply {
         let mut lines = Vec::new();
         let mut log = None;
         for job in batch {
@@ -72,27 +72,27 @@ impl Files {
                     log = Some(file);
                 }
                 Job::Begin { answer } => {
-                    let made = self.begin();
-                    return Box::new(move || drop(answer.send(made)));
+                    let result = self.create_root();
+                    return Box::new(move || drop(answer.send(result)));
                 }
                 Job::Folder { name, answer } => {
-                    let made = make_private_dir(&self.root.join(name));
-                    return Box::new(move || drop(answer.send(made)));
+                    let result = make_private_dir(&self.root.join(name));
+                    return Box::new(move || drop(answer.send(result)));
                 }
                 Job::Barrier { answer } => return Box::new(move || drop(answer.send(Ok(())))),
                 Job::Document { name, text, json, answer } => {
-                    let written = self.document(&name, &text, json, losses);
+                    let written = self.write_document(&name, &text, json, losses);
                     return Box::new(move || drop(answer.map(|answer| answer.send(written))));
                 }
                 Job::Large { name, text, turn, answer } => {
-                    let written = self.document(&name, &text, false, losses);
+                    let written = self.write_document(&name, &text, false, losses);
                     return Box::new(move || {
                         drop(turn);
                         drop(answer.send(written));
                     });
                 }
                 Job::Late { name, make, once, answer } => {
-                    let written = self.late(&name, make, once, queue.lost(), losses);
+                    let written = self.write_late_document(&name, make, once, queue.lost(), losses);
                     return Box::new(move || drop(answer.send(written)));
                 }
             }
@@ -103,7 +103,7 @@ impl Files {
         Box::new(|| ())
     }
 
-    fn begin(&self) -> Result<(), RecordError> {
+    fn create_root(&self) -> Result<(), RecordError> {
         if let Some(runs) = self.root.parent() {
             make_private_dir(runs)?;
         }
@@ -114,7 +114,7 @@ impl Files {
         })
     }
 
-    fn late(
+    fn write_late_document(
         &self,
         name: &str,
         make: Late,
@@ -123,12 +123,12 @@ impl Files {
         losses: &mut Vec<Loss>,
     ) -> Result<Option<RecordsLost>, RecordError> {
         if !once || !self.root.join(name).exists() {
-            self.document(name, &make(lost.clone()), true, losses)?;
+            self.write_document(name, &make(lost.clone()), true, losses)?;
         }
         Ok(lost)
     }
 
-    fn document(&self, name: &str, text: &str, json: bool, losses: &mut Vec<Loss>) -> Result<(), RecordError> {
+    fn write_document(&self, name: &str, text: &str, json: bool, losses: &mut Vec<Loss>) -> Result<(), RecordError> {
         let path = self.root.join(name);
         let staged = self.root.join(format!(".{}.part", name.replace('/', "_")));
         let cleaned = self.clean_line(text, json);
@@ -141,7 +141,7 @@ impl Files {
         written.map_err(|source| {
             let _ = fs::remove_file(&staged);
             if name == "run.json" {
-                // Without it, the folder is no run's. It stays where something else is in it.
+                // Without `run.json` this is not a run folder. It is only removed if it is empty.
                 let _ = fs::remove_dir(&self.root);
             }
             let lost = FileLost { records: 1, bytes: cleaned.len() as u64 };
@@ -155,17 +155,18 @@ impl Files {
         if json { printable_json(&clean).into_owned() } else { printable(&clean).into_owned() }
     }
 
-    /// Adds lines to a file: all at once, and one by one where that fails, as a full disk may have room for some.
+    /// Appends lines to a file in one write. If that fails, retries line by line, since a full disk may have space for
+    /// some.
     fn append(&mut self, log: &LogFile, lines: &[String], losses: &mut Vec<Loss>) {
         let cleaned: Vec<String> = lines.iter().map(|line| format!("{}\n", self.clean_line(line, log.json))).collect();
         let mut lose = |records: u64, bytes: u64, why: &str| {
             losses.push(Loss { file: log.name.clone(), lost: FileLost { records, bytes }, why: why.to_owned() });
         };
-        if let Some(gone) = self.forget_if_gone(&log.name) {
+        if let Some(gone) = self.close_if_deleted(&log.name) {
             lose(gone.records, gone.bytes, "somebody has removed it");
         }
-        let whole: usize = cleaned.iter().map(String::len).sum();
-        let fits = self.open.get(&log.name).map_or(0, |open| open.content.bytes) + whole as u64 <= log.max_bytes;
+        let total_bytes: usize = cleaned.iter().map(String::len).sum();
+        let fits = self.open.get(&log.name).map_or(0, |open| open.content.bytes) + total_bytes as u64 <= log.max_bytes;
         if fits && self.write(log, &cleaned.concat(), cleaned.len() as u64).is_ok() {
             return;
         }
@@ -179,7 +180,7 @@ impl Files {
         }
     }
 
-    /// Writes the whole text, or takes back what was written of it.
+    /// Writes all of `text`, or rolls back the partial write.
     fn write(&mut self, log: &LogFile, text: &str, records: u64) -> io::Result<()> {
         if !self.open.contains_key(&log.name) {
             if self.open.len() >= OPEN_MAX {
@@ -210,14 +211,14 @@ impl Files {
         }
     }
 
-    /// Forgets an open file that somebody has removed, so that it is made anew. Returns what it held.
-    fn forget_if_gone(&mut self, name: &str) -> Option<FileLost> {
+    /// Closes an open file if it has been deleted, so that it is recreated. Returns the amount of content lost.
+    fn close_if_deleted(&mut self, name: &str) -> Option<FileLost> {
         let gone = self.open.get(name)?.file.metadata().is_ok_and(|meta| meta.nlink() == 0);
         if gone { self.open.remove(name).map(|open| open.content) } else { None }
     }
 }
 
-/// Runs `work`. Where the file's folder is missing, makes it and runs `work` again.
+/// Runs `work`. If the file's folder is missing, creates it and runs `work` again.
 fn with_folder<T>(path: &Utf8Path, work: impl Fn() -> io::Result<T>) -> io::Result<T> {
     match work() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
