@@ -4,23 +4,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Age, Rate};
 
-/// When `harness check` raises an alert. A rule that is not given is not looked at.
+/// When `harness check` raises an alert. Rules that are not set are not checked.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Check {
     /// How far to look back.
     pub window: Age,
-    /// A test with fewer runs than this is never blamed for a rate: too little is known of it.
+    /// Rate limits do not apply to a test with fewer runs than this, because there is too little data.
     pub min_runs: u32,
-    /// The highest share of a test's runs that may fail of the product.
+    /// The maximum share of a test's runs that may fail because of the product.
     pub max_failure_rate: Option<Rate>,
-    /// The highest share of a test's runs that may fail where the same sources also pass.
+    /// The maximum share of a test's runs that may fail on sources that also pass.
     pub max_flaky_rate: Option<Rate>,
-    /// The highest share of a test's runs that may fail of their environment, or of the harness.
+    /// The maximum share of a test's runs that may fail because of the environment or the harness.
     pub max_environment_rate: Option<Rate>,
-    /// The most outages there may be.
+    /// The maximum number of outages.
     pub max_outages: Option<u32>,
-    /// An entry of the quarantine that ends within so many days is an alert.
+    /// Raise an alert for a quarantine entry that expires within this many days.
     pub quarantine_days: Option<u16>,
 }
 
@@ -39,7 +39,7 @@ impl Default for Check {
 }
 
 impl Check {
-    /// Whether there is nothing that could raise an alert.
+    /// Whether no rule is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let Self { window, min_runs, .. } = *self;

@@ -1,13 +1,13 @@
-//! Reads `harness.yaml`, in which a project has the settings for its own tests.
+//! Reads `harness.yaml`, which holds a project's test settings.
 //!
 //! | file | concern |
 //! |---|---|
-//! | `project` | finding the file, reading it, and what is wrong with it by line and column |
+//! | `project` | finds and parses the file, and reports errors by line and column |
 //! | `quarantine` | known failures, which do not block until a certain day |
 //! | `check` | when `harness check` raises an alert |
-//! | `run` | options of runs, for those that neither the command line nor the environment sets |
-//! | `notify` | which runs people are told of |
-//! | `value` | lengths of time and rates as people write them |
+//! | `run` | run options that apply unless the command line or the environment sets them |
+//! | `notify` | which runs trigger a notification |
+//! | `value` | human-readable durations and rates |
 
 mod check;
 mod notify;
@@ -28,31 +28,31 @@ pub use run::{DECIDED_BY_CHECKOUT, Run};
 pub use scenario::Wait;
 pub use value::{Age, Rate};
 
-/// What a project says of its own tests. What is left out has the harness's defaults.
+/// A project's test settings. Omitted values have the harness's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// What runs go by, as if every command line said it.
+    /// Default options for runs, as if given on every command line.
     pub run: Run,
-    /// What `harness detect` goes by.
+    /// Settings for `harness detect`.
     pub detect: Detect,
     /// When `harness check` raises an alert.
     pub check: Check,
-    /// Which runs `harness notify` tells people of.
+    /// Which runs `harness notify` reports.
     pub notify: Notify,
-    /// Failures that are known: they are run and reported, and block nobody until a day.
+    /// Known failures. They still run and are reported, but do not block until they expire.
     pub quarantine: Vec<Quarantine>,
-    /// A folder with failure modes of the project's own, which are known besides the harness's: this file's folder, or one below
-    /// it. `harness catalogue new` writes them.
+    /// A folder with the project's own failure modes, used in addition to the built-in ones. It must be this file's
+    /// folder or one below it. `harness catalogue new` writes them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub catalogue: Option<Utf8PathBuf>,
 }
 
-/// What `harness detect` goes by.
+/// Settings for `harness detect`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Detect {
-    /// The rates of failure from which on a severity is given.
+    /// The failure rate at which each severity starts.
     pub severity: SeverityLimits,
 }

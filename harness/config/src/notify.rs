@@ -1,34 +1,35 @@
-//! Which runs people are told of.
+//! Which runs trigger a notification.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{Check, Rate};
 
-/// Which runs `harness notify` tells people of.
+/// Which runs `harness notify` reports.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Notify {
-    /// Each of these is told.
+    /// The kinds of run to report.
     pub when: Vec<When>,
-    /// Told as well: a failure, or a pass after one, of a test of which more runs than this share are flaky in `check.window`.
+    /// Also report a failure, or a pass after a failure, if more than this share of the test's runs in `check.window`
+    /// are flaky.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_flaky_rate: Option<Rate>,
-    /// Told as well: the first run of a test whose quarantine ends within so many days.
+    /// Also report the first run of a test whose quarantine expires within this many days.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quarantine_days: Option<u16>,
 }
 
-/// A kind of run that is worth telling. Runs are compared with the one before of the same scenario, k3s and branch; a failure of the
-/// product or of the scenario with the one before that did not fail of its environment or of the harness. A run that was interrupted, or
-/// has no verdict, says nothing of its test, and only `always` tells it.
+/// A kind of run to report. A run is compared with the previous run of the same scenario, k3s and branch. If the
+/// product or the scenario is to blame for a failure, the comparison skips earlier runs that failed because of the
+/// environment or the harness. Only `always` reports runs that were interrupted or have no verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum When {
-    /// It failed, and the one before passed, or there was none.
+    /// The run failed, and the previous one passed or there was none.
     FirstFailure,
-    /// It passed, and the one before failed.
+    /// The run passed, and the previous one failed.
     Recovered,
-    /// It failed.
+    /// The run failed.
     EveryFailure,
     /// Every run.
     Always,
@@ -41,7 +42,7 @@ impl Default for Notify {
 }
 
 impl Notify {
-    /// Whether people are told of a run, by whether it and the one before it passed; none where that is not known.
+    /// Whether to report a run, given whether it and the previous run passed (`None` if unknown).
     #[must_use]
     pub fn is_reported(&self, passed: Option<bool>, passed_before: Option<bool>) -> bool {
         self.when.iter().any(|when| match when {
@@ -52,7 +53,7 @@ impl Notify {
         })
     }
 
-    /// The rules for news about a test besides how its run ended, in the form of a check's rules.
+    /// Returns the additional triggers (flaky rate, quarantine expiry) as [`Check`] rules.
     #[must_use]
     pub fn rules(&self, check: &Check) -> Check {
         Check {
@@ -70,10 +71,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_run_is_told_where_it_is_asked_for() {
+    fn each_kind_of_run_is_reported_only_if_configured() {
         let (good, bad) = (Some(true), Some(false));
         let runs = [(bad, good), (bad, None), (bad, bad), (good, bad), (good, good), (good, None), (None, bad)];
-        for (when, told) in [
+        for (when, expected) in [
             (vec![When::FirstFailure], [true, true, false, false, false, false, false]),
             (vec![When::Recovered], [false, false, false, true, false, false, false]),
             (vec![When::EveryFailure], [true, true, true, false, false, false, false]),
@@ -82,7 +83,7 @@ mod tests {
             (Notify::default().when, [true, true, false, true, false, false, false]),
         ] {
             let notify = Notify { when, ..Notify::default() };
-            assert_eq!(runs.map(|(passed, before)| notify.is_reported(passed, before)), told, "{notify:?}");
+            assert_eq!(runs.map(|(passed, before)| notify.is_reported(passed, before)), expected, "{notify:?}");
         }
     }
 }

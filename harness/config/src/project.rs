@@ -14,10 +14,10 @@ use crate::quarantine::{Quarantine, path};
 
 /// The file's name.
 pub const FILE_NAME: &str = "harness.yaml";
-/// The name that it may have as well.
+/// The alternative file name.
 const SHORT_NAME: &str = "harness.yml";
 
-/// Why the configuration could not be loaded. The user can mend all of these.
+/// Why the configuration could not be loaded. The user can fix all of these.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file could not be read.
@@ -28,7 +28,7 @@ pub enum Error {
         /// The system's error.
         source: io::Error,
     },
-    /// The file is wrong, or an entry of it has run out.
+    /// The file is invalid, or one of its entries has expired.
     #[error("{0}")]
     Yaml(Box<YamlError>),
 }
@@ -48,11 +48,12 @@ pub struct Project {
 }
 
 impl Project {
-    /// Reads the nearest `harness.yaml`, from a folder upwards to the root of the git repository it is in. Outside of one, only the
-    /// folder itself is looked at, because those above it may belong to other people. Where there is no file, everything has its default.
+    /// Reads the nearest `harness.yaml`, searching from `folder` up to the root of its git repository. Outside a
+    /// repository only `folder` is searched, because its parents may belong to other users. Without a file, the
+    /// defaults apply.
     ///
     /// # Errors
-    /// [`Error`] where there is a file that cannot be read, or is wrong.
+    /// [`Error`] if a file exists but is unreadable or invalid.
     pub fn find(folder: &Utf8Path) -> Result<Self, Error> {
         let root = checkout_of(folder.as_std_path()).unwrap_or(folder.as_std_path());
         for place in folder.ancestors().take_while(|place| place.starts_with(root)) {
@@ -73,7 +74,7 @@ impl Project {
                 Err(source) if source.kind() == io::ErrorKind::InvalidData => {
                     return Err(Error::Read { path: short, source });
                 }
-                // It may be another program's.
+                // The file may belong to another program.
                 Err(error) => tracing::warn!("{short} is not read: {error}"),
             }
         }
@@ -96,9 +97,9 @@ impl Project {
     /// [`Error::Yaml`].
     pub fn parse(text: String, file: Utf8PathBuf) -> Result<Self, Error> {
         let mut config: Config =
-            if says_nothing(&text) { Config::default() } else { yaml::parse(&text, file.as_str())? };
+            if is_empty_yaml(&text) { Config::default() } else { yaml::parse(&text, file.as_str())? };
         let folder = file.parent().unwrap_or(Utf8Path::new(""));
-        config.run.settle(folder, |field, message| {
+        config.run.validate_and_resolve(folder, |field, message| {
             YamlError::at(&text, file.as_str(), &["run".into(), field.into()], message)
         })?;
         if let Some(catalogue) = &mut config.catalogue {
@@ -122,20 +123,21 @@ impl Project {
         &self.config
     }
 
-    /// The file, where there is one.
+    /// The file, if there is one.
     #[must_use]
     pub fn file(&self) -> Option<&Utf8Path> {
         self.file.as_deref()
     }
 
-    /// The line of the file that sets a value; `None` where the value has its default.
+    /// The line of the file that sets a value; `None` if the value has its default.
     #[must_use]
     pub fn line_of(&self, path: &[Segment]) -> Option<usize> {
         yaml::find(&self.text, path).map(|(line, _)| line)
     }
 
-    /// The mirror of k3s's releases that the file names, and why nothing is downloaded from there if neither the command line nor the
-    /// environment names one: a checkout must not choose the server. k3s's own site is not what the project uses.
+    /// Returns the k3s release mirror that the file names, and the error to report if neither the command line nor the
+    /// environment names one: a checkout must not choose the server. Falling back to the official k3s site would be
+    /// wrong too, since the project does not use it.
     #[must_use]
     pub fn unconfirmed_mirror(&self) -> Option<(&str, YamlError)> {
         let mirror = self.config.run.k3s_base_url.as_deref().map(|url| url.trim_end_matches('/'));
@@ -148,17 +150,18 @@ impl Project {
         Some((mirror, error.expected(expected)))
     }
 
-    /// An error about a value of the file, with the value's place.
+    /// Builds an error that points at a value in the file.
     #[must_use]
     pub fn wrong(&self, path: &[Segment], message: impl Into<String>) -> YamlError {
         let file = self.file.as_ref().map_or(FILE_NAME, |file| file.as_str());
         YamlError::at(&self.text, file, path, message)
     }
 
-    /// The quarantine's entries for a scenario, or with `is_command` for a command. All of them still hold today.
+    /// Returns the quarantine entries for a scenario, or for a command if `is_command` is set. None of them has
+    /// expired.
     ///
     /// # Errors
-    /// [`Error::Yaml`] with the place of an entry that has run out.
+    /// [`Error::Yaml`] with the location of an expired entry.
     pub fn quarantine_of(&self, test: &str, is_command: bool, today: Date) -> Result<Vec<Quarantine>, Error> {
         if let Some((index, entry)) = self.entries_of(test, is_command).find(|(_, entry)| entry.is_expired(today)) {
             let Quarantine { owner, tracker, expires, .. } = entry;
@@ -169,7 +172,7 @@ impl Project {
         Ok(self.quarantine_in_force(test, is_command, today))
     }
 
-    /// As [`Project::quarantine_of`], but without the entries that have run out.
+    /// Like [`Project::quarantine_of`], but skips expired entries.
     #[must_use]
     pub fn quarantine_in_force(&self, test: &str, is_command: bool, today: Date) -> Vec<Quarantine> {
         let entries = self.entries_of(test, is_command).map(|(_, entry)| entry);
@@ -185,11 +188,11 @@ impl Project {
 /// The keys of [`Config`].
 const KEYS: [&str; 6] = ["run", "detect", "check", "notify", "quarantine", "catalogue"];
 
-/// Reads the file with the short name; `None` where there is none, or where it is another program's.
+/// Reads `harness.yml`; `None` if it does not exist or belongs to another program.
 ///
 /// # Errors
-/// Where it cannot be read, or where its first key may be a misspelt one of [`Config`]. With `InvalidData`, it is a configuration that
-/// is not in UTF-8.
+/// Fails if the file cannot be read, or if its first key looks like a misspelt key of [`Config`]. `InvalidData` means
+/// that it is a configuration, but not in UTF-8.
 fn read_short(path: &Utf8Path) -> io::Result<Option<String>> {
     match read_document(path) {
         Ok(text) => {
@@ -210,16 +213,16 @@ fn read_short(path: &Utf8Path) -> io::Result<Option<String>> {
     }
 }
 
-/// The first key of a text. It tells a configuration from the files of other programs that are called `harness.yml`, too, such as the
-/// jobs that `harness init` writes for a CI service.
+/// Returns the first key of a text. It distinguishes a configuration from other files named `harness.yml`, such as the
+/// CI jobs that `harness init` writes.
 fn first_key(text: &str) -> &str {
     let mut lines = text.trim_start_matches('\u{feff}').lines();
     let first = lines.find(|line| line.starts_with(|first: char| first.is_ascii_alphabetic()));
     first.and_then(|first| first.split_once(':')).map_or("", |(key, _)| key)
 }
 
-/// Whether a text holds no value, but only comments and markers of documents (`---`).
-fn says_nothing(text: &str) -> bool {
+/// Whether a text contains only comments and document markers (`---`).
+fn is_empty_yaml(text: &str) -> bool {
     // A document without a value is null.
     let documents = yaml::parse_all::<Option<IgnoredAny>>(text, FILE_NAME);
     matches!(documents, Ok(Some(documents)) if documents.iter().all(|document| document.value.is_none()))

@@ -4,36 +4,38 @@ use jiff::civil::Date;
 use serde::{Deserialize, Deserializer, Serialize};
 use text::yaml::{Segment, YamlError};
 
-/// Longest text of an entry, characters: it stands in reports.
+/// Maximum length of an entry's texts in characters, since they appear in reports.
 const TEXT_CHARS_MAX: usize = 500;
 
-/// A known failure. The test is still run and its failures are still reported, but they do not block; after the day they do.
+/// A known failure. The test still runs and its failures are still reported, but they do not block until the entry
+/// expires.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(extend("oneOf" = [{"required": ["scenario"]}, {"required": ["test"]}]))]
 pub struct Quarantine {
-    /// The scenario; or `test`.
+    /// The scenario. Set either this or `test`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", length(min = 1, max = 500))]
     pub scenario: Option<String>,
-    /// The name `harness detect --command` gives a test; or `scenario`.
+    /// The name that `harness detect --command` gives a test. Set either this or `scenario`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", length(min = 1, max = 500))]
     pub test: Option<String>,
-    /// Only this failure mode or look-alike. Without one, every failure that is the test's own; never one of its environment.
+    /// Restricts the entry to this failure mode or look-alike. Without it, the entry covers all of the test's own
+    /// failures, but none caused by the environment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", length(min = 1, max = 500))]
     pub mode: Option<String>,
-    /// Who mends it.
+    /// Who is responsible for the fix.
     #[schemars(length(min = 1, max = 500))]
     pub owner: String,
-    /// Why it is here.
+    /// Why the test is in quarantine.
     #[schemars(length(min = 1, max = 500))]
     pub reason: String,
-    /// Where the work on it is followed.
+    /// The issue that tracks the fix.
     #[schemars(length(min = 1, max = 500))]
     pub tracker: String,
-    /// The last day it holds, in UTC.
+    /// The last day on which the entry applies, in UTC.
     #[serde(deserialize_with = "day")]
     pub expires: Date,
 }
@@ -51,14 +53,14 @@ impl Quarantine {
         self.scenario.as_deref().or(self.test.as_deref()).unwrap_or_default()
     }
 
-    /// Whether the day has passed.
+    /// Whether the entry has expired.
     #[must_use]
     pub fn is_expired(&self, today: Date) -> bool {
         today > self.expires
     }
 
-    /// Whether the entry covers this failure. `is_of_test` is false where the environment or the harness is to blame: only an
-    /// entry that names its mode covers such a failure.
+    /// Whether the entry covers this failure. `is_of_test` is false if the environment or the harness is to blame: only
+    /// an entry that names its mode covers such a failure.
     #[must_use]
     pub fn names(&self, test: &str, mode: Option<&str>, is_of_test: bool) -> bool {
         self.name() == test
@@ -68,14 +70,14 @@ impl Quarantine {
             }
     }
 
-    /// The test, and the failure mode where one is named: `smoke`, `smoke (FM-1)`.
+    /// The test, and the failure mode if one is named: `smoke`, `smoke (FM-1)`.
     #[must_use]
     pub fn what(&self) -> String {
         let mode = self.mode.as_ref().map_or_else(String::new, |mode| format!(" ({mode})"));
         format!("{}{mode}", self.name())
     }
 
-    /// Checks what its types cannot express. `at` makes an error that points at a field.
+    /// Validates what the types cannot express. `at` builds an error that points at a field.
     pub(crate) fn check(&self, at: impl Fn(Option<&str>, &str) -> YamlError) -> Result<(), YamlError> {
         if self.scenario.is_some() == self.test.is_some() {
             return Err(at(None, "an entry is of one test").expected("either `scenario` or `test`"));

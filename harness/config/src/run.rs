@@ -1,4 +1,4 @@
-//! Options of runs, for those that neither the command line nor the environment sets.
+//! Run options that apply unless the command line or the environment sets them.
 
 use camino::Utf8Path;
 use images::airgap::{AirgapImages, OneOrSeveral};
@@ -11,48 +11,49 @@ use text::yaml::YamlError;
 
 use crate::Wait;
 
-/// The options that a checkout may set on the machine that runs its tests. A `harness.yaml` comes with a checkout, which may be
-/// anybody's. So it can set only options that affect its own runs, and name only files of its own. Everything that reaches
-/// further has to come from the command line or the environment.
+/// The options that a checkout may set on the machine that runs its tests. A `harness.yaml` comes with a checkout,
+/// which may be untrusted. It can therefore only set options that affect its own runs, and only name its own files.
+/// Anything with a wider effect must come from the command line or the environment.
 ///
 /// `k3s_base_url` is not among them: it names a server that the host connects to, and whose k3s it trusts.
 pub const DECIDED_BY_CHECKOUT: [&str; 8] =
     ["k3s", "airgap_images", "image", "timing", "lean", "accel", "warm", "wait_for_host"];
 
-/// What `harness run`, `detect` and `plan` go by, as if every command line said it. Each of these is an option of the same
-/// name, and a variable (`HARNESS_ACCEL` for `accel`); the variable wins over this file, and the option over both.
+/// Default options for `harness run`, `detect` and `plan`, as if given on every command line. Each has a command-line
+/// option of the same name and an environment variable (`HARNESS_ACCEL` for `accel`). The variable overrides this file,
+/// and the option overrides both.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Run {
-    /// Where k3s comes from, whatever a scenario says: `release:v1.35.0+k3s1`, `standin`, or `file:k3s` for a file in this
-    /// file's folder or below it.
+    /// Where k3s comes from, overriding the scenario: `release:v1.35.0+k3s1`, `standin`, or `file:k3s` for a file in
+    /// this file's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k3s: Option<K3sSource>,
-    /// The mirror of k3s's releases that this project uses, http or https. Releases are fetched from it only where whoever starts
-    /// the run names it, too, by `--k3s-base-url` or `HARNESS_K3S_BASE_URL`.
+    /// The k3s release mirror that this project uses, http or https. Releases are fetched from it only if the run is
+    /// also started with it in `--k3s-base-url` or `HARNESS_K3S_BASE_URL`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k3s_base_url: Option<String>,
-    /// The tarball of images that is laid into every node, whatever a scenario says: `release`, `release:v1.35.0+k3s1`, `none`,
+    /// The image tarball to install on every node, overriding the scenario: `release`, `release:v1.35.0+k3s1`, `none`,
     /// or `file:images.tar.zst` for a file in this file's folder or below it; or a list of them.
     #[serde(deserialize_with = "one_or_several", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<OneOrSeveral>")]
     pub airgap_images: Option<AirgapImages>,
-    /// The recipe of the guests' image, whatever a scenario says.
+    /// The recipe of the guest image, overriding the scenario.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Whether k3s's own time-outs are lengthened, whatever a scenario says.
+    /// Whether k3s's own timeouts are extended, overriding the scenario.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
-    /// Whether k3s goes without what forming a cluster does not need, whatever a scenario says.
+    /// Whether k3s runs without the components that forming a cluster does not need, overriding the scenario.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lean: Option<bool>,
-    /// How guests are run: `kvm` refuses to go on where it is not usable.
+    /// How guests are run. `kvm` fails if KVM is not usable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accel: Option<AccelChoice>,
-    /// Whether runs go on with what earlier ones have frozen: clusters that have formed, or machines that have `booted`.
+    /// Whether runs resume what earlier runs have frozen: formed clusters, or machines that have `booted`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warm: Option<WarmStart>,
-    /// How long `harness run` waits for other labs on the machine to end where there is no room beside them.
+    /// How long `harness run` waits for other labs to finish if the machine lacks the capacity for another.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wait_for_host: Option<Wait>,
 }
@@ -64,7 +65,8 @@ fn one_or_several<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<A
 }
 
 impl Run {
-    /// The values of [`DECIDED_BY_CHECKOUT`] that are set, as for a command line: the option's name with underscores, and its value.
+    /// The values of [`DECIDED_BY_CHECKOUT`] that are set, as for a command line: the option's name with underscores,
+    /// and its value.
     #[must_use]
     pub fn options(&self) -> Vec<(&'static str, String)> {
         let Self { k3s, k3s_base_url: _, airgap_images, image, timing, lean, accel, warm, wait_for_host } = self;
@@ -82,8 +84,9 @@ impl Run {
         decided.filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
-    /// Checks what its types cannot express, and resolves the paths of files below `folder`. `at` makes an error that points at a field.
-    pub(crate) fn settle(
+    /// Validates what the types cannot express, and resolves file paths below `folder`. `at` builds an error that
+    /// points at a field.
+    pub(crate) fn validate_and_resolve(
         &mut self,
         folder: &Utf8Path,
         at: impl Fn(&str, String) -> YamlError,

@@ -1,4 +1,4 @@
-//! Lengths of time and rates as people write them, in the file and on the command line.
+//! Human-readable durations and rates, in the file and on the command line.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -8,16 +8,16 @@ use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize, Serializer};
 
-/// The longest time that can be looked back, days: ten years.
+/// The maximum age in days: ten years.
 const DAYS_MAX: i64 = 3650;
 
-/// A length of time with a day of 24 hours: `7d`, `12h`, `4w`.
+/// A duration in which a day is 24 hours: `7d`, `12h`, `4w`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Age(SignedDuration);
 
 impl Age {
-    /// So many days.
+    /// An age of `days` days.
     #[must_use]
     pub const fn days(days: u16) -> Self {
         Self(SignedDuration::from_hours(days as i64 * 24))
@@ -127,20 +127,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lengths_of_time_are_read_and_told_as_people_do() {
-        let told = |text: &str| text.parse::<Age>().map(|age| age.to_string());
-        assert_eq!(told("7d"), Ok("7 days".to_owned()));
-        assert_eq!(told("4w"), Ok("28 days".to_owned()));
-        assert_eq!(told("24h"), Ok("1 day".to_owned()));
-        assert_eq!(told("1d 12h"), Ok("36 hours".to_owned()));
-        assert_eq!(told("90m"), Ok("90 minutes".to_owned()));
+    fn ages_are_parsed_and_displayed() {
+        let display = |text: &str| text.parse::<Age>().map(|age| age.to_string());
+        assert_eq!(display("7d"), Ok("7 days".to_owned()));
+        assert_eq!(display("4w"), Ok("28 days".to_owned()));
+        assert_eq!(display("24h"), Ok("1 day".to_owned()));
+        assert_eq!(display("1d 12h"), Ok("36 hours".to_owned()));
+        assert_eq!(display("90m"), Ok("90 minutes".to_owned()));
         for wrong in ["", "7", "-7d", "0d", "3651d", "1 month", "soon"] {
-            assert!(told(wrong).is_err(), "{wrong:?}");
+            assert!(display(wrong).is_err(), "{wrong:?}");
         }
     }
 
     #[test]
-    fn a_rate_is_no_percentage() {
+    fn rate_rejects_percentages() {
         assert_eq!("0.3".parse::<Rate>().map(Rate::get), Ok(0.3));
         for wrong in ["30", "30 %", "-0.1", "NaN", ""] {
             assert!(wrong.parse::<Rate>().is_err(), "{wrong:?}");

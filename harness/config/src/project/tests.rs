@@ -25,7 +25,7 @@ fn day(text: &str) -> Date {
 }
 
 #[test]
-fn says_what_is_written_and_has_defaults_for_the_rest() {
+fn parses_given_values_and_defaults_the_rest() {
     let project = parsed(FULL).unwrap();
     let config = project.config();
     assert_eq!(config.detect.severity, stats::SeverityLimits::new(0.2, 0.5, 0.9).unwrap());
@@ -38,7 +38,7 @@ fn says_what_is_written_and_has_defaults_for_the_rest() {
 }
 
 #[test]
-fn a_value_that_is_said_has_a_line_and_a_file_lies_beside_the_one_that_names_it() {
+fn values_have_line_numbers_and_paths_are_relative_to_the_file() {
     let text = "# one\nrun:\n  k3s: file:bin/k3s\n  lean: false\n  wait_for_host: 1h\ncheck: {window: 14d}\n";
     let project = Project::parse(text.to_owned(), "/repo/harness.yaml".into()).unwrap();
     let options = [("k3s", "file:/repo/bin/k3s"), ("lean", "false"), ("wait_for_host", "1h")];
@@ -50,14 +50,14 @@ fn a_value_that_is_said_has_a_line_and_a_file_lies_beside_the_one_that_names_it(
 
 /// This fails when a value is added, so that its author decides whether a checkout may set it.
 #[test]
-fn a_checkout_decides_what_is_on_the_list_and_no_more() {
+fn checkout_can_set_only_the_listed_options() {
     let text = "run:\n  k3s: standin\n  k3s_base_url: https://mirror/k3s\n  airgap_images: none\n  image: mine\n  timing: off\n  \
         lean: true\n  accel: tcg\n  warm: true\n  wait_for_host: 1h\n";
     let project = parsed(text).unwrap();
-    let said = serde_json::to_value(&project.config().run).unwrap();
+    let serialized = serde_json::to_value(&project.config().run).unwrap();
     let schema = serde_json::to_value(schemars::schema_for!(crate::Run)).unwrap();
     let names = |value: &serde_json::Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
-    assert_eq!(names(&said), names(&schema["properties"]), "all values are said here");
+    assert_eq!(names(&serialized), names(&schema["properties"]), "all values are said here");
     let options: Vec<&str> = project.config().run.options().into_iter().map(|(name, _)| name).collect();
     assert_eq!(options, crate::DECIDED_BY_CHECKOUT);
 }
@@ -82,7 +82,7 @@ fn a_mirror_that_only_the_checkout_names_is_refused_where_it_is_named() {
 }
 
 #[test]
-fn a_catalogue_lies_in_the_projects_folder() {
+fn catalogue_must_be_inside_the_project_folder() {
     let of = |dir: &str| Project::parse(format!("catalogue: {dir}\n"), "/repo/harness.yaml".into());
     assert_eq!(of("ci/failures").unwrap().config().catalogue.as_deref(), Some(Utf8Path::new("/repo/ci/failures")));
     for wrong in ["/etc", "../other", "''"] {
@@ -92,7 +92,7 @@ fn a_catalogue_lies_in_the_projects_folder() {
 }
 
 #[test]
-fn only_what_an_entry_names_is_meant() {
+fn quarantine_entry_matches_only_its_test_and_mode() {
     let entries = parsed(FULL).unwrap().config().quarantine.clone();
     let [one_mode, all] = &entries[..] else { panic!("{entries:?}") };
     assert!(one_mode.names("bonding-vlans", Some("fm-1"), true));
@@ -151,26 +151,26 @@ fn the_nearest_file_counts_up_to_the_repositorys_root() {
     let top = Utf8Path::from_path(dir.path()).unwrap();
     let inner = top.join("repository/tests/deep");
     std::fs::create_dir_all(&inner).unwrap();
-    let found = |from: &Utf8Path| Project::find(from).unwrap().file().map(ToOwned::to_owned);
+    let find_file = |from: &Utf8Path| Project::find(from).unwrap().file().map(ToOwned::to_owned);
     let write = |path: &str| {
         let path = top.join(path);
         std::fs::write(&path, FULL).unwrap();
         Some(path)
     };
     write("harness.yaml");
-    assert_eq!(found(&inner), None, "outside of a repository, what lies above is anybody's");
+    assert_eq!(find_file(&inner), None, "outside of a repository, what lies above is anybody's");
     std::fs::create_dir(top.join("repository/.git")).unwrap();
-    assert_eq!(found(&inner), None);
+    assert_eq!(find_file(&inner), None);
     let root = write("repository/harness.yaml");
-    assert_eq!(found(&inner), root);
+    assert_eq!(find_file(&inner), root);
     let nearer = write("repository/tests/harness.yaml");
-    assert_eq!((found(&inner), found(&top.join("repository"))), (nearer, root));
+    assert_eq!((find_file(&inner), find_file(&top.join("repository"))), (nearer, root));
     std::fs::create_dir(inner.join("harness.yaml")).unwrap();
     assert!(Project::find(&inner).unwrap_err().to_string().contains("it is no plain file"));
 }
 
 #[test]
-fn a_file_is_known_by_every_key_of_the_configuration() {
+fn keys_constant_matches_the_schema() {
     let schema = serde_json::to_value(schemars::schema_for!(crate::Config)).unwrap();
     let mut known = KEYS;
     known.sort_unstable();
@@ -183,25 +183,26 @@ fn a_file_is_known_by_every_key_of_the_configuration() {
 fn the_file_may_end_in_yml_unless_a_ci_system_reads_it() {
     let dir = tempfile::tempdir().unwrap();
     let folder = Utf8Path::from_path(dir.path()).unwrap();
-    let found = || Project::find(folder).map(|project| project.file().and_then(Utf8Path::file_name).map(str::to_owned));
+    let find_file =
+        || Project::find(folder).map(|project| project.file().and_then(Utf8Path::file_name).map(str::to_owned));
     let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).unwrap();
     // `harness init` has written it.
     write("harness.yml", include_str!("../../../../ci/gitlab/harness.yml"));
-    assert_eq!(found().unwrap(), None);
+    assert_eq!(find_file().unwrap(), None);
     write("harness.yml", FULL);
-    assert_eq!(found().unwrap().as_deref(), Some("harness.yml"));
+    assert_eq!(find_file().unwrap().as_deref(), Some("harness.yml"));
     write("harness.yaml", FULL);
-    assert_eq!(found().unwrap().as_deref(), Some("harness.yaml"));
-    // Whatever else has that name was no mistake before.
+    assert_eq!(find_file().unwrap().as_deref(), Some("harness.yaml"));
+    // Anything else with that name used to be ignored, and must not become an error.
     for name in ["harness.yml", "harness.yaml"] {
         std::fs::remove_file(folder.join(name)).unwrap();
     }
     std::fs::create_dir(folder.join("harness.yml")).unwrap();
-    assert_eq!(found().unwrap(), None);
+    assert_eq!(find_file().unwrap(), None);
 }
 
 #[test]
-fn a_mistake_in_the_file_is_not_less_of_one_where_it_ends_in_yml() {
+fn errors_are_also_reported_for_the_yml_extension() {
     let dir = tempfile::tempdir().unwrap();
     let folder = Utf8Path::from_path(dir.path()).unwrap();
     for (bytes, why) in [
@@ -212,8 +213,8 @@ fn a_mistake_in_the_file_is_not_less_of_one_where_it_ends_in_yml() {
         let error = Project::find(folder).unwrap_err().to_string().replace(&format!("{folder}/"), "");
         assert!(error.starts_with(why) && Project::is_in(folder), "{error}");
     }
-    for of_others in [&b"name: B\xfcro\n"[..], b"runner: {run: x}\n", b"rules: []\n", b"checks: [links]\n"] {
-        std::fs::write(folder.join("harness.yml"), of_others).unwrap();
-        assert!(Project::find(folder).unwrap().file().is_none() && !Project::is_in(folder), "{of_others:?}");
+    for foreign_file in [&b"name: B\xfcro\n"[..], b"runner: {run: x}\n", b"rules: []\n", b"checks: [links]\n"] {
+        std::fs::write(folder.join("harness.yml"), foreign_file).unwrap();
+        assert!(Project::find(folder).unwrap().file().is_none() && !Project::is_in(folder), "{foreign_file:?}");
     }
 }
