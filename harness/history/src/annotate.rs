@@ -1,4 +1,5 @@
-//! Annotations: what a person found out about a run, kept as `annotation.json` in the run folder so that it outlives the index.
+//! Annotations: a user's notes on a run. They are stored as `annotation.json` in the run folder, so they outlive the
+//! index.
 
 use camino::Utf8Path;
 use jiff::{Span, Timestamp};
@@ -9,24 +10,24 @@ use crate::store::rows;
 use crate::{Error, Store, files};
 
 impl Store {
-    /// Writes down the cause of a run's failure, and what fixed it. `None` keeps what was there, and an empty text removes it.
+    /// Records the cause of a run's failure and its fix. `None` keeps the existing value, and an empty text removes it.
     ///
     /// # Errors
-    /// [`Error`] where there is no such run, its annotation cannot be read, or its folder cannot be written.
+    /// [`Error`] if there is no such run, its annotation cannot be read, or its folder cannot be written.
     pub fn annotate(&mut self, id: &str, cause: Option<&str>, fix: Option<&str>) -> Result<Annotation, Error> {
         let folder = self.runs_dir().join(id);
         if !folder.join("run.json").exists() {
             return Err(Error::NoSuchRun(format!("no run folder is called {id:?}")));
         }
-        // What a person has written is not replaced unread: an error names the file instead.
+        // Never overwrite an unreadable annotation: fail with an error that names the file.
         let before = read_annotation(&folder)?;
         let before = before.unwrap_or(Annotation { schema_version: 1, cause: None, fix: None, at: Timestamp::MIN });
         let new = |text: Option<&str>, before| match text {
             None => before,
             Some(text) => Some(text.to_owned()).filter(|text| !text.is_empty()),
         };
-        // Where two annotations meet, the later one counts. So this one gets a later time than the one it replaces, even if the
-        // clock was set back.
+        // When annotations are merged, the later one wins. Give this one a later time than the one it replaces, even if
+        // the clock was set back.
         let at = Timestamp::now().max(before.at.saturating_add(Span::new().milliseconds(1)).unwrap_or(before.at));
         let annotation =
             bounded(Annotation { cause: new(cause, before.cause), fix: new(fix, before.fix), at, ..before });
@@ -34,8 +35,8 @@ impl Store {
         Ok(annotation)
     }
 
-    /// Takes over an annotation from another machine, unless the one here is later.
-    pub(crate) fn annotate_later(&mut self, id: &str, annotation: &Annotation) -> Result<(), Error> {
+    /// Imports an annotation from another machine, unless the local one is newer.
+    pub(crate) fn merge_annotation(&mut self, id: &str, annotation: &Annotation) -> Result<(), Error> {
         let before = self.run(id)?.run.annotation;
         if before.is_some_and(|before| before.order() >= annotation.order()) {
             return Ok(());
@@ -47,7 +48,7 @@ impl Store {
     fn write_annotation(&mut self, id: &str, path: &Utf8Path, annotation: &Annotation) -> Result<(), Error> {
         let text = serde_json::to_vec_pretty(annotation)
             .map_err(|error| Error::Document { path: path.to_string(), why: error.to_string() })?;
-        files::write_whole(path, &text)?;
-        self.write(|change| rows::annotate(change, id, annotation))
+        files::write_atomically(path, &text)?;
+        self.write(|tx| rows::annotate(tx, id, annotation))
     }
 }

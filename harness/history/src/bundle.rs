@@ -1,5 +1,5 @@
-//! A bundle: one run in a zip archive, to be looked at on another machine. It is a pack of that run without secrets, with an HTML
-//! report beside it for people who have no harness.
+//! A bundle: one run in a zip archive, for inspection on another machine. It is a pack of that run with secrets
+//! redacted, plus an HTML report for readers without the harness.
 
 use camino::{Utf8Path, Utf8PathBuf};
 use text::redact::Redactor;
@@ -10,30 +10,31 @@ use crate::{Error, files};
 
 /// Name of the page in a bundle.
 const PAGE: &str = "report.html";
-/// Most bytes that are unpacked of an archive.
+/// Maximum total size unpacked from an archive, in bytes.
 const UNPACKED_BYTES_MAX: u64 = 4 * RUN_BYTES_MAX;
 
 /// What was written into a bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bundled {
-    /// How many files of the run it has.
+    /// The number of the run's files in the bundle.
     pub files: usize,
     /// Files that secrets were removed from.
     pub redacted: Vec<String>,
-    /// Files that were left out, as they are too large.
+    /// Files that were omitted because they are too large.
     pub left_out: Vec<String>,
 }
 
-/// Writes a run folder into a bundle, with `page` as its HTML report. The file only gets its name when it is complete.
+/// Writes a run folder into a bundle, with `page` as its HTML report. The file appears at `path` only once it is
+/// complete.
 ///
 /// # Errors
-/// [`Error`] where the run folder cannot be read or the file not be written.
+/// [`Error`] if the run folder cannot be read or the file cannot be written.
 pub fn write(path: &Utf8Path, run: &Utf8Path, page: &str, redactor: &Redactor) -> Result<Bundled, Error> {
     let mut archive = Archive::begin(path)?;
     archive.add(PAGE, page.as_bytes())?;
     let (mut files, mut redacted) = (0, Vec::new());
-    // No known secret is written into a run folder. But a folder may be older than what the redactor knows now, or come from
-    // another machine.
+    // Run folders are redacted when they are written, but this one may predate secrets that the redactor knows now, or
+    // come from another machine.
     let mut clean = |name: &str, bytes: Vec<u8>| {
         files += 1;
         let text = String::from_utf8_lossy(&bytes);
@@ -51,25 +52,25 @@ pub fn write(path: &Utf8Path, run: &Utf8Path, page: &str, redactor: &Redactor) -
     Ok(Bundled { files, redacted, left_out })
 }
 
-/// Unpacks the runs of an archive, each into a folder of its own below `to`. Files that are too large for a pack are left out.
+/// Unpacks each run of an archive into its own folder below `to`. Files that are too large for a pack are skipped.
 ///
 /// # Errors
-/// [`Error`] where the archive is damaged, has no run or too much, or where the folders cannot be written.
+/// [`Error`] if the archive is damaged, has no runs or is too large, or if the folders cannot be written.
 pub fn unpack(archive: &Utf8Path, to: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Error> {
-    let wrong = |why: String| Error::Document { path: archive.to_string(), why };
-    let (mut tree, places) = RunsSource::open(archive)?;
-    if places.is_empty() {
-        return Err(wrong("there is no run.json in it, so no run".to_owned()));
+    let invalid = |why: String| Error::Document { path: archive.to_string(), why };
+    let (mut runs_source, found_runs) = RunsSource::open(archive)?;
+    if found_runs.is_empty() {
+        return Err(invalid("there is no run.json in it, so no run".to_owned()));
     }
-    let (mut folders, mut left) = (Vec::with_capacity(places.len()), UNPACKED_BYTES_MAX);
-    for (number, place) in places.iter().enumerate() {
+    let (mut folders, mut bytes_left) = (Vec::with_capacity(found_runs.len()), UNPACKED_BYTES_MAX);
+    for (number, found_run) in found_runs.iter().enumerate() {
         let folder = to.join(number.to_string());
         files::make_folder(&folder)?;
-        let entries = tree.entries(place)?;
+        let entries = runs_source.entries(found_run)?;
         let bytes = entries.iter().filter(|entry| entry.is_copied).map(|entry| entry.bytes).sum();
-        let too_much = || wrong(format!("its runs have more than {} MiB: import them", UNPACKED_BYTES_MAX >> 20));
-        left = left.checked_sub(bytes).ok_or_else(too_much)?;
-        tree.copy(place, &entries, &folder)?;
+        let too_much = || invalid(format!("its runs have more than {} MiB: import them", UNPACKED_BYTES_MAX >> 20));
+        bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_much)?;
+        runs_source.copy(found_run, &entries, &folder)?;
         folders.push(folder);
     }
     Ok(folders)

@@ -4,22 +4,22 @@ use serde::Serialize;
 
 use crate::run::{PhaseTook, Run};
 
-/// A phase took much longer where it took at least this many times as long …
+/// A phase counts as much slower if it took at least this many times as long …
 const LONGER_TIMES: u64 = 2;
-/// … and at least this much more, milliseconds.
+/// … and at least this many milliseconds more.
 const LONGER_MS: u64 = 5_000;
 
 /// How two runs differ.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Comparison {
-    /// What was tested, where that differs. It may be the reason for all other differences.
+    /// Differences in what was tested. They may explain all other differences.
     pub inputs: Vec<Difference>,
-    /// The first phase that ended differently, or took much longer in one of them. A phase that only one run has, and
-    /// that passed there, is named only if nothing else differs.
+    /// The first phase that ended differently or was much slower in one run. A phase that passed and exists in only one
+    /// run is chosen only if nothing else differs.
     pub first: Option<PhasePair>,
-    /// The first phase that ended differently, where that is a later one.
+    /// The first phase that ended differently, if it is not the same as `first`.
     pub first_end: Option<PhasePair>,
-    /// What was tested, from where and on which machine, where that differs.
+    /// Differences in what was tested, from which sources and on which machine.
     pub conditions: Vec<Difference>,
     /// All phases, in the order of the first run.
     pub phases: Vec<PhasePair>,
@@ -34,7 +34,7 @@ pub struct Comparison {
 pub struct Difference {
     /// The name of the fact.
     pub what: &'static str,
-    /// The first run's value; `unknown` where it is not known.
+    /// The first run's value; `unknown` if it is not known.
     pub first: String,
     /// The second run's value.
     pub second: String,
@@ -45,9 +45,9 @@ pub struct Difference {
 pub struct PhasePair {
     /// The phase.
     pub phase: String,
-    /// The node, where the phase runs for each; the first run's, where a step was about another one in the second.
+    /// The node, if the phase runs per node. If a step targeted different nodes, this is the first run's.
     pub node: Option<String>,
-    /// How it went in the first run; `None` where the run did not reach it.
+    /// How it went in the first run; `None` if the run did not reach it.
     pub first: Option<PhaseTook>,
     /// How it went in the second run.
     pub second: Option<PhaseTook>,
@@ -63,7 +63,8 @@ impl PhasePair {
         self.differs && end(&self.first) != end(&self.second)
     }
 
-    /// The node, where the phase runs for each: `server-1`. Where a step was about another one in each run, both: `server-1, server-2`.
+    /// The node, if the phase runs per node: `server-1`. If a step targeted a different node in each run, both:
+    /// `server-1, server-2`.
     #[must_use]
     pub fn nodes(&self) -> Option<String> {
         let mut nodes: Vec<&str> =
@@ -72,8 +73,8 @@ impl PhasePair {
         Some(nodes.join(", ")).filter(|nodes| !nodes.is_empty())
     }
 
-    /// Whether only one run has it, and it was good there: a step that was added, or one that the other run did not reach.
-    fn is_good_alone(&self) -> bool {
+    /// Whether the phase passed and exists in only one run: a step that was added, or that the other run did not reach.
+    fn is_unpaired_pass(&self) -> bool {
         match (&self.first, &self.second) {
             (Some(took), None) | (None, Some(took)) => took.outcome == "ok",
             _ => false,
@@ -86,19 +87,19 @@ impl PhasePair {
 pub fn compare(first: &Run, second: &Run) -> Comparison {
     let phases = phases(&first.details.phases, &second.details.phases);
     let signs = |run: &Run, other: &Run| {
-        let theirs = |sign: &str| other.details.evidence.iter().any(|line| line.sign == sign);
-        let own = run.details.evidence.iter().filter(|line| !theirs(&line.sign));
+        let other_has = |sign: &str| other.details.evidence.iter().any(|line| line.sign == sign);
+        let own = run.details.evidence.iter().filter(|line| !other_has(&line.sign));
         let mut says: Vec<String> = own.map(|line| line.says.clone()).collect();
         says.dedup();
         says
     };
     let mut inputs = differences(&INPUTS, first, second);
     let conditions = [inputs.clone(), differences(&CONDITIONS, first, second)].concat();
-    // The image of a run that ended before it had one is no difference.
+    // A value that is unknown in one run is not a difference, such as the image of a run that ended early.
     inputs.retain(|one| one.first != UNKNOWN && one.second != UNKNOWN);
     let first_where = |differs: fn(&PhasePair) -> bool| {
-        let telling = phases.iter().position(|pair| differs(pair) && !pair.is_good_alone());
-        telling.or_else(|| phases.iter().position(differs))
+        let significant = phases.iter().position(|pair| differs(pair) && !pair.is_unpaired_pass());
+        significant.or_else(|| phases.iter().position(differs))
     };
     let (first_differs, first_end) = (first_where(|pair| pair.differs), first_where(PhasePair::ends_differ));
     Comparison {
@@ -115,7 +116,7 @@ pub fn compare(first: &Run, second: &Run) -> Comparison {
 fn phases(first: &[PhaseTook], second: &[PhaseTook]) -> Vec<PhasePair> {
     let same_name = |a: &PhaseTook, b: &PhaseTook| without_number(&a.phase) == without_number(&b.phase);
     let same = |a: &PhaseTook, b: &PhaseTook| a.node == b.node && same_name(a, b);
-    // Which node a step is about may be known only while the run goes on, and be another one each time.
+    // A step's node may be determined only at run time, and differ between runs.
     let moved = |one: &PhaseTook, others: &[PhaseTook]| {
         one.node.is_some() && without_number(&one.phase).1 && !others.iter().any(|other| same(one, other))
     };
@@ -143,7 +144,8 @@ fn phases(first: &[PhaseTook], second: &[PhaseTook]) -> Vec<PhasePair> {
     pairs.into_iter().map(|(first, second)| pair(first, second)).collect()
 }
 
-/// The name of a phase, and whether it is a step. A step has no number here, as that changes when another step is added before it.
+/// Returns a phase's name without its step number, and whether it is a step. The number changes when an earlier step is
+/// added.
 fn without_number(phase: &str) -> (&str, bool) {
     let step = phase.strip_prefix("step ").and_then(|step| step.split_once(' '));
     step.map_or((phase, false), |(_, name)| (name, true))
@@ -157,7 +159,7 @@ fn pair(first: Option<&PhaseTook>, second: Option<&PhaseTook>) -> PhasePair {
             let is_longer = a.phase != "image" && more >= less.saturating_mul(LONGER_TIMES) && more - less >= LONGER_MS;
             a.outcome != b.outcome || is_longer
         }
-        // A skipped phase is no difference: evidence, for example, is only collected where something failed.
+        // A skipped phase is no difference: evidence, for example, is only collected if something failed.
         (Some(one), None) | (None, Some(one)) => one.outcome != "skipped",
         (None, None) => false,
     };
@@ -171,30 +173,30 @@ fn pair(first: Option<&PhaseTook>, second: Option<&PhaseTook>) -> PhasePair {
     }
 }
 
-/// The word for what is not known of a run.
+/// The placeholder for an unknown value.
 const UNKNOWN: &str = "unknown";
 
-/// Reads a fact of a run; `None` where it is not known.
+/// Reads a fact of a run; `None` if it is not known.
 type Fact = fn(&Run) -> Option<String>;
 
 /// What was tested.
 const INPUTS: [(&str, Fact); 7] =
     [
         ("test", |run| Some(run.name.clone())),
-        ("its definition", |run| short(&run.tested.digest)),
+        ("its definition", |run| short_digest(&run.tested.digest)),
         ("k3s", |run| Some(run.k3s.clone())),
-        ("k3s binary", |run| short(&run.tested.k3s_sha256)),
-        ("image", |run| run.image.as_deref().and_then(short)),
-        ("commit", |run| run.origin.sources.as_ref().and_then(|sources| short(&sources.commit))),
+        ("k3s binary", |run| short_digest(&run.tested.k3s_sha256)),
+        ("image", |run| run.image.as_deref().and_then(short_digest)),
+        ("commit", |run| run.origin.sources.as_ref().and_then(|sources| short_digest(&sources.commit))),
         ("uncommitted changes", |run| {
             let sources = run.origin.sources.as_ref()?;
-            Some(sources.changes.as_deref().and_then(short).unwrap_or_else(|| {
+            Some(sources.changes.as_deref().and_then(short_digest).unwrap_or_else(|| {
                 sources.dirty.map_or(UNKNOWN, |dirty| if dirty { "some" } else { "none" }).to_owned()
             }))
         }),
     ];
 
-/// From where it was tested, and on which machine.
+/// Where it was tested from, and on which machine.
 const CONDITIONS: [(&str, Fact); 9] = [
     ("branch", |run| run.origin.sources.as_ref()?.branch.clone()),
     ("runner", |run| Some(run.origin.runner.name.clone()).filter(|name| !name.is_empty())),
@@ -203,7 +205,7 @@ const CONDITIONS: [(&str, Fact); 9] = [
     // Rounded, so that small differences in speed do not show.
     ("guests slower by", |run| run.slowdown.map(|slowdown| format!("{slowdown:.0}x"))),
     ("vCPUs asked for", |run| run.details.host.vcpus_asked.map(|vcpus| vcpus.to_string())),
-    ("CPU pressure", |run| run.details.host.cpu_pressure_some_avg10.map(|percent| tens(percent, " %"))),
+    ("CPU pressure", |run| run.details.host.cpu_pressure_some_avg10.map(|percent| round_to_tens(percent, " %"))),
     ("load", |run| run.details.host.load_1m.map(|load| format!("{load:.0}"))),
     ("caveats", |run| Some(run.details.caveats.join("; ")).filter(|caveats| !caveats.is_empty())),
 ];
@@ -222,13 +224,13 @@ fn differences(facts: &[(&'static str, Fact)], first: &Run, second: &Run) -> Vec
         .collect()
 }
 
-/// Enough of a digest to tell it from others.
-fn short(digest: &str) -> Option<String> {
+/// Abbreviates a digest.
+fn short_digest(digest: &str) -> Option<String> {
     Some(digest.chars().take(12).collect()).filter(|digest: &String| !digest.is_empty())
 }
 
-/// A measured figure, to the next ten.
-fn tens(value: f64, unit: &str) -> String {
+/// Formats a measurement, rounded to the nearest ten.
+fn round_to_tens(value: f64, unit: &str) -> String {
     format!("{:.0}{unit}", (value / 10.0).round() * 10.0)
 }
 
@@ -249,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_phase_that_went_otherwise_is_named() {
+    fn first_differing_phase_is_reported() {
         let (mut good, mut bad) = (Record::new(1).run(), Record::new(2).failed("product", Some("FM-1")).run());
         good.details.phases = vec![
             took("boot", "ok", 9_000),
@@ -264,21 +266,24 @@ mod tests {
             took("join", "failed", 9),
         ];
         bad.origin.runner.name = "other".to_owned();
-        let found = compare(&good, &bad);
-        assert_eq!(found.first.unwrap().phase, "primary", "it took four times as long");
-        assert_eq!(found.first_end.unwrap().phase, "join");
-        let differs: Vec<bool> = found.phases.iter().map(|pair| pair.differs).collect();
+        let comparison = compare(&good, &bad);
+        assert_eq!(comparison.first.unwrap().phase, "primary", "it took four times as long");
+        assert_eq!(comparison.first_end.unwrap().phase, "join");
+        let differs: Vec<bool> = comparison.phases.iter().map(|pair| pair.differs).collect();
         assert_eq!(differs, [false, false, true, true]);
         assert_eq!(
-            found.conditions,
+            comparison.conditions,
             [Difference { what: "runner", first: "r".to_owned(), second: "other".to_owned() }]
         );
-        assert_eq!((found.only_first.len(), &found.only_second[..]), (0, &["etcd lost its leader".to_owned()][..]));
+        assert_eq!(
+            (comparison.only_first.len(), &comparison.only_second[..]),
+            (0, &["etcd lost its leader".to_owned()][..])
+        );
         bad.details.phases.retain(|took| took.phase != "join");
         bad.details.phases.push(took("collect", "ok", 20));
         let order: Vec<String> = compare(&bad, &good).phases.into_iter().map(|pair| pair.phase).collect();
         assert_eq!(order, ["boot", "boot", "primary", "join", "collect"]);
-        // A step that was added before the others makes none of them another one.
+        // Adding a step before the others does not affect how they are paired.
         good.details.phases = ["step 1 join", "step 2 the app answers", "step 3 the app answers"]
             .map(|step| took(step, "ok", 10))
             .to_vec();
@@ -290,7 +295,7 @@ mod tests {
         let differs: Vec<(&str, bool)> = pairs.iter().map(|pair| (pair.phase.as_str(), pair.differs)).collect();
         let same = [("step 1 join", false), ("step 2 the app answers", false), ("step 3 the app answers", false)];
         assert_eq!(differs, [&[("step 1 load", true)], &same[..]].concat());
-        // A step on the node that leads is the same step, whichever node that was.
+        // A step on the leader is the same step, whichever node was the leader.
         let on = |nodes: &[&str]| -> Vec<PhaseTook> {
             let took = |node: &&str| PhaseTook {
                 node: Some((*node).to_owned()),
@@ -306,13 +311,13 @@ mod tests {
         assert_eq!(nodes(&["a"], &["b"]), [same("a, b")]);
         assert_eq!(nodes(&["b", "a"], &["c", "b"]), [same("b"), same("a, c")]);
         assert_eq!(nodes(&["a"], &["a", "b"]), [same("a"), ("b".to_owned(), true)]);
-        // What failed is named, and not the step that was added before it.
+        // The failed step is reported, not the step that was added before it.
         more.details.phases[2].outcome = "failed".to_owned();
-        let found = compare(&good, &more);
-        assert_eq!((found.first.unwrap().phase.as_str(), found.first_end), ("step 2 the app answers", None));
+        let comparison = compare(&good, &more);
+        assert_eq!((comparison.first.unwrap().phase.as_str(), comparison.first_end), ("step 2 the app answers", None));
         more.details.phases[2].outcome = "ok".to_owned();
         assert_eq!(compare(&good, &more).first.unwrap().phase, "step 1 load", "there is nothing else");
-        // What was tested comes first, and an image that had to be built is no difference.
+        // Input differences are reported, and the time spent building an image is ignored.
         let mut standin = good.clone();
         standin.k3s = "stand-in v1 (NOT real k3s)".to_owned();
         standin.details.phases = vec![took("image", "ok", 84_600)];

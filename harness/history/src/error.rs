@@ -13,7 +13,7 @@ pub enum Error {
     Index {
         /// Its file.
         path: Utf8PathBuf,
-        /// What SQLite said.
+        /// The SQLite error.
         source: rusqlite::Error,
     },
     /// The index was written by a newer harness.
@@ -23,7 +23,7 @@ pub enum Error {
         path: Utf8PathBuf,
         /// Its version.
         found: i64,
-        /// The newest one known here.
+        /// The newest version that this harness supports.
         newest: i64,
     },
     /// A folder or file could not be read or written.
@@ -33,7 +33,7 @@ pub enum Error {
         action: &'static str,
         /// The folder or file.
         path: Utf8PathBuf,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
     /// A document or archive is not valid.
@@ -44,7 +44,7 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
-    /// Two runs have one id and different records.
+    /// Two runs have the same id but different records.
     #[error("the run {id} is there twice with different records: {ours} and {theirs}")]
     Conflict {
         /// The id.
@@ -60,14 +60,14 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the index's file is damaged, or is no database.
+    /// Whether the index file is corrupt or not a database.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         use rusqlite::ErrorCode::{DatabaseCorrupt, NotADatabase};
         self.code().is_some_and(|code| matches!(code, DatabaseCorrupt | NotADatabase))
     }
 
-    /// What to do about it, where that is known.
+    /// A hint on how to fix the error, if there is one.
     #[must_use]
     pub fn hint(&self) -> Option<&'static str> {
         use rusqlite::ErrorCode::{

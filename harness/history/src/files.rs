@@ -1,4 +1,4 @@
-//! Files of run folders: read within bounds and without following links, written whole or not at all.
+//! File access for run folders: size-limited reads that do not follow symlinks, and atomic writes.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -10,12 +10,12 @@ use nix::fcntl::{Flock, FlockArg};
 
 use crate::Error;
 
-/// Most files and folders of one run that are counted.
+/// Maximum number of files and folders counted per run.
 const ENTRIES_MAX: usize = 10_000;
-/// Deepest folder of a run that is counted; ours have `nodes/NODE`.
+/// Maximum folder depth counted per run. The harness itself only creates `nodes/NODE`.
 const DEPTH_MAX: usize = 8;
 
-/// Reads a file that is no link and has at most `max` bytes; `None` where there is none.
+/// Reads a file of at most `max` bytes, rejecting symlinks; `None` if it does not exist.
 pub(crate) fn read_bounded(path: &Utf8Path, max: u64) -> Result<Option<Vec<u8>>, Error> {
     let failed = |source| Error::Io { action: "reading", path: path.to_owned(), source };
     let Some(file) = record::read_back::open(path).map_err(failed)? else { return Ok(None) };
@@ -28,7 +28,7 @@ pub(crate) fn read_bounded(path: &Utf8Path, max: u64) -> Result<Option<Vec<u8>>,
 }
 
 /// Writes a private file under a temporary name and then renames it: a reader sees the old file, the new one or none.
-pub(crate) fn write_whole(path: &Utf8Path, bytes: &[u8]) -> Result<(), Error> {
+pub(crate) fn write_atomically(path: &Utf8Path, bytes: &[u8]) -> Result<(), Error> {
     let failed = |source| Error::Io { action: "writing", path: path.to_owned(), source };
     let folder = path.parent().unwrap_or(Utf8Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
@@ -38,7 +38,7 @@ pub(crate) fn write_whole(path: &Utf8Path, bytes: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Writes a file into a run folder that was not moved to its place yet.
+/// Writes a file into a run folder that is still being staged.
 pub(crate) fn write_below(folder: &Utf8Path, name: &str, bytes: &[u8]) -> Result<(), Error> {
     let path = folder.join(name);
     if let Some(parent) = path.parent().filter(|parent| *parent != folder) {
@@ -48,9 +48,9 @@ pub(crate) fn write_below(folder: &Utf8Path, name: &str, bytes: &[u8]) -> Result
     written.map_err(|source| Error::Io { action: "writing", path, source })
 }
 
-/// Makes an empty file that only its owner can read, where there is none.
+/// Creates an empty file that only its owner can read, unless it exists.
 ///
-/// The file is closed before it gets its name: closing a database's file drops all locks that this process has on it.
+/// The file is closed before it is renamed, because closing a database file releases all of this process's locks on it.
 pub(crate) fn make_private(path: &Utf8Path) -> Result<(), Error> {
     if path.symlink_metadata().is_ok() {
         return Ok(());
@@ -64,11 +64,11 @@ pub(crate) fn make_private(path: &Utf8Path) -> Result<(), Error> {
     }
 }
 
-/// What the files of a folder have in bytes, as far as it can be counted.
+/// The total size of the files below a folder, up to the limits on depth and entries.
 pub(crate) fn bytes_below(folder: &Utf8Path) -> u64 {
     let (mut bytes, mut seen) = (0_u64, 0);
-    let mut left = vec![(folder.as_std_path().to_owned(), 0)];
-    while let Some((folder, depth)) = left.pop() {
+    let mut pending = vec![(folder.as_std_path().to_owned(), 0)];
+    while let Some((folder, depth)) = pending.pop() {
         let Ok(entries) = fs::read_dir(folder) else { continue };
         for entry in entries.flatten() {
             seen += 1;
@@ -77,7 +77,7 @@ pub(crate) fn bytes_below(folder: &Utf8Path) -> u64 {
             }
             // The metadata of the entry itself: links are not followed.
             match entry.metadata() {
-                Ok(meta) if meta.is_dir() && depth < DEPTH_MAX => left.push((entry.path(), depth + 1)),
+                Ok(meta) if meta.is_dir() && depth < DEPTH_MAX => pending.push((entry.path(), depth + 1)),
                 Ok(meta) if meta.is_file() => bytes = bytes.saturating_add(meta.len()),
                 _ => {}
             }
@@ -86,7 +86,7 @@ pub(crate) fn bytes_below(folder: &Utf8Path) -> u64 {
     bytes
 }
 
-/// Opens a file that is only there to be locked.
+/// Opens a lock file.
 fn lock_file(path: &Utf8Path) -> Result<File, Error> {
     OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path).map_err(|source| Error::Io {
         action: "opening",
@@ -95,13 +95,13 @@ fn lock_file(path: &Utf8Path) -> Result<File, Error> {
     })
 }
 
-/// The lock on a state folder for what only one harness may do at a time: setting an index aside, moving run folders in or out.
+/// An exclusive lock on a state folder. It is held to set a damaged index aside and to move run folders in or out.
 pub(crate) struct Lock {
     _held: Flock<File>,
 }
 
 impl Lock {
-    /// Waits for the lock. The system releases it when the owner ends, however it ends.
+    /// Waits for the lock. The kernel releases it when the process exits, even if it is killed.
     pub(crate) fn take(state: &Utf8Path) -> Result<Self, Error> {
         let path = state.join("history.lock");
         let held = Flock::lock(lock_file(&path)?, FlockArg::LockExclusive).map_err(|(_, errno)| Error::Io {
@@ -113,111 +113,115 @@ impl Lock {
     }
 }
 
-/// The name of the folder in which run folders are made and emptied.
-const ASIDE: &str = "moving";
-/// What a run folder is called there while it is emptied, before a number. No run has such a name.
-const GONE: &str = ".gone";
+/// The name of the staging folder, in which run folders are filled and emptied.
+const STAGING: &str = "moving";
+/// The name prefix of a staged run folder that is being deleted; a number follows. It is not a valid run id.
+const DELETED_PREFIX: &str = ".gone";
 
-/// Moves run folders into and out of the folder of runs. They are filled and emptied in a separate folder, so that the folder of
-/// runs only has complete ones. Neither folder can be a link: the harness must not remove what lies behind one.
-pub(crate) struct Moving {
+/// Moves run folders into and out of the runs folder. They are filled and emptied in a staging folder, so the runs
+/// folder only ever holds complete runs. Neither folder may be a symlink: the harness must not delete files behind one.
+pub(crate) struct RunMover {
     state: Folder,
     runs: Folder,
-    aside: Folder,
-    _turn: Lock,
+    staging: Folder,
+    _lock: Lock,
 }
 
-impl Moving {
-    /// Waits for the lock, and removes what a killed harness has left.
+impl RunMover {
+    /// Waits for the lock, and removes any leftovers of a killed harness.
     pub(crate) fn begin(runs: &Utf8Path) -> Result<Self, Error> {
         let state = runs.parent().unwrap_or(runs);
-        let turn = Lock::take(state)?;
+        let lock = Lock::take(state)?;
         let open = |path: &Utf8Path| {
             let path = path.to_owned();
             move |source| Error::Io { action: "opening", path, source }
         };
-        let aside = state.join(ASIDE);
+        let staging = state.join(STAGING);
         make_folder(runs)?;
         let state = Folder::open(state).map_err(open(state))?;
-        // What nobody can remove, such as files that root has made, must not hold up all others for good.
-        let _ = remove(&state, ASIDE);
-        make_folder(&aside)?;
+        // Undeletable leftovers, such as files created by root, must not block all later moves.
+        let _ = remove(&state, STAGING);
+        make_folder(&staging)?;
         Ok(Self {
             runs: state.folder(runs.file_name().unwrap_or_default()).map_err(open(runs))?,
-            aside: state.folder(ASIDE).map_err(open(&aside))?,
+            staging: state.folder(STAGING).map_err(open(&staging))?,
             state,
-            _turn: turn,
+            _lock: lock,
         })
     }
 
-    /// The folder of runs.
+    /// The runs folder.
     pub(crate) fn runs(&self) -> &Utf8Path {
         self.runs.path()
     }
 
-    /// The folder with what is left of removed runs, and what that takes in bytes; `None` where nothing is left.
+    /// Returns the staging folder and its size in bytes, if it holds leftovers of removed runs.
     pub(crate) fn remains(&self) -> Option<(Utf8PathBuf, u64)> {
-        let path = self.aside.path();
-        self.aside.names().is_ok_and(|names| !names.is_empty()).then(|| (path.to_owned(), bytes_below(path)))
+        let path = self.staging.path();
+        self.staging.names().is_ok_and(|names| !names.is_empty()).then(|| (path.to_owned(), bytes_below(path)))
     }
 
-    /// Makes an empty folder for a run that is to be moved in.
-    pub(crate) fn folder(&self, id: &str) -> Result<Utf8PathBuf, Error> {
-        remove(&self.aside, id)?;
-        let folder = self.aside.path().join(id);
+    /// Creates an empty staging folder for a run.
+    pub(crate) fn create_staged(&self, id: &str) -> Result<Utf8PathBuf, Error> {
+        remove(&self.staging, id)?;
+        let folder = self.staging.path().join(id);
         make_folder(&folder)?;
         Ok(folder)
     }
 
-    /// Moves a run to its place. The one that was there, if any, is only removed then. Its annotation is kept where the new one has none.
-    pub(crate) fn put_in_place(&self, id: &str) -> Result<(), Error> {
-        let home = self.runs().join(id);
-        let failed = |source| Error::Io { action: "moving into place", path: home.clone(), source };
-        let (old, new) = (home.join("annotation.json"), self.aside.path().join(id).join("annotation.json"));
+    /// Moves a staged run into the runs folder, and only then deletes the run it replaces, if any. The old annotation
+    /// is kept if the new run has none.
+    pub(crate) fn install(&self, id: &str) -> Result<(), Error> {
+        let run_dir = self.runs().join(id);
+        let failed = |source| Error::Io { action: "moving into place", path: run_dir.clone(), source };
+        let (old, new) = (run_dir.join("annotation.json"), self.staging.path().join(id).join("annotation.json"));
         if old.exists() && !new.exists() {
             fs::copy(&old, &new).map_err(failed)?;
         }
-        let replaced = if home.symlink_metadata().is_ok() { Some(self.move_out(id)?) } else { None };
-        let moved = self.aside.rename(id, &self.runs, id).map_err(failed);
+        let replaced = if run_dir.symlink_metadata().is_ok() { Some(self.move_out(id)?) } else { None };
+        let moved = self.staging.rename(id, &self.runs, id).map_err(failed);
         if let Some(replaced) = replaced {
             // What cannot be removed now is removed by the next harness that moves runs.
-            let _ =
-                if moved.is_ok() { self.aside.remove(&replaced) } else { self.aside.rename(&replaced, &self.runs, id) };
+            let _ = if moved.is_ok() {
+                self.staging.remove(&replaced)
+            } else {
+                self.staging.rename(&replaced, &self.runs, id)
+            };
         }
         moved
     }
 
-    /// Removes everything from a run folder but these files.
+    /// Removes everything from a run folder except `files`.
     pub(crate) fn keep_only(&self, id: &str, files: &[&str]) -> Result<(), Error> {
         let failed = |source| Error::Io { action: "opening", path: self.runs().join(id), source };
         let folder = self.runs.folder(id).map_err(failed)?;
         let names = folder.names().map_err(failed)?;
         let others = names.iter().filter(|name| !files.contains(&name.as_str()));
-        // The others are removed even if one cannot be.
+        // Try all files, even if one cannot be removed.
         let removed: Vec<_> = others.map(|name| remove(&folder, name)).collect();
         removed.into_iter().collect()
     }
 
     /// Removes a run folder.
-    pub(crate) fn take_out(&self, id: &str) -> Result<(), Error> {
-        remove(&self.aside, &self.move_out(id)?)
+    pub(crate) fn remove_run(&self, id: &str) -> Result<(), Error> {
+        remove(&self.staging, &self.move_out(id)?)
     }
 
-    /// Moves a run folder out of the folder of runs. Returns its new name, under which it is to be removed.
+    /// Moves a run folder into the staging folder for deletion. Returns its new name.
     fn move_out(&self, id: &str) -> Result<String, Error> {
-        // Remains that could not be removed keep their names.
-        let is_free = |name: &String| self.aside.path().join(name).symlink_metadata().is_err();
-        let gone = (0_u32..).map(|number| format!("{GONE}{number}")).find(is_free).unwrap_or_default();
-        let moved = self.runs.rename(id, &self.aside, &gone);
+        // Earlier leftovers may still occupy some names.
+        let is_free = |name: &String| self.staging.path().join(name).symlink_metadata().is_err();
+        let gone = (0_u32..).map(|number| format!("{DELETED_PREFIX}{number}")).find(is_free).unwrap_or_default();
+        let moved = self.runs.rename(id, &self.staging, &gone);
         moved.map_err(|source| Error::Io { action: "removing", path: self.runs().join(id), source })?;
         Ok(gone)
     }
 }
 
-impl Drop for Moving {
+impl Drop for RunMover {
     fn drop(&mut self) {
         // What cannot be removed now is removed by the next harness that moves runs.
-        let _ = remove(&self.state, ASIDE);
+        let _ = remove(&self.state, STAGING);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Finds and reads runs in a folder or a zip archive. Neither is trusted: names are checked before they become paths, links are
-//! not followed, and everything has a maximum size.
+//! Finds and reads runs in a folder or a zip archive. Both are untrusted: names are validated before use as paths,
+//! symlinks are not followed, and all sizes are limited.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -13,19 +13,19 @@ use zip::ZipArchive;
 
 use crate::{Error, files};
 
-/// Most runs of one folder or archive.
+/// Maximum number of runs in one folder or archive.
 const RUNS_MAX: usize = 200_000;
-/// Most files of one run.
+/// Maximum number of files in one run.
 pub(crate) const FILES_MAX: usize = 10_000;
-/// Largest file of a run that is copied, bytes: what `events.ndjson` may have.
+/// Maximum size of a copied file in bytes, equal to the limit of `events.ndjson`.
 pub(crate) const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Most bytes of one run that are copied.
+/// Maximum bytes copied per run.
 pub(crate) const RUN_BYTES_MAX: u64 = 512 << 20;
 /// The files of a run that the history reads.
 pub(crate) const DOCUMENTS: [&str; 3] = ["run.json", "verdict.json", "annotation.json"];
-/// Most bytes of an archive's table of contents, which is held in memory.
+/// Maximum size of an archive's table of contents, which is held in memory.
 const CONTENTS_BYTES_MAX: u64 = 256 << 20;
-/// Deepest folder in which runs are looked for: an artifact's folder, a state folder, `runs`.
+/// Maximum depth at which runs are searched for: an artifact's folder, a state folder, `runs`.
 const DEPTH_MAX: usize = 4;
 /// Longest name of a file or folder, bytes.
 const NAME_BYTES_MAX: usize = 200;
@@ -38,14 +38,14 @@ pub(crate) enum RunsSource {
 
 /// A run in a folder or an archive.
 pub(crate) struct FoundRun {
-    /// Its path, as errors show it.
+    /// Its path, for error messages.
     pub(crate) path: String,
-    at: At,
+    at: Location,
 }
 
-enum At {
+enum Location {
     Folder(Utf8PathBuf),
-    /// Its files by their names.
+    /// The archive index of each of its files, by name.
     Members(BTreeMap<String, usize>),
 }
 
@@ -53,9 +53,9 @@ enum At {
 pub(crate) struct Entry {
     /// Its path below the run's folder.
     pub(crate) name: String,
-    /// How large it says it is.
+    /// Its declared size.
     pub(crate) bytes: u64,
-    /// Whether the file is copied. Records may be larger than what is copied of them: see [`leave_out`].
+    /// Whether the file is copied. Oversized files are not: see [`exclude_oversized`].
     pub(crate) is_copied: bool,
     at: usize,
 }
@@ -66,9 +66,9 @@ impl Entry {
     }
 }
 
-/// Leaves out the files above [`FILE_BYTES_MAX`], and then the largest ones until the others have [`RUN_BYTES_MAX`] at most. The
-/// documents that the history is made of always stay.
-fn leave_out(entries: &mut [Entry]) {
+/// Excludes files larger than [`FILE_BYTES_MAX`], then the largest remaining ones until the total is at most
+/// [`RUN_BYTES_MAX`]. The second pass never excludes [`DOCUMENTS`].
+fn exclude_oversized(entries: &mut [Entry]) {
     let mut bytes = 0;
     for entry in entries.iter_mut() {
         entry.is_copied = entry.bytes <= FILE_BYTES_MAX;
@@ -91,62 +91,63 @@ impl RunsSource {
     pub(crate) fn open(path: &Utf8Path) -> Result<(Self, Vec<FoundRun>), Error> {
         let failed = |source| Error::Io { action: "reading", path: path.to_owned(), source };
         if fs::metadata(path).map_err(failed)?.is_dir() {
-            return Ok((Self::Folder, folders(path)?));
+            return Ok((Self::Folder, runs_in_folder(path)?));
         }
-        let mut archive = archive(path)?;
-        let places = archived(path, &mut archive)?;
-        Ok((Self::Zip(Box::new(archive)), places))
+        let mut archive = open_archive(path)?;
+        let found_runs = runs_in_archive(path, &mut archive)?;
+        Ok((Self::Zip(Box::new(archive)), found_runs))
     }
 
-    /// The files of a run, by their names; what is no file is left out.
-    pub(crate) fn entries(&mut self, place: &FoundRun) -> Result<Vec<Entry>, Error> {
-        let mut entries = match (&mut *self, &place.at) {
-            (_, At::Folder(folder)) => below(folder)?,
-            (Self::Zip(archive), At::Members(members)) => {
+    /// Lists the regular files of a run, sorted by name.
+    pub(crate) fn entries(&mut self, found_run: &FoundRun) -> Result<Vec<Entry>, Error> {
+        let mut entries = match (&mut *self, &found_run.at) {
+            (_, Location::Folder(folder)) => list_files(folder)?,
+            (Self::Zip(archive), Location::Members(members)) => {
                 let mut entries = Vec::with_capacity(members.len());
                 for (name, &at) in members {
-                    let member = archive.by_index_raw(at).map_err(|error| damaged(&place.path, name, &error))?;
+                    let member = archive.by_index_raw(at).map_err(|error| damaged(&found_run.path, name, &error))?;
                     entries.push(Entry::new(name.clone(), member.size(), at));
                 }
                 entries
             }
-            (Self::Folder, At::Members(_)) => Vec::new(),
+            (Self::Folder, Location::Members(_)) => Vec::new(),
         };
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         if entries.len() > FILES_MAX {
             let why = format!("it has more than {FILES_MAX} files");
-            return Err(Error::Document { path: place.path.clone(), why });
+            return Err(Error::Document { path: found_run.path.clone(), why });
         }
-        leave_out(&mut entries);
+        exclude_oversized(&mut entries);
         Ok(entries)
     }
 
-    /// Reads a whole file of a run. One with more than `max` bytes is an error, whatever size the archive states.
-    pub(crate) fn read(&mut self, place: &FoundRun, entry: &Entry, max: u64) -> Result<Vec<u8>, Error> {
-        let path = || format!("{}/{}", place.path, entry.name);
-        match (self, &place.at) {
-            (_, At::Folder(folder)) => files::read_bounded(&folder.join(&entry.name), max)?
+    /// Reads a file of a run. Fails if it has more than `max` bytes, whatever size the archive declares.
+    pub(crate) fn read(&mut self, found_run: &FoundRun, entry: &Entry, max: u64) -> Result<Vec<u8>, Error> {
+        let path = || format!("{}/{}", found_run.path, entry.name);
+        match (self, &found_run.at) {
+            (_, Location::Folder(folder)) => files::read_bounded(&folder.join(&entry.name), max)?
                 .ok_or_else(|| Error::Document { path: path(), why: "it is gone".to_owned() }),
-            (Self::Zip(archive), At::Members(_)) => {
-                let member = archive.by_index(entry.at).map_err(|error| damaged(&place.path, &entry.name, &error))?;
+            (Self::Zip(archive), Location::Members(_)) => {
+                let member =
+                    archive.by_index(entry.at).map_err(|error| damaged(&found_run.path, &entry.name, &error))?;
                 let mut bytes = Vec::new();
                 member
                     .take(max + 1)
                     .read_to_end(&mut bytes)
-                    .map_err(|error| damaged(&place.path, &entry.name, &error))?;
+                    .map_err(|error| damaged(&found_run.path, &entry.name, &error))?;
                 if bytes.len() as u64 > max {
                     return Err(Error::Document { path: path(), why: format!("it has more than {max} bytes") });
                 }
                 Ok(bytes)
             }
-            (Self::Folder, At::Members(_)) => Ok(Vec::new()),
+            (Self::Folder, Location::Members(_)) => Ok(Vec::new()),
         }
     }
 
     /// Copies files of a run into a folder.
-    pub(crate) fn copy(&mut self, place: &FoundRun, entries: &[Entry], folder: &Utf8Path) -> Result<(), Error> {
+    pub(crate) fn copy(&mut self, found_run: &FoundRun, entries: &[Entry], folder: &Utf8Path) -> Result<(), Error> {
         for entry in entries.iter().filter(|entry| entry.is_copied) {
-            files::write_below(folder, &entry.name, &self.read(place, entry, FILE_BYTES_MAX)?)?;
+            files::write_below(folder, &entry.name, &self.read(found_run, entry, FILE_BYTES_MAX)?)?;
         }
         Ok(())
     }
@@ -157,7 +158,7 @@ pub(crate) fn damaged(place: &str, name: &str, error: &dyn std::error::Error) ->
 }
 
 /// Opens an archive and reads its table of contents.
-pub(crate) fn archive(path: &Utf8Path) -> Result<ZipArchive<Metered>, Error> {
+pub(crate) fn open_archive(path: &Utf8Path) -> Result<ZipArchive<Metered>, Error> {
     let failed = |source| Error::Io { action: "reading", path: path.to_owned(), source };
     // Opening a named pipe would wait for a writer.
     if !fs::metadata(path).map_err(failed)?.is_file() {
@@ -174,7 +175,7 @@ pub(crate) fn archive(path: &Utf8Path) -> Result<ZipArchive<Metered>, Error> {
     Ok(archive)
 }
 
-/// An archive's file, of which only a limited part can be read while the table of contents is.
+/// An archive file with a read limit, which applies while the table of contents is read.
 pub(crate) struct Metered {
     file: BufReader<File>,
     left: Rc<Cell<u64>>,
@@ -195,13 +196,13 @@ impl Seek for Metered {
     }
 }
 
-/// The run folders in a folder: itself, or those below it.
-fn folders(path: &Utf8Path) -> Result<Vec<FoundRun>, Error> {
+/// Finds the run folders at or below `path`.
+fn runs_in_folder(path: &Utf8Path) -> Result<Vec<FoundRun>, Error> {
     let mut found = Vec::new();
-    let mut left = vec![(path.to_owned(), 0)];
-    while let Some((folder, depth)) = left.pop() {
+    let mut pending = vec![(path.to_owned(), 0)];
+    while let Some((folder, depth)) = pending.pop() {
         if folder.join("run.json").symlink_metadata().is_ok() {
-            found.push(FoundRun { path: folder.to_string(), at: At::Folder(folder) });
+            found.push(FoundRun { path: folder.to_string(), at: Location::Folder(folder) });
             if found.len() > RUNS_MAX {
                 return Err(Error::Document {
                     path: path.to_string(),
@@ -209,7 +210,7 @@ fn folders(path: &Utf8Path) -> Result<Vec<FoundRun>, Error> {
                 });
             }
         } else if depth < DEPTH_MAX {
-            left.extend(
+            pending.extend(
                 children(&folder)?.into_iter().filter(|(_, kind)| kind.is_dir()).map(|(path, _)| (path, depth + 1)),
             );
         }
@@ -223,7 +224,7 @@ fn children(folder: &Utf8Path) -> Result<Vec<(Utf8PathBuf, fs::FileType)>, Error
     let mut children = Vec::new();
     for entry in fs::read_dir(folder).map_err(failed)? {
         let entry = entry.map_err(failed)?;
-        // Names that are not UTF-8 are skipped, as the harness makes none.
+        // Skip names that are not UTF-8: the harness never creates them.
         if let Ok(path) = Utf8PathBuf::from_path_buf(entry.path()) {
             children.push((path, entry.file_type().map_err(failed)?));
         }
@@ -232,18 +233,20 @@ fn children(folder: &Utf8Path) -> Result<Vec<(Utf8PathBuf, fs::FileType)>, Error
 }
 
 /// The files below a run folder.
-fn below(root: &Utf8Path) -> Result<Vec<Entry>, Error> {
+fn list_files(root: &Utf8Path) -> Result<Vec<Entry>, Error> {
     let mut entries = Vec::new();
-    let mut left = vec![root.to_owned()];
-    while let Some(folder) = left.pop() {
+    let mut pending = vec![root.to_owned()];
+    while let Some(folder) = pending.pop() {
         for (path, kind) in children(&folder)? {
-            let Some(name) = path.strip_prefix(root).ok().filter(|name| is_below(name.as_str())) else { continue };
+            let Some(name) = path.strip_prefix(root).ok().filter(|name| is_safe_relative_path(name.as_str())) else {
+                continue;
+            };
             if kind.is_dir() {
-                left.push(path);
+                pending.push(path);
             } else if let Some(meta) = path.symlink_metadata().ok().filter(|_| kind.is_file()) {
                 entries.push(Entry::new(name.to_string(), meta.len(), 0));
             }
-            if entries.len() > FILES_MAX || left.len() > FILES_MAX {
+            if entries.len() > FILES_MAX || pending.len() > FILES_MAX {
                 return Ok(entries);
             }
         }
@@ -251,23 +254,23 @@ fn below(root: &Utf8Path) -> Result<Vec<Entry>, Error> {
     Ok(entries)
 }
 
-/// The runs of an archive: what lies beside and below each `run.json`.
-fn archived(path: &Utf8Path, archive: &mut ZipArchive<Metered>) -> Result<Vec<FoundRun>, Error> {
+/// Finds the runs in an archive. A run consists of the files next to and below a `run.json`.
+fn runs_in_archive(path: &Utf8Path, archive: &mut ZipArchive<Metered>) -> Result<Vec<FoundRun>, Error> {
     let mut members = Vec::with_capacity(archive.len());
     for at in 0..archive.len() {
         let member = archive.by_index_raw(at).map_err(|error| damaged(path.as_str(), "", &error))?;
-        // Names that are not UTF-8 are skipped, as the harness makes none.
+        // Skip names that are not UTF-8: the harness never creates them.
         let Ok(name) = member.name() else { continue };
-        // Some programs of Windows separate folders by `\`.
+        // Some Windows programs use `\` as the path separator.
         let name = name.replace('\\', "/").trim_start_matches("./").to_owned();
-        if member.is_file() && !member.is_symlink() && is_below(&name) {
+        if member.is_file() && !member.is_symlink() && is_safe_relative_path(&name) {
             members.push((name, at));
         }
     }
     let roots: HashSet<&str> = members.iter().filter_map(|(name, _)| root_of(name)).collect();
     let mut runs: BTreeMap<&str, BTreeMap<String, usize>> = BTreeMap::new();
     for (name, at) in &members {
-        // The outermost `run.json` counts: a run has no runs in it.
+        // Runs do not nest, so the outermost `run.json` wins.
         let ends = std::iter::once(0).chain(name.match_indices('/').map(|(at, _)| at + 1));
         let Some(root) = ends.map(|end| &name[..end]).find(|root| roots.contains(root)) else { continue };
         let file = name[root.len()..].to_owned();
@@ -280,18 +283,18 @@ fn archived(path: &Utf8Path, archive: &mut ZipArchive<Metered>) -> Result<Vec<Fo
     }
     let place = |(root, files): (&str, _)| FoundRun {
         path: format!("{path}/{root}").trim_end_matches('/').to_owned(),
-        at: At::Members(files),
+        at: Location::Members(files),
     };
     Ok(runs.into_iter().map(place).collect())
 }
 
-/// The folder whose `run.json` this is, with its `/`.
+/// If `name` is a `run.json`, returns its folder including the trailing `/`.
 fn root_of(name: &str) -> Option<&str> {
     name.strip_suffix("run.json").filter(|root| root.is_empty() || root.ends_with('/'))
 }
 
-/// Whether a name can be a path below a folder, on any system.
-fn is_below(name: &str) -> bool {
+/// Whether `name` is a relative path that stays inside its folder on any platform.
+fn is_safe_relative_path(name: &str) -> bool {
     let is_name = |part: &str| {
         !part.is_empty()
             && part.len() <= NAME_BYTES_MAX
@@ -310,13 +313,13 @@ mod tests {
     fn the_largest_files_are_left_out_until_the_run_fits() {
         let state = State::new();
         let folder = state.add(&Record::new(1));
-        // As a run may leave them, without taking place on the disk.
+        // Sparse files stand in for the large files that a run may leave.
         let mib = |name: &str, mib: u64| File::create(folder.join(name)).unwrap().set_len(mib << 20).unwrap();
         mib("journal.log", 256);
         (0..70).for_each(|n| mib(&format!("core-{n:02}"), 8));
         mib("events.ndjson", 12);
-        let (mut tree, places) = RunsSource::open(&folder).unwrap();
-        let entries = tree.entries(&places[0]).unwrap();
+        let (mut runs_source, found_runs) = RunsSource::open(&folder).unwrap();
+        let entries = runs_source.entries(&found_runs[0]).unwrap();
         let (copied, left_out): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.is_copied);
         let left_out: Vec<&str> = left_out.iter().map(|entry| entry.name.as_str()).collect();
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Removes the logs of runs where there are too many: first of those that did not fail, then of failures, and last of those with an
-//! annotation. Their results stay: if those of passes went first, every rate of a test would rise.
+//! Garbage collection of run logs. Runs that did not fail go first, then failures, then annotated runs. Results are
+//! kept: removing those of passes first would inflate every failure rate.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
@@ -9,33 +9,33 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::find_runs::DOCUMENTS;
-use crate::store::rows::{signed, time, unsigned, word};
+use crate::store::rows::{parse_enum, signed, timestamp, unsigned};
 use crate::{Error, Outcome, Store, files};
 
-/// How many times longer than other runs failures are kept.
+/// Failures are kept this many times longer than other runs.
 const FAILURES_TIMES: u32 = 4;
-/// Most runs whose results stay: as many as every command is quick with.
+/// Maximum number of results kept, chosen so that all commands stay fast.
 const RESULTS_MAX: usize = 100_000;
-/// Younger runs without a verdict may still go on and are not removed: a lab can be kept for a week.
+/// Younger runs without a verdict may still be running and are not removed: a lab can be kept for a week.
 const RUNNING_MAX: Duration = Duration::from_secs(8 * 24 * 3600);
 
-/// The bounds within which runs keep their logs; `None` is no bound.
+/// Retention limits for run logs; `None` means unlimited.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Bounds {
-    /// How old runs may be; failures four times as old, and those with an annotation of any age.
+    /// The maximum age. Failures are kept four times as long, and annotated runs never expire.
     pub age: Option<Duration>,
-    /// How many runs may keep them.
+    /// The maximum number of runs that keep their logs.
     pub runs: Option<usize>,
-    /// How many bytes the records of all runs may take.
+    /// The maximum total size of all records, in bytes.
     pub bytes: Option<u64>,
 }
 
-/// A run of which something may be removed.
+/// A candidate for garbage collection.
 #[derive(Debug, Clone)]
 struct Candidate {
     run: RemovedRun,
     annotated: bool,
-    /// What its result takes, which stays where only its logs are removed.
+    /// The size of its result, which is kept if only its logs are removed.
     result_bytes: u64,
 }
 
@@ -46,28 +46,28 @@ pub struct RemovedRun {
     pub id: String,
     /// How it ended.
     pub outcome: Outcome,
-    /// When it began; where its records cannot be read, when its folder was last changed.
+    /// When it began, or its folder's modification time if its records are unreadable.
     pub started: Timestamp,
     /// How many bytes were removed.
     pub bytes: u64,
-    /// Whether its result was removed, too, where it had one. It then enters no rate any more.
+    /// Whether the whole run was removed, including any result. It then no longer counts towards any rate.
     pub wholly: bool,
 }
 
 /// What was removed, and what stays.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Collected {
-    /// Runs whose logs were removed, or would be, in this order.
+    /// Runs whose logs were removed (or would be, in a dry run), in order of removal.
     pub gone: Vec<RemovedRun>,
     /// How many keep their logs.
     pub kept: usize,
-    /// What the records of all runs still take, bytes.
+    /// The remaining size of all records, in bytes.
     pub kept_bytes: u64,
 }
 
 impl Candidate {
     /// The rank of a run in the order of removal; the lowest go first.
-    fn worth(&self) -> u8 {
+    fn retention_rank(&self) -> u8 {
         match (self.annotated, self.run.outcome) {
             (true, _) => 2,
             (false, Outcome::Failed) => 1,
@@ -89,17 +89,17 @@ impl Candidate {
     }
 }
 
-/// Takes out the runs whose results go as well, where there are too many of them. The oldest go, however they ended: so no rate over
-/// the time that is left changes.
+/// Extracts the runs to remove entirely because the results exceed the limits. The oldest go regardless of outcome, so
+/// rates over the remaining period do not change.
 fn take_oldest(runs: &mut Vec<Candidate>, bounds: Bounds) -> Vec<RemovedRun> {
     runs.sort_by(|a, b| (b.run.started, &b.run.id).cmp(&(a.run.started, &a.run.id)));
     let (mut count, mut bytes) = (0, 0_u64);
-    let goes = |one: &mut Candidate| {
+    let should_remove = |one: &mut Candidate| {
         count += usize::from(one.has_result());
         bytes = bytes.saturating_add(if one.has_result() { one.result_bytes } else { 0 });
         one.has_result() && (count > RESULTS_MAX || bounds.bytes.is_some_and(|max| bytes > max))
     };
-    let mut gone: Vec<Candidate> = runs.extract_if(.., goes).collect();
+    let mut gone: Vec<Candidate> = runs.extract_if(.., should_remove).collect();
     gone.reverse();
     gone.into_iter().map(|one| RemovedRun { wholly: true, ..one.run }).collect()
 }
@@ -107,13 +107,15 @@ fn take_oldest(runs: &mut Vec<Candidate>, bounds: Bounds) -> Vec<RemovedRun> {
 /// Chooses the runs whose logs are removed.
 fn choose(mut runs: Vec<Candidate>, bounds: Bounds, now: Timestamp) -> Collected {
     let mut gone = take_oldest(&mut runs, bounds);
-    runs.sort_by(|a, b| (a.worth(), a.run.started, &a.run.id).cmp(&(b.worth(), b.run.started, &b.run.id)));
+    runs.sort_by(|a, b| {
+        (a.retention_rank(), a.run.started, &a.run.id).cmp(&(b.retention_rank(), b.run.started, &b.run.id))
+    });
     let age = |run: &RemovedRun| Duration::try_from(now.duration_since(run.started)).unwrap_or_default();
     let mut kept_bytes = runs.iter().map(|candidate| candidate.run.bytes).fold(0, u64::saturating_add);
     runs.retain(Candidate::has_logs);
     let mut kept = runs.len();
     for candidate in runs {
-        let age_max = match candidate.worth() {
+        let age_max = match candidate.retention_rank() {
             0 => bounds.age,
             1 => bounds.age.map(|age| age.saturating_mul(FAILURES_TIMES)),
             _ => None,
@@ -122,10 +124,10 @@ fn choose(mut runs: Vec<Candidate>, bounds: Bounds, now: Timestamp) -> Collected
         if run.outcome == Outcome::Unfinished && age(run) < RUNNING_MAX {
             continue;
         }
-        let goes = age_max.is_some_and(|max| age(run) > max)
+        let should_remove = age_max.is_some_and(|max| age(run) > max)
             || bounds.runs.is_some_and(|max| kept > max)
             || bounds.bytes.is_some_and(|max| kept_bytes > max);
-        if goes {
+        if should_remove {
             let run = candidate.without_logs();
             kept -= 1;
             kept_bytes = kept_bytes.saturating_sub(run.bytes);
@@ -135,88 +137,90 @@ fn choose(mut runs: Vec<Candidate>, bounds: Bounds, now: Timestamp) -> Collected
     Collected { gone, kept, kept_bytes }
 }
 
-/// What the result of a run takes on the disk.
+/// The size of a run's result on disk.
 fn documents_bytes(folder: &Utf8Path) -> u64 {
     DOCUMENTS.iter().filter_map(|name| folder.join(name).symlink_metadata().ok()).map(|file| file.len()).sum()
 }
 
 impl Store {
-    /// Removes the logs of runs that exceed the bounds, or with `dry` only says of which. A run whose lab still exists stays as it is.
+    /// Removes the logs of runs that exceed the bounds; with `dry`, only reports them. Runs whose lab still exists are
+    /// skipped.
     ///
     /// # Errors
-    /// [`Error`] of the first file that cannot be removed; all others are gone.
+    /// [`Error`] for the first file that cannot be removed. All others are still removed.
     pub fn collect(&mut self, bounds: Bounds, dry: bool) -> Result<Collected, Error> {
         self.sync()?;
         let runs = self.runs_dir();
         // A run's id ends with that of its lab, whose folder exists for as long as the lab does.
         let labs = std::fs::read_dir(runs.with_file_name("labs")).into_iter().flatten().flatten();
-        let living: HashSet<String> = labs.filter_map(|lab| lab.file_name().into_string().ok()).collect();
+        let live_labs: HashSet<String> = labs.filter_map(|lab| lab.file_name().into_string().ok()).collect();
         let mut all = self.candidates()?;
-        // An earlier version has not written down what a result takes.
+        // Older versions did not record the size of the result.
         for one in all.iter_mut().filter(|one| one.has_result() && one.result_bytes == 0) {
             one.result_bytes = documents_bytes(&runs.join(&one.run.id));
         }
-        // A run without a result may have grown since it came into the index.
+        // A run without a result may have grown since it was indexed.
         for one in all.iter_mut().filter(|one| !one.has_result()) {
             one.run.bytes = files::bytes_below(&runs.join(&one.run.id));
         }
-        all.extend(self.cut_off(&runs)?);
-        all.retain(|candidate| candidate.run.id.rsplit('-').next().is_none_or(|lab| !living.contains(lab)));
+        all.extend(self.torn_candidates(&runs)?);
+        all.retain(|candidate| candidate.run.id.rsplit('-').next().is_none_or(|lab| !live_labs.contains(lab)));
         let chosen = choose(all, bounds, Timestamp::now());
         if dry || chosen.gone.is_empty() {
             return Ok(chosen);
         }
-        let moving = files::Moving::begin(&runs)?;
-        let (mut left, mut removed) = (Vec::new(), Ok(()));
+        let mover = files::RunMover::begin(&runs)?;
+        let (mut remaining_sizes, mut removed) = (Vec::new(), Ok(()));
         for gone in &chosen.gone {
-            let home = runs.join(&gone.id);
+            let run_dir = runs.join(&gone.id);
             // Another process may have removed it.
-            if home.symlink_metadata().is_err() {
+            if run_dir.symlink_metadata().is_err() {
                 continue;
             }
-            let done = if gone.wholly { moving.take_out(&gone.id) } else { moving.keep_only(&gone.id, &DOCUMENTS) };
+            let done = if gone.wholly { mover.remove_run(&gone.id) } else { mover.keep_only(&gone.id, &DOCUMENTS) };
             if done.is_ok() && !gone.wholly {
-                left.push((&gone.id, signed(files::bytes_below(&home))));
+                remaining_sizes.push((&gone.id, signed(files::bytes_below(&run_dir))));
             }
-            // The others are removed even if this one cannot be.
+            // Continue with the other runs if this one cannot be removed.
             removed = removed.and(done);
         }
-        drop(moving);
-        self.write(|change| {
-            let mut update = change.prepare("UPDATE runs SET bytes = ?2, result_bytes = ?2 WHERE id = ?1")?;
-            left.iter().try_for_each(|one| update.execute(*one).map(drop))
+        drop(mover);
+        self.write(|tx| {
+            let mut update = tx.prepare("UPDATE runs SET bytes = ?2, result_bytes = ?2 WHERE id = ?1")?;
+            remaining_sizes.iter().try_for_each(|one| update.execute(*one).map(drop))
         })?;
         self.sync()?;
         removed.map(|()| chosen)
     }
 
-    /// The folder with what this user cannot remove of removed runs, such as files of root's, and what that takes in bytes.
+    /// Returns the folder with undeletable leftovers of removed runs, such as files owned by root, and its size in
+    /// bytes.
     #[must_use]
     pub fn remains(&self) -> Option<(Utf8PathBuf, u64)> {
-        // What a killed harness has left is removed first.
-        files::Moving::begin(&self.runs_dir()).ok()?.remains()
+        // This first removes the leftovers of a killed harness.
+        files::RunMover::begin(&self.runs_dir()).ok()?.remains()
     }
 
-    /// The run folders that a full disk or a power cut has left without records. They count as unfinished runs.
-    fn cut_off(&self, runs: &Utf8Path) -> Result<Vec<Candidate>, Error> {
+    /// Returns the run folders that a full disk or a power cut left without records. They count as unfinished runs.
+    fn torn_candidates(&self, runs: &Utf8Path) -> Result<Vec<Candidate>, Error> {
         let candidate = |(id, changed): (String, SystemTime)| {
             let folder = runs.join(&id);
-            // A person's words are kept, even those that have a mistake in them.
+            // An annotation counts even if it is malformed.
             let annotated = folder.join("annotation.json").symlink_metadata().is_ok();
             let (started, bytes) =
                 (Timestamp::try_from(changed).unwrap_or(Timestamp::MIN), files::bytes_below(&folder));
             let run = RemovedRun { id, outcome: Outcome::Unfinished, started, bytes, wholly: true };
             Candidate { run, annotated, result_bytes: 0 }
         };
-        Ok(self.torn(runs)?.into_iter().map(candidate).collect())
+        Ok(self.torn_folders(runs)?.into_iter().map(candidate).collect())
     }
 
     fn candidates(&self) -> Result<Vec<Candidate>, Error> {
-        // An annotation whose texts were removed still has its time, so that an earlier one does not come back with an import.
+        // A cleared annotation keeps its timestamp, so that an import does not restore an older one.
         let all = "SELECT id, outcome, started_ms, bytes, coalesce(cause, '') || coalesce(fix, '') <> '', result_bytes FROM runs";
         self.rows(all, &[], |row| {
-            let (started, bytes) = (time(row.get(2)?)?, unsigned(row.get(3)?));
-            let run = RemovedRun { id: row.get(0)?, outcome: word(row.get(1)?)?, started, bytes, wholly: false };
+            let (started, bytes) = (timestamp(row.get(2)?)?, unsigned(row.get(3)?));
+            let run = RemovedRun { id: row.get(0)?, outcome: parse_enum(row.get(1)?)?, started, bytes, wholly: false };
             Ok(Candidate { run, annotated: row.get(4)?, result_bytes: unsigned(row.get(5)?) })
         })
     }
@@ -228,7 +232,7 @@ mod tests {
     use crate::testing::{Record, State};
     use crate::{Filter, Series};
 
-    /// Runs of one minute after the other: passed, failed, annotated, passed, failed, annotated.
+    /// Creates runs one minute apart: passed, failed, annotated, passed, failed, annotated.
     fn store(state: &State) -> Store {
         let mut store = Store::open(state.path()).unwrap().0;
         for minute in 0..6 {
@@ -249,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_passed_goes_first_and_what_was_annotated_last() {
+    fn passes_are_collected_first_and_annotated_runs_last() {
         let state = State::new();
         let mut store = store(&state);
         let all = store.candidates().unwrap();
@@ -274,12 +278,12 @@ mod tests {
     }
 
     #[test]
-    fn what_results_take_is_found_out_where_an_earlier_version_did_not_say_it() {
+    fn missing_result_size_is_measured() {
         let state = State::new();
         let mut store = store(&state);
-        store.write(|change| change.execute("UPDATE runs SET result_bytes = 0", [])).unwrap();
+        store.write(|tx| tx.execute("UPDATE runs SET result_bytes = 0", [])).unwrap();
         let all = Bounds { runs: Some(0), ..Bounds::default() };
-        // The last two have an annotation, which was written after their sizes.
+        // The last two were annotated after their sizes were recorded.
         assert!(store.collect(all, true).unwrap().gone[..4].iter().all(|gone| gone.bytes == 5_000));
     }
 
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn where_there_are_too_many_results_the_oldest_go_and_still_count_in_the_totals() {
+    fn oldest_results_are_removed_but_still_count_in_totals() {
         let state = State::new();
         let mut store = store(&state);
         let totals = store.totals().unwrap();
@@ -318,7 +322,7 @@ mod tests {
         assert_eq!((collected.kept, collected.kept_bytes), (0, bytes));
         for left in [2, 1, 0] {
             assert_eq!(store.totals().unwrap(), totals);
-            // The only pass goes before the failures that are flaky by it, and another index counts anew.
+            // The only pass is removed before the failures that it makes flaky. The totals must not change.
             let oldest = store.runs(&Filter::default(), 10).unwrap().pop().unwrap().run;
             std::fs::remove_dir_all(state.runs().join(oldest.id)).unwrap();
             store.sync().unwrap();
@@ -342,17 +346,17 @@ mod tests {
     }
 
     #[test]
-    fn one_run_that_cannot_be_removed_holds_up_no_other() {
+    fn undeletable_run_does_not_block_others() {
         let state = State::new();
         let mut store = store(&state);
         let logs = |minute| state.runs().join(Record::new(minute).id()).join("nodes");
-        // Deeper than folders are removed. It is the first run to go.
+        // Nested deeper than the removal limit. This run is collected first.
         std::fs::create_dir_all(logs(0).join("d/".repeat(210))).unwrap();
         let none = Bounds { runs: Some(0), ..Bounds::default() };
         let refused = record::error::chain_of(&store.collect(none, false).unwrap_err()).join(": ");
         assert!(refused.contains("folders deep"), "{refused}");
         assert!(logs(0).exists() && (1..6).all(|minute| !logs(minute).exists()));
-        // What is left of it, outside of the folder of runs, holds up nobody later.
+        // Its leftovers outside the runs folder do not block later collections.
         let nothing = Bounds { bytes: Some(0), ..Bounds::default() };
         store.collect(nothing, false).unwrap_err();
         assert_eq!(std::fs::read_dir(state.runs()).unwrap().count(), 0);
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_goes_on_stays() {
+    fn active_runs_are_kept() {
         let state = State::new();
         let mut store = store(&state);
         let mut unfinished = Record::new(20).unfinished();
@@ -375,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_killed_counts_with_what_it_takes_now() {
+    fn killed_run_counts_with_its_current_size() {
         let state = State::new();
         let folder = state.add(&Record::new(1).unfinished().with("/started", "2020-12-17T00:00:00Z"));
         let mut store = Store::open(state.path()).unwrap().0;
@@ -387,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_cut_off_goes_as_an_unfinished_one() {
+    fn torn_run_is_collected_as_unfinished() {
         let state = State::new();
         let mut store = store(&state);
         let day = |days: u64| SystemTime::now() - Duration::from_secs(days * 24 * 3600);
@@ -423,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_run_that_was_cut_off_stays() {
+    fn unindexed_folders_that_are_not_torn_are_kept() {
         let state = State::new();
         let mut store = Store::open(state.path()).unwrap().0;
         let run = Record::new(1);
@@ -445,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn an_annotation_whose_texts_were_removed_keeps_no_run() {
+    fn cleared_annotation_does_not_protect_a_run() {
         let state = State::new();
         let mut store = store(&state);
         store.annotate(Record::new(2).id(), Some(""), Some("")).unwrap();
@@ -468,16 +472,16 @@ mod tests {
         assert_eq!(std::fs::read_dir(&elsewhere).unwrap().count(), 6);
     }
 
-    /// The index lies in the state folder, where anything may have been written into it.
+    /// The index is in the state folder, so the ids in it are untrusted.
     #[test]
-    fn an_id_leads_to_no_other_folder() {
+    fn run_id_cannot_escape_the_runs_folder() {
         let state = State::new();
         state.add(&Record::new(1));
         let theirs = state.path().join("theirs");
         std::fs::create_dir(&theirs).unwrap();
-        let moving = files::Moving::begin(&state.runs()).unwrap();
+        let mover = files::RunMover::begin(&state.runs()).unwrap();
         for id in ["../theirs", theirs.as_str(), "..", ""] {
-            assert!(moving.take_out(id).is_err(), "{id}");
+            assert!(mover.remove_run(id).is_err(), "{id}");
         }
         assert!(theirs.exists());
     }

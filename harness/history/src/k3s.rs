@@ -1,6 +1,6 @@
-//! Which k3s count as the same where runs are compared.
+//! Which k3s builds count as the same when runs are compared.
 
-/// How the label of a k3s begins that was given as a file: somebody's own build.
+/// The label prefix of a k3s that was given as a file, that is, a user's own build.
 const OWN_BUILD: &str = "k3s from ";
 
 /// Whether a label is that of a k3s that was given as a file.
@@ -9,7 +9,7 @@ pub fn is_own_build(label: &str) -> bool {
     label.starts_with(OWN_BUILD)
 }
 
-/// What is the same in all labels of a k3s: the label without its digests. All builds given as files count as one k3s, since a build under
+/// Normalizes a k3s label by removing its digests. All builds given as files count as one k3s, since a build under
 /// development changes from commit to commit.
 #[must_use]
 pub fn k3s_of(label: &str) -> String {
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_k3s_is_called_by_what_stays_the_same() {
+    fn labels_are_normalized() {
         assert_eq!(k3s_of("k3s v1.35.0+k3s1 (release, sha256 0123456789ab)"), "k3s v1.35.0+k3s1 (release)");
         assert_eq!(k3s_of("stand-in v1 (NOT real k3s)"), "stand-in v1 (NOT real k3s)");
         assert_eq!(k3s_of("k3s from /a/k3s (sha256 0123456789ab)"), "a k3s of your own");

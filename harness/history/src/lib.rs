@@ -1,26 +1,27 @@
-//! The history of runs: an index over the run folders, and the one definition of flaky.
+//! The history of runs: an index over the run folders, and the single definition of flaky.
 //!
-//! The run folders (`$state/runs/ID`) are the source of truth. `$state/history.sqlite` only makes queries fast: it can be made
-//! again from the folders at any time, without the counts of runs that were removed, and no run fails where it cannot be written.
+//! The run folders (`$state/runs/ID`) are the source of truth. `$state/history.sqlite` only speeds up queries. It can
+//! be rebuilt from the folders at any time, losing only the counts of removed runs. A failure to write it never fails a
+//! run.
 //!
 //! | file | concern |
 //! |---|---|
 //! | `run` | what the history knows of a run |
-//! | `run_folder` | reads a run folder, of any machine and any version, into a [`Run`] |
-//! | `files` | reads files within bounds, and writes them completely or not at all |
+//! | `run_folder` | reads a run folder from any machine and any version into a [`Run`] |
+//! | `files` | size-limited reads and atomic writes |
 //! | `schema.sql` | the tables, and the definition of flaky |
-//! | `store` | the index: opened, migrated, written, brought up to date |
-//! | `annotate` | what a person found out about a run |
+//! | `store` | opens, migrates, writes and synchronizes the index |
+//! | `annotate` | a user's notes on a run |
 //! | `find_runs` | folders and archives with runs in them |
-//! | `import` | runs of other machines |
+//! | `import` | imports runs from other machines |
 //! | `pack` | the runs of a shard in one file |
-//! | `bundle` | one run in a file, to be looked at elsewhere |
-//! | `gc` | removes the logs of runs where there are too many |
+//! | `bundle` | one run in a file, for inspection elsewhere |
+//! | `gc` | removes run logs that exceed the retention limits |
 //! | `compare` | what differs first between two runs |
 //! | `query` | queries of the index |
 //! | `totals` | all runs, counted |
 //! | `phases` | how long the phases of many runs took |
-//! | `k3s` | which k3s count as the same where runs are compared |
+//! | `k3s` | which k3s builds count as the same when runs are compared |
 
 mod annotate;
 pub mod bundle;

@@ -1,7 +1,7 @@
 //! A pack: the records of a shard's runs in one file, to be merged with those of the other shards.
 //!
-//! It is a zip archive with `pack.json`, which names every run with a digest of all its files, and `runs/ID/…`. A pack that was
-//! cut or altered on its way is refused as a whole.
+//! It is a zip archive with `runs/ID/…` and `pack.json`, which lists every run with a digest of all its files. A
+//! truncated or altered pack is rejected as a whole.
 
 use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
@@ -28,13 +28,13 @@ const SCHEMA_VERSION: u32 = 1;
 const LIST: &str = "pack.json";
 /// Largest `pack.json`, bytes.
 const LIST_BYTES_MAX: u64 = 16 << 20;
-/// Most runs of a pack.
+/// Maximum number of runs in a pack.
 const UNITS_MAX: usize = 10_000;
 
 /// `pack.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackList {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// The campaign whose attempts these are; empty for a bundle, which has one run.
     pub campaign: String,
@@ -51,21 +51,21 @@ pub struct Unit {
     pub run: String,
     /// The scenario's name, or the command's.
     pub name: String,
-    /// The attempt's number; `None` for a run that is no attempt.
+    /// The attempt's number; `None` if the run is not an attempt.
     pub attempt: Option<u32>,
-    /// Tells this record of the run from others with the same id.
+    /// Distinguishes this record of the run from others with the same id.
     pub record: RecordDigest,
     /// SHA-256 of all its files with their names, hexadecimal.
     pub sha256: String,
-    /// Files that were too large to be taken along.
+    /// Files that were too large to include.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left_out: Vec<String>,
 }
 
-/// A pack that was read and is complete.
+/// A pack that has been read and verified.
 #[derive(Debug, Clone)]
 pub struct Pack {
-    /// Where it was read.
+    /// The path it was read from.
     pub path: Utf8PathBuf,
     /// Its list of runs.
     pub list: PackList,
@@ -73,10 +73,10 @@ pub struct Pack {
     pub runs: Vec<Run>,
 }
 
-/// Writes the records of runs into a pack. The file only gets its name when it is complete.
+/// Writes the records of runs into a pack. The file appears at `path` only once it is complete.
 ///
 /// # Errors
-/// [`Error`] where a run folder cannot be read or the pack not be written.
+/// [`Error`] if a run folder cannot be read or the pack cannot be written.
 pub fn write(path: &Utf8Path, campaign: &str, shard: Option<&str>, runs: &[Utf8PathBuf]) -> Result<PackList, Error> {
     if runs.len() > UNITS_MAX {
         let why = format!("{} runs are more than a pack takes, {UNITS_MAX}", runs.len());
@@ -102,7 +102,7 @@ pub(crate) struct Archive<'a> {
 impl<'a> Archive<'a> {
     pub(crate) fn begin(path: &'a Utf8Path) -> Result<Self, Error> {
         let folder = path.parent().filter(|folder| !folder.as_str().is_empty()).unwrap_or(Utf8Path::new("."));
-        let file = tempfile::NamedTempFile::new_in(folder).map_err(|source| failed(path, source))?;
+        let file = tempfile::NamedTempFile::new_in(folder).map_err(|source| write_error(path, source))?;
         let (file, unfinished) = file.into_parts();
         Ok(Self { path, zip: ManuallyDrop::new(ZipWriter::new(BufWriter::new(file))), unfinished })
     }
@@ -110,73 +110,73 @@ impl<'a> Archive<'a> {
     pub(crate) fn add(&mut self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         let options =
             SimpleFileOptions::default().compression_method(CompressionMethod::Deflated).unix_permissions(0o600);
-        self.zip.start_file(name, options).map_err(|error| failed(self.path, io::Error::other(error)))?;
-        self.zip.write_all(bytes).map_err(|source| failed(self.path, source))
+        self.zip.start_file(name, options).map_err(|error| write_error(self.path, io::Error::other(error)))?;
+        self.zip.write_all(bytes).map_err(|source| write_error(self.path, source))
     }
 
-    /// Adds the list, and gives the pack its name.
+    /// Adds the list and moves the pack to its final path.
     pub(crate) fn finish(mut self, campaign: &str, shard: Option<&str>, units: Vec<Unit>) -> Result<PackList, Error> {
         let (campaign, shard) = (campaign.to_owned(), shard.map(str::to_owned));
         let list = PackList { schema_version: SCHEMA_VERSION, campaign, shard, units };
         let path = self.path;
-        let text = serde_json::to_vec_pretty(&list).map_err(|error| failed(path, error.into()))?;
+        let text = serde_json::to_vec_pretty(&list).map_err(|error| write_error(path, error.into()))?;
         self.add(LIST, &text)?;
         let zip = ManuallyDrop::into_inner(self.zip);
-        let written = zip.finish().map_err(|error| failed(path, io::Error::other(error)))?;
-        let file = written.into_inner().map_err(|error| failed(path, error.into_error()))?;
-        file.sync_all().map_err(|source| failed(path, source))?;
-        self.unfinished.persist(path).map_err(|error| failed(path, error.error))?;
+        let written = zip.finish().map_err(|error| write_error(path, io::Error::other(error)))?;
+        let file = written.into_inner().map_err(|error| write_error(path, error.into_error()))?;
+        file.sync_all().map_err(|source| write_error(path, source))?;
+        self.unfinished.persist(path).map_err(|error| write_error(path, error.error))?;
         Ok(list)
     }
 }
 
-fn failed(path: &Utf8Path, source: io::Error) -> Error {
+fn write_error(path: &Utf8Path, source: io::Error) -> Error {
     Error::Io { action: "writing", path: path.to_owned(), source }
 }
 
-/// Adds a run folder. `changed` gets the name and content of each file, and returns the content that is to be written.
+/// Adds a run folder. `transform` receives the name and content of each file, and returns the content to write.
 pub(crate) fn add_run(
     archive: &mut Archive<'_>,
     run: &Utf8Path,
-    changed: &mut dyn FnMut(&str, Vec<u8>) -> Vec<u8>,
+    transform: &mut dyn FnMut(&str, Vec<u8>) -> Vec<u8>,
 ) -> Result<Unit, Error> {
-    let (mut tree, places) = RunsSource::open(run)?;
-    let [place] = &places[..] else {
+    let (mut runs_source, found_runs) = RunsSource::open(run)?;
+    let [found_run] = &found_runs[..] else {
         return Err(Error::Document { path: run.to_string(), why: "it is no run folder".to_owned() });
     };
     let mut add = |id: &str, name: &str, bytes| {
-        let bytes = changed(name, bytes);
+        let bytes = transform(name, bytes);
         archive.add(&format!("runs/{id}/{name}"), &bytes).map(|()| bytes)
     };
-    pack_run(&mut tree, place, &mut add).map(|(unit, _)| unit)
+    pack_run(&mut runs_source, found_run, &mut add).map(|(unit, _)| unit)
 }
 
-/// Gets the run's id and the name and content of a file, and returns the content that the digest is made of.
-type With<'a> = &'a mut dyn FnMut(&str, &str, Vec<u8>) -> Result<Vec<u8>, Error>;
+/// Receives the run's id and a file's name and content, and returns the content to hash.
+type FileVisitor<'a> = &'a mut dyn FnMut(&str, &str, Vec<u8>) -> Result<Vec<u8>, Error>;
 
-/// Passes the files of a run to `with`, `run.json` first and the others by name, and makes the run's [`Unit`] of them.
-fn pack_run(tree: &mut RunsSource, place: &FoundRun, with: With<'_>) -> Result<(Unit, Run), Error> {
+/// Passes the files of a run to `visit`, `run.json` first and the others in name order, and builds the run's [`Unit`].
+fn pack_run(runs_source: &mut RunsSource, found_run: &FoundRun, visit: FileVisitor<'_>) -> Result<(Unit, Run), Error> {
     let (mut documents, mut digest, mut left_out) = (Documents::default(), Sha256::new(), Vec::new());
-    let (mut id, mut bytes_all) = (String::new(), 0);
-    let entries = tree.entries(place)?;
-    // `run.json` has the run's id, by which all its files are named in the pack.
+    let (mut id, mut total_bytes) = (String::new(), 0);
+    let entries = runs_source.entries(found_run)?;
+    // `run.json` comes first because it holds the run's id, which is part of every path in the pack.
     let (first, others): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.name == "run.json");
     for entry in first.into_iter().chain(others) {
         if !entry.is_copied {
             left_out.push(entry.name);
             continue;
         }
-        // A run that goes on may still write into its files: what is read now counts.
-        let bytes = tree.read(place, &entry, FILE_BYTES_MAX)?;
+        // An active run may still be writing to its files, so use the bytes as read now.
+        let bytes = runs_source.read(found_run, &entry, FILE_BYTES_MAX)?;
         if entry.name == "run.json" {
-            id = Documents { header: bytes.clone(), ..Documents::default() }.run(&place.path, 0)?.id;
+            id = Documents { header: bytes.clone(), ..Documents::default() }.run(&found_run.path, 0)?.id;
         }
-        let bytes = with(&id, &entry.name, bytes)?;
+        let bytes = visit(&id, &entry.name, bytes)?;
         for part in [entry.name.as_bytes(), &bytes] {
             digest.update((part.len() as u64).to_le_bytes());
             digest.update(part);
         }
-        bytes_all += bytes.len() as u64;
+        total_bytes += bytes.len() as u64;
         match entry.name.as_str() {
             "run.json" => documents.header = bytes,
             "verdict.json" => documents.verdict = Some(bytes),
@@ -184,7 +184,7 @@ fn pack_run(tree: &mut RunsSource, place: &FoundRun, with: With<'_>) -> Result<(
             _ => {}
         }
     }
-    let run = documents.run(&place.path, bytes_all)?;
+    let run = documents.run(&found_run.path, total_bytes)?;
     let unit = Unit {
         run: run.id.clone(),
         name: scenario_of(&run.name).to_owned(),
@@ -199,9 +199,9 @@ fn pack_run(tree: &mut RunsSource, place: &FoundRun, with: With<'_>) -> Result<(
 /// Whether a file is a pack: a zip archive with a list.
 ///
 /// # Errors
-/// [`Error`] where the file cannot be read, or is no whole zip archive.
+/// [`Error`] if the file cannot be read or is not an intact zip archive.
 pub fn is_pack(path: &Utf8Path) -> Result<bool, Error> {
-    Ok(path.is_file() && find_runs::archive(path)?.index_for_name(LIST).is_some())
+    Ok(path.is_file() && find_runs::open_archive(path)?.index_for_name(LIST).is_some())
 }
 
 /// Reads a pack, and checks every run in it against the list.
@@ -209,32 +209,34 @@ pub fn is_pack(path: &Utf8Path) -> Result<bool, Error> {
 /// # Errors
 /// [`Error`] that names the pack and what is wrong with it.
 pub fn read(path: &Utf8Path) -> Result<Pack, Error> {
-    let wrong = |why: String| Error::Document { path: path.to_string(), why };
+    let invalid = |why: String| Error::Document { path: path.to_string(), why };
     let list = read_list(path)?;
-    let (mut tree, places) = RunsSource::open(path)?;
+    let (mut runs_source, found_runs) = RunsSource::open(path)?;
     let mut runs = Vec::with_capacity(list.units.len());
-    let mut left: BTreeMap<&str, &FoundRun> = places.iter().map(|place| (place.path.as_str(), place)).collect();
+    let mut unlisted: BTreeMap<&str, &FoundRun> =
+        found_runs.iter().map(|found_run| (found_run.path.as_str(), found_run)).collect();
     for unit in &list.units {
         let home = format!("{path}/runs/{}", unit.run);
-        let place = left.remove(home.as_str()).ok_or_else(|| wrong(format!("the run {} is missing", unit.run)))?;
-        let (found, run) = pack_run(&mut tree, place, &mut |_, _, bytes| Ok(bytes))?;
+        let found_run =
+            unlisted.remove(home.as_str()).ok_or_else(|| invalid(format!("the run {} is missing", unit.run)))?;
+        let (found, run) = pack_run(&mut runs_source, found_run, &mut |_, _, bytes| Ok(bytes))?;
         let as_listed = Unit { left_out: unit.left_out.clone(), ..found };
         if as_listed != *unit {
-            return Err(wrong(format!("the run {} was altered: its files are not those that were packed", unit.run)));
+            return Err(invalid(format!("the run {} was altered: its files are not those that were packed", unit.run)));
         }
         runs.push(run);
     }
-    if let Some(place) = left.keys().next() {
-        return Err(wrong(format!("{place} is not in its list")));
+    if let Some(place) = unlisted.keys().next() {
+        return Err(invalid(format!("{place} is not in its list")));
     }
     Ok(Pack { path: path.to_owned(), list, runs })
 }
 
 fn read_list(path: &Utf8Path) -> Result<PackList, Error> {
     use std::io::Read as _;
-    let wrong = |why: String| Error::Document { path: path.to_string(), why };
-    let mut archive = find_runs::archive(path)?;
-    let at = archive.index_for_name(LIST).ok_or_else(|| wrong(format!("it is no pack: it has no {LIST}")))?;
+    let invalid = |why: String| Error::Document { path: path.to_string(), why };
+    let mut archive = find_runs::open_archive(path)?;
+    let at = archive.index_for_name(LIST).ok_or_else(|| invalid(format!("it is no pack: it has no {LIST}")))?;
     let mut text = Vec::new();
     let member = archive.by_index(at).map_err(|error| find_runs::damaged(path.as_str(), LIST, &error))?;
     member
@@ -244,15 +246,15 @@ fn read_list(path: &Utf8Path) -> Result<PackList, Error> {
     let list: PackList =
         serde_json::from_slice(&text).map_err(|error| find_runs::damaged(path.as_str(), LIST, &error))?;
     if list.schema_version != SCHEMA_VERSION {
-        return Err(wrong(format!("it has version {}; this harness reads {SCHEMA_VERSION}", list.schema_version)));
+        return Err(invalid(format!("it has version {}; this harness reads {SCHEMA_VERSION}", list.schema_version)));
     }
     let mut seen = HashSet::new();
-    let odd = list.units.iter().find(|unit| !is_run_id(&unit.run) || !seen.insert(&unit.run));
-    if let Some(unit) = odd {
-        return Err(wrong(format!("its list has {:?} twice, or that is no run's id", unit.run)));
+    let invalid_unit = list.units.iter().find(|unit| !is_run_id(&unit.run) || !seen.insert(&unit.run));
+    if let Some(unit) = invalid_unit {
+        return Err(invalid(format!("its list has {:?} twice, or that is no run's id", unit.run)));
     }
     if list.units.len() > UNITS_MAX {
-        return Err(wrong(format!("it has more than {UNITS_MAX} runs")));
+        return Err(invalid(format!("it has more than {UNITS_MAX} runs")));
     }
     Ok(list)
 }

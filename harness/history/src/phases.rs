@@ -1,4 +1,4 @@
-//! How long the phases of many runs took: the one query that reads the document of every run.
+//! Phase durations across many runs. This is the only query that reads every run's document.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use verdict::Phase;
 
 use crate::query::IN_SERIES;
-use crate::store::rows::{time, unread};
+use crate::store::rows::{from_sql_error, timestamp};
 use crate::{Error, Series, Store};
 
 /// The part of [`crate::Details`] that is needed, without copying its texts.
@@ -27,8 +27,8 @@ struct Part<'a> {
 }
 
 impl Store {
-    /// Calls `each` for every run of a series that passed, with its test, when it began, and its phases with their durations in
-    /// milliseconds. Skipped phases are left out. The runs come in no particular order.
+    /// Calls `each` for every passed run of a series, with its test, its start time and its phase durations in
+    /// milliseconds. Skipped phases are omitted. The runs are in no particular order.
     ///
     /// # Errors
     /// [`Error::Index`].
@@ -42,17 +42,18 @@ impl Store {
             let mut query = self.connection().prepare(&query)?;
             let mut rows = query.query((since, &of.name, &of.branch))?;
             while let Some(row) = rows.next()? {
-                let document: PhasesOnly<'_> = serde_json::from_str(row.get_ref(2)?.as_str()?).map_err(unread)?;
+                let document: PhasesOnly<'_> =
+                    serde_json::from_str(row.get_ref(2)?.as_str()?).map_err(from_sql_error)?;
                 let done = document.phases.iter().filter(|part| part.outcome != "skipped");
                 // Phases that only a newer harness knows are left out.
                 let phases = done.filter_map(|part| {
                     let phase = Phase::ALL.into_iter().find(|phase| phase.as_str() == part.phase)?;
                     Some((phase, part.elapsed_ms))
                 });
-                each(row.get_ref(0)?.as_str()?, time(row.get(1)?)?, &verdict::phase_times(phases));
+                each(row.get_ref(0)?.as_str()?, timestamp(row.get(1)?)?, &verdict::phase_times(phases));
             }
             Ok(())
         };
-        read().map_err(|source| self.failed(source))
+        read().map_err(|source| self.index_error(source))
     }
 }

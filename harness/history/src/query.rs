@@ -10,28 +10,29 @@ use serde::Serialize;
 use serde_json::json;
 use verdict::Blame;
 
-use crate::store::rows::{run_of, time, unsigned, word};
+use crate::store::rows::{parse_enum, read_row, timestamp, unsigned};
 use crate::{Error, Outcome, Run, Store, k3s_of};
 
-/// Compares a scenario's name with that of a run, which may have steps behind it: see [`record::origin::scenario_of`].
+/// Matches a scenario name against a run's name, which may have a steps suffix: see [`record::origin::scenario_of`].
 const OF_SCENARIO: &str = "? IN (name, substr(name, 1, instr(name || ', ', ', ') - 1))";
 
-/// Which runs are asked for; what is `None` restricts nothing.
+/// Selects runs. A field that is `None` matches every run.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Filter {
-    /// The test's name: that of the scenario or the command. Without some of its steps, a scenario is a test with a name of its own.
+    /// The name of the test's scenario or command. A scenario with only some of its steps is a separate test with its
+    /// own name.
     pub name: Option<String>,
-    /// The scenario's name, or the command's, whichever steps it had.
+    /// The name of the scenario or command, regardless of the selected steps.
     pub scenario: Option<String>,
-    /// Begun at this time or later.
+    /// Started at this time or later.
     pub since: Option<Timestamp>,
-    /// Begun before this time.
+    /// Started before this time.
     pub until: Option<Timestamp>,
     /// Explained by this mode or look-alike.
     pub mode: Option<String>,
     /// Started on this branch.
     pub branch: Option<String>,
-    /// With a k3s that one of these labels names.
+    /// With a k3s that has one of these labels.
     pub k3s: Option<Vec<String>>,
     /// Who is to blame for the failure.
     pub blame: Option<Blame>,
@@ -39,21 +40,22 @@ pub struct Filter {
     pub campaign: Option<String>,
     /// How they ended.
     pub outcome: Option<Outcome>,
-    /// None that failed of their environment or of the harness, as [`record::read_back::blames_test`] says it.
+    /// Excludes runs that failed because of the environment or the harness, like [`record::read_back::blames_test`].
     pub is_of_test: bool,
-    /// Only those that failed where the same test of the same sources also passed.
+    /// Only flaky runs: failures of a test that also passed on the same sources.
     pub is_flaky: bool,
-    /// Of the same test and the same sources as the run with this id.
+    /// With the same test and sources as the run with this id.
     pub same_as: Option<String>,
 }
 
 impl Filter {
-    /// The conditions on a row, and their values. Fields that are `None` have no condition, so that SQLite can use an index.
+    /// The conditions on a row, and their values. Fields that are `None` have no condition, so that SQLite can use an
+    /// index.
     fn conditions(&self) -> (String, Vec<Value>) {
         let time = |at: Option<Timestamp>| at.map(|at| Value::from(at.as_millisecond()));
         let text = |text: &Option<String>| text.clone().map(Value::from);
         let k3s = self.k3s.as_ref().map(|labels| Value::from(json!(labels).to_string()));
-        let asked = [
+        let clauses = [
             ("started_ms >= ?", time(self.since)),
             ("started_ms < ?", time(self.until)),
             ("name = ?", text(&self.name)),
@@ -68,9 +70,9 @@ impl Filter {
             ("id IN (SELECT id FROM judged WHERE flaky = ?)", self.is_flaky.then(|| Value::from(true))),
             ("outcome = ?", self.outcome.map(|outcome| Value::from(outcome.as_str().to_owned()))),
         ];
-        let (asked, values): (Vec<_>, Vec<_>) =
-            asked.into_iter().filter_map(|(condition, value)| Some((condition, value?))).unzip();
-        (if asked.is_empty() { "true".to_owned() } else { asked.join(" AND ") }, values)
+        let (clauses, values): (Vec<_>, Vec<_>) =
+            clauses.into_iter().filter_map(|(condition, value)| Some((condition, value?))).unzip();
+        (if clauses.is_empty() { "true".to_owned() } else { clauses.join(" AND ") }, values)
     }
 }
 
@@ -84,25 +86,25 @@ pub struct Listed {
     pub flaky: bool,
 }
 
-/// A run that passed or failed as a point of a series: what rates, comparisons and change points are computed from. Runs that
-/// were interrupted or still go on are left out, as they say nothing about their test.
+/// A passed or failed run as a data point, from which rates, comparisons and change points are computed. Interrupted
+/// and unfinished runs are excluded, because they have no result.
 ///
-/// Texts are shared among points: a series may have 100,000.
+/// Strings are shared between points, because a series may have 100,000 of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Point {
     /// When the run began.
     pub started: Timestamp,
     /// The scenario's name, or the command's.
     pub name: Arc<str>,
-    /// The commit, where known.
+    /// The commit, if known.
     pub commit: Option<Arc<str>>,
-    /// The branch, where known.
+    /// The branch, if known.
     pub branch: Option<Arc<str>>,
-    /// The name of the machine, where known.
+    /// The name of the machine, if known.
     pub runner: Option<Arc<str>>,
-    /// Which k3s, in words; for a command, a text that says there is none.
+    /// A description of the k3s; for a command, a text that says there is none.
     pub k3s: Arc<str>,
-    /// The guest image, where the run got that far.
+    /// The guest image, if the run got that far.
     pub image: Option<Arc<str>>,
     /// How it failed; none for a run that passed.
     pub failure: Option<Box<Failure>>,
@@ -115,11 +117,11 @@ pub struct Failure {
     pub run: String,
     /// How long it took.
     pub elapsed_ms: u64,
-    /// Whether it is of a command, not of a scenario.
+    /// Whether the test is a command rather than a scenario.
     pub is_command: bool,
     /// What was tested; equal for runs of the same test.
     pub test: Arc<str>,
-    /// From which sources; equal for runs from the same.
+    /// The sources; equal for runs from the same sources.
     pub sources: Arc<str>,
     /// Whether the same test also passed.
     pub flaky: bool,
@@ -131,34 +133,35 @@ pub struct Failure {
     pub phase: Option<Arc<str>>,
 }
 
-/// Selects the runs of a series. It cannot select by outcome: a series has all passes and failures, or its rates would be wrong.
+/// Selects the runs of a series. It cannot select by outcome: a series has all passes and failures, or its rates would
+/// be wrong.
 #[derive(Debug, Clone, Default)]
 pub struct Series {
-    /// The name of the scenario, whichever steps it had, of the command, or of a test with some steps; all of them where none is given.
+    /// The name of a scenario (with any steps), a command, or a test with selected steps. `None` matches all.
     pub name: Option<String>,
-    /// Started on this branch; on any where none is given.
+    /// Started on this branch. `None` matches all.
     pub branch: Option<String>,
-    /// Begun at this time or later.
+    /// Started at this time or later.
     pub since: Option<Timestamp>,
 }
 
-/// The condition of [`Store::points`] on passes and failures; all of its columns are in the index of passes. A name may have steps behind
-/// it: see [`record::origin::scenario_of`].
+/// The condition that [`Store::points`] applies to passes and failures. The SQL index of passes covers all its columns.
+/// A name may have a steps suffix: see [`record::origin::scenario_of`].
 pub(crate) const IN_SERIES: &str = "started_ms >= ?1 AND (?2 IS NULL OR name = ?2 OR instr(name, ?2 || ', ') = 1)
     AND (?3 IS NULL OR branch = ?3)";
 
-/// Columns that are read of a failure.
+/// The number of columns read for a failure.
 const FAILURE_COLUMNS: usize = 16;
 
-/// Texts that were read before, so that each is kept only once.
+/// A string interner, so that each distinct text is stored only once.
 #[derive(Default)]
-struct Texts {
+struct Interner {
     all: HashSet<Arc<str>>,
-    /// The last text of each column, which is tried first: runs of one commit follow each other.
+    /// The previous value of each column. It is tried first, because runs of one commit are adjacent.
     last: [Option<Arc<str>>; FAILURE_COLUMNS],
 }
 
-impl Texts {
+impl Interner {
     /// A column's text. Equal texts share one copy.
     fn get(&mut self, row: &Row<'_>, at: usize) -> rusqlite::Result<Option<Arc<str>>> {
         let Some(text) = row.get_ref(at)?.as_str_or_null()? else { return Ok(None) };
@@ -179,7 +182,7 @@ impl Texts {
     }
 }
 
-/// An episode: one test from one state of the sources, with how its runs ended.
+/// An episode: the runs of one test on one state of the sources, counted by outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Episode {
     /// See [`Failure::test`].
@@ -192,28 +195,28 @@ pub struct Episode {
     pub first: Timestamp,
     /// When its last run began.
     pub last: Timestamp,
-    /// All its runs.
+    /// The number of runs.
     pub runs: u64,
-    /// Those that passed.
+    /// How many passed.
     pub passed: u64,
-    /// Those that failed.
+    /// How many failed.
     pub failed: u64,
-    /// Those that are flaky.
+    /// How many are flaky.
     pub flaky: u64,
 }
 
-/// Whether a step is the cause of a failure, as [`record::read_back::step_at_fault`] says it.
+/// The SQL equivalent of [`record::read_back::step_at_fault`].
 pub(crate) const STEP_AT_FAULT: &str = "(outcome = 'failed' AND substr(coalesce(phase, ''), 1, 5) = 'step '
     AND coalesce(blame, '') NOT IN ('environment', 'harness'))";
 
-/// Time that failed runs of a week took, by their cause.
+/// The time spent on failed runs in one week, for one cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LostTime {
     /// The ISO week, `2026-W51`, by the time they began (UTC).
     pub week: String,
-    /// The mode or look-alike that is their cause; none where none is.
+    /// The mode or look-alike that caused them, if any.
     pub mode: Option<String>,
-    /// The step that is their cause, where one is: `step the app answers`.
+    /// The step that caused them, if any: `step the app answers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
     /// Who is to blame.
@@ -222,18 +225,18 @@ pub struct LostTime {
     pub failures: u64,
     /// How many of them are flaky.
     pub flaky: u64,
-    /// What they took together.
+    /// Their total duration.
     pub elapsed_ms: u64,
 }
 
 /// How many runs match, and how they ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Count {
-    /// All of them.
+    /// How many match.
     pub runs: u64,
-    /// Those that failed.
+    /// How many failed.
     pub failed: u64,
-    /// Those that are flaky.
+    /// How many are flaky.
     pub flaky: u64,
 }
 
@@ -250,11 +253,11 @@ pub struct FilterValues {
     pub campaigns: Vec<String>,
 }
 
-/// Most runs that are named where an id could be that of several.
+/// Maximum number of candidates listed for an ambiguous id.
 const CANDIDATES_MAX: usize = 5;
 
 impl Store {
-    /// The runs that match with their details, newest first, at most `limit`.
+    /// Returns at most `limit` matching runs with their details, newest first.
     ///
     /// # Errors
     /// [`Error::Index`].
@@ -264,11 +267,11 @@ impl Store {
             "SELECT judged.*, document FROM judged JOIN documents USING (number)
              WHERE {conditions} ORDER BY started_ms DESC, id DESC LIMIT {limit}"
         );
-        self.rows(&query, &values, |row| run_of(row).map(|(run, flaky)| Listed { run, flaky }))
+        self.rows(&query, &values, |row| read_row(row).map(|(run, flaky)| Listed { run, flaky }))
     }
 
-    /// Selects the runs that a run is compared with: those of the same test with the same k3s on the same branch, or on any branch where
-    /// that of the run is not known.
+    /// Returns a filter for the runs that `run` is compared with: the same test, k3s and branch. If its branch is
+    /// unknown, any branch matches.
     ///
     /// # Errors
     /// [`Error::Index`].
@@ -302,16 +305,18 @@ impl Store {
     /// # Errors
     /// [`Error::Index`].
     pub fn filter_values(&self) -> Result<FilterValues, Error> {
-        let words = |query| self.rows(query, &[], |row| row.get(0));
+        let distinct_values = |query| self.rows(query, &[], |row| row.get(0));
         Ok(FilterValues {
-            tests: words("SELECT DISTINCT name FROM runs ORDER BY name")?,
-            modes: words("SELECT DISTINCT mode FROM runs WHERE mode IS NOT NULL ORDER BY mode")?,
-            branches: words("SELECT DISTINCT branch FROM runs WHERE branch IS NOT NULL ORDER BY branch")?,
-            campaigns: words("SELECT DISTINCT campaign FROM runs WHERE campaign IS NOT NULL ORDER BY campaign")?,
+            tests: distinct_values("SELECT DISTINCT name FROM runs ORDER BY name")?,
+            modes: distinct_values("SELECT DISTINCT mode FROM runs WHERE mode IS NOT NULL ORDER BY mode")?,
+            branches: distinct_values("SELECT DISTINCT branch FROM runs WHERE branch IS NOT NULL ORDER BY branch")?,
+            campaigns: distinct_values(
+                "SELECT DISTINCT campaign FROM runs WHERE campaign IS NOT NULL ORDER BY campaign",
+            )?,
         })
     }
 
-    /// The time that failures took, the latest week first and the costliest cause first in each.
+    /// Returns the time lost to failures: latest week first, and within a week the costliest cause first.
     ///
     /// # Errors
     /// [`Error::Index`].
@@ -330,7 +335,7 @@ impl Store {
                 week: row.get("week")?,
                 mode: row.get("known")?,
                 step: row.get("step")?,
-                blame: row.get::<_, Option<String>>("blame")?.map(word).transpose()?,
+                blame: row.get::<_, Option<String>>("blame")?.map(parse_enum).transpose()?,
                 failures: number(row, "failures")?,
                 flaky: number(row, "flaky")?,
                 elapsed_ms: number(row, "lost_ms")?,
@@ -343,9 +348,9 @@ impl Store {
     /// # Errors
     /// [`Error::Index`].
     pub fn points(&self, of: &Series) -> Result<Vec<Point>, Error> {
-        let mut texts = Texts::default();
+        let mut interner = Interner::default();
         let since = of.since.map_or(i64::MIN, Timestamp::as_millisecond);
-        // Most runs have passed: these are read from an index alone, without the view `judged`.
+        // Most runs pass. They are read from a covering index, bypassing the view `judged`.
         let passed = format!(
             "SELECT started_ms, name, source, branch, runner, k3s, image FROM runs
              WHERE outcome = 'passed' AND {IN_SERIES} ORDER BY started_ms"
@@ -357,15 +362,15 @@ impl Store {
         let mut read = |query: &str, failed: bool| -> rusqlite::Result<Vec<Point>> {
             let mut query = self.connection().prepare(query)?;
             let rows = query.query_map((since, &of.name, &of.branch), |row| {
-                let failure = if failed { Some(Box::new(failure(row, &mut texts)?)) } else { None };
+                let failure = if failed { Some(Box::new(failure(row, &mut interner)?)) } else { None };
                 Ok(Point {
-                    started: time(row.get(0)?)?,
-                    name: texts.required(row, 1)?,
-                    commit: texts.get(row, 2)?,
-                    branch: texts.get(row, 3)?,
-                    runner: texts.get(row, 4)?,
-                    k3s: texts.required(row, 5)?,
-                    image: texts.get(row, 6)?,
+                    started: timestamp(row.get(0)?)?,
+                    name: interner.required(row, 1)?,
+                    commit: interner.get(row, 2)?,
+                    branch: interner.get(row, 3)?,
+                    runner: interner.get(row, 4)?,
+                    k3s: interner.required(row, 5)?,
+                    image: interner.get(row, 6)?,
                     failure,
                 })
             })?;
@@ -375,7 +380,7 @@ impl Store {
             all.extend(read(&failed, true)?);
             Ok(all)
         });
-        let mut all = all.map_err(|source| self.failed(source))?;
+        let mut all = all.map_err(|source| self.index_error(source))?;
         all.sort_by_key(|point| point.started);
         Ok(all)
     }
@@ -392,10 +397,10 @@ impl Store {
         Ok(self.rows(query, &[Value::from(id.to_owned())], episode)?.pop())
     }
 
-    /// A run with its details: by its id, the beginning or end of it, or `last`.
+    /// Finds a run with its details by its id, a prefix or suffix of the id, or `last`.
     ///
     /// # Errors
-    /// [`Error::NoSuchRun`] where no run matches, or more than one.
+    /// [`Error::NoSuchRun`] if no run matches, or more than one.
     pub fn run(&self, named: &str) -> Result<Listed, Error> {
         let latest = "ORDER BY started_ms DESC, id DESC";
         let mut found = match named {
@@ -403,8 +408,8 @@ impl Store {
             _ => self.details("id = ?1", named)?,
         };
         if found.is_empty() && !named.is_empty() {
-            // The ids are searched in their index; only the runs that are found are read.
-            // The last part is the short id, which lists show: `rtrim` leaves what stands before it.
+            // Search the ids in their index, and read only the matching runs. The last segment of an id is the short id
+            // shown in lists; `rtrim` yields the part before it.
             let ends = "SELECT number FROM runs WHERE substr(id, 1, length(?1)) = ?1 OR substr(id, -length(?1)) = ?1
                         OR substr(id, length(rtrim(id, replace(id, '-', ''))) + 1, length(?1)) = ?1";
             found = self.details(&format!("number IN ({ends}) {latest} LIMIT {}", CANDIDATES_MAX + 1), named)?;
@@ -428,7 +433,7 @@ impl Store {
     fn details(&self, which: &str, value: &str) -> Result<Vec<Listed>, Error> {
         let query = format!("SELECT judged.*, document FROM judged JOIN documents USING (number) WHERE {which}");
         let value = Value::from(value.to_owned());
-        self.rows(&query, &[value], |row| run_of(row).map(|(run, flaky)| Listed { run, flaky }))
+        self.rows(&query, &[value], |row| read_row(row).map(|(run, flaky)| Listed { run, flaky }))
     }
 
     pub(crate) fn rows<T>(
@@ -440,7 +445,7 @@ impl Store {
         let all = || -> rusqlite::Result<Vec<T>> {
             self.connection().prepare(query)?.query_map(params_from_iter(values), |row| read(row))?.collect()
         };
-        all().map_err(|source| self.failed(source))
+        all().map_err(|source| self.index_error(source))
     }
 }
 
@@ -451,8 +456,8 @@ fn episode(row: &Row<'_>) -> rusqlite::Result<Episode> {
         test: row.get("test")?,
         sources: row.get("sources")?,
         name: row.get("name")?,
-        first: time(row.get("first_ms")?)?,
-        last: time(row.get("last_ms")?)?,
+        first: timestamp(row.get("first_ms")?)?,
+        last: timestamp(row.get("last_ms")?)?,
         runs: count("runs")?,
         passed: count("passed")?,
         failed: count("failed")?,
@@ -460,18 +465,18 @@ fn episode(row: &Row<'_>) -> rusqlite::Result<Episode> {
     })
 }
 
-/// The columns of a failure, from the eighth on.
-fn failure(row: &Row<'_>, texts: &mut Texts) -> rusqlite::Result<Failure> {
+/// Reads a failure from the eighth and later columns.
+fn failure(row: &Row<'_>, interner: &mut Interner) -> rusqlite::Result<Failure> {
     Ok(Failure {
         run: row.get(7)?,
         elapsed_ms: row.get::<_, Option<i64>>(8)?.map_or(0, unsigned),
         is_command: row.get(9)?,
-        test: texts.required(row, 10)?,
-        sources: texts.required(row, 11)?,
+        test: interner.required(row, 10)?,
+        sources: interner.required(row, 11)?,
         flaky: row.get(12)?,
-        blame: row.get::<_, Option<String>>(13)?.map(word).transpose()?,
-        mode: texts.get(row, 14)?,
-        phase: texts.get(row, 15)?,
+        blame: row.get::<_, Option<String>>(13)?.map(parse_enum).transpose()?,
+        mode: interner.get(row, 14)?,
+        phase: interner.get(row, 15)?,
     })
 }
 

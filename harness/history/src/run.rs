@@ -12,25 +12,26 @@ use verdict::Blame;
 pub struct Run {
     /// Its id, also the name of its folder.
     pub id: String,
-    /// Tells two records of one id apart.
+    /// Distinguishes two records with the same id.
     pub record: RecordDigest,
     /// When it began.
     pub started: Timestamp,
-    /// How long it took; none where it has no verdict.
+    /// How long it took; none if it has no verdict.
     pub elapsed_ms: Option<u64>,
     /// How it ended.
     pub outcome: Outcome,
-    /// The scenario's name, or the command in words. Where it had only some of the steps, they are named, too: see [`Tested::name`].
+    /// The scenario's name, or a description of the command. It includes the steps if only some were selected: see
+    /// [`Tested::name`].
     pub name: String,
     /// What was tested.
     pub tested: Tested,
-    /// Which k3s, in words that say whether it was real k3s.
+    /// A description of the k3s, including whether it was real k3s.
     pub k3s: String,
-    /// The guest image; none where the run did not get that far.
+    /// The guest image; none if the run did not get that far.
     pub image: Option<String>,
     /// The sources, the CI job and the machine it was started from.
     pub origin: Origin,
-    /// Which attempt of a campaign it is; none for a run by itself.
+    /// Which attempt of a campaign it is; `None` for a standalone run.
     pub attempt: Option<Attempt>,
     /// Who is to blame for a failure.
     pub blame: Option<Blame>,
@@ -44,14 +45,14 @@ pub struct Run {
     pub accel: Option<String>,
     /// How many times slower than the reference guests ran.
     pub slowdown: Option<f64>,
-    /// What its records take on the disk, bytes.
+    /// The size of its records on disk, in bytes.
     pub bytes: u64,
-    /// What the part of them takes that stays after its logs were removed.
+    /// The size of the records that remain after its logs are removed.
     #[serde(default)]
     pub result_bytes: u64,
-    /// What a person found out about it.
+    /// A user's notes on the run.
     pub annotation: Option<Annotation>,
-    /// What is only looked at when one run is.
+    /// Data that is only needed when a single run is inspected.
     pub details: Details,
 }
 
@@ -77,17 +78,17 @@ pub struct Details {
     pub headline: String,
     /// What the evidence shows, in one line.
     pub finding: Option<String>,
-    /// What the program said last, where no mode explains the failure.
+    /// The program's last output, if no mode explains the failure.
     pub last_words: Option<String>,
     /// The phases with their times, in the order they ended.
     pub phases: Vec<PhaseTook>,
     /// What made the failure more likely.
     pub contributing: Vec<String>,
-    /// The lines the verdict rests on.
+    /// The lines that the verdict is based on.
     pub evidence: Vec<EvidenceLine>,
     /// The host, as seen during the run.
     pub host: Host,
-    /// What was different from k3s's defaults or left out, such as longer time-outs.
+    /// What was different from k3s's defaults or left out, such as longer timeouts.
     pub caveats: Vec<String>,
     /// The command line.
     pub command: Vec<String>,
@@ -101,7 +102,7 @@ pub struct Details {
 pub struct PhaseTook {
     /// The phase.
     pub phase: String,
-    /// The node, where the phase runs for each.
+    /// The node, if the phase runs per node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// `ok`, `failed`, `interrupted` or `skipped`.
@@ -123,7 +124,7 @@ pub struct EvidenceLine {
     pub sign: String,
     /// What that means.
     pub says: String,
-    /// The node, where known.
+    /// The node, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// The line.
@@ -146,15 +147,15 @@ pub struct Host {
     pub memory_available_mib: Option<u64>,
 }
 
-/// `annotation.json`: what a person found out about a run.
+/// `annotation.json`: a user's notes on a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Annotation {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// The root cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// What mended it.
+    /// What fixed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fix: Option<String>,
     /// When this was written.
@@ -162,8 +163,8 @@ pub struct Annotation {
 }
 
 impl Annotation {
-    /// Where two annotations meet, the one with the greater order counts: the later one. Of two with the same time it is the one with the
-    /// greater text, so that the order in which they come does not matter.
+    /// The sort key for merging annotations: the later one wins. Ties are broken by the text, so the result does not
+    /// depend on the merge order.
     pub(crate) fn order(&self) -> (i64, Option<&str>, Option<&str>) {
         (self.at.as_millisecond(), self.cause.as_deref(), self.fix.as_deref())
     }
@@ -174,7 +175,7 @@ impl Annotation {
 #[serde(transparent)]
 pub struct RecordDigest(pub(crate) String);
 
-/// How two records of one id stand to each other.
+/// How two records with the same id relate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relation {
     /// They are the same.
@@ -188,7 +189,7 @@ pub enum Relation {
 }
 
 impl RecordDigest {
-    /// How this record stands to another one of the same id.
+    /// How this record relates to another with the same id.
     #[must_use]
     pub fn relation(&self, other: &Self) -> Relation {
         if self == other {
@@ -196,8 +197,8 @@ impl RecordDigest {
         }
         let (ours, theirs) = (self.0.split_once('-'), other.0.split_once('-'));
         match (ours, theirs) {
-            (Some((asked, "")), Some((asked_there, _))) if asked == asked_there => Relation::Earlier,
-            (Some((asked, _)), Some((asked_there, ""))) if asked == asked_there => Relation::Later,
+            (Some((header, "")), Some((other_header, _))) if header == other_header => Relation::Earlier,
+            (Some((header, _)), Some((other_header, ""))) if header == other_header => Relation::Later,
             _ => Relation::Other,
         }
     }

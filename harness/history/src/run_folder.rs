@@ -1,7 +1,8 @@
-//! Reads a run folder into a [`Run`]. This is the border at which everything that a folder says is checked and bounded.
+//! Reads a run folder into a [`Run`]. This is the trust boundary: all content is validated and size-limited here.
 //!
-//! Folders come from other machines and from other versions of the harness. What an earlier version did not write is unknown, and
-//! what only a later version writes is ignored. A name that is not known here, such as that of a new phase, is kept as text.
+//! Folders come from other machines and other versions of the harness. Fields that an older version did not write are
+//! unknown, and fields that only a newer version writes are ignored. An unrecognized name, such as a new phase, is kept
+//! as text.
 
 use std::io;
 
@@ -27,22 +28,24 @@ pub(crate) const ANNOTATION_BYTES_MAX: u64 = 64 << 10;
 /// Longest id of a run, bytes: it has to fit into the name of a file or folder.
 const ID_BYTES_MAX: usize = 200;
 /// Longest name, word or id that is kept, characters.
-const WORD_CHARS_MAX: usize = 200;
+const NAME_CHARS_MAX: usize = 200;
 /// Longest line that is kept, characters.
 const LINE_CHARS_MAX: usize = 500;
-/// Most phases of a run that are kept: 13 phases of 60 nodes.
+/// Maximum number of phases kept per run: 13 phases on 60 nodes.
 const PHASES_MAX: usize = 800;
-/// Most lines of a kind that are kept.
+/// Maximum number of lines kept of each kind.
 const LINES_MAX: usize = 10;
-/// How long the id of a lab is, with which that of its run ends.
+/// The length of a lab id, which is the suffix of its run's id.
 const LAB_BYTES: usize = 6;
-/// The longest duration of a run or phase that is accepted: a year. The sum over all runs of a folder can then never overflow.
+/// The longest duration of a run or phase that is accepted: a year. The sum over all runs of a folder can then never
+/// overflow.
 pub(crate) const ELAPSED_MS_MAX: u64 = 366 * 24 * 3_600_000;
-/// The start times of runs that are accepted, in milliseconds since 1970: until the year 3000. Outside of this range, SQLite
-/// cannot name the week of every date.
+/// The accepted start times, in milliseconds since 1970: until the year 3000. Outside this range, SQLite cannot compute
+/// the week of every date.
 pub(crate) const STARTED_MS: std::ops::Range<i64> = 0..32_503_680_000_000;
 
-/// Whether a text can be a run's id, and so a folder's name: letters, digits, `-`, `_` and `.`, with neither `-` nor `.` first.
+/// Whether a text can be a run's id, and so a folder's name: letters, digits, `-`, `_` and `.`, with neither `-` nor
+/// `.` first.
 #[must_use]
 pub fn is_run_id(text: &str) -> bool {
     !text.is_empty()
@@ -51,8 +54,7 @@ pub fn is_run_id(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// Whether a folder has the name that the harness gives to those of its runs: `20261217T182712Z-smoke-syttzt`, the time, the test and
-/// the lab.
+/// Whether a folder is named like the harness's run folders: time, test and lab, as in `20261217T182712Z-smoke-syttzt`.
 pub(crate) fn is_named_as_a_run(folder: &str) -> bool {
     let digits = |text: &str, count: usize| text.len() == count && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_time = |time: &str| {
@@ -68,10 +70,11 @@ pub(crate) fn is_named_as_a_run(folder: &str) -> bool {
         && rest.rsplit_once('-').is_some_and(|(test, lab)| !test.is_empty() && is_lab(lab))
 }
 
-/// Whether a folder, whose records cannot be read, has been left like this by a run: a full disk or a power cut leaves documents empty,
-/// or none at all. A copy of a run can be read, and a mistake in a document is somebody's to mend.
+/// Whether a run folder is unreadable because of a torn write: a full disk or a power cut leaves documents empty or
+/// missing. A copy of a run is readable, so it is not torn. Nor is a malformed document, which is left for the user to
+/// fix.
 pub(crate) fn is_torn(folder: &Utf8Path) -> bool {
-    // A document that cannot be looked at, as in a folder of root's, may have everything.
+    // An inaccessible document, such as one in a folder owned by root, may well be complete.
     let is_empty = |name: &str| match folder.join(name).symlink_metadata() {
         Ok(document) => document.len() == 0,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
@@ -82,7 +85,7 @@ pub(crate) fn is_torn(folder: &Utf8Path) -> bool {
 /// Reads a run folder.
 ///
 /// # Errors
-/// [`Error`] where it has no valid `run.json`, or another document of it is damaged.
+/// [`Error`] if it has no valid `run.json`, or another of its documents is damaged.
 pub fn read_run(folder: &Utf8Path) -> Result<Run, Error> {
     let documents = Documents {
         header: read_bounded(&folder.join("run.json"), HEADER_BYTES_MAX)?.ok_or_else(|| Error::Document {
@@ -95,7 +98,7 @@ pub fn read_run(folder: &Utf8Path) -> Result<Run, Error> {
     documents.run(folder.as_str(), bytes_below(folder))
 }
 
-/// Reads the annotation of a run folder; `None` where it has none.
+/// Reads the annotation of a run folder; `None` if it has none.
 pub(crate) fn read_annotation(folder: &Utf8Path) -> Result<Option<Annotation>, Error> {
     let bytes = read_bounded(&folder.join("annotation.json"), ANNOTATION_BYTES_MAX)?;
     bytes.map(|bytes| parse(&bytes, folder.as_str(), "annotation.json")).transpose()
@@ -110,13 +113,13 @@ pub(crate) struct Documents {
 }
 
 impl Documents {
-    /// The digest that tells this record of the run from others with the same id.
+    /// The digest that distinguishes this record of the run from others with the same id.
     pub(crate) fn digest(&self) -> RecordDigest {
         let digest = |bytes: &[u8]| text::hex(&Sha256::digest(bytes)[..16]);
         RecordDigest(format!("{}-{}", digest(&self.header), self.verdict.as_deref().map(digest).unwrap_or_default()))
     }
 
-    /// What they take together.
+    /// Their total size.
     fn bytes(&self) -> u64 {
         let optional = [&self.verdict, &self.annotation].into_iter().flatten();
         optional.map(Vec::len).sum::<usize>() as u64 + self.header.len() as u64
@@ -125,33 +128,33 @@ impl Documents {
     /// Parses the documents into the run that they describe; errors name `place`.
     pub(crate) fn run(&self, place: &str, bytes: u64) -> Result<Run, Error> {
         let header: KeptHeader = parse(&self.header, place, "run.json")?;
-        let wrong = |name: &str, why: String| Error::Document { path: format!("{place}/{name}"), why };
+        let invalid = |name: &str, why: String| Error::Document { path: format!("{place}/{name}"), why };
         if !is_run_id(&header.run) {
-            return Err(wrong("run.json", format!("{:?} is no run's id", word(&header.run))));
+            return Err(invalid("run.json", format!("{:?} is no run's id", bounded_name(&header.run))));
         }
         let report: Option<Report> =
             self.verdict.as_deref().map(|bytes| parse(bytes, place, "verdict.json")).transpose()?;
         if let Some(report) = report.as_ref().filter(|report| report.run != header.run) {
-            let why = format!("it is of the run {:?}, and run.json of {}", word(&report.run), header.run);
-            return Err(wrong("verdict.json", why));
+            let why = format!("it is of the run {:?}, and run.json of {}", bounded_name(&report.run), header.run);
+            return Err(invalid("verdict.json", why));
         }
         if !STARTED_MS.contains(&header.started.as_millisecond()) {
-            return Err(wrong("run.json", format!("no run began at {}", header.started)));
+            return Err(invalid("run.json", format!("no run began at {}", header.started)));
         }
         if let Some((what, ms)) = report.as_ref().and_then(Report::too_long) {
-            return Err(wrong("verdict.json", format!("{what} took {ms} ms, which is more than a year")));
+            return Err(invalid("verdict.json", format!("{what} took {ms} ms, which is more than a year")));
         }
         let annotation = self.annotation.as_deref().map(|bytes| parse(bytes, place, "annotation.json")).transpose()?;
-        let run = joined(header, report, annotation.map(bounded), self.digest(), bytes);
+        let run = build_run(header, report, annotation.map(bounded), self.digest(), bytes);
         Ok(Run { result_bytes: self.bytes(), ..run })
     }
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8], place: &str, name: &str) -> Result<T, Error> {
-    let wrong = |why: String| Error::Document { path: format!("{place}/{name}"), why };
+    let invalid = |why: String| Error::Document { path: format!("{place}/{name}"), why };
     // An editor on another machine may have saved the file in another encoding.
-    let text = text::encoding::decode(bytes.to_vec()).map_err(|error| wrong(error.to_string()))?;
-    serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))
+    let text = text::encoding::decode(bytes.to_vec()).map_err(|error| invalid(error.to_string()))?;
+    serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))
 }
 
 /// The parts of `verdict.json` that are needed.
@@ -186,7 +189,8 @@ struct Report {
 impl Report {
     /// The run or phase that took longer than [`ELAPSED_MS_MAX`], and how long it took.
     fn too_long(&self) -> Option<(String, u64)> {
-        let phases = self.phases.iter().map(|took| (format!("the phase {}", word(&took.phase)), took.elapsed_ms));
+        let phases =
+            self.phases.iter().map(|took| (format!("the phase {}", bounded_name(&took.phase)), took.elapsed_ms));
         let mut all = std::iter::once(("it".to_owned(), self.elapsed_ms)).chain(phases);
         all.find(|(_, ms)| *ms > ELAPSED_MS_MAX)
     }
@@ -202,8 +206,8 @@ struct Failure {
 }
 
 impl Failure {
-    /// The phase or step that failed. A step is named without its number, so that it is still the same one after another was
-    /// added before it.
+    /// The phase or step that failed. The step number is omitted, so the name stays the same when an earlier step is
+    /// added.
     fn part(&mut self) -> Option<String> {
         let name =
             self.step.take().map(|step| step.split_once(' ').map_or_else(|| step.clone(), |(_, name)| name.to_owned()));
@@ -245,46 +249,46 @@ struct LastWords {
 #[serde(default)]
 struct Context {
     #[serde(deserialize_with = "known_or_default")]
-    host: Option<HostSeen>,
+    host: Option<ObservedHost>,
 }
 
 #[derive(Default, Deserialize)]
-struct HostSeen {
+struct ObservedHost {
     #[serde(flatten)]
     host: Host,
     #[serde(default)]
     accel: Option<String>,
 }
 
-fn joined(
+fn build_run(
     header: KeptHeader,
     report: Option<Report>,
     annotation: Option<Annotation>,
     record: RecordDigest,
     bytes: u64,
 ) -> Run {
-    let lines = |lines: Vec<String>| lines.iter().take(LINES_MAX).map(|text| line(text)).collect();
+    let lines = |lines: Vec<String>| lines.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect();
     let mut run = Run {
         id: header.run,
         record,
         started: header.started,
         elapsed_ms: None,
         outcome: Outcome::Unfinished,
-        // A scenario without some of its steps is another test than the whole one, with rates of its own.
-        name: word(&header.tested.name(&header.scenario)),
+        // A scenario with only some of its steps is a separate test with its own rates.
+        name: bounded_name(&header.tested.name(&header.scenario)),
         tested: Tested {
             kind: header.tested.kind,
-            digest: word(&header.tested.digest),
-            k3s_sha256: word(&header.tested.k3s_sha256),
-            // The name has them.
+            digest: bounded_name(&header.tested.digest),
+            k3s_sha256: bounded_name(&header.tested.k3s_sha256),
+            // The steps are already part of the name.
             ..Tested::default()
         },
-        k3s: word(&header.k3s),
+        k3s: bounded_name(&header.k3s),
         image: None,
         origin: origin(header.origin),
         attempt: header.attempt.map(|attempt| Attempt {
-            campaign: word(&attempt.campaign),
-            shard: attempt.shard.as_deref().map(word),
+            campaign: bounded_name(&attempt.campaign),
+            shard: attempt.shard.as_deref().map(bounded_name),
             ..attempt
         }),
         blame: None,
@@ -298,88 +302,96 @@ fn joined(
         annotation,
         details: Details {
             command: lines(header.command),
-            harness_version: word(&header.harness_version),
+            harness_version: bounded_name(&header.harness_version),
             ..Details::default()
         },
     };
     if let Some(report) = report {
-        add(&mut run, report);
+        add_report(&mut run, report);
     }
     run
 }
 
-/// Adds how the run went.
-fn add(run: &mut Run, report: Report) {
+/// Adds the contents of `verdict.json` to the run.
+fn add_report(run: &mut Run, report: Report) {
     let (verdict, mut failure) = (report.verdict, report.failure.unwrap_or_default());
     let blame = report.blame.filter(|_| !report.passed);
     run.outcome = Outcome::of(report.passed, blame);
     run.blame = blame.and_then(Blame::somebody);
     run.elapsed_ms = Some(report.elapsed_ms);
-    run.image = report.image.as_deref().map(word);
+    run.image = report.image.as_deref().map(bounded_name);
     run.slowdown = report.slowdown.filter(|slowdown| slowdown.is_finite());
-    run.mode = verdict.id.or(verdict.look_alike.map(|look_alike| look_alike.id)).as_deref().map(word);
-    run.phase = failure.part().or(verdict.phase).as_deref().map(word);
-    run.node = verdict.node.or(failure.node).as_deref().map(word);
+    run.mode = verdict.id.or(verdict.look_alike.map(|look_alike| look_alike.id)).as_deref().map(bounded_name);
+    run.phase = failure.part().or(verdict.phase).as_deref().map(bounded_name);
+    run.node = verdict.node.or(failure.node).as_deref().map(bounded_name);
     let seen = report.context.host.unwrap_or_default();
-    run.accel = seen.accel.as_deref().map(word);
-    let finding = run.mode.as_ref().map(|mode| line(&known_failure(mode, &verdict.name, run.node.as_deref())));
+    run.accel = seen.accel.as_deref().map(bounded_name);
+    let finding = run.mode.as_ref().map(|mode| bounded_line(&known_failure(mode, &verdict.name, run.node.as_deref())));
     let first_lines: Vec<&str> = failure.chain.iter().filter_map(|part| part.lines().next()).take(LINES_MAX).collect();
     let mut headline = first_lines.join(": ");
     if headline.is_empty() && !report.passed {
         headline = failed_at_its_end(&report.leftovers, report.failure_expected).unwrap_or_default();
     }
     let evidence = verdict.evidence.into_iter().take(LINES_MAX).map(|seen| EvidenceLine {
-        sign: word(&seen.sign),
-        says: line(&seen.says),
-        node: seen.node.as_deref().map(word),
-        text: line(&seen.text),
+        sign: bounded_name(&seen.sign),
+        says: bounded_line(&seen.says),
+        node: seen.node.as_deref().map(bounded_name),
+        text: bounded_line(&seen.text),
     });
     let phases = report.phases.into_iter().take(PHASES_MAX).map(|took| PhaseTook {
-        phase: word(&part_name(&took.phase, took.step.as_deref())),
+        phase: bounded_name(&part_name(&took.phase, took.step.as_deref())),
         step: None,
-        node: took.node.as_deref().map(word),
-        outcome: word(&took.outcome),
+        node: took.node.as_deref().map(bounded_name),
+        outcome: bounded_name(&took.outcome),
         ..took
     });
     run.details = Details {
-        headline: line(&headline),
+        headline: bounded_line(&headline),
         finding,
-        last_words: verdict.last_words.and_then(|words| words.headline).map(|headline| line(&headline.text)),
+        last_words: verdict.last_words.and_then(|words| words.headline).map(|headline| bounded_line(&headline.text)),
         phases: phases.collect(),
-        contributing: verdict.contributing.iter().take(LINES_MAX).map(|one| line(&one.text)).collect(),
+        contributing: verdict.contributing.iter().take(LINES_MAX).map(|one| bounded_line(&one.text)).collect(),
         evidence: evidence.collect(),
         host: seen.host,
-        caveats: report.caveats.iter().take(LINES_MAX).map(|text| line(text)).collect(),
+        caveats: report.caveats.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect(),
         ..std::mem::take(&mut run.details)
     };
 }
 
 fn origin(recorded: Origin) -> Origin {
     let sources = recorded.sources.map(|sources| Sources {
-        commit: word(&sources.commit),
-        branch: sources.branch.as_deref().map(word),
+        commit: bounded_name(&sources.commit),
+        branch: sources.branch.as_deref().map(bounded_name),
         dirty: sources.dirty,
-        changes: sources.changes.as_deref().map(word),
+        changes: sources.changes.as_deref().map(bounded_name),
     });
     let ci = recorded.ci.map(|ci| CiJob {
-        service: word(&ci.service),
-        run: word(&ci.run),
-        job: word(&ci.job),
-        url: ci.url.as_deref().map(line),
+        service: bounded_name(&ci.service),
+        run: bounded_name(&ci.run),
+        job: bounded_name(&ci.job),
+        url: ci.url.as_deref().map(bounded_line),
     });
-    Origin { sources, ci, runner: Runner { name: word(&recorded.runner.name), kind: word(&recorded.runner.kind) } }
+    Origin {
+        sources,
+        ci,
+        runner: Runner { name: bounded_name(&recorded.runner.name), kind: bounded_name(&recorded.runner.kind) },
+    }
 }
 
-/// An annotation within the bounds of what is shown.
+/// Truncates an annotation's texts to the display limit.
 pub(crate) fn bounded(annotation: Annotation) -> Annotation {
-    Annotation { cause: annotation.cause.as_deref().map(line), fix: annotation.fix.as_deref().map(line), ..annotation }
+    Annotation {
+        cause: annotation.cause.as_deref().map(bounded_line),
+        fix: annotation.fix.as_deref().map(bounded_line),
+        ..annotation
+    }
 }
 
-fn word(text: &str) -> String {
-    one_line(text, WORD_CHARS_MAX)
+fn bounded_name(text: &str) -> String {
+    one_line(text, NAME_CHARS_MAX)
 }
 
-fn line(text: &str) -> String {
+fn bounded_line(text: &str) -> String {
     one_line(text, LINE_CHARS_MAX)
 }
 

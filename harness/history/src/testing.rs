@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::store::rows;
 use crate::{Run, Store, read_run};
 
-/// A state folder of a test's own.
+/// A temporary state folder.
 pub(crate) struct State(tempfile::TempDir);
 
 impl State {
@@ -24,20 +24,20 @@ impl State {
         self.path().join("runs")
     }
 
-    /// Makes a run folder as the harness leaves it.
+    /// Creates a run folder as the harness would write it.
     pub(crate) fn add(&self, record: &Record) -> Utf8PathBuf {
         record.write(&self.runs())
     }
 
-    /// The index of this folder, with these runs, which need no folders for that.
+    /// Opens this folder's index and inserts these runs, without creating folders for them.
     pub(crate) fn index(&self, runs: &[Run]) -> Store {
         let mut store = Store::open(self.path()).unwrap().0;
-        store.write(|change| runs.iter().try_for_each(|run| rows::put(change, run))).unwrap();
+        store.write(|tx| runs.iter().try_for_each(|run| rows::put(tx, run))).unwrap();
         store
     }
 }
 
-/// The documents of a run, to be changed.
+/// The documents of a run, for tests to modify.
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
     pub(crate) header: Value,

@@ -6,7 +6,7 @@ use serde::Serialize;
 use verdict::Blame;
 
 use crate::query::STEP_AT_FAULT;
-use crate::store::rows::{time, unsigned, unwritten, word};
+use crate::store::rows::{parse_enum, timestamp, to_sql_error, unsigned};
 use crate::{Error, Outcome, Store};
 
 /// All runs of one name that ended in the same way.
@@ -18,13 +18,13 @@ pub struct Total {
     pub outcome: Outcome,
     /// Who is to blame.
     pub blame: Option<Blame>,
-    /// The mode or look-alike that is their cause; none where none is, or where a step is.
+    /// The mode or look-alike that caused them; `None` if there is none or a step is the cause.
     pub mode: Option<String>,
     /// How many there are.
     pub runs: u64,
-    /// Those of them that are flaky.
+    /// How many of them are flaky.
     pub flaky: u64,
-    /// What they took together.
+    /// Their total duration.
     pub elapsed_ms: u64,
     /// When the first of them began.
     pub first: Timestamp,
@@ -32,8 +32,8 @@ pub struct Total {
     pub last: Timestamp,
 }
 
-/// What a run counts by and for in the totals; a blame or a mode that there is none of is empty.
-fn counted(flaky: &str) -> String {
+/// The columns that the totals group by and aggregate. A missing blame or mode is an empty string.
+fn counted_columns(flaky: &str) -> String {
     format!(
         "name, outcome, coalesce(blame, '') AS blame, iif({STEP_AT_FAULT}, '', coalesce(mode, '')) AS known, {flaky} AS flaky,
          coalesce(elapsed_ms, 0) AS elapsed_ms, started_ms"
@@ -41,7 +41,7 @@ fn counted(flaky: &str) -> String {
 }
 
 impl Store {
-    /// All runs, counted; in the order of names. Those that were removed from the index still count, unless they had not ended.
+    /// Counts all runs, sorted by name. Runs that were removed from the index still count, unless they were unfinished.
     ///
     /// # Errors
     /// [`Error::Index`].
@@ -53,40 +53,40 @@ impl Store {
                    UNION ALL SELECT name, outcome, blame, known, flaky, elapsed_ms, started_ms FROM removed
                              WHERE id NOT IN (SELECT id FROM runs))
              GROUP BY name, outcome, blame, known ORDER BY name, outcome, blame, known",
-            counted(&format!("iif(outcome = 'failed', max(flaky, {was_flaky}), 0)"))
+            counted_columns(&format!("iif(outcome = 'failed', max(flaky, {was_flaky}), 0)"))
         );
         self.rows(&totals, &[], total)
     }
 }
 
-/// Removes runs from the index, and keeps what they count in the totals: a counter that falls means a restart to Prometheus. A run whose
-/// folder comes back, as from a disk that was not mounted, counts once.
-pub(crate) fn remove(change: &Connection, ids: &[&String]) -> rusqlite::Result<()> {
-    let ids = serde_json::to_string(ids).map_err(unwritten)?;
+/// Removes runs from the index but keeps them in the totals, because Prometheus reads a falling counter as a restart. A
+/// run whose folder reappears, for example when a disk is remounted, counts once.
+pub(crate) fn remove(tx: &Connection, ids: &[&String]) -> rusqlite::Result<()> {
+    let ids = serde_json::to_string(ids).map_err(to_sql_error)?;
     let gone = "id IN (SELECT value FROM json_each(?))";
-    // A failure stays flaky in the totals whose only pass is removed.
+    // A failure stays flaky in the totals even if its only pass is removed.
     let keep = format!(
         "INSERT INTO removed SELECT id, {} FROM judged WHERE outcome <> 'unfinished' AND (flaky OR {gone})
          ON CONFLICT DO UPDATE SET flaky = max(flaky, excluded.flaky)",
-        counted("flaky")
+        counted_columns("flaky")
     );
-    change.execute(&keep, [&ids])?;
-    change.execute(&format!("DELETE FROM runs WHERE {gone}"), [&ids])?;
-    change.execute("DELETE FROM removed WHERE id IN (SELECT id FROM judged WHERE flaky)", []).map(drop)
+    tx.execute(&keep, [&ids])?;
+    tx.execute(&format!("DELETE FROM runs WHERE {gone}"), [&ids])?;
+    tx.execute("DELETE FROM removed WHERE id IN (SELECT id FROM judged WHERE flaky)", []).map(drop)
 }
 
 fn total(row: &Row<'_>) -> rusqlite::Result<Total> {
     let number = |at: usize| row.get::<_, i64>(at).map(unsigned);
     Ok(Total {
         name: row.get(0)?,
-        outcome: word(row.get(1)?)?,
-        blame: row.get::<_, Option<String>>(2)?.map(word).transpose()?,
+        outcome: parse_enum(row.get(1)?)?,
+        blame: row.get::<_, Option<String>>(2)?.map(parse_enum).transpose()?,
         mode: row.get(3)?,
         runs: number(4)?,
         flaky: number(5)?,
         elapsed_ms: number(6)?,
-        first: time(row.get(7)?)?,
-        last: time(row.get(8)?)?,
+        first: timestamp(row.get(7)?)?,
+        last: timestamp(row.get(8)?)?,
     })
 }
 
@@ -109,7 +109,7 @@ mod tests {
         store.sync().unwrap();
         let all = store.totals().unwrap();
         assert_eq!(all.iter().map(|total| (total.runs, total.flaky)).collect::<Vec<_>>(), [(3, 3), (1, 0), (1, 0)]);
-        // The only pass goes first: the failures stay as flaky as they were counted.
+        // Remove the only pass first: the failures still count as flaky.
         std::fs::remove_dir_all(passed).unwrap();
         store.sync().unwrap();
         assert_eq!(store.totals().unwrap(), all);
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(store.totals().unwrap()[1].runs, 2);
     }
 
-    /// As where they lie on a disk that is not always mounted.
+    /// This happens if the folders are on a disk that is not always mounted.
     #[test]
     fn runs_whose_folders_come_back_count_once() {
         let state = State::new();
@@ -138,17 +138,17 @@ mod tests {
         let away = state.path().join("away");
         std::fs::create_dir(&away).unwrap();
         let moved = |folder: &Utf8Path| away.join(folder.file_name().unwrap());
-        // The pass is away, then both are, then the failure is back alone: it was counted as flaky, and stays so.
-        for (folder, goes) in
+        // The pass disappears, then both do, then only the failure returns. It was counted as flaky and stays so.
+        for (folder, disappears) in
             [(&passed, true), (&failed, true), (&failed, false), (&failed, true), (&failed, false), (&passed, false)]
         {
-            let (from, to) = if goes { (folder.clone(), moved(folder)) } else { (moved(folder), folder.clone()) };
+            let (from, to) = if disappears { (folder.clone(), moved(folder)) } else { (moved(folder), folder.clone()) };
             std::fs::rename(from, to).unwrap();
             store.sync().unwrap();
             assert_eq!(store.totals().unwrap(), all);
         }
         assert_eq!(store.count(&Filter::default()).unwrap().runs, 2);
-        // The index is made again before anybody has noticed that a run is gone.
+        // Rebuild the index before any sync has noticed that a run is gone.
         std::fs::remove_dir_all(passed).unwrap();
         store.rebuild().unwrap();
         assert_eq!(store.totals().unwrap(), all);

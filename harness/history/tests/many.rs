@@ -1,6 +1,6 @@
 //! Queries over many runs: whether the answers are right, and how long they take.
 //!
-//! `cargo test --release -p history --test many -- --ignored --nocapture` makes 100,000 runs and prints figures.
+//! `cargo test --release -p history --test many -- --ignored --nocapture` generates 100,000 runs and prints timings.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -18,8 +18,8 @@ use verdict::Phase;
 const FAILS_EVERY: usize = 20;
 const SCENARIOS: [&str; 5] = ["smoke", "simple", "dhcp-simple", "vlans", "bonding-vlans"];
 
-/// One run every three minutes until now, several of each scenario from every commit.
-fn make(runs: &Utf8Path, from: usize, count: usize) {
+/// Generates one run every three minutes up to now, with several runs of each scenario per commit.
+fn generate_runs(runs: &Utf8Path, from: usize, count: usize) {
     let now = Timestamp::now().as_second();
     let phases =
         ["preflight", "image", "boot", "network", "identify", "sanitize", "primary", "settle", "join", "verify"];
@@ -49,7 +49,7 @@ fn make(runs: &Utf8Path, from: usize, count: usize) {
     }
 }
 
-/// Does something, prints how long it took, and gives both.
+/// Runs `work`, prints how long it took, and returns its result and duration.
 fn timed<T>(what: &str, work: impl FnOnce() -> T) -> (T, Duration) {
     let began = Instant::now();
     let done = work();
@@ -58,8 +58,8 @@ fn timed<T>(what: &str, work: impl FnOnce() -> T) -> (T, Duration) {
     (done, took)
 }
 
-/// Runs the queries of the commands, each on an index that was just opened. Returns the longest time.
-fn ask(state: &Utf8Path, runs: usize) -> Duration {
+/// Runs each command's queries on a freshly opened index. Returns the longest duration.
+fn run_queries(state: &Utf8Path, runs: usize) -> Duration {
     let mut longest = Duration::ZERO;
     let mut command = |what: &str, work: &dyn Fn(&Store) -> usize| {
         let asked = || {
@@ -93,7 +93,7 @@ fn ask(state: &Utf8Path, runs: usize) -> Duration {
     command("points of 14 days", &|store| {
         store.points(&Series { since: Some(fortnight), ..Series::default() }).unwrap().len()
     });
-    // The one question that reads every run's document.
+    // The only query that reads every run's document.
     let read = || {
         let (mut passed, mut took) = (0, BTreeSet::new());
         let each = |_: &str, _, phases: &[(Phase, u64)]| {
@@ -105,7 +105,7 @@ fn ask(state: &Utf8Path, runs: usize) -> Duration {
     };
     let ((passed, took), _) = timed("history page: what phases took", read);
     assert_eq!(passed, runs - runs / FAILS_EVERY);
-    // Two parts of 4.2 s each, at once or after one another.
+    // Two parts of 4.2 s each, either concurrent or sequential.
     assert!(took.len() == 10 && took.contains(&(Phase::Boot, 4200)) && took.contains(&(Phase::Join, 8400)), "{took:?}");
     let bounds = Bounds { runs: Some(runs / 2), ..Bounds::default() };
     let collect = || Store::open(state).unwrap().0.collect(bounds, true).unwrap().gone.len();
@@ -114,23 +114,23 @@ fn ask(state: &Utf8Path, runs: usize) -> Duration {
     longest.max(took)
 }
 
-/// Makes the folder of runs look as if nothing was made in it for a while, and brings the index up to date.
-fn settle(state: &Utf8Path) {
+/// Backdates the runs folder so that its modification time is trusted, and syncs the index.
+fn backdate_and_sync(state: &Utf8Path) {
     let before = SystemTime::now() - Duration::from_secs(60);
     fs::File::open(state.join("runs")).unwrap().set_modified(before).unwrap();
     Store::open(state).unwrap().0.sync().unwrap();
 }
 
 #[test]
-fn thousands_of_runs_are_answered_for() {
+fn queries_are_correct_for_thousands_of_runs() {
     const RUNS: usize = 2_000;
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (here, there) = (Utf8Path::from_path(here.path()).unwrap(), Utf8Path::from_path(there.path()).unwrap());
-    make(&there.join("runs"), 0, RUNS);
+    generate_runs(&there.join("runs"), 0, RUNS);
     let mut store = Store::open(here).unwrap().0;
     assert_eq!(store.import(there).unwrap().added, RUNS);
-    settle(here);
-    ask(here, RUNS);
+    backdate_and_sync(here);
+    run_queries(here, RUNS);
     let passed = Filter { outcome: Some(Outcome::Passed), ..Filter::default() };
     assert!(store.runs(&passed, RUNS).unwrap().iter().all(|listed| !listed.flaky), "a run that passed is never flaky");
 }
@@ -142,14 +142,14 @@ fn a_hundred_thousand_runs() {
     const IMPORTED: usize = 10_000;
     let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (here, there) = (Utf8Path::from_path(here.path()).unwrap(), Utf8Path::from_path(there.path()).unwrap());
-    timed("making the folders", || make(&here.join("runs"), 0, RUNS - IMPORTED));
-    make(&there.join("runs"), RUNS - IMPORTED, IMPORTED);
+    timed("making the folders", || generate_runs(&here.join("runs"), 0, RUNS - IMPORTED));
+    generate_runs(&there.join("runs"), RUNS - IMPORTED, IMPORTED);
     let mut store = Store::open(here).unwrap().0;
     timed("making the index", || store.sync().unwrap());
     let (imported, import) = timed("importing 10,000 runs", || store.import(there).unwrap());
     assert_eq!(imported.added, IMPORTED);
     timed("looking for new runs", || store.sync().unwrap());
-    settle(here);
-    let longest = ask(here, RUNS);
+    backdate_and_sync(here);
+    let longest = run_queries(here, RUNS);
     assert!(import < Duration::from_secs(10) && longest < Duration::from_millis(200), "{import:?}, {longest:?}");
 }

@@ -26,7 +26,7 @@ fn zip(path: &Utf8Path, members: &[(&str, &[u8])]) {
 }
 
 #[test]
-fn runs_come_from_folders_of_any_depth_and_twice_is_once() {
+fn import_finds_nested_runs_and_is_idempotent() {
     let (here, there) = (State::new(), State::new());
     let one = there.add(&Record::new(1).failed("product", Some("FM-1")));
     there.add(&Record::new(2));
@@ -48,7 +48,7 @@ fn runs_come_from_folders_of_any_depth_and_twice_is_once() {
 }
 
 #[test]
-fn another_run_of_the_same_id_is_named_and_the_others_come() {
+fn id_conflict_is_reported_and_other_runs_are_imported() {
     let (here, there) = (State::new(), State::new());
     here.add(&Record::new(1));
     there.add(&Record::new(1).failed("product", None));
@@ -62,7 +62,7 @@ fn another_run_of_the_same_id_is_named_and_the_others_come() {
 }
 
 #[test]
-fn a_verdict_and_an_annotation_come_later_in_any_order() {
+fn verdict_and_annotation_are_merged_in_any_order() {
     let (early, late) = (State::new(), State::new());
     early.add(&Record::new(1).unfinished());
     let mut annotated = store(&early);
@@ -78,14 +78,14 @@ fn a_verdict_and_an_annotation_come_later_in_any_order() {
         for _ in 0..2 {
             let run = store.run("last").unwrap().run;
             assert_eq!(run.outcome, Outcome::Passed);
-            assert_eq!(run.annotation.and_then(|said| said.cause).as_deref(), Some("the disk"));
+            assert_eq!(run.annotation.and_then(|annotation| annotation.cause).as_deref(), Some("the disk"));
             store.rebuild().unwrap();
         }
     }
 }
 
 #[test]
-fn logs_that_were_removed_here_come_again() {
+fn import_restores_collected_logs() {
     let (here, there) = (State::new(), State::new());
     let log = |state: &State| state.runs().join(Record::new(1).id()).join("nodes/server-1/journal.log");
     there.add(&Record::new(1));
@@ -107,7 +107,7 @@ fn logs_that_were_removed_here_come_again() {
         assert!(!run.is_only_result());
         assert_eq!(run.annotation.unwrap().cause.as_deref(), Some("the cable"), "the later one counts");
     }
-    // A source that has no more than what is here changes nothing.
+    // A source with nothing new changes nothing.
     for state in [&mut store, &mut theirs] {
         state.collect(none, false).unwrap();
     }
@@ -115,7 +115,7 @@ fn logs_that_were_removed_here_come_again() {
 }
 
 #[test]
-fn nothing_of_an_archive_lands_outside_of_its_run() {
+fn archive_members_cannot_escape_their_run_folder() {
     let here = State::new();
     let record = Record::new(1);
     let (header, verdict) = (record.header.to_string(), record.verdict.as_ref().unwrap().to_string());
@@ -140,7 +140,7 @@ fn nothing_of_an_archive_lands_outside_of_its_run() {
     names.sort();
     assert_eq!(names, ["nodes", "run.json", "verdict.json"]);
     assert_eq!(fs::read_dir(here.runs()).unwrap().count(), 1);
-    // An id that leads elsewhere.
+    // An id with path traversal.
     let evil = Record::new(1).with("/run", "../../evil").header.to_string();
     zip(&path, &[("run.json", evil.as_bytes())]);
     let imported = store.import(&path).unwrap();
@@ -152,7 +152,7 @@ fn nothing_of_an_archive_lands_outside_of_its_run() {
 }
 
 #[test]
-fn a_pack_is_whole_or_refused() {
+fn damaged_pack_is_rejected() {
     let (here, there) = (State::new(), State::new());
     let folders = [there.add(&Record::new(1)), there.add(&Record::new(2).failed("product", None))];
     fs::write(folders[0].join("events.ndjson"), "{}\n".repeat(1000)).unwrap();
@@ -161,13 +161,13 @@ fn a_pack_is_whole_or_refused() {
     let read = pack::read(&path).unwrap();
     assert_eq!((&read.list, read.runs.len(), list.units.len()), (&list, 2, 2));
     assert_eq!(read.runs[1].outcome, Outcome::Failed);
-    let whole = fs::read(&path).unwrap();
-    // A pack that was cut or altered anywhere is refused with an error that names it, and is never read as another pack.
+    let intact = fs::read(&path).unwrap();
+    // A truncated or corrupted pack is rejected with an error that names it, and is never misread as different content.
     let mut store = store(&here);
-    for at in (0..whole.len()).step_by(97) {
-        fs::write(&path, &whole[..at]).unwrap();
+    for at in (0..intact.len()).step_by(97) {
+        fs::write(&path, &intact[..at]).unwrap();
         assert!(pack::read(&path).unwrap_err().to_string().contains("shard-1.pack"), "cut at {at}");
-        let mut altered = whole.clone();
+        let mut altered = intact.clone();
         altered[at] ^= 0x20;
         fs::write(&path, altered).unwrap();
         match pack::read(&path) {
@@ -176,13 +176,13 @@ fn a_pack_is_whole_or_refused() {
             Ok(pack) => assert_eq!((&pack.list, &pack.runs), (&read.list, &read.runs)),
         }
     }
-    fs::write(&path, &whole).unwrap();
+    fs::write(&path, &intact).unwrap();
     assert_eq!(store.import(&path).unwrap().added, 2);
     assert_eq!(store.import(&path).unwrap().known, 2);
 }
 
 #[test]
-fn a_pack_that_lacks_a_run_or_has_another_one_says_so() {
+fn missing_or_unlisted_run_in_a_pack_is_reported() {
     let there = State::new();
     let folder = there.add(&Record::new(1));
     let path = there.path().join("a.pack");
@@ -193,23 +193,23 @@ fn a_pack_that_lacks_a_run_or_has_another_one_says_so() {
     let parts = |record: &Record| {
         (record.header.to_string().into_bytes(), record.verdict.as_ref().unwrap().to_string().into_bytes())
     };
-    let said = |members: &[(&str, &[u8])]| {
+    let read_error = |members: &[(&str, &[u8])]| {
         zip(&path, members);
         pack::read(&path).unwrap_err().to_string()
     };
-    assert!(said(&[("pack.json", &list)]).contains("the run 20261217T000100Z-smoke-l0001 is missing"));
+    assert!(read_error(&[("pack.json", &list)]).contains("the run 20261217T000100Z-smoke-l0001 is missing"));
     let (header, verdict) = parts(&one);
     let (other, _) = parts(&two);
     let (at, at_verdict, at_other) = (home(&one, "run.json"), home(&one, "verdict.json"), home(&two, "run.json"));
-    let whole: [(&str, &[u8]); 3] = [("pack.json", &list), (&at, &header), (&at_verdict, &verdict)];
-    assert!(said(&whole[..2]).contains("was altered"));
-    let more = [whole[0], whole[1], whole[2], (&at_other, &other)];
-    assert!(said(&more).contains("is not in its list"));
-    assert!(said(&whole[1..]).contains("it is no pack"));
+    let intact: [(&str, &[u8]); 3] = [("pack.json", &list), (&at, &header), (&at_verdict, &verdict)];
+    assert!(read_error(&intact[..2]).contains("was altered"));
+    let more = [intact[0], intact[1], intact[2], (&at_other, &other)];
+    assert!(read_error(&more).contains("is not in its list"));
+    assert!(read_error(&intact[1..]).contains("it is no pack"));
 }
 
 #[test]
-fn a_bundle_comes_whole_and_its_runs_can_be_unpacked() {
+fn bundle_can_be_imported_and_unpacked() {
     let (here, there) = (State::new(), State::new());
     let folder = there.add(&Record::new(1).failed("product", Some("FM-1")));
     fs::create_dir_all(folder.join("nodes/server-1")).unwrap();
@@ -229,13 +229,13 @@ fn a_bundle_comes_whole_and_its_runs_can_be_unpacked() {
 }
 
 #[test]
-fn an_archive_that_has_more_than_it_says_is_refused() {
+fn member_larger_than_its_declared_size_is_rejected() {
     let here = State::new();
     let path = here.path().join("a.zip");
     let header = Record::new(1).header.to_string();
     let bomb = vec![b'x'; 1 << 20];
     zip(&path, &[("run.json", header.as_bytes()), ("nodes/a/journal.log", &bomb)]);
-    // Every place where its size stands says that it has 16 bytes.
+    // Make every size field claim 16 bytes.
     let mut bytes = fs::read(&path).unwrap();
     let size = (1_u32 << 20).to_le_bytes();
     let places: Vec<usize> = (0..bytes.len() - 4).filter(|at| bytes[*at..at + 4] == size).collect();
@@ -249,7 +249,7 @@ fn an_archive_that_has_more_than_it_says_is_refused() {
 }
 
 #[test]
-fn a_run_that_no_sum_can_hold_is_named_and_the_others_come() {
+fn excessive_duration_is_rejected_and_other_runs_are_imported() {
     let (here, there) = (State::new(), State::new());
     let mut endless = Record::new(1).failed("product", None);
     endless.verdict.as_mut().unwrap()["elapsed_ms"] = u64::MAX.into();
@@ -265,7 +265,7 @@ fn a_run_that_no_sum_can_hold_is_named_and_the_others_come() {
 }
 
 #[test]
-fn an_import_has_a_limit_and_can_be_gone_on_with() {
+fn import_is_size_limited_and_resumable() {
     let (here, there) = (State::new(), State::new());
     for minute in 0..3 {
         fs::write(there.add(&Record::new(minute)).join("output.log"), vec![b'x'; 100_000]).unwrap();
@@ -279,7 +279,7 @@ fn an_import_has_a_limit_and_can_be_gone_on_with() {
 }
 
 #[test]
-fn what_is_too_large_to_come_along_is_named() {
+fn oversized_files_are_reported() {
     let (here, there) = (State::new(), State::new());
     let folder = there.add(&Record::new(1));
     File::create(folder.join("journal.log")).unwrap().set_len(crate::find_runs::FILE_BYTES_MAX + 1).unwrap();
@@ -302,7 +302,7 @@ fn what_is_too_large_to_come_along_is_named() {
 }
 
 #[test]
-fn an_archive_of_windows_has_its_runs_and_a_pipe_is_not_waited_for() {
+fn windows_archive_is_imported_and_fifo_is_rejected() {
     let here = State::new();
     let (path, header) = (here.path().join("a.zip"), Record::new(1).header.to_string());
     zip(&path, &[("runs\\one\\run.json", header.as_bytes()), ("runs\\one\\nodes\\a\\journal.log", b"lost leader")]);
@@ -316,10 +316,10 @@ fn an_archive_of_windows_has_its_runs_and_a_pipe_is_not_waited_for() {
 }
 
 #[test]
-fn a_run_is_replaced_before_the_one_that_was_here_is_removed() {
+fn run_is_replaced_before_the_old_copy_is_deleted() {
     let (here, there) = (State::new(), State::new());
     let ours = here.add(&Record::new(1).unfinished());
-    // Deeper than folders are removed: as if the import was cut off while it removes ours.
+    // Nested deeper than the removal limit, to simulate an import that is interrupted while deleting the local copy.
     fs::create_dir_all(ours.join("d/".repeat(210))).unwrap();
     there.add(&Record::new(1));
     let mut store = store(&here);
@@ -328,9 +328,9 @@ fn a_run_is_replaced_before_the_one_that_was_here_is_removed() {
 }
 
 #[test]
-fn of_copies_in_one_import_the_best_one_stays() {
+fn most_complete_copy_in_one_import_wins() {
     let record = Record::new(1);
-    // The whole run comes first, then last.
+    // The complete run sorts first, then last.
     for name in ["a", "z"] {
         let (here, there) = (State::new(), State::new());
         let copy = |record: &Record, name: &str| record.write(&there.path().join(name));

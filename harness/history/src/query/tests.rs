@@ -8,7 +8,7 @@ fn minutes(store: &Store, filter: &Filter) -> Vec<String> {
 }
 
 #[test]
-fn a_series_has_every_pass_and_failure_as_it_was_judged() {
+fn series_has_every_pass_and_failure_with_its_flaky_flag() {
     let with = |record: Record, path: &str, value: &str| record.with(path, value).run();
     let runs = [
         Record::new(5).run(),
@@ -41,7 +41,7 @@ fn a_series_has_every_pass_and_failure_as_it_was_judged() {
 }
 
 #[test]
-fn a_step_at_fault_is_the_cause_whatever_may_explain_it() {
+fn failing_step_takes_precedence_over_the_mode() {
     for blame in ["product", "configuration", "environment", "harness", "martians"] {
         for step in [None, Some("2 the app answers")] {
             let mut record = Record::new(1).failed(blame, Some("FM-1"));
@@ -107,7 +107,7 @@ fn a_scenario_without_some_of_its_steps_is_another_test() {
     assert_eq!(compared_with(&runs[1]), ["04", "02"]);
     let names = |of: Series| store.points(&of).unwrap().iter().map(|point| point.name.to_string()).collect::<Vec<_>>();
     assert_eq!(names(Series::default()), ["smoke", "smoke, steps until 3", "smoke", "smoke, steps until 3"]);
-    // Whoever asks for a scenario gets all of its tests.
+    // Filtering by scenario matches all of its tests.
     for (name, count) in [("smoke", 4), ("smoke, steps until 3", 2), ("smok", 0)] {
         let of = Filter { scenario: Some(name.to_owned()), ..Filter::default() };
         assert_eq!(minutes(&store, &of).len(), count, "{name}");

@@ -4,7 +4,7 @@ use super::*;
 use crate::testing::{Record, State};
 
 #[test]
-fn a_folder_of_an_earlier_version_is_a_run_of_which_less_is_known() {
+fn folder_from_an_older_version_is_read_with_defaults() {
     let state = State::new();
     let mut record = Record::new(1).failed("product", None);
     for field in ["tested", "origin"] {
@@ -21,7 +21,7 @@ fn a_folder_of_an_earlier_version_is_a_run_of_which_less_is_known() {
 }
 
 #[test]
-fn what_a_later_version_says_besides_takes_nothing_away() {
+fn unknown_values_from_a_newer_version_are_tolerated() {
     let state = State::new();
     let mut record = Record::new(1).failed("weather", None);
     record.header["tested"]["kind"] = "moon-landing".into();
@@ -36,7 +36,7 @@ fn what_a_later_version_says_besides_takes_nothing_away() {
 }
 
 #[test]
-fn names_are_checked_before_they_are_paths_and_text_stays_in_its_row() {
+fn ids_are_validated_and_text_is_sanitized() {
     for id in ["", ".", "..", "../../etc", "a/b", "-rf", "a b", "a\0", "r\u{e9}sum\u{e9}", &"x".repeat(201)] {
         assert!(!is_run_id(id), "{id:?}");
         let documents =
@@ -45,13 +45,13 @@ fn names_are_checked_before_they_are_paths_and_text_stays_in_its_row() {
         assert!(error.starts_with("here/run.json: ") && error.ends_with("is no run's id"), "{error}");
     }
     let run = Record::new(1).with("/scenario", format!("a\nb\x1b[2J{}", "x".repeat(1000))).run();
-    assert!(run.name.starts_with("a b [2Jx") && run.name.chars().count() == WORD_CHARS_MAX);
+    assert!(run.name.starts_with("a b [2Jx") && run.name.chars().count() == NAME_CHARS_MAX);
 }
 
 #[test]
-fn what_no_run_can_have_is_named() {
+fn impossible_times_are_rejected() {
     let state = State::new();
-    let said = |change: fn(&mut Record)| {
+    let read_modified = |change: fn(&mut Record)| {
         let mut record = Record::new(1);
         change(&mut record);
         read_run(&state.add(&record)).map(drop).map_err(|error| error.to_string())
@@ -64,18 +64,18 @@ fn what_no_run_can_have_is_named() {
         (|record| record.header["started"] = "9999-01-02T00:00:00Z".into(), "no run began at 9999"),
     ];
     for (change, why) in wrong {
-        let error = said(change).unwrap_err();
+        let error = read_modified(change).unwrap_err();
         assert!(error.contains(why), "{error}");
     }
-    said(|record| record.verdict.as_mut().unwrap()["elapsed_ms"] = ELAPSED_MS_MAX.into()).unwrap();
+    read_modified(|record| record.verdict.as_mut().unwrap()["elapsed_ms"] = ELAPSED_MS_MAX.into()).unwrap();
 }
 
 #[test]
-fn only_a_document_that_is_missing_or_empty_was_cut_off() {
+fn only_missing_or_empty_documents_count_as_torn() {
     let state = State::new();
     let folder = state.add(&Record::new(1));
     let header = folder.join("run.json");
-    // As in a folder that only root can look into, the system says something else than that there is no document.
+    // As in a folder that only root can read, the error here is not `NotFound`.
     assert!(!is_torn(&header));
     std::fs::write(&header, "").unwrap();
     assert!(is_torn(&folder));
@@ -84,20 +84,20 @@ fn only_a_document_that_is_missing_or_empty_was_cut_off() {
 }
 
 #[test]
-fn documents_that_are_none_are_named() {
+fn invalid_documents_are_reported() {
     let state = State::new();
     let folder = state.add(&Record::new(1));
     let verdict = folder.join("verdict.json");
-    let said = || read_run(&folder).unwrap_err().to_string();
+    let read_error = || read_run(&folder).unwrap_err().to_string();
     std::fs::write(&verdict, "{\"run\": ").unwrap();
-    assert!(said().contains("verdict.json: EOF"), "{}", said());
+    assert!(read_error().contains("verdict.json: EOF"), "{}", read_error());
     std::fs::write(&verdict, Record::new(2).verdict.unwrap().to_string()).unwrap();
-    assert!(said().contains("it is of the run \"20261217T000200Z"), "{}", said());
+    assert!(read_error().contains("it is of the run \"20261217T000200Z"), "{}", read_error());
     std::fs::File::create(&verdict).unwrap().set_len(DOCUMENT_BYTES_MAX + 1).unwrap();
-    assert!(said().contains("more than 16777216 bytes"), "{}", said());
+    assert!(read_error().contains("more than 16777216 bytes"), "{}", read_error());
     std::fs::remove_file(&verdict).unwrap();
     std::os::unix::fs::symlink("/etc/passwd", &verdict).unwrap();
-    assert!(said().starts_with("reading"), "{}", said());
+    assert!(read_error().starts_with("reading"), "{}", read_error());
     std::fs::remove_file(&verdict).unwrap();
     nix::unistd::mkfifo(verdict.as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let error = read_run(&folder).unwrap_err();
@@ -105,7 +105,7 @@ fn documents_that_are_none_are_named() {
 }
 
 #[test]
-fn a_run_of_which_no_phase_failed_says_why_it_did() {
+fn headline_gives_the_cause_when_no_phase_failed() {
     let headline = |field: &str, value: serde_json::Value| {
         let mut record = Record::new(1);
         let verdict = record.verdict.as_mut().unwrap();

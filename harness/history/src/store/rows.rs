@@ -1,4 +1,4 @@
-//! Writes a run as a row, and reads it back.
+//! Converts runs to and from rows.
 
 use jiff::Timestamp;
 use record::origin::{Attempt, CiJob, Origin, Runner, Sources, TestKind, Tested};
@@ -9,13 +9,13 @@ use serde::de::DeserializeOwned;
 
 use crate::run::{Annotation, Details, Outcome, RecordDigest, Run};
 
-/// The digest of the record that the index has of a run.
+/// Returns the record digest that the index holds for a run.
 pub(crate) fn record_of(connection: &Connection, id: &str) -> rusqlite::Result<Option<RecordDigest>> {
     let mut statement = connection.prepare_cached("SELECT record FROM runs WHERE id = ?")?;
     statement.query_row([id], |row| row.get(0).map(RecordDigest)).optional()
 }
 
-/// Writes a run's row, in place of an existing one.
+/// Inserts or replaces a run's row.
 pub(crate) fn put(connection: &Connection, run: &Run) -> rusqlite::Result<()> {
     let (tested, origin) = (&run.tested, &run.origin);
     let (sources, ci, attempt) = (origin.sources.as_ref(), origin.ci.as_ref(), run.attempt.as_ref());
@@ -27,7 +27,7 @@ pub(crate) fn put(connection: &Connection, run: &Run) -> rusqlite::Result<()> {
         ":elapsed_ms": run.elapsed_ms.map(signed),
         ":outcome": run.outcome.as_str(),
         ":name": run.name,
-        ":kind": word_of(&tested.kind)?,
+        ":kind": enum_name(&tested.kind)?,
         ":digest": non_empty(&tested.digest),
         ":k3s": run.k3s,
         ":k3s_sha256": non_empty(&tested.k3s_sha256),
@@ -61,14 +61,14 @@ pub(crate) fn put(connection: &Connection, run: &Run) -> rusqlite::Result<()> {
         ":annotated_ms": annotation.map(|annotation| annotation.at.as_millisecond()),
     };
     let number: i64 = connection.prepare_cached(&upsert(values))?.query_row(values, |row| row.get(0))?;
-    let document = serde_json::to_string(&run.details).map_err(unwritten)?;
+    let document = serde_json::to_string(&run.details).map_err(to_sql_error)?;
     connection
         .prepare_cached("INSERT OR REPLACE INTO documents (number, document) VALUES (?, ?)")?
         .execute((number, document))?;
     Ok(())
 }
 
-/// The statement for these values; the same text each time, so that SQLite reads it once.
+/// Builds the upsert statement for these values. The text is always the same, so the prepared statement is cached.
 fn upsert(values: &[(&str, &dyn ToSql)]) -> String {
     let columns: Vec<&str> = values.iter().map(|(name, _)| &name[1..]).collect();
     let names: Vec<&str> = values.iter().map(|(name, _)| *name).collect();
@@ -81,9 +81,9 @@ fn upsert(values: &[(&str, &dyn ToSql)]) -> String {
     )
 }
 
-/// Adds an annotation to a run that is there; the later one counts.
+/// Sets the annotation of an indexed run, unless the existing one is newer.
 pub(crate) fn annotate(connection: &Connection, id: &str, annotation: &Annotation) -> rusqlite::Result<()> {
-    // Of two annotations with the same time the greater text counts, so that the order in which they come does not matter.
+    // Ties are broken by the text, so the result does not depend on the merge order.
     connection
         .prepare_cached(
             "UPDATE runs SET cause = ?2, fix = ?3, annotated_ms = ?4 WHERE id = ?1
@@ -94,8 +94,8 @@ pub(crate) fn annotate(connection: &Connection, id: &str, annotation: &Annotatio
     Ok(())
 }
 
-/// Reads a row of `judged` joined with `documents`; also whether the run is flaky.
-pub(crate) fn run_of(row: &Row<'_>) -> rusqlite::Result<(Run, bool)> {
+/// Reads a row of `judged` joined with `documents`. Also returns whether the run is flaky.
+pub(crate) fn read_row(row: &Row<'_>) -> rusqlite::Result<(Run, bool)> {
     let text = |name: &str| row.get::<_, Option<String>>(name).map(Option::unwrap_or_default);
     let commit: Option<String> = row.get("source")?;
     let sources = match commit {
@@ -121,12 +121,12 @@ pub(crate) fn run_of(row: &Row<'_>) -> rusqlite::Result<(Run, bool)> {
     let annotation = match row.get::<_, Option<i64>>("annotated_ms")? {
         None => None,
         Some(at) => {
-            Some(Annotation { schema_version: 1, cause: row.get("cause")?, fix: row.get("fix")?, at: time(at)? })
+            Some(Annotation { schema_version: 1, cause: row.get("cause")?, fix: row.get("fix")?, at: timestamp(at)? })
         }
     };
-    let details: Details = serde_json::from_str(&row.get::<_, String>("document")?).map_err(unread)?;
+    let details: Details = serde_json::from_str(&row.get::<_, String>("document")?).map_err(from_sql_error)?;
     let tested = Tested {
-        kind: word::<TestKind>(text("kind")?)?,
+        kind: parse_enum::<TestKind>(text("kind")?)?,
         digest: text("digest")?,
         k3s_sha256: text("k3s_sha256")?,
         ..Tested::default()
@@ -134,16 +134,16 @@ pub(crate) fn run_of(row: &Row<'_>) -> rusqlite::Result<(Run, bool)> {
     let run = Run {
         id: row.get("id")?,
         record: RecordDigest(row.get("record")?),
-        started: time(row.get("started_ms")?)?,
+        started: timestamp(row.get("started_ms")?)?,
         elapsed_ms: row.get::<_, Option<i64>>("elapsed_ms")?.map(unsigned),
-        outcome: word::<Outcome>(text("outcome")?)?,
+        outcome: parse_enum::<Outcome>(text("outcome")?)?,
         name: row.get("name")?,
         tested,
         k3s: row.get("k3s")?,
         image: row.get("image")?,
         origin: Origin { sources, ci, runner: Runner { name: text("runner")?, kind: text("runner_kind")? } },
         attempt,
-        blame: row.get::<_, Option<String>>("blame")?.map(word).transpose()?,
+        blame: row.get::<_, Option<String>>("blame")?.map(parse_enum).transpose()?,
         mode: row.get("mode")?,
         phase: row.get("phase")?,
         node: row.get("node")?,
@@ -157,29 +157,29 @@ pub(crate) fn run_of(row: &Row<'_>) -> rusqlite::Result<(Run, bool)> {
     Ok((run, row.get("flaky")?))
 }
 
-/// The word serde has for a value.
-fn word_of<T: Serialize>(value: &T) -> rusqlite::Result<String> {
-    match serde_json::to_value(value).map_err(unwritten)? {
-        serde_json::Value::String(word) => Ok(word),
+/// Returns the serde name of an enum variant.
+fn enum_name<T: Serialize>(value: &T) -> rusqlite::Result<String> {
+    match serde_json::to_value(value).map_err(to_sql_error)? {
+        serde_json::Value::String(name) => Ok(name),
         other => Ok(other.to_string()),
     }
 }
 
-/// The value serde has for a word.
-pub(crate) fn word<T: DeserializeOwned>(word: String) -> rusqlite::Result<T> {
-    serde_json::from_value(serde_json::Value::String(word)).map_err(unread)
+/// Parses an enum variant from its serde name.
+pub(crate) fn parse_enum<T: DeserializeOwned>(name: String) -> rusqlite::Result<T> {
+    serde_json::from_value(serde_json::Value::String(name)).map_err(from_sql_error)
 }
 
-pub(crate) fn time(ms: i64) -> rusqlite::Result<Timestamp> {
+pub(crate) fn timestamp(ms: i64) -> rusqlite::Result<Timestamp> {
     Timestamp::from_millisecond(ms)
         .map_err(|error| rusqlite::Error::FromSqlConversionFailure(0, Type::Integer, Box::new(error)))
 }
 
-pub(crate) fn unwritten(error: serde_json::Error) -> rusqlite::Error {
+pub(crate) fn to_sql_error(error: serde_json::Error) -> rusqlite::Error {
     rusqlite::Error::ToSqlConversionFailure(Box::new(error))
 }
 
-pub(crate) fn unread(error: serde_json::Error) -> rusqlite::Error {
+pub(crate) fn from_sql_error(error: serde_json::Error) -> rusqlite::Error {
     rusqlite::Error::FromSqlConversionFailure(0, Type::Text, Box::new(error))
 }
 

@@ -1,4 +1,4 @@
-//! Bringing the index up to date with the run folders.
+//! Synchronizes the index with the run folders.
 
 use std::fs;
 use std::io;
@@ -12,28 +12,29 @@ use crate::run::Run;
 use crate::run_folder::{ELAPSED_MS_MAX, STARTED_MS, is_named_as_a_run, is_run_id, is_torn, read_run};
 use crate::{Error, totals};
 
-/// A folder that was changed within this time may change again without getting a new time: some file systems only count seconds.
-const TIMES_TELL_AFTER: Duration = Duration::from_secs(2);
+/// A modification time is only reliable once it is this old: some file systems have a resolution of one second, so a
+/// further change may not update it.
+const MTIME_RELIABLE_AFTER: Duration = Duration::from_secs(2);
 /// A run folder that is younger than this may not have its `run.json` yet.
-const BEGINNING_MAX: Duration = Duration::from_secs(60);
-/// Most runs that are written in one transaction: other harnesses want their turn.
+const STARTUP_GRACE: Duration = Duration::from_secs(60);
+/// Maximum number of runs written in one transaction, so that other harnesses are not blocked for long.
 const BATCH: usize = 500;
 
 /// The result of bringing the index up to date.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Synced {
-    /// Runs that were added or have ended since.
+    /// Runs that were added, or have finished since the last sync.
     pub added: usize,
     /// Runs whose folders are gone.
     pub removed: usize,
-    /// The first folders that could not be read, each with the reason. Those of runs that begin just now are none of them.
+    /// The first few unreadable folders, each with the reason. Runs that are just starting are not included.
     pub unreadable: Vec<String>,
-    /// How many folders could not be read in all.
+    /// The total number of unreadable folders.
     pub unreadable_count: usize,
 }
 
 impl Synced {
-    /// Most unreadable folders that are named.
+    /// Maximum number of unreadable folders listed by name.
     const NAMED_MAX: usize = 5;
 
     fn cannot_read(&mut self, error: &Error) {
@@ -45,81 +46,81 @@ impl Synced {
 }
 
 impl Store {
-    /// Adds the runs whose folders are not in the index yet, and takes out those whose folders are gone. Where nothing has
-    /// changed since the last time, this looks at one folder and at those runs that have no verdict yet.
+    /// Adds runs whose folders are not indexed yet, and removes runs whose folders are gone. If nothing has changed
+    /// since the last sync, this only checks the runs folder itself and the runs without a verdict.
     ///
     /// # Errors
-    /// [`Error`] where the index cannot be written or the folder of runs not be read; a single run folder that cannot be
-    /// read is in the answer.
+    /// [`Error`] if the index cannot be written or the runs folder cannot be read. Unreadable run folders are reported
+    /// in the result instead.
     pub fn sync(&mut self) -> Result<Synced, Error> {
         let mut synced = Synced::default();
         let runs = self.runs_dir();
-        self.forget_impossible()?;
+        self.remove_out_of_range()?;
         self.add_ended(&runs, &mut synced)?;
         let changed = changed_at(&runs)?;
         if changed.is_some() && changed.map(nanoseconds) == self.seen("runs")? {
             return Ok(synced);
         }
-        // The index is read before the folders are listed: otherwise, a run that another harness adds meanwhile would look like
-        // one whose folder is gone.
+        // The index is read before the folders are listed: otherwise, a run that another harness adds meanwhile would
+        // look like one whose folder is gone.
         let indexed: Vec<String> = self.rows("SELECT id FROM runs ORDER BY id", &[], |row| row.get(0))?;
-        let there = names(&runs)?;
-        let (gone, new) = differences(&indexed, &there);
+        let on_disk = list_run_ids(&runs)?;
+        let (gone, new) = differences(&indexed, &on_disk);
         synced.removed = gone.len();
         if !gone.is_empty() {
-            self.write(|change| totals::remove(change, &gone))?;
+            self.write(|tx| totals::remove(tx, &gone))?;
         }
         let all_read = self.add(&runs, &new, &mut synced)?;
-        // A folder that cannot be read may be mended without a change in the folder of runs.
-        if let Some(changed) = changed.filter(|changed| all_read && age(*changed) > TIMES_TELL_AFTER) {
-            self.write(|change| {
-                change.execute("INSERT OR REPLACE INTO seen VALUES ('runs', ?)", [nanoseconds(changed)]).map(drop)
+        // An unreadable folder may be fixed without any change to the runs folder, so it has to be retried.
+        if let Some(changed) = changed.filter(|changed| all_read && age(*changed) > MTIME_RELIABLE_AFTER) {
+            self.write(|tx| {
+                tx.execute("INSERT OR REPLACE INTO seen VALUES ('runs', ?)", [nanoseconds(changed)]).map(drop)
             })?;
         }
         Ok(synced)
     }
 
-    /// The folders of runs that were cut off before there were records of them, each with the time of its last change. Whatever else the
-    /// index does not have is not the harness's to judge: a copy of a run, a folder of somebody's own, a document with a mistake.
-    pub(crate) fn torn(&self, runs: &Utf8Path) -> Result<Vec<(String, SystemTime)>, Error> {
-        // Listed first: a run that another harness adds meanwhile is then in the index.
-        let there = names(runs)?;
+    /// Returns the folders of runs that were cut off before their records were written, each with its modification
+    /// time. Other unindexed folders are left alone: copies of runs, a user's own folders, malformed documents.
+    pub(crate) fn torn_folders(&self, runs: &Utf8Path) -> Result<Vec<(String, SystemTime)>, Error> {
+        // List the folders first, so that a run that another harness adds in the meantime is found in the index.
+        let on_disk = list_run_ids(runs)?;
         let indexed: Vec<String> = self.rows("SELECT id FROM runs ORDER BY id", &[], |row| row.get(0))?;
-        let (_, new) = differences(&indexed, &there);
+        let (_, new) = differences(&indexed, &on_disk);
         let with_time = |id: &String| Ok(changed_at(&runs.join(id))?.map(|changed| (id.clone(), changed)));
         let torn = new.into_iter().filter(|id| is_named_as_a_run(id) && is_torn(&runs.join(id)));
         torn.filter_map(|id| with_time(id).transpose()).collect()
     }
 
-    /// Makes the whole index again from the run folders.
+    /// Rebuilds the index from the run folders.
     ///
     /// # Errors
     /// As [`Store::sync`].
     pub fn rebuild(&mut self) -> Result<Synced, Error> {
-        // Runs whose folders have gone since the last time are to stay in the totals.
+        // Sync first, so that runs whose folders were deleted since the last sync stay in the totals.
         self.sync()?;
-        self.write(|change| change.execute_batch("DELETE FROM documents; DELETE FROM runs; DELETE FROM seen;"))?;
+        self.write(|tx| tx.execute_batch("DELETE FROM documents; DELETE FROM runs; DELETE FROM seen;"))?;
         self.sync()
     }
 
-    /// Removes runs that an earlier version accepted and [`read_run`] refuses. This is needed only once, as no present version
-    /// adds such runs. The folders are then listed again, so that these runs are reported.
-    fn forget_impossible(&mut self) -> Result<(), Error> {
+    /// Removes runs that an older version accepted and [`read_run`] rejects. This is needed only once, since current
+    /// versions never add such runs. The folders are then listed again, so that these runs are reported.
+    fn remove_out_of_range(&mut self) -> Result<(), Error> {
         if self.seen("bounds")?.is_some() {
             return Ok(());
         }
-        self.write(|change| {
-            change.execute(
+        self.write(|tx| {
+            tx.execute(
                 "DELETE FROM runs WHERE elapsed_ms > ?1 OR started_ms < ?2 OR started_ms >= ?3 OR number IN
                      (SELECT number FROM documents, json_each(document, '$.phases') AS took
                       WHERE json_extract(took.value, '$.elapsed_ms') > ?1)",
                 (ELAPSED_MS_MAX.cast_signed(), STARTED_MS.start, STARTED_MS.end),
             )?;
-            change.execute_batch("DELETE FROM seen; INSERT INTO seen VALUES ('bounds', 1)")
+            tx.execute_batch("DELETE FROM seen; INSERT INTO seen VALUES ('bounds', 1)")
         })
     }
 
-    /// Reads again those runs that had no verdict and have one now.
+    /// Re-reads unfinished runs that now have a verdict.
     fn add_ended(&mut self, runs: &Utf8Path, synced: &mut Synced) -> Result<(), Error> {
         let open: Vec<String> = self.rows("SELECT id FROM runs WHERE outcome = 'unfinished'", &[], |row| row.get(0))?;
         let ended: Vec<&String> =
@@ -138,14 +139,14 @@ impl Store {
                     Ok(run) => read.push(run),
                     Err(error) => {
                         all_read = false;
-                        let is_young = changed_at(&folder)?.is_some_and(|changed| age(changed) <= BEGINNING_MAX);
+                        let is_young = changed_at(&folder)?.is_some_and(|changed| age(changed) <= STARTUP_GRACE);
                         if !(is_young && is_named_as_a_run(id) && is_torn(&folder)) {
                             synced.cannot_read(&error);
                         }
                     }
                 }
             }
-            self.write(|change| read.iter().try_for_each(|run| rows::put(change, run)))?;
+            self.write(|tx| read.iter().try_for_each(|run| rows::put(tx, run)))?;
             synced.added += read.len();
         }
         Ok(all_read)
@@ -153,7 +154,7 @@ impl Store {
 
     fn seen(&self, what: &str) -> Result<Option<i64>, Error> {
         let seen = self.connection.query_row("SELECT value FROM seen WHERE what = ?", [what], |row| row.get(0));
-        seen.optional().map_err(|source| self.failed(source))
+        seen.optional().map_err(|source| self.index_error(source))
     }
 }
 
@@ -166,8 +167,8 @@ fn read_named(folder: &Utf8Path, id: &str) -> Result<Run, Error> {
     Err(Error::Document { path: folder.to_string(), why: format!("it has the records of {}", run.id) })
 }
 
-/// What only the first has, and what only the second has; both are sorted. For 100,000 runs, this takes a fraction of the time
-/// that sets take.
+/// Returns the items only in `first` and those only in `second`. Both must be sorted. For 100,000 runs, this is several
+/// times faster than using sets.
 fn differences<'a>(first: &'a [String], second: &'a [String]) -> (Vec<&'a String>, Vec<&'a String>) {
     let (mut only_first, mut only_second) = (Vec::new(), Vec::new());
     let (mut left, mut right) = (first.iter().peekable(), second.iter().peekable());
@@ -184,8 +185,8 @@ fn differences<'a>(first: &'a [String], second: &'a [String]) -> (Vec<&'a String
     }
 }
 
-/// The names in the folder of runs that can be runs, sorted.
-fn names(runs: &Utf8Path) -> Result<Vec<String>, Error> {
+/// Lists the subfolders of the runs folder that are valid run ids, sorted.
+fn list_run_ids(runs: &Utf8Path) -> Result<Vec<String>, Error> {
     let failed = |source| Error::Io { action: "listing", path: runs.to_owned(), source };
     let entries = match fs::read_dir(runs) {
         Ok(entries) => entries,
@@ -202,7 +203,7 @@ fn names(runs: &Utf8Path) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// When something was last made in a folder, or removed from it; `None` where there is no such folder.
+/// Returns a folder's modification time; `None` if it does not exist.
 fn changed_at(folder: &Utf8Path) -> Result<Option<SystemTime>, Error> {
     match fs::metadata(folder).and_then(|meta| meta.modified()) {
         Ok(changed) => Ok(Some(changed)),
@@ -228,7 +229,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn differences_are_those_of_sets(first in prop::collection::btree_set("[ab]{1,3}", 0..9), second in prop::collection::btree_set("[ab]{1,3}", 0..9)) {
+        fn differences_match_set_difference(first in prop::collection::btree_set("[ab]{1,3}", 0..9), second in prop::collection::btree_set("[ab]{1,3}", 0..9)) {
             let (one, other): (Vec<_>, Vec<_>) = (first.iter().cloned().collect(), second.iter().cloned().collect());
             let expected = (first.difference(&second).collect::<Vec<_>>(), second.difference(&first).collect::<Vec<_>>());
             prop_assert_eq!(differences(&one, &other), expected);

@@ -40,7 +40,7 @@ fn nineteen_passes_and_a_failure_are_one_flaky_run() {
 }
 
 #[test]
-fn a_tree_with_unknown_changes_is_like_no_other_but_its_campaign() {
+fn tree_with_unknown_changes_only_matches_within_its_campaign() {
     let dirty = |minute, campaign: Option<&str>| {
         let record = Record::new(minute).with("/origin/sources/dirty", true);
         let mut record = if minute % 2 == 1 { record.failed("product", None) } else { record };
@@ -60,7 +60,7 @@ fn a_tree_with_unknown_changes_is_like_no_other_but_its_campaign() {
 }
 
 #[test]
-fn hosts_that_share_an_index_share_no_write_ahead_log() {
+fn shared_file_systems_do_not_use_a_write_ahead_log() {
     use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC};
     let journals = [NFS_SUPER_MAGIC, FUSE_SUPER_MAGIC, EXT4_SUPER_MAGIC].map(journal_mode);
     assert_eq!(journals, ["delete", "delete", "wal"]);
@@ -77,7 +77,7 @@ fn runs_come_and_go_with_their_folders() {
     let synced = store.sync().unwrap();
     assert_eq!((synced.added, synced.removed, synced.unreadable_count), (2, 0, 1));
     assert!(synced.unreadable[0].contains("no run.json"), "{synced:?}");
-    // The run ends without a change in the folder of runs itself.
+    // The run finishes without changing the runs folder itself.
     std::fs::remove_dir(state.runs().join("no-run")).unwrap();
     let long_ago = std::time::SystemTime::now() - Duration::from_secs(100);
     std::fs::File::open(state.runs()).unwrap().set_modified(long_ago).unwrap();
@@ -92,7 +92,7 @@ fn runs_come_and_go_with_their_folders() {
 }
 
 #[test]
-fn a_run_that_begins_is_none_that_cannot_be_read() {
+fn starting_run_is_not_reported_as_unreadable() {
     let state = State::new();
     let mut store = Store::open(state.path()).unwrap().0;
     let begun = state.runs().join("20261217T000100Z-smoke-aaaaaa");
@@ -104,11 +104,11 @@ fn a_run_that_begins_is_none_that_cannot_be_read() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_read_is_named_until_it_is_mended() {
+fn unreadable_folder_is_reported_until_fixed() {
     let state = State::new();
     let folder = state.add(&Record::new(1));
     let header = folder.join("run.json");
-    let whole = std::fs::read(&header).unwrap();
+    let intact = std::fs::read(&header).unwrap();
     std::fs::write(&header, "{").unwrap();
     let long_ago = std::time::SystemTime::now() - Duration::from_secs(100);
     for old in [&folder, &state.runs()] {
@@ -118,13 +118,13 @@ fn a_folder_that_cannot_be_read_is_named_until_it_is_mended() {
     for _ in 0..2 {
         assert_eq!(store.sync().unwrap().unreadable_count, 1);
     }
-    std::fs::write(&header, whole).unwrap();
+    std::fs::write(&header, intact).unwrap();
     let synced = store.sync().unwrap();
     assert_eq!((synced.added, synced.unreadable_count), (1, 0));
 }
 
 #[test]
-fn the_way_to_the_state_folder_may_have_links_and_the_file_may_be_none() {
+fn state_folder_may_be_behind_a_symlink_but_the_index_may_not_be_one() {
     let home = State::new();
     let (disk, link) = (home.path().join("disk"), home.path().join("link"));
     std::fs::create_dir_all(disk.join("state")).unwrap();
@@ -159,26 +159,26 @@ fn a_folder_that_did_not_change_is_not_listed_again() {
 }
 
 #[test]
-fn a_damaged_index_is_set_aside_and_made_again() {
+fn damaged_index_is_set_aside_and_rebuilt() {
     let state = State::new();
     state.add(&Record::new(1));
     let path = state.path().join(FILE_NAME);
     std::fs::write(&path, "this was a database once, and is none any more".repeat(100)).unwrap();
-    let (store, told) = Store::open(state.path()).unwrap();
-    assert!(told.unwrap().contains("history.sqlite.damaged"));
+    let (store, message) = Store::open(state.path()).unwrap();
+    assert!(message.unwrap().contains("history.sqlite.damaged"));
     assert_eq!(all(&store).len(), 1);
     drop(store);
-    // Damage within, which only shows where it is read.
+    // Corruption inside the file, which only shows when it is read.
     let mut bytes = std::fs::read(&path).unwrap();
     let from = 4096 + 8;
     bytes[from..].fill(0xa5);
     std::fs::write(&path, bytes).unwrap();
-    let (found, told) = Store::with(state.path(), |store| store.runs(&Filter::default(), 10)).unwrap();
-    assert_eq!((found.len(), told.is_some()), (1, true));
+    let (found, message) = Store::with(state.path(), |store| store.runs(&Filter::default(), 10)).unwrap();
+    assert_eq!((found.len(), message.is_some()), (1, true));
 }
 
 #[test]
-fn a_full_disk_costs_what_is_new_and_nothing_else() {
+fn full_disk_leaves_existing_rows_intact() {
     let state = State::new();
     state.add(&Record::new(1));
     let mut store = Store::open(state.path()).unwrap().0;
@@ -220,7 +220,7 @@ fn a_run_is_found_by_either_end_of_its_id() {
     assert_eq!(found("%").unwrap_err(), "no run is called \"%\"");
 }
 
-/// Runs of few tests, so that many are alike.
+/// Generates runs of only a few tests, so that many are alike.
 fn runs() -> impl Strategy<Value = Vec<Run>> {
     let one = (0..4_usize, 0..2_u8, 0..2_u8, 0..3_u8, 0..3_u8, 0..5_u8, (0..3_u8, 0..2_u8));
     proptest::collection::vec(one, 1..40).prop_map(|all| {
@@ -246,7 +246,7 @@ fn runs() -> impl Strategy<Value = Vec<Run>> {
     })
 }
 
-/// The definition in other words than the view's.
+/// An independent implementation of the view's definition.
 fn same_test(a: &Run, b: &Run) -> bool {
     let known = |run: &Run| {
         let (tested, sources) = (&run.tested, &run.origin.sources);
@@ -273,7 +273,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_view_says_what_the_definition_says_in_any_order_and_twice(runs in runs(), order in any::<u64>()) {
+    fn flaky_view_matches_the_definition_in_any_insert_order(runs in runs(), order in any::<u64>()) {
         let expected: Vec<&str> = runs.iter()
             .filter(|run| run.outcome == Outcome::Failed)
             .filter(|run| runs.iter().any(|other| other.outcome == Outcome::Passed && same_test(run, other)))
@@ -294,7 +294,7 @@ proptest! {
 }
 
 #[test]
-fn what_a_person_found_out_outlives_the_index() {
+fn annotation_survives_a_rebuild() {
     let state = State::new();
     state.add(&Record::new(1).failed("product", None));
     let mut store = Store::open(state.path()).unwrap().0;
@@ -303,8 +303,11 @@ fn what_a_person_found_out_outlives_the_index() {
     store.annotate(&id, Some("a slow disk"), None).unwrap();
     store.annotate(&id, None, Some("another runner")).unwrap();
     for _ in 0..2 {
-        let said = store.run("last").unwrap().run.annotation.unwrap();
-        assert_eq!((said.cause.as_deref(), said.fix.as_deref()), (Some("a slow disk"), Some("another runner")));
+        let annotation = store.run("last").unwrap().run.annotation.unwrap();
+        assert_eq!(
+            (annotation.cause.as_deref(), annotation.fix.as_deref()),
+            (Some("a slow disk"), Some("another runner"))
+        );
         store.rebuild().unwrap();
     }
     assert_eq!(store.annotate(&id, Some(""), None).unwrap().cause, None);
@@ -312,7 +315,7 @@ fn what_a_person_found_out_outlives_the_index() {
 }
 
 #[test]
-fn an_index_that_has_what_no_sum_can_hold_mends_itself() {
+fn sync_removes_rows_with_excessive_durations() {
     let state = State::new();
     state.add(&Record::new(1).failed("product", None));
     let mut store = Store::open(state.path()).unwrap().0;
@@ -328,7 +331,7 @@ fn an_index_that_has_what_no_sum_can_hold_mends_itself() {
         state.add(&record);
     }
     assert!(store.lost(&Filter::default()).is_err(), "two such times are more than SQLite adds up");
-    // As an earlier version left it.
+    // Simulate an index written by an older version.
     store.connection().execute("DELETE FROM seen WHERE what = 'bounds'", []).unwrap();
     let synced = store.sync().unwrap();
     assert_eq!((synced.unreadable_count, all(&store).len()), (2, 1), "{synced:?}");
@@ -338,7 +341,7 @@ fn an_index_that_has_what_no_sum_can_hold_mends_itself() {
 }
 
 #[test]
-fn an_annotation_from_any_editor_is_added_to_and_a_broken_one_is_kept() {
+fn annotation_in_any_encoding_is_updated_and_a_malformed_one_is_kept() {
     let state = State::new();
     let path = state.add(&Record::new(1).failed("product", None)).join("annotation.json");
     let text = r#"{"schema_version": 1, "cause": "a slow disk", "at": "2026-12-17T00:00:00Z"}"#;
@@ -346,8 +349,11 @@ fn an_annotation_from_any_editor_is_added_to_and_a_broken_one_is_kept() {
     let mut store = Store::open(state.path()).unwrap().0;
     for saved in [format!("\u{feff}{text}").into_bytes(), utf_16] {
         std::fs::write(&path, saved).unwrap();
-        let said = store.annotate(Record::new(1).id(), None, Some("another runner")).unwrap();
-        assert_eq!((said.cause.as_deref(), said.fix.as_deref()), (Some("a slow disk"), Some("another runner")));
+        let annotation = store.annotate(Record::new(1).id(), None, Some("another runner")).unwrap();
+        assert_eq!(
+            (annotation.cause.as_deref(), annotation.fix.as_deref()),
+            (Some("a slow disk"), Some("another runner"))
+        );
     }
     let broken = text.replace(',', "");
     std::fs::write(&path, &broken).unwrap();

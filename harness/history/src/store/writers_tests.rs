@@ -8,7 +8,7 @@ use super::*;
 use crate::testing::{Record, State};
 use crate::{Filter, read_run};
 
-/// Names the state folder to the process that is going to be killed, and the first minute of its runs.
+/// The environment variable that passes the first minute of its runs and the state folder to the process to be killed.
 const VICTIM: &str = "HISTORY_TEST_VICTIM";
 
 fn quick_check(store: &Store) -> String {
@@ -16,7 +16,7 @@ fn quick_check(store: &Store) -> String {
 }
 
 #[test]
-fn an_index_can_be_made_by_several_at_once() {
+fn index_can_be_created_concurrently() {
     const OPENERS: usize = 4;
     for _ in 0..100 {
         let state = State::new();
@@ -43,7 +43,7 @@ fn several_writers_at_once_lose_nothing() {
             let (template, state) = (&template, &state);
             scope.spawn(move || {
                 for n in 0..RUNS {
-                    // Each run is a process of its own.
+                    // Reopen the index each time, since every real run is a separate process.
                     let mut store = Store::open(state.path()).unwrap().0;
                     store.record(&Run { id: format!("w{writer}-{n}"), ..template.clone() }).unwrap();
                 }
@@ -55,7 +55,7 @@ fn several_writers_at_once_lose_nothing() {
     assert_eq!(quick_check(&store), "ok");
 }
 
-/// No test by itself: the test below starts it as a process, which writes runs and prints their ids until it is killed.
+/// Not a real test: the test below spawns it as a process that writes runs and prints their ids until it is killed.
 #[test]
 fn victim() {
     let Ok(named) = std::env::var(VICTIM) else { return };
@@ -82,8 +82,8 @@ fn a_writer_that_is_killed_loses_at_most_what_it_was_writing() {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        let mut said = BufReader::new(victim.stdout.take().unwrap()).lines().map_while(Result::ok);
-        let mut ids = said.by_ref().filter_map(|line| Some(line.strip_prefix("written ")?.to_owned()));
+        let mut output = BufReader::new(victim.stdout.take().unwrap()).lines().map_while(Result::ok);
+        let mut ids = output.by_ref().filter_map(|line| Some(line.strip_prefix("written ")?.to_owned()));
         written.push(ids.next().unwrap());
         let moment = Duration::from_micros(seed.wrapping_mul(u64::from(kill) * 2 + 1) % 20_000);
         std::thread::sleep(moment);
