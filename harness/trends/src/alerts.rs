@@ -1,5 +1,5 @@
-//! Checks the history against the alert rules of `harness.yaml`: all of them for a scheduled job (`harness check`), and what is new of a
-//! test right after a run of it.
+//! Checks the history against the alert rules in `harness.yaml`: all rules for a scheduled job (`harness check`), or
+//! only the new alerts for a test right after it has run.
 
 use config::{Check, Quarantine, Rate};
 use history::{Failure, Point};
@@ -16,12 +16,12 @@ use crate::regress::day_of;
 use crate::runs::{ComparableRuns, Inputs, Runs};
 
 /// The name of the only rule that can be checked without any runs.
-const ENDING: &str = "quarantine_days";
+const QUARANTINE_RULE: &str = "quarantine_days";
 
 /// The result of checking all rules.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Checked {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// The rules.
     pub rules: Check,
@@ -38,9 +38,9 @@ pub struct Checked {
 pub struct RuleResult {
     /// The rule, as in `harness.yaml`.
     pub rule: &'static str,
-    /// What it allows, in words.
+    /// A description of what it allows.
     pub allows: String,
-    /// What breaks the rule; empty where it holds.
+    /// The violations of the rule; empty if it holds.
     pub alerts: Vec<Alert>,
     /// Remarks that are worth knowing but do not break the rule.
     pub notes: Vec<String>,
@@ -49,12 +49,12 @@ pub struct RuleResult {
 /// One reason why a rule is broken.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Alert {
-    /// The test, where the rule is about single tests.
+    /// The test, if the rule is about single tests.
     pub test: Option<String>,
-    /// The k3s and image of its runs, where the test was run with several.
+    /// The k3s and image of its runs, if the test was run with several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<Inputs>,
-    /// The runs that count and their failures, where the rule limits a rate.
+    /// The runs that count and their failures, if the rule limits a rate.
     pub tally: Option<Tally>,
     /// The alert in one sentence.
     pub text: String,
@@ -64,14 +64,14 @@ pub struct Alert {
 struct RateRule {
     name: &'static str,
     limit: Option<Rate>,
-    /// Which failures count, in words that follow "runs fail".
+    /// A description of the failures that count, worded to follow "runs fail".
     of: &'static str,
     /// Whether a failure counts towards the rate.
     counts: fn(&Failure) -> bool,
     is_of_test: bool,
 }
 
-/// Checks runs, which are in the order of time, and the quarantine against the rules.
+/// Checks the runs, which must be in chronological order, and the quarantine against the rules.
 #[must_use]
 pub fn check(points: &[Point], rules: &Check, quarantine: &[Quarantine], now: Timestamp) -> Checked {
     let Runs { tests, outages: found } = Runs::sort(points);
@@ -102,8 +102,8 @@ pub fn check(points: &[Point], rules: &Check, quarantine: &[Quarantine], now: Ti
     let in_force: Vec<&Quarantine> = quarantine.iter().filter(|entry| !entry.is_expired(day_of(now))).collect();
     let mut judged: Vec<RuleResult> =
         rates.iter().filter_map(|rule| Some(rule.judge(rule.limit?, &tests, &in_force, rules.min_runs))).collect();
-    judged.extend(rules.max_outages.map(|most| outages(&found, most)));
-    judged.extend(rules.quarantine_days.map(|days| ending(quarantine, days, now)));
+    judged.extend(rules.max_outages.map(|max| check_outages(&found, max)));
+    judged.extend(rules.quarantine_days.map(|days| check_quarantine_expiry(quarantine, days, now)));
     Checked { schema_version: 1, rules: *rules, runs: points.len() as u64, judged, outages: found }
 }
 
@@ -121,7 +121,8 @@ impl RateRule {
             let title = comparable.title();
             let is_over = |tally: Tally| tally.rate().is_some_and(|rate| rate > limit.get());
             let (tally, excused) = self.tally(comparable, quarantine, false);
-            // An outage must not hide failures of the test itself, so the rate is also computed with the runs during outages.
+            // An outage must not hide failures of the test itself, so the rate is also computed with the runs during
+            // outages.
             let (with_outages, _) = self.tally(comparable, quarantine, true);
             let only_with_outages = self.is_of_test && !is_over(tally) && is_over(with_outages);
             let tally = if only_with_outages { with_outages } else { tally };
@@ -149,8 +150,8 @@ impl RateRule {
     fn tally(&self, comparable: &ComparableRuns<'_>, quarantine: &[&Quarantine], with_outages: bool) -> (Tally, u64) {
         let ComparableRuns { name, test, .. } = comparable;
         let (mut tally, mut excused) = (Tally::default(), 0);
-        let aside = test.aside.all.iter().filter(|_| with_outages);
-        for failure in test.runs.all.iter().chain(aside).map(|run| run.failure.as_deref()) {
+        let in_outages = test.in_outages.all.iter().filter(|_| with_outages);
+        for failure in test.runs.all.iter().chain(in_outages).map(|run| run.failure.as_deref()) {
             let Some(failure) = failure else {
                 tally.observe(false);
                 continue;
@@ -168,19 +169,19 @@ impl RateRule {
     }
 }
 
-fn outages(found: &[Outage], most: u32) -> RuleResult {
+fn check_outages(found: &[Outage], max: u32) -> RuleResult {
     let text = |outage: &Outage| figures::outages(std::slice::from_ref(outage)).trim_end().to_owned();
     let alert = |outage: &Outage| Alert { test: None, inputs: None, tally: None, text: text(outage) };
-    let is_broken = found.len() as u64 > u64::from(most);
+    let is_broken = found.len() as u64 > u64::from(max);
     RuleResult {
         rule: "max_outages",
-        allows: format!("at most {}", count_of(most, "outage")),
+        allows: format!("at most {}", count_of(max, "outage")),
         alerts: if is_broken { found.iter().map(alert).collect() } else { Vec::new() },
         notes: Vec::new(),
     }
 }
 
-fn ending(quarantine: &[Quarantine], days: u16, now: Timestamp) -> RuleResult {
+fn check_quarantine_expiry(quarantine: &[Quarantine], days: u16, now: Timestamp) -> RuleResult {
     let today = day_of(now);
     let alert = |entry: &Quarantine| {
         let left = today.until(entry.expires).map_or(0, |span| span.get_days());
@@ -195,7 +196,7 @@ fn ending(quarantine: &[Quarantine], days: u16, now: Timestamp) -> RuleResult {
         })
     };
     RuleResult {
-        rule: ENDING,
+        rule: QUARANTINE_RULE,
         allows: format!("no quarantine ends within {}", count_of(days, "day")),
         alerts: quarantine.iter().filter_map(alert).collect(),
         notes: Vec::new(),
@@ -209,18 +210,18 @@ impl Checked {
         self.judged.iter().any(|judged| !judged.alerts.is_empty())
     }
 
-    /// Whether the answer means anything. Without runs, nothing can be said of rates and outages.
+    /// Whether the result is meaningful. Rates and outages cannot be checked without runs.
     #[must_use]
     pub fn is_known(&self) -> bool {
-        self.runs > 0 || self.judged.iter().all(|judged| judged.rule == ENDING)
+        self.runs > 0 || self.judged.iter().all(|judged| judged.rule == QUARANTINE_RULE)
     }
 
-    /// The result as text for people.
+    /// Renders the result as text.
     #[must_use]
     pub fn render(&self) -> String {
         let mut out = format!("the last {}: {}\n", self.rules.window, count_of(self.runs, "run"));
         for RuleResult { rule, allows, alerts, notes } in &self.judged {
-            let word = match (alerts.is_empty(), self.runs > 0 || *rule == ENDING) {
+            let word = match (alerts.is_empty(), self.runs > 0 || *rule == QUARANTINE_RULE) {
                 (false, _) => "BROKEN",
                 (true, false) => "?     ",
                 (true, true) => "ok    ",
@@ -247,19 +248,20 @@ pub struct LatestRun<'a> {
     pub test: &'a str,
     /// When the run began.
     pub at: Timestamp,
-    /// When the test's run before it began, on any branch.
+    /// When the test's previous run began, on any branch.
     pub before: Option<Timestamp>,
     /// Whether this run or the one before it failed.
     pub failed: bool,
 }
 
-/// The alerts about the test, one sentence each. That a quarantine ends soon is reported once, after the first run that is near
-/// enough to its end. A rate is only reported where this run or the one before it failed: a pass after a pass has not raised it.
+/// Returns the new alerts for the test, one sentence each. An upcoming quarantine expiry is reported once, after the
+/// first run that is close enough to it. A rate is reported only if this run or the previous one failed: two passes in
+/// a row cannot have raised it.
 #[must_use]
 pub fn new_alerts(points: &[Point], rules: &Check, quarantine: &[Quarantine], latest: &LatestRun<'_>) -> Vec<String> {
     let alerts = |points: &[Point], at| -> Vec<Alert> {
         let judged = check(points, rules, quarantine, at).judged.into_iter().flat_map(|judged| judged.alerts);
-        // A rate is that of a test, while the quarantine names the scenario.
+        // Rate alerts name the test, while quarantine alerts name the scenario.
         let name = |alert: &Alert| if alert.tally.is_some() { latest.test } else { scenario_of(latest.test) };
         judged.filter(|alert| alert.test.as_deref() == Some(name(alert))).collect()
     };
@@ -276,7 +278,7 @@ mod tests {
     const SMOKE: LatestRun<'_> = LatestRun { test: "smoke", at: Timestamp::UNIX_EPOCH, before: None, failed: false };
 
     #[test]
-    fn the_end_of_a_quarantine_is_told_once() {
+    fn quarantine_expiry_is_reported_once() {
         let entry = |scenario: &str| Quarantine {
             scenario: Some(scenario.to_owned()),
             test: None,
@@ -287,28 +289,29 @@ mod tests {
             expires: "2026-12-10".parse().unwrap(),
         };
         let rules = Check { quarantine_days: Some(3), ..Check::default() };
-        let told = |before: Option<i64>, at: i64| {
+        let alerts = |before: Option<i64>, at: i64| {
             let latest = LatestRun { at: hour(at), before: before.map(hour), ..SMOKE };
             new_alerts(&[], &rules, &[entry("smoke"), entry("simple")], &latest)
         };
         let ends = ["the quarantine of smoke ends with 2026-12-10: anna, #7"];
         let day = |day: i64| (day - 1) * 24;
-        assert_eq!(told(Some(day(5)), day(6)), [""; 0]);
-        assert_eq!(told(Some(day(6)), day(7)), ends);
-        assert_eq!(told(Some(day(7)), day(8)), [""; 0]);
-        assert_eq!(told(None, day(8)), ends);
+        assert_eq!(alerts(Some(day(5)), day(6)), [""; 0]);
+        assert_eq!(alerts(Some(day(6)), day(7)), ends);
+        assert_eq!(alerts(Some(day(7)), day(8)), [""; 0]);
+        assert_eq!(alerts(None, day(8)), ends);
         let only_some_steps = LatestRun { test: "smoke, steps until 3", at: hour(day(7)), ..SMOKE };
         assert_eq!(new_alerts(&[], &rules, &[entry("smoke")], &only_some_steps), ends);
     }
 
     #[test]
-    fn a_rate_is_told_where_a_run_may_have_changed_it() {
+    fn rate_is_reported_only_after_a_failure() {
         let points: Vec<Point> =
             (0..20).map(|at| if at % 4 == 0 { of_product(at, "FM-1") } else { passed(at) }).collect();
         let rules = |rate: f64| Check { max_flaky_rate: rate.try_into().ok(), ..Check::default() };
-        let told = |rate, failed| new_alerts(&points, &rules(rate), &[], &LatestRun { at: hour(20), failed, ..SMOKE });
-        let [said] = &told(0.2, true)[..] else { panic!("{:?}", told(0.2, true)) };
-        assert!(said.starts_with("smoke: 5 of 20 runs failed where the same sources also pass"), "{said}");
-        assert_eq!((told(0.2, false).len(), told(0.3, true).len()), (0, 0));
+        let alerts =
+            |rate, failed| new_alerts(&points, &rules(rate), &[], &LatestRun { at: hour(20), failed, ..SMOKE });
+        let [alert] = &alerts(0.2, true)[..] else { panic!("{:?}", alerts(0.2, true)) };
+        assert!(alert.starts_with("smoke: 5 of 20 runs failed where the same sources also pass"), "{alert}");
+        assert_eq!((alerts(0.2, false).len(), alerts(0.3, true).len()), (0, 0));
     }
 }

@@ -1,27 +1,27 @@
-//! The time axis of charts: a stretch of time divided into equal parts, such as hours, days or weeks.
+//! The time axis of charts: a period divided into equal parts, such as hours, days or weeks.
 
 use jiff::Timestamp;
 
-/// Most parts of an axis: with more, a chart has no room for each part's figures.
+/// Maximum number of parts. With more, their labels would not fit into a chart.
 const PARTS_MAX: i64 = 32;
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
-/// Lengths of a part, seconds.
+/// The candidate lengths of a part, in seconds.
 const LENGTHS: [i64; 10] = [HOUR, 2 * HOUR, 3 * HOUR, 6 * HOUR, 12 * HOUR, DAY, 2 * DAY, 7 * DAY, 28 * DAY, 364 * DAY];
 /// The first Monday after the epoch: days begin at midnight (UTC), weeks on Mondays.
 const MONDAY: i64 = 4 * DAY;
 
-/// Time in equal parts.
+/// A time axis divided into equal parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Axis {
     first: i64,
     length: i64,
-    /// How many parts there are, from 1.
+    /// The number of parts, at least 1.
     pub(crate) count: usize,
 }
 
 impl Axis {
-    /// Covers the time from one moment to another, in parts that are easy to name.
+    /// Creates an axis that covers `from` to `to`, with parts of a round length.
     pub(crate) fn over(from: Timestamp, to: Timestamp) -> Self {
         let (from, to) = (from.as_second(), to.as_second().max(from.as_second()));
         let start = |length: i64| (from - MONDAY).div_euclid(length) * length + MONDAY;
@@ -37,8 +37,8 @@ impl Axis {
         usize::try_from(part).unwrap_or(0).min(self.count - 1)
     }
 
-    /// How many parts lie before a moment: 2.5 is the middle of the third part.
-    pub(crate) fn place_of(&self, at: Timestamp) -> f64 {
+    /// The position of a time on the axis, in parts: 2.5 is the middle of the third part.
+    pub(crate) fn position_of(&self, at: Timestamp) -> f64 {
         ((at.as_second() - self.first) as f64 / self.length as f64).clamp(0.0, self.count as f64)
     }
 
@@ -47,14 +47,14 @@ impl Axis {
         Timestamp::from_second(self.first + self.length * part as i64).unwrap_or(Timestamp::MAX)
     }
 
-    /// The label of a part: its day, with the time where a day has several parts.
+    /// The label of a part: its day, plus the time if parts are shorter than a day.
     pub(crate) fn name_of(&self, part: usize) -> String {
         let start = self.start_of(part);
         if self.length < DAY { crate::figures::minute(start) } else { crate::figures::day(start) }
     }
 
-    /// How long a part is, in words.
-    pub(crate) fn length_in_words(&self) -> String {
+    /// Describes the length of a part: `an hour`, `2 days`.
+    pub(crate) fn describe_length(&self) -> String {
         match (self.length / HOUR, self.length / DAY) {
             (1, _) => "an hour".to_owned(),
             (hours, 0) => format!("{hours} hours"),
@@ -83,17 +83,20 @@ mod tests {
             ("2026-09-17T20:10:00Z", "2026-12-17T20:10:00Z", "a week, 14 of them from 14 Sep"),
             ("1970-01-01T00:00:00Z", "2026-12-17T00:00:00Z", "693 days, 31 of them from 11 Feb"),
         ];
-        for (from, to, told) in cases {
+        for (from, to, expected) in cases {
             let axis = axis(from, to);
-            assert_eq!(format!("{}, {} of them from {}", axis.length_in_words(), axis.count, axis.name_of(0)), told);
+            assert_eq!(
+                format!("{}, {} of them from {}", axis.describe_length(), axis.count, axis.name_of(0)),
+                expected
+            );
             assert_eq!((axis.part_of(from.parse().unwrap()), axis.part_of(to.parse().unwrap())), (0, axis.count - 1));
         }
     }
 
     #[test]
-    fn what_lies_outside_is_at_the_end() {
+    fn times_outside_the_axis_are_clamped() {
         let axis = axis("2026-12-01T00:00:00Z", "2026-12-11T00:00:00Z");
         assert_eq!((axis.part_of(Timestamp::MIN), axis.part_of(Timestamp::MAX)), (0, axis.count - 1));
-        assert_eq!(axis.place_of(Timestamp::MIN), 0.0);
+        assert_eq!(axis.position_of(Timestamp::MIN), 0.0);
     }
 }

@@ -10,11 +10,11 @@ use verdict::{Blame, UNEXPLAINED};
 /// Why runs failed, as far as that is known. Failures with the same cause are counted together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Cause {
-    /// Who is to blame; `None` where a record has a value that this version does not know.
+    /// Who is to blame; `None` if the record has a value that this version does not know.
     pub blame: Option<Blame>,
     /// The failure mode, or the look-alike.
     pub mode: Option<String>,
-    /// What failed, where no mode is the cause: the phase, or the step as in `step the app answers`.
+    /// What failed, if no mode is the cause: the phase, or the step as in `step the app answers`.
     pub phase: Option<String>,
 }
 
@@ -61,12 +61,12 @@ impl<'a> Key<'a> {
     }
 }
 
-/// As [`blames_test`], of a failure.
+/// Applies [`blames_test`] to a failure.
 pub(crate) fn is_of_test(failure: &Failure) -> bool {
     blames_test(failure.blame)
 }
 
-/// The failure mode that is the cause of a failure. A step can be a cause of its own: see [`step_at_fault`].
+/// The failure mode that caused a failure; `None` if a step is the cause (see [`step_at_fault`]).
 pub(crate) fn mode_of(failure: &Failure) -> Option<&str> {
     failure.mode.as_deref().filter(|_| step_at_fault(failure.blame, failure.phase.as_deref()).is_none())
 }
@@ -81,15 +81,16 @@ pub(crate) enum FailureFilter<'a> {
 }
 
 impl<'a> FailureFilter<'a> {
-    /// Whether a failed run counts as a failure here; `None` where the run does not count at all. A run that was ended by its
-    /// environment does not show what the product would have done, so it does not count for the test's own failures. Every run
-    /// counts for failures of the environment. A run that passed counts as one without a failure, and need not be asked.
-    pub(crate) fn asked_of(self, failure: &Failure) -> Option<bool> {
-        let is_meant = match self {
+    /// Returns whether a failed run counts as a failure for this filter, or `None` if the run does not count at all. A
+    /// run that the environment ended does not show what the product would have done, so it is excluded from the rates
+    /// of the test's own failures. Environment rates include every run. Passed runs always count as non-failures and
+    /// need no classification.
+    pub(crate) fn classify(self, failure: &Failure) -> Option<bool> {
+        let is_match = match self {
             Self::OfTest => is_of_test(failure),
             Self::Of(key) => Key::of(failure) == key,
         };
-        (is_meant || is_of_test(failure) || !self.is_of_test()).then_some(is_meant)
+        (is_match || is_of_test(failure) || !self.is_of_test()).then_some(is_match)
     }
 
     pub(crate) fn is_of_test(self) -> bool {

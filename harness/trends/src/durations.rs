@@ -19,13 +19,13 @@ pub struct Durations {
 
 /// The median and the 95th percentile of a phase's duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Took {
+pub(crate) struct Percentiles {
     pub(crate) median_ms: u64,
-    pub(crate) most_ms: u64,
+    pub(crate) p95_ms: u64,
 }
 
 impl Durations {
-    /// Makes an empty collection for a series of runs, from the first one until now.
+    /// Creates an empty collection whose axis spans from the first run to `now`.
     #[must_use]
     pub fn over(points: &[Point], now: Timestamp) -> Self {
         let first = points.first().map_or(now, |point| point.started);
@@ -44,9 +44,9 @@ impl Durations {
         }
     }
 
-    /// The phases of a test that take longest, at most `count_max`, in the order of the phases. Each has its durations in every
-    /// part of the axis, and `None` where there was no run.
-    pub(crate) fn longest(&self, test: &str, count_max: usize) -> Vec<(Phase, Vec<Option<Took>>)> {
+    /// Returns the `count_max` slowest phases of a test, in phase order. Each has its percentiles for every part of the
+    /// axis, or `None` for a part without runs.
+    pub(crate) fn longest(&self, test: &str, count_max: usize) -> Vec<(Phase, Vec<Option<Percentiles>>)> {
         let Some(by_phase) = self.tests.get(test) else { return Vec::new() };
         let mut phases: Vec<(u64, Phase)> =
             by_phase.iter().map(|(phase, parts)| (parts.iter().flatten().sum(), *phase)).collect();
@@ -55,16 +55,16 @@ impl Durations {
         phases.retain(|(sum, _)| *sum > 0);
         let is_wanted = |phase: &Phase| phases.iter().any(|(_, wanted)| wanted == phase);
         let wanted = by_phase.iter().filter(|(phase, _)| is_wanted(phase));
-        wanted.map(|(phase, parts)| (*phase, parts.iter().map(|ms| took(ms)).collect())).collect()
+        wanted.map(|(phase, parts)| (*phase, parts.iter().map(|ms| percentiles(ms)).collect())).collect()
     }
 }
 
-fn took(ms: &[u64]) -> Option<Took> {
+fn percentiles(ms: &[u64]) -> Option<Percentiles> {
     let mut sorted = ms.to_vec();
     sorted.sort_unstable();
-    // The nearest-rank method: a percentile is always a duration that a run had.
+    // Nearest-rank method: a percentile is always an observed duration.
     let rank = |percent: usize| sorted.get((sorted.len() * percent).div_ceil(100).saturating_sub(1)).copied();
-    Some(Took { median_ms: rank(50)?, most_ms: rank(95)? })
+    Some(Percentiles { median_ms: rank(50)?, p95_ms: rank(95)? })
 }
 
 #[cfg(test)]
@@ -78,10 +78,10 @@ mod tests {
         for ms in 1..=100 {
             durations.add("smoke", hour(1), &[(Phase::Join, ms * 10), (Phase::Boot, ms), (Phase::Image, 0)]);
         }
-        let took = |median_ms, most_ms| Some(Took { median_ms, most_ms });
-        let join = || (Phase::Join, vec![None, took(500, 950), None]);
+        let percentiles = |median_ms, p95_ms| Some(Percentiles { median_ms, p95_ms });
+        let join = || (Phase::Join, vec![None, percentiles(500, 950), None]);
         assert_eq!(durations.longest("smoke", 1), [join()]);
-        assert_eq!(durations.longest("smoke", 9), [(Phase::Boot, vec![None, took(50, 95), None]), join()]);
+        assert_eq!(durations.longest("smoke", 9), [(Phase::Boot, vec![None, percentiles(50, 95), None]), join()]);
         assert!(durations.longest("other", 9).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Writes figures and times as reports show them.
+//! Formats numbers and times for reports.
 
 use std::fmt::Write as _;
 
@@ -9,12 +9,12 @@ use text::{count_of, percent};
 use crate::CONFIDENCE;
 use crate::outage::Outage;
 
-/// Characters of a commit that are shown.
+/// The number of characters shown of a commit hash.
 const COMMIT_CHARS: usize = 10;
-/// Most outages that are shown one by one.
+/// Maximum number of outages listed individually.
 const OUTAGES_SHOWN: usize = 10;
 
-/// `17 Dec`, in UTC as all times here.
+/// `17 Dec`. All times here are in UTC.
 pub(crate) fn day(time: Timestamp) -> String {
     time.strftime("%-d %b").to_string()
 }
@@ -57,7 +57,7 @@ pub(crate) fn trend(trend: Trend) -> &'static str {
     }
 }
 
-/// Rows as aligned columns, each line indented by this many blanks.
+/// Formats rows as aligned columns, each line indented by `indent` spaces.
 pub(crate) fn table<const COLUMNS: usize>(indent: usize, rows: &[[String; COLUMNS]]) -> String {
     let width = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
     let widths: [usize; COLUMNS] = std::array::from_fn(width);
@@ -68,7 +68,7 @@ pub(crate) fn table<const COLUMNS: usize>(indent: usize, rows: &[[String; COLUMN
     rows.iter().map(line).collect()
 }
 
-/// A line for each outage, and one for each of the tests' own failures during it.
+/// Formats one line per outage, followed by one for each of the tests' own failures during it.
 pub(crate) fn outages(outages: &[Outage]) -> String {
     let mut out = String::new();
     for outage in outages.iter().rev().take(OUTAGES_SHOWN) {

@@ -16,22 +16,22 @@ use crate::pattern::{self, Pattern};
 use crate::runs::{ComparableRuns, Inputs, RunSeries, Runs, Test, titled};
 use crate::{CONFIDENCE, figures};
 
-/// Most failure modes that are told of the failures of a step.
+/// Maximum number of failure modes listed for the failures of a step.
 const MODES_MAX: usize = 5;
 
 /// The failures of many runs, by test.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Flakes {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// Only runs since this time are counted.
     pub since: Timestamp,
-    /// Runs that passed or failed, those of outages too.
+    /// The number of runs that passed or failed, including those in outages.
     pub runs: u64,
-    /// Outages, the earliest first; their runs enter no rate.
+    /// Outages, earliest first. Their runs are excluded from all rates.
     pub outages: Vec<Outage>,
-    /// Tests with failures; those with the most failures of their own come first. A test that was run with several k3s or images
-    /// has one entry for each.
+    /// Tests with failures, sorted by the number of their own failures, highest first. A test that ran with several k3s
+    /// builds or images has one entry for each.
     pub tests: Vec<Flake>,
     /// How many tests never failed.
     pub never_failed: u64,
@@ -42,32 +42,32 @@ pub struct Flakes {
 pub struct Flake {
     /// The scenario's name, or the command's.
     pub test: String,
-    /// The k3s and image of these runs, where the test was run with several.
+    /// The k3s and image of these runs, if the test was run with several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<Inputs>,
     /// All failures that are the test's own: those of the product and of the scenario.
     pub own: Counted,
-    /// The pattern that its failures make over time.
+    /// The pattern of its failures over time.
     pub pattern: Pattern,
-    /// Why it is this pattern, in one sentence.
+    /// The reason for choosing this pattern, in one sentence.
     pub reason: String,
     /// The most frequent causes, including those of the environment and the harness.
     pub causes: Vec<Counted>,
-    /// The test's own failures during outages, which are in none of the other figures.
+    /// The test's own failures during outages. The other fields exclude them.
     pub own_in_outages: u64,
 }
 
-/// How often a test failed, for one cause or for all that are its own.
+/// How often a test failed, for one cause or for all of its own causes.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Counted {
     /// The cause; `None` for all failures that are the test's own.
     pub cause: Option<Cause>,
-    /// The runs that count for this cause, and how many of them failed for it. A run that was ended by its environment does not
+    /// The runs that count for this cause, and how many of them it made fail. A run that the environment ended does not
     /// count for causes in the product.
     pub tally: Tally,
-    /// The interval of the rate, with a confidence of 95 %.
+    /// The 95 % confidence interval of the rate.
     pub interval: Interval,
-    /// Failures where the same test of the same sources also passed.
+    /// Failures of a test that also passed on the same sources.
     pub flaky: u64,
     /// In how many episodes it happened; an episode is one test from one state of the sources.
     pub episodes: u64,
@@ -79,9 +79,10 @@ pub struct Counted {
     pub last_run: Option<String>,
     /// Whether the later half of the runs fails more or less often than the earlier half.
     pub trend: Trend,
-    /// How long the failed runs took together.
+    /// The total duration of the failed runs.
     pub lost_ms: u64,
-    /// Failure modes that were recognised in these failures and may explain them, where the cause is a step; the most frequent first.
+    /// If the cause is a step: the failure modes that were recognised in these failures and may explain them, most
+    /// frequent first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub may_explain: Vec<ModeSeen>,
 }
@@ -95,7 +96,7 @@ pub struct ModeSeen {
     pub failures: u64,
 }
 
-/// Counts the failures of runs by test and cause. The runs are those since `since`, in the order of time.
+/// Counts failures by test and cause. `points` are the runs since `since`, in chronological order.
 #[must_use]
 pub fn flakes(points: &[Point], since: Timestamp) -> Flakes {
     let Runs { tests, outages } = Runs::sort(points);
@@ -103,7 +104,7 @@ pub fn flakes(points: &[Point], since: Timestamp) -> Flakes {
     let failed = |test: &Test<'_>| !test.runs.failed.is_empty() || own_in_outages(test) > 0;
     let failing: Vec<_> = tests.into_iter().filter(|(_, test)| failed(test)).collect();
     let never_failed = all - failing.len() as u64;
-    let mut tests: Vec<Flake> = ComparableRuns::all(failing).map(|alike| flake(&alike)).collect();
+    let mut tests: Vec<Flake> = ComparableRuns::all(failing).map(|comparable_runs| flake(&comparable_runs)).collect();
     let order = |test: &Flake| {
         let others: u64 = test.causes.iter().map(|cause| cause.tally.failures).sum();
         Reverse((test.own.tally.failures, others))
@@ -113,11 +114,11 @@ pub fn flakes(points: &[Point], since: Timestamp) -> Flakes {
 }
 
 fn own_in_outages(test: &Test<'_>) -> u64 {
-    test.aside.failures().filter(|failure| is_of_test(failure)).count() as u64
+    test.in_outages.failures().filter(|failure| is_of_test(failure)).count() as u64
 }
 
-pub(crate) fn flake(alike: &ComparableRuns<'_>) -> Flake {
-    let ComparableRuns { name, inputs, test } = alike;
+pub(crate) fn flake(comparable_runs: &ComparableRuns<'_>) -> Flake {
+    let ComparableRuns { name, inputs, test } = comparable_runs;
     let (pattern, reason) = pattern::judge(&test.runs);
     let causes = test.causes().into_iter().map(|key| counted(FailureFilter::Of(key), &test.runs));
     Flake {
@@ -131,15 +132,15 @@ pub(crate) fn flake(alike: &ComparableRuns<'_>) -> Flake {
     }
 }
 
-pub(crate) fn counted(asked: FailureFilter<'_>, runs: &RunSeries<'_>) -> Counted {
-    let failures = runs.failed.iter().filter(|(_, failure)| asked.asked_of(failure) == Some(true));
+pub(crate) fn counted(filter: FailureFilter<'_>, runs: &RunSeries<'_>) -> Counted {
+    let failures = runs.failed.iter().filter(|(_, failure)| filter.classify(failure) == Some(true));
     let failures: Vec<(&Point, &Failure)> = failures.map(|(at, failure)| (runs.all[*at], *failure)).collect();
     let episodes: HashSet<_> = failures.iter().map(|(_, failure)| (&failure.test, &failure.sources)).collect();
     let (half, all) = (runs.all.len() / 2, runs.all.len());
-    let (earlier, later) = (runs.tally(0..half, asked), runs.tally(half..all, asked));
+    let (earlier, later) = (runs.tally(0..half, filter), runs.tally(half..all, filter));
     let tally = Tally { runs: earlier.runs + later.runs, failures: earlier.failures + later.failures };
     Counted {
-        cause: asked.cause(),
+        cause: filter.cause(),
         tally,
         interval: tally.wilson(CONFIDENCE),
         flaky: failures.iter().filter(|(_, failure)| failure.flaky).count() as u64,
@@ -149,7 +150,7 @@ pub(crate) fn counted(asked: FailureFilter<'_>, runs: &RunSeries<'_>) -> Counted
         last_run: failures.last().map(|(_, failure)| failure.run.clone()),
         trend: compare(earlier, later, &Threshold::default()).trend,
         lost_ms: failures.iter().map(|(_, failure)| failure.elapsed_ms).sum(),
-        may_explain: match asked {
+        may_explain: match filter {
             FailureFilter::Of(key) if key.mode().is_none() => modes_seen(&failures),
             FailureFilter::Of(_) | FailureFilter::OfTest => Vec::new(),
         },
@@ -169,7 +170,7 @@ fn modes_seen(failures: &[(&Point, &Failure)]) -> Vec<ModeSeen> {
 }
 
 impl Flakes {
-    /// The counts as text for people.
+    /// Renders the counts as text.
     #[must_use]
     pub fn render(&self) -> String {
         let names: HashSet<&str> = self.tests.iter().map(|test| test.test.as_str()).collect();
@@ -187,7 +188,7 @@ impl Flakes {
 }
 
 impl Flake {
-    /// The test's name for people, with its k3s and image where it was run with several.
+    /// The test's display name, including its k3s and image if it ran with several.
     pub(crate) fn title(&self) -> String {
         titled(&self.test, self.inputs.as_ref())
     }
@@ -221,7 +222,7 @@ impl Flake {
 }
 
 impl Counted {
-    /// The cause, and below it what may explain it.
+    /// The table row for the cause, followed by a row for each mode that may explain it.
     fn rows(&self) -> impl Iterator<Item = [String; 8]> {
         let explained = self.may_explain.iter().map(|ModeSeen { mode, failures }| {
             let mut row: [String; 8] = Default::default();

@@ -1,23 +1,23 @@
 //! Analyses many runs together: failure rates, regressions, outages, alerts, and the history as a page.
 //!
-//! Blame comes before arithmetic. A failure that the environment or the harness is to blame for says nothing about the test. It
-//! is counted separately, and is in no rate of the test's own, neither as a failure nor as a run. An outage is reported as one
-//! event, not as eighty flaky runs.
+//! Blame is assigned before rates are computed. A failure of the environment or the harness carries no information
+//! about the test. It is counted separately and excluded from the test's own rates, both as a failure and as a run. An
+//! outage is reported as one event, not as eighty flaky runs.
 //!
 //! | file | concern |
 //! |---|---|
 //! | `cause` | the causes of failures, and which runs count for the rate of a cause |
 //! | `outage` | outages: periods in which nearly everything failed, and the product is not to blame |
-//! | `runs` | the runs of each test, without those of outages, and by their k3s and image: different ones are not counted together |
+//! | `runs` | groups runs by test, k3s and image, and separates those in outages |
 //! | `flakes` | how often each test fails, and for which causes |
 //! | `pattern` | what the order of the failures suggests: chance, the code or a machine |
-//! | `regress` | what got worse, and since when |
-//! | `rate_changes` | which failure rates have changed for good, and since when |
+//! | `regress` | regressions, and when they began |
+//! | `rate_changes` | lasting changes of failure rates, and when they happened |
 //! | `alerts` | the alert rules of `harness.yaml`, and which alerts to report right after a run of a test |
-//! | `prometheus` | all runs as metrics of Prometheus |
+//! | `prometheus` | all runs as Prometheus metrics |
 //! | `recent` | a test's latest runs, for the report of one of them |
-//! | `page` | the history as a page; `axis`, `durations`: time in equal parts, and what phases took in them |
-//! | `quarantine_entries` | suggested entries for the quarantine, and how often the present ones match |
+//! | `page` | the history as an HTML page; `axis`: its time axis; `durations`: phase durations along it |
+//! | `quarantine_entries` | suggested quarantine entries, and how often the existing ones match |
 //!
 //! Whether a run is flaky is defined by the history ([`history::Failure::flaky`]), and nowhere else.
 //!
@@ -55,7 +55,7 @@ pub use recent::recent;
 pub use regress::{Compared, NewTest, Regress, Windows, regress};
 pub use runs::Inputs;
 
-/// The confidence of the intervals of all rates.
+/// The confidence level of all rate intervals.
 pub const CONFIDENCE: f64 = 0.95;
 
 #[cfg(test)]

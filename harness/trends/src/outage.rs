@@ -1,8 +1,9 @@
 //! Finds outages: periods in which nearly everything failed, and the product is not to blame.
 //!
-//! An outage is a stretch of runs in the order of time of which at least 80 % failed because of their environment or the harness.
-//! It may begin and end at any time of day. The stretches are found by the algorithm of Ruzzo and Tompa, "A linear time algorithm
-//! for finding all maximal scoring subsequences" (1999): none could be made longer without a worse score.
+//! An outage is a stretch of consecutive runs of which at least 80 % failed because of the environment or the harness.
+//! It may begin and end at any time of day. The stretches are found with the algorithm of Ruzzo and Tompa, "A linear
+//! time algorithm for finding all maximal scoring subsequences" (1999): none can be extended without lowering its
+//! score.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -14,16 +15,17 @@ use verdict::Blame;
 
 use crate::cause::{Cause, Key, is_of_test};
 
-/// Fewest failures of an outage: fewer may be chance.
+/// Minimum number of failures in an outage. Fewer may be chance.
 const FAILURES_MIN: usize = 5;
-/// Fewest tests that fail in an outage: a single test may need something that its machines never had.
+/// Minimum number of failing tests in an outage. A single test may just need something that its machines never had.
 const TESTS_MIN: usize = 2;
 /// Runs that are further apart do not belong to the same outage.
-const APART_MAX: SignedDuration = SignedDuration::from_hours(12);
-/// The scores of a failed run and of any other one: the sum over a stretch is above 0 where 80 % of its runs or more have failed.
+const GAP_MAX: SignedDuration = SignedDuration::from_hours(12);
+/// The scores of an environment or harness failure and of any other run. The sum over a stretch is positive if at least
+/// 80 % of its runs are such failures.
 const FAILED: i64 = 1_000_001;
 const ENDED_OTHERWISE: i64 = -4_000_000;
-/// Most entries of `Outage::meanwhile`.
+/// Maximum number of entries in `Outage::meanwhile`.
 const NAMED_MAX: usize = 20;
 
 /// A period in which nearly everything failed, and the product is not to blame.
@@ -33,7 +35,7 @@ pub struct Outage {
     pub first: Timestamp,
     /// When the last run of it began.
     pub last: Timestamp,
-    /// The machine, where all runs were on the same one.
+    /// The machine, if all runs were on the same one.
     pub runner: Option<String>,
     /// Runs in it.
     pub runs: u64,
@@ -41,7 +43,7 @@ pub struct Outage {
     pub environment: u64,
     /// Runs that failed because of the harness.
     pub harness: u64,
-    /// How long these failed runs took together.
+    /// The total duration of these failed runs.
     pub lost_ms: u64,
     /// The tests' own failures during the outage, which does not excuse them.
     pub meanwhile: Vec<OutageFailures>,
@@ -60,54 +62,54 @@ pub struct OutageFailures {
     pub run: String,
 }
 
-/// Finds the outages in runs that are in the order of time: first those across all machines, then those of single machines. Also
-/// returns for each run whether it is in an outage.
+/// Finds outages in chronologically ordered runs: first across all machines, then per machine. Also returns, for each
+/// run, whether it is in an outage.
 pub(crate) fn find(points: &[Point]) -> (Vec<Outage>, Vec<bool>) {
-    let (mut outages, mut is_in_one) = (Vec::new(), vec![false; points.len()]);
-    let failures = (0..points.len()).filter(|at| failed_otherwise(&points[*at])).count();
+    let (mut outages, mut in_outage) = (Vec::new(), vec![false; points.len()]);
+    let failures = (0..points.len()).filter(|at| failed_externally(&points[*at])).count();
     if failures < FAILURES_MIN {
-        return (outages, is_in_one);
+        return (outages, in_outage);
     }
     let everywhere: Vec<usize> = (0..points.len()).collect();
-    take(points, &everywhere, &mut outages, &mut is_in_one);
-    let mut of_runner: HashMap<&str, Vec<usize>> = HashMap::new();
-    for (at, point) in points.iter().enumerate().filter(|(at, _)| !is_in_one[*at]) {
+    collect_outages(points, &everywhere, &mut outages, &mut in_outage);
+    let mut by_runner: HashMap<&str, Vec<usize>> = HashMap::new();
+    for (at, point) in points.iter().enumerate().filter(|(at, _)| !in_outage[*at]) {
         if let Some(runner) = &point.runner {
-            of_runner.entry(runner).or_default().push(at);
+            by_runner.entry(runner).or_default().push(at);
         }
     }
-    for runs in of_runner.values() {
-        take(points, runs, &mut outages, &mut is_in_one);
+    for runs in by_runner.values() {
+        collect_outages(points, runs, &mut outages, &mut in_outage);
     }
     outages.sort_by(|one, other| (one.first, &one.runner).cmp(&(other.first, &other.runner)));
-    (outages, is_in_one)
+    (outages, in_outage)
 }
 
 /// Whether a run failed, and the test is not to blame.
-fn failed_otherwise(point: &Point) -> bool {
+fn failed_externally(point: &Point) -> bool {
     point.failure.as_ref().is_some_and(|failure| !is_of_test(failure))
 }
 
-/// Finds the outages among some of the runs, and adds them.
-fn take(points: &[Point], among: &[usize], outages: &mut Vec<Outage>, is_in_one: &mut [bool]) {
-    let near = |one: &usize, next: &usize| points[*next].started.duration_since(points[*one].started) <= APART_MAX;
-    for night in among.chunk_by(near) {
-        let failed: Vec<bool> = night.iter().map(|at| failed_otherwise(&points[*at])).collect();
+/// Finds the outages among the runs at the indices `among`, and appends them to `outages`.
+fn collect_outages(points: &[Point], among: &[usize], outages: &mut Vec<Outage>, in_outage: &mut [bool]) {
+    let near = |one: &usize, next: &usize| points[*next].started.duration_since(points[*one].started) <= GAP_MAX;
+    for group in among.chunk_by(near) {
+        let failed: Vec<bool> = group.iter().map(|at| failed_externally(&points[*at])).collect();
         for stretch in stretches(&failed) {
-            let members = on_one_machine(points, &night[stretch]);
-            let failed = || members.iter().map(|at| &points[*at]).filter(|point| failed_otherwise(point));
+            let members = on_one_machine(points, &group[stretch]);
+            let failed = || members.iter().map(|at| &points[*at]).filter(|point| failed_externally(point));
             let tests: BTreeSet<&str> = failed().map(|point| &*point.name).take(1000).collect();
             if failed().count() >= FAILURES_MIN && tests.len() >= TESTS_MIN {
-                members.iter().for_each(|at| is_in_one[*at] = true);
+                members.iter().for_each(|at| in_outage[*at] = true);
                 outages.push(outage(&members.iter().map(|at| &points[*at]).collect::<Vec<_>>()));
             }
         }
     }
 }
 
-/// Where all failures of a stretch were on one machine, leaves out the runs of the other machines.
+/// If all failures of a stretch were on one machine, drops the runs of other machines.
 fn on_one_machine(points: &[Point], stretch: &[usize]) -> Vec<usize> {
-    let mut machines = stretch.iter().filter(|at| failed_otherwise(&points[**at])).map(|at| &points[*at].runner);
+    let mut machines = stretch.iter().filter(|at| failed_externally(&points[**at])).map(|at| &points[*at].runner);
     let first = machines.next().cloned().flatten();
     let is_one = first.is_some() && machines.all(|machine| *machine == first);
     stretch.iter().copied().filter(|at| !is_one || points[*at].runner == first).collect()
@@ -143,15 +145,15 @@ fn outage(runs: &[&Point]) -> Outage {
 
 /// A stretch that may still grow.
 struct Candidate {
-    /// The score of everything before it, and of everything up to its end.
+    /// The cumulative scores at its start and at its end.
     before: i64,
     up_to: i64,
-    place: Range<usize>,
+    range: Range<usize>,
     /// The last candidate before this one with a lower `before`.
     lower: Option<usize>,
 }
 
-/// Finds the stretches of which 80 % or more have failed, each as long as it can be.
+/// Finds the maximal stretches in which at least 80 % of the runs failed.
 fn stretches(failed: &[bool]) -> Vec<Range<usize>> {
     let (mut found, mut sum): (Vec<Candidate>, i64) = (Vec::new(), 0);
     for (at, failed) in failed.iter().enumerate() {
@@ -159,7 +161,7 @@ fn stretches(failed: &[bool]) -> Vec<Range<usize>> {
             sum += ENDED_OTHERWISE;
             continue;
         }
-        let mut new = Candidate { before: sum, up_to: sum + FAILED, place: at..at + 1, lower: None };
+        let mut new = Candidate { before: sum, up_to: sum + FAILED, range: at..at + 1, lower: None };
         sum += FAILED;
         loop {
             let mut lower = found.len().checked_sub(1);
@@ -170,7 +172,7 @@ fn stretches(failed: &[bool]) -> Vec<Range<usize>> {
                 // The joined stretch scores higher than either one alone, so both become one.
                 Some(one) if found[one].up_to < new.up_to => {
                     new.before = found[one].before;
-                    new.place.start = found[one].place.start;
+                    new.range.start = found[one].range.start;
                     found.truncate(one);
                 }
                 _ => {
@@ -181,7 +183,7 @@ fn stretches(failed: &[bool]) -> Vec<Range<usize>> {
             }
         }
     }
-    found.into_iter().map(|candidate| candidate.place).collect()
+    found.into_iter().map(|candidate| candidate.range).collect()
 }
 
 #[cfg(test)]

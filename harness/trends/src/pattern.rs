@@ -1,4 +1,4 @@
-//! Judges by the order of a test's failures whether chance, the code or a machine is the likely reason.
+//! Infers from the order of a test's failures whether chance, the code or a machine is the likely cause.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -12,12 +12,12 @@ use crate::cause::{Key, is_of_test};
 use crate::figures::{self, minute};
 use crate::runs::RunSeries;
 
-/// Fewest failures to judge by.
+/// Minimum number of failures needed to infer a pattern.
 const FAILURES_MIN: usize = 3;
-/// A row of failures counts as a pattern if the probability that chance makes one is at most this.
+/// A streak of failures counts as a pattern if the probability of it occurring by chance is at most this.
 const CHANCE_MAX: f64 = 0.05;
 
-/// The pattern that a test's failures make over time.
+/// The pattern of a test's failures over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pattern {
@@ -31,87 +31,88 @@ pub enum Pattern {
     OneMachine,
     /// The failures have different causes: the environment is a likelier reason than the code.
     Rotating,
-    /// It fails now and then: the same sources pass and fail, or its environment does.
+    /// It fails intermittently: the same sources both pass and fail, or its environment is unreliable.
     ComesAndGoes,
-    /// No sources both passed and failed.
+    /// The outcome depends on the sources: none both passed and failed.
     BySources,
 }
 
-/// The runs of a test, and its failures with their places among the runs.
-struct Seen<'a> {
+/// The runs of a test, and its failures with their indices among the runs.
+struct Observations<'a> {
     runs: &'a [&'a Point],
     failures: &'a [(usize, &'a Failure)],
 }
 
-/// Judges a test by its runs; also says why, in one sentence.
+/// Infers a test's pattern from its runs. Also returns the reason, in one sentence.
 pub(crate) fn judge(runs: &RunSeries<'_>) -> (Pattern, String) {
-    let seen = Seen { runs: &runs.all, failures: &runs.failed };
-    if seen.failures.len() < FAILURES_MIN {
+    let observations = Observations { runs: &runs.all, failures: &runs.failed };
+    if observations.failures.len() < FAILURES_MIN {
         return (Pattern::TooFew, "too few failures to tell chance from code".to_owned());
     }
-    let found = seen.in_a_row().or_else(|| seen.on_one_machine()).or_else(|| seen.rotating());
-    found.unwrap_or_else(|| seen.now_and_then())
+    let found =
+        observations.detect_streak().or_else(|| observations.on_one_machine()).or_else(|| observations.rotating());
+    found.unwrap_or_else(|| observations.intermittent())
 }
 
-impl Seen<'_> {
-    /// Whether at least half of some failures are the test's own.
+impl Observations<'_> {
+    /// Whether at least half of `failures` are the test's own.
     fn blame_the_test<'f>(failures: impl Iterator<Item = &'f Failure>) -> bool {
         let (own, others): (Vec<_>, Vec<_>) = failures.partition(|failure| is_of_test(failure));
         own.len() >= others.len()
     }
 
-    fn within(&self, place: &Range<usize>) -> impl Iterator<Item = &Failure> {
-        self.failures.iter().filter(|(at, _)| place.contains(at)).map(|(_, failure)| *failure)
+    fn within(&self, range: &Range<usize>) -> impl Iterator<Item = &Failure> {
+        self.failures.iter().filter(|(at, _)| range.contains(at)).map(|(_, failure)| *failure)
     }
 
-    /// How many of the failures are of the most frequent cause, and how many causes there are.
+    /// Returns the count of the most frequent cause, and the number of distinct causes.
     fn causes<'f>(failures: impl Iterator<Item = &'f Failure>) -> (usize, usize) {
         let mut counts = std::collections::HashMap::new();
         failures.for_each(|failure| *counts.entry(Key::of(failure)).or_insert(0) += 1);
         (counts.values().copied().max().unwrap_or(0), counts.len())
     }
 
-    /// The longest row of failures without a pass; of equally long ones, the last.
-    fn longest_row(&self) -> Range<usize> {
+    /// The longest streak of consecutive failures; the last one in case of a tie.
+    fn longest_streak(&self) -> Range<usize> {
         let mut longest = 0..0;
-        for row in self.failures.chunk_by(|one, next| one.0 + 1 == next.0) {
-            if row.len() >= longest.len() {
-                longest = row[0].0..row[0].0 + row.len();
+        for streak in self.failures.chunk_by(|one, next| one.0 + 1 == next.0) {
+            if streak.len() >= longest.len() {
+                longest = streak[0].0..streak[0].0 + streak.len();
             }
         }
         longest
     }
 
-    /// Recognises a row of failures that is too long for chance, at least half of them with the same cause.
-    fn in_a_row(&self) -> Option<(Pattern, String)> {
-        let (row, runs) = (self.longest_row(), self.runs.len());
-        let (most, _) = Self::causes(self.within(&row));
-        if row.len() < FAILURES_MIN || 2 * row.len() < self.failures.len() || 2 * most < row.len() {
+    /// Recognises a streak that is too long to be chance, in which at least half of the failures have the same cause.
+    fn detect_streak(&self) -> Option<(Pattern, String)> {
+        let (streak, runs) = (self.longest_streak(), self.runs.len());
+        let (top_count, _) = Self::causes(self.within(&streak));
+        if streak.len() < FAILURES_MIN || 2 * streak.len() < self.failures.len() || 2 * top_count < streak.len() {
             return None;
         }
-        // The failure rate outside of the row, estimated a little higher than it was, so that it is never 0.
-        let rate = (self.failures.len() - row.len()) as f64 + 0.5;
-        let rate = rate / ((runs - row.len()) as f64 + 1.0);
-        let places = (runs - row.len() + 1) as f64;
-        if places * rate.powi(i32::try_from(row.len()).unwrap_or(i32::MAX)) > CHANCE_MAX && row.len() < runs {
+        // The failure rate outside the streak, smoothed upwards so that it is never 0.
+        let rate = (self.failures.len() - streak.len()) as f64 + 0.5;
+        let rate = rate / ((runs - streak.len()) as f64 + 1.0);
+        let places = (runs - streak.len() + 1) as f64;
+        if places * rate.powi(i32::try_from(streak.len()).unwrap_or(i32::MAX)) > CHANCE_MAX && streak.len() < runs {
             return None;
         }
-        let first = self.runs[row.start];
-        let before = row.start.checked_sub(1).map(|at| self.runs[at]);
+        let first = self.runs[streak.start];
+        let before = streak.start.checked_sub(1).map(|at| self.runs[at]);
         let commit = first.commit.as_deref().map(figures::commit);
         let began = match (before, &commit) {
             (None, _) => String::new(),
             (Some(_), Some(commit)) => format!(" since {} at commit {commit}", minute(first.started)),
             (Some(_), None) => format!(" since {}", minute(first.started)),
         };
-        if row.end < runs {
-            let failed = self.failures.iter().filter(|(at, _)| *at >= row.end).count();
-            let after = format!("{failed} of the {} after them", count_of(runs - row.end, "run"));
-            let why = format!("{} failed in a row{began}, {after}", count_of(row.len(), "run"));
+        if streak.end < runs {
+            let failed = self.failures.iter().filter(|(at, _)| *at >= streak.end).count();
+            let after = format!("{failed} of the {} after them", count_of(runs - streak.end, "run"));
+            let why = format!("{} failed in a row{began}, {after}", count_of(streak.len(), "run"));
             return Some((Pattern::Mended, why));
         }
         let same_commit = commit.is_some() && before.is_some_and(|before| before.commit == first.commit);
-        let points_to = if !Self::blame_the_test(self.within(&row)) {
+        let points_to = if !Self::blame_the_test(self.within(&streak)) {
             "it needs something that its machines lack"
         } else if same_commit {
             "no chance, and no change of the code: the same commit passed before"
@@ -119,10 +120,11 @@ impl Seen<'_> {
             "the code, not chance"
         };
         let failed = if before.is_none() { "every run failed".to_owned() } else { format!("every run failed{began}") };
-        Some((Pattern::Persistent, format!("{failed} ({} in a row): {points_to}", row.len())))
+        Some((Pattern::Persistent, format!("{failed} ({} in a row): {points_to}", streak.len())))
     }
 
-    /// Recognises failures that were all on one machine, where the others have enough runs to show that they fail less often.
+    /// Recognises failures that all occurred on one machine, if the other machines have enough runs to show a lower
+    /// rate.
     fn on_one_machine(&self) -> Option<(Pattern, String)> {
         let runner = self.runs[self.failures[0].0].runner.as_deref()?;
         if self.failures.iter().any(|(at, _)| self.runs[*at].runner.as_deref() != Some(runner)) {
@@ -140,18 +142,18 @@ impl Seen<'_> {
 
     /// Recognises failures with many different causes.
     fn rotating(&self) -> Option<(Pattern, String)> {
-        let (most, kinds) = Self::causes(self.failures.iter().map(|(_, failure)| *failure));
+        let (top_count, kinds) = Self::causes(self.failures.iter().map(|(_, failure)| *failure));
         let failures = self.failures.len();
         let why = || {
             format!(
                 "{failures} failures of {kinds} causes, with passes between them: the machines rather than the code"
             )
         };
-        (kinds >= 3 && 2 * most <= failures).then(|| (Pattern::Rotating, why()))
+        (kinds >= 3 && 2 * top_count <= failures).then(|| (Pattern::Rotating, why()))
     }
 
-    /// Judges what is left: failures of few causes, with passes between them.
-    fn now_and_then(&self) -> (Pattern, String) {
+    /// The fallback: failures with few causes and with passes between them.
+    fn intermittent(&self) -> (Pattern, String) {
         let failures = || self.failures.iter().map(|(_, failure)| *failure);
         if !Self::blame_the_test(failures()) {
             return (

@@ -1,8 +1,8 @@
-//! All runs as metrics of Prometheus: its text exposition format, version 0.0.4.
+//! Exports all runs as Prometheus metrics, in text exposition format 0.0.4.
 //!
-//! Counters only grow: the totals have the runs that were removed, too. Runs without a verdict are in no counter, since they may get a verdict later.
-//! Where there are too many names, those with the earliest first run keep series of their own and all others share one, so that a
-//! new name never displaces an old one.
+//! Counters never decrease, because the totals include removed runs. Runs without a verdict are in no counter, since
+//! they may still get one. If there are too many names, those with the earliest first run keep their own series and the
+//! rest share one, so a new name never displaces an old one.
 
 use std::cmp::max;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +13,9 @@ use jiff::Timestamp;
 use text::printable::printable;
 use verdict::Blame;
 
-/// Most scenarios and commands with series of their own.
+/// Maximum number of scenarios and commands with their own series.
 const SCENARIOS_MAX: usize = 100;
-/// Most failure modes of each scenario or command with series of their own.
+/// Maximum number of failure modes with their own series, per scenario or command.
 const MODES_MAX: usize = 20;
 /// The label under which all others are counted together.
 const OTHERS: &str = "(others)";
@@ -74,7 +74,7 @@ const UNFINISHED: Family = Family {
     labels: &["scenario"],
 };
 
-/// The series of a metric: values by the values of the labels.
+/// The series of a metric: its values, keyed by label values.
 type Series = BTreeMap<Vec<String>, u64>;
 
 #[derive(Default)]
@@ -92,14 +92,14 @@ struct Metrics {
 /// Writes the counted runs as metrics.
 #[must_use]
 pub fn metrics(totals: &[Total]) -> String {
-    let scenarios = first_ones(totals.iter().map(|total| (total.name.as_str(), total.first)), SCENARIOS_MAX);
+    let scenarios = earliest_names(totals.iter().map(|total| (total.name.as_str(), total.first)), SCENARIOS_MAX);
     let mut modes: BTreeMap<&str, Vec<(&str, Timestamp)>> = BTreeMap::new();
     for total in totals.iter().filter(|total| total.outcome == Outcome::Failed) {
         let scenario = own_or_others(&scenarios, &total.name);
         modes.entry(scenario).or_default().extend(total.mode.as_deref().map(|mode| (mode, total.first)));
     }
     let modes: BTreeMap<_, _> =
-        modes.into_iter().map(|(scenario, modes)| (scenario, first_ones(modes.into_iter(), MODES_MAX))).collect();
+        modes.into_iter().map(|(scenario, modes)| (scenario, earliest_names(modes.into_iter(), MODES_MAX))).collect();
     let mut metrics = Metrics::default();
     for total in totals {
         let scenario = own_or_others(&scenarios, &total.name);
@@ -112,8 +112,8 @@ pub fn metrics(totals: &[Total]) -> String {
     metrics.render()
 }
 
-/// The names with the earliest first run, at most `most`.
-fn first_ones<'a>(names: impl Iterator<Item = (&'a str, Timestamp)>, most: usize) -> BTreeSet<&'a str> {
+/// Returns the `limit` names with the earliest first run.
+fn earliest_names<'a>(names: impl Iterator<Item = (&'a str, Timestamp)>, limit: usize) -> BTreeSet<&'a str> {
     let mut firsts: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for (name, at) in names {
         let first = firsts.entry(name).or_insert(at);
@@ -121,7 +121,7 @@ fn first_ones<'a>(names: impl Iterator<Item = (&'a str, Timestamp)>, most: usize
     }
     let mut names: Vec<_> = firsts.into_iter().map(|(name, first)| (first, name)).collect();
     names.sort_unstable();
-    names.into_iter().take(most).map(|(_, name)| name).collect()
+    names.into_iter().take(limit).map(|(_, name)| name).collect()
 }
 
 fn own_or_others<'a>(names: &BTreeSet<&'a str>, name: &str) -> &'a str {
@@ -137,7 +137,7 @@ impl Metrics {
         if total.outcome == Outcome::Unfinished {
             return add(&mut self.unfinished, &[scenario], total.runs);
         }
-        // Every series begins with 0: Prometheus sees no increase in one that begins with its first failure.
+        // Initialize every series with 0: Prometheus sees no increase in a series that starts with its first failure.
         add(&mut self.runs, &[scenario, Outcome::Passed.as_str(), "nobody"], 0);
         for blame in BLAMES.map(|blame| blame.to_string()) {
             add(&mut self.runs, &[scenario, Outcome::Failed.as_str(), &blame], 0);
@@ -171,7 +171,7 @@ impl Metrics {
     }
 }
 
-/// The suffix of a metric's name, its series, and how their values are written.
+/// A metric name suffix, its series, and the formatter for their values.
 type Part<'a> = (&'a str, &'a Series, fn(u64) -> String);
 
 impl Family {
@@ -179,11 +179,11 @@ impl Family {
     fn write(&self, out: &mut String, parts: &[Part<'_>]) {
         let Self { name, kind, help, labels } = self;
         let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
-        for (end, series, written) in parts {
+        for (suffix, series, format_value) in parts {
             for (values, value) in *series {
                 let pairs: Vec<String> =
                     labels.iter().zip(values).map(|(label, value)| format!("{label}=\"{}\"", escaped(value))).collect();
-                let _ = writeln!(out, "{name}{end}{{{}}} {}", pairs.join(","), written(*value));
+                let _ = writeln!(out, "{name}{suffix}{{{}}} {}", pairs.join(","), format_value(*value));
             }
         }
     }
@@ -232,14 +232,14 @@ mod tests {
     }
 
     #[test]
-    fn a_name_stays_in_its_quotes() {
+    fn label_values_are_escaped() {
         let text = metrics(&[total("a\"} 1\nb\\ \u{202e}x", Outcome::Unfinished, 1)]);
         let last = text.lines().last();
         assert_eq!(last, Some(r#"harness_unfinished_runs{scenario="a\"} 1\nb\\ \\u{202e}x"} 1"#));
     }
 
     #[test]
-    fn however_many_names_there_are_the_series_are_not() {
+    fn number_of_series_is_bounded() {
         let mut totals = Vec::new();
         for name in 0..120 {
             let name = format!("s{name:03}");

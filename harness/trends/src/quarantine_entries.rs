@@ -1,4 +1,4 @@
-//! Suggests entries for the quarantine, and counts how often the present ones match.
+//! Suggests quarantine entries, and counts how often the existing ones match.
 
 use config::{Age, Quarantine};
 use history::{Failure, Point};
@@ -14,7 +14,7 @@ use crate::flakes::{Counted, counted};
 use crate::pattern::{self, Pattern};
 use crate::runs::Runs;
 
-/// Fewest flaky failures for a suggestion: one alone says too little.
+/// Minimum number of flaky failures for a suggestion. One is too little evidence.
 const FLAKY_MIN: u64 = 2;
 
 /// A suggested entry for the quarantine.
@@ -26,12 +26,12 @@ pub struct Entry {
     pub is_command: bool,
     /// The failure mode; `None` for all failures that are the test's own.
     pub mode: Option<String>,
-    /// The failures that the suggestion rests on.
+    /// The failures that the suggestion is based on.
     pub counted: Counted,
 }
 
-/// Finds tests that fail now and then by themselves and are not in quarantine yet. A test with a long unbroken row of failures is
-/// not suggested: that points to broken code, which has to be fixed.
+/// Finds tests whose own failures are intermittent and that are not in quarantine yet. A test with a long failure
+/// streak is not suggested: that indicates broken code, which must be fixed.
 #[must_use]
 pub fn suggest(points: &[Point], quarantine: &[Quarantine]) -> Vec<Entry> {
     let runs = Runs::sort(points);
@@ -40,26 +40,26 @@ pub fn suggest(points: &[Point], quarantine: &[Quarantine]) -> Vec<Entry> {
         if matches!(pattern::judge(&test.runs).0, Pattern::Persistent | Pattern::Mended) {
             continue;
         }
-        // An entry names the scenario, whichever steps it had.
+        // An entry names the scenario, regardless of the selected steps.
         let name = scenario_of(name);
         let own: Vec<Key<'_>> = test.causes().into_iter().filter(|key| key.is_of_test()).collect();
         let is_command = test.runs.failures().any(|failure| failure.is_command);
-        let entry = |asked, mode: Option<&str>| Entry {
+        let entry = |filter, mode: Option<&str>| Entry {
             test: name.to_owned(),
             is_command,
             mode: mode.map(str::to_owned),
-            counted: counted(asked, &test.runs),
+            counted: counted(filter, &test.runs),
         };
         // Only an entry for the whole test can cover failures without a mode.
         let (explained, unexplained): (Vec<_>, Vec<_>) = own.into_iter().partition(|key| key.mode().is_some());
         let flaky = unexplained.into_iter().map(|key| counted(FailureFilter::Of(key), &test.runs).flaky);
-        let found: Vec<Entry> = if flaky.sum::<u64>() >= FLAKY_MIN {
+        let candidates: Vec<Entry> = if flaky.sum::<u64>() >= FLAKY_MIN {
             vec![entry(FailureFilter::OfTest, None)]
         } else {
             explained.into_iter().map(|key| entry(FailureFilter::Of(key), key.mode())).collect()
         };
         let is_known = |one: &Entry| quarantine.iter().any(|listed| listed.names(name, one.mode.as_deref(), true));
-        for one in found.into_iter().filter(|one| one.counted.flaky >= FLAKY_MIN && !is_known(one)) {
+        for one in candidates.into_iter().filter(|one| one.counted.flaky >= FLAKY_MIN && !is_known(one)) {
             // The scenario with other steps may need the same entry.
             if !entries.iter().any(|entry: &Entry| (&entry.test, &entry.mode) == (&one.test, &one.mode)) {
                 entries.push(one);
@@ -69,8 +69,8 @@ pub fn suggest(points: &[Point], quarantine: &[Quarantine]) -> Vec<Entry> {
     entries
 }
 
-/// Entries as they can be pasted into `harness.yaml`. An owner or a tracker that is not known is left empty: the harness refuses
-/// the file until somebody fills it in.
+/// Formats entries for pasting into `harness.yaml`. An unknown owner or tracker is left empty, so the harness rejects
+/// the file until it is filled in.
 #[must_use]
 pub fn suggestions_yaml(entries: &[Entry], owner: Option<&str>, tracker: Option<&str>, expires: Date) -> String {
     let mut out = "quarantine:\n".to_owned();
@@ -79,14 +79,14 @@ pub fn suggestions_yaml(entries: &[Entry], owner: Option<&str>, tracker: Option<
         let (failed, rate) = (figures::of(counted.tally), figures::rate(counted.tally));
         let key = if *is_command { "test" } else { "scenario" };
         out.push_str(&format!("  # {rate}; {} flaky; the last one: harness show {last}\n", counted.flaky));
-        out.push_str(&format!("  - {key}: {}\n", scalar(test)));
+        out.push_str(&format!("  - {key}: {}\n", yaml_scalar(test)));
         match mode {
-            Some(mode) => out.push_str(&format!("    mode: {}\n", scalar(mode))),
+            Some(mode) => out.push_str(&format!("    mode: {}\n", yaml_scalar(mode))),
             None => out.push_str("    # no mode explains it: this names every failure of the test\n"),
         }
         let (who, place) = (
-            owner.map_or_else(|| "''  # who mends it".to_owned(), scalar),
-            tracker.map_or_else(|| "''  # where".to_owned(), scalar),
+            owner.map_or_else(|| "''  # who mends it".to_owned(), yaml_scalar),
+            tracker.map_or_else(|| "''  # where".to_owned(), yaml_scalar),
         );
         out.push_str(&format!(
             "    owner: {who}\n    reason: {failed} runs failed\n    tracker: {place}\n    expires: {expires}\n"
@@ -101,7 +101,8 @@ pub struct EntryUse {
     /// The entry.
     #[serde(flatten)]
     pub entry: Quarantine,
-    /// Whether the entry has expired. The harness then refuses to run the test until somebody updates the entry.
+    /// Whether the entry has expired. The harness then refuses to run its scenario until the entry is updated; the
+    /// failures of a command count again.
     pub is_expired: bool,
     /// Failures that the entry covers.
     pub failures: u64,
@@ -109,7 +110,7 @@ pub struct EntryUse {
     pub last: Option<Timestamp>,
 }
 
-/// Counts the failures that each entry covers, among runs in the order of time.
+/// Counts the failures that each entry covers. `points` must be in chronological order.
 #[must_use]
 pub fn entry_use(points: &[Point], quarantine: &[Quarantine], today: Date) -> Vec<EntryUse> {
     let one = |entry: &Quarantine| {
@@ -124,7 +125,7 @@ pub fn entry_use(points: &[Point], quarantine: &[Quarantine], today: Date) -> Ve
     quarantine.iter().map(one).collect()
 }
 
-/// The quarantine as a table for people. `window` is the time over which failures were counted.
+/// Formats the quarantine as a table. `window` is the period over which failures were counted.
 #[must_use]
 pub fn entry_use_table(all: &[EntryUse], window: Age) -> String {
     let heading = ["TEST", "UNTIL", "OWNER", "FAILED", "REASON", "TRACKER"].map(str::to_owned);
@@ -142,12 +143,12 @@ pub fn entry_use_table(all: &[EntryUse], window: Age) -> String {
     figures::table(0, &std::iter::once(heading).chain(rows).collect::<Vec<_>>())
 }
 
-/// A text as a scalar that YAML reads back as this text.
-fn scalar(text: &str) -> String {
+/// Formats a text as a YAML scalar, quoting it if necessary.
+fn yaml_scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c))
         && !["true", "false", "null", "yes", "no", "on", "off", "y", "n"].contains(&text.to_ascii_lowercase().as_str());
-    // What JSON has in quotes, YAML reads in the same way.
+    // A JSON string is also a valid YAML string.
     if is_plain { text.to_owned() } else { serde_json::Value::from(text).to_string() }
 }
 

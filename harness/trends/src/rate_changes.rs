@@ -14,7 +14,7 @@ use crate::runs::image_of;
 pub struct Place {
     /// When it began.
     pub at: Timestamp,
-    /// Its commit, where known.
+    /// Its commit, if known.
     pub commit: Option<String>,
 }
 
@@ -23,7 +23,7 @@ impl Place {
         Self { at: run.started, commit: run.commit.as_deref().map(str::to_owned) }
     }
 
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         let commit = self.commit.as_ref().map_or_else(|| "a run".to_owned(), |commit| figures::commit(commit));
         format!("{commit} ({})", figures::day(self.at))
     }
@@ -32,29 +32,29 @@ impl Place {
 /// A change of a failure rate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RateChange {
-    /// The first run of the new rate: the likeliest place.
+    /// The most likely first run with the new rate.
     pub likely: Place,
-    /// The last run that surely had the old rate.
+    /// The last run that confidently had the old rate.
     pub after: Place,
-    /// The first run that surely has the new rate. The change lies between these two in 99 of 100 cases.
+    /// The first run that confidently has the new rate. The change is between `after` and this with 99 % confidence.
     pub until: Place,
     /// Whether the runs before and after it had different guest images, which may be the reason.
     pub new_image: bool,
-    /// The runs before the change, back to the change before it.
+    /// The runs between the previous change and this one.
     pub before: Tally,
     /// The runs since the change, up to the next one.
     pub now: Tally,
 }
 
 impl RateChange {
-    /// Finds the latest change in runs in the order of time.
-    pub(crate) fn find(runs: &[&Point], asked: FailureFilter<'_>) -> Option<Self> {
-        Self::all(runs, asked).pop()
+    /// Finds the latest change in chronologically ordered runs.
+    pub(crate) fn find(runs: &[&Point], filter: FailureFilter<'_>) -> Option<Self> {
+        Self::all(runs, filter).pop()
     }
 
     /// Finds every change, the earliest first.
-    pub(crate) fn all(runs: &[&Point], asked: FailureFilter<'_>) -> Vec<Self> {
-        let answer = |run: &Point| run.failure.as_ref().map_or(Some(false), |failure| asked.asked_of(failure));
+    pub(crate) fn all(runs: &[&Point], filter: FailureFilter<'_>) -> Vec<Self> {
+        let answer = |run: &Point| run.failure.as_ref().map_or(Some(false), |failure| filter.classify(failure));
         let (judged, failed): (Vec<&Point>, Vec<bool>) =
             runs.iter().filter_map(|run| Some((*run, answer(run)?))).unzip();
         let place = |at: usize| judged.get(at).map(|run| Place::of(run));
@@ -73,22 +73,22 @@ impl RateChange {
         changes(&failed).into_iter().filter_map(one).collect()
     }
 
-    /// Whether all these runs are of the same commit, so that the code cannot be the reason.
+    /// Whether `after`, `likely` and `until` have the same commit, so that the code cannot be the cause.
     #[must_use]
     pub fn is_on_one_commit(&self) -> bool {
         let commit = &self.likely.commit;
         commit.is_some() && self.after.commit == *commit && self.until.commit == *commit
     }
 
-    /// The change in words. `is_code` is false for failures of the environment, for which times are named instead of commits.
-    pub(crate) fn words(&self, is_code: bool) -> String {
+    /// Describes the change. `is_code` is false for environment failures, for which times are given instead of commits.
+    pub(crate) fn describe(&self, is_code: bool) -> String {
         let image = if self.new_image { ", with another guest image" } else { "" };
         let rates = format!("{} runs failed before, {} since{image}", figures::of(self.before), figures::of(self.now));
         let (from, to) = (figures::minute(self.after.at), figures::minute(self.until.at));
         if !is_code {
             return format!("since {}: {rates}; surely between {from} and {to}", figures::minute(self.likely.at));
         }
-        let (likely, after, until) = (self.likely.words(), self.after.words(), self.until.words());
+        let (likely, after, until) = (self.likely.describe(), self.after.describe(), self.until.describe());
         if self.is_on_one_commit() {
             return format!("within {likely}: {rates}; between {from} and {to}, and not by a change of the code");
         }

@@ -7,8 +7,9 @@ use stats::Tally;
 
 use crate::figures;
 
-/// Summarises the latest runs of a test, which are in the order of [`history::Store::runs`]: the one that is reported comes
-/// first. `branch` is the branch they were selected by, if any. Returns `None` where there is only one run, as that says nothing.
+/// Summarises the latest runs of a test. They must be ordered as by [`history::Store::runs`], with the reported run
+/// first. `branch` is the branch they were selected by, if any. Returns `None` for a single run, which has no history
+/// to show.
 #[must_use]
 pub fn recent(runs: &[Listed], branch: Option<&str>) -> Option<Recent> {
     if runs.len() < 2 {
@@ -49,11 +50,11 @@ pub fn recent(runs: &[Listed], branch: Option<&str>) -> Option<Recent> {
     })
 }
 
-/// The part of the summary about runs that were interrupted or have no verdict. `outcomes` begins with the run that is reported. The text
-/// says if that one has no result: otherwise the reader would take the rate of the others for it.
+/// The part of the summary about interrupted and unfinished runs. `outcomes` begins with the reported run. If that run
+/// has no result, the text says so, so that the rate of the others is not mistaken for its result.
 fn without_result(outcomes: &[Outcome]) -> String {
-    let is_one = |outcome: &&Outcome| matches!(outcome, Outcome::Interrupted | Outcome::Unfinished);
-    match (outcomes.iter().filter(is_one).count(), outcomes.first().as_ref().is_some_and(is_one)) {
+    let has_no_result = |outcome: &&Outcome| matches!(outcome, Outcome::Interrupted | Outcome::Unfinished);
+    match (outcomes.iter().filter(has_no_result).count(), outcomes.first().as_ref().is_some_and(has_no_result)) {
         (0, _) => String::new(),
         (1, true) => "; this one has neither passed nor failed".to_owned(),
         (1, false) => "; 1 has neither passed nor failed".to_owned(),

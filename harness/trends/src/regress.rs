@@ -15,11 +15,11 @@ use crate::outage::Outage;
 use crate::rate_changes::RateChange;
 use crate::runs::{ComparableRuns, Inputs, RunSeries, Runs, Test, branches, titled};
 
-/// Fewest failures for which the place of a change is determined.
-const FAILURES_TO_PLACE: u64 = 3;
-/// Most comparisons without evidence of a change that are shown.
+/// Minimum number of failures needed to locate a change point.
+const CHANGE_POINT_FAILURES_MIN: u64 = 3;
+/// Maximum number of inconclusive comparisons shown.
 const UNSETTLED_SHOWN: usize = 20;
-/// Most tests that are named in one line.
+/// Maximum number of tests named in one line.
 const TESTS_NAMED: usize = 10;
 
 /// The two periods that are compared: the sample, which ends now, and the baseline before it.
@@ -31,7 +31,7 @@ pub struct Windows {
     pub sample: Age,
     /// How far back the baseline goes from there.
     pub baseline: Age,
-    /// How likely it is that nothing is called worse where nothing changed, over all comparisons together.
+    /// The probability, over all comparisons together, that no regression is reported if nothing changed.
     pub confidence: f64,
     /// The smallest difference of rates that matters.
     pub least_effect: Rate,
@@ -51,10 +51,10 @@ impl Windows {
     }
 }
 
-/// How each test, and each cause of its failures, compares with before.
+/// How each test, and each cause of its failures, compares with the baseline.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Regress {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// The periods that were compared.
     pub windows: Windows,
@@ -64,15 +64,16 @@ pub struct Regress {
     pub sample_runs: u64,
     /// Outages in both periods; their runs are left out.
     pub outages: Vec<Outage>,
-    /// Tests with runs in both periods. A test that was run with several k3s or images counts once for each that has them.
+    /// The number of tests with runs in both periods. A test counts once for each combination of k3s and image that has
+    /// runs in both.
     pub comparable: u64,
-    /// The comparisons: what got worse first, then what got better, then what shows no change.
+    /// The comparisons: regressions first, then improvements, then those without evidence of a change.
     pub compared: Vec<Compared>,
-    /// Tests with runs in the sample only, or only there with this k3s and image: there is nothing to compare them with.
+    /// Tests that have no baseline runs with this k3s and image, and so nothing to compare with.
     pub new_tests: Vec<NewTest>,
     /// Tests that are in the baseline only.
     pub not_run: Vec<String>,
-    /// How many branches the runs are from. Where there are several, a commit may be on any of them.
+    /// How many branches the runs are from. If there are several, a commit may be on any of them.
     pub branches: usize,
 }
 
@@ -81,10 +82,10 @@ pub struct Regress {
 pub struct NewTest {
     /// The test.
     pub test: String,
-    /// The k3s and image of these runs, where the test was run with several.
+    /// The k3s and image of these runs, if the test was run with several.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<Inputs>,
-    /// Its runs, and how many of them are failures of its own.
+    /// Its runs, and how many of them are its own failures.
     pub sample: Tally,
 }
 
@@ -93,7 +94,7 @@ pub struct NewTest {
 pub struct Compared {
     /// The test.
     pub test: String,
-    /// The k3s and image of these runs, where the test was run with several: only runs with the same ones are compared.
+    /// The k3s and image of these runs, if the test was run with several: only runs with the same ones are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<Inputs>,
     /// The cause that is compared; `None` for all failures that are the test's own.
@@ -102,37 +103,37 @@ pub struct Compared {
     pub baseline: Tally,
     /// The sample's runs.
     pub sample: Tally,
-    /// Which way the rate went, and how sure that is.
+    /// The direction of the change, and its significance.
     #[serde(flatten)]
     pub comparison: Comparison,
-    /// Whether it got worse only if runs during an outage are counted. The outage may be the reason, but need not be.
+    /// Whether it is a regression only if runs during outages are counted. The outage may or may not be the cause.
     pub in_outage: bool,
-    /// The latest change of its rate, where there is one.
+    /// The latest change of its rate, if there is one.
     pub since: Option<RateChange>,
-    /// The entry of the quarantine that covers it, so that it does not count as worse.
+    /// The quarantine entry that covers it, in which case it does not count as a regression.
     pub quarantine: Option<Quarantine>,
 }
 
-/// Compares the sample with the baseline. `points` are the runs since [`Windows::since`], in the order of time.
+/// Compares the sample with the baseline. `points` are the runs since [`Windows::since`], in chronological order.
 ///
-/// The confidence is that of all comparisons together (Bonferroni correction). Otherwise, a job that compares a hundred tests
-/// every night would find five that got worse by chance.
+/// The confidence is that of all comparisons together (Bonferroni correction). Otherwise, a job that compares a hundred
+/// tests every night would find five that got worse by chance.
 #[must_use]
 pub fn regress(points: &[Point], windows: &Windows, quarantine: &[Quarantine]) -> Regress {
     let Runs { tests, outages } = Runs::sort(points);
-    let border = windows.sample_since();
+    let sample_start = windows.sample_since();
     let is_in = |test: &Test<'_>, sample: bool| {
-        test.runs.all.iter().chain(&test.aside.all).any(|run| (run.started >= border) == sample)
+        test.runs.all.iter().chain(&test.in_outages.all).any(|run| (run.started >= sample_start) == sample)
     };
     let not_run = tests.iter().filter(|(_, test)| !is_in(test, true)).map(|(name, _)| (*name).to_owned()).collect();
     let (mut new_tests, mut wanted, mut comparable) = (Vec::new(), Vec::new(), 0);
     let tests: Vec<ComparableRuns<'_>> = ComparableRuns::all(tests).collect();
-    for alike in &tests {
-        let ComparableRuns { name, inputs, test } = alike;
+    for comparable_runs in &tests {
+        let ComparableRuns { name, inputs, test } = comparable_runs;
         match (is_in(test, false), is_in(test, true)) {
             (true, true) => {
                 comparable += 1;
-                wanted.extend(test.questions().into_iter().map(|asked| (alike, asked)));
+                wanted.extend(test.failure_filters().into_iter().map(|filter| (comparable_runs, filter)));
             }
             (false, true) => {
                 let sample = test.runs.tally(0..test.runs.all.len(), FailureFilter::OfTest);
@@ -145,9 +146,10 @@ pub fn regress(points: &[Point], windows: &Windows, quarantine: &[Quarantine]) -
     let threshold = Threshold::new(1.0 - error, windows.least_effect.get()).unwrap_or_default();
     let today = day_of(windows.now);
     let in_force: Vec<&Quarantine> = quarantine.iter().filter(|entry| !entry.is_expired(today)).collect();
-    let compared = wanted.into_iter().map(|(alike, asked)| {
-        let found = one(alike, asked, (border, &threshold));
-        let quarantine = excuse(&found, &alike.test, asked, (border, &threshold), &in_force).cloned();
+    let compared = wanted.into_iter().map(|(comparable_runs, filter)| {
+        let found = compare_periods(comparable_runs, filter, (sample_start, &threshold));
+        let quarantine =
+            find_excusing_entry(&found, &comparable_runs.test, filter, (sample_start, &threshold), &in_force).cloned();
         Compared { quarantine, ..found }
     });
     let mut compared: Vec<Compared> = compared.collect();
@@ -160,7 +162,7 @@ pub fn regress(points: &[Point], windows: &Windows, quarantine: &[Quarantine]) -
         let by_trend = order(one.comparison.trend).cmp(&order(other.comparison.trend));
         by_trend.then(one.comparison.p_value.total_cmp(&other.comparison.p_value))
     });
-    let sample_runs = points.iter().filter(|point| point.started >= border).count() as u64;
+    let sample_runs = points.iter().filter(|point| point.started >= sample_start).count() as u64;
     Regress {
         schema_version: 1,
         windows: *windows,
@@ -181,74 +183,82 @@ pub(crate) fn day_of(time: Timestamp) -> jiff::civil::Date {
 }
 
 /// As [`compare`], but a single failure is never evidence of a change, however rare failures were before.
-fn compared(baseline: Tally, sample: Tally, threshold: &Threshold) -> Comparison {
+fn compare_tallies(baseline: Tally, sample: Tally, threshold: &Threshold) -> Comparison {
     let found = compare(baseline, sample, threshold);
     let is_anecdote = match found.trend {
         Trend::Worse => sample.failures < 2,
         Trend::Better => baseline.failures < 2,
         Trend::NoEvidence => false,
     };
-    // At this rate, the second failure comes after as many runs again.
+    // At this rate, it takes as many runs again to see a second failure.
     let open = Comparison { trend: Trend::NoEvidence, runs_to_settle: Some(sample.runs), ..found };
     if is_anecdote { open } else { found }
 }
 
-fn one(alike: &ComparableRuns<'_>, asked: FailureFilter<'_>, (border, threshold): (Timestamp, &Threshold)) -> Compared {
-    let test = &alike.test;
-    let tally = |runs: &RunSeries<'_>, from, to| runs.tally(from..to, asked);
-    let (place, end) = (test.runs.place_of(border), test.runs.all.len());
+fn compare_periods(
+    comparable_runs: &ComparableRuns<'_>,
+    filter: FailureFilter<'_>,
+    (sample_start, threshold): (Timestamp, &Threshold),
+) -> Compared {
+    let test = &comparable_runs.test;
+    let tally = |runs: &RunSeries<'_>, from, to| runs.tally(from..to, filter);
+    let (place, end) = (test.runs.position_of(sample_start), test.runs.all.len());
     let (baseline, mut sample) = (tally(&test.runs, 0, place), tally(&test.runs, place, end));
-    let mut comparison = compared(baseline, sample, threshold);
+    let mut comparison = compare_tallies(baseline, sample, threshold);
     let mut in_outage = false;
-    if asked.is_of_test() && comparison.trend != Trend::Worse {
+    if filter.is_of_test() && comparison.trend != Trend::Worse {
         // An outage must not hide a regression, so the runs during outages are tried as well.
-        let meanwhile = tally(&test.aside, test.aside.place_of(border), test.aside.all.len());
+        let meanwhile = tally(&test.in_outages, test.in_outages.position_of(sample_start), test.in_outages.all.len());
         let all = Tally { runs: sample.runs + meanwhile.runs, failures: sample.failures + meanwhile.failures };
-        let with_outages = compared(baseline, all, threshold);
+        let with_outages = compare_tallies(baseline, all, threshold);
         if meanwhile.failures > 0 && with_outages.trend == Trend::Worse {
             (sample, comparison, in_outage) = (all, with_outages, true);
         }
     }
-    let can_be_placed = baseline.failures + sample.failures >= FAILURES_TO_PLACE && !in_outage;
+    let can_be_placed = baseline.failures + sample.failures >= CHANGE_POINT_FAILURES_MIN && !in_outage;
     Compared {
-        test: alike.name.to_owned(),
-        inputs: alike.inputs.clone(),
-        cause: asked.cause(),
+        test: comparable_runs.name.to_owned(),
+        inputs: comparable_runs.inputs.clone(),
+        cause: filter.cause(),
         baseline,
         sample,
         comparison,
         in_outage,
-        since: can_be_placed.then(|| RateChange::find(&test.runs.all, asked)).flatten(),
+        since: can_be_placed.then(|| RateChange::find(&test.runs.all, filter)).flatten(),
         quarantine: None,
     }
 }
 
-/// Finds the entry of the quarantine that excuses a change. It names the cause that is compared. Where all causes are compared
-/// together, it names failures without which the test would not have got worse.
-fn excuse<'q>(
+/// Finds the quarantine entry that excuses a change: one that matches the compared cause. If all causes are compared
+/// together, an entry also applies if there would be no regression without the quarantined failures.
+fn find_excusing_entry<'q>(
     found: &Compared,
     test: &Test<'_>,
-    asked: FailureFilter<'_>,
-    (border, threshold): (Timestamp, &Threshold),
+    filter: FailureFilter<'_>,
+    (sample_start, threshold): (Timestamp, &Threshold),
     in_force: &[&'q Quarantine],
 ) -> Option<&'q Quarantine> {
     let scenario = scenario_of(&found.test);
-    let names = |mode| in_force.iter().find(|entry| entry.names(scenario, mode, asked.is_of_test())).copied();
-    let whole = names(found.cause.as_ref().and_then(|cause| cause.mode.as_deref()));
-    if whole.is_some() || asked != FailureFilter::OfTest || found.comparison.trend != Trend::Worse {
-        return whole;
+    let names = |mode| in_force.iter().find(|entry| entry.names(scenario, mode, filter.is_of_test())).copied();
+    let direct_match = names(found.cause.as_ref().and_then(|cause| cause.mode.as_deref()));
+    if direct_match.is_some() || filter != FailureFilter::OfTest || found.comparison.trend != Trend::Worse {
+        return direct_match;
     }
     let (mut baseline, mut sample, mut entry) = (found.baseline, found.sample, None);
-    let aside =
-        test.aside.failed.iter().filter(|_| found.in_outage).map(|(at, failure)| (test.aside.all[*at], failure));
-    let failed = test.runs.failed.iter().map(|(at, failure)| (test.runs.all[*at], failure)).chain(aside);
+    let in_outages = test
+        .in_outages
+        .failed
+        .iter()
+        .filter(|_| found.in_outage)
+        .map(|(at, failure)| (test.in_outages.all[*at], failure));
+    let failed = test.runs.failed.iter().map(|(at, failure)| (test.runs.all[*at], failure)).chain(in_outages);
     for (run, failure) in failed.filter(|(_, failure)| is_of_test(failure)) {
         let Some(named) = names(mode_of(failure)) else { continue };
         entry = Some(named);
-        let side = if run.started < border { &mut baseline } else { &mut sample };
+        let side = if run.started < sample_start { &mut baseline } else { &mut sample };
         side.failures = side.failures.saturating_sub(1);
     }
-    entry.filter(|_| compared(baseline, sample, threshold).trend != Trend::Worse)
+    entry.filter(|_| compare_tallies(baseline, sample, threshold).trend != Trend::Worse)
 }
 
 impl Regress {
@@ -258,13 +268,13 @@ impl Regress {
         self.compared.iter().any(|one| one.comparison.trend == Trend::Worse && one.quarantine.is_none())
     }
 
-    /// Whether there is anything to compare: where no test has runs on both sides, nothing is known.
+    /// Whether any test has runs in both periods, so that there is something to compare.
     #[must_use]
     pub fn is_known(&self) -> bool {
         self.comparable > 0
     }
 
-    /// The comparison as text for people.
+    /// Renders the comparison as text.
     #[must_use]
     pub fn render(&self) -> String {
         let Self { windows, compared, .. } = self;
@@ -315,7 +325,7 @@ impl Compared {
         self.cause.as_ref().is_none_or(|cause| blames_test(cause.blame))
     }
 
-    fn what(&self) -> String {
+    fn title(&self) -> String {
         let test = titled(&self.test, self.inputs.as_ref());
         match &self.cause {
             Some(cause) => format!("{test} ({cause})"),
@@ -331,12 +341,12 @@ impl Compared {
 
     fn render(&self) -> String {
         let word = if self.comparison.trend == Trend::Worse { "WORSE " } else { "better" };
-        let mut out = format!("{word} {}: fails in {}\n", self.what(), self.rates());
+        let mut out = format!("{word} {}: fails in {}\n", self.title(), self.rates());
         if self.in_outage {
             out.push_str("       only with its runs in an outage, which may be why; the outage does not excuse it\n");
         }
         if let Some(since) = &self.since {
-            out.push_str(&format!("       {}\n", since.words(self.is_of_test())));
+            out.push_str(&format!("       {}\n", since.describe(self.is_of_test())));
         }
         if let Some(Quarantine { expires, owner, .. }) = &self.quarantine {
             out.push_str(&format!("       in quarantine until {expires}, owner {owner}: it does not count\n"));
@@ -353,9 +363,9 @@ impl Compared {
         let since = self
             .since
             .as_ref()
-            .map_or_else(String::new, |since| format!("; changed {}", since.words(self.is_of_test())));
+            .map_or_else(String::new, |since| format!("; changed {}", since.describe(self.is_of_test())));
         let side =
             |tally: Tally| format!("{} ({})", figures::of(tally), tally.rate().map_or_else(|| "?".to_owned(), percent));
-        [self.what(), side(self.sample), format!("before {}", side(self.baseline)), format!("{settled}{since}")]
+        [self.title(), side(self.sample), format!("before {}", side(self.baseline)), format!("{settled}{since}")]
     }
 }

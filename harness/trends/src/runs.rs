@@ -1,7 +1,8 @@
-//! Sorts runs by test, and sets those in outages apart. The runs of a test are then grouped by the k3s and guest image they were made
-//! with: each group has failure rates of its own.
+//! Groups runs by test and separates those in outages. The runs of a test are then grouped by k3s and guest image, and
+//! each group has its own failure rates.
 //!
-//! An image that has replaced another one, as after an upgrade of the harness, makes no new group: it may have made a test worse.
+//! An image that replaces another, for example after a harness upgrade, does not start a new group: it may have caused
+//! a regression.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -15,7 +16,7 @@ use stats::Tally;
 use crate::cause::{FailureFilter, Key};
 use crate::outage::{Outage, find};
 
-/// Most causes of a test's failures that are told apart. Each is looked for in all failures, so this bounds the work.
+/// Maximum number of distinct causes per test. Each one is matched against all failures, so this bounds the work.
 const CAUSES_MAX: usize = 50;
 /// Characters of an image's digest that are shown.
 const IMAGE_CHARS: usize = 12;
@@ -27,7 +28,7 @@ pub(crate) struct Runs<'a> {
     pub(crate) outages: Vec<Outage>,
 }
 
-/// How many branches the runs are of, as far as they are known.
+/// The number of distinct known branches among the runs.
 pub(crate) fn branches(points: &[Point]) -> usize {
     points.iter().filter_map(|point| point.branch.as_deref()).collect::<HashSet<_>>().len()
 }
@@ -38,11 +39,11 @@ pub(crate) struct Test<'a> {
     /// The runs that count.
     pub(crate) runs: RunSeries<'a>,
     /// The runs in outages.
-    pub(crate) aside: RunSeries<'a>,
+    pub(crate) in_outages: RunSeries<'a>,
 }
 
-/// Runs in the order of time. Failures are also kept separately: most runs have passed, and these count in the same way for every
-/// [`FailureFilter`].
+/// Runs in chronological order. Failures are also stored separately, because most runs pass and passes count the same
+/// for every [`FailureFilter`].
 #[derive(Default)]
 pub(crate) struct RunSeries<'a> {
     pub(crate) all: Vec<&'a Point>,
@@ -61,16 +62,16 @@ impl<'a> RunSeries<'a> {
     }
 
     /// The index of the first run that began at this time or later.
-    pub(crate) fn place_of(&self, time: Timestamp) -> usize {
+    pub(crate) fn position_of(&self, time: Timestamp) -> usize {
         self.all.partition_point(|run| run.started < time)
     }
 
-    /// Counts the runs of a part that count for a question, and the failures among them.
-    pub(crate) fn tally(&self, part: Range<usize>, asked: FailureFilter<'_>) -> Tally {
+    /// Counts the runs in `part` that count for `filter`, and the failures among them.
+    pub(crate) fn tally(&self, part: Range<usize>, filter: FailureFilter<'_>) -> Tally {
         let place = |at: usize| self.failed.partition_point(|(place, _)| *place < at);
         let mut tally = Tally { runs: part.len() as u64, failures: 0 };
         for (_, failure) in &self.failed[place(part.start)..place(part.end)] {
-            match asked.asked_of(failure) {
+            match filter.classify(failure) {
                 Some(true) => tally.failures += 1,
                 Some(false) => {}
                 None => tally.runs -= 1,
@@ -82,11 +83,11 @@ impl<'a> RunSeries<'a> {
 
 impl<'a> Runs<'a> {
     pub(crate) fn sort(points: &'a [Point]) -> Self {
-        let (outages, is_in_one) = find(points);
+        let (outages, in_outage) = find(points);
         let mut tests: HashMap<&str, Test<'_>> = HashMap::new();
-        for (point, is_in_one) in points.iter().zip(is_in_one) {
+        for (point, in_outage) in points.iter().zip(in_outage) {
             let test = tests.entry(&point.name).or_default();
-            if is_in_one { test.aside.push(point) } else { test.runs.push(point) }
+            if in_outage { test.in_outages.push(point) } else { test.runs.push(point) }
         }
         Self { tests: tests.into_iter().collect(), outages }
     }
@@ -95,8 +96,8 @@ impl<'a> Runs<'a> {
 impl<'a> Test<'a> {
     /// The causes of its failures, including those in outages; the most frequent first, at most [`CAUSES_MAX`].
     pub(crate) fn causes(&self) -> Vec<Key<'a>> {
-        let failures = self.runs.failures().chain(self.aside.failures());
-        // How often each cause occurred, and its first place among the failures, so that the order is always the same.
+        let failures = self.runs.failures().chain(self.in_outages.failures());
+        // The count of each cause and the index of its first occurrence, which makes the order deterministic.
         let mut seen: HashMap<Key<'a>, (Reverse<usize>, usize)> = HashMap::new();
         for (at, failure) in failures.enumerate() {
             seen.entry(Key::of(failure)).or_insert((Reverse(0), at)).0.0 += 1;
@@ -106,9 +107,9 @@ impl<'a> Test<'a> {
         causes.into_iter().map(|(key, _)| key).take(CAUSES_MAX).collect()
     }
 
-    /// The questions that can be asked about the test: one for each cause, and one for all failures of its own where they have
-    /// several causes.
-    pub(crate) fn questions(&self) -> Vec<FailureFilter<'a>> {
+    /// The filters worth evaluating for the test: one per cause, plus one for all its own failures if they have several
+    /// causes.
+    pub(crate) fn failure_filters(&self) -> Vec<FailureFilter<'a>> {
         let causes = self.causes();
         let all = (causes.iter().filter(|key| key.is_of_test()).count() > 1).then_some(FailureFilter::OfTest);
         all.into_iter().chain(causes.into_iter().map(FailureFilter::Of)).collect()
@@ -118,16 +119,18 @@ impl<'a> Test<'a> {
 /// The k3s and guest image of a group of runs.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Inputs {
-    /// Which k3s. All builds given as files count as one k3s, since a build under development changes from commit to commit.
+    /// Which k3s. All builds given as files count as one k3s, since a build under development changes from commit to
+    /// commit.
     pub k3s: String,
-    /// The guest image, where several were used side by side with the same k3s. Runs with images that it has replaced count, too.
+    /// The guest image, if several were used side by side with the same k3s. The group includes runs with images that
+    /// it replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
 }
 
 impl Inputs {
     /// ` with k3s v1.35.0+k3s1, image 0123456789ab`
-    fn in_words(&self) -> String {
+    fn title_suffix(&self) -> String {
         let image = self.image.as_ref().map_or_else(String::new, |image| format!(", image {image}"));
         format!(" with {}{image}", self.k3s)
     }
@@ -137,7 +140,7 @@ impl Inputs {
 pub(crate) struct ComparableRuns<'a> {
     /// The test.
     pub(crate) name: &'a str,
-    /// The k3s and image of these runs, where the test was run with several.
+    /// The k3s and image of these runs, if the test was run with several.
     pub(crate) inputs: Option<Inputs>,
     pub(crate) test: Test<'a>,
 }
@@ -149,21 +152,21 @@ impl<'a> ComparableRuns<'a> {
         tests.into_iter().flat_map(parts)
     }
 
-    /// The test's name for people, with its k3s and image where it was run with several.
+    /// The test's display name, including its k3s and image if it ran with several.
     pub(crate) fn title(&self) -> String {
         titled(self.name, self.inputs.as_ref())
     }
 }
 
-/// `smoke with k3s v1.35.0+k3s1`; the name alone where there are no `inputs`.
+/// `smoke with k3s v1.35.0+k3s1`; the name alone if there are no `inputs`.
 pub(crate) fn titled(name: &str, inputs: Option<&Inputs>) -> String {
-    format!("{name}{}", inputs.map_or_else(String::new, Inputs::in_words))
+    format!("{name}{}", inputs.map_or_else(String::new, Inputs::title_suffix))
 }
 
-/// Divides the runs of a test by their k3s and image. Where these are the same for all runs, there is one part without
+/// Splits the runs of a test by k3s and image. If all runs have the same ones, there is a single group without
 /// [`Inputs`].
 fn by_inputs(test: Test<'_>) -> Vec<(Option<Inputs>, Test<'_>)> {
-    let mut all: Vec<&Point> = test.runs.all.iter().chain(&test.aside.all).copied().collect();
+    let mut all: Vec<&Point> = test.runs.all.iter().chain(&test.in_outages.all).copied().collect();
     all.sort_by_key(|run| run.started);
     let mut images: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for run in all {
@@ -175,9 +178,9 @@ fn by_inputs(test: Test<'_>) -> Vec<(Option<Inputs>, Test<'_>)> {
         return vec![(None, test)];
     }
     let mut parts: BTreeMap<Inputs, Test<'_>> = BTreeMap::new();
-    for (line, is_aside) in [(&test.runs, false), (&test.aside, true)] {
+    for (series, is_in_outage) in [(&test.runs, false), (&test.in_outages, true)] {
         let mut last: BTreeMap<String, &str> = BTreeMap::new();
-        for run in &line.all {
+        for run in &series.all {
             let k3s = k3s_of(&run.k3s);
             let side_by_side = successions.get(&k3s).filter(|all| all.len() > 1);
             // A run that ended before it had an image is counted with the image of the run before it.
@@ -188,20 +191,20 @@ fn by_inputs(test: Test<'_>) -> Vec<(Option<Inputs>, Test<'_>)> {
                 latest.unwrap_or(&image).chars().take(IMAGE_CHARS).collect()
             });
             let part = parts.entry(Inputs { k3s, image }).or_default();
-            if is_aside { part.aside.push(run) } else { part.runs.push(run) }
+            if is_in_outage { part.in_outages.push(run) } else { part.runs.push(run) }
         }
     }
     parts.into_iter().map(|(inputs, part)| (Some(inputs), part)).collect()
 }
 
-/// Divides the images of runs, which are in the order of time, into successions: in each, every image has replaced the one
-/// before. Where there are several successions, their images were used side by side.
+/// Groups the images of chronologically ordered runs into successions, in which each image replaced the previous one.
+/// Images in different successions were used side by side.
 fn image_successions<'a>(of_runs: &[&'a str]) -> Vec<Vec<&'a str>> {
     let mut places: HashMap<&str, Vec<usize>> = HashMap::new();
     for (at, image) in of_runs.iter().enumerate() {
         places.entry(image).or_default().push(at);
     }
-    // The middle half of an image's runs tells when it was used: some runners are upgraded later than others.
+    // Use the middle half of an image's runs as its period of use, because some runners are upgraded later than others.
     let middle = |(image, at): (&'a str, Vec<usize>)| (at[at.len() / 4], at[at.len() - 1 - at.len() / 4], image);
     let mut used: Vec<_> = places.into_iter().map(middle).collect();
     used.sort_unstable();
@@ -228,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_that_replaces_another_goes_on_with_its_runs() {
+    fn replacement_image_continues_the_same_succession() {
         let images = |used: &str| -> Vec<String> {
             let runs: Vec<&str> = used.split("").filter(|image| !image.is_empty()).collect();
             image_successions(&runs).into_iter().map(|images| images.concat()).collect()

@@ -6,13 +6,13 @@ use history::{Failure, Point};
 use jiff::{SignedDuration, Timestamp};
 use verdict::Blame;
 
-/// An hour of December 2026.
+/// The time that is `hour` hours into December 2026.
 pub(crate) fn hour(hour: i64) -> Timestamp {
     let first: Timestamp = "2026-12-01T00:00:00Z".parse().unwrap();
     first + SignedDuration::from_hours(hour)
 }
 
-/// A run of `smoke` that passed, on a commit of its own.
+/// A passed run of `smoke`, with a unique commit.
 pub(crate) fn passed(at: i64) -> Point {
     Point {
         started: hour(at),
@@ -26,7 +26,7 @@ pub(crate) fn passed(at: i64) -> Point {
     }
 }
 
-/// One that failed; flaky where the product is to blame and `FM-1` explains it.
+/// A failed run. It is flaky if the product is to blame and `FM-1` explains it.
 pub(crate) fn failed(at: i64, blame: Blame, mode: &str) -> Point {
     let failure = Failure {
         run: format!("run-{at}"),
@@ -52,7 +52,7 @@ pub(crate) fn of_environment(at: i64) -> Point {
 
 impl Named for Point {}
 
-/// The same run of another test, or on another machine.
+/// Changes a run's test or machine.
 pub(crate) trait Named: Into<Point> {
     fn of(self, name: &str) -> Point {
         Point { name: name.into(), ..self.into() }

@@ -7,7 +7,7 @@ use stats::{Tally, Trend};
 use crate::testing::{Named as _, failed, hour, of_environment, of_product, passed};
 use crate::*;
 
-/// One run for each hour, made by `run` from the hour's number; in the order of time.
+/// Builds one run per hour by calling `run` with the hour's number, in chronological order.
 fn hours(hours: std::ops::Range<i64>, run: impl Fn(i64) -> Point) -> Vec<Point> {
     hours.map(run).collect()
 }
@@ -66,7 +66,7 @@ fn nineteen_passes_and_a_failure_are_one_flaky_failure() {
 }
 
 #[test]
-fn the_environments_failures_enter_no_rate_of_the_test_and_the_tests_do_not_hide_its_own() {
+fn environment_and_test_failures_have_separate_rates() {
     let run = |at: i64| match at % 10 {
         3..=5 => of_environment(at),
         6 => failed(at, verdict::Blame::Harness, ""),
@@ -102,7 +102,7 @@ fn a_step_is_a_cause_of_its_own_which_a_mode_may_explain() {
     };
     let points = hours(0..40, run);
     insta::assert_snapshot!(flakes(&points, hour(0)).render());
-    // What is in quarantine is the failure mode, and not what the step tests.
+    // The quarantine covers the failure mode, not the step.
     let used = |points: &[Point], mode| {
         entry_use(points, &quarantine(mode, "2027-01-15"), "2026-12-03".parse().unwrap())[0].failures
     };
@@ -134,11 +134,11 @@ fn chance_code_and_machines_are_told_apart() {
         ("some commits", hours(0..100, every(10, |at| of_product(at, "FM-2")))),
         ("an anecdote", hours(0..100, every(60, |at| of_product(at, "FM-2")))),
     ];
-    let said = cases.into_iter().map(|(name, points)| {
+    let lines = cases.into_iter().map(|(name, points)| {
         let found = flakes(&points, hour(0)).tests.remove(0);
         format!("{name}: {:?}: {}", found.pattern, found.reason)
     });
-    insta::assert_snapshot!(said.collect::<Vec<_>>().join("\n"));
+    insta::assert_snapshot!(lines.collect::<Vec<_>>().join("\n"));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn what_got_worse_has_its_commit_and_reads_well() {
 }
 
 #[test]
-fn a_known_failure_does_not_count_among_all_of_its_test_either() {
+fn quarantine_also_excuses_the_combined_rate_of_a_test() {
     let run = |at: i64| match at {
         5 | 140 => of_product(at, "FM-2"),
         130.. if at % 2 == 0 => of_product(at, "FM-1"),
@@ -203,7 +203,7 @@ fn an_outage_does_not_hide_a_regression() {
 }
 
 #[test]
-fn many_tests_that_stay_as_they_were_raise_no_alarm() {
+fn many_unchanged_tests_cause_no_false_alarm() {
     // A hundred tests that fail in a tenth of their runs, each at its own times.
     let test = |n: i64| {
         hours(0..168, move |at| {
@@ -227,7 +227,7 @@ fn alerts_read_well() {
 }
 
 #[test]
-fn no_run_is_no_good_news() {
+fn too_few_runs_are_inconclusive() {
     let rules = Check { max_failure_rate: Some("0.3".parse().unwrap()), ..Check::default() };
     let checked = check(&[], &rules, &[], hour(0));
     assert!(!checked.is_known() && !checked.is_alert() && checked.render().contains('?'), "{}", checked.render());
@@ -243,9 +243,9 @@ fn no_run_is_no_good_news() {
 }
 
 #[test]
-fn only_runs_with_the_same_k3s_and_image_are_held_against_each_other() {
+fn only_runs_with_the_same_k3s_and_image_are_compared() {
     let of = |k3s: &str, run: Point| Point { k3s: format!("{k3s} (release, sha256 0123456789ab)").into(), ..run };
-    // The stand-in never fails, and is run most; then the k3s of before, which was sound, and the one of now.
+    // The stand-in never fails and has the most runs. The old k3s was sound, and the new one is not.
     let often = hours(0..168, |at| Point { k3s: "stand-in v1 (NOT real k3s)".into(), ..passed(at) });
     let bad = |at: i64| if at % 2 == 0 { of_product(at, "FM-2") } else { passed(at) };
     let real = hours(0..168, |at| if at < 120 { of("k3s v1.34.2", passed(at)) } else { of("k3s v1.35.0", bad(at)) });
@@ -261,10 +261,10 @@ fn only_runs_with_the_same_k3s_and_image_are_held_against_each_other() {
     assert!(!found.is_worse() && found.is_known(), "{}", found.render());
     let new = "new, nothing to compare with: smoke with k3s v1.35.0 (release) (24 of 48 failed)";
     assert!(found.render().contains(new) && found.not_run.is_empty(), "{}", found.render());
-    // Where these are the only runs, there is nothing to compare.
+    // If these are the only runs, there is nothing to compare.
     let alone: Vec<Point> = points.iter().filter(|run| run.k3s.starts_with("k3s")).cloned().collect();
     assert!(!regress(&alone, &windows(168), &[]).is_known());
-    // The same k3s on both sides is compared, whatever else was run.
+    // Runs with the same k3s in both periods are compared, regardless of other runs.
     let same = hours(0..168, |at| of("k3s v1.35.0", if at < 120 { passed(at) } else { bad(at) }));
     let found = regress(&sorted([points, same]), &windows(168), &[]);
     assert!(

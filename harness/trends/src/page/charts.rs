@@ -1,4 +1,4 @@
-//! The charts of the history page. All share one time axis, and each has its figures as a table for those who cannot see it.
+//! The charts of the history page. All share one time axis, and each also shows its data as a table, for accessibility.
 
 use maud::{Markup, html};
 use report::page::drawing::{self, LETTER, WIDTH, f, fitting, label, px};
@@ -7,7 +7,7 @@ use text::human_ms;
 use verdict::Phase;
 
 use crate::axis::Axis;
-use crate::durations::Took;
+use crate::durations::Percentiles;
 use crate::outage::Outage;
 use crate::rate_changes::RateChange;
 use crate::{CONFIDENCE, figures};
@@ -18,13 +18,13 @@ const LEFT: f64 = 100.0;
 const HEIGHT: f64 = 120.0;
 /// Height of a phase's line.
 const PHASE: f64 = 46.0;
-/// Most layers of a stacked chart: there are as many colours.
+/// Maximum number of layers in a stacked chart: one per available colour.
 pub(super) const LAYERS_MAX: usize = 7;
 
 /// The runs of a test in one part of the axis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part {
-    /// Runs that count for the test, and those with failures of its own.
+    /// The runs that count for the test, and its own failures among them.
     pub(super) own: Tally,
     /// Runs that the environment or the harness ended.
     pub(super) others: u64,
@@ -34,7 +34,7 @@ pub(super) struct Part {
 pub(super) struct Layer {
     pub(super) name: String,
     /// Whether the environment or the harness is to blame.
-    pub(super) is_apart: bool,
+    pub(super) is_external: bool,
     pub(super) amounts: Vec<u64>,
 }
 
@@ -50,7 +50,7 @@ fn middle(axis: &Axis, part: usize) -> f64 {
     x(axis, f(part) + 0.5)
 }
 
-/// The names of the parts, as many as there is room for.
+/// The date labels, as many as fit.
 fn dates(axis: &Axis, y: f64) -> Markup {
     let step = (f(axis.name_of(0).chars().count() + 4) * LETTER / width(axis)).ceil().max(1.0);
     html! {
@@ -61,7 +61,7 @@ fn dates(axis: &Axis, y: f64) -> Markup {
     }
 }
 
-/// Figures below a chart, one for each part that has one.
+/// A row of numbers below a chart, one for each part with a nonzero value.
 fn figures_below(axis: &Axis, y: f64, name: &str, of: impl Fn(usize) -> u64) -> Markup {
     html! {
         (label(4.0, y, "soft", name))
@@ -71,12 +71,12 @@ fn figures_below(axis: &Axis, y: f64, name: &str, of: impl Fn(usize) -> u64) -> 
     }
 }
 
-/// A chart; where a screen has no room for all of it, the latest part is seen first.
+/// A chart. If it is wider than the screen, the latest part is visible first.
 fn picture(height: f64, description: &str, inside: &Markup) -> Markup {
     html! { div .latest { (drawing::picture(height, description, inside)) } }
 }
 
-/// The figures of a chart as a folded table, with a row for each part of the axis that has figures.
+/// A chart's data as a collapsed table, with a row for each part of the axis that has data.
 fn table(axis: &Axis, what: &str, heads: &[String], row: impl Fn(usize) -> Option<Vec<String>>) -> Markup {
     html! {
         details {
@@ -95,7 +95,7 @@ fn table(axis: &Axis, what: &str, heads: &[String], row: impl Fn(usize) -> Optio
     }
 }
 
-/// The chart of how often a test passed: rates with their intervals, the places where the rate changed, and the outages.
+/// The pass rate chart of a test: rates with their intervals, change points and outages.
 pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages: &[Outage]) -> Markup {
     let passes = |part: &Part| Tally { runs: part.own.runs, failures: part.own.runs - part.own.failures };
     let y = |rate: f64| 22.0 + HEIGHT * (1.0 - rate);
@@ -125,8 +125,8 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
         }
         @for outage in outages { (band(axis, "outage", (outage.first, outage.last), "an outage: its runs enter no rate")) }
         @for (change, number) in changes.iter().zip(1..) {
-            @let at = x(axis, axis.place_of(change.likely.at));
-            (band(axis, "band", (change.after.at, change.until.at), &change.words(true)))
+            @let at = x(axis, axis.position_of(change.likely.at));
+            (band(axis, "band", (change.after.at, change.until.at), &change.describe(true)))
             line .change x1=(px(at)) x2=(px(at)) y1="18" y2=(px(y(0.0))) {}
             (label(at, 13.0, "middle name", &format!("▼{number}")))
         }
@@ -142,7 +142,7 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
     let heads = ["Passed", "Rate", "Failed of the environment or the harness"].map(str::to_owned);
     html! {
         (picture(bottom + 42.0, "How often it passed, over time; the table below has the figures", &inside))
-        @for (change, number) in changes.iter().zip(1..) { p { "▼" (number) " " (change.words(true)) } }
+        @for (change, number) in changes.iter().zip(1..) { p { "▼" (number) " " (change.describe(true)) } }
         (table(axis, "How often it passed", &heads, |part| {
             let Part { own, others } = parts[part];
             let passes = passes(&parts[part]);
@@ -153,34 +153,34 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
 
 /// A coloured band over a stretch of time.
 fn band(axis: &Axis, class: &str, (from, to): (jiff::Timestamp, jiff::Timestamp), tooltip: &str) -> Markup {
-    let (from, to) = (x(axis, axis.place_of(from)), x(axis, axis.place_of(to)));
+    let (from, to) = (x(axis, axis.position_of(from)), x(axis, axis.position_of(to)));
     html! {
         rect class=(class) x=(px(from)) y="18" width=(px((to - from).max(3.0))) height=(px(HEIGHT + 4.0)) { title { (tooltip) } }
     }
 }
 
-/// The letter that names a layer, so that readers need not tell colours apart. A number could be taken for an amount.
+/// The letter that identifies a layer without relying on colour. A number could be mistaken for an amount.
 fn letter(layer: usize) -> &'static str {
     ["A", "B", "C", "D", "E", "F", "G"].get(layer).copied().unwrap_or_default()
 }
 
 /// A chart with stacked bars, of at most [`LAYERS_MAX`] layers.
-pub(super) fn stack(axis: &Axis, what: &str, layers: &[Layer], words: fn(u64) -> String) -> Markup {
+pub(super) fn stack(axis: &Axis, what: &str, layers: &[Layer], format_amount: fn(u64) -> String) -> Markup {
     let sum = |part: usize| layers.iter().map(|layer| layer.amounts[part]).sum::<u64>();
-    let most = (0..axis.count).map(sum).max().unwrap_or(0).max(1);
-    let height = |amount: u64| HEIGHT * amount as f64 / most as f64;
+    let max_amount = (0..axis.count).map(sum).max().unwrap_or(0).max(1);
+    let height = |amount: u64| HEIGHT * amount as f64 / max_amount as f64;
     let bar = (width(axis) - 4.0).min(60.0);
     let inside = html! {
         (dates(axis, HEIGHT + 38.0))
-        (label(4.0, 26.0, "soft", &words(most)))
+        (label(4.0, 26.0, "soft", &format_amount(max_amount)))
         @for part in 0..axis.count {
             @for (layer, number) in layers.iter().zip(0..).filter(|(layer, _)| layer.amounts[part] > 0) {
                 @let amount = layer.amounts[part];
                 @let below: u64 = layers[..number].iter().map(|layer| layer.amounts[part]).sum();
                 @let (left, top) = (middle(axis, part) - bar / 2.0, 22.0 + HEIGHT - height(below + amount));
-                @let class = format!("stack s{number}{}", if layer.is_apart { " apart" } else { "" });
+                @let class = format!("stack s{number}{}", if layer.is_external { " apart" } else { "" });
                 rect class=(class) x=(px(left)) y=(px(top)) width=(px(bar)) height=(px(height(amount))) {
-                    title { (axis.name_of(part)) ": " (words(amount)) ", " (layer.name) }
+                    title { (axis.name_of(part)) ": " (format_amount(amount)) ", " (layer.name) }
                 }
                 @if height(amount) >= 13.0 && bar >= LETTER {
                     (label(middle(axis, part), top + height(amount) / 2.0 + 4.0, "middle", letter(number)))
@@ -193,21 +193,21 @@ pub(super) fn stack(axis: &Axis, what: &str, layers: &[Layer], words: fn(u64) ->
         (picture(HEIGHT + 44.0, &format!("{what}, over time; the table below has the figures"), &inside))
         ul .legend { @for (layer, number) in layers.iter().zip(0..) { li { b class=(format!("s{number}")) { (letter(number)) } (layer.name) } } }
         (table(axis, what, &heads, |part| {
-            let cell = |layer: &Layer| if layer.amounts[part] > 0 { words(layer.amounts[part]) } else { String::new() };
+            let cell = |layer: &Layer| if layer.amounts[part] > 0 { format_amount(layer.amounts[part]) } else { String::new() };
             (sum(part) > 0).then(|| layers.iter().map(cell).collect())
         }))
     }
 }
 
 /// The chart of how long phases took, with a line for each phase.
-pub(super) fn phases(axis: &Axis, phases: &[(Phase, Vec<Option<Took>>)]) -> Markup {
+pub(super) fn phases(axis: &Axis, phases: &[(Phase, Vec<Option<Percentiles>>)]) -> Markup {
     let inside = html! {
         (dates(axis, 34.0 + PHASE * f(phases.len())))
         @for ((phase, parts), row) in phases.iter().zip(0..) { (phase_line(axis, *phase, parts, 20.0 + PHASE * f(row))) }
     };
     let heads: Vec<String> = phases.iter().map(|(phase, _)| phase.to_string()).collect();
-    let cell = |took: Option<Took>| {
-        took.map_or_else(String::new, |took| format!("{}, 95 %: {}", human_ms(took.median_ms), human_ms(took.most_ms)))
+    let cell = |took: Option<Percentiles>| {
+        took.map_or_else(String::new, |took| format!("{}, 95 %: {}", human_ms(took.median_ms), human_ms(took.p95_ms)))
     };
     html! {
         (picture(40.0 + PHASE * f(phases.len()), "What phases took, over time; the table below has the figures", &inside))
@@ -219,23 +219,23 @@ pub(super) fn phases(axis: &Axis, phases: &[(Phase, Vec<Option<Took>>)]) -> Mark
     }
 }
 
-fn phase_line(axis: &Axis, phase: Phase, parts: &[Option<Took>], top: f64) -> Markup {
-    let durations: Vec<(usize, Took)> =
+fn phase_line(axis: &Axis, phase: Phase, parts: &[Option<Percentiles>], top: f64) -> Markup {
+    let durations: Vec<(usize, Percentiles)> =
         parts.iter().enumerate().filter_map(|(part, took)| Some((part, (*took)?))).collect();
-    let most_ms = durations.iter().map(|(_, took)| took.most_ms).max().unwrap_or(0).max(1);
-    let y = |ms: u64| top + 4.0 + (PHASE - 10.0) * (1.0 - ms as f64 / most_ms as f64);
-    let line = |of: fn(&Took) -> u64| -> String {
+    let p95_ms = durations.iter().map(|(_, took)| took.p95_ms).max().unwrap_or(0).max(1);
+    let y = |ms: u64| top + 4.0 + (PHASE - 10.0) * (1.0 - ms as f64 / p95_ms as f64);
+    let line = |of: fn(&Percentiles) -> u64| -> String {
         durations.iter().map(|(part, took)| format!("{:.1},{:.1} ", middle(axis, *part), y(of(took)))).collect()
     };
     html! {
         line .axis x1="0" x2=(px(WIDTH)) y1=(px(top + PHASE - 4.0)) y2=(px(top + PHASE - 4.0)) {}
         (label(4.0, top + 16.0, "name", phase.as_str()))
-        (label(4.0, top + 31.0, "soft", &format!("to {}", human_ms(most_ms))))
-        polyline .waited points=(line(|took| took.most_ms)) {}
+        (label(4.0, top + 31.0, "soft", &format!("to {}", human_ms(p95_ms))))
+        polyline .waited points=(line(|took| took.p95_ms)) {}
         polyline .median points=(line(|took| took.median_ms)) {}
         @for (part, took) in &durations {
             circle .median cx=(px(middle(axis, *part))) cy=(px(y(took.median_ms))) r="3" {
-                title { (axis.name_of(*part)) ": " (phase) " " (human_ms(took.median_ms)) ", 95 %: " (human_ms(took.most_ms)) }
+                title { (axis.name_of(*part)) ": " (phase) " " (human_ms(took.median_ms)) ", 95 %: " (human_ms(took.p95_ms)) }
             }
         }
     }

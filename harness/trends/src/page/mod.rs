@@ -1,4 +1,4 @@
-//! The history as a page: charts of how each test does over time, the flakiest first.
+//! The history as an HTML page: charts of each test over time, flakiest first.
 
 mod charts;
 
@@ -21,22 +21,23 @@ use crate::outage::Outage;
 use crate::rate_changes::RateChange;
 use crate::runs::{ComparableRuns, Runs, Test, branches};
 
-/// Most tests that have charts; the table lists more.
+/// Maximum number of tests with charts. The table lists more.
 const TESTS_DRAWN: usize = 40;
-/// Most tests in the table.
+/// Maximum number of tests in the table.
 const TESTS_LISTED: usize = 1000;
-/// Most tests whose charts are unfolded.
+/// Maximum number of tests whose charts are expanded.
 const TESTS_OPEN: usize = 3;
-/// Most phases in a chart: those that take longest.
+/// Maximum number of phases in a chart. The slowest are shown.
 const PHASES_DRAWN: usize = 6;
 
-/// Renders the runs of a series until now as a page. The runs are in the order of time; `durations` is made of the same runs.
+/// Renders a series of runs as a page. `points` must be in chronological order, and `durations` must be built from the
+/// same runs.
 #[must_use]
 pub fn page(points: &[Point], durations: &Durations, of: &Series, now: Timestamp) -> String {
     let Runs { tests, outages } = Runs::sort(points);
     let of_tests = count_of(tests.len(), "test");
     let mut tests: Vec<(Flake, Test<'_>)> =
-        ComparableRuns::all(tests).map(|alike| (flake(&alike), alike.test)).collect();
+        ComparableRuns::all(tests).map(|comparable_runs| (flake(&comparable_runs), comparable_runs.test)).collect();
     let failures = |flake: &Flake| flake.causes.iter().map(|cause| cause.tally.failures).sum::<u64>();
     tests.sort_by_key(|(flake, _)| Reverse((flake.own.flaky, flake.own.tally.failures, failures(flake))));
     let lost: u64 = points.iter().filter_map(|point| point.failure.as_ref()).map(|failure| failure.elapsed_ms).sum();
@@ -64,8 +65,8 @@ pub fn page(points: &[Point], durations: &Durations, of: &Series, now: Timestamp
             @for ((flake, test), number) in tests.iter().zip(0..TESTS_DRAWN) {
                 details .run open[tests.len() == 1 || number < TESTS_OPEN && !test.runs.failed.is_empty()] {
                     summary { h2 { (flake.title()) } }
-                    // The id is inside the folded element: a browser that follows a link to it unfolds the element.
-                    div id=(format!("test-{number}")) { (one(flake, test, durations, &outages)) }
+                    // The id is inside the collapsed element, so that the browser expands it when following a link.
+                    div id=(format!("test-{number}")) { (test_charts(flake, test, durations, &outages)) }
                 }
             }
             @if tests.len() > TESTS_DRAWN { p { "Only the first " (TESTS_DRAWN) " tests have charts; --scenario draws any other." } }
@@ -78,7 +79,7 @@ pub fn page(points: &[Point], durations: &Durations, of: &Series, now: Timestamp
             h2 { "Outages" }
             pre .context { "\n" (figures::outages(&outages)) }
         }
-        p .soft { "Made by harness " (env!("CARGO_PKG_VERSION")) " from the history of this machine; each point covers " (durations.axis.length_in_words()) "." }
+        p .soft { "Made by harness " (env!("CARGO_PKG_VERSION")) " from the history of this machine; each point covers " (durations.axis.describe_length()) "." }
     };
     document(&title, None, &inside)
 }
@@ -111,7 +112,7 @@ fn overview(tests: &[(Flake, Test<'_>)]) -> Markup {
 }
 
 /// The charts of one test.
-fn one(flake: &Flake, test: &Test<'_>, durations: &Durations, outages: &[Outage]) -> Markup {
+fn test_charts(flake: &Flake, test: &Test<'_>, durations: &Durations, outages: &[Outage]) -> Markup {
     let axis = &durations.axis;
     let phases = durations.longest(&flake.test, PHASES_DRAWN);
     html! {
@@ -130,24 +131,24 @@ fn one(flake: &Flake, test: &Test<'_>, durations: &Durations, outages: &[Outage]
 }
 
 /// For each part of the axis, the range of the test's runs in it.
-fn places(axis: &Axis, test: &Test<'_>) -> impl Iterator<Item = std::ops::Range<usize>> {
-    let ends = (1..axis.count).map(|part| test.runs.place_of(axis.start_of(part))).chain([test.runs.all.len()]);
+fn run_ranges(axis: &Axis, test: &Test<'_>) -> impl Iterator<Item = std::ops::Range<usize>> {
+    let ends = (1..axis.count).map(|part| test.runs.position_of(axis.start_of(part))).chain([test.runs.all.len()]);
     let ends: Vec<usize> = ends.collect();
     std::iter::once(0).chain(ends.clone()).zip(ends).map(|(start, end)| start..end)
 }
 
 fn parts(axis: &Axis, test: &Test<'_>) -> Vec<Part> {
-    let part = |place: std::ops::Range<usize>| {
-        let own = test.runs.tally(place.clone(), FailureFilter::OfTest);
-        Part { own, others: place.len() as u64 - own.runs }
+    let part = |range: std::ops::Range<usize>| {
+        let own = test.runs.tally(range.clone(), FailureFilter::OfTest);
+        Part { own, others: range.len() as u64 - own.runs }
     };
-    places(axis, test).map(part).collect()
+    run_ranges(axis, test).map(part).collect()
 }
 
 /// The most frequent causes, and all others together.
 fn causes(axis: &Axis, test: &Test<'_>) -> Vec<Layer> {
     let counted = |key| {
-        let amounts = places(axis, test).map(|place| test.runs.tally(place, FailureFilter::Of(key)).failures);
+        let amounts = run_ranges(axis, test).map(|range| test.runs.tally(range, FailureFilter::Of(key)).failures);
         (key, amounts.collect::<Vec<u64>>())
     };
     let mut all: Vec<_> = test
@@ -159,13 +160,13 @@ fn causes(axis: &Axis, test: &Test<'_>) -> Vec<Layer> {
     let rest = if all.len() > LAYERS_MAX { all.split_off(LAYERS_MAX - 1) } else { Vec::new() };
     let mut layers: Vec<Layer> = all
         .into_iter()
-        .map(|(key, amounts)| Layer { name: key.owned().to_string(), is_apart: !key.is_of_test(), amounts })
+        .map(|(key, amounts)| Layer { name: key.owned().to_string(), is_external: !key.is_of_test(), amounts })
         .collect();
     if !rest.is_empty() {
         let sum = |part: usize| rest.iter().map(|(_, amounts)| amounts[part]).sum();
         layers.push(Layer {
             name: count_of(rest.len(), "other cause"),
-            is_apart: false,
+            is_external: false,
             amounts: (0..axis.count).map(sum).collect(),
         });
     }
@@ -189,7 +190,7 @@ fn lost_by_blame(axis: &Axis, points: &[Point]) -> Vec<Layer> {
             .iter()
             .filter(|(_, failure)| failure.blame == blame)
             .for_each(|(part, failure)| amounts[*part] += failure.elapsed_ms);
-        Layer { name: name.to_owned(), is_apart: !record::read_back::blames_test(blame), amounts }
+        Layer { name: name.to_owned(), is_external: !record::read_back::blames_test(blame), amounts }
     };
     BLAMED.into_iter().map(layer).filter(|layer| layer.amounts.iter().any(|ms| *ms > 0)).collect()
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::alerts::check;
 use crate::testing::{Named as _, hour, of_environment, of_product, passed};
 
-/// Every tenth run fails; the other tests fail of their environment, or since a commit.
+/// Every tenth `smoke` run fails. The other tests fail because of the environment, or from a certain commit on.
 fn points() -> Vec<Point> {
     let now_and_then = |at: i64| if at % 10 == 9 { of_product(at, "FM-1") } else { passed(at) };
     let environment = |at: i64| if at % 10 == 9 { of_environment(at) } else { passed(at) };
@@ -36,7 +36,7 @@ fn what_fails_now_and_then_of_its_own_is_suggested_as_yaml_that_reads() {
 }
 
 #[test]
-fn an_entry_of_a_scenario_holds_for_its_runs_with_some_steps_too() {
+fn scenario_entry_also_covers_runs_with_selected_steps() {
     let smoke = points().into_iter().filter(|point| &*point.name == "smoke");
     let part: Vec<Point> = smoke.map(|point| point.of("smoke, steps until 3")).collect();
     let found = suggest(&part, &[]);
@@ -55,11 +55,11 @@ fn an_entry_of_a_scenario_holds_for_its_runs_with_some_steps_too() {
 }
 
 #[test]
-fn names_from_elsewhere_stay_in_their_place() {
+fn untrusted_names_round_trip_through_yaml() {
     for hostile in ["a: b", "x # y", "\"", "no", "- a", "a\\", "&a", "1", "\u{e9}"] {
         let text = format!(
             "quarantine: [{{scenario: {}, owner: a, reason: b, tracker: c, expires: 2027-01-15}}]",
-            scalar(hostile)
+            yaml_scalar(hostile)
         );
         let project = Project::parse(text, "harness.yaml".into()).unwrap();
         assert_eq!(project.config().quarantine[0].name(), hostile);
