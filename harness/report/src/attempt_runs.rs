@@ -1,9 +1,9 @@
-//! Runs of one attempt of a campaign, in the order they were made.
+//! The runs of one attempt of a campaign, in chronological order.
 
 use crate::run::Run;
 
-/// The runs of one attempt, the earliest first; never empty. The last one counts: an attempt is only run again where the runs
-/// before said nothing of the test.
+/// The runs of one attempt, earliest first; never empty. The last one counts, because an attempt is only rerun if the
+/// earlier runs gave no result for the test.
 pub(crate) struct Tries<'a> {
     runs: Vec<&'a Run>,
     /// A name that no other attempt of the report has.
@@ -16,27 +16,27 @@ impl<'a> Tries<'a> {
         self.runs[self.runs.len() - 1]
     }
 
-    /// Those before it.
+    /// The runs before the last.
     pub(crate) fn earlier(&self) -> &[&'a Run] {
         &self.runs[..self.runs.len() - 1]
     }
 }
 
-/// Groups runs by their attempt, in the order given; a run outside of a campaign is a group of its own.
+/// Groups runs by attempt, in the order given. A run outside a campaign forms its own group.
 pub(crate) fn by_attempt(runs: &[Run]) -> Vec<Tries<'_>> {
     let mut all: Vec<Tries<'_>> = Vec::new();
-    let mut places = std::collections::BTreeMap::new();
+    let mut group_indices = std::collections::BTreeMap::new();
     for run in runs {
         let key =
             run.attempt_of_campaign().map(|attempt| (&attempt.campaign, &run.name, &run.tested.digest, attempt.number));
-        match key.and_then(|key| places.get(&key).copied()) {
-            Some(place) => {
-                let tries: &mut Tries<'_> = &mut all[place];
+        match key.and_then(|key| group_indices.get(&key).copied()) {
+            Some(index) => {
+                let tries: &mut Tries<'_> = &mut all[index];
                 tries.runs.push(run);
             }
             None => {
                 if let Some(key) = key {
-                    places.insert(key, all.len());
+                    group_indices.insert(key, all.len());
                 }
                 all.push(Tries { runs: vec![run], name: String::new() });
             }
@@ -45,10 +45,10 @@ pub(crate) fn by_attempt(runs: &[Run]) -> Vec<Tries<'_>> {
     let mut taken = std::collections::BTreeSet::new();
     for tries in &mut all {
         tries.runs.sort_by_key(|run| (run.attempt.as_ref().map_or(0, |attempt| attempt.rerun), run.started));
-        // CI services know a test by this name, whichever steps it had.
+        // CI services identify a test by this name, regardless of the selected steps.
         let name = tries.last().with_attempt(&tries.last().name);
         let with_id = format!("{name} ({})", tries.last().id);
-        // A number is only needed where the same run is given twice.
+        // A number is only needed if the same run is given twice.
         let mut names = [name, with_id.clone()].into_iter().chain((2..).map(|again| format!("{with_id} #{again}")));
         tries.name = names.find(|name| taken.insert(name.clone())).unwrap_or_default();
     }

@@ -1,7 +1,7 @@
-//! Parses the documents of a run folder into a [`Run`]. Behind this border, every text is bounded and printable.
+//! Parses the documents of a run folder into a [`Run`]. Past this boundary, every text is length-limited and printable.
 //!
-//! Folders come from other machines and versions. What an earlier version did not write is unknown, and what only a later version
-//! writes is ignored.
+//! Folders come from other machines and versions. Fields that an older version did not write are unknown, and fields
+//! that only a newer version writes are ignored.
 
 use record::read_back::KeptHeader;
 use serde::de::DeserializeOwned;
@@ -17,8 +17,8 @@ use crate::timeline::Timeline;
 /// Longest text that is kept, characters.
 const TEXT_CHARS_MAX: usize = 2000;
 /// Longest name or id, characters.
-const WORD_CHARS_MAX: usize = 200;
-/// Longest list that is kept: as many test cases as a step keeps. The phases of 60 nodes are fewer.
+const NAME_CHARS_MAX: usize = 200;
+/// Maximum list length, equal to the number of test cases that a step keeps. The phases of 60 nodes also fit.
 const LIST_MAX: usize = 5000;
 
 /// The documents of a run, as bytes.
@@ -44,7 +44,7 @@ impl Documents {
     /// Parses the documents into the run that they describe.
     ///
     /// # Errors
-    /// [`ReadError::Document`] where `run.json` or `verdict.json` is not valid, or the two are of different runs.
+    /// [`ReadError::Document`] if `run.json` or `verdict.json` is invalid, or they belong to different runs.
     pub fn run(mut self, redactor: &Redactor) -> Result<Run, ReadError> {
         let header: KeptHeader = parse("run.json", &self.header, redactor)?;
         let verdict: Option<Verdict> =
@@ -61,7 +61,7 @@ impl Documents {
             None
         });
         let plan = plan.unwrap_or_default();
-        let mut timeline = Timeline::read(&self.events, &self.host, &|value| plain(value, redactor));
+        let mut timeline = Timeline::read(&self.events, &self.host, &|value| sanitize(value, redactor));
         timeline.place_steps(&plan);
         if timeline.unread_lines > 0 {
             self.lacks.push(format!("{} lines of its events that are not understood", timeline.unread_lines));
@@ -70,9 +70,9 @@ impl Documents {
             self.lacks.push(format!("{} more phases, restarts and signs", timeline.left_out));
         }
         Ok(Run {
-            id: one_line(&header.run, WORD_CHARS_MAX),
-            name: one_line(&header.scenario, WORD_CHARS_MAX),
-            k3s: one_line(&header.k3s, WORD_CHARS_MAX),
+            id: one_line(&header.run, NAME_CHARS_MAX),
+            name: one_line(&header.scenario, NAME_CHARS_MAX),
+            k3s: one_line(&header.k3s, NAME_CHARS_MAX),
             started: header.started,
             command: header.command,
             options: header.options,
@@ -92,21 +92,21 @@ impl Documents {
 }
 
 fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8], redactor: &Redactor) -> Result<T, ReadError> {
-    let read = || serde_json::from_value(plain(serde_json::from_slice(bytes)?, redactor));
+    let read = || serde_json::from_value(sanitize(serde_json::from_slice(bytes)?, redactor));
     read().map_err(|error: serde_json::Error| ReadError::Document { name: name.to_owned(), why: error.to_string() })
 }
 
-/// The same value with every text shortened, without secrets, and without characters that a terminal would act on.
-fn plain(value: Value, redactor: &Redactor) -> Value {
+/// Truncates and redacts every string in a value, and escapes terminal control characters.
+fn sanitize(value: Value, redactor: &Redactor) -> Value {
     match value {
-        Value::String(text) => Value::String(plain_text(&text, redactor)),
-        Value::Array(list) => list.into_iter().take(LIST_MAX).map(|one| plain(one, redactor)).collect(),
-        Value::Object(map) => map.into_iter().map(|(name, one)| (name, plain(one, redactor))).collect(),
+        Value::String(text) => Value::String(sanitize_text(&text, redactor)),
+        Value::Array(list) => list.into_iter().take(LIST_MAX).map(|one| sanitize(one, redactor)).collect(),
+        Value::Object(map) => map.into_iter().map(|(name, one)| (name, sanitize(one, redactor))).collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) => value,
     }
 }
 
-pub(crate) fn plain_text(text: &str, redactor: &Redactor) -> String {
+pub(crate) fn sanitize_text(text: &str, redactor: &Redactor) -> String {
     let clean = redactor.clean(text);
     let safe = printable(&clean);
     match safe.char_indices().nth(TEXT_CHARS_MAX) {
@@ -123,7 +123,7 @@ mod tests {
     use crate::testing::Record;
 
     #[test]
-    fn a_step_stands_in_the_rows_of_the_nodes_on_which_it_does_something() {
+    fn step_appears_in_the_rows_of_the_nodes_it_acts_on() {
         let step = |number: u32, name: &str, verb: Value| json!({ "number": number, "name": name, "nodes": ["server-1", "agent-1"], "step": verb });
         let mut unplug = step(3, "unplug eth1", json!({ "unplug": ["eth1"] }));
         unplug["during"] = json!([step(3, "unplug eth1, 1: k3s restart", json!({ "k3s": "restart" }))]);

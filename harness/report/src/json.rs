@@ -5,7 +5,7 @@ use text::printable::printable_json;
 
 use crate::run::Run;
 
-/// Version of the document's form.
+/// Schema version of the document.
 const SCHEMA_VERSION: u32 = 1;
 
 /// The runs with their verdicts, plans and times, but without their logs, which are in the run folders.
@@ -20,12 +20,15 @@ mod tests {
     use crate::testing::{HOSTILE, Record};
 
     #[test]
-    fn what_a_guest_says_is_a_string() {
+    fn guest_output_is_escaped() {
         let text = json(&[Record::failed(1, "product", HOSTILE).run()]);
         let value: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(value["runs"][0]["outcome"], "failed");
-        let said = value["runs"][0]["verdict"]["verdict"]["evidence"][0]["text"].as_str().unwrap();
-        assert!(said.starts_with("</pre><script>alert(1)</script>") && said.contains("\\x1b[31m"), "{said}");
+        let evidence = value["runs"][0]["verdict"]["verdict"]["evidence"][0]["text"].as_str().unwrap();
+        assert!(
+            evidence.starts_with("</pre><script>alert(1)</script>") && evidence.contains("\\x1b[31m"),
+            "{evidence}"
+        );
         assert_eq!((text.lines().count(), text.contains("##"), text.contains('\u{202e}')), (1, false, false));
     }
 }

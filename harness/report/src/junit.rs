@@ -1,9 +1,9 @@
 //! JUnit XML, as CI services read it.
 //!
-//! GitLab drops properties, attributes such as `message` and tries before the last, and of equal names shows only the first;
-//! several actions of GitHub read nothing but the message of `failure` and `error`. So names are unique, the message says everything
-//! that matters, and what an element contains begins with it. Jenkins reads `flakyFailure` and `rerunFailure`, with a `stackTrace` in
-//! it, and neither `flakyError` nor `rerunError`.
+//! GitLab drops properties, attributes such as `message`, and all tries but the last, and shows only the first of
+//! several cases with the same name. Several GitHub actions read only the message of `failure` and `error`. Names are
+//! therefore unique, the message holds everything important, and an element's text starts with the message. Jenkins
+//! reads `flakyFailure` and `rerunFailure` with a nested `stackTrace`, but not `flakyError` or `rerunError`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,7 +22,7 @@ use crate::run::{Outcome, PhaseTook, Run, TestTook};
 /// GitLab reads files below 30 MB.
 pub const JUNIT_BYTES_MAX: usize = 29_000_000;
 
-/// How much detail the file has: less where it would be too large.
+/// The level of detail, which is reduced if the file would be too large.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Detail {
     All,
@@ -30,11 +30,11 @@ enum Detail {
     MessagesOnly,
 }
 
-/// The runs as JUnit XML. Details are left out until it has at most `bytes_max` bytes; the messages stay even where they alone
-/// take more.
+/// Renders runs as JUnit XML. Details are dropped until it fits into `bytes_max` bytes. The messages are kept even if
+/// they alone exceed the limit.
 ///
 /// # Errors
-/// [`SerializeError`] where it cannot be written as XML.
+/// [`SerializeError`] if it cannot be written as XML.
 pub fn junit(runs: &[Run], bytes_max: usize) -> Result<String, SerializeError> {
     let attempts = by_attempt(runs);
     let write = |detail| report(&attempts, detail).to_string().map(|xml| defuse_ci_commands(&xml).into_owned());
@@ -49,7 +49,7 @@ pub fn junit(runs: &[Run], bytes_max: usize) -> Result<String, SerializeError> {
 
 fn report(attempts: &[Tries<'_>], detail: Detail) -> Report {
     let mut report = Report::new("harness");
-    report.set_time(attempts.iter().map(|tries| took(tries.last())).sum());
+    report.set_time(attempts.iter().map(|tries| duration(tries.last())).sum());
     let mut suites: BTreeMap<&str, Vec<&Tries<'_>>> = BTreeMap::new();
     for tries in attempts {
         suites.entry(&tries.last().name).or_default().push(tries);
@@ -76,14 +76,14 @@ fn report(attempts: &[Tries<'_>], detail: Detail) -> Report {
 
 fn suite(name: &str, attempts: &[&Tries<'_>]) -> TestSuite {
     let mut suite = TestSuite::new(name);
-    suite.set_time(attempts.iter().map(|tries| took(tries.last())).sum());
+    suite.set_time(attempts.iter().map(|tries| duration(tries.last())).sum());
     if let Some(first) = attempts.iter().map(|tries| tries.last().started).min() {
         suite.extra.insert("timestamp".into(), first.strftime("%FT%T+00:00").to_string().into());
     }
     suite
 }
 
-fn took(run: &Run) -> Duration {
+fn duration(run: &Run) -> Duration {
     Duration::from_millis(run.verdict.elapsed_ms)
 }
 
@@ -98,25 +98,25 @@ fn case(tries: &Tries<'_>, detail: Detail) -> TestCase {
             status
         }
     };
-    // Only earlier tries that did not pass are reruns to JUnit.
+    // JUnit only treats earlier tries that did not pass as reruns.
     status.add_reruns(tries.earlier().iter().filter(|run| kind(run).is_some()).map(|run| {
         let mut rerun = TestRerun::new(NonSuccessKind::Failure);
-        rerun.set_message(message(run)).set_type(type_of(run)).set_time(took(run));
+        rerun.set_message(message(run)).set_type(type_of(run)).set_time(duration(run));
         rerun.set_stack_trace(content(run, detail));
         rerun
     }));
     let mut case = TestCase::new(tries.name.as_str(), status);
-    case.set_classname(run.name.as_str()).set_time(took(run));
+    case.set_classname(run.name.as_str()).set_time(duration(run));
     if run.outcome == Outcome::Passed && detail != Detail::MessagesOnly {
-        // The caveats say what a pass does not cover, so they stand beside it.
+        // Show the caveats next to the pass, since they list what it does not cover.
         let caveats: String = run.verdict.caveats.iter().take(5).map(|caveat| format!("\nnote: {caveat}")).collect();
         case.set_system_out(format!("run: {}\nk3s: {}{caveats}", run.id, run.k3s));
     }
     case
 }
 
-/// What a run is to JUnit: a failure where the product is to blame, an error where it did not pass for another reason, and `None`
-/// where it passed.
+/// Classifies a run for JUnit: a failure if the product is to blame, an error if it did not pass for another reason,
+/// and `None` if it passed.
 fn kind(run: &Run) -> Option<NonSuccessKind> {
     match (run.outcome, run.verdict.blame) {
         (Outcome::Passed, _) => None,
@@ -129,14 +129,14 @@ fn type_of(run: &Run) -> &'static str {
     if run.outcome == Outcome::Unfinished { "no verdict" } else { run.blamed() }
 }
 
-/// Everything that matters in one line: many readers show no more.
+/// A one-line message with everything important, since many consumers show nothing else.
 fn message(run: &Run) -> String {
     let mut message = match run.outcome {
         Outcome::Unfinished | Outcome::Interrupted => format!("{}: {}", run.outcome.word(), run.why()),
         Outcome::Failed | Outcome::Passed => format!("{} is to blame: {}", run.blamed(), run.why()),
     };
-    for seen in run.verdict.found.evidence.iter().take(2) {
-        let line = one_line(&seen.text, 200);
+    for evidence in run.verdict.found.evidence.iter().take(2) {
+        let line = one_line(&evidence.text, 200);
         if !message.contains(&line) {
             let _ = write!(message, " | {line}");
         }
@@ -150,39 +150,39 @@ fn content(run: &Run, detail: Detail) -> String {
     format!("{}\n{description}", message(run))
 }
 
-/// The verdict as text of some lines.
+/// The verdict as multi-line text.
 fn description(run: &Run) -> String {
     let found = &run.verdict.found;
     let mut out = String::new();
-    let mut say = |what: &str, text: &str| {
+    let mut add_line = |what: &str, text: &str| {
         if !text.is_empty() {
             let _ = writeln!(out, "{what}: {}", one_line(text, 600));
         }
     };
-    say("run", &run.id);
-    say("k3s", &run.k3s);
-    say("known", &run.quarantine().unwrap_or_default());
-    say("failed", &run.failed_of());
+    add_line("run", &run.id);
+    add_line("k3s", &run.k3s);
+    add_line("known", &run.quarantine().unwrap_or_default());
+    add_line("failed", &run.failed_of());
     for later in run.later_failures() {
-        say("then failed in", &later);
+        add_line("then failed in", &later);
     }
-    say("what may explain it", &run.may_explain().unwrap_or_default());
-    say("what happened", &found.summary);
+    add_line("what may explain it", &run.may_explain().unwrap_or_default());
+    add_line("what happened", &found.summary);
     for seen in found.evidence.iter().take(10) {
         let node = seen.node.as_ref().map_or_else(String::new, |node| format!("{node}: "));
-        say("seen", &format!("{node}{}: {}", seen.says, seen.text));
+        add_line("seen", &format!("{node}{}: {}", seen.says, seen.text));
     }
     for line in found.last_words.iter().flat_map(|words| &words.lines).take(20) {
-        say("said last", &line.text);
+        add_line("said last", &line.text);
     }
     for cause in found.contributing.iter().take(5) {
-        say("contributing", &cause.text);
+        add_line("contributing", &cause.text);
     }
     for step in found.remedy.iter().take(5) {
-        say("to do", step);
+        add_line("to do", step);
     }
     for caveat in run.verdict.caveats.iter().take(5) {
-        say("note", caveat);
+        add_line("note", caveat);
     }
     out
 }
@@ -193,7 +193,7 @@ fn phases(tries: &Tries<'_>) -> Vec<TestCase> {
     let mut names: Vec<String> = Vec::new();
     let mut parts: BTreeMap<String, Vec<&PhaseTook>> = BTreeMap::new();
     for phase in &run.verdict.phases {
-        // The node stays whole: it tells parts of one name apart.
+        // The node name is not truncated, because it distinguishes parts with the same name.
         let node = phase.node.as_ref().map_or_else(String::new, |node| format!(" {node}"));
         let name = format!("{}{node}", one_line(&phase.phase, 100));
         if !parts.contains_key(&name) {
@@ -221,7 +221,7 @@ fn test_case(tries: &Tries<'_>, step: &PhaseTook, test: &TestTook) -> TestCase {
         "ok" => TestCaseStatus::success(),
         "skipped" => TestCaseStatus::skipped(),
         _ if step.outcome == "ok" || kind(tries.last()).is_none() => {
-            // As with phases: Jenkins calls a build with a red case unstable.
+            // As with phases, report it as skipped: Jenkins marks a build with any failed case as unstable.
             let why = if step.outcome == "ok" { "but its step passed" } else { "which the scenario allows" };
             let allowed = format!("{}, {why}", test.outcome);
             text = if text.is_empty() { allowed } else { format!("{allowed}: {text}") };
@@ -239,7 +239,7 @@ fn test_case(tries: &Tries<'_>, step: &PhaseTook, test: &TestTook) -> TestCase {
 }
 
 fn phase_status(run: &Run, phase: &PhaseTook) -> TestCaseStatus {
-    // Each step that failed is told, also one that ran after the first failure.
+    // Every failed step is reported, including those that ran after the first failure.
     let ended_the_run = phase.is_step
         || run.verdict.failure.as_ref().is_some_and(|failure| {
             failure.phase.as_ref() == Some(&phase.phase) && (failure.node == phase.node || phase.node.is_none())
@@ -253,7 +253,7 @@ fn phase_status(run: &Run, phase: &PhaseTook) -> TestCaseStatus {
     };
     let text = format!("{}: {}", phase.outcome, one_line(&phase.note, 500));
     status.set_message(text.as_str()).set_description(text);
-    // A skipped case has no type: nobody is to blame for it, and Jenkins' schema does not allow one.
+    // A skipped case has no type: there is no blame, and the Jenkins schema does not allow one.
     if !matches!(status, TestCaseStatus::Skipped { .. }) {
         status.set_type(type_of(run));
     }
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_product_fails_all_else_is_an_error_and_nothing_red_is_green() {
+    fn product_blame_is_a_failure_and_other_non_passes_are_errors() {
         let mut killed = Record::passed(5);
         killed.verdict = None;
         let unknown = Record::failed(6, "weather", "x");
@@ -307,9 +307,9 @@ mod tests {
         verdict["failure"] = serde_json::json!({"phase": "steps", "step": "2 pytest", "chain": ["it exited 1"]});
         let xml = xml(&[record.run()]);
         let report = read(&xml);
-        let (whole, parts) = (&report.test_suites[0], &report.test_suites[1]);
+        let (runs_suite, parts) = (&report.test_suites[0], &report.test_suites[1]);
         assert!(xml.contains("product is to blame: step 2 pytest: it exited 1"), "{xml}");
-        assert_eq!((whole.tests, whole.failures), (1, 1));
+        assert_eq!((runs_suite.tests, runs_suite.failures), (1, 1));
         assert_eq!((parts.tests, parts.failures), (5, 3), "{xml}");
     }
 
@@ -324,8 +324,8 @@ mod tests {
         let xml = xml(&[passed, expected].map(Record::run));
         let report = read(&xml);
         assert_eq!((report.failures, report.errors), (0, 0), "{xml}");
-        let is_said = |why: &str| xml.matches(&format!("message=\"failed, {why}: 1 == 2\"")).count() == 1;
-        assert!(is_said("but its step passed") && is_said("which the scenario allows"), "{xml}");
+        let is_reported = |why: &str| xml.matches(&format!("message=\"failed, {why}: 1 == 2\"")).count() == 1;
+        assert!(is_reported("but its step passed") && is_reported("which the scenario allows"), "{xml}");
     }
 
     #[test]
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_test_suite_of_a_step_is_there_to_its_end() {
+    fn long_test_suite_is_not_truncated() {
         let mut record = Record::of_step(1);
         let tests = (0..5000).map(|n| serde_json::json!({ "name": format!("test {n}"), "outcome": "ok" }));
         record.verdict.as_mut().unwrap()["phases"][0]["tests"] = tests.collect();
@@ -359,7 +359,7 @@ mod tests {
         let report = read(&xml);
         let suite = &report.test_suites[0];
         assert_eq!((suite.tests, suite.errors, suite.failures), (2, 0, 1));
-        // As Jenkins reads them.
+        // The elements that Jenkins reads.
         for element in ["flakyFailure", "rerunFailure"] {
             let (_, tried) = xml.split_once(&format!("<{element} ")).unwrap();
             let (tried, after) = tried.split_once(&format!("</{element}>")).unwrap();
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_element_contains_says_why_as_its_message_does() {
+    fn element_text_starts_with_its_message() {
         // GitLab shows the text inside of an element, and most others the message.
         let runs = [Record::failed(1, "environment", "x"), Record::failed(2, "product", "x")].map(Record::run);
         for xml in [xml(&runs), junit(&runs, 0).unwrap()] {
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_some_steps_has_them_in_its_title_only() {
+    fn selected_steps_appear_in_the_title_but_not_in_junit() {
         let mut run = Record::passed(1).run();
         run.tested.steps = "until 3".to_owned();
         assert_eq!(run.title(), "smoke, steps until 3");
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_left_out_from_the_least() {
+    fn least_important_details_are_dropped_first() {
         let runs: Vec<Run> = (0..50).map(|n| Record::failed(n, "product", &"x<".repeat(900)).run()).collect();
         let all = xml(&runs).len();
         let less = junit(&runs, all - 1).unwrap();
@@ -420,15 +420,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_guest_says_is_text() {
+    fn guest_output_is_escaped() {
         let mut record = Record::failed(1, "product", HOSTILE);
         record.header["scenario"] = HOSTILE.into();
         record.header["k3s"] = HOSTILE.into();
         let xml = xml(&[record.run()]);
         let report = read(&xml);
         assert!(format!("{report:?}").contains("<script>alert(1)</script> ]]> <![CDATA["), "{report:?}");
-        for obeyed in ["<script", "<![CDATA", "\x1b", "\u{202e}", "##"] {
-            assert!(!xml.contains(obeyed), "{obeyed:?} in {xml}");
+        for dangerous in ["<script", "<![CDATA", "\x1b", "\u{202e}", "##"] {
+            assert!(!xml.contains(dangerous), "{dangerous:?} in {xml}");
         }
         assert!(!xml.lines().any(|line| line.trim_start().starts_with("::")), "{xml}");
     }

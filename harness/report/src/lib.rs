@@ -1,23 +1,25 @@
-//! Reports of runs as HTML, Markdown, JUnit XML, traces and JSON. They can be made at any time from the run folders.
+//! Reports of runs as HTML, Markdown, JUnit XML, traces and JSON. They can be generated from the run folders at any
+//! time.
 //!
 //! | file | concern |
 //! |---|---|
 //! | `run` | what a report knows of a run |
 //! | `documents` | parses the documents of a run folder, of any version, into a [`Run`] with bounded, printable texts |
-//! | `run_folder` | reading a run folder within bounds |
-//! | `plan`, `timeline` | what the run was to do; what happened when |
-//! | `attempt_runs` | runs of one attempt, in the order they were made |
-//! | `printable` | escapes text that a CI's runner would act on |
+//! | `run_folder` | reads a run folder, with size limits |
+//! | `plan`, `timeline` | the planned machines and network; what happened when |
+//! | `attempt_runs` | the runs of one attempt, in order |
+//! | `printable` | escapes text that a CI runner would interpret as a command |
 //! | `junit` | JUnit XML |
 //! | `markdown` | Markdown, for summaries and comments |
 //! | `perfetto` | a trace that opens in Perfetto |
 //! | `otlp` | traces for OpenTelemetry |
 //! | `json` | the data behind all reports |
-//! | `page` | HTML, one file; also the frame and the parts of pictures for pages about other things than runs |
-//! | `recent` | what the same test did before |
+//! | `page` | a single-file HTML page; also the page frame and SVG helpers for other kinds of page |
+//! | `recent` | earlier results of the same test |
 //! | `rerun_command` | the command line that repeats a run |
 //!
-//! Architecture invariant: what a guest or a program has said is text in every format, and only `run_folder` does I/O.
+//! Architecture invariant: output of guests and programs is rendered as inert text in every format, and only
+//! `run_folder` does I/O.
 
 mod attempt_runs;
 mod documents;

@@ -1,7 +1,7 @@
 //! Markdown as GitHub and GitLab render it: for the summary of a job, and for a comment.
 //!
-//! GitHub drops a summary that is too large, and refuses such a comment. So the text has a maximum size: the most important parts
-//! come first, and what was left out is named.
+//! GitHub drops an oversized summary and rejects an oversized comment, so the text has a size limit. The most important
+//! parts come first, and a note says what was omitted.
 
 use std::fmt::Write as _;
 
@@ -15,43 +15,44 @@ pub const SUMMARY_BYTES_MAX: usize = 1 << 20;
 /// GitHub accepts comments of this many characters; a text never has more characters than bytes.
 pub const COMMENT_BYTES_MAX: usize = 65_535;
 
-/// Room for the notes at the end.
+/// Bytes reserved for the notes at the end.
 const END_BYTES: usize = 400;
-/// Most failed test cases of a step that are listed.
+/// Maximum number of failed test cases listed per step.
 const TESTS_SHOWN: usize = 30;
-/// Most passed runs that are listed.
+/// Maximum number of passed runs listed.
 const PASSES_SHOWN: usize = 500;
 
-/// The runs as Markdown of at most `bytes_max`: those that did not pass are shown in full, and those that passed are folded.
+/// Renders runs as Markdown of at most `bytes_max` bytes. Runs that did not pass are shown in full, and passed runs are
+/// collapsed.
 #[must_use]
 pub fn markdown(runs: &[Run], bytes_max: usize) -> String {
     let (passed, others): (Vec<&Run>, Vec<&Run>) = runs.iter().partition(|run| run.outcome == Outcome::Passed);
     let mut out = String::new();
     if runs.len() > 1 {
-        let _ = writeln!(out, "## {}\n", Run::count_in_words(runs));
+        let _ = writeln!(out, "## {}\n", Run::describe_pass_count(runs));
     }
     let alone = runs.len() == 1;
     let in_full: &[&Run] = if alone && others.is_empty() { &passed } else { &others };
-    let mut left = bytes_max.saturating_sub(out.len() + END_BYTES);
-    // Every verdict first; their details where there is room.
+    let mut bytes_left = bytes_max.saturating_sub(out.len() + END_BYTES);
+    // Add all verdicts first, then their details if they fit.
     let mut parts: Vec<(String, String)> = Vec::new();
     for run in in_full {
         let verdict = verdict(run);
-        if verdict.len() > left {
+        if verdict.len() > bytes_left {
             break;
         }
-        left -= verdict.len();
+        bytes_left -= verdict.len();
         parts.push((verdict, String::new()));
     }
     let missing = in_full.len() - parts.len();
     let folded = if alone || missing > 0 { String::new() } else { passes(&passed) };
-    let mut cut = usize::from(folded.len() > left);
+    let mut cut = usize::from(folded.len() > bytes_left);
     let folded = if cut > 0 { String::new() } else { folded };
-    left -= folded.len();
+    bytes_left -= folded.len();
     for (run, (_, more)) in in_full.iter().zip(&mut parts) {
         let details = details(run);
-        if details.len() <= left {
-            left -= details.len();
+        if details.len() <= bytes_left {
+            bytes_left -= details.len();
             *more = details;
         } else {
             cut += 1;
@@ -72,7 +73,7 @@ pub fn markdown(runs: &[Run], bytes_max: usize) -> String {
     out
 }
 
-/// The part that has to be read: how the run ended, why, and the evidence.
+/// The essential part: how the run ended, why, and the evidence.
 fn verdict(run: &Run) -> String {
     let found = &run.verdict.found;
     let time = if run.outcome == Outcome::Unfinished {
@@ -88,26 +89,26 @@ fn verdict(run: &Run) -> String {
         }
     };
     if let Some(quarantine) = run.quarantine() {
-        let _ = writeln!(out, "{}\n", words(&quarantine));
+        let _ = writeln!(out, "{}\n", prose(&quarantine));
     }
     let (why, may_explain) = (run.why(), run.may_explain());
-    let sure = match (run.mode(), found.confidence.as_str()) {
-        (Some(_), sure @ ("high" | "medium" | "low")) => format!(" ({sure} confidence)"),
+    let confidence = match (run.mode(), found.confidence.as_str()) {
+        (Some(_), confidence @ ("high" | "medium" | "low")) => format!(" ({confidence} confidence)"),
         _ => String::new(),
     };
     if !why.is_empty() {
-        // The confidence is that of the failure mode, not of what a step says.
-        let sure = if may_explain.is_none() { sure.as_str() } else { "" };
-        let _ = writeln!(out, "**{}**{sure}\n", words(&one_line(&why, 500)));
+        // The confidence applies to the failure mode, not to a step's own failure message.
+        let confidence = if may_explain.is_none() { confidence.as_str() } else { "" };
+        let _ = writeln!(out, "**{}**{confidence}\n", prose(&one_line(&why, 500)));
     }
     for later in run.later_failures() {
-        let _ = writeln!(out, "then failed in {}\n", words(&later));
+        let _ = writeln!(out, "then failed in {}\n", prose(&later));
     }
     if let Some(finding) = may_explain {
-        let _ = writeln!(out, "What may explain it: {}{sure}\n", words(&one_line(&finding, 500)));
+        let _ = writeln!(out, "What may explain it: {}{confidence}\n", prose(&one_line(&finding, 500)));
     }
     if run.mode().is_some() && !found.summary.is_empty() {
-        let _ = writeln!(out, "{}\n", words(&one_line(&found.summary, 500)));
+        let _ = writeln!(out, "{}\n", prose(&one_line(&found.summary, 500)));
     }
     let lines: Vec<String> = found
         .evidence
@@ -122,13 +123,13 @@ fn verdict(run: &Run) -> String {
         let _ = writeln!(out, "<pre>{}</pre>\n", lines.join("\n"));
     }
     if let Some(recent) = &run.recent {
-        let _ = writeln!(out, "{}\n", words(&one_line(&recent.summary, 500)));
+        let _ = writeln!(out, "{}\n", prose(&one_line(&recent.summary, 500)));
     }
     let _ = writeln!(out, "k3s: {}, run {}\n", code(&one_line(&run.k3s, 200)), code(&run.id));
     out
 }
 
-/// The part to look things up in: what to do, and the phases.
+/// The reference part: remedies and phases.
 fn details(run: &Run) -> String {
     let (mut out, verdict) = (String::new(), &run.verdict);
     let failed_of = run.failed_of();
@@ -139,7 +140,7 @@ fn details(run: &Run) -> String {
     let remedy = verdict.found.remedy.iter().map(|step| ("to do", step));
     let caveats = verdict.caveats.iter().map(|caveat| ("note", caveat));
     for (what, text) in contributing.chain(remedy).chain(caveats).take(20) {
-        let _ = writeln!(out, "- {what}: {}", words(&one_line(text, 500)));
+        let _ = writeln!(out, "- {what}: {}", prose(&one_line(text, 500)));
     }
     if !verdict.phases.is_empty() {
         out.push_str("\n<details><summary>Phases</summary>\n\n| phase | node | took | |\n|---|---|--:|---|\n");
@@ -148,15 +149,15 @@ fn details(run: &Run) -> String {
             let tries = if phase.attempts > 1 { format!(", {} attempts", phase.attempts) } else { String::new() };
             let note =
                 if phase.note.is_empty() { String::new() } else { format!(" {}", code(&one_line(&phase.note, 200))) };
-            let (name, outcome, took) = (words(&phase.phase), words(&phase.outcome), human_ms(phase.elapsed_ms));
+            let (name, outcome, took) = (prose(&phase.phase), prose(&phase.outcome), human_ms(phase.elapsed_ms));
             let _ = writeln!(out, "| {name} | {node} | {took} | {outcome}{tries}{note} |");
-            let Some((failed, all)) = phase.told_tests(TESTS_SHOWN) else { continue };
+            let Some((failed, all)) = phase.summarize_tests(TESTS_SHOWN) else { continue };
             for test in failed {
                 let (name, text) = (code(&one_line(&test.name, 200)), code(&one_line(&test.message, 300)));
                 let _ =
-                    writeln!(out, "| … {name} | | {} | {} {text} |", human_ms(test.elapsed_ms), words(&test.outcome));
+                    writeln!(out, "| … {name} | | {} | {} {text} |", human_ms(test.elapsed_ms), prose(&test.outcome));
             }
-            let _ = writeln!(out, "| … {} | | | |", words(&all));
+            let _ = writeln!(out, "| … {} | | | |", prose(&all));
         }
         out.push_str("\n</details>\n");
     }
@@ -180,24 +181,26 @@ fn passes(runs: &[&Run]) -> String {
     out
 }
 
-/// A text as code, in which mentions and links have no effect.
+/// Formats a text as code, in which mentions and links have no effect.
 fn code(text: &str) -> String {
     format!("<code>{}</code>", escaped(text))
 }
 
-/// A text in a sentence: an invisible joiner keeps `@name` and `#1` from being a mention or a reference.
-fn words(text: &str) -> String {
+/// Escapes a text for use in a sentence. An invisible joiner stops `@name` and `#1` from becoming a mention or a
+/// reference.
+fn prose(text: &str) -> String {
     escaped(text).replace("&#64;", "&#64;&#8288;").replace("&#35;", "&#35;&#8288;")
 }
 
-/// Replaces everything that Markdown, HTML or a runner could act on by character references, so that the text can stand anywhere.
+/// Replaces everything that Markdown, HTML or a CI runner could interpret with character references, so the text is
+/// safe anywhere.
 fn escaped(text: &str) -> String {
     let mut out = String::with_capacity(text.len() * 2);
     let mut before = ' ';
     for c in text.chars() {
         // `www.` would become a link.
         let is_plain = !c.is_ascii_punctuation() || matches!(c, ',' | '-') || (c == '.' && !matches!(before, 'w' | 'W'))
-            // GitLab carries out a line that begins with `/close`.
+            // GitLab executes a line that begins with a quick action such as `/close`.
             || (c == '/' && !out.is_empty());
         if is_plain {
             out.push(c);
@@ -215,7 +218,7 @@ mod tests {
     use crate::testing::{HOSTILE, Record};
 
     #[test]
-    fn no_text_begins_with_what_gitlab_carries_out() {
+    fn leading_slash_is_escaped_for_gitlab() {
         assert_eq!(escaped("/close a/b"), "&#47;close a/b");
     }
 
@@ -233,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_of_which_no_phase_failed_says_why_it_did() {
+    fn reason_is_given_when_no_phase_failed() {
         let why = |field: &str, value: serde_json::Value| {
             let mut record = Record::passed(1);
             let verdict = record.verdict.as_mut().unwrap();
@@ -246,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_its_environment_has_spoiled_is_no_cause() {
+    fn step_is_not_the_cause_if_the_environment_is_to_blame() {
         assert!(Record::of_step(1).run().may_explain().is_some());
         let mut record = Record::of_step(1);
         record.verdict.as_mut().unwrap()["blame"] = "environment".into();
@@ -262,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bound_is_passed_and_what_is_cut_is_said() {
+    fn size_limit_is_respected_and_omissions_are_noted() {
         let runs: Vec<Run> = (0..60)
             .map(|n| Record::failed(n, "product", &"|".repeat(900)).run())
             .chain([Record::passed(1).run()])
@@ -273,13 +276,13 @@ mod tests {
             let text = markdown(&runs, bytes_max);
             assert!(text.len() <= bytes_max, "{} of {bytes_max}", text.len());
             assert!(text.starts_with("## 60 of 61 runs did not pass"));
-            let is_whole = !text.contains("no room");
-            assert_eq!(is_whole, bytes_max > all, "{bytes_max}");
+            let is_complete = !text.contains("no room");
+            assert_eq!(is_complete, bytes_max > all, "{bytes_max}");
         }
     }
 
     #[test]
-    fn a_quarantine_is_told_in_every_form() {
+    fn quarantine_appears_in_every_format() {
         let run = Record::failed(1, "product", "x").quarantined().run();
         let text = markdown(std::slice::from_ref(&run), SUMMARY_BYTES_MAX);
         let mut lines = text.lines().filter(|line| !line.is_empty());
@@ -296,12 +299,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_guest_says_is_text() {
+    fn guest_output_is_escaped() {
         let text = markdown(&[Record::failed(1, "product", HOSTILE).run()], SUMMARY_BYTES_MAX);
-        for obeyed in
+        for dangerous in
             ["<script", "<img", "`b`", "```", "${{", "##[", "##v", "::", "](", "@someone", "\x1b", "\u{202e}", "http:"]
         {
-            assert!(!text.contains(obeyed), "{obeyed:?} in {text}");
+            assert!(!text.contains(dangerous), "{dangerous:?} in {text}");
         }
         assert!(text.contains("&#60;script&#62;alert&#40;1&#41;&#60;/script&#62;"), "{text}");
         let rows = text.lines().filter(|line| line.starts_with('|'));

@@ -1,6 +1,6 @@
-//! Runs as traces of OpenTelemetry: what OTLP takes over HTTP, as JSON.
+//! Runs as OpenTelemetry traces, in the JSON encoding of OTLP/HTTP.
 //!
-//! Ids are made of the run's id, so that a trace that is sent again is the same trace.
+//! Ids are derived from the run's id, so sending a run again produces the same trace.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use text::printable::printable_json;
 use crate::run::{Outcome, Run};
 use crate::timeline::Span;
 
-/// Most events of a span; OpenTelemetry's own default.
+/// Maximum number of events per span; OpenTelemetry's default.
 const EVENTS_MAX: usize = 128;
 
 /// Values of OTLP's enumerations.
@@ -22,7 +22,7 @@ const STATUS_UNSET: u8 = 0;
 const STATUS_OK: u8 = 1;
 const STATUS_ERROR: u8 = 2;
 
-/// The service and the parent span that traces belong to, as OpenTelemetry's variables name them.
+/// The service and parent span that traces belong to, from OpenTelemetry's environment variables.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TraceContext {
     /// Attributes of the service.
@@ -55,16 +55,16 @@ pub struct VariableError {
 pub fn pairs(variable: &'static str, text: &str) -> Result<Vec<(String, String)>, VariableError> {
     let pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
-        let plain = |text: &str| percent_decode_str(text.trim()).decode_utf8().ok().map(String::from);
-        Some((plain(name).filter(|name| !name.is_empty())?, plain(value)?))
+        let decode = |text: &str| percent_decode_str(text.trim()).decode_utf8().ok().map(String::from);
+        Some((decode(name).filter(|name| !name.is_empty())?, decode(value)?))
     };
     let pairs = text.split(',').filter(|part| !part.trim().is_empty()).map(pair).collect::<Option<_>>();
     pairs.ok_or(VariableError { variable, expected: "a list like name=value,name=value" })
 }
 
 impl TraceContext {
-    /// Reads `OTEL_SERVICE_NAME`, `OTEL_RESOURCE_ATTRIBUTES` and `TRACEPARENT`, or `CI_TRACEPARENT`, which GitLab sets. Also
-    /// returns the variables that are invalid: each of them is ignored as a whole, as OpenTelemetry and W3C have it.
+    /// Reads `OTEL_SERVICE_NAME`, `OTEL_RESOURCE_ATTRIBUTES` and `TRACEPARENT` (or GitLab's `CI_TRACEPARENT`). Also
+    /// returns an error for each invalid variable. Those are ignored entirely, as OpenTelemetry and the W3C specify.
     pub fn find(variable: impl Fn(&str) -> Option<String>) -> (Self, Vec<VariableError>) {
         let get = |name| variable(name).filter(|value| !value.trim().is_empty());
         let mut ignored = Vec::new();
@@ -83,7 +83,7 @@ impl TraceContext {
         (Self { resource, parent }, ignored)
     }
 
-    /// Whether the trace is to be kept. The parent span decides; without one, it is.
+    /// Whether the trace is sampled. The parent span decides; without a parent, it is.
     #[must_use]
     pub fn is_sampled(&self) -> bool {
         self.parent.as_ref().is_none_or(|parent| parent.is_sampled)
@@ -101,10 +101,10 @@ impl Parent {
             };
             let (version, trace, span, flags) = (next(2)?, next(32)?, next(16)?, next(2)?);
             let is_id = |id: &str| id.bytes().any(|byte| byte != b'0');
-            let is_whole = version != "ff" && (version != "00" || parts.next().is_none());
+            let is_valid = version != "ff" && (version != "00" || parts.next().is_none());
             let is_sampled = u8::from_str_radix(flags, 16).ok()? & 1 == 1;
             let parent = Self { trace: trace.to_owned(), span: span.to_owned(), is_sampled };
-            (is_whole && is_id(trace) && is_id(span)).then_some(parent)
+            (is_valid && is_id(trace) && is_id(span)).then_some(parent)
         };
         let expected = "like 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         parse().ok_or(VariableError { variable, expected })
@@ -124,19 +124,19 @@ fn resource(run: &Run, context: &TraceContext) -> Value {
     values.extend(context.resource.iter().map(|(name, value)| (name.as_str(), value.as_str())));
     let attributes: Vec<Value> = values.into_iter().filter_map(|(name, value)| attribute(name, value)).collect();
     let trace = context.parent.as_ref().map_or_else(|| id(run, "trace", 16), |parent| parent.trace.clone());
-    let whole = whole(run, &trace, context.parent.as_ref());
+    let root_span = root_span(run, &trace, context.parent.as_ref());
     let phases = run.timeline.spans.iter().enumerate().map(|(at, span)| phase(run, &trace, at, span));
     json!({
         "resource": { "attributes": attributes },
         "scopeSpans": [{
             "scope": { "name": "harness", "version": run.harness_version },
-            "spans": std::iter::once(whole).chain(phases).collect::<Vec<_>>(),
+            "spans": std::iter::once(root_span).chain(phases).collect::<Vec<_>>(),
         }],
     })
 }
 
-/// The run's own span.
-fn whole(run: &Run, trace: &str, parent: Option<&Parent>) -> Value {
+/// The root span of a run.
+fn root_span(run: &Run, trace: &str, parent: Option<&Parent>) -> Value {
     let (verdict, timeline) = (&run.verdict, &run.timeline);
     let (status, code) = match run.outcome {
         Outcome::Passed => ("success", STATUS_OK),
@@ -146,7 +146,7 @@ fn whole(run: &Run, trace: &str, parent: Option<&Parent>) -> Value {
     };
     let (sources, ci) = (run.origin.sources.as_ref(), run.origin.ci.as_ref());
     let is_failure = run.outcome == Outcome::Failed;
-    // Names of OpenTelemetry's conventions where it has any.
+    // Use the names of OpenTelemetry's semantic conventions where they exist.
     let texts = [
         ("test.suite.name", Some(run.name.as_str())),
         ("test.suite.run.status", Some(status)),
@@ -215,17 +215,17 @@ fn phase(run: &Run, trace: &str, at: usize, span: &Span) -> Value {
     })
 }
 
-/// An attribute; none where there is nothing to say.
+/// A string attribute; `None` if the value is empty.
 fn attribute(name: &str, value: &str) -> Option<Value> {
     (!value.is_empty()).then(|| json!({ "key": name, "value": { "stringValue": value } }))
 }
 
-/// The id of a part of a run, of this many bytes: always the same for the same part.
+/// A deterministic id of `bytes` bytes for a part of a run.
 fn id(run: &Run, part: &str, bytes: usize) -> String {
     text::hex(&Sha256::digest(format!("{}\n{part}", run.id))[..bytes])
 }
 
-/// Nanoseconds since 1970, as OTLP has them in JSON: a text.
+/// Nanoseconds since 1970, as a string, which OTLP's JSON encoding requires.
 fn nanos(run: &Run, after_ms: u64) -> String {
     let zero: Timestamp = run.timeline.zero.unwrap_or(run.started);
     let after = SignedDuration::from_millis(i64::try_from(after_ms).unwrap_or(i64::MAX));
@@ -246,15 +246,15 @@ mod tests {
         (context, ignored.iter().map(ToString::to_string).collect())
     }
 
-    /// The context of variables that are all valid.
+    /// Builds a context, asserting that all variables are valid.
     fn context(variables: &[(&str, &str)]) -> TraceContext {
         let (context, ignored) = find(variables);
         assert_eq!(ignored, [""; 0]);
         context
     }
 
-    fn run(said: &str) -> Run {
-        let mut run = Record::failed(1, "product", said).attempt(3, 0).run();
+    fn run(line: &str) -> Run {
+        let mut run = Record::failed(1, "product", line).attempt(3, 0).run();
         let node = Some("server-1".to_owned());
         run.timeline.zero = Some(run.started);
         run.timeline.end_ms = 5000;
@@ -269,7 +269,7 @@ mod tests {
         };
         run.timeline.spans =
             vec![span("boot", "ok", Some(2000)), span("join", "failed", Some(4000)), span("x", "", None)];
-        run.timeline.marks = vec![Mark { kind: MarkKind::Fatal, node, at_ms: 3000, text: said.to_owned() }];
+        run.timeline.marks = vec![Mark { kind: MarkKind::Fatal, node, at_ms: 3000, text: line.to_owned() }];
         run
     }
 
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_is_where_the_variables_say() {
+    fn trace_context_comes_from_the_environment() {
         let context = context(&[
             ("TRACEPARENT", PARENT),
             ("OTEL_SERVICE_NAME", "k3s tests"),
@@ -289,11 +289,14 @@ mod tests {
         let trace: Value = serde_json::from_str(&otlp(&[run(HOSTILE)], &context)).unwrap();
         let resource = &trace["resourceSpans"][0];
         let attributes = resource["resource"]["attributes"].as_array().unwrap();
-        let told: Vec<_> = attributes
+        let attribute_texts: Vec<_> = attributes
             .iter()
             .map(|one| format!("{}={}", one["key"].as_str().unwrap(), one["value"]["stringValue"].as_str().unwrap()))
             .collect();
-        assert_eq!(told, ["host.name=h", "service.name=k3s tests", "service.version=0.1.0", "team=edge,core"]);
+        assert_eq!(
+            attribute_texts,
+            ["host.name=h", "service.name=k3s tests", "service.version=0.1.0", "team=edge,core"]
+        );
         let spans = resource["scopeSpans"][0]["spans"].as_array().unwrap();
         assert!(spans.iter().all(|span| span["traceId"] == "0af7651916cd43dd8448eb211c80319c"));
         assert_eq!(spans[0]["parentSpanId"], "b7ad6b7169203331");
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_what_they_should_be_or_ignored_by_name() {
+    fn invalid_variables_are_ignored_and_reported() {
         assert!(context(&[("TRACEPARENT", PARENT)]).is_sampled());
         assert!(!context(&[("TRACEPARENT", &PARENT.replace("-01", "-00"))]).is_sampled());
         context(&[("TRACEPARENT", &PARENT.replace("00-0a", "01-0a").replace("-01", "-01-x"))]);
@@ -322,8 +325,8 @@ mod tests {
     }
 
     #[test]
-    fn a_job_of_gitlab_is_the_parent_where_no_other_is_named() {
-        // As GitLab's page of predefined variables has it: the pipeline's id, and one made of the job's.
+    fn gitlab_job_is_the_fallback_parent() {
+        // The format from GitLab's page on predefined variables: the pipeline's id, and an id derived from the job's.
         let job = "00-000000000000000000000000a24630a5-d57d4350c5866fa0-01";
         let parent = |variables: &[(&str, &str)]| find(variables).0.parent.unwrap().span;
         assert_eq!(parent(&[("CI_TRACEPARENT", job)]), "d57d4350c5866fa0");
@@ -332,22 +335,22 @@ mod tests {
     }
 
     #[test]
-    fn of_very_many_events_the_last_are_told() {
+    fn only_the_last_events_are_kept() {
         let mut run = run("x");
         let mark = |at_ms| Mark { kind: MarkKind::Restart, node: None, at_ms, text: String::new() };
         run.timeline.marks = (0..1000).map(mark).collect();
         let trace: Value = serde_json::from_str(&otlp(&[run], &TraceContext::default())).unwrap();
-        let whole = &trace["resourceSpans"][0]["scopeSpans"][0]["spans"][0];
+        let root_span = &trace["resourceSpans"][0]["scopeSpans"][0]["spans"][0];
         assert_eq!(
-            (whole["events"].as_array().unwrap().len(), &whole["droppedEventsCount"]),
+            (root_span["events"].as_array().unwrap().len(), &root_span["droppedEventsCount"]),
             (EVENTS_MAX, &json!(872))
         );
     }
 
     #[test]
-    fn a_mode_that_only_may_explain_a_step_is_no_attribute() {
-        let said = |record: Record| otlp(&[record.run()], &TraceContext::default());
-        assert!(said(Record::failed(1, "product", "x")).contains("harness.failure_mode"));
-        assert!(!said(Record::of_step(1)).contains("harness.failure_mode"));
+    fn failure_mode_is_omitted_if_a_step_is_the_cause() {
+        let render = |record: Record| otlp(&[record.run()], &TraceContext::default());
+        assert!(render(Record::failed(1, "product", "x")).contains("harness.failure_mode"));
+        assert!(!render(Record::of_step(1)).contains("harness.failure_mode"));
     }
 }

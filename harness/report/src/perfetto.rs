@@ -6,25 +6,25 @@ use text::printable::printable_json;
 use crate::run::Run;
 use crate::timeline::Span;
 
-/// Most threads of a node: phases that overlap have one each.
+/// Maximum number of threads per node. Overlapping phases get one each.
 const LANES_MAX: usize = 100;
 
-/// The runs as one trace: a process for each, a thread for the lab and for each node.
+/// Renders runs as one trace, with a process per run and a thread for the lab and for each node.
 #[must_use]
 pub fn trace(runs: &[Run]) -> String {
     let first = runs.iter().filter_map(|run| run.timeline.zero).min();
     let mut events = Vec::new();
     for (run, pid) in runs.iter().zip(1_usize..) {
-        // All runs have the same time axis, so each one begins when it did.
+        // All runs share one time axis, so each is offset by its start time.
         let after = first.and_then(|first| Some(run.timeline.zero?.duration_since(first).as_millis()));
         let begun_ms = after.and_then(|ms| u64::try_from(ms).ok()).unwrap_or(0);
         events.push(json!({ "ph": "M", "pid": pid, "name": "process_name", "args": { "name": format!("{} {}", run.title(), run.id) } }));
-        add(&mut events, run, pid, begun_ms);
+        add_run_events(&mut events, run, pid, begun_ms);
     }
     printable_json(&json!({ "displayTimeUnit": "ms", "traceEvents": events }).to_string()).into_owned()
 }
 
-fn add(events: &mut Vec<Value>, run: &Run, pid: usize, begun_ms: u64) {
+fn add_run_events(events: &mut Vec<Value>, run: &Run, pid: usize, begun_ms: u64) {
     let timeline = &run.timeline;
     let us = |ms: u64| (begun_ms + ms) * 1000;
     let mut rows: Vec<Option<&str>> = vec![None];
@@ -76,8 +76,8 @@ mod tests {
     use crate::testing::{HOSTILE, Record};
     use crate::timeline::{Mark, MarkKind, Share};
 
-    fn run(minute: u32, said: &str) -> Run {
-        let mut run = Record::failed(minute, "product", said).run();
+    fn run(minute: u32, line: &str) -> Run {
+        let mut run = Record::failed(minute, "product", line).run();
         let timeline = &mut run.timeline;
         timeline.zero = Some(run.started);
         timeline.end_ms = 5000;
@@ -90,7 +90,7 @@ mod tests {
             ..Span::default()
         };
         timeline.spans = vec![span("boot", 1000, Some(3000)), span("network", 2000, None)];
-        timeline.marks = vec![Mark { kind: MarkKind::Fatal, node: node.clone(), at_ms: 4000, text: said.to_owned() }];
+        timeline.marks = vec![Mark { kind: MarkKind::Fatal, node: node.clone(), at_ms: 4000, text: line.to_owned() }];
         timeline.cpu.insert("server-1".to_owned(), vec![Share { from_ms: 1000, to_ms: 2000, ran: 0.5, waited: 0.25 }]);
         run
     }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_keep_their_distance_in_time_and_every_event_its_form() {
+    fn runs_keep_their_time_offsets_and_events_are_well_formed() {
         let trace: Value = serde_json::from_str(&trace(&[run(3, "x"), run(1, HOSTILE)])).unwrap();
         let events = trace["traceEvents"].as_array().unwrap();
         for event in events {

@@ -1,4 +1,4 @@
-//! The parts of `plan.json` that reports show. What a version of the harness did not write is left out.
+//! The parts of `plan.json` that reports show. Missing fields get their defaults.
 
 use record::read_back::part_name;
 use serde::de::IgnoredAny;
@@ -18,7 +18,7 @@ pub struct Plan {
     pub nodes: Vec<Node>,
     /// DHCP servers of the harness.
     pub dhcp: Vec<DhcpServer>,
-    /// The steps of the scenario; they only say where their time is drawn.
+    /// The scenario's steps. They are only used to choose the timeline rows for each step.
     #[serde(skip_serializing)]
     pub steps: Vec<Step>,
 }
@@ -35,7 +35,7 @@ pub struct Step {
     verb: Verb,
 }
 
-/// The verbs that do something on nodes and are recorded as one part for all of them.
+/// The verbs that act on nodes but are recorded as a single part for all of them.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(default)]
 struct Verb {
@@ -45,7 +45,7 @@ struct Verb {
 }
 
 impl Plan {
-    /// The nodes on which something is done by the step of this name, `step 3 the app answers`; none for one of the whole lab.
+    /// Returns the nodes that the step named `part` (`step 3 the app answers`) acts on; empty for a lab-wide step.
     pub(crate) fn nodes_of_step(&self, part: &str) -> &[String] {
         let mut steps = self.steps.iter().flat_map(|step| std::iter::once(step).chain(&step.during));
         let found = steps.find(|step| part_name("", Some(&format!("{} {}", step.number, step.name))) == part);
@@ -70,7 +70,7 @@ pub struct Switch {
 pub struct Port {
     /// Its number.
     pub port: u16,
-    /// The VLAN of untagged frames; 0 is the switch's own.
+    /// The VLAN of untagged frames; 0 is the switch's default.
     pub native_vlan: Option<u16>,
     /// VLANs whose frames are tagged.
     pub tagged_vlans: Vec<u16>,
@@ -171,7 +171,7 @@ pub struct DhcpServer {
 }
 
 impl Plan {
-    /// The VLANs that a port lets through, in words.
+    /// Describes the VLANs that a port carries.
     #[must_use]
     pub fn vlans(&self, switch: &str, port: u16) -> String {
         let ports = self.switches.iter().filter(|planned| planned.name == switch).flat_map(|planned| &planned.ports);

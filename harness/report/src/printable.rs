@@ -1,6 +1,7 @@
-//! Makes text safe to print in a CI job, where the runner takes some lines of the output for commands (see [`text::printable`]).
+//! Makes text safe to print in a CI job, whose runner interprets some output lines as commands (see
+//! [`text::printable`]).
 
-/// The same XML or HTML, with character references in place of what a runner would take for a command.
+/// Replaces anything in XML or HTML that a runner would interpret as a command with character references.
 pub(crate) fn defuse_ci_commands(markup: &str) -> String {
     let mut out = String::with_capacity(markup.len() + 64);
     for line in markup.split_inclusive('\n') {
@@ -30,9 +31,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runner_finds_no_command() {
-        let said = "a ::b::\n  ::set-output name=x::y\n##[add-path]/x ##vso[task] ###\n";
-        let shown = defuse_ci_commands(said);
+    fn ci_commands_are_defused() {
+        let input = "a ::b::\n  ::set-output name=x::y\n##[add-path]/x ##vso[task] ###\n";
+        let shown = defuse_ci_commands(input);
         assert_eq!(shown, "a ::b::\n  &#58;&#58;set-output name=x::y\n#&#35;[add-path]/x #&#35;vso[task] #&#35;#\n");
         assert!(!shown.contains("##"));
     }

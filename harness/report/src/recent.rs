@@ -1,18 +1,19 @@
-//! What the same test did before. It comes from the history of the machine that makes the report, not from the run's folder.
+//! Earlier results of the same test. They come from the history on the machine that generates the report, not from the
+//! run folder.
 
 use jiff::Timestamp;
 use serde::Serialize;
 use text::redact::Redactor;
 
-use crate::documents::plain_text;
+use crate::documents::sanitize_text;
 use crate::run::Outcome;
 
-/// The latest runs of a test up to the one that is reported.
+/// The latest runs of a test, up to the reported one.
 #[derive(Debug, Clone, Serialize)]
 pub struct Recent {
-    /// How many they are, and how often the test passed, in a sentence.
+    /// One sentence with the number of runs and the pass rate.
     pub summary: String,
-    /// The runs, the earliest first; the last one is that of the report.
+    /// The runs, earliest first. The last one is the reported run.
     pub runs: Vec<RecentRun>,
 }
 
@@ -29,30 +30,30 @@ pub struct RecentRun {
     pub blame: Option<String>,
     /// The failure mode or look-alike that explains it.
     pub mode: Option<String>,
-    /// The step that failed and is the cause, as in `step the app answers`; the mode then only may explain it.
+    /// The step that caused the failure, as in `step the app answers`. `mode` is then only a possible explanation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// Whether it failed where the same test of the same sources also passed.
+    /// Whether it failed although the same test also passed on the same sources.
     pub flaky: bool,
 }
 
 impl Recent {
-    /// The same with its texts treated as those of a run folder: shortened, without secrets, and without characters that a
-    /// terminal would act on.
+    /// Sanitizes the texts like those of a run folder: truncated, redacted, and with terminal control characters
+    /// escaped.
     #[must_use]
     pub fn plain(mut self, redactor: &Redactor) -> Self {
-        self.summary = plain_text(&self.summary, redactor);
+        self.summary = sanitize_text(&self.summary, redactor);
         for run in &mut self.runs {
-            run.mode = run.mode.as_deref().map(|mode| plain_text(mode, redactor));
-            run.step = run.step.as_deref().map(|step| plain_text(step, redactor));
+            run.mode = run.mode.as_deref().map(|mode| sanitize_text(mode, redactor));
+            run.step = run.step.as_deref().map(|step| sanitize_text(step, redactor));
         }
         self
     }
 }
 
 impl RecentRun {
-    /// How it ended, in some words: `failed of the environment: FM-1, flaky`.
-    pub(crate) fn words(&self) -> String {
+    /// Describes the outcome: `failed of the environment: FM-1, flaky`.
+    pub(crate) fn describe(&self) -> String {
         let blame = self.blame.as_ref().map_or_else(String::new, |blame| format!(" of the {blame}"));
         let cause = self.step.as_ref().or(self.mode.as_ref()).map_or_else(String::new, |cause| format!(": {cause}"));
         let flaky = if self.flaky { ", flaky" } else { "" };

@@ -4,22 +4,24 @@ use record::origin::TestKind;
 
 use crate::run::Run;
 
-/// Options that say how a run was watched, not what it did.
-const WATCHING: [&str; 2] = ["--format=", "--wait-for-host="];
+/// Options that affect how a run was observed, not what it did.
+const OBSERVER_OPTIONS: [&str; 2] = ["--format=", "--wait-for-host="];
 
-/// The same command with the same seed, and with the options that variables or `harness.yaml` gave it, as these may differ where it is
-/// typed. Every word is quoted for the shell, as it comes from the records.
+/// Returns the run's command line with the same seed. Options from environment variables or `harness.yaml` are made
+/// explicit, since those may differ where the command is pasted. Every argument is shell-quoted, because the records
+/// are untrusted.
 pub(crate) fn command(run: &Run) -> String {
-    let words: Vec<&str> = match run.tested.kind {
+    let args: Vec<&str> = match run.tested.kind {
         // The command that `harness detect --command` has run comes after its own options and `--`.
-        TestKind::Command => run.command.iter().skip_while(|word| *word != "--").skip(1).map(String::as_str).collect(),
+        TestKind::Command => run.command.iter().skip_while(|arg| *arg != "--").skip(1).map(String::as_str).collect(),
         TestKind::Scenario => {
             let rest = run.command.iter().skip(1).map(String::as_str);
-            let rest: Vec<&str> = rest.filter(|word| !WATCHING.iter().any(|option| word.starts_with(option))).collect();
-            // Behind `--`, no word is an option.
-            let (given, names) = rest.split_at(rest.iter().position(|word| *word == "--").unwrap_or(rest.len()));
+            let rest: Vec<&str> =
+                rest.filter(|arg| !OBSERVER_OPTIONS.iter().any(|option| arg.starts_with(option))).collect();
+            // Arguments after `--` are not options.
+            let (given, names) = rest.split_at(rest.iter().position(|arg| *arg == "--").unwrap_or(rest.len()));
             let name = |option: &str| option.split('=').next().unwrap_or_default().to_owned();
-            let is_given = |option: &&str| given.iter().any(|word| name(word) == name(option));
+            let is_given = |option: &&str| given.iter().any(|arg| name(arg) == name(option));
             let others = run.options.iter().map(String::as_str).filter(|option| !is_given(option));
             std::iter::once("harness").chain(given.iter().copied()).chain(others).chain(names.iter().copied()).collect()
         }
@@ -27,7 +29,7 @@ pub(crate) fn command(run: &Run) -> String {
     let seed = run.attempt.as_ref().map_or_else(String::new, |attempt| {
         format!("HARNESS_ATTEMPT={} HARNESS_SEED={} ", attempt.number, attempt.seed)
     });
-    format!("{seed}{}", shell_words::join(words))
+    format!("{seed}{}", shell_words::join(args))
 }
 
 #[cfg(test)]
@@ -38,7 +40,7 @@ mod tests {
     use crate::testing::Record;
 
     #[test]
-    fn it_repeats_the_run_and_nothing_else() {
+    fn command_repeats_the_run_and_is_shell_quoted() {
         let mut record = Record::passed(1).attempt(3, 0);
         record.header["command"] = json!(["/proc/self/exe", "run", "./a b.yaml", "--format=json", "--k3s=$(reboot)"]);
         assert_eq!(
@@ -47,7 +49,7 @@ mod tests {
         );
         let mut record = Record::passed(1);
         record.header["command"] = json!(["harness", "run", "--accel", "tcg", "--warm", "--", "mine"]);
-        // As a run with HARNESS_K3S=file:./k3s has them.
+        // The options of a run with HARNESS_K3S=file:./k3s.
         record.header["options"] = json!(["--accel=tcg", "--k3s=file:/src/my k3s", "--warm=true"]);
         assert_eq!(command(&record.run()), "harness run --accel tcg --warm '--k3s=file:/src/my k3s' -- mine");
         let mut record = Record::passed(1);

@@ -13,23 +13,24 @@ use crate::printable::one_line;
 use crate::recent::Recent;
 use crate::timeline::Timeline;
 
-/// Most failures after the first one that are told by themselves.
+/// Maximum number of later failures listed individually.
 const LATER_FAILURES_MAX: usize = 10;
 
-/// A run, as read from its folder. Every text in it is bounded and has no characters that a terminal would act on.
+/// A run, as read from its folder. Every text in it is length-limited and free of terminal control characters.
 #[derive(Debug, Clone, Serialize)]
 pub struct Run {
     /// Its id, also the name of its folder.
     pub id: String,
-    /// The scenario's name, or the command in words.
+    /// The scenario's name, or a description of the command.
     pub name: String,
-    /// Which k3s, in words that say whether it was real k3s.
+    /// A description of the k3s, including whether it was real k3s.
     pub k3s: String,
     /// When it began.
     pub started: Timestamp,
     /// The command line.
     pub command: Vec<String>,
-    /// The options that say what was tested and how, also those that did not stand in the command line; empty where that is not known.
+    /// The options that selected what was tested and how, including those not given on the command line; empty if
+    /// unknown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
     /// Version of the harness.
@@ -42,7 +43,7 @@ pub struct Run {
     pub attempt: Option<Attempt>,
     /// How it ended.
     pub outcome: Outcome,
-    /// How it ended, in detail; empty where it has no verdict.
+    /// How it ended, in detail; empty if it has no verdict.
     pub verdict: Verdict,
     /// The planned machines and network; empty for a command.
     pub plan: Plan,
@@ -50,10 +51,10 @@ pub struct Run {
     pub timeline: Timeline,
     /// Logs of its nodes and of a command.
     pub logs: Vec<Log>,
-    /// What the same test did before; none where that is not known on this machine.
+    /// Earlier results of the same test; `None` if this machine has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recent: Option<Recent>,
-    /// What this report leaves out, or what the run folder should have and lacks.
+    /// What this report omits, or what is missing from the run folder.
     pub lacks: Vec<String>,
 }
 
@@ -65,7 +66,7 @@ pub struct Verdict {
     pub run: String,
     /// Whether the run passed, an expected failure included.
     pub passed: bool,
-    /// Who is to blame; `None` where the run passed, or where this version does not know the value.
+    /// Who is to blame; `None` if the run passed, or if this version does not know the value.
     #[serde(deserialize_with = "record::read_back::known_or_default")]
     pub blame: Option<Blame>,
     /// The entry of the project's quarantine that excuses the failure, if any.
@@ -76,13 +77,13 @@ pub struct Verdict {
     /// Whether the scenario expects a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub failure_expected: bool,
-    /// Processes and files of the lab that would not go.
+    /// Processes and files of the lab that teardown failed to remove.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub leftovers: Vec<String>,
     /// What the evidence shows.
     #[serde(rename = "verdict")]
     pub found: Finding,
-    /// What was different from k3s's defaults or left out, such as longer time-outs.
+    /// What was different from k3s's defaults or left out, such as longer timeouts.
     pub caveats: Vec<String>,
     /// The phases with their times, in the order they ended.
     pub phases: Vec<PhaseTook>,
@@ -100,12 +101,12 @@ pub struct Failure {
     pub phase: Option<String>,
     /// The node.
     pub node: Option<String>,
-    /// The step, where it was one: `3 the app answers`.
+    /// The step, if it was one: `3 the app answers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
     /// The error and its causes, outermost first.
     pub chain: Vec<String>,
-    /// What to do about it.
+    /// How to fix it.
     pub hint: Option<String>,
 }
 
@@ -115,7 +116,7 @@ pub struct Failure {
 pub struct Finding {
     /// The failure mode.
     pub id: Option<String>,
-    /// A known explanation that is no failure mode.
+    /// A known explanation that is not a failure mode.
     pub look_alike: Option<LookAlike>,
     /// Its name.
     pub name: String,
@@ -123,11 +124,11 @@ pub struct Finding {
     pub summary: String,
     /// The node the cause is on.
     pub node: Option<String>,
-    /// How sure: `high`, `medium` or `low`.
+    /// The confidence: `high`, `medium` or `low`.
     pub confidence: String,
-    /// Why it is that sure.
+    /// The reason for that confidence.
     pub reason: String,
-    /// The lines it rests on.
+    /// The lines that it is based on.
     pub evidence: Vec<Evidence>,
     /// What followed from it.
     pub consequences: Vec<String>,
@@ -135,11 +136,11 @@ pub struct Finding {
     pub contributing: Vec<LogLine>,
     /// What to do, in order.
     pub remedy: Vec<String>,
-    /// What the log says last, where no mode explains the failure.
+    /// The last lines of the log, if no mode explains the failure.
     pub last_words: Option<LastWords>,
 }
 
-/// A known explanation that is no failure mode.
+/// A known explanation that is not a failure mode.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LookAlike {
@@ -147,19 +148,19 @@ pub struct LookAlike {
     pub id: String,
 }
 
-/// A line the verdict rests on.
+/// A line that the verdict is based on.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Evidence {
     /// What it means.
     pub says: String,
-    /// The node, where known.
+    /// The node, if known.
     pub node: Option<String>,
     /// The stream or file it was read from.
     pub origin: String,
-    /// Line number there, from 1, where counted.
+    /// Line number there, from 1, if counted.
     pub line: Option<u64>,
-    /// When it was said, on the host's clock.
+    /// When it was printed, on the host's clock.
     pub at: Option<Timestamp>,
     /// The line.
     pub text: String,
@@ -175,7 +176,7 @@ pub struct LogLine {
     pub text: String,
 }
 
-/// What a log says last.
+/// The last lines of a log.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LastWords {
@@ -185,7 +186,7 @@ pub struct LastWords {
     pub lines: Vec<LogLine>,
 }
 
-/// A phase as `verdict.json` has it.
+/// A phase as stored in `verdict.json`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct WrittenPhase {
@@ -200,8 +201,8 @@ struct WrittenPhase {
 }
 
 impl From<WrittenPhase> for PhaseTook {
-    fn from(written: WrittenPhase) -> Self {
-        let WrittenPhase { phase, node, step, outcome, elapsed_ms, attempts, note, tests } = written;
+    fn from(stored: WrittenPhase) -> Self {
+        let WrittenPhase { phase, node, step, outcome, elapsed_ms, attempts, note, tests } = stored;
         let (phase, is_step) = (part_name(&phase, step.as_deref()), step.is_some());
         Self { phase, node, outcome, elapsed_ms, attempts, note, is_step, tests }
     }
@@ -227,7 +228,7 @@ pub struct TestTook {
 pub struct PhaseTook {
     /// The phase; `step 3 the app answers` for a step.
     pub phase: String,
-    /// The node, where the phase runs for each.
+    /// The node, if the phase runs per node.
     pub node: Option<String>,
     /// `ok`, `failed`, `interrupted` or `skipped`.
     pub outcome: String,
@@ -235,7 +236,7 @@ pub struct PhaseTook {
     pub elapsed_ms: u64,
     /// How many attempts it took.
     pub attempts: u32,
-    /// The outcome in words.
+    /// A description of the outcome.
     pub note: String,
     /// Whether it is a step of the scenario.
     #[serde(skip)]
@@ -246,8 +247,8 @@ pub struct PhaseTook {
 }
 
 impl PhaseTook {
-    /// The test cases that did not pass, at most `max` of them, and how all of them ended; `None` where there are none.
-    pub(crate) fn told_tests(&self, max: usize) -> Option<(Vec<&TestTook>, String)> {
+    /// Returns at most `max` failed test cases and a summary of all outcomes; `None` if there are no test cases.
+    pub(crate) fn summarize_tests(&self, max: usize) -> Option<(Vec<&TestTook>, String)> {
         let count = |outcome: &str| self.tests.iter().filter(|test| test.outcome == outcome).count();
         let (passed, skipped) = (count("ok"), count("skipped"));
         let failed = self.tests.len() - passed - skipped;
@@ -271,13 +272,13 @@ pub struct Log {
     pub name: String,
     /// The text.
     pub text: String,
-    /// Bytes that were left out in its middle, where a line says so.
+    /// The number of bytes omitted from the middle. A line in `text` marks the gap.
     pub cut_bytes: u64,
 }
 
 impl Run {
-    /// How many of several runs passed, in words.
-    pub(crate) fn count_in_words(runs: &[Self]) -> String {
+    /// Describes how many of the runs passed.
+    pub(crate) fn describe_pass_count(runs: &[Self]) -> String {
         match runs.iter().filter(|run| run.outcome != Outcome::Passed).count() {
             0 => format!("all {} runs passed", runs.len()),
             others => format!("{others} of {} runs did not pass", runs.len()),
@@ -290,19 +291,20 @@ impl Run {
         self.attempt.as_ref().filter(|attempt| !attempt.campaign.is_empty())
     }
 
-    /// What it is called in texts for people: its name, the steps where it had not all of them, and which attempt it is.
+    /// The display name: the run's name, its steps if not all were selected, and its attempt number.
     #[must_use]
     pub fn title(&self) -> String {
         self.with_attempt(&one_line(&self.tested.name(&self.name), 400))
     }
 
-    /// A name of the run, and which attempt it is.
+    /// Appends the attempt number, if any, to `name`.
     pub(crate) fn with_attempt(&self, name: &str) -> String {
         let number = self.attempt_of_campaign().map(|attempt| format!(" attempt {}", attempt.number));
         format!("{name}{}", number.unwrap_or_default())
     }
 
-    /// The failure mode or look-alike that explains a failure, or only may explain why a step failed: see [`Run::known_cause`].
+    /// The failure mode or look-alike that explains a failure. If a step is the cause, it is only a possible
+    /// explanation: see [`Run::known_cause`].
     #[must_use]
     pub fn mode(&self) -> Option<&str> {
         let found = &self.verdict.found;
@@ -310,27 +312,29 @@ impl Run {
         id.filter(|_| self.outcome != Outcome::Passed)
     }
 
-    /// The failure mode or look-alike that is the cause of a failure: what programs are told. Where a step is the cause, no mode is.
+    /// The failure mode or look-alike that caused a failure, for machine-readable output. `None` if a step is the
+    /// cause.
     #[must_use]
     pub fn known_cause(&self) -> Option<&str> {
-        self.mode().filter(|_| !self.is_of_step())
+        self.mode().filter(|_| !self.is_caused_by_step())
     }
 
-    /// What the run itself says went wrong, in one line; empty where it says nothing.
+    /// The run's own failure message, in one line; empty if there is none.
     #[must_use]
     pub fn failed_of(&self) -> String {
         let Verdict { failure, leftovers, failure_expected, .. } = &self.verdict;
         let step = failure.iter().filter_map(|failure| failure.step.as_ref()).map(|step| format!("step {step}"));
         let chain = failure.iter().flat_map(|failure| &failure.chain);
         let chain = chain.filter_map(|part| part.lines().next()).map(str::to_owned);
-        let said = step.chain(chain).collect::<Vec<_>>().join(": ");
-        if said.is_empty() && self.outcome == Outcome::Failed {
+        let message = step.chain(chain).collect::<Vec<_>>().join(": ");
+        if message.is_empty() && self.outcome == Outcome::Failed {
             return failed_at_its_end(leftovers, *failure_expected).unwrap_or_default();
         }
-        said
+        message
     }
 
-    /// The steps that failed after the first one, or on other nodes, each with its reason; of many, the last line says how many more.
+    /// The steps that failed after the first one or on other nodes, each with its reason. If there are too many, the
+    /// last line counts the rest.
     #[must_use]
     pub fn later_failures(&self) -> Vec<String> {
         let failure = self.verdict.failure.as_ref();
@@ -351,7 +355,7 @@ impl Run {
         lines
     }
 
-    /// The failure mode in words, and where it was seen.
+    /// Describes the failure mode and the node it was seen on.
     fn finding(&self) -> Option<String> {
         let found = &self.verdict.found;
         let on = found.node.as_ref().map_or_else(String::new, |node| format!(" on {node}"));
@@ -359,7 +363,7 @@ impl Run {
     }
 
     /// Whether a step of the scenario is the cause.
-    fn is_of_step(&self) -> bool {
+    fn is_caused_by_step(&self) -> bool {
         let step = self.verdict.failure.as_ref().and_then(|failure| failure.step.as_deref());
         self.outcome == Outcome::Failed && step_at_fault(self.verdict.blame, Some(&part_name("", step))).is_some()
     }
@@ -367,10 +371,11 @@ impl Run {
     /// The failure mode that may explain why a step failed. Reports show it below the step's own reason.
     #[must_use]
     pub fn may_explain(&self) -> Option<String> {
-        self.finding().filter(|_| self.is_of_step())
+        self.finding().filter(|_| self.is_caused_by_step())
     }
 
-    /// Why it ended as it did, in one line: what the evidence shows, else what the log says last, else what the run says.
+    /// Why the run ended as it did, in one line: the failure mode, else the log's last message, else the run's own
+    /// failure message.
     #[must_use]
     pub fn why(&self) -> String {
         let found = &self.verdict.found;
@@ -379,7 +384,7 @@ impl Run {
             Outcome::Passed => String::new(),
             Outcome::Unfinished if self.verdict.failure.is_some() => self.failed_of(),
             Outcome::Unfinished => "the run goes on, or was killed".to_owned(),
-            Outcome::Failed if self.is_of_step() => self.failed_of(),
+            Outcome::Failed if self.is_caused_by_step() => self.failed_of(),
             Outcome::Failed | Outcome::Interrupted => {
                 let last =
                     found.last_words.as_ref().and_then(|words| words.headline.as_ref()).map(|headline| &headline.text);
@@ -388,7 +393,7 @@ impl Run {
         }
     }
 
-    /// What contributing causes are called: in a run that passed, they are only warnings.
+    /// The label for contributing causes. In a passed run they are only warnings.
     #[must_use]
     pub const fn contributing_word(&self) -> &'static str {
         match self.outcome {
@@ -397,14 +402,14 @@ impl Run {
         }
     }
 
-    /// Who is to blame, as a headline says it, and whether the failure blocks.
+    /// The headline text for who is to blame and whether the failure blocks.
     #[must_use]
     pub fn blamed_in_headline(&self) -> String {
         let quarantined = if self.verdict.quarantined.is_some() { "; in quarantine, does not block" } else { "" };
         format!("blame: {}{quarantined}", self.blamed())
     }
 
-    /// Until when and why the failure is in quarantine, in one line; `None` where it is not.
+    /// Until when and why the failure is in quarantine, in one line; `None` if it is not.
     #[must_use]
     pub fn quarantine(&self) -> Option<String> {
         let Quarantined { until, owner, reason, tracker } = self.verdict.quarantined.as_ref()?;

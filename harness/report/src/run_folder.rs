@@ -1,4 +1,4 @@
-//! Reading a run folder within bounds and without following links.
+//! Reads a run folder, with size limits and without following symlinks.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -10,12 +10,13 @@ use serde_json::json;
 use text::printable::printable;
 use text::redact::Redactor;
 
-use crate::documents::{Documents, plain_text};
+use crate::documents::{Documents, sanitize_text};
 use crate::run::{Failure, Log, Run};
 
-/// Most that is read of `events.ndjson` and of `host.ndjson`, bytes: hours of a run. Of larger ones the middle is passed over.
+/// Maximum bytes read from each of `events.ndjson` and `host.ndjson`, enough for hours of a run. The middle of a larger
+/// file is skipped.
 const LINES_BYTES_MAX: u64 = 8 << 20;
-/// Most logs of a run that are read; 60 nodes have five each.
+/// Maximum number of logs read per run: five each for 60 nodes.
 const LOGS_MAX: usize = 300;
 
 /// Why a run folder could not be read.
@@ -26,10 +27,10 @@ pub enum ReadError {
     Io {
         /// The file.
         path: Utf8PathBuf,
-        /// What the system says.
+        /// The underlying error.
         source: io::Error,
     },
-    /// It is no run folder.
+    /// It is not a run folder.
     #[error("{0} has no run.json, so it is no run folder")]
     NoRun(Utf8PathBuf),
     /// A document is not valid.
@@ -45,12 +46,13 @@ pub enum ReadError {
 /// Reads a run folder, with at most `logs_bytes_max` bytes of its logs.
 ///
 /// # Errors
-/// [`ReadError`] where it has no valid `run.json`, or its verdict is damaged. The run names other files that cannot be read.
+/// [`ReadError`] if it has no valid `run.json` or its verdict is damaged. Other unreadable files are listed in
+/// [`Run::lacks`].
 pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Result<Run, ReadError> {
     let mut lacks = Vec::new();
-    let header = document(&folder.join("run.json"))?.ok_or_else(|| ReadError::NoRun(folder.to_owned()))?;
-    let verdict = document(&folder.join("verdict.json"))?;
-    let plan = document(&folder.join("plan.json")).unwrap_or_else(|error| {
+    let header = read_document(&folder.join("run.json"))?.ok_or_else(|| ReadError::NoRun(folder.to_owned()))?;
+    let verdict = read_document(&folder.join("verdict.json"))?;
+    let plan = read_document(&folder.join("plan.json")).unwrap_or_else(|error| {
         lacks.push(format!("its plan: {error}"));
         None
     });
@@ -59,7 +61,7 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
             let Some(file) = file else { return Ok(String::new()) };
             let failed = |source| ReadError::Io { path: folder.join(name), source };
             let bytes = file.metadata().map_err(failed)?.len();
-            let ends = ends(file, bytes, LINES_BYTES_MAX).map_err(failed)?;
+            let ends = read_ends(file, bytes, LINES_BYTES_MAX).map_err(failed)?;
             if ends.cut_bytes > 0 {
                 lacks.push(format!("{} bytes in the middle of {name}", ends.cut_bytes));
             }
@@ -78,27 +80,27 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
     Documents { header, verdict, plan, events, host, logs, lacks }.run(redactor)
 }
 
-/// A run folder that [`read`] has refused, as a run without a verdict. In the report of several runs, it must neither be missing nor look
-/// as if it had passed.
+/// Represents a run folder that [`read`] rejected as a run without a verdict. In a report of several runs, it must
+/// neither be missing nor appear to have passed.
 ///
 /// # Errors
-/// The `error` of [`read`], where there is no such folder, or it has no name to report it by.
+/// Returns `error` if the folder does not exist or has no name to report it by.
 pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> Result<Run, ReadError> {
     if !folder.is_dir() {
         return Err(error);
     }
-    let why = plain_text(&record::error::chain_of(&error).join(": "), redactor);
-    let of_folder = || {
+    let why = sanitize_text(&record::error::chain_of(&error).join(": "), redactor);
+    let fallback_header = || {
         let changed = folder.metadata().and_then(|meta| meta.modified()).ok();
         let started = changed.and_then(|changed| Timestamp::try_from(changed).ok()).unwrap_or(Timestamp::UNIX_EPOCH);
         let name = folder.file_name();
         json!({ "run": name, "scenario": name, "started": started }).to_string().into_bytes()
     };
-    // It may be another document that cannot be read.
-    let header = document(&folder.join("run.json")).ok().flatten();
+    // `run.json` may be fine, and another document unreadable.
+    let header = read_document(&folder.join("run.json")).ok().flatten();
     let run = header
         .into_iter()
-        .chain(std::iter::once_with(of_folder))
+        .chain(std::iter::once_with(fallback_header))
         .find_map(|header| Documents { header, lacks: vec![why.clone()], ..Documents::default() }.run(redactor).ok());
     let mut run = run.ok_or(error)?;
     let chain = vec!["its records cannot be read".to_owned(), why];
@@ -110,7 +112,7 @@ fn open(path: &Utf8Path) -> Result<Option<File>, ReadError> {
     record::read_back::open(path).map_err(|source| ReadError::Io { path: path.to_owned(), source })
 }
 
-fn document(path: &Utf8Path) -> Result<Option<Vec<u8>>, ReadError> {
+fn read_document(path: &Utf8Path) -> Result<Option<Vec<u8>>, ReadError> {
     let Some(file) = open(path)? else { return Ok(None) };
     let failed = |source| ReadError::Io { path: path.to_owned(), source };
     let mut bytes = Vec::new();
@@ -122,31 +124,32 @@ fn document(path: &Utf8Path) -> Result<Option<Vec<u8>>, ReadError> {
     Ok(Some(text.into_bytes()))
 }
 
-/// The logs of a run: those of its nodes, and `output.log` of a command. Room that small logs do not need goes to larger ones.
+/// Reads the logs of a run's nodes, and a command's `output.log`. The budget that small logs leave unused goes to
+/// larger ones.
 fn logs(folder: &Utf8Path, bytes_max: u64, redactor: &Redactor, lacks: &mut Vec<String>) -> Vec<Log> {
-    let mut found: Vec<(Option<String>, String, File, u64)> = Vec::new();
+    let mut opened: Vec<(Option<String>, String, File, u64)> = Vec::new();
     for (node, path) in log_files(folder) {
         let name = path.file_name().unwrap_or_default().to_owned();
         match open(&path).map(|file| file.and_then(|file| Some((file.metadata().ok()?.len(), file)))) {
             Ok(Some((0, _)) | None) => {}
-            Ok(Some((bytes, file))) => found.push((node, name, file, bytes)),
+            Ok(Some((bytes, file))) => opened.push((node, name, file, bytes)),
             Err(error) => lacks.push(format!("{name} could not be read: {error}")),
         }
     }
     if bytes_max == 0 {
-        if !found.is_empty() {
-            lacks.push(format!("its {} logs, which are in its run folder", found.len()));
+        if !opened.is_empty() {
+            lacks.push(format!("its {} logs, which are in its run folder", opened.len()));
         }
         return Vec::new();
     }
-    // The smallest first, each within an equal share of what is left.
-    found.sort_by_key(|(.., bytes)| *bytes);
-    let (mut left, mut count) = (bytes_max, found.len() as u64);
+    // Smallest first, each limited to an equal share of the remaining budget.
+    opened.sort_by_key(|(.., bytes)| *bytes);
+    let (mut left, mut count) = (bytes_max, opened.len() as u64);
     let mut logs = Vec::new();
-    for (node, name, file, bytes) in found {
+    for (node, name, file, bytes) in opened {
         let share = left / count;
         count -= 1;
-        match ends(file, bytes, share) {
+        match read_ends(file, bytes, share) {
             Ok(Ends { head, tail, cut_bytes }) => {
                 left -= (bytes - cut_bytes).min(left);
                 let text = match cut_bytes {
@@ -192,16 +195,16 @@ fn log_files(folder: &Utf8Path) -> Vec<(Option<String>, Utf8PathBuf)> {
     files
 }
 
-/// The beginning and the end of a file, in whole lines; a small one is all beginning.
+/// The head and tail of a file, in complete lines. A small file is all head.
 struct Ends {
     head: String,
     tail: String,
-    /// What is left out between them.
+    /// The number of bytes omitted between them.
     cut_bytes: u64,
 }
 
-/// Reads `bytes_max` at most of a file that has `bytes`.
-fn ends(mut file: File, bytes: u64, bytes_max: u64) -> io::Result<Ends> {
+/// Reads at most `bytes_max` bytes from the head and tail of a file of size `bytes`.
+fn read_ends(mut file: File, bytes: u64, bytes_max: u64) -> io::Result<Ends> {
     let mut read = |from: u64, count: u64| -> io::Result<Vec<u8>> {
         let mut part = Vec::new();
         file.seek(SeekFrom::Start(from))?;
@@ -212,7 +215,7 @@ fn ends(mut file: File, bytes: u64, bytes_max: u64) -> io::Result<Ends> {
     if bytes <= bytes_max {
         return Ok(Ends { head: text(&read(0, bytes)?), tail: String::new(), cut_bytes: 0 });
     }
-    // The end gets most of the room, as the reason for a failure is mostly near it.
+    // The tail gets most of the budget, because the reason for a failure is usually near the end.
     let head_max = bytes_max / 4;
     let tail_max = bytes_max - head_max;
     let (mut head, tail) = (read(0, head_max)?, read(bytes - tail_max, tail_max)?);
@@ -240,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_log_has_its_ends_and_says_what_is_missing() {
+    fn large_log_keeps_head_and_tail_and_marks_the_gap() {
         let (_dir, path) = folder();
         let lines: String = (0..10_000).map(|n| format!("line {n}\n")).collect();
         fs::write(path.join("nodes/server-1/journal.log"), &lines).unwrap();
@@ -251,12 +254,12 @@ mod tests {
         assert!(journal.text.starts_with("line 0\nline 1\n") && journal.text.ends_with("\nline 9999\n"));
         let kept = lines.len() as u64 - journal.cut_bytes;
         assert!((7900..=8000).contains(&kept), "{kept}");
-        let said = format!("\n[… {} bytes are left out here; the run folder has them …]\nline ", journal.cut_bytes);
-        assert!(journal.text.contains(&said), "{}", journal.text);
+        let marker = format!("\n[… {} bytes are left out here; the run folder has them …]\nline ", journal.cut_bytes);
+        assert!(journal.text.contains(&marker), "{}", journal.text);
     }
 
     #[test]
-    fn what_a_folder_links_to_is_not_in_a_report() {
+    fn symlinks_are_not_followed() {
         let (_dir, path) = folder();
         fs::write(path.join("secret"), "secret").unwrap();
         for link in ["nodes/server-1/journal.log", "plan.json", "events.ndjson"] {
@@ -274,18 +277,18 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_no_run_is_named() {
+    fn invalid_run_folder_is_reported() {
         let (_dir, path) = folder();
         fs::write(path.join("verdict.json"), Record::passed(2).verdict.unwrap().to_string()).unwrap();
-        let said = |path: &Utf8Path| read(path, 0, &Redactor::new()).unwrap_err().to_string();
-        assert!(said(&path).starts_with("verdict.json: it is of the run"), "{}", said(&path));
-        assert!(said(&path.join("nodes")).ends_with("has no run.json, so it is no run folder"));
+        let read_error = |path: &Utf8Path| read(path, 0, &Redactor::new()).unwrap_err().to_string();
+        assert!(read_error(&path).starts_with("verdict.json: it is of the run"), "{}", read_error(&path));
+        assert!(read_error(&path.join("nodes")).ends_with("has no run.json, so it is no run folder"));
     }
 
     #[test]
     fn a_run_that_cannot_be_read_has_no_verdict_and_says_why() {
         let (_dir, path) = folder();
-        let told = || {
+        let name_and_reason = || {
             let error = read(&path, 0, &Redactor::new()).unwrap_err();
             let run = unreadable(&path, error, &Redactor::new()).unwrap();
             assert_eq!((run.outcome, run.lacks.len()), (crate::Outcome::Unfinished, 1));
@@ -293,11 +296,11 @@ mod tests {
         };
         let why = |document: &str| format!("its records cannot be read: {document}: ");
         fs::write(path.join("verdict.json"), "{").unwrap();
-        let (name, said) = told();
-        assert!(name == "smoke" && said.starts_with(&why("verdict.json")), "{name}: {said}");
+        let (name, reason) = name_and_reason();
+        assert!(name == "smoke" && reason.starts_with(&why("verdict.json")), "{name}: {reason}");
         fs::write(path.join("run.json"), "").unwrap();
-        let (name, said) = told();
-        assert!(name == path.file_name().unwrap() && said.starts_with(&why("run.json")), "{name}: {said}");
+        let (name, reason) = name_and_reason();
+        assert!(name == path.file_name().unwrap() && reason.starts_with(&why("run.json")), "{name}: {reason}");
         let mistyped = path.join("rnu-2");
         let error = read(&mistyped, 0, &Redactor::new()).unwrap_err();
         assert!(unreadable(&mistyped, error, &Redactor::new()).is_err(), "it is no run");

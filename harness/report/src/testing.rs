@@ -6,10 +6,10 @@ use text::redact::Redactor;
 use crate::documents::Documents;
 use crate::run::Run;
 
-/// What a hostile guest could print: markup, escapes and commands for whatever program shows it.
+/// Hostile guest output: markup, escape sequences and CI commands.
 pub(crate) const HOSTILE: &str = "</pre><script>alert(1)</script> ]]> <![CDATA[ | a | `b` ```\n::set-output name=x::y\n  ::error::z\n##[add-path]/x ##vso[task.setvariable] ${{ secrets.X }} @someone #1 \x1b[31mred\x1b[0m \u{202e}txt.exe &amp; [l](http://x.example) ![i](http://x.example/i.png) $a$ <img src=http://x.example onerror=alert(1)>\"' onload=x";
 
-/// The documents of a run, to be changed.
+/// The documents of a run, for tests to modify.
 pub(crate) struct Record {
     pub(crate) header: Value,
     pub(crate) verdict: Option<Value>,
@@ -38,7 +38,7 @@ impl Record {
         }
     }
 
-    /// One that failed, with a guest's line as evidence.
+    /// A failed run, with a guest's line as evidence.
     pub(crate) fn failed(minute: u32, blame: &str, line: &str) -> Self {
         let mut record = Self::passed(minute);
         if let Some(verdict) = &mut record.verdict {
@@ -59,7 +59,7 @@ impl Record {
         record
     }
 
-    /// One in which a program of step 2 found the product at fault, on a node where FM-1 was seen, and other steps failed as well.
+    /// A run in which step 2 failed with the product to blame, on a node where FM-1 was seen. Other steps failed too.
     pub(crate) fn of_step(minute: u32) -> Self {
         let mut record = Self::failed(minute, "product", "raft: lost leader 8e9e");
         let step = |name: &str, node: Option<&str>, note: &str| json!({ "phase": "steps", "step": name, "node": node, "outcome": "failed", "elapsed_ms": 5, "attempts": 1, "note": note });
@@ -81,7 +81,7 @@ impl Record {
         record
     }
 
-    /// The same failure as a known one.
+    /// Marks the failure as quarantined.
     pub(crate) fn quarantined(mut self) -> Self {
         if let Some(verdict) = &mut self.verdict {
             verdict["quarantined"] = json!({
@@ -91,7 +91,7 @@ impl Record {
         self
     }
 
-    /// The same run as a try of an attempt.
+    /// Marks the run as a try of an attempt.
     pub(crate) fn attempt(mut self, number: u32, rerun: u32) -> Self {
         self.header["attempt"] = json!({ "campaign": "c", "number": number, "seed": 7, "rerun": rerun });
         self

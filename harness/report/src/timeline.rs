@@ -1,7 +1,7 @@
-//! What happened when: `events.ndjson` and `host.ndjson` on one axis of time, milliseconds since the run began.
+//! What happened when: `events.ndjson` and `host.ndjson` on one time axis, in milliseconds since the run began.
 //!
-//! A line that is not understood is counted and passed over: a newer harness may say more, and a run that was killed ends in half
-//! a line.
+//! Lines that cannot be parsed are counted and skipped: a newer harness may write unknown ones, and a killed run ends
+//! in a partial line.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use serde_json::Value;
 
 use crate::plan::Plan;
 
-/// Most phases, and most marks, that are kept.
+/// Maximum number of phases, and of marks, that are kept.
 const KEPT_MAX: usize = 4000;
-/// Most samples that are kept of a node; of a longer run, only every n-th sample is used.
+/// Maximum number of samples kept per node. Longer runs are downsampled.
 const SAMPLES_MAX: usize = 300;
 
 /// What happened when.
@@ -27,13 +27,13 @@ pub struct Timeline {
     pub end_ms: u64,
     /// Phases, in the order they began.
     pub spans: Vec<Span>,
-    /// Single moments.
+    /// Point events.
     pub marks: Vec<Mark>,
-    /// What each VM got of the host's CPUs.
+    /// Each VM's use of the host's CPUs.
     pub cpu: BTreeMap<String, Vec<Share>>,
-    /// What each VM had of the host's memory, MiB.
+    /// Each VM's use of the host's memory, in MiB.
     pub memory_mib: BTreeMap<String, Vec<(u64, f64)>>,
-    /// What each VM read from disks and wrote to them, MiB a second, up to each moment.
+    /// Each VM's disk throughput (reads plus writes) since the previous sample, in MiB/s.
     pub disk_mib_s: BTreeMap<String, Vec<(u64, f64)>>,
     /// The leg that carries the traffic of each node's bond, as last seen.
     pub active_legs: BTreeMap<String, String>,
@@ -41,7 +41,7 @@ pub struct Timeline {
     pub pressure: Vec<(u64, f64)>,
     /// Lines that were not understood.
     pub unread_lines: usize,
-    /// Phases and marks above what is kept.
+    /// The number of phases and marks dropped because of the limit.
     pub left_out: usize,
 }
 
@@ -52,30 +52,30 @@ pub struct Span {
     pub phase: String,
     /// The node.
     pub node: Option<String>,
-    /// The nodes on which it did something, where it is recorded as one part for several.
+    /// The nodes it acted on, if it is recorded as one part for several nodes.
     #[serde(skip)]
     pub on: Vec<String>,
     /// When it began.
     pub from_ms: u64,
-    /// When it ended; `None` where no event says so.
+    /// When it ended; `None` if no event records that.
     pub to_ms: Option<u64>,
-    /// `ok`, `failed`, `interrupted` or `skipped`; empty where it did not end.
+    /// `ok`, `failed`, `interrupted` or `skipped`; empty if it did not end.
     pub outcome: String,
     /// What it waited for.
     pub waits_for: String,
-    /// The outcome in words.
+    /// A description of the outcome.
     pub note: String,
 }
 
 impl Span {
-    /// The rows of a picture that it belongs to: that of its node, those of its nodes, or `None` for that of the lab.
+    /// The timeline rows it belongs to: those of its nodes, or `None` for the lab's row.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Option<&str>> {
         let alone = self.on.is_empty().then_some(self.node.as_deref());
         alone.into_iter().chain(self.on.iter().map(|node| Some(node.as_str())))
     }
 }
 
-/// What kind of moment it is.
+/// The kind of a point event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MarkKind {
@@ -85,7 +85,7 @@ pub enum MarkKind {
     Fatal,
     /// QEMU or a switch reported something.
     Machine,
-    /// Somebody asked the run to end.
+    /// The run was interrupted.
     Interrupted,
 }
 
@@ -101,7 +101,7 @@ impl MarkKind {
     }
 }
 
-/// A single moment of the run.
+/// A point event in the run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Mark {
     /// What it is.
@@ -110,7 +110,7 @@ pub struct Mark {
     pub node: Option<String>,
     /// When.
     pub at_ms: u64,
-    /// In words.
+    /// A description.
     pub text: String,
 }
 
@@ -175,22 +175,22 @@ struct VmLine {
 }
 
 impl Timeline {
-    /// Reads both files; `plain` makes their texts fit to be shown.
-    pub(crate) fn read(events: &str, host: &str, plain: &impl Fn(Value) -> Value) -> Self {
+    /// Parses both files. `sanitize` makes their texts safe to display.
+    pub(crate) fn read(events: &str, host: &str, sanitize: &impl Fn(Value) -> Value) -> Self {
         let mut timeline = Self::default();
         for line in events.lines() {
-            match parse::<EventLine>(line, plain) {
+            match parse::<EventLine>(line, sanitize) {
                 Some(event) => timeline.add(event),
                 None => timeline.unread_lines += 1,
             }
         }
-        let samples: Vec<SampleLine> = host.lines().filter_map(|line| parse(line, plain)).collect();
+        let samples: Vec<SampleLine> = host.lines().filter_map(|line| parse(line, sanitize)).collect();
         timeline.unread_lines += host.lines().count() - samples.len();
         timeline.add_host(&samples);
         timeline
     }
 
-    /// Places the steps that are recorded as one part for several nodes: the plan knows these nodes.
+    /// Assigns steps that are recorded as one part for several nodes to those nodes, using the plan.
     pub(crate) fn place_steps(&mut self, plan: &Plan) {
         for span in self.spans.iter_mut().filter(|span| span.node.is_none() && is_step(&span.phase)) {
             span.on = plan.nodes_of_step(&span.phase).to_vec();
@@ -202,7 +202,7 @@ impl Timeline {
         self.spans.iter().filter(|span| span.rows().any(|row| row == node)).collect()
     }
 
-    /// A time on this axis; `None` where no event says when the run began.
+    /// Converts a timestamp to this axis; `None` if the run's start time is unknown.
     #[must_use]
     pub fn ms(&self, at: Timestamp) -> Option<u64> {
         Some(at.duration_since(self.zero?).as_millis().try_into().unwrap_or(0))
@@ -298,14 +298,14 @@ impl Timeline {
     }
 }
 
-/// Milliseconds as a number to divide by.
+/// Converts milliseconds to a float.
 #[expect(clippy::cast_precision_loss, reason = "milliseconds of a run are far below 2^52")]
 pub(crate) const fn as_f64(ms: u64) -> f64 {
     ms as f64
 }
 
-fn parse<T: DeserializeOwned>(line: &str, plain: &impl Fn(Value) -> Value) -> Option<T> {
-    serde_json::from_value(plain(serde_json::from_str(line).ok()?)).ok()
+fn parse<T: DeserializeOwned>(line: &str, sanitize: &impl Fn(Value) -> Value) -> Option<T> {
+    serde_json::from_value(sanitize(serde_json::from_str(line).ok()?)).ok()
 }
 
 #[cfg(test)]
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_has_as_many_samples_as_a_picture_shows() {
+    fn long_run_is_downsampled() {
         let first = r#"{"at":"2026-12-17T20:00:00Z","elapsed_ms":0,"event":{"interrupted":{"signal":"SIGINT"}}}"#;
         let zero: Timestamp = "2026-12-17T20:00:00Z".parse().unwrap();
         let host: String = (0..5000)

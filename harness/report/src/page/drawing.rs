@@ -2,9 +2,9 @@
 
 use maud::{Markup, html};
 
-/// Width of a picture, in its own units; a page scales it.
+/// Width of a picture in SVG units. The page scales it.
 pub const WIDTH: f64 = 1000.0;
-/// The greatest width of a letter, by which texts are fitted.
+/// The maximum width of a letter, used to fit texts.
 pub const LETTER: f64 = 7.0;
 
 /// A length as the value of an SVG attribute.
@@ -18,12 +18,12 @@ pub const fn f(count: usize) -> f64 {
     count as f64
 }
 
-/// A text at a place.
+/// A text label at a position.
 pub fn label(x: f64, y: f64, class: &str, text: &str) -> Markup {
     html! { text x=(px(x)) y=(px(y)) class=(class) { (text) } }
 }
 
-/// The text where it fits into a width, or as much of it as does; nothing where not even three letters do.
+/// Truncates a text to fit `width`; `None` if not even three letters fit.
 pub fn fitting(text: &str, width: f64) -> Option<String> {
     let count = text.chars().count();
     if f(count) * LETTER <= width {
@@ -33,7 +33,7 @@ pub fn fitting(text: &str, width: f64) -> Option<String> {
     Some(text.chars().take(length).chain(['…']).collect())
 }
 
-/// A picture of this height; `description` is for those who cannot see it.
+/// An SVG picture of this height. `description` is its text for screen readers.
 pub fn picture(height: f64, description: &str, inside: &Markup) -> Markup {
     html! {
         div .wide tabindex="0" role="group" aria-label=(description) {

@@ -1,4 +1,5 @@
-//! Logs in a page. They are divided into parts, so that a browser lays out only those in sight. Every line of evidence is marked.
+//! Renders logs in a page. They are split into parts, so that the browser only lays out the visible ones. Every line of
+//! evidence is highlighted.
 
 use maud::{Markup, html};
 use text::count_of;
@@ -7,12 +8,12 @@ use crate::run::{Evidence, Log, Run};
 
 /// Lines in a part.
 const PART_LINES: usize = 400;
-/// Lines shown before and after one of evidence.
+/// Lines of context before and after a line of evidence.
 const AROUND_LINES: usize = 4;
 /// How many characters of a line of evidence are compared with the log; the rest may have been cut off.
 const COMPARED_CHARS: usize = 100;
 
-/// Where a line of evidence stands.
+/// The location of a line of evidence in the logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
     /// Index of the log.
@@ -21,20 +22,21 @@ pub(super) struct Place {
     pub(super) line: usize,
 }
 
-/// The place of each line of evidence; `None` where its log is not here, or was cut at that place.
+/// Locates each line of evidence; `None` if its log is missing or that part of it was cut.
 pub(super) fn places(run: &Run) -> Vec<Option<Place>> {
-    run.verdict.found.evidence.iter().map(|seen| place(run, seen)).collect()
+    run.verdict.found.evidence.iter().map(|evidence_line| place(run, evidence_line)).collect()
 }
 
-fn place(run: &Run, seen: &Evidence) -> Option<Place> {
+fn place(run: &Run, evidence_line: &Evidence) -> Option<Place> {
     let text: String =
-        seen.text.lines().next()?.trim().chars().take_while(|c| *c != '…').take(COMPARED_CHARS).collect();
+        evidence_line.text.lines().next()?.trim().chars().take_while(|c| *c != '…').take(COMPARED_CHARS).collect();
     let text = text.split("[redacted]").next().filter(|text| !text.is_empty())?;
-    let origin = seen.origin.strip_suffix(".log").unwrap_or(&seen.origin);
-    // The log that the evidence names comes first, as the same line may be in another one, too.
-    let rank = |log: &Log| (log.node != seen.node, log.name.strip_suffix(".log") != Some(origin));
-    let mut logs: Vec<usize> =
-        (0..run.logs.len()).filter(|log| seen.node.is_none() || run.logs[*log].node == seen.node).collect();
+    let origin = evidence_line.origin.strip_suffix(".log").unwrap_or(&evidence_line.origin);
+    // Search the log that the evidence names first, since other logs may contain the same line.
+    let rank = |log: &Log| (log.node != evidence_line.node, log.name.strip_suffix(".log") != Some(origin));
+    let mut logs: Vec<usize> = (0..run.logs.len())
+        .filter(|log| evidence_line.node.is_none() || run.logs[*log].node == evidence_line.node)
+        .collect();
     logs.sort_by_key(|log| rank(&run.logs[*log]));
     logs.into_iter().find_map(|log| {
         let line = run.logs[log].text.lines().position(|line| line.contains(text))?;
@@ -42,7 +44,7 @@ fn place(run: &Run, seen: &Evidence) -> Option<Place> {
     })
 }
 
-/// A line of evidence among its neighbours.
+/// A line of evidence with its surrounding lines.
 pub(super) fn context(run: &Run, place: Place) -> Markup {
     let from = place.line.saturating_sub(AROUND_LINES);
     let lines = run.logs[place.log].text.lines().skip(from).take(place.line - from + 1 + AROUND_LINES);
@@ -56,12 +58,12 @@ pub(super) fn context(run: &Run, place: Place) -> Markup {
     }
 }
 
-/// The id of a place in a log.
+/// The HTML id of a log line.
 pub(super) fn anchor(run_number: usize, place: Place) -> String {
     format!("run{run_number}-log{}-line{}", place.log, place.line + 1)
 }
 
-/// All logs, with a field to search them.
+/// All logs, with a search field.
 pub(super) fn logs(run: &Run, run_number: usize, places: &[Option<Place>]) -> Markup {
     let mut nodes: Vec<&str> = run.logs.iter().filter_map(|log| log.node.as_deref()).collect();
     nodes.dedup();
@@ -74,13 +76,13 @@ pub(super) fn logs(run: &Run, run_number: usize, places: &[Option<Place>]) -> Ma
             }
             div .hits tabindex="0" role="group" aria-label="Lines found" {}
             @for (log, number) in run.logs.iter().zip(0..) {
-                (one(log, run_number, places.iter().flatten().filter(|place| place.log == number).copied().collect()))
+                (render_log(log, run_number, places.iter().flatten().filter(|place| place.log == number).copied().collect()))
             }
         }
     }
 }
 
-fn one(log: &Log, run_number: usize, mut marked: Vec<Place>) -> Markup {
+fn render_log(log: &Log, run_number: usize, mut marked: Vec<Place>) -> Markup {
     marked.sort_unstable_by_key(|place| place.line);
     marked.dedup();
     let name = log.node.as_ref().map_or_else(|| log.name.clone(), |node| format!("{node} {}", log.name));
@@ -95,14 +97,14 @@ fn one(log: &Log, run_number: usize, mut marked: Vec<Place>) -> Markup {
                 @for (part, number) in lines.chunks(PART_LINES).zip(0..) {
                     @let first = number * PART_LINES;
                     // Browsers ignore the first line feed in a `pre`, so one is added.
-                    pre data-first=(first + 1) { "\n" (part_of(part, first, run_number, &marked)) }
+                    pre data-first=(first + 1) { "\n" (render_part(part, first, run_number, &marked)) }
                 }
             }
         }
     }
 }
 
-fn part_of(lines: &[&str], first: usize, run_number: usize, marked: &[Place]) -> Markup {
+fn render_part(lines: &[&str], first: usize, run_number: usize, marked: &[Place]) -> Markup {
     let (mut plain, mut pieces) = (0, Vec::new());
     for place in marked.iter().filter(|place| (first..first + lines.len()).contains(&place.line)) {
         let at = place.line - first;

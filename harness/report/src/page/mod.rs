@@ -1,7 +1,7 @@
-//! Renders runs as an HTML page: one file that works from a disk, loads nothing and runs no script but its own.
+//! Renders runs as a self-contained HTML page. It works offline, loads nothing and runs only its own script.
 //!
-//! Made with maud, not askama: pictures and texts are functions of the run's types like everything else here, and every value is
-//! escaped by default.
+//! It uses maud rather than askama, so pictures and texts are plain functions of the run's types like everything else
+//! here, and every value is escaped by default.
 
 pub mod drawing;
 mod logs;
@@ -20,13 +20,13 @@ use crate::run::{Outcome, Run, TestTook};
 const CSS: &str = include_str!("page.css");
 const JS: &str = include_str!("page.js");
 
-/// Most bytes of logs in a page: more would not open quickly.
+/// Maximum bytes of logs in a page. With more, it would be slow to open.
 pub const PAGE_LOGS_BYTES_MAX: u64 = 10 << 20;
 
-/// Most failed test cases of a step that are listed.
+/// Maximum number of failed test cases listed per step.
 const TESTS_SHOWN: usize = 200;
 
-/// The runs as a page: those that did not pass come first and are unfolded, and those that passed are folded.
+/// Renders runs as a page. Runs that did not pass come first and are expanded; passed runs are collapsed.
 #[must_use]
 pub fn html(runs: &[Run]) -> String {
     let mut failures_first: Vec<(&Run, usize)> = runs.iter().zip(0..).collect();
@@ -36,7 +36,7 @@ pub fn html(runs: &[Run]) -> String {
         @for (run, number) in failures_first {
             details .run open[runs.len() == 1 || run.outcome != Outcome::Passed] {
                 summary { h2 class=(class(run)) { (headline(run)) } }
-                (one(run, number))
+                (render_run(run, number))
             }
         }
         p .soft { "Made by harness " (env!("CARGO_PKG_VERSION")) " from the records of the run. What guests said is shown as they said it." }
@@ -44,7 +44,7 @@ pub fn html(runs: &[Run]) -> String {
     document(&title(runs), Some(JS), &inside)
 }
 
-/// A page that may load nothing, and run nothing but this script, if any.
+/// Wraps content in a page whose security policy forbids loading anything and running any script except `script`.
 #[must_use]
 pub fn document(title: &str, script: Option<&str>, inside: &Markup) -> String {
     let hash = |text: &str| base64::engine::general_purpose::STANDARD.encode(Sha256::digest(text));
@@ -78,14 +78,14 @@ fn class(run: &Run) -> &'static str {
 fn heading(runs: &[Run]) -> String {
     match runs {
         [run] => format!("{}, {}", run.title(), run.started.strftime("%F %H:%M UTC")),
-        _ => Run::count_in_words(runs),
+        _ => Run::describe_pass_count(runs),
     }
 }
 
 fn title(runs: &[Run]) -> String {
     match runs {
         [run] => format!("{} {}", run.title(), run.outcome.word()),
-        _ => Run::count_in_words(runs),
+        _ => Run::describe_pass_count(runs),
     }
 }
 
@@ -99,7 +99,7 @@ fn headline(run: &Run) -> String {
     }
 }
 
-fn one(run: &Run, number: usize) -> Markup {
+fn render_run(run: &Run, number: usize) -> Markup {
     let places = logs::places(run);
     html! {
         (verdict(run))
@@ -112,7 +112,7 @@ fn one(run: &Run, number: usize) -> Markup {
         @let network = network::draw(&run.plan, &run.timeline.active_legs);
         @if !network.0.is_empty() { h3 { "Network: " (run.plan.profile) } (network) }
         h3 { "This very run again" }
-        (again(run))
+        (reproduction(run))
         @if !run.lacks.is_empty() {
             h3 { "Not in this report" }
             ul { @for what in &run.lacks { li { (what) } } }
@@ -124,17 +124,17 @@ fn verdict(run: &Run) -> Markup {
     let found = &run.verdict.found;
     let (why, failed_of) = (run.why(), run.failed_of());
     let (later, may_explain) = (run.later_failures(), run.may_explain());
-    let sure = html! {
+    let confidence = html! {
         @if run.mode().is_some() && !found.confidence.is_empty() { " (" (found.confidence) " confidence: " (found.reason) ")" }
     };
     html! {
         @if let Some(quarantine) = run.quarantine() { p { (quarantine) } }
         @if !why.is_empty() {
-            // The confidence is that of the failure mode, not of what a step says.
-            p { strong { (why) } @if may_explain.is_none() { (sure) } }
+            // The confidence applies to the failure mode, not to a step's own failure message.
+            p { strong { (why) } @if may_explain.is_none() { (confidence) } }
         }
         @for later in &later { p { "then failed in " (later) } }
-        @if let Some(finding) = &may_explain { p { "What may explain it: " (finding) (sure) } }
+        @if let Some(finding) = &may_explain { p { "What may explain it: " (finding) (confidence) } }
         @if run.outcome != Outcome::Passed && !found.summary.is_empty() { p { (found.summary) } }
         dl {
             @if !failed_of.is_empty() && failed_of != why { dt { "the run says" } dd { (failed_of) } }
@@ -182,7 +182,7 @@ fn evidence(run: &Run, number: usize, places: &[Option<logs::Place>]) -> Markup 
 fn phases(run: &Run) -> Markup {
     html! {
         @if !run.verdict.phases.is_empty() {
-            // Open where it has what a program's report says of a failure.
+            // Expanded if a failed step has test cases to show.
             details open[run.verdict.phases.iter().any(|phase| phase.outcome == "failed" && !phase.tests.is_empty())] {
                 summary { "Times of all phases" }
                 div .wide tabindex="0" role="group" aria-label="Phases" {
@@ -200,7 +200,7 @@ fn phases(run: &Run) -> Markup {
                                         (phase.note)
                                     }
                                 }
-                                @if let Some((failed, all)) = phase.told_tests(TESTS_SHOWN) { (tests(&failed, &all)) }
+                                @if let Some((failed, all)) = phase.summarize_tests(TESTS_SHOWN) { (tests(&failed, &all)) }
                             }
                         }
                     }
@@ -210,7 +210,7 @@ fn phases(run: &Run) -> Markup {
     }
 }
 
-/// The rows below a step for the test cases of its program: those that failed, and the number of all.
+/// The table rows for a step's test cases: the failed ones, then the totals.
 fn tests(failed: &[&TestTook], all: &str) -> Markup {
     html! {
         @for test in failed {
@@ -225,8 +225,8 @@ fn tests(failed: &[&TestTook], all: &str) -> Markup {
     }
 }
 
-/// How to repeat the run, and from what it was made.
-fn again(run: &Run) -> Markup {
+/// How to repeat the run, and what its inputs were.
+fn reproduction(run: &Run) -> Markup {
     let sources = run.origin.sources.as_ref();
     let host = [&run.origin.runner.name, &run.origin.runner.kind].map(String::as_str).join(", ");
     html! {
@@ -256,7 +256,7 @@ mod tests {
     use crate::run::Log;
     use crate::testing::{HOSTILE, Record};
 
-    /// What stands between two marks.
+    /// Returns the text between two markers.
     fn between<'a>(text: &'a str, from: &str, to: &str) -> &'a str {
         let start = text.find(from).unwrap() + from.len();
         &text[start..start + text[start..].find(to).unwrap()]
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_runs_its_own_script_and_asks_for_nothing() {
+    fn page_runs_only_its_own_script_and_loads_nothing() {
         let page = html(&[with_log("a\nb\n", "b")]);
         let policy = between(&page, "Content-Security-Policy\" content=\"", "\"").replace("&#39;", "'");
         let hash = |text: &str| base64::engine::general_purpose::STANDARD.encode(Sha256::digest(text));
@@ -313,31 +313,31 @@ mod tests {
     }
 
     #[test]
-    fn an_evidence_line_leads_to_its_place_in_the_log() {
+    fn evidence_links_to_its_log_line() {
         let text: String = (1..=1000).map(|n| format!("line {n}.\n")).collect();
         let page = html(&[with_log(&text, "line 777.")]);
         assert_eq!(between(&page, "href=\"#", "</a>"), "run0-log0-line777\">journal.log line 777");
         assert_eq!(between(&page, "<mark id=\"run0-log0-line777\">", "</mark>"), "line 777.");
         assert_eq!(between(&page, "<pre class=\"context\">", "<b>"), "\nline 773.\nline 774.\nline 775.\nline 776.\n");
-        // Every line is there once, in the part that its number belongs to.
+        // Every line appears once, in the part for its line number.
         let third = between(&page, "<pre data-first=\"801\">", "</pre>");
         assert!(third.starts_with("\nline 801.\n") && third.ends_with("\nline 1000.\n"), "{third}");
     }
 
     #[test]
-    fn what_a_guest_says_is_text() {
-        let said = text::printable::printable(HOSTILE).into_owned();
-        let mut run = with_log(&said, HOSTILE);
-        run.name = crate::printable::one_line(&said, 500);
+    fn guest_output_is_escaped() {
+        let output = text::printable::printable(HOSTILE).into_owned();
+        let mut run = with_log(&output, HOSTILE);
+        run.name = crate::printable::one_line(&output, 500);
         run.timeline.marks.push(crate::timeline::Mark {
             kind: crate::timeline::MarkKind::Restart,
-            node: Some(said.clone()),
+            node: Some(output.clone()),
             at_ms: 1,
-            text: said,
+            text: output,
         });
         let page = html(&[run]);
-        for obeyed in ["<script>alert", "<img", "\x1b", "\u{202e}", "##", "\" onload", "\"' onload"] {
-            assert!(!page.contains(obeyed), "{obeyed:?} in {page}");
+        for dangerous in ["<script>alert", "<img", "\x1b", "\u{202e}", "##", "\" onload", "\"' onload"] {
+            assert!(!page.contains(dangerous), "{dangerous:?} in {page}");
         }
         assert!(!page.lines().any(|line| line.trim_start().starts_with("::")));
         assert!(page.contains("&lt;/pre&gt;&lt;script&gt;alert(1)&lt;/script&gt;"));

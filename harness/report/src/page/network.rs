@@ -1,4 +1,5 @@
-//! Draws the network: a switch is a vertical line, a NIC a wire to its port on a switch, and a bond a bracket around its NICs.
+//! Draws the network: a switch is a vertical line, a NIC a wire to its port on a switch, and a bond a bracket around
+//! its NICs.
 
 use std::collections::BTreeMap;
 
@@ -14,23 +15,24 @@ const BOX: f64 = 330.0;
 const RAILS: f64 = 560.0;
 /// Height of a NIC's row.
 const ROW: f64 = 30.0;
-/// Most nodes, and switches, that are drawn.
+/// Maximum number of nodes, and of switches, that are drawn.
 const DRAWN_MAX: usize = 60;
 
-/// The picture; nothing where the run has no switches.
+/// Draws the network; empty if the run has no switches.
 pub(super) fn draw(plan: &Plan, active_legs: &BTreeMap<String, String>) -> Markup {
     if plan.switches.is_empty() {
         return html! {};
     }
     let switches = &plan.switches[..plan.switches.len().min(DRAWN_MAX)];
-    let apart = (WIDTH - RAILS - 60.0) / f(switches.len()).max(1.0);
-    let rail = |name: &str| switches.iter().position(|switch| switch.name == name).map(|n| RAILS + 40.0 + f(n) * apart);
+    let spacing = (WIDTH - RAILS - 60.0) / f(switches.len()).max(1.0);
+    let rail =
+        |name: &str| switches.iter().position(|switch| switch.name == name).map(|n| RAILS + 40.0 + f(n) * spacing);
     let mut y = 30.0;
     let mut drawn = Vec::new();
     for node in plan.nodes.iter().take(DRAWN_MAX) {
         let rows = node.nics.len().max(node.addresses.len() + 1);
         let active = active_legs.get(&node.name).map(String::as_str);
-        drawn.push(one(plan, (node, active), y, f(rows) * ROW, &rail));
+        drawn.push(draw_node(plan, (node, active), y, f(rows) * ROW, &rail));
         y += f(rows) * ROW + 14.0;
     }
     for server in &plan.dhcp {
@@ -56,7 +58,7 @@ pub(super) fn draw(plan: &Plan, active_legs: &BTreeMap<String, String>) -> Marku
         @for switch in switches {
             @if let Some(x) = rail(&switch.name) {
                 line .bond x1=(px(x)) x2=(px(x)) y1="22" y2=(px(y)) {}
-                (label(x - 20.0, 14.0, "name", &fitting(&switch.name, apart).unwrap_or_default()))
+                (label(x - 20.0, 14.0, "name", &fitting(&switch.name, spacing).unwrap_or_default()))
             }
         }
         @for part in drawn { (part) }
@@ -64,8 +66,8 @@ pub(super) fn draw(plan: &Plan, active_legs: &BTreeMap<String, String>) -> Marku
     picture(y + 10.0, "The nodes with their NICs and addresses, and the switch ports they are plugged into", &inside)
 }
 
-/// A node, with the leg of its bond that carries the traffic, where that was seen.
-fn one(
+/// Draws a node, marking the active leg of its bond if known.
+fn draw_node(
     plan: &Plan,
     (node, active): (&Node, Option<&str>),
     top: f64,
@@ -102,7 +104,7 @@ fn one(
     }
 }
 
-/// A wire to a port, with what the port lets through and which leg of a bond it is; dashed where that is the spare one.
+/// Draws a wire to a port, labelled with the port's VLANs and the bond leg's role. A spare leg is dashed.
 fn wire(plan: &Plan, (switch, number): (&str, u16), y: f64, leg: &str, rail: Option<f64>) -> Markup {
     let Some(to) = rail else { return html! {} };
     let (text, is_spare) = (plan.vlans(switch, number) + leg, leg == ", spare");

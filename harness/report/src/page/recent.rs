@@ -1,4 +1,4 @@
-//! Draws how the same test did before, as a strip of marks.
+//! Draws the earlier results of the same test as a strip of marks.
 
 use maud::{Markup, html};
 
@@ -24,7 +24,7 @@ pub(super) fn draw(recent: &Recent) -> Markup {
                     thead { tr { th { "Started" } th { "Result" } th { "Run" } } }
                     tbody {
                         @for run in recent.runs.iter().rev() {
-                            tr { td .time { (run.started.strftime("%F %H:%M")) } td { (run.words()) } td { (run.id) } }
+                            tr { td .time { (run.started.strftime("%F %H:%M")) } td { (run.describe()) } td { (run.id) } }
                         }
                     }
                 }
@@ -35,7 +35,7 @@ pub(super) fn draw(recent: &Recent) -> Markup {
 
 fn run_text(run: &RecentRun, is_this: bool) -> String {
     let this = if is_this { "this run, " } else { "" };
-    format!("{this}{}: {}", run.started.strftime("%-d %b %H:%M"), run.words())
+    format!("{this}{}: {}", run.started.strftime("%-d %b %H:%M"), run.describe())
 }
 
 const fn class(run: &RecentRun, is_this: bool) -> Option<&'static str> {
@@ -47,7 +47,7 @@ const fn class(run: &RecentRun, is_this: bool) -> Option<&'static str> {
     }
 }
 
-/// A letter for who is to blame, so that readers need not tell colours apart.
+/// The run's mark. Failures get a letter for the blame, so that they do not rely on colour.
 fn sign(run: &RecentRun) -> String {
     let flaky = if run.flaky { "~" } else { "" };
     match (run.outcome, run.blame.as_deref()) {

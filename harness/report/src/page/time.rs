@@ -1,4 +1,4 @@
-//! Draws the run over time: the phases of each node, and below them what its VM got of the host's CPUs, memory and disks.
+//! Draws the run's timeline: the phases of each node, and below them its VM's use of the host's CPUs, memory and disks.
 
 use maud::{Markup, html};
 use text::human_ms;
@@ -15,10 +15,10 @@ const LANE: f64 = 20.0;
 const CPU: f64 = 40.0;
 /// Height of a VM's memory, and of its disks.
 const TRACK: f64 = 20.0;
-/// Most nodes that are drawn.
+/// Maximum number of rows drawn.
 const ROWS_MAX: usize = 80;
 
-/// The picture; empty where the run has neither phases nor marks.
+/// Draws the timeline; empty if the run has neither phases nor marks.
 pub(super) fn draw(run: &Run) -> Markup {
     let timeline = &run.timeline;
     if timeline.spans.is_empty() && timeline.marks.is_empty() {
@@ -67,7 +67,7 @@ fn axis(timeline: &Timeline, bottom: f64) -> Markup {
     }
 }
 
-/// A node's row, or that of the lab, and its height.
+/// Draws the row of a node or of the lab. Also returns its height.
 fn row(run: &Run, node: Option<&str>, top: f64) -> (Markup, f64) {
     let timeline = &run.timeline;
     let spans = timeline.row(node);
@@ -122,7 +122,7 @@ fn phase(timeline: &Timeline, span: &Span, y: f64) -> Markup {
     }
 }
 
-/// How much of the time something on the host waited for a CPU.
+/// Draws the host's CPU pressure: the share of time in which some task waited for a CPU.
 fn pressure(timeline: &Timeline, top: f64) -> Markup {
     let point =
         |(ms, percent): &(u64, f64)| format!("{:.1},{:.1} ", x(timeline, *ms), top + CPU * (1.0 - percent / 100.0));
@@ -133,35 +133,35 @@ fn pressure(timeline: &Timeline, top: f64) -> Markup {
     }
 }
 
-/// A figure of a VM over time.
+/// One metric of a VM over time.
 struct Track<'a> {
     name: String,
     points: &'a [(u64, f64)],
     /// The value that the full height stands for.
-    most: f64,
+    full_scale: f64,
 }
 
-/// What is known of a VM's memory and disks.
+/// The available memory and disk metrics of a VM.
 fn tracks<'a>(run: &'a Run, node: Option<&str>) -> Vec<Track<'a>> {
     let Some(node) = node else { return Vec::new() };
     let highest = |points: &[(u64, f64)], least| points.iter().map(|(_, value)| *value).fold(least, f64::max);
     let mut tracks = Vec::new();
     if let Some(points) = run.timeline.memory_mib.get(node) {
         let given = run.plan.nodes.iter().find(|planned| planned.name == node).map_or(0, |node| node.memory_mib);
-        let most = highest(points, as_f64(given.into()).max(1.0));
-        tracks.push(Track { name: format!("RAM, to {:.1} GiB", most / 1024.0), points, most });
+        let full_scale = highest(points, as_f64(given.into()).max(1.0));
+        tracks.push(Track { name: format!("RAM, to {:.1} GiB", full_scale / 1024.0), points, full_scale });
     }
     if let Some(points) = run.timeline.disk_mib_s.get(node) {
-        let most = highest(points, 1.0);
-        tracks.push(Track { name: format!("disk, to {most:.0} MiB/s"), points, most });
+        let full_scale = highest(points, 1.0);
+        tracks.push(Track { name: format!("disk, to {full_scale:.0} MiB/s"), points, full_scale });
     }
     tracks
 }
 
-fn track(timeline: &Timeline, Track { name, points, most }: &Track<'_>, top: f64) -> Markup {
+fn track(timeline: &Timeline, Track { name, points, full_scale }: &Track<'_>, top: f64) -> Markup {
     let ([(from, _), ..], [.., (to, _)]) = (*points, *points) else { return html! {} };
     let point =
-        |(ms, value): &(u64, f64)| format!("{:.1},{:.1} ", x(timeline, *ms), top + TRACK * (1.0 - value / most));
+        |(ms, value): &(u64, f64)| format!("{:.1},{:.1} ", x(timeline, *ms), top + TRACK * (1.0 - value / full_scale));
     let base = format!("{:.1},{:.1} {:.1},{:.1}", x(timeline, *to), top + TRACK, x(timeline, *from), top + TRACK);
     html! {
         (label(4.0, top + 14.0, "soft", name))
@@ -169,11 +169,11 @@ fn track(timeline: &Timeline, Track { name, points, most }: &Track<'_>, top: f64
     }
 }
 
-/// The CPUs that a VM ran on, and those that it waited for.
+/// Draws the CPU time that a VM used, and the time it waited for a CPU.
 fn cpu(run: &Run, node: Option<&str>, shares: &[Share], top: f64) -> Markup {
     let vcpus = run.plan.nodes.iter().find(|planned| Some(planned.name.as_str()) == node).map_or(0, |node| node.vcpus);
-    let most = shares.iter().map(|share| share.ran + share.waited).fold(f64::from(vcpus).max(1.0), f64::max);
-    let y = |cpus: f64| top + CPU * (1.0 - cpus / most);
+    let full_scale = shares.iter().map(|share| share.ran + share.waited).fold(f64::from(vcpus).max(1.0), f64::max);
+    let y = |cpus: f64| top + CPU * (1.0 - cpus / full_scale);
     let steps = |cpus: fn(&Share) -> f64| {
         let points = shares.iter().flat_map(|share| [(share.from_ms, cpus(share)), (share.to_ms, cpus(share))]);
         points.map(|(ms, cpus)| format!("{:.1},{:.1} ", x(&run.timeline, ms), y(cpus))).collect::<String>()
@@ -181,7 +181,7 @@ fn cpu(run: &Run, node: Option<&str>, shares: &[Share], top: f64) -> Markup {
     let (from, to) = (shares[0].from_ms, shares[shares.len() - 1].to_ms);
     let base = format!("{:.1},{:.1} {:.1},{:.1}", x(&run.timeline, to), y(0.0), x(&run.timeline, from), y(0.0));
     html! {
-        (label(4.0, top + 22.0, "soft", &format!("CPU, to {most:.1}")))
+        (label(4.0, top + 22.0, "soft", &format!("CPU, to {full_scale:.1}")))
         polygon .ran points=(steps(|share| share.ran) + &base) {}
         polyline .waited points=(steps(|share| share.ran + share.waited)) {}
     }
