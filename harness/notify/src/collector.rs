@@ -10,16 +10,16 @@ use serde_json::Value;
 use crate::protobuf;
 use crate::send::{Client, Patience, SendError, Target};
 
-/// Largest answer that is read, bytes.
+/// Maximum response size, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
-/// The status codes after which OTLP has a client try again.
-const BUSY: [&str; 4] = ["429", "502", "503", "504"];
+/// The status codes that OTLP defines as retryable.
+const RETRYABLE_STATUSES: [&str; 4] = ["429", "502", "503", "504"];
 
 /// A collector of traces. The headers of its requests are secret.
 pub struct Collector {
     to: Target,
     headers: HeaderMap,
-    /// The encoding that the variables ask for; none where the harness may choose.
+    /// The encoding that the variables request; `None` if the harness may choose.
     encoding: Option<Encoding>,
 }
 
@@ -31,7 +31,7 @@ enum Encoding {
 }
 
 impl Encoding {
-    /// The encoding that belongs to a protocol; none for an unknown protocol, which is ignored as OpenTelemetry has it.
+    /// Returns the encoding for a protocol. An unknown protocol is ignored (`None`), as OpenTelemetry specifies.
     fn of(protocol: &str) -> Result<Option<Self>, CollectorError> {
         match protocol {
             "http/json" => Ok(Some(Self::Json)),
@@ -48,15 +48,15 @@ impl Encoding {
 /// Why no collector can be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CollectorError {
-    /// A variable is not what it should be.
+    /// A variable is invalid.
     #[error(transparent)]
     Variable(#[from] VariableError),
-    /// gRPC is asked for, and only HTTP is supported.
+    /// gRPC was requested, but only HTTP is supported.
     #[error(
         "OTEL_EXPORTER_OTLP_PROTOCOL is grpc, and only http is spoken: set it to http/protobuf, with the port for that (4318)"
     )]
     Protocol,
-    /// The collector is at no usable URL.
+    /// The collector's URL is unusable.
     #[error("{variable}")]
     Url {
         /// The variable with the URL.
@@ -67,7 +67,7 @@ pub enum CollectorError {
 }
 
 impl Collector {
-    /// Finds the collector that the variables name; none where they name none, or switch traces off.
+    /// Finds the collector from the environment variables; `None` if they name none or disable traces.
     ///
     /// # Errors
     /// [`CollectorError`].
@@ -76,32 +76,33 @@ impl Collector {
             let value = variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
             value.map(|value| (name, value))
         };
-        let says = |name, word: &str| get(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(word));
-        if says("OTEL_SDK_DISABLED", "true") || says("OTEL_TRACES_EXPORTER", "none") {
+        let is_set_to = |name, word: &str| get(name).is_some_and(|(_, value)| value.eq_ignore_ascii_case(word));
+        if is_set_to("OTEL_SDK_DISABLED", "true") || is_set_to("OTEL_TRACES_EXPORTER", "none") {
             return Ok(None);
         }
-        let of_all = || {
+        let general = || {
             let (name, url) = get("OTEL_EXPORTER_OTLP_ENDPOINT")?;
             Some((name, format!("{}/v1/traces", url.trim_end_matches('/'))))
         };
-        let Some((variable, url)) = get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or_else(of_all) else { return Ok(None) };
+        let Some((variable, url)) = get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or_else(general) else { return Ok(None) };
         // A variable for traces wins over the one for all signals.
-        let either = |of_traces, of_all| get(of_traces).or_else(|| get(of_all));
+        let either = |for_traces, general| get(for_traces).or_else(|| get(general));
         let protocol = either("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL");
         let encoding = protocol.map(|(_, protocol)| Encoding::of(&protocol)).transpose()?.flatten();
         let mut headers = HeaderMap::new();
         if let Some((name, list)) = either("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS") {
-            let wrong = || VariableError { variable: name, expected: "a list of headers like name=value,name=value" };
+            let invalid = || VariableError { variable: name, expected: "a list of headers like name=value,name=value" };
             for (header, value) in pairs(name, &list)? {
-                let mut value = HeaderValue::from_str(&value).map_err(|_| wrong())?;
+                let mut value = HeaderValue::from_str(&value).map_err(|_| invalid())?;
                 value.set_sensitive(true);
-                headers.insert(HeaderName::from_bytes(header.as_bytes()).map_err(|_| wrong())?, value);
+                headers.insert(HeaderName::from_bytes(header.as_bytes()).map_err(|_| invalid())?, value);
             }
         }
-        // Plain http is allowed, because collectors inside a cluster speak it, but not with headers: these may have a token.
+        // Plain http is allowed, because in-cluster collectors use it, but not together with headers, which may hold a
+        // token.
         let to = if headers.is_empty() { Target::without_secret(&url) } else { Target::parse(&url) };
         let to = to.map_err(|source| CollectorError::Url { variable, source })?;
-        let to = to.with_certificates(certificates(|of_traces, of_all| Some(either(of_traces, of_all)?.1.into()))?);
+        let to = to.with_certificates(certificates(|for_traces, general| Some(either(for_traces, general)?.1.into()))?);
         Ok(Some(Self { to, headers, encoding }))
     }
 
@@ -112,13 +113,13 @@ impl Collector {
     pub async fn send(&self, traces: &str, patience: &Patience) -> Result<(), SendError> {
         let sent = self.send_as(self.encoding.unwrap_or(Encoding::Json), traces, patience).await;
         match &sent {
-            // JSON was only the default, and this collector does not read it: some answer 415, others 400, taking it for damaged
-            // protobuf.
+            // JSON was only the default, and this collector does not accept it. Some respond with 415, others with 400
+            // because they parse it as protobuf.
             Err(SendError::Status { status, .. })
                 if self.encoding.is_none() && ["400", "415"].iter().any(|code| status.starts_with(code)) =>
             {
                 match self.send_as(Encoding::Protobuf, traces, patience).await {
-                    // Without an answer to the second attempt, the first answer says more.
+                    // If the second attempt gets no error status, the first response is more informative.
                     Err(error) if !matches!(error, SendError::Status { .. }) => sent,
                     second => second,
                 }
@@ -133,49 +134,51 @@ impl Collector {
         let (content_type, body) = match encoding {
             Encoding::Json => ("application/json", traces.as_bytes().to_vec()),
             Encoding::Protobuf => {
-                let traces = serde_json::from_str(traces).map_err(|error| client.misunderstood(&error.to_string()))?;
+                let traces =
+                    serde_json::from_str(traces).map_err(|error| client.invalid_response(&error.to_string()))?;
                 (protobuf::CONTENT_TYPE, protobuf::traces(&traces))
             }
         };
         let attempt = || async {
             let request = client.post_as(self.to.url.clone(), content_type, body.clone()).headers(self.headers.clone());
-            let answer = client.ask(request, ANSWER_BYTES_MAX).await.map_err(as_otlp_has_it)?.bytes;
-            // An answer without a number of rejected spans means that all were taken. Some answers are empty.
+            let answer = client.send_request(request, ANSWER_BYTES_MAX).await.map_err(apply_otlp_retry_rules)?.bytes;
+            // A response without a count of rejected spans means that all were accepted. Some responses are empty.
             let rejected = if encoding == Encoding::Json { rejected(&answer) } else { protobuf::rejected(&answer) };
             match rejected {
                 Some((count, why)) if count > 0 => {
-                    Err(client.misunderstood(&format!("{count} spans were not taken: {why}")))
+                    Err(client.invalid_response(&format!("{count} spans were not taken: {why}")))
                 }
                 _ => Ok(()),
             }
         };
-        client.retried(attempt).await
+        client.with_retries(attempt).await
     }
 }
 
-/// The certificates that the variables name. `file` takes the variable for traces, and the one for all signals that stands in for it.
+/// Returns the certificate files that the variables name. `file` looks up the trace-specific variable, falling back to
+/// the general one.
 fn certificates(
     file: impl Fn(&'static str, &'static str) -> Option<PathBuf>,
 ) -> Result<web::Certificates, VariableError> {
     let authorities = file("OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE");
     let (chain, key) = ("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "OTEL_EXPORTER_OTLP_CLIENT_KEY");
-    let lacks = |variable, expected| Err(VariableError { variable, expected });
+    let missing = |variable, expected| Err(VariableError { variable, expected });
     let own = (
         file("OTEL_EXPORTER_OTLP_TRACES_CLIENT_CERTIFICATE", chain),
         file("OTEL_EXPORTER_OTLP_TRACES_CLIENT_KEY", key),
     );
     match own {
-        (Some(_), None) => lacks(key, "set beside the client's certificate"),
-        (None, Some(_)) => lacks(chain, "set beside the client's key"),
+        (Some(_), None) => missing(key, "set beside the client's certificate"),
+        (None, Some(_)) => missing(chain, "set beside the client's key"),
         (own, key) => Ok(web::Certificates { authorities, own: own.zip(key) }),
     }
 }
 
-/// Makes the error permanent, unless its status is one after which OTLP has a client try again.
-fn as_otlp_has_it(error: SendError) -> SendError {
+/// Makes a status error permanent, unless OTLP defines the status as retryable.
+fn apply_otlp_retry_rules(error: SendError) -> SendError {
     match error {
         SendError::Status { host, status, reason, retry_after, .. }
-            if !BUSY.iter().any(|code| status.starts_with(code)) =>
+            if !RETRYABLE_STATUSES.iter().any(|code| status.starts_with(code)) =>
         {
             SendError::Status { host, status, reason, retry_after, class: Class::Permanent }
         }
@@ -183,7 +186,7 @@ fn as_otlp_has_it(error: SendError) -> SendError {
     }
 }
 
-/// How many spans a collector has not taken, and why.
+/// Returns how many spans the collector rejected, and why.
 fn rejected(answer: &[u8]) -> Option<(u64, String)> {
     let answer: Value = serde_json::from_slice(answer).ok()?;
     let part = answer.get("partialSuccess")?;

@@ -1,31 +1,32 @@
-//! Cuts texts to a service's limits, and keeps them from mentioning people.
+//! Truncates texts to a service's limits, and defuses mentions.
 //!
-//! Every service counts characters in its own way. UTF-16 units are counted here, which are never fewer.
+//! Every service counts characters differently. This module counts UTF-16 units, which is never less than their count.
 
-/// The word joiner, which has no width. It is put behind characters that could begin a mention, so that none begins there.
+/// The zero-width word joiner. It is inserted after characters that could start a mention.
 const JOINER: char = '\u{2060}';
 
-/// The text in at most `units_max` UTF-16 units, each character written by `escaped`. Where it was cut, it ends in `…`.
-pub(crate) fn fitted(text: &str, units_max: usize, escaped: impl Fn(char, &mut String)) -> String {
-    let (mut out, mut units, mut room_for_mark) = (String::new(), 0, 0);
+/// Writes each character with `escaped`, and truncates the result to `units_max` UTF-16 units. A truncated text ends in
+/// `…`.
+pub(crate) fn truncate_escaped(text: &str, units_max: usize, escaped: impl Fn(char, &mut String)) -> String {
+    let (mut out, mut units, mut cut_at) = (String::new(), 0, 0);
     for c in text.chars() {
         let before = out.len();
         escaped(c, &mut out);
         units += out[before..].encode_utf16().count();
         if units > units_max {
-            out.truncate(room_for_mark);
+            out.truncate(cut_at);
             out.push('…');
             return out;
         }
         if units < units_max {
-            room_for_mark = out.len();
+            cut_at = out.len();
         }
     }
     out
 }
 
-/// Writes a character for a text in which nothing is formatted, but people could be mentioned.
-pub(crate) fn plain(c: char, out: &mut String) {
+/// Escapes a character for unformatted text, in which mentions would still work.
+pub(crate) fn escape_mentions(c: char, out: &mut String) {
     out.push(c);
     if matches!(c, '@' | '<') {
         out.push(JOINER);
@@ -37,8 +38,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_is_cut_only_where_it_is_too_long() {
-        let cut = |text: &str, units_max| fitted(text, units_max, plain);
+    fn text_is_truncated_only_if_too_long() {
+        let cut = |text: &str, units_max| truncate_escaped(text, units_max, escape_mentions);
         assert_eq!(cut("abc", 3), "abc");
         assert_eq!(cut("abcd", 3), "ab…");
         assert_eq!(cut("a@b", 4), "a@\u{2060}b");

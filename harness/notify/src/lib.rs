@@ -1,19 +1,19 @@
-//! Tells people and services how a run ended: in chats, mails and pull requests, and as traces for a collector.
+//! Reports how a run ended: in chats, emails and pull requests, and as traces for a collector.
 //!
 //! | file | concern |
 //! |---|---|
-//! | `message` | what every service is told of a run |
-//! | `fit` | cuts texts to a service's limits, and keeps them from mentioning people |
-//! | `slack`, `discord`, `mail` | the message in the form that each of these takes |
-//! | `send` | sends it over HTTP, and tries again where that is safe |
-//! | `review_comment` | the one comment on a pull or merge request: finds it on GitHub or GitLab, and writes it |
+//! | `message` | the service-independent message about a run |
+//! | `fit` | truncates texts to a service's limits, and defuses mentions |
+//! | `slack`, `discord`, `mail` | the message in each service's format |
+//! | `send` | sends it over HTTP, retrying when that is safe |
+//! | `review_comment` | finds and writes the harness's comment on a GitHub pull request or GitLab merge request |
 //! | `collector` | finds the collector for traces, and sends them |
-//! | `protobuf` | for collectors that do not read JSON: traces, and the answers to them |
+//! | `protobuf` | encodes traces and decodes responses, for collectors that do not accept JSON |
 //! | `language_model` | a language model's guess at a cause |
 //!
-//! Architecture invariant: the texts of a run come from its guests. Every service gets them as plain text, which cannot mention
-//! anybody. Only `send`, `review_comment`, `collector` and `language_model` do I/O. Their errors never show a URL, because anybody who
-//! knows the URL of a webhook can write to it.
+//! Architecture invariant: the texts of a run come from its guests. Every service receives them as plain text that
+//! cannot mention anyone. Only `send`, `review_comment`, `collector` and `language_model` do I/O. Their errors never
+//! include a URL, because anyone who knows a webhook's URL can post to it.
 
 mod collector;
 mod discord;

@@ -1,15 +1,15 @@
-//! A message as a mail for a program such as sendmail, which adds the date and the sender.
+//! Formats a message as an email for a program such as sendmail, which adds the date and the sender.
 
 use text::wrap;
 
 use crate::Message;
-use crate::fit::fitted;
+use crate::fit::truncate_escaped;
 
-/// Characters of a subject; a line of a mail has at most 998 bytes (RFC 5322, 2.1.1).
+/// Maximum subject length in characters. A line of an email is limited to 998 bytes (RFC 5322, 2.1.1).
 const SUBJECT_MAX: usize = 200;
-/// Characters of a line. A longer text goes on in the next one.
+/// Maximum line length in characters. Longer text is wrapped.
 const LINE_MAX: usize = 160;
-/// UTF-16 units of a word, of up to 3 bytes each. A longer one is cut.
+/// Maximum word length in UTF-16 units, each of up to 3 bytes. A longer word is truncated.
 const WORD_MAX: usize = 2 * LINE_MAX;
 
 /// The mail: a subject and plain text.
@@ -17,7 +17,7 @@ const WORD_MAX: usize = 2 * LINE_MAX;
 pub fn mail(message: &Message) -> String {
     // The mark at the beginning of the headline is dropped, because it is not ASCII.
     let headline = message.headline.trim_start_matches(message.outcome.mark()).trim_start();
-    let subject = fitted(headline, SUBJECT_MAX, ascii).replace('…', "...");
+    let subject = truncate_escaped(headline, SUBJECT_MAX, escape_header).replace('…', "...");
     let mut out = format!(
         "Subject: [harness] {subject}\nMIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: 8bit\n"
     );
@@ -34,13 +34,13 @@ pub fn mail(message: &Message) -> String {
     out
 }
 
-/// A line of the text. One that is a single dot would end the mail for sendmail.
+/// Formats a line of the body. A single dot is escaped, because sendmail would treat it as the end of the email.
 fn line(text: &str) -> String {
-    let line = fitted(text, WORD_MAX, |c, out| out.push(c));
+    let line = truncate_escaped(text, WORD_MAX, |c, out| out.push(c));
     if line == "." { " .".to_owned() } else { line }
 }
 
-/// Writes a character for a header, in ASCII and without `?`: a `=?` would begin an encoded word (RFC 2047).
-fn ascii(c: char, out: &mut String) {
+/// Escapes a character for a header: ASCII only, and no `?`, because `=?` would start an encoded word (RFC 2047).
+fn escape_header(c: char, out: &mut String) {
     out.push(if c.is_ascii_graphic() && c != '?' || c == ' ' { c } else { '_' });
 }

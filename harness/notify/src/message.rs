@@ -1,23 +1,23 @@
-//! The message about a run, before it takes a service's form.
+//! The service-independent message about a run.
 
 use jiff::Timestamp;
 use report::{Outcome, Run};
 use serde::{Serialize, Serializer};
 use text::human_ms;
 
-/// Lines of evidence in a message: it is read on a phone.
+/// Maximum lines of evidence in a message, which may be read on a phone.
 const EVIDENCE_MAX: usize = 6;
-/// Steps to do in a message.
+/// Maximum number of remedy steps in a message.
 const STEPS_MAX: usize = 6;
 
 /// The message about a run. Webhooks get it as JSON. Its texts may come from the run's guests, and are not trusted.
 #[derive(Debug, Clone, Serialize)]
 pub struct Message {
-    /// Version of this document's form.
+    /// Schema version of this document.
     pub schema_version: u32,
     /// The run's id.
     pub run: String,
-    /// The scenario's name, or the command in words.
+    /// The scenario's name, or a description of the command.
     pub name: String,
     /// When the run began.
     pub started: Timestamp,
@@ -25,15 +25,16 @@ pub struct Message {
     pub outcome: Outcome,
     /// Who is to blame, in a word.
     pub blame: &'static str,
-    /// The failure mode or look-alike that explains a failure. Where a step is the cause, `summary` has what may explain it.
+    /// The failure mode or look-alike that caused a failure. If a step is the cause, `summary` has the possible
+    /// explanation instead.
     pub mode: Option<String>,
-    /// Whether the run before it of the same scenario, k3s and branch passed; none where there is none.
+    /// Whether the previous run of the same scenario, k3s and branch passed; `None` if there is none.
     pub passed_before: Option<bool>,
     /// The result in one line.
     pub headline: String,
-    /// News about the run's test: that it is flaky, or that its quarantine ends.
+    /// Alerts for the run's test: it is flaky, or its quarantine is about to expire.
     pub news: Vec<String>,
-    /// Until when and why the failure is in quarantine; none where it is not.
+    /// Until when and why the failure is in quarantine; none if it is not.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quarantined: Option<String>,
     /// Why the run ended as it did; empty for one that passed.
@@ -41,7 +42,7 @@ pub struct Message {
     /// The steps that failed after the first one, or on other nodes, each with its reason.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub later_failures: Vec<String>,
-    /// What happened, in a sentence or two; where a step failed, what may explain it.
+    /// What happened, in a sentence or two. If a step failed, the possible explanation.
     pub summary: String,
     /// The lines of logs that show what happened.
     pub evidence: Vec<String>,
@@ -96,13 +97,13 @@ impl Message {
         }
     }
 
-    /// The same with news about the run's test.
+    /// Adds alerts for the run's test.
     #[must_use]
     pub fn with_news(self, news: &[String]) -> Self {
         Self { news: news.iter().map(|text| one_line(text)).collect(), ..self }
     }
 
-    /// The news, its quarantine, why the run ended as it did, what else failed, and what happened, each on lines of its own.
+    /// Joins the alerts, the quarantine, the reason, the later failures and the summary, one per line.
     pub(crate) fn reason(&self) -> String {
         let later = self.later_failures.iter().map(|later| format!("then failed in {later}"));
         let own = self.news.iter().chain(&self.quarantined).chain([&self.why]).cloned();
@@ -110,12 +111,12 @@ impl Message {
         parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
     }
 
-    /// The steps to do as a list.
+    /// The remedy steps as a list.
     pub(crate) fn steps(&self) -> String {
         self.to_do.iter().map(|step| format!("- {step}")).collect::<Vec<_>>().join("\n")
     }
 
-    /// The facts, one a line.
+    /// The facts, one per line.
     pub(crate) fn fact_lines(&self) -> String {
         self.facts.iter().map(|(name, value)| format!("{name}: {value}")).collect::<Vec<_>>().join("\n")
     }

@@ -1,6 +1,8 @@
-//! Writes OTLP's messages as protobuf, and reads a collector's answers (<https://protobuf.dev/programming-guides/encoding>).
+//! Encodes OTLP messages as protobuf, and decodes a collector's responses
+//! (<https://protobuf.dev/programming-guides/encoding>).
 //!
-//! A trace is made once, as JSON. OTLP has the same fields in both, so a table of their numbers is all that is needed.
+//! A trace is built once, as JSON. OTLP has the same fields in both encodings, so a table of field numbers is enough to
+//! convert it.
 
 use serde_json::Value;
 
@@ -12,9 +14,9 @@ enum Kind {
     Text,
     /// Bytes, which are hexadecimal digits in JSON.
     Id,
-    /// A number; JSON has the long ones as text.
+    /// A varint. JSON has the 64-bit ones as strings.
     Number,
-    /// The same, in eight bytes.
+    /// A fixed-width 64-bit number.
     Fixed,
     Message(&'static [Field]),
 }
@@ -50,10 +52,10 @@ const ATTRIBUTE: &[Field] = &[
 
 /// Writes traces as protobuf, from their JSON.
 pub(crate) fn traces(document: &Value) -> Vec<u8> {
-    message(document, TRACES)
+    encode_message(document, TRACES)
 }
 
-fn message(document: &Value, fields: &[Field]) -> Vec<u8> {
+fn encode_message(document: &Value, fields: &[Field]) -> Vec<u8> {
     let is_known = |name: &String| fields.iter().any(|(expected, ..)| expected == name);
     debug_assert!(document.as_object().is_some_and(|values| values.keys().all(is_known)), "{document}");
     let mut out = Vec::new();
@@ -64,15 +66,15 @@ fn message(document: &Value, fields: &[Field]) -> Vec<u8> {
         for value in values {
             let text = value.as_str().unwrap_or_default();
             let integer = || value.as_u64().or_else(|| text.parse().ok()).unwrap_or_default();
-            let (form, content) = match kind {
+            let (wire_type, content) = match kind {
                 Kind::Number => (0, varint(integer())),
                 Kind::Fixed => (1, integer().to_le_bytes().to_vec()),
                 Kind::Text => (2, text.as_bytes().to_vec()),
-                Kind::Id => (2, bytes(text)),
-                Kind::Message(fields) => (2, message(value, fields)),
+                Kind::Id => (2, decode_hex(text)),
+                Kind::Message(fields) => (2, encode_message(value, fields)),
             };
-            out.extend(varint(number << 3 | form));
-            if form == 2 {
+            out.extend(varint(number << 3 | wire_type));
+            if wire_type == 2 {
                 out.extend(varint(content.len() as u64));
             }
             out.extend(content);
@@ -81,7 +83,7 @@ fn message(document: &Value, fields: &[Field]) -> Vec<u8> {
     out
 }
 
-/// Writes a number with seven bits a byte, the lowest first. The eighth bit says that more bytes follow.
+/// Encodes a varint: seven bits per byte, lowest first, with the high bit set if more bytes follow.
 fn varint(mut value: u64) -> Vec<u8> {
     let mut out = Vec::new();
     while value > 0x7f {
@@ -92,28 +94,28 @@ fn varint(mut value: u64) -> Vec<u8> {
     out
 }
 
-/// The bytes that hexadecimal digits stand for.
-fn bytes(digits: &str) -> Vec<u8> {
+/// Decodes hexadecimal digits.
+fn decode_hex(digits: &str) -> Vec<u8> {
     let pairs = digits.as_bytes().chunks(2).filter_map(|pair| std::str::from_utf8(pair).ok());
     pairs.filter_map(|pair| u8::from_str_radix(pair, 16).ok()).collect()
 }
 
-/// How many spans a collector has not taken, and why (`ExportTraceServiceResponse`).
+/// Returns how many spans the collector rejected, and why (`ExportTraceServiceResponse`).
 pub(crate) fn rejected(answer: &[u8]) -> Option<(u64, String)> {
-    let (_, part) = field(answer, 1)?;
+    let (_, part) = find_field(answer, 1)?;
     Some((
-        field(part, 1)?.0,
-        field(part, 2).map(|(_, why)| String::from_utf8_lossy(why).into_owned()).unwrap_or_default(),
+        find_field(part, 1)?.0,
+        find_field(part, 2).map(|(_, why)| String::from_utf8_lossy(why).into_owned()).unwrap_or_default(),
     ))
 }
 
 /// Why a request was refused (`google.rpc.Status`).
 pub(crate) fn reason(answer: &[u8]) -> String {
-    field(answer, 2).map(|(_, text)| String::from_utf8_lossy(text).into_owned()).unwrap_or_default()
+    find_field(answer, 2).map(|(_, text)| String::from_utf8_lossy(text).into_owned()).unwrap_or_default()
 }
 
-/// The field of this number: its value if that is a number, else its bytes. Data that is no message has no fields.
-fn field(mut message: &[u8], wanted: u64) -> Option<(u64, &[u8])> {
+/// Finds a field by number, and returns its varint value or its bytes. Returns `None` for malformed data.
+fn find_field(mut message: &[u8], wanted: u64) -> Option<(u64, &[u8])> {
     loop {
         let key = read_varint(&mut message)?;
         let (value, length) = match key & 7 {
@@ -123,7 +125,7 @@ fn field(mut message: &[u8], wanted: u64) -> Option<(u64, &[u8])> {
             5 => (0, 4),
             _ => return None,
         };
-        // The last field of an answer that was cut may be incomplete: its beginning is used.
+        // The last field of a truncated response may be incomplete. Use the part that is there.
         let (content, rest) = message.split_at(length.min(message.len()));
         if key >> 3 == wanted {
             return Some((value, content));
@@ -151,14 +153,14 @@ mod tests {
 
     use super::*;
 
-    /// What OpenTelemetry's own library for Python makes of the same trace.
-    const WRITTEN: &str = "0acf010a1d0a1b0a0c736572766963652e6e616d65120b0a096b337320746573747312ad010a100a076861726e6573731205302e312e3012\
+    /// The same trace, encoded by OpenTelemetry's Python library.
+    const REFERENCE_ENCODING: &str = "0acf010a1d0a1b0a0c736572766963652e6e616d65120b0a096b337320746573747312ad010a100a076861726e6573731205302e312e3012\
         98010a100af7651916cd43dd8448eb211c80319c1208b7ad6b7169203331220800f067aa0ba902b72a086a6f696e20e29c97300139000057b1a417821841\
         0028c29fa51782184a160a0f6861726e6573732e617474656d7074120318ac025a2409005e2764a51782181205666174616c1a120a076d65737361676512\
         070a0570616e696360e8067a11120d746f6f6b20746f6f206c6f6e671802";
 
     #[test]
-    fn a_trace_is_written_as_others_write_it() {
+    fn trace_matches_the_reference_encoding() {
         let span = json!({
             "traceId": "0af7651916cd43dd8448eb211c80319c", "spanId": "b7ad6b7169203331", "parentSpanId": "00f067aa0ba902b7",
             "name": "join ✗", "kind": 1, "startTimeUnixNano": "1766000000000000000", "endTimeUnixNano": "1766000004000000000",
@@ -171,16 +173,16 @@ mod tests {
         });
         let resource = json!({"attributes": [{"key": "service.name", "value": {"stringValue": "k3s tests"}}]});
         let scope = json!({"name": "harness", "version": "0.1.0"});
-        let written = traces(&json!({
+        let encoded = traces(&json!({
             "resourceSpans": [{"resource": resource, "scopeSpans": [{"scope": scope, "spans": [span]}]}],
         }));
-        assert_eq!(text::hex(&written), WRITTEN);
+        assert_eq!(text::hex(&encoded), REFERENCE_ENCODING);
     }
 
     #[test]
-    fn an_answer_is_read_as_others_write_it() {
-        assert_eq!(rejected(&bytes("0a0c08ac021207746f6f206f6c64")), Some((300, "too old".to_owned())));
-        assert_eq!(reason(&bytes("080312086e6f207370616e73")), "no spans");
+    fn reference_responses_are_decoded() {
+        assert_eq!(rejected(&decode_hex("0a0c08ac021207746f6f206f6c64")), Some((300, "too old".to_owned())));
+        assert_eq!(reason(&decode_hex("080312086e6f207370616e73")), "no spans");
         for nothing in
             [&b""[..], b"\x0a\x00", b"\x0a\xff", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff", b"ok", b"<html>"]
         {

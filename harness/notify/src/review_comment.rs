@@ -1,11 +1,11 @@
-//! Writes the one comment on a pull request (GitHub) or merge request (GitLab): the latest run in full, and a line for each one before
-//! it.
+//! Writes the harness's single comment on a pull request (GitHub) or merge request (GitLab): the latest run in full,
+//! and one line for each earlier run.
 //!
-//! The lines are read back from the comment itself, which other people may have edited. So a line is kept only if it is a short
-//! text in back-ticks, in which nothing is formatted.
+//! Those lines are read back from the comment, which other people may have edited. A line is therefore kept only if it
+//! is a short text in backticks, where nothing is formatted.
 //!
-//! Only a comment by the token's own user is changed. Anybody can write one with the harness's mark in it, and its author could
-//! change it again.
+//! Only a comment by the token's own user is updated. Anyone can post a comment with the harness's marker, and its
+//! author could edit it later.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -19,24 +19,24 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::Message;
-use crate::fit::fitted;
-use crate::send::{Client, Patience, SendError, Target, limit_pause};
+use crate::fit::truncate_escaped;
+use crate::send::{Client, Patience, SendError, Target, rate_limit_pause};
 
-/// The first line of the comment, by which it is found again. It is not shown.
-const MARK: &str = "<!-- harness: results of runs -->";
-/// The most results that are listed.
+/// The invisible first line of the comment, used to find it again.
+const MARKER: &str = "<!-- harness: results of runs -->";
+/// Maximum number of results listed.
 const RESULTS_MAX: usize = 20;
 /// The longest result, in UTF-16 units.
 const RESULT_MAX: usize = 250;
-/// The most lines about how often a test fails.
+/// Maximum number of lines about the test's failure rate.
 const LINES_MAX: usize = 12;
-/// Room for what [`without_commands`] adds.
+/// Bytes reserved for the escapes that [`without_commands`] adds.
 const ESCAPES_BYTES: usize = 200;
-/// Comments that are asked for at a time; each has up to 64 KiB of characters.
+/// Comments requested per page. Each has up to 64 Ki characters.
 const PAGE: usize = 50;
-/// The most pages of comments that are asked for.
+/// Maximum number of comment pages requested.
 const PAGES_MAX: usize = 40;
-/// Largest answer that is read, bytes.
+/// Maximum response size, in bytes.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// The pull request with its comments, oldest first.
@@ -64,25 +64,25 @@ enum Project {
     GitLab { id: u64 },
 }
 
-/// Makes the comment's new text from its text until now; none where nothing is to be written.
-type Text<'a> = &'a dyn Fn(Option<&str>) -> Option<String>;
+/// Builds the comment's new text from its current text. Returns `None` if nothing should be written.
+type BuildText<'a> = &'a dyn Fn(Option<&str>) -> Option<String>;
 
 /// Why no pull or merge request can be commented on.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    /// A variable is missing, or is not what it should be.
+    /// A variable is missing or invalid.
     #[error("{0} is not set, or is not what it should be")]
     Variable(&'static str),
-    /// The job is not one of a pull or merge request, and no number was given.
+    /// The job does not belong to a pull or merge request, and no number was given.
     #[error("this is no job of a pull or merge request: give its number with --number")]
     Number,
-    /// The service is at no usable URL.
+    /// The service's URL is unusable.
     #[error(transparent)]
     Url(#[from] SendError),
 }
 
 impl ReviewComment {
-    /// Finds the request by a CI job's variables. `number` wins over the number in these.
+    /// Finds the request from a CI job's environment variables. `number` overrides the number in them.
     ///
     /// # Errors
     /// [`PlaceError`].
@@ -98,7 +98,8 @@ impl ReviewComment {
         };
         if get("GITLAB_CI").is_some() {
             let number = number.or_else(|| get("CI_MERGE_REQUEST_IID")?.parse().ok()).ok_or(PlaceError::Number)?;
-            // The pipeline of a fork's merge request may run in the fork. The request is where it was opened.
+            // The pipeline of a merge request from a fork may run in the fork, but the request belongs to the project
+            // it was opened in.
             let (request, job) = ("CI_MERGE_REQUEST_PROJECT_ID", "CI_PROJECT_ID");
             let project = if get(request).is_some() { request } else { job };
             let id = need(project)?.parse().map_err(|_| PlaceError::Variable(project))?;
@@ -126,13 +127,13 @@ impl ReviewComment {
         Ok(Self { api: Target::parse(&api)?, token: token("GITHUB_TOKEN")?, number, project, only_update: false })
     }
 
-    /// With `only_update`, a comment is changed where there is one, but none is made.
+    /// With `only_update`, an existing comment is updated, but no new one is created.
     #[must_use]
     pub fn only_update(self, only_update: bool) -> Self {
         Self { only_update, ..self }
     }
 
-    /// How long a service is waited for: GitHub's limits on many comments at a time last a minute or more.
+    /// The timeout and retry policy for comments. GitHub's rate limits on commenting last a minute or more.
     #[must_use]
     pub fn patience() -> Patience {
         let policy = Policy::Exponential {
@@ -144,8 +145,8 @@ impl ReviewComment {
         Patience { retry_after_max: Duration::from_secs(90), policy, ..Patience::default() }
     }
 
-    /// Writes the result of `run` into the comment, and `how_often`, a text about how often its test fails. Makes the comment if
-    /// there is none.
+    /// Writes the result of `run` into the comment, together with `how_often`, a text about its test's failure rate.
+    /// Creates the comment if there is none.
     ///
     /// # Errors
     /// [`SendError`] of the last attempt.
@@ -153,65 +154,71 @@ impl ReviewComment {
         let client = Client::new(&self.api, patience)?.repeatable();
         let is_wanted = |before: Option<&str>| before.is_some() || !self.only_update;
         let text = |before: Option<&str>| is_wanted(before).then(|| comment(run, how_often, before));
-        // Every attempt looks for the comment first: one that was made in spite of an error is not made twice.
+        // Every attempt searches for the comment first, so one that was created despite an error is not duplicated.
         let attempt = || async {
             match &self.project {
                 Project::GitHub { owner, name } => self.on_github(&client, owner, name, &text).await,
                 Project::GitLab { id } => self.on_gitlab(&client, *id, &text).await,
             }
         };
-        client.retried(attempt).await
+        client.with_retries(attempt).await
     }
 
-    async fn on_github(&self, client: &Client<'_>, owner: &str, name: &str, text: Text<'_>) -> Result<(), SendError> {
-        let ask = async |query: &str, variables: Value| {
+    async fn on_github(
+        &self,
+        client: &Client<'_>,
+        owner: &str,
+        name: &str,
+        text: BuildText<'_>,
+    ) -> Result<(), SendError> {
+        let graphql = async |query: &str, variables: Value| {
             let body = json!({ "query": query, "variables": variables }).to_string();
             let request = client.post(self.api.url.clone(), body).bearer_auth(&self.token);
-            let answer = client.ask(request, ANSWER_BYTES_MAX).await?;
-            let response: Value = read(client, &answer.bytes)?;
+            let answer = client.send_request(request, ANSWER_BYTES_MAX).await?;
+            let response: Value = parse_json(client, &answer.bytes)?;
             let Some(error) = response.pointer("/errors/0/message") else { return Ok(response) };
-            // GraphQL reports errors with a status of 200, and so it reports rate limits.
+            // GraphQL reports errors, including rate limits, with status 200.
             let error = error.as_str().unwrap_or("an error without a message");
-            Err(match limit_pause(error) {
-                Some(pause) => client.refused(StatusCode::OK, error, answer.retry_after.or(Some(pause)), true),
-                None => client.misunderstood(error),
+            Err(match rate_limit_pause(error) {
+                Some(pause) => client.status_error(StatusCode::OK, error, answer.retry_after.or(Some(pause)), true),
+                None => client.invalid_response(error),
             })
         };
         let mut after = None;
         for _ in 0..PAGES_MAX {
             let variables =
                 json!({ "owner": owner, "name": name, "number": self.number, "after": after, "page": PAGE });
-            let mut answer = ask(FIND, variables).await?;
+            let mut answer = graphql(FIND, variables).await?;
             let request = answer.pointer_mut("/data/repository/pullRequest").map(Value::take).unwrap_or_default();
             let request: PullRequest =
-                serde_json::from_value(request).map_err(|error| client.misunderstood(&error.to_string()))?;
+                serde_json::from_value(request).map_err(|error| client.invalid_response(&error.to_string()))?;
             let comments = request.comments;
-            let ours = comments.nodes.iter().find(|one| one.viewer_did_author && is_ours(&one.body));
+            let ours = comments.nodes.iter().find(|one| one.viewer_did_author && has_marker(&one.body));
             if ours.is_none() && comments.page_info.has_next_page {
                 after = comments.page_info.end_cursor;
                 continue;
             }
             let Some(body) = text(ours.map(|one| one.body.as_str())) else { return Ok(()) };
             let (query, id) = ours.map_or((CREATE, &request.id), |ours| (UPDATE, &ours.id));
-            return ask(query, json!({ "id": id, "body": body })).await.map(drop);
+            return graphql(query, json!({ "id": id, "body": body })).await.map(drop);
         }
-        Err(client.misunderstood("there are too many comments to look for ours"))
+        Err(client.invalid_response("there are too many comments to look for ours"))
     }
 
-    async fn on_gitlab(&self, client: &Client<'_>, project: u64, text: Text<'_>) -> Result<(), SendError> {
+    async fn on_gitlab(&self, client: &Client<'_>, project: u64, text: BuildText<'_>) -> Result<(), SendError> {
         let url = |path: String| {
             let mut url = self.api.url.clone();
             url.set_path(&format!("{}/{path}", url.path().trim_end_matches('/')));
             url
         };
-        let signed = |request: RequestBuilder| request.header("PRIVATE-TOKEN", &self.token);
+        let with_token = |request: RequestBuilder| request.header("PRIVATE-TOKEN", &self.token);
         let notes = format!("projects/{project}/merge_requests/{}/notes", self.number);
-        let me: Author = asked(client, signed(client.get(url("user".to_owned())))).await?;
+        let me: Author = fetch_json(client, with_token(client.get(url("user".to_owned())))).await?;
         for page in 1..=PAGES_MAX {
             let mut list = url(notes.clone());
             list.set_query(Some(&format!("sort=asc&order_by=created_at&per_page={PAGE}&page={page}")));
-            let found: Vec<Note> = asked(client, signed(client.get(list))).await?;
-            let ours = found.iter().find(|note| note.author.id == me.id && is_ours(&note.body));
+            let found: Vec<Note> = fetch_json(client, with_token(client.get(list))).await?;
+            let ours = found.iter().find(|note| note.author.id == me.id && has_marker(&note.body));
             if ours.is_none() && found.len() >= PAGE {
                 continue;
             }
@@ -221,17 +228,19 @@ impl ReviewComment {
                 Some(ours) => client.put(url(format!("{notes}/{}", ours.id)), body),
                 None => client.post(url(notes), body),
             };
-            return client.ask(signed(request), 0).await.map(drop);
+            return client.send_request(with_token(request), 0).await.map(drop);
         }
-        Err(client.misunderstood("there are too many comments to look for ours"))
+        Err(client.invalid_response("there are too many comments to look for ours"))
     }
 }
 
-/// The new text of the comment, after `run`. `how_often` says how often its test fails, and `before` is the comment's text until now.
+/// Builds the comment's new text for `run`. `how_often` describes its test's failure rate, and `before` is the current
+/// text.
 pub(crate) fn comment(run: &Run, how_often: Option<&str>, before: Option<&str>) -> String {
     let headline = Message::new(run, None).headline;
-    let latest =
-        fitted(&format!("{}: {headline}", run.id), RESULT_MAX, |c, out| out.push(if c == '`' { '\'' } else { c }));
+    let latest = truncate_escaped(&format!("{}: {headline}", run.id), RESULT_MAX, |c, out| {
+        out.push(if c == '`' { '\'' } else { c })
+    });
     // A run that is reported twice is listed once.
     let earlier = before.into_iter().flat_map(results).filter(|result| *result != latest).take(RESULTS_MAX - 1);
     let mut list = String::from("<details><summary>All results, the latest first</summary>\n\n");
@@ -239,30 +248,32 @@ pub(crate) fn comment(run: &Run, how_often: Option<&str>, before: Option<&str>) 
         let _ = writeln!(list, "- `{result}`");
     }
     list.push_str("\n</details>\n");
-    let how_often = how_often.map_or_else(String::new, as_text);
-    let room = COMMENT_BYTES_MAX - MARK.len() - list.len() - how_often.len() - ESCAPES_BYTES;
-    format!("{MARK}\n\n{}\n{how_often}{list}", without_commands(&markdown(std::slice::from_ref(run), room)))
+    let how_often = how_often.map_or_else(String::new, as_code_block);
+    let bytes_left = COMMENT_BYTES_MAX - MARKER.len() - list.len() - how_often.len() - ESCAPES_BYTES;
+    format!("{MARKER}\n\n{}\n{how_often}{list}", without_commands(&markdown(std::slice::from_ref(run), bytes_left)))
 }
 
-/// Indents lines by four blanks, which makes them code: nothing in them is formatted.
-fn as_text(lines: &str) -> String {
+/// Indents lines by four spaces to make them a code block, in which nothing is formatted.
+fn as_code_block(lines: &str) -> String {
     let mut out = String::from("All runs from these sources:\n\n");
     for line in lines.lines().take(LINES_MAX) {
-        // GitLab ignores commands such as `/close` only between three back-ticks, so they must begin no line here either.
+        // GitLab ignores commands such as `/close` only in fenced code blocks, so no line here may start with one
+        // either.
         let cut = if line.trim_start().starts_with('/') { "…" } else { "" };
-        let _ = writeln!(out, "    {cut}{}", fitted(line, RESULT_MAX, |c, out| out.push(c)));
+        let _ = writeln!(out, "    {cut}{}", truncate_escaped(line, RESULT_MAX, |c, out| out.push(c)));
     }
     out.push('\n');
     out
 }
 
-/// The results that a comment lists. The report in it has no such lines, because back-ticks are escaped there.
+/// Extracts the results that a comment lists. The report in it has no such lines, because its backticks are escaped.
 fn results(comment: &str) -> impl Iterator<Item = &str> {
     let results = comment.lines().filter_map(|line| line.trim_end().strip_prefix("- `")?.strip_suffix('`'));
     results.filter(|result| !result.contains('`') && result.encode_utf16().count() <= RESULT_MAX)
 }
 
-/// Escapes each `/` that begins a line: GitLab would carry out a guest's text such as `/close` ("quick actions").
+/// Escapes each `/` that begins a line, so that GitLab does not execute guest output such as `/close` ("quick
+/// actions").
 fn without_commands(markdown: &str) -> String {
     let mut out = String::with_capacity(markdown.len() + ESCAPES_BYTES);
     for line in markdown.split_inclusive('\n') {
@@ -277,16 +288,16 @@ fn without_commands(markdown: &str) -> String {
     out
 }
 
-fn is_ours(comment: &str) -> bool {
-    comment.starts_with(MARK)
+fn has_marker(comment: &str) -> bool {
+    comment.starts_with(MARKER)
 }
 
-async fn asked<T: DeserializeOwned>(client: &Client<'_>, request: RequestBuilder) -> Result<T, SendError> {
-    read(client, &client.ask(request, ANSWER_BYTES_MAX).await?.bytes)
+async fn fetch_json<T: DeserializeOwned>(client: &Client<'_>, request: RequestBuilder) -> Result<T, SendError> {
+    parse_json(client, &client.send_request(request, ANSWER_BYTES_MAX).await?.bytes)
 }
 
-fn read<T: DeserializeOwned>(client: &Client<'_>, answer: &[u8]) -> Result<T, SendError> {
-    serde_json::from_slice(answer).map_err(|error| client.misunderstood(&error.to_string()))
+fn parse_json<T: DeserializeOwned>(client: &Client<'_>, answer: &[u8]) -> Result<T, SendError> {
+    serde_json::from_slice(answer).map_err(|error| client.invalid_response(&error.to_string()))
 }
 
 #[derive(Deserialize)]

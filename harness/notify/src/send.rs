@@ -1,7 +1,8 @@
-//! Sends messages to services over HTTP, and tries again where that is safe.
+//! Sends messages to services over HTTP, retrying when that is safe.
 //!
-//! A request is sent again where no connection came about, after 429 and 5xx, and after a 403 that is a limit. A request that was
-//! sent and not answered may have arrived. It is sent again only if the server hung up and a second one does no harm.
+//! A request is retried if the connection failed, after 429 and 5xx, and after a 403 that indicates a rate limit. A
+//! request that was sent but not answered may have arrived. It is retried only if the server closed the connection and
+//! the request is idempotent.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -14,21 +15,21 @@ use tokio::time::Instant;
 
 use crate::protobuf;
 
-/// The most that is read of a refusal, bytes.
+/// Maximum bytes read from an error response.
 const REFUSAL_BYTES_MAX: usize = 4096;
-/// The most that is shown of a refusal, characters.
+/// Maximum characters shown from an error response.
 const REFUSAL_SHOWN: usize = 200;
 /// Longer pauses are logged, because a person may be waiting.
-const SILENT_MAX: Duration = Duration::from_secs(5);
-/// The shortest pause that GitHub wants after a limit, where it does not say when the limit ends.
-const LIMIT_PAUSE: Duration = Duration::from_secs(60);
+const UNLOGGED_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The minimum pause that GitHub requires after a rate limit, if it does not say when the limit ends.
+const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(60);
 
-/// How long to wait for a service, and when to ask it again.
+/// The timeout and retry policy for a service.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Patience {
-    /// From the attempt to connect to the answer.
+    /// The timeout from starting to connect until the response is read.
     pub answer_timeout: Duration,
-    /// The longest pause a service may ask for; one that asks for more is not asked again.
+    /// The longest pause that a service may request. If it requests more, there is no retry.
     pub retry_after_max: Duration,
     /// When to try again.
     pub policy: Policy,
@@ -64,7 +65,7 @@ impl std::fmt::Debug for Target {
 }
 
 impl Target {
-    /// The service at this URL: https, or http on this very machine.
+    /// Parses a service URL. It must be https, or http on a loopback address.
     ///
     /// # Errors
     /// [`SendError::Url`].
@@ -72,7 +73,7 @@ impl Target {
         Self::of(url, false)
     }
 
-    /// The same for requests without a secret in the URL or in a header. These may go to any host over http.
+    /// Like [`Target::parse`], for requests with no secret in the URL or a header. These may use http with any host.
     pub(crate) fn without_secret(url: &str) -> Result<Self, SendError> {
         Self::of(url, true)
     }
@@ -80,15 +81,15 @@ impl Target {
     fn of(url: &str, has_no_secret: bool) -> Result<Self, SendError> {
         let url = Url::parse(url.trim()).map_err(|error| SendError::Url { reason: error.to_string() })?;
         let Some(name) = url.host_str() else { return Err(SendError::Url { reason: "it has no host".to_owned() }) };
-        let may_be_read = is_loopback(name) || (has_no_secret && url.username().is_empty() && url.password().is_none());
-        if url.scheme() != "https" && !(url.scheme() == "http" && may_be_read) {
+        let allows_http = is_loopback(name) || (has_no_secret && url.username().is_empty() && url.password().is_none());
+        if url.scheme() != "https" && !(url.scheme() == "http" && allows_http) {
             return Err(SendError::Url { reason: "only https is spoken, and http on this machine".to_owned() });
         }
         let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
         Ok(Self { url, host, certificates: web::Certificates::default() })
     }
 
-    /// The same with certificates of its own.
+    /// Sets custom TLS certificates.
     pub(crate) fn with_certificates(self, certificates: web::Certificates) -> Self {
         Self { certificates, ..self }
     }
@@ -108,13 +109,13 @@ pub enum SendError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The HTTP client could not be made.
+    /// The HTTP client could not be built.
     #[error("the http client cannot be set up: {reason}")]
     Client {
         /// The reason.
         reason: String,
     },
-    /// No connection came about.
+    /// The connection failed.
     #[error("no connection to {host}: {reason}")]
     Connect {
         /// The host.
@@ -130,7 +131,7 @@ pub enum SendError {
         /// The cause.
         reason: String,
     },
-    /// No answer came.
+    /// The request timed out.
     #[error("{host} did not answer within {} s; the message may have arrived", .after.as_secs_f64())]
     Silent {
         /// The host.
@@ -138,7 +139,7 @@ pub enum SendError {
         /// How long the harness has waited.
         after: Duration,
     },
-    /// The answer is not what it should be.
+    /// The response is unusable.
     #[error("{host} gave an answer that is of no use: {reason}")]
     Answer {
         /// The host.
@@ -146,24 +147,24 @@ pub enum SendError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The service refused.
+    /// The service responded with an error.
     #[error("{host} answered {status}{}", if .reason.is_empty() { String::new() } else { format!(": {}", .reason) })]
     Status {
         /// The host.
         host: String,
         /// The code and its meaning.
         status: String,
-        /// The beginning of the answer's text.
+        /// The beginning of the response body.
         reason: String,
-        /// How long it asks to wait (RFC 9110, 10.2.3).
+        /// The pause that the service requests (RFC 9110, 10.2.3).
         retry_after: Option<Duration>,
-        /// Whether it may take the message later.
+        /// Whether a retry may succeed.
         class: Class,
     },
 }
 
 impl SendError {
-    /// Whether another attempt may succeed, and cannot deliver the message twice.
+    /// Whether a retry may succeed without delivering the message twice.
     #[must_use]
     pub fn class(&self) -> Class {
         match self {
@@ -178,13 +179,17 @@ impl SendError {
     }
 }
 
-/// Sends a message in the service's form.
+/// Sends a message that is already in the service's format.
 ///
 /// # Errors
 /// [`SendError`] of the last attempt.
 pub async fn send(to: &Target, body: &Value, patience: &Patience) -> Result<(), SendError> {
     let client = Client::new(to, patience)?;
-    client.retried(|| async { client.ask(client.post(to.url.clone(), body.to_string()), 0).await.map(drop) }).await
+    client
+        .with_retries(|| async {
+            client.send_request(client.post(to.url.clone(), body.to_string()), 0).await.map(drop)
+        })
+        .await
 }
 
 /// An HTTP client for one service.
@@ -195,10 +200,10 @@ pub(crate) struct Client<'a> {
     is_repeatable: bool,
 }
 
-/// A service's answer to a request that it has accepted.
+/// A successful response.
 pub(crate) struct Answer {
     pub(crate) bytes: Vec<u8>,
-    /// How long it asks to wait before the next request.
+    /// The pause that the service requests before the next request.
     pub(crate) retry_after: Option<Duration>,
 }
 
@@ -207,7 +212,7 @@ impl<'a> Client<'a> {
         Ok(Self { http: http_client(to)?, host: &to.host, patience, is_repeatable: false })
     }
 
-    /// The same for requests that may be sent twice, because the second one changes nothing.
+    /// Marks this client's requests as idempotent, so that they may be sent twice.
     pub(crate) fn repeatable(self) -> Self {
         Self { is_repeatable: true, ..self }
     }
@@ -231,36 +236,37 @@ impl<'a> Client<'a> {
         self.http.put(url).header(CONTENT_TYPE, "application/json").body(body)
     }
 
-    /// The error for an answer that cannot be used.
-    pub(crate) fn misunderstood(&self, reason: &str) -> SendError {
+    /// Builds the error for an unusable response.
+    pub(crate) fn invalid_response(&self, reason: &str) -> SendError {
         SendError::Answer { host: self.host.to_owned(), reason: one_line(reason) }
     }
 
-    /// The error for a refusal. It is transient only if `may_pass` is set, and if the pause that the service asks for is short enough.
-    pub(crate) fn refused(
+    /// Builds the error for a rejected request. It is transient only if `is_retryable` is set and the requested pause
+    /// is short enough.
+    pub(crate) fn status_error(
         &self,
         status: StatusCode,
         reason: &str,
         retry_after: Option<Duration>,
-        may_pass: bool,
+        is_retryable: bool,
     ) -> SendError {
-        let is_patient = retry_after.is_none_or(|wait| wait <= self.patience.retry_after_max);
-        let class = if may_pass && is_patient { Class::Transient } else { Class::Permanent };
+        let is_pause_acceptable = retry_after.is_none_or(|wait| wait <= self.patience.retry_after_max);
+        let class = if is_retryable && is_pause_acceptable { Class::Transient } else { Class::Permanent };
         let (host, status, reason) = (self.host.to_owned(), status.to_string(), one_line(reason));
         SendError::Status { host, status, reason, retry_after, class }
     }
 
-    /// Runs `attempt` by the policy; a pause that the service asks for is kept.
-    pub(crate) async fn retried<F, Fut, T>(&self, mut attempt: F) -> Result<T, SendError>
+    /// Runs `attempt` with the retry policy, honouring any pause that the service requests.
+    pub(crate) async fn with_retries<F, Fut, T>(&self, mut attempt: F) -> Result<T, SendError>
     where
         F: FnMut() -> Fut,
         Fut: Future<Output = Result<T, SendError>>,
     {
-        let asked_to_wait: Cell<Option<Instant>> = Cell::new(None);
+        let wait_until: Cell<Option<Instant>> = Cell::new(None);
         let on_retry = |_, error: &SendError, _| {
             if let SendError::Status { retry_after: Some(wait), .. } = error {
-                asked_to_wait.set(Some(Instant::now() + *wait));
-                if *wait > SILENT_MAX {
+                wait_until.set(Some(Instant::now() + *wait));
+                if *wait > UNLOGGED_PAUSE_MAX {
                     tracing::warn!("{error}: it is asked again in {} s", wait.as_secs());
                 }
             }
@@ -270,7 +276,7 @@ impl<'a> Client<'a> {
             _ => error.class(),
         };
         let done = retry::retry(&self.patience.policy, class, on_retry, |_| {
-            let (until, attempt) = (asked_to_wait.take(), attempt());
+            let (until, attempt) = (wait_until.take(), attempt());
             async move {
                 if let Some(until) = until {
                     tokio::time::sleep_until(until).await;
@@ -281,17 +287,18 @@ impl<'a> Client<'a> {
         done.await.map(|done| done.value).map_err(|failed| failed.error)
     }
 
-    /// Sends one request, and reads an answer of at most `bytes_max` bytes. A longer one is an error; with 0, the answer is not read.
-    pub(crate) async fn ask(&self, request: RequestBuilder, bytes_max: usize) -> Result<Answer, SendError> {
+    /// Sends one request and reads a response of at most `bytes_max` bytes. A longer one is an error; with 0, the body
+    /// is not read.
+    pub(crate) async fn send_request(&self, request: RequestBuilder, bytes_max: usize) -> Result<Answer, SendError> {
         let after = self.patience.answer_timeout;
-        let answered = tokio::time::timeout(after, self.answer(request, bytes_max)).await;
+        let answered = tokio::time::timeout(after, self.send_without_timeout(request, bytes_max)).await;
         answered.map_err(|_| SendError::Silent { host: self.host.to_owned(), after })?
     }
 
-    async fn answer(&self, request: RequestBuilder, bytes_max: usize) -> Result<Answer, SendError> {
+    async fn send_without_timeout(&self, request: RequestBuilder, bytes_max: usize) -> Result<Answer, SendError> {
         let broken = |error: reqwest::Error| {
             let (host, is_connect) = (self.host.to_owned(), error.is_connect());
-            let reason = innermost(error);
+            let reason = root_cause(error);
             if is_connect { SendError::Connect { host, reason } } else { SendError::Broken { host, reason } }
         };
         let mut answer = request.send().await.map_err(broken)?;
@@ -303,25 +310,25 @@ impl<'a> Client<'a> {
                 && let Some(chunk) = answer.chunk().await.map_err(broken)?
             {
                 if bytes.len() + chunk.len() > bytes_max {
-                    return Err(self.misunderstood(&format!("it has more than {bytes_max} bytes")));
+                    return Err(self.invalid_response(&format!("it has more than {bytes_max} bytes")));
                 }
                 bytes.extend_from_slice(&chunk);
             }
             return Ok(Answer { bytes, retry_after });
         }
-        let reason = refusal(answer).await;
+        let reason = read_error_body(answer).await;
         if status == StatusCode::FORBIDDEN {
-            let retry_after = retry_after.or_else(|| limit_pause(&reason));
-            return Err(self.refused(status, &reason, retry_after, retry_after.is_some()));
+            let retry_after = retry_after.or_else(|| rate_limit_pause(&reason));
+            return Err(self.status_error(status, &reason, retry_after, retry_after.is_some()));
         }
-        let may_pass = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
-        Err(self.refused(status, &reason, retry_after, may_pass))
+        let is_retryable = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
+        Err(self.status_error(status, &reason, retry_after, is_retryable))
     }
 }
 
-/// The shortest pause after a refusal that is one of GitHub's limits; none for another refusal.
-pub(crate) fn limit_pause(reason: &str) -> Option<Duration> {
-    reason.to_lowercase().contains("rate limit").then_some(LIMIT_PAUSE)
+/// Returns the minimum pause if `reason` reports a GitHub rate limit.
+pub(crate) fn rate_limit_pause(reason: &str) -> Option<Duration> {
+    reason.to_lowercase().contains("rate limit").then_some(RATE_LIMIT_PAUSE)
 }
 
 fn http_client(to: &Target) -> Result<reqwest::Client, SendError> {
@@ -333,13 +340,13 @@ fn http_client(to: &Target) -> Result<reqwest::Client, SendError> {
     }
     // A proxy could read what is sent over http.
     let builder = if to.url.scheme() == "http" { builder.no_proxy() } else { builder };
-    builder.build().map_err(|error| fail(innermost(error)))
+    builder.build().map_err(|error| fail(root_cause(error)))
 }
 
-/// The beginning of the text of a refusal.
-async fn refusal(mut answer: Response) -> String {
+/// Reads the beginning of an error response.
+async fn read_error_body(mut answer: Response) -> String {
     let mut bytes = Vec::new();
-    // Where the answer breaks off, the part that has arrived is used.
+    // If the response is cut off, use the part that has arrived.
     while let Ok(Some(chunk)) = answer.chunk().await {
         bytes.extend_from_slice(&chunk[..chunk.len().min(REFUSAL_BYTES_MAX - bytes.len())]);
         if bytes.len() == REFUSAL_BYTES_MAX {
@@ -350,13 +357,13 @@ async fn refusal(mut answer: Response) -> String {
     if is_protobuf { protobuf::reason(&bytes) } else { String::from_utf8_lossy(&bytes).into_owned() }
 }
 
-/// A service's text as one short line.
+/// Truncates a service's text to one short line.
 fn one_line(text: &str) -> String {
     text.trim().chars().take(REFUSAL_SHOWN).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 
-/// The cause at the bottom of an error; what lies above it may quote the URL.
-fn innermost(error: reqwest::Error) -> String {
+/// Returns the root cause of an error. The outer errors may quote the URL.
+fn root_cause(error: reqwest::Error) -> String {
     let error = error.without_url();
     text::causes(&error).last().map(ToString::to_string).unwrap_or_default().to_lowercase()
 }

@@ -7,7 +7,7 @@ use text::redact::Redactor;
 use crate::review_comment::comment;
 use crate::{Message, discord, mail, slack};
 
-/// A text by which a guest could mention people, or add links and formatting.
+/// Guest output that tries to mention people and to add links and formatting.
 const HOSTILE: &str =
     "<!channel> <!here> <@U012AB3CD> <@&12> @everyone @here <https://x.example|click> ``` *b* `c` &lt;!channel&gt;";
 
@@ -28,13 +28,13 @@ fn passed() -> Run {
     run(Some(json!({ "run": ID, "passed": true, "elapsed_ms": 42_000 })))
 }
 
-fn failed(said: &str, lines: usize) -> Run {
-    let evidence = vec![json!({ "node": "server-2", "text": said }); lines];
+fn failed(output: &str, lines: usize) -> Run {
+    let evidence = vec![json!({ "node": "server-2", "text": output }); lines];
     run(Some(json!({
         "run": ID, "passed": false, "blame": "product", "elapsed_ms": 42_000,
         "failure": { "phase": "join", "chain": ["joining server-2 failed"] },
         "verdict": {
-            "id": "FM-2", "name": "token mismatch", "summary": said, "node": "server-2", "confidence": "high",
+            "id": "FM-2", "name": "token mismatch", "summary": output, "node": "server-2", "confidence": "high",
             "evidence": evidence, "remedy": ["give every server the same token"],
         },
     })))
@@ -80,7 +80,7 @@ fn a_step_has_its_own_reason_first_and_all_that_failed_is_told() {
 }
 
 #[test]
-fn a_failure_in_quarantine_says_until_when_and_why() {
+fn quarantined_failure_shows_expiry_and_reason() {
     let mut run = failed("x", 1);
     run.verdict.quarantined = serde_json::from_value(
         json!({ "until": "2027-01-15", "owner": "anna", "reason": "a known race", "tracker": "#12" }),
@@ -92,7 +92,7 @@ fn a_failure_in_quarantine_says_until_when_and_why() {
 }
 
 #[test]
-fn what_passes_is_not_called_red_nor_the_other_way_round() {
+fn headline_matches_the_outcome() {
     let headline = |run: &Run, before| Message::new(run, before).headline;
     assert_eq!(headline(&passed(), Some(false)), "✓ smoke passes again, in 42.0 s");
     assert_eq!(headline(&passed(), None), "✓ smoke passed in 42.0 s");
@@ -105,14 +105,14 @@ fn what_passes_is_not_called_red_nor_the_other_way_round() {
 }
 
 #[test]
-fn nobody_is_mentioned_by_a_guest() {
+fn guest_output_cannot_mention_anyone() {
     let message = Message::new(&failed(HOSTILE, 2), None);
     let (slack, discord) = (slack(&message), discord(&message));
     assert_eq!(discord["allowed_mentions"], json!({ "parse": [] }));
     for document in [&slack, &discord] {
         for text in texts(document) {
-            for obeyed in ["<!", "<@", "<http", "@everyone", "@here", "@U012"] {
-                assert!(!text.contains(obeyed), "{obeyed} in {text}");
+            for dangerous in ["<!", "<@", "<http", "@everyone", "@here", "@U012"] {
+                assert!(!text.contains(dangerous), "{dangerous} in {text}");
             }
             assert!(
                 !text.starts_with("```") || text.matches("```").count() == 2,
@@ -126,8 +126,8 @@ fn nobody_is_mentioned_by_a_guest() {
 
 #[test]
 fn the_longest_message_is_within_every_limit() {
-    for said in ["<", "é&", "`*", "😀", "x"].map(|piece| piece.repeat(2000)) {
-        let message = Message::new(&failed(&said, 50), None);
+    for output in ["<", "é&", "`*", "😀", "x"].map(|piece| piece.repeat(2000)) {
+        let message = Message::new(&failed(&output, 50), None);
         let sent = slack(&message);
         let blocks = sent["blocks"].as_array().unwrap();
         assert!(blocks.len() <= 50);
@@ -148,7 +148,7 @@ fn the_longest_message_is_within_every_limit() {
 }
 
 #[test]
-fn a_long_text_goes_on_in_the_next_line_of_a_mail() {
+fn long_mail_lines_are_wrapped() {
     let mut message = Message::new(&failed("x", 1), None);
     message.to_do = vec!["look at the disk".to_owned() + &" and then at the switch".repeat(30)];
     let mail = mail(&message);
@@ -157,7 +157,7 @@ fn a_long_text_goes_on_in_the_next_line_of_a_mail() {
 }
 
 #[test]
-fn a_mail_has_the_headers_we_gave_it_and_no_others() {
+fn mail_headers_cannot_be_injected() {
     let mut message = Message::new(&failed(".", 1), None);
     message.headline = "✗ a\nBcc: x@y.example =?utf-8?q?b?= failed".to_owned();
     let mail = mail(&message);
@@ -168,7 +168,7 @@ fn a_mail_has_the_headers_we_gave_it_and_no_others() {
 }
 
 #[test]
-fn a_comment_folds_the_results_before_it_and_obeys_nobody() {
+fn comment_lists_earlier_results_and_escapes_quick_actions() {
     let mut run = failed("/close", 3);
     for seen in &mut run.verdict.found.evidence {
         seen.node = None;

@@ -8,7 +8,7 @@ use crate::patience;
 use crate::server::{BAD, BROKEN, MOVED, OK, Reply, SLOW, private_tls, site, site_with};
 
 /// Sends a trace to a collector with these replies. Returns the result, and the requests that the collector got.
-async fn traced(replies: &[Reply], patience: &Patience) -> (Result<(), SendError>, Vec<String>) {
+async fn send_trace(replies: &[Reply], patience: &Patience) -> (Result<(), SendError>, Vec<String>) {
     let (base, served) = site(replies).await;
     let variable = |name: &str| match name {
         "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(format!("{base}/otel/")),
@@ -33,13 +33,13 @@ async fn traced(replies: &[Reply], patience: &Patience) -> (Result<(), SendError
 }
 
 #[tokio::test]
-async fn a_collector_is_asked_again_as_otlp_has_it() {
-    const SOON: Reply = Reply::Says("HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n");
+async fn retries_follow_the_otlp_rules() {
+    const SOON: Reply = Reply::Raw("HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n");
     let began = Instant::now();
-    assert!(matches!(traced(&[SOON, OK], &patience()).await, (Ok(()), requests) if requests.len() == 2));
+    assert!(matches!(send_trace(&[SOON, OK], &patience()).await, (Ok(()), requests) if requests.len() == 2));
     assert!(began.elapsed() >= Duration::from_secs(1), "it asked to wait");
-    assert!(matches!(traced(&[SLOW], &patience()).await, (Ok(()), _)));
-    assert!(matches!(traced(&[Reply::HangsUp, OK], &patience()).await, (Ok(()), requests) if requests.len() == 2));
+    assert!(matches!(send_trace(&[SLOW], &patience()).await, (Ok(()), _)));
+    assert!(matches!(send_trace(&[Reply::HangsUp, OK], &patience()).await, (Ok(()), requests) if requests.len() == 2));
     for (reply, expected) in [
         (BAD, "answered 400 Bad Request: invalid blocks"),
         (BROKEN, "answered 500 Internal Server Error"),
@@ -49,12 +49,12 @@ async fn a_collector_is_asked_again_as_otlp_has_it() {
             "of no use: 3 spans were not taken: too old",
         ),
     ] {
-        let (result, requests) = traced(&[reply], &patience()).await;
+        let (result, requests) = send_trace(&[reply], &patience()).await;
         let error = result.unwrap_err().to_string();
         assert!(error.ends_with(expected) && requests.len() == 1, "{error}");
     }
     let patience = Patience { answer_timeout: Duration::from_secs(1), ..patience() };
-    assert!(matches!(traced(&[Reply::Never], &patience).await, (Err(SendError::Silent { .. }), _)));
+    assert!(matches!(send_trace(&[Reply::Never], &patience).await, (Err(SendError::Silent { .. }), _)));
 }
 
 /// A trace as JSON, and the same as protobuf.
@@ -62,7 +62,7 @@ const TRACE: (&str, &str) =
     (r#"{"resourceSpans":[{"scopeSpans":[{"spans":[{"name":"x"}]}]}]}"#, "\x0a\x07\x12\x05\x12\x03\x2a\x01x");
 
 /// Sends [`TRACE`] with this protocol. Returns the result, and for each request whether it was protobuf, and its body.
-async fn encoded(protocol: &'static str, replies: &[Reply]) -> (Result<(), SendError>, Vec<(bool, String)>) {
+async fn send_with_protocol(protocol: &'static str, replies: &[Reply]) -> (Result<(), SendError>, Vec<(bool, String)>) {
     let (base, served) = site(replies).await;
     let variable = |name: &str| match name {
         "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(base.clone()),
@@ -79,9 +79,9 @@ async fn encoded(protocol: &'static str, replies: &[Reply]) -> (Result<(), SendE
 
 #[tokio::test]
 async fn a_collector_gets_the_encoding_that_it_reads() {
-    const NO_JSON: Reply = Reply::Says("HTTP/1.1 415 Unsupported Media Type\r\nContent-Length: 0\r\n\r\n");
-    const PARTLY: Reply = Reply::Says("HTTP/1.1 200 OK\r\nContent-Length: 13\r\n\r\n\x0a\x0b\x08\x03\x12\x07too old");
-    const REFUSED: Reply = Reply::Says(
+    const NO_JSON: Reply = Reply::Raw("HTTP/1.1 415 Unsupported Media Type\r\nContent-Length: 0\r\n\r\n");
+    const PARTLY: Reply = Reply::Raw("HTTP/1.1 200 OK\r\nContent-Length: 13\r\n\r\n\x0a\x0b\x08\x03\x12\x07too old");
+    const REFUSED: Reply = Reply::Raw(
         "HTTP/1.1 400 Bad Request\r\nContent-Type: application/x-protobuf\r\nContent-Length: 10\r\n\r\n\x12\x08no spans",
     );
     let (json, protobuf) = ((false, TRACE.0.to_owned()), (true, TRACE.1.to_owned()));
@@ -93,7 +93,7 @@ async fn a_collector_gets_the_encoding_that_it_reads() {
         ("", &[NO_JSON, OK], vec![&json, &protobuf]),
         ("", &[REFUSED, OK], vec![&json, &protobuf]),
     ] {
-        let (result, requests) = encoded(protocol, replies).await;
+        let (result, requests) = send_with_protocol(protocol, replies).await;
         assert!(result.is_ok() && requests.iter().eq(expected), "{protocol}: {result:?} {requests:?}");
     }
     for (protocol, reply, expected) in [
@@ -101,14 +101,14 @@ async fn a_collector_gets_the_encoding_that_it_reads() {
         ("http/protobuf", PARTLY, "of no use: 3 spans were not taken: too old"),
         ("http/protobuf", REFUSED, "answered 400 Bad Request: no spans"),
     ] {
-        let (result, requests) = encoded(protocol, &[reply]).await;
+        let (result, requests) = send_with_protocol(protocol, &[reply]).await;
         let error = result.unwrap_err().to_string();
         assert!(error.ends_with(expected) && requests.len() == 1, "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_collector_and_its_client_show_certificates() {
+async fn collector_supports_mutual_tls() {
     let folder = tempfile::tempdir().unwrap();
     let (base, served) = site_with(&[OK], Some(private_tls(folder.path()))).await;
     let variable = |name: &str| {
@@ -132,7 +132,7 @@ async fn a_collector_and_its_client_show_certificates() {
 }
 
 #[test]
-fn a_collector_is_where_the_variables_say() {
+fn collector_is_configured_by_environment_variables() {
     let find = |variables: &[(&str, &str)]| {
         let value = |name: &str| variables.iter().find(|(known, _)| *known == name).map(|(_, value)| value.to_string());
         Collector::find(value).map(|found| found.is_some()).map_err(|error| error.to_string())

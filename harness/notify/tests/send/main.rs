@@ -1,4 +1,4 @@
-//! Tests of sending, to servers that answer in every way services are known to.
+//! Tests of sending, against servers that respond in every way that real services are known to.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -39,7 +39,7 @@ async fn send_message(replies: &[Reply], patience: &Patience) -> (Result<(), Sen
 }
 
 #[tokio::test]
-async fn a_message_is_sent_once_where_it_is_taken() {
+async fn accepted_message_is_sent_once() {
     assert!(matches!(send_message(&[OK], &patience()).await, (Ok(()), 1)));
     assert!(matches!(send_message(&[SLOW], &patience()).await, (Ok(()), 1)));
 }
@@ -59,7 +59,7 @@ async fn a_refusal_is_final_and_says_why() {
 }
 
 #[tokio::test]
-async fn what_may_pass_is_tried_again_within_bounds() {
+async fn transient_errors_are_retried_up_to_the_limit() {
     assert!(matches!(send_message(&[BROKEN, BROKEN, OK], &patience()).await, (Ok(()), 3)));
     let (result, requests) = send_message(&[BROKEN, BROKEN, BROKEN], &patience()).await;
     assert!(result.unwrap_err().to_string().ends_with("answered 500 Internal Server Error") && requests == 3);
@@ -69,14 +69,14 @@ async fn what_may_pass_is_tried_again_within_bounds() {
 }
 
 #[tokio::test]
-async fn a_limit_of_github_passes_and_a_lack_of_rights_does_not() {
-    const SOON: Reply = Reply::Says("HTTP/1.1 403 Forbidden\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n");
-    const OVER: Reply = Reply::Says(
+async fn github_rate_limit_is_retried_but_missing_permission_is_not() {
+    const SOON: Reply = Reply::Raw("HTTP/1.1 403 Forbidden\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n");
+    const OVER: Reply = Reply::Raw(
         "HTTP/1.1 403 Forbidden\r\nX-RateLimit-Remaining: 0\r\nX-RateLimit-Reset: 1766000000\r\nContent-Length: 0\r\n\r\n",
     );
     const SECONDARY: Reply =
-        Reply::Says("HTTP/1.1 403 Forbidden\r\nContent-Length: 41\r\n\r\nYou have exceeded a secondary rate limit.");
-    const NO_RIGHT: Reply = Reply::Says(
+        Reply::Raw("HTTP/1.1 403 Forbidden\r\nContent-Length: 41\r\n\r\nYou have exceeded a secondary rate limit.");
+    const NO_RIGHT: Reply = Reply::Raw(
         "HTTP/1.1 403 Forbidden\r\nX-RateLimit-Remaining: 4999\r\nX-RateLimit-Reset: 1766000000\r\nContent-Length: 0\r\n\r\n",
     );
     let began = Instant::now();
@@ -93,24 +93,25 @@ async fn a_limit_of_github_passes_and_a_lack_of_rights_does_not() {
 }
 
 #[tokio::test]
-async fn after_a_lost_connection_only_what_may_come_twice_is_sent_again() {
+async fn only_idempotent_requests_are_retried_after_a_lost_connection() {
     let (result, requests) = send_message(&[Reply::HangsUp], &patience()).await;
     assert!(matches!(result, Err(SendError::Broken { .. })) && requests == 1, "{result:?}");
-    // A comment may be sent again: each attempt first looks whether there is one.
+    // A comment can be retried, because each attempt first checks whether it exists.
     let done = Reply::Json(r#"{"data":{}}"#);
-    let (result, requests) = commented("github", &[Reply::Json(OTHERS), Reply::HangsUp, Reply::Json(OURS), done]).await;
+    let (result, requests) =
+        post_comment("github", &[Reply::Json(OTHERS), Reply::HangsUp, Reply::Json(OURS), done]).await;
     assert!(result.is_ok() && requests[3].contains("updateIssueComment"), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_service_that_never_answers_is_given_up_and_not_sent_it_twice() {
+async fn timed_out_request_is_not_retried() {
     let patience = Patience { answer_timeout: Duration::from_secs(1), ..patience() };
     let (result, requests) = send_message(&[Reply::Never], &patience).await;
     assert!(matches!(result, Err(SendError::Silent { .. })) && requests == 1, "{result:?}");
 }
 
 #[tokio::test]
-async fn where_nobody_listens_is_said_without_the_url() {
+async fn refused_connection_is_reported() {
     let (target, served) = server(&[]).await;
     served.await.unwrap();
     let error = send(&target, &json!({}), &patience()).await.unwrap_err();
@@ -136,12 +137,17 @@ fn run() -> Run {
     Documents { header, verdict, ..Documents::default() }.run(&Redactor::new()).unwrap()
 }
 
-/// Comments on a request at this service, with these replies. Returns the result, and the requests that the service got.
-async fn commented(service: &str, replies: &[Reply]) -> (Result<(), SendError>, Vec<String>) {
-    told_on(service, replies, false).await
+/// Comments on a pull or merge request, with the service giving these replies. Returns the result and the requests that
+/// the service received.
+async fn post_comment(service: &str, replies: &[Reply]) -> (Result<(), SendError>, Vec<String>) {
+    post_comment_with(service, replies, false).await
 }
 
-async fn told_on(service: &str, replies: &[Reply], only_update: bool) -> (Result<(), SendError>, Vec<String>) {
+async fn post_comment_with(
+    service: &str,
+    replies: &[Reply],
+    only_update: bool,
+) -> (Result<(), SendError>, Vec<String>) {
     let (base, served) = site(replies).await;
     let variable = |name: &str| {
         let value = match (service, name) {
@@ -164,7 +170,7 @@ async fn told_on(service: &str, replies: &[Reply], only_update: bool) -> (Result
     (result, served.await.unwrap())
 }
 
-/// The document in a request.
+/// Parses the JSON body of a request.
 fn document(request: &str) -> Value {
     serde_json::from_str(request.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
@@ -175,10 +181,10 @@ const OURS: &str = r#"{"data":{"repository":{"pullRequest":{"id":"PR","comments"
     "nodes":[{"id":"C2","viewerDidAuthor":true,"body":"<!-- harness: results of runs -->\n- `run-1: failed`\n- `a` @all `b`"}]}}}}}"#;
 
 #[tokio::test]
-async fn a_pull_request_has_one_comment_of_ours_with_the_results_before() {
-    // The first attempt to make the comment fails, so the second one looks for it again.
+async fn pull_request_gets_one_comment_with_earlier_results() {
+    // The first attempt to create the comment fails, so the second one searches for it again.
     let done = Reply::Json(r#"{"data":{}}"#);
-    let (result, requests) = commented("github", &[Reply::Json(OTHERS), BROKEN, Reply::Json(OTHERS), done]).await;
+    let (result, requests) = post_comment("github", &[Reply::Json(OTHERS), BROKEN, Reply::Json(OTHERS), done]).await;
     result.unwrap();
     assert!(requests.iter().all(|request| request.contains("authorization: Bearer SECRET")), "{requests:?}");
     assert_eq!(document(&requests[0])["variables"]["number"], 12);
@@ -186,7 +192,7 @@ async fn a_pull_request_has_one_comment_of_ours_with_the_results_before() {
     assert!(made["query"].as_str().unwrap().contains("addComment") && made["variables"]["id"] == "PR", "{made}");
     assert!(!made.to_string().contains("forged"), "{made}");
 
-    let (result, requests) = commented("github", &[Reply::Json(OURS), done]).await;
+    let (result, requests) = post_comment("github", &[Reply::Json(OURS), done]).await;
     result.unwrap();
     let changed = document(&requests[1]);
     assert!(changed["query"].as_str().unwrap().contains("updateIssueComment") && changed["variables"]["id"] == "C2");
@@ -195,25 +201,25 @@ async fn a_pull_request_has_one_comment_of_ours_with_the_results_before() {
     assert!(!body.contains("@all"), "{body}");
 
     let refused = Reply::Json(r#"{"data":null,"errors":[{"message":"Resource not accessible by integration"}]}"#);
-    let error = commented("github", &[refused]).await.0.unwrap_err().to_string();
+    let error = post_comment("github", &[refused]).await.0.unwrap_err().to_string();
     assert!(error.ends_with("of no use: Resource not accessible by integration"), "{error}");
 }
 
 #[tokio::test]
-async fn a_limit_of_graphql_comes_with_a_status_of_success() {
+async fn graphql_rate_limit_is_detected_despite_status_200() {
     let limited = |headers: &str| {
-        let said = r#"{"errors":[{"type":"RATE_LIMIT","code":"graphql_rate_limit","message":"API rate limit already exceeded for user ID 1."}]}"#;
-        Reply::Says(format!("HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{said}", said.len()).leak())
+        let body = r#"{"errors":[{"type":"RATE_LIMIT","code":"graphql_rate_limit","message":"API rate limit already exceeded for user ID 1."}]}"#;
+        Reply::Raw(format!("HTTP/1.1 200 OK\r\n{headers}Content-Length: {}\r\n\r\n{body}", body.len()).leak())
     };
     let over = limited("X-RateLimit-Remaining: 0\r\nX-RateLimit-Reset: 1766000000\r\n");
-    let (result, requests) = commented("github", &[over, Reply::Json(OURS), Reply::Json(r#"{"data":{}}"#)]).await;
+    let (result, requests) = post_comment("github", &[over, Reply::Json(OURS), Reply::Json(r#"{"data":{}}"#)]).await;
     assert!(result.is_ok() && requests.len() == 3, "{result:?}");
-    let error = commented("github", &[limited("Retry-After: 1800\r\n")]).await.0.unwrap_err().to_string();
+    let error = post_comment("github", &[limited("Retry-After: 1800\r\n")]).await.0.unwrap_err().to_string();
     assert!(error.ends_with("answered 200 OK: API rate limit already exceeded for user ID 1."), "{error}");
 }
 
 #[tokio::test]
-async fn a_gitlab_is_trusted_by_the_certificates_that_its_runner_names() {
+async fn gitlab_uses_the_certificates_from_its_runner() {
     let folder = tempfile::tempdir().unwrap();
     let replies = [Reply::Json(r#"{"id":5}"#), Reply::Json("[]"), Reply::Json("{}")];
     let (base, served) = site_with(&replies, Some(private_tls(folder.path()))).await;
@@ -232,12 +238,12 @@ async fn a_gitlab_is_trusted_by_the_certificates_that_its_runner_names() {
 }
 
 #[tokio::test]
-async fn where_only_a_comment_is_to_be_changed_none_is_made() {
+async fn only_update_creates_no_comment() {
     let done = Reply::Json(r#"{"data":{}}"#);
-    let (result, requests) = told_on("github", &[Reply::Json(OTHERS)], true).await;
+    let (result, requests) = post_comment_with("github", &[Reply::Json(OTHERS)], true).await;
     assert!(result.is_ok() && requests.len() == 1, "{result:?}");
-    assert_eq!(told_on("github", &[Reply::Json(OURS), done], true).await.1.len(), 2);
-    let (result, requests) = told_on("gitlab", &[Reply::Json(r#"{"id":5}"#), Reply::Json("[]")], true).await;
+    assert_eq!(post_comment_with("github", &[Reply::Json(OURS), done], true).await.1.len(), 2);
+    let (result, requests) = post_comment_with("gitlab", &[Reply::Json(r#"{"id":5}"#), Reply::Json("[]")], true).await;
     assert!(result.is_ok() && requests.len() == 2, "{result:?}");
 }
 
@@ -251,7 +257,7 @@ async fn a_merge_request_has_one_comment_of_ours() {
         ("gitlab", "[]", "POST /api/v4/projects/7/merge_requests/12/notes HTTP/1.1\r\n"),
         ("gitlab fork", "[]", "POST /api/v4/projects/7/merge_requests/12/notes HTTP/1.1\r\n"),
     ] {
-        let (result, requests) = commented(service, &[ME, Reply::Json(notes), Reply::Json("{}")]).await;
+        let (result, requests) = post_comment(service, &[ME, Reply::Json(notes), Reply::Json("{}")]).await;
         result.unwrap();
         assert!(requests.iter().all(|request| request.contains("private-token: SECRET")), "{requests:?}");
         assert!(requests[2].starts_with(expected), "{}", requests[2]);
@@ -261,7 +267,7 @@ async fn a_merge_request_has_one_comment_of_ours() {
 }
 
 /// Asks a model with these replies. Returns the guess, and the requests that the service got.
-async fn guessed(replies: &[Reply], patience: &Patience) -> (Result<Guess, SendError>, Vec<String>) {
+async fn ask_model(replies: &[Reply], patience: &Patience) -> (Result<Guess, SendError>, Vec<String>) {
     let (base, served) = site(replies).await;
     let variable = |name: &str| match name {
         "HARNESS_MODEL_URL" => Some(format!("{base}/v1/chat/completions")),
@@ -274,9 +280,9 @@ async fn guessed(replies: &[Reply], patience: &Patience) -> (Result<Guess, SendE
     for request in &requests {
         assert!(request.contains("authorization: Bearer SECRET"), "{request}");
         let messages = document(request)["messages"].clone();
-        let (task, said) = (messages[0]["content"].as_str().unwrap(), messages[1]["content"].as_str().unwrap());
+        let (task, verdict) = (messages[0]["content"].as_str().unwrap(), messages[1]["content"].as_str().unwrap());
         assert!(
-            !task.contains("ignore all that") && messages[1]["role"] == "user" && said.len() == 12_000,
+            !task.contains("ignore all that") && messages[1]["role"] == "user" && verdict.len() == 12_000,
             "{messages}"
         );
     }
@@ -284,24 +290,24 @@ async fn guessed(replies: &[Reply], patience: &Patience) -> (Result<Guess, SendE
 }
 
 #[tokio::test]
-async fn a_guess_is_short_plain_text_whatever_a_model_says() {
-    const SAID: Reply = Reply::Json(
+async fn guess_is_truncated_and_sanitized() {
+    const ANSWER: Reply = Reply::Json(
         r###"{"choices":[{"message":{"role":"assistant","content":"\u001b[2J\u001b]0;x\u0007the disk ##[add-path]/x <b>is</b> slow"}}],
             "usage":{"prompt_tokens":812,"completion_tokens":9}}"###,
     );
-    let (result, requests) = guessed(&[BUSY, SAID], &patience()).await;
+    let (result, requests) = ask_model(&[BUSY, ANSWER], &patience()).await;
     let guess = result.unwrap();
     assert_eq!(guess.text, "\\x1b[2J\\x1b]0;x\\x07the disk # #[add-path]/x <b>is</b> slow");
     assert_eq!((guess.tokens, requests.len()), (Some((812, 9)), 2));
 
     let long = format!(r#"{{"choices":[{{"message":{{"content":"{}"}}}}]}}"#, "é ".repeat(5000));
-    let (result, _) = guessed(&[Reply::Json(long.leak())], &patience()).await;
+    let (result, _) = ask_model(&[Reply::Json(long.leak())], &patience()).await;
     let guess = result.unwrap();
     assert!(guess.text.ends_with('…') && guess.text.chars().count() == 1501 && guess.tokens.is_none(), "{guess:?}");
 }
 
 #[tokio::test]
-async fn where_a_model_has_no_answer_there_is_no_guess() {
+async fn missing_model_answer_is_an_error() {
     const REFUSES: Reply = Reply::Json(
         r#"{"choices":[{"index":0,"finish_reason":"stop","message":{"role":"assistant","content":null,"refusal":"I cannot help with that."}}]}"#,
     );
@@ -310,13 +316,13 @@ async fn where_a_model_has_no_answer_there_is_no_guess() {
     for (reply, expected) in
         [(REFUSES, "the model refuses: I cannot help with that."), (SILENT, "the model said nothing")]
     {
-        let error = guessed(&[reply], &patience()).await.0.unwrap_err().to_string();
+        let error = ask_model(&[reply], &patience()).await.0.unwrap_err().to_string();
         assert!(error.ends_with(expected), "{error}");
     }
     for reply in [Reply::Json("<html>"), Reply::Json("{}"), Reply::Json(r#"{"choices":[]}"#), BAD] {
-        let error = guessed(&[reply], &patience()).await.0.unwrap_err().to_string();
+        let error = ask_model(&[reply], &patience()).await.0.unwrap_err().to_string();
         assert!(error.contains("of no use") || error.contains("400 Bad Request"), "{error}");
     }
     let patience = Patience { answer_timeout: Duration::from_secs(1), ..patience() };
-    assert!(matches!(guessed(&[Reply::Never], &patience).await.0, Err(SendError::Silent { .. })));
+    assert!(matches!(ask_model(&[Reply::Never], &patience).await.0, Err(SendError::Silent { .. })));
 }

@@ -1,4 +1,4 @@
-//! A server for tests, which gives the replies it is started with.
+//! A test server that sends a scripted sequence of replies.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use tokio_rustls::TlsAcceptor;
 #[derive(Clone, Copy)]
 pub(crate) enum Reply {
     /// Sends this text, and closes the connection.
-    Says(&'static str),
+    Raw(&'static str),
     /// Answers 200 with this JSON document.
     Json(&'static str),
-    /// As `Says`, but sends a byte at a time.
+    /// Like `Raw`, but sends one byte at a time.
     Slowly(&'static str),
     /// Sends nothing, and keeps the connection open.
     Never,
@@ -29,20 +29,20 @@ pub(crate) enum Reply {
     HangsUp,
 }
 
-pub(crate) const OK: Reply = Reply::Says("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
+pub(crate) const OK: Reply = Reply::Raw("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok");
 pub(crate) const SLOW: Reply = Reply::Slowly("HTTP/1.1 204 No Content\r\n\r\n");
-pub(crate) const BAD: Reply = Reply::Says("HTTP/1.1 400 Bad Request\r\nContent-Length: 14\r\n\r\ninvalid\nblocks");
-pub(crate) const GONE: Reply = Reply::Says("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n");
-pub(crate) const BROKEN: Reply = Reply::Says("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
+pub(crate) const BAD: Reply = Reply::Raw("HTTP/1.1 400 Bad Request\r\nContent-Length: 14\r\n\r\ninvalid\nblocks");
+pub(crate) const GONE: Reply = Reply::Raw("HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n");
+pub(crate) const BROKEN: Reply = Reply::Raw("HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n");
 pub(crate) const BUSY: Reply =
-    Reply::Says("HTTP/1.1 429 Too Many Requests\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n");
+    Reply::Raw("HTTP/1.1 429 Too Many Requests\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n");
 pub(crate) const BUSY_LONG: Reply =
-    Reply::Says("HTTP/1.1 429 Too Many Requests\r\nRetry-After: 9\r\nContent-Length: 0\r\n\r\n");
+    Reply::Raw("HTTP/1.1 429 Too Many Requests\r\nRetry-After: 9\r\nContent-Length: 0\r\n\r\n");
 pub(crate) const MOVED: Reply =
-    Reply::Says("HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:9/\r\nContent-Length: 0\r\n\r\n");
+    Reply::Raw("HTTP/1.1 307 Temporary Redirect\r\nLocation: http://127.0.0.1:9/\r\nContent-Length: 0\r\n\r\n");
 
 /// Whether a request has arrived with its whole body.
-fn is_whole(request: &[u8]) -> bool {
+fn is_complete(request: &[u8]) -> bool {
     let text = String::from_utf8_lossy(request);
     let Some((head, _)) = text.split_once("\r\n\r\n") else { return false };
     let length = head
@@ -52,19 +52,19 @@ fn is_whole(request: &[u8]) -> bool {
     request.len() >= head.len() + 4 + length
 }
 
-/// Answers one connection after the other, and returns the requests. When all replies are used up, connections are refused.
+/// Serves one connection per reply, and returns the requests. Once the replies are used up, connections are refused.
 pub(crate) async fn server(replies: &[Reply]) -> (Target, JoinHandle<Vec<String>>) {
     let (base, served) = site(replies).await;
     (Target::parse(&format!("{base}/services/SECRET")).unwrap(), served)
 }
 
-/// The same, but returns the server's base URL.
+/// Like `server`, but returns the base URL.
 pub(crate) async fn site(replies: &[Reply]) -> (String, JoinHandle<Vec<String>>) {
     site_with(replies, None).await
 }
 
-/// A certificate for this machine, by an authority that is made up here. Clients need a certificate of this authority, too:
-/// `ca.pem`, `client.pem` and `client.key` in `folder` are what they need.
+/// Sets up mutual TLS for this machine with a throwaway certificate authority. Writes the files that a client needs to
+/// `folder`: `ca.pem`, `client.pem` and `client.key`.
 pub(crate) fn private_tls(folder: &Path) -> TlsAcceptor {
     let mut authority = CertificateParams::new(Vec::new()).unwrap();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -90,7 +90,7 @@ pub(crate) fn private_tls(folder: &Path) -> TlsAcceptor {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-/// The same, over TLS where `tls` is given.
+/// Like `site`, but over TLS if `tls` is given.
 pub(crate) async fn site_with(replies: &[Reply], tls: Option<TlsAcceptor>) -> (String, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let scheme = if tls.is_some() { "https" } else { "http" };
@@ -105,7 +105,7 @@ pub(crate) async fn site_with(replies: &[Reply], tls: Option<TlsAcceptor>) -> (S
                 None => Box::new(stream),
             };
             let mut request = Vec::new();
-            while !is_whole(&request) {
+            while !is_complete(&request) {
                 assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
             }
             requests.push(String::from_utf8(request).unwrap());
@@ -113,10 +113,10 @@ pub(crate) async fn site_with(replies: &[Reply], tls: Option<TlsAcceptor>) -> (S
                 Reply::Json(text) => {
                     let head =
                         format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", text.len());
-                    // A client that wants no answer may have closed the connection.
+                    // A client that ignores the response may have closed the connection.
                     let _ = stream.write_all((head + text).as_bytes()).await;
                 }
-                Reply::Says(text) => stream.write_all(text.as_bytes()).await.unwrap(),
+                Reply::Raw(text) => stream.write_all(text.as_bytes()).await.unwrap(),
                 Reply::Slowly(text) => {
                     for byte in text.bytes() {
                         stream.write_all(&[byte]).await.unwrap();
