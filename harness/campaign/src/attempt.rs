@@ -3,7 +3,7 @@
 use record::exit::Blame;
 use serde::{Deserialize, Serialize};
 
-/// One attempt that a campaign wants.
+/// One planned attempt of a campaign.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct PlannedAttempt {
     /// The scenario, or the name of the command.
@@ -14,8 +14,8 @@ pub struct PlannedAttempt {
     pub seed: u64,
 }
 
-/// The seed of an attempt: the same for the same campaign seed and number, whoever runs it. `SplitMix64`
-/// (<https://prng.di.unimi.it/splitmix64.c>), cut to 53 bits, so that JSON readers keep every digit.
+/// Derives an attempt's seed from the campaign's seed and the attempt's number, identically on every machine. Uses
+/// `SplitMix64` (<https://prng.di.unimi.it/splitmix64.c>), truncated to 53 bits so that JSON readers keep every digit.
 #[must_use]
 pub fn seed_of(campaign_seed: u64, number: u32) -> u64 {
     let mut z = campaign_seed.wrapping_add(u64::from(number).wrapping_mul(0x9E37_79B9_7F4A_7C15));
@@ -24,22 +24,22 @@ pub fn seed_of(campaign_seed: u64, number: u32) -> u64 {
     (z ^ (z >> 31)) >> 11
 }
 
-/// What one try of an attempt says of the test.
+/// The result of one try of an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum End {
     /// It passed.
     Passed,
-    /// What is tested failed.
+    /// The test failed.
     Failed,
-    /// Something else failed, the environment or the harness: nothing is known of the test.
+    /// The environment or the harness failed, so there is no result for the test.
     SetAside,
-    /// Somebody ended it.
+    /// It was interrupted.
     Interrupted,
 }
 
 impl End {
-    /// What a run says of the test, by who is to blame for its failure; `None` stands for a run that passed.
+    /// Classifies a run by who is to blame for its failure. `None` means that it passed.
     #[must_use]
     pub const fn of(blame: Option<Blame>) -> Self {
         match blame {
@@ -54,35 +54,35 @@ impl End {
 /// One try of an attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Try {
-    /// The run's id; none where it did not come to have records.
+    /// The run's id; absent if the try left no records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
-    /// What it says of the test.
+    /// Its result.
     pub end: End,
     /// The failure mode, or the look-alike.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
-    /// Which k3s was tested, in words; none for a command.
+    /// A description of the k3s that was tested; absent for a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub k3s: Option<String>,
-    /// One line: how it ended.
+    /// How it ended, in one line.
     pub words: String,
     /// How long it took.
     pub elapsed_ms: u64,
 }
 
-/// An attempt with all its tries, the last one last.
+/// An attempt with all its tries, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct AttemptResult {
     /// The attempt.
     #[serde(flatten)]
     pub unit: PlannedAttempt,
-    /// How it went.
+    /// Its tries, earliest first.
     pub tries: Vec<Try>,
 }
 
 impl AttemptResult {
-    /// Whether the test failed in this attempt; `None` where no try has passed or failed.
+    /// Whether the test failed in this attempt; `None` if no try has passed or failed.
     #[must_use]
     pub fn failed(&self) -> Option<bool> {
         self.counted_try().map(|one| one.end == End::Failed)
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_is_told_by_its_first_try_that_says_something() {
+    fn first_try_with_a_result_decides_the_attempt() {
         let one = |end| Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1 };
         let of = |ends: &[End]| AttemptResult {
             unit: PlannedAttempt { test: "t".to_owned(), number: 1, seed: 0 },
@@ -120,7 +120,7 @@ mod tests {
         assert_eq!(of(&[]).failed(), None);
         assert_eq!(of(&[End::SetAside, End::Interrupted]).failed(), None);
         assert_eq!(of(&[End::SetAside, End::Passed]).failed(), Some(false));
-        // An attempt that failed is not tried again; should a record say otherwise, the failure stands.
+        // A failed attempt is never retried. If a record says otherwise, the failure still counts.
         assert_eq!(of(&[End::Failed, End::Passed]).failed(), Some(true));
     }
 }

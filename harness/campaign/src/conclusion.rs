@@ -10,73 +10,74 @@ use crate::render;
 
 /// The confidence of a rate's interval.
 pub(crate) const CONFIDENCE: f64 = 0.95;
-/// Most runs that are named for one kind of failure.
+/// Maximum number of runs listed per kind of failure.
 const RUNS_NAMED_MAX: usize = 20;
-/// Fewest failures of the environment that are an outage.
+/// Minimum number of environment failures that count as an outage.
 const OUTAGE_FAILURES_MIN: u64 = 6;
 
-/// When a campaign has enough.
+/// When a campaign stops.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Goal {
-    /// After so many attempts.
+    /// After this many attempts.
     Runs(u32),
     /// When it is settled whether the test is sound.
     Confidence(Hypotheses),
 }
 
-/// What a conclusion follows.
+/// The rules for reaching a conclusion.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Rules {
-    /// When there is enough.
+    /// When to stop.
     pub goal: Goal,
-    /// How often an attempt is run again after its environment or the harness failed.
+    /// The maximum number of reruns of an attempt after the environment or the harness failed.
     pub reruns_max: u32,
-    /// From which rates on a severity is given.
+    /// The failure rate at which each severity starts.
     pub severity: SeverityLimits,
 }
 
-/// What is known of a test by its attempts.
+/// What the attempts show about a test.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Conclusion {
     /// The test.
     pub test: String,
     /// The conclusion in one sentence.
     pub sentence: String,
-    /// Which k3s was tested, in words; none for a command.
+    /// A description of the k3s that was tested; absent for a command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub k3s: Option<String>,
-    /// Attempts that say something, and those of them that failed.
+    /// The attempts with a result, and how many of them failed.
     pub tally: Tally,
-    /// The rates of failure that are not ruled out with a confidence of 95 %.
+    /// The 95 % confidence interval of the failure rate.
     pub interval: Interval,
-    /// How bad the rate is; none without attempts that say something.
+    /// The severity of the failure rate; absent if no attempt has a result.
     pub severity: Option<Severity>,
-    /// Whether it is settled, where that was asked for.
+    /// Whether the test is sound or flaky, if the goal was to decide that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub decision: Option<Decision>,
-    /// Whether the campaign has what it was made for.
+    /// Whether the campaign reached its goal.
     pub reached: bool,
-    /// Tries that failed of something else than the test.
+    /// Tries that failed because of the environment or the harness.
     pub set_aside: u32,
-    /// Attempts of which no try says anything of the test.
+    /// Attempts in which no try has a result.
     pub unknown: u32,
-    /// Attempts that ended after the others had settled it.
+    /// Attempts that do not count because they came after the decision, or after an attempt that is still open.
     pub not_counted: u32,
     /// The failures by kind, the most frequent first.
     pub failures: Vec<FailureKind>,
-    /// What was set aside, by kind.
+    /// The tries that were set aside, by kind.
     pub others: Vec<FailureKind>,
 }
 
 impl Conclusion {
-    /// Whether the test fails: too often where that was to be settled, and at all where a number of attempts was asked for.
+    /// Whether the test fails: it was judged flaky if the goal was a decision, or failed at least once if the goal was
+    /// a number of attempts.
     #[must_use]
     pub fn fails(&self) -> bool {
         self.decision.map_or(self.tally.failures > 0, |decision| decision == Decision::Flaky)
     }
 
-    /// Whether the environment has left too little to say anything of the test.
+    /// Whether environment failures left too few results to judge the test.
     #[must_use]
     pub fn lacks_results(&self) -> bool {
         let (set_aside, results) = (u64::from(self.set_aside), self.tally.runs + u64::from(self.not_counted));
@@ -84,7 +85,8 @@ impl Conclusion {
     }
 }
 
-/// Whether so many tries were set aside, beside those that passed or failed, that the environment has to be mended first.
+/// Whether so many tries were set aside, relative to those that passed or failed, that the environment must be fixed
+/// first.
 #[must_use]
 pub const fn is_outage(set_aside: u64, results: u64) -> bool {
     set_aside >= OUTAGE_FAILURES_MIN && set_aside > results
@@ -93,30 +95,31 @@ pub const fn is_outage(set_aside: u64, results: u64) -> bool {
 /// Failures that look alike.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FailureKind {
-    /// The failure mode, or the look-alike; none where none explains them.
+    /// The failure mode or look-alike; absent if none explains them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
-    /// The last words of the first of them.
+    /// The message of the first of them.
     pub words: String,
     /// How many.
     pub count: u32,
     /// Numbers of the attempts.
     pub attempts: Vec<u32>,
-    /// Runs to look at.
+    /// Ids of runs to inspect.
     pub runs: Vec<String>,
 }
 
-/// Concludes over the attempts of one test. They count in the order of their numbers, whatever order they come in.
+/// Draws a conclusion from the attempts of one test. They count in the order of their numbers, regardless of the order
+/// of arrival.
 ///
-/// For [`Goal::Confidence`], an attempt counts only when all attempts before it have ended: otherwise quick failures would
-/// weigh more than they should.
+/// For [`Goal::Confidence`], an attempt counts only when all attempts before it have ended: otherwise quick failures
+/// would weigh more than they should.
 #[must_use]
 pub fn conclude(test: &str, results: &[AttemptResult], rules: &Rules) -> Conclusion {
     conclude_from(test, results, rules, true)
 }
 
-/// As [`conclude`], for a campaign that was ended before its time. It has interrupted attempts itself, which could have ended in any way:
-/// the attempts after them do not count, as if they still ran.
+/// Like [`conclude`], for a campaign that was stopped early. The attempts that it interrupted could have ended either
+/// way, so they are treated as still running and later attempts do not count.
 #[must_use]
 pub fn conclude_early(test: &str, results: &[AttemptResult], rules: &Rules) -> Conclusion {
     conclude_from(test, results, rules, false)
@@ -127,7 +130,7 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
     results.sort_by_key(|result| result.unit.number);
     let counted = match rules.goal {
         Goal::Runs(_) => results.as_slice(),
-        Goal::Confidence(_) => in_a_row(&results, rules.reruns_max, interrupted_are_over),
+        Goal::Confidence(_) => finished_prefix(&results, rules.reruns_max, interrupted_are_over),
     };
     let mut sequential = match rules.goal {
         Goal::Runs(_) => None,
@@ -172,15 +175,16 @@ fn conclude_from(test: &str, results: &[AttemptResult], rules: &Rules, interrupt
         set_aside: count(set_aside.iter()),
         unknown: count(results.iter().filter(|result| result.failed().is_none())),
         not_counted,
-        failures: kinds(&failed),
-        others: kinds(&set_aside),
+        failures: group_by_kind(&failed),
+        others: group_by_kind(&set_aside),
     };
     conclusion.sentence = render::sentence(&conclusion, rules);
     conclusion
 }
 
-/// The attempts from the first one up to one that is missing or may still be run again. One that somebody has ended is not run again.
-fn in_a_row<'a>(
+/// Returns the attempts before the first one that is missing or may still be rerun. An interrupted attempt counts as
+/// finished if `interrupted_are_over` is set.
+fn finished_prefix<'a>(
     results: &'a [&'a AttemptResult],
     reruns_max: u32,
     interrupted_are_over: bool,
@@ -189,12 +193,12 @@ fn in_a_row<'a>(
     let ended = results.iter().take_while(|result| {
         let is_next = result.unit.number == wanted;
         wanted += 1;
-        let given_up = || {
+        let is_abandoned = || {
             let is_interrupted = result.tries.last().is_some_and(|one| one.end == End::Interrupted);
             let set_aside = count(result.tries.iter().filter(|one| one.end == End::SetAside));
             (is_interrupted && interrupted_are_over) || set_aside > reruns_max
         };
-        is_next && (result.failed().is_some() || given_up())
+        is_next && (result.failed().is_some() || is_abandoned())
     });
     let length = ended.count();
     &results[..length]
@@ -204,8 +208,8 @@ fn count(of: impl Iterator) -> u32 {
     u32::try_from(of.count()).unwrap_or(u32::MAX)
 }
 
-/// Groups failures by their mode, and those without one by their last words, regardless of the numbers in them.
-fn kinds(failures: &[(u32, &Try)]) -> Vec<FailureKind> {
+/// Groups failures by their mode, and those without one by their message, ignoring any numbers in it.
+fn group_by_kind(failures: &[(u32, &Try)]) -> Vec<FailureKind> {
     let mut kinds: BTreeMap<(Option<&str>, String), FailureKind> = BTreeMap::new();
     for (number, failure) in failures {
         let mode = failure.mode.as_deref();
@@ -268,14 +272,17 @@ mod tests {
     }
 
     #[test]
-    fn fifteen_passes_are_sound_and_what_comes_after_them_does_not_count() {
+    fn fifteen_passes_are_sound_and_later_attempts_do_not_count() {
         let mut results: Vec<_> = (1..=14).map(|n| result(n, &[End::Passed])).collect();
         assert_eq!((settle(&results).decision, settle(&results).reached), (Some(Decision::Undecided), false));
         results.push(result(15, &[End::Passed]));
         results.push(result(16, &[End::Failed]));
-        let told = settle(&results);
-        assert_eq!((told.decision, told.tally.runs, told.not_counted), (Some(Decision::Sound), 15, 1));
-        assert!(told.render().contains("\n  k3s: stand-in (NOT real k3s)\n"), "{}", told.render());
+        let conclusion = settle(&results);
+        assert_eq!(
+            (conclusion.decision, conclusion.tally.runs, conclusion.not_counted),
+            (Some(Decision::Sound), 15, 1)
+        );
+        assert!(conclusion.render().contains("\n  k3s: stand-in (NOT real k3s)\n"), "{}", conclusion.render());
     }
 
     #[test]
@@ -283,49 +290,55 @@ mod tests {
         // The fourth and fifth failed quickly; the third still runs.
         let mut results = vec![result(1, &[End::Passed]), result(2, &[End::Passed])];
         results.extend([result(4, &[End::Failed]), result(5, &[End::Failed])]);
-        let told = settle(&results);
-        assert_eq!((told.decision, told.tally.runs, told.not_counted), (Some(Decision::Undecided), 2, 2));
+        let conclusion = settle(&results);
+        assert_eq!(
+            (conclusion.decision, conclusion.tally.runs, conclusion.not_counted),
+            (Some(Decision::Undecided), 2, 2)
+        );
         results.push(result(3, &[End::Passed]));
         assert_eq!(settle(&results).decision, Some(Decision::Flaky));
     }
 
     #[test]
-    fn the_environments_failures_enter_no_rate() {
+    fn environment_failures_are_excluded_from_the_rate() {
         let mut results: Vec<_> = (1..=14).map(|n| result(n, &[End::Passed])).collect();
         results[4] = result(5, &[End::SetAside, End::Passed]);
-        // Attempt 7 was tried as often as allowed, and never said anything about the test.
+        // Attempt 7 used up its reruns without a result.
         results[6] = result(7, &[End::SetAside; 3]);
         results.extend([result(15, &[End::Passed]), result(16, &[End::Passed])]);
-        let told = settle(&results);
-        assert_eq!((told.decision, told.tally), (Some(Decision::Sound), Tally { runs: 15, failures: 0 }));
-        assert_eq!((told.set_aside, told.unknown, told.others[0].count), (4, 1, 4));
+        let conclusion = settle(&results);
+        assert_eq!((conclusion.decision, conclusion.tally), (Some(Decision::Sound), Tally { runs: 15, failures: 0 }));
+        assert_eq!((conclusion.set_aside, conclusion.unknown, conclusion.others[0].count), (4, 1, 4));
         // Attempt 7 may still be tried again, so the attempts after it do not count yet.
         results[6] = result(7, &[End::SetAside; 2]);
         assert_eq!(settle(&results).tally.runs, 6);
     }
 
     #[test]
-    fn an_attempt_that_somebody_ended_does_not_hold_up_the_others() {
+    fn interrupted_attempt_does_not_block_later_ones() {
         let mut results: Vec<_> = (1..=16).map(|n| result(n, &[End::Passed])).collect();
         results[4] = result(5, &[End::SetAside, End::Interrupted]);
-        let told = settle(&results);
-        assert_eq!((told.decision, told.tally.runs, told.unknown), (Some(Decision::Sound), 15, 1));
-        // If the campaign has ended it itself, quick failures after it would weigh more than they should.
+        let conclusion = settle(&results);
+        assert_eq!((conclusion.decision, conclusion.tally.runs, conclusion.unknown), (Some(Decision::Sound), 15, 1));
+        // If the campaign itself interrupted the attempt, counting quick failures after it would bias the rate.
         let rules = rules(Goal::Confidence(Hypotheses::default()));
-        let told = conclude_early("smoke", &results, &rules);
-        assert_eq!((told.decision, told.tally.runs, told.not_counted), (Some(Decision::Undecided), 4, 11));
-        let said = told.render();
-        assert!(said.contains("11 more came after an attempt that has no result, and do not count"), "{said}");
+        let conclusion = conclude_early("smoke", &results, &rules);
+        assert_eq!(
+            (conclusion.decision, conclusion.tally.runs, conclusion.not_counted),
+            (Some(Decision::Undecided), 4, 11)
+        );
+        let rendered = conclusion.render();
+        assert!(rendered.contains("11 more came after an attempt that has no result, and do not count"), "{rendered}");
     }
 
     #[test]
-    fn failures_are_grouped_by_mode_and_then_by_their_last_words() {
+    fn failures_are_grouped_by_mode_and_then_by_message() {
         let results: Vec<_> =
             (1..=6).map(|n| result(n, &[if n % 2 == 0 { End::Failed } else { End::Passed }])).collect();
-        let told = conclude("smoke", &results, &rules(Goal::Runs(6)));
-        assert_eq!((told.tally, told.reached), (Tally { runs: 6, failures: 3 }, true));
-        assert_eq!(told.failures.len(), 1);
-        assert_eq!((told.failures[0].count, &told.failures[0].attempts[..]), (3, &[2, 4, 6][..]));
+        let conclusion = conclude("smoke", &results, &rules(Goal::Runs(6)));
+        assert_eq!((conclusion.tally, conclusion.reached), (Tally { runs: 6, failures: 3 }, true));
+        assert_eq!(conclusion.failures.len(), 1);
+        assert_eq!((conclusion.failures[0].count, &conclusion.failures[0].attempts[..]), (3, &[2, 4, 6][..]));
     }
 
     #[test]

@@ -1,16 +1,16 @@
-//! Campaigns of `harness detect`: which attempts of a test are to be made, and what follows from their results. The attempts
-//! themselves are made elsewhere (`harness/src/attempts/`).
+//! Campaigns of `harness detect`: which attempts of a test to run, and what to conclude from their results. The
+//! attempts themselves are run elsewhere (`harness/src/attempts/`).
 //!
 //! | file | concern |
 //! |---|---|
 //! | `attempt` | an attempt: its number, its seed, and how each try of it ended |
 //! | `conclusion` | rate, severity, decision and kinds of failure, over attempts in their order |
-//! | `render` | the conclusion as text for people |
-//! | `manifest` | a campaign that is divided among machines: which shard makes which attempts |
-//! | `merge` | the results of all shards put together |
+//! | `render` | renders a conclusion as text |
+//! | `manifest` | a campaign that is divided among machines: which shard runs which attempts |
+//! | `merge` | merges the results of all shards |
 //!
-//! Architecture invariant: pure. The same results give the same answer, whether the attempts were made by one process or on
-//! fifty machines, and in whatever order the results come.
+//! Architecture invariant: pure. The same results give the same answer, whether the attempts ran in one process or on
+//! fifty machines, and in whatever order the results arrive.
 
 mod attempt;
 mod conclusion;

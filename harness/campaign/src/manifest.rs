@@ -1,4 +1,4 @@
-//! The manifest of a campaign that is divided among machines: which shard makes which attempts.
+//! The manifest of a campaign that is divided among machines: which shard runs which attempts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 use crate::attempt::{PlannedAttempt, seed_of};
 use crate::conclusion::Rules;
 
-/// Version of the manifest's form.
+/// Schema version of the manifest.
 const SCHEMA_VERSION: u32 = 1;
-/// Most shards: a GitHub matrix has 256 jobs.
+/// Maximum number of shards. A GitHub matrix is limited to 256 jobs.
 pub const SHARDS_MAX: u32 = 256;
-/// Most attempts of all tests together.
+/// Maximum number of attempts over all tests.
 const UNITS_MAX: usize = 100_000;
 /// The expected duration of a test that has never been run.
 pub const UNKNOWN_MS: u64 = 300_000;
 
-/// A test that a campaign makes attempts of.
+/// A test in a campaign.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Test {
-    /// Its name, as runs have it.
+    /// Its name, as recorded in runs.
     pub name: String,
-    /// What an attempt of it is.
+    /// What each attempt runs.
     pub what: What,
     /// How long an attempt is expected to take.
     pub expected_ms: u64,
@@ -41,12 +41,12 @@ pub enum What {
     Command {
         /// The program and its arguments.
         words: Vec<String>,
-        /// When it is given up.
+        /// Its timeout, in milliseconds.
         time_limit_ms: u64,
     },
 }
 
-/// An attempt with the shard that makes it.
+/// An attempt and the shard that runs it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Assigned {
     /// The attempt.
@@ -61,7 +61,8 @@ pub struct Assigned {
 pub struct KnownFailure {
     /// The test.
     pub test: String,
-    /// Only this failure mode or look-alike; every failure of the test's own where none is named.
+    /// Restricts the entry to this failure mode or look-alike. Without it, the entry covers all of the test's own
+    /// failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
     /// Until when, and why.
@@ -72,24 +73,24 @@ pub struct KnownFailure {
 /// How the results are judged.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Judging {
-    /// How each test is.
+    /// The rules for judging each test.
     #[serde(flatten)]
     pub rules: Rules,
-    /// The project's quarantine when the campaign was divided: who merges it may not have the project. It stands here because earlier
-    /// versions read over what they do not know in this part of the file.
+    /// The project's quarantine when the campaign was divided, because the merge may run without the project. It is
+    /// stored here because older versions ignore unknown fields in this part of the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub quarantine: Vec<KnownFailure>,
 }
 
-/// Everything a campaign is to do: written once, read by every shard and by the merge.
+/// The complete plan of a campaign. It is written once, and read by every shard and by the merge.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Version of this form, 1 for now.
+    /// Schema version, currently 1.
     pub schema_version: u32,
     /// The campaign's id.
     pub campaign: String,
-    /// What the attempts' seeds are made of.
+    /// The seed from which the attempts' seeds are derived.
     pub seed: u64,
     /// How the results are judged.
     #[serde(rename = "rules")]
@@ -102,7 +103,7 @@ pub struct Manifest {
     pub units: Vec<Assigned>,
 }
 
-/// Which part of a campaign: `3/10`.
+/// One shard of a campaign: `3/10`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     /// The shard's number, from 1.
@@ -111,7 +112,7 @@ pub struct Shard {
     pub of: u32,
 }
 
-/// Why a manifest or a merge is refused.
+/// Why a manifest or a merge is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CampaignError {
     /// There are too many attempts or shards, or none.
@@ -150,7 +151,7 @@ pub enum CampaignError {
         /// The other.
         second: String,
     },
-    /// Two runs of one try.
+    /// The same try was run twice.
     #[error("attempt {number} of {test} was made twice: runs {first} and {second}")]
     Doubled {
         /// The test.
@@ -183,8 +184,9 @@ impl FromStr for Shard {
 }
 
 impl Manifest {
-    /// Divides `attempts` of each test among `shards`, the longest first, each to the shard that has least to do. If there are fewer
-    /// attempts than shards, the last ones have nothing to do: CI services start as many jobs as their files say.
+    /// Divides `attempts` attempts of each test among `shards`, longest first, each to the least loaded shard. If there
+    /// are fewer attempts than shards, the last shards stay empty, because CI services start as many jobs as their
+    /// configuration says.
     ///
     /// # Errors
     /// [`CampaignError::TooMany`].
@@ -204,7 +206,7 @@ impl Manifest {
         }
         let mut longest_first: Vec<&Test> = tests.iter().collect();
         longest_first.sort_by_key(|test| std::cmp::Reverse(test.expected_ms));
-        // The shards by their load; of equally loaded ones, the first is taken.
+        // The shards, ordered by load. Ties go to the lowest shard number.
         let mut loads: BTreeSet<(u64, u32)> = (1..=shards).map(|shard| (0, shard)).collect();
         let mut units = Vec::with_capacity(total);
         for test in longest_first {
@@ -218,7 +220,7 @@ impl Manifest {
         Ok(Self { schema_version: SCHEMA_VERSION, campaign, seed, judging, shards, tests, units })
     }
 
-    /// Checks that a manifest that was read is consistent, as those of [`Manifest::divide`] are.
+    /// Checks that a deserialized manifest is consistent, like those from [`Manifest::divide`].
     ///
     /// # Errors
     /// [`CampaignError::Damaged`].
@@ -247,7 +249,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// The attempts that a shard has to make.
+    /// The attempts that a shard has to run.
     ///
     /// # Errors
     /// [`CampaignError::NoShard`].
@@ -284,7 +286,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn shards_have_about_as_much_to_do() {
+    fn shards_are_balanced() {
         let manifest = manifest(&[("short", 30_000), ("long", 300_000)], 6, 4);
         let mut loads = BTreeMap::new();
         for one in &manifest.units {
@@ -295,7 +297,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_shard_is_a_number_of_a_number() {
+    fn shard_is_parsed_and_validated() {
         assert_eq!("3/10".parse(), Ok(Shard { number: 3, of: 10 }));
         for bad in ["", "3", "0/3", "4/3", "1/999", "a/b", "1/2/3", "-1/3"] {
             assert!(bad.parse::<Shard>().is_err(), "{bad}");

@@ -8,7 +8,7 @@ use crate::attempt::{AttemptResult, PlannedAttempt, Try};
 use crate::conclusion::{Conclusion, conclude};
 use crate::manifest::{Assigned, CampaignError, Manifest};
 
-/// A run that a shard has made.
+/// A run returned by a shard.
 #[derive(Debug, Clone)]
 pub struct Returned {
     /// The run's id.
@@ -25,12 +25,13 @@ pub struct Returned {
     pub result: Try,
 }
 
-/// A campaign whose parts are together, as far as they came.
+/// The merged results of a campaign, as far as they have arrived.
 #[derive(Debug, Clone, Serialize, schemars::JsonSchema)]
 pub struct Merged {
-    /// What can be said of each test.
+    /// The conclusion for each test.
     pub conclusions: Vec<Conclusion>,
-    /// Attempts of which nothing came back. A campaign that misses one is incomplete, whatever the others say.
+    /// Attempts for which no run was returned. If there are any, the campaign is incomplete regardless of the other
+    /// results.
     pub missing: Vec<Assigned>,
 }
 
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_is_missing_is_named() {
+    fn missing_attempts_are_reported() {
         let manifest = manifest(&[("a", 1)], 10, 3);
         let mut parts = returned(&manifest, |unit| unit.number == 4);
         let second: Vec<u32> = manifest.part(Shard { number: 2, of: 3 }).unwrap().iter().map(|u| u.number).collect();
@@ -118,13 +119,13 @@ mod tests {
         let merged = merge(&manifest, &parts).unwrap();
         assert_eq!(merged.missing.iter().map(|one| one.unit.number).collect::<Vec<_>>(), second);
         assert!(!merged.conclusions[0].reached);
-        let whole = merge(&manifest, &all).unwrap();
-        assert!(whole.missing.is_empty() && whole.conclusions[0].reached);
-        assert_eq!(whole.conclusions[0].tally.failures, 1);
+        let complete = merge(&manifest, &all).unwrap();
+        assert!(complete.missing.is_empty() && complete.conclusions[0].reached);
+        assert_eq!(complete.conclusions[0].tally.failures, 1);
     }
 
     #[test]
-    fn what_does_not_belong_together_is_refused_by_name() {
+    fn inconsistent_runs_are_rejected() {
         let manifest = manifest(&[("a", 1)], 3, 1);
         let good = returned(&manifest, |_| false);
         let with = |change: &dyn Fn(&mut Returned)| {
@@ -144,17 +145,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn parts_say_together_what_one_machine_says(
+        fn merge_ignores_order_and_duplicates(
             attempts in 1..40_u32, shards in 1..9_u32, fails in any::<u64>(), turn in any::<prop::sample::Index>()
         ) {
             let manifest = manifest(&[("a", 5), ("b", 70)], attempts, shards);
             let all = returned(&manifest, |unit| (fails >> (unit.number % 64)) & 1 == 1);
-            let whole = merge(&manifest, &all).unwrap();
+            let complete = merge(&manifest, &all).unwrap();
             let mut parts = all.clone();
             parts.extend(all.iter().take(3).cloned());
             let by = turn.index(parts.len());
             parts.rotate_left(by);
-            prop_assert_eq!(merge(&manifest, &parts).unwrap().conclusions, whole.conclusions);
+            prop_assert_eq!(merge(&manifest, &parts).unwrap().conclusions, complete.conclusions);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A conclusion in words.
+//! Renders a conclusion as text.
 
 use std::fmt::Write as _;
 
@@ -7,37 +7,37 @@ use text::{count_of, percent};
 
 use crate::conclusion::{CONFIDENCE, Conclusion, FailureKind, Goal, Rules};
 
-/// Most attempts that are named for one kind of failure.
+/// Maximum number of attempts listed per kind of failure.
 const ATTEMPTS_SHOWN: usize = 8;
-/// Fewest runs for a test to be called broken: fewer may all fail and the test still be flaky.
+/// Minimum number of runs to call a test broken. With fewer, all may fail even if the test is only flaky.
 const RUNS_TO_BE_BROKEN: u64 = 5;
 
-/// The conclusion in one sentence that a person can repeat.
+/// The conclusion in one quotable sentence.
 pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
     let (runs, failures) = (conclusion.tally.runs, conclusion.tally.failures);
     let Some(severity) = conclusion.severity else {
         return "nothing is known: no attempt says anything of the test".to_owned();
     };
-    let seen = seen(runs, failures);
+    let observed = describe_tally(runs, failures);
     match (rules.goal, conclusion.decision) {
         (Goal::Confidence(tested), Some(Decision::Sound)) => format!(
-            "sound: fails in under {} of runs, wrong in {} of 100 such statements; {seen}",
+            "sound: fails in under {} of runs, wrong in {} of 100 such statements; {observed}",
             percent(tested.flaky_rate()),
             hundredths(tested.beta())
         ),
         (Goal::Confidence(tested), Some(Decision::Flaky)) => format!(
-            "flaky: fails in over {} of runs, wrong in {} of 100 such statements; {seen}",
+            "flaky: fails in over {} of runs, wrong in {} of 100 such statements; {observed}",
             percent(tested.sound_rate()),
             hundredths(tested.alpha())
         ),
         _ if severity == Severity::Critical && runs >= RUNS_TO_BE_BROKEN => {
-            format!("broken: {seen}: a bug, not a flake")
+            format!("broken: {observed}: a bug, not a flake")
         }
-        (Goal::Confidence(_), _) => format!("not settled: {seen}; {}", interval(conclusion)),
-        (Goal::Runs(_), _) if failures == 0 => format!("no failure: {seen}; {}", interval(conclusion)),
+        (Goal::Confidence(_), _) => format!("not settled: {observed}; {}", interval(conclusion)),
+        (Goal::Runs(_), _) if failures == 0 => format!("no failure: {observed}; {}", interval(conclusion)),
         // A test that has never passed may be broken, so it is not called flaky.
-        (Goal::Runs(_), _) if failures == runs => format!("{seen}; {}", interval(conclusion)),
-        (Goal::Runs(_), _) => format!("flaky: {seen}; {}", interval(conclusion)),
+        (Goal::Runs(_), _) if failures == runs => format!("{observed}; {}", interval(conclusion)),
+        (Goal::Runs(_), _) => format!("flaky: {observed}; {}", interval(conclusion)),
     }
 }
 
@@ -53,7 +53,7 @@ fn severity_word(severity: Severity) -> &'static str {
 }
 
 /// `2 of 7 runs failed`, `15 runs`.
-fn seen(runs: u64, failures: u64) -> String {
+fn describe_tally(runs: u64, failures: u64) -> String {
     let runs = count_of(runs, "run");
     if failures == 0 { runs } else { format!("{failures} of {runs} failed") }
 }
@@ -77,7 +77,7 @@ fn hundredths(error: f64) -> String {
 }
 
 impl Conclusion {
-    /// The conclusion as text for people: the sentence, the failures by kind, and what was set aside.
+    /// Renders the conclusion as text: the sentence, the failures by kind, and the tries that were set aside.
     #[must_use]
     pub fn render(&self) -> String {
         let severity = self.severity.map_or("unknown", severity_word);
