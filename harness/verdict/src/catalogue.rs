@@ -136,7 +136,7 @@ pub struct Ending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Counts {
-    /// Minimum number of occurrences.
+    /// Minimum number of occurrences, up to 1000.
     pub at_least: u32,
     /// The time window, in seconds. Lines without a timestamp count as inside it.
     pub within_s: u64,

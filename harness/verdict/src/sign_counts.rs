@@ -216,15 +216,15 @@ impl SignCounts {
                 if paused {
                     seen.since = moment;
                 }
-                push_bounded(&mut seen.raw, moment);
+                let at_least = usize::try_from(counts.at_least).unwrap_or(usize::MAX);
+                push_bounded(&mut seen.raw, moment, at_least.max(RECENT_MAX));
                 let lasted = |least_s| seen.since.distance_s(moment).is_some_and(|lasted_s| lasted_s >= least_s);
                 let within = seen.raw.iter().filter(|m| moment.near(**m, Some(counts.within_s))).count();
-                within >= usize::try_from(counts.at_least).unwrap_or(usize::MAX).min(RECENT_MAX)
-                    && counts.lasting_s.is_none_or(lasted)
+                within >= at_least && counts.lasting_s.is_none_or(lasted)
             }
         };
         if counted {
-            push_bounded(&mut seen.recent, moment);
+            push_bounded(&mut seen.recent, moment, RECENT_MAX);
             if !seen.effective {
                 replace(&mut seen.first, sample(), &mut self.kept_bytes);
                 seen.effective = true;
@@ -267,8 +267,8 @@ fn replace(old: &mut Sample, new: Sample, kept_bytes: &mut usize) {
     *old = new;
 }
 
-fn push_bounded(ring: &mut VecDeque<Moment>, moment: Moment) {
-    if ring.len() >= RECENT_MAX {
+fn push_bounded(ring: &mut VecDeque<Moment>, moment: Moment, max: usize) {
+    if ring.len() >= max {
         ring.pop_front();
     }
     ring.push_back(moment);
@@ -297,6 +297,13 @@ mod tests {
     fn note(tally: &mut SignCounts, seq: u64, second: i64, counts: Option<Counts>) -> bool {
         let sample = sample(seq, Some(second));
         tally.note(0, 0, sample.moment, counts, || sample.clone())
+    }
+
+    #[test]
+    fn a_large_count_is_reached_only_by_its_last_line() {
+        let counts = Some(Counts { at_least: 100, within_s: 10, lasting_s: None });
+        let mut tally = SignCounts::new(1);
+        assert_eq!((1..=200).find(|seq| note(&mut tally, *seq, 0, counts)), Some(100));
     }
 
     #[test]

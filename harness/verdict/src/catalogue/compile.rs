@@ -9,6 +9,9 @@ use super::pattern::{self, Pattern};
 use super::{ANCHOR_BYTES_MIN, EndsWait, Kind, Meaning, Mode, REGEX_SIZE_MAX, Rule, SIGNS_MAX, Scope, Sign, When};
 use crate::error::CatalogueError;
 
+/// The largest `at_least` of a sign. The time of each occurrence is kept until that many have been seen.
+const AT_LEAST_MAX: u32 = 1000;
+
 /// A compiled sign.
 #[derive(Debug)]
 pub(crate) struct CompiledSign {
@@ -141,6 +144,9 @@ pub(super) fn compile_signs(modes: &[Mode]) -> Result<(Vec<CompiledSign>, HashMa
                 if anchor.bytes().any(|b| !(b' '..=b'~').contains(&b) || b"\"\\<>&".contains(&b)) {
                     return Err(bad(format!("anchor {anchor:?} has a character that JSON wrapping may change")));
                 }
+            }
+            if sign.counts.is_some_and(|counts| counts.at_least > AT_LEAST_MAX) {
+                return Err(bad(format!("`at_least` is more than {AT_LEAST_MAX}")));
             }
             if sign.meaning == Meaning::Ending && sign.ending.is_none() {
                 return Err(bad("`meaning: ending` needs `ending`".to_owned()));
