@@ -17,6 +17,8 @@ use crate::plan::Plan;
 const KEPT_MAX: usize = 4000;
 /// Maximum number of samples kept per node. Longer runs are downsampled.
 const SAMPLES_MAX: usize = 300;
+/// The latest time of an event: ten years. A later one is from a damaged file, and would overflow in microseconds.
+const ELAPSED_MAX_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
 /// What happened when.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -179,7 +181,7 @@ impl Timeline {
     pub(crate) fn read(events: &str, host: &str, sanitize: &impl Fn(Value) -> Value) -> Self {
         let mut timeline = Self::default();
         for line in events.lines() {
-            match parse::<EventLine>(line, sanitize) {
+            match parse::<EventLine>(line, sanitize).filter(|event| event.elapsed_ms <= ELAPSED_MAX_MS) {
                 Some(event) => timeline.add(event),
                 None => timeline.unread_lines += 1,
             }
@@ -251,7 +253,8 @@ impl Timeline {
                 let begun =
                     |span: &&mut Span| span.to_ms.is_none() && span.phase == fields.phase && span.node == fields.node;
                 if let Some(span) = self.spans.iter_mut().rev().find(begun) {
-                    (span.to_ms, span.outcome, span.note) = (Some(at_ms), fields.outcome, fields.note);
+                    (span.to_ms, span.outcome, span.note) =
+                        (Some(at_ms.max(span.from_ms)), fields.outcome, fields.note);
                 }
             }
             "unit-restarted" => {
@@ -336,6 +339,17 @@ mod tests {
         assert_eq!(timeline.disk_mib_s["a"], [(4000, 20.0)]);
         assert_eq!(timeline.active_legs["a"], "eth1");
         assert_eq!((timeline.pressure.as_slice(), timeline.unread_lines), (&[(2000, 50.0)][..], 1));
+    }
+
+    #[test]
+    fn impossible_times_do_not_get_onto_the_axis() {
+        let line = |ms: u64, kind: &str| {
+            format!(r#"{{"at":"2026-12-17T20:00:01Z","elapsed_ms":{ms},"event":{{"{kind}":{{"phase":"boot"}}}}}}"#)
+        };
+        let lines = [line(9, "phase-started"), line(u64::MAX, "phase-started"), line(5, "phase-finished")];
+        let timeline = read(&lines.join("\n"), "");
+        let spans: Vec<_> = timeline.spans.iter().map(|span| (span.from_ms, span.to_ms)).collect();
+        assert_eq!((spans, timeline.end_ms, timeline.unread_lines), (vec![(9, Some(9))], 9, 1));
     }
 
     #[test]
