@@ -226,9 +226,9 @@ impl Plan {
         let tree = Tree::open(tar)?;
 
         // The shipped recipes have a cloud kernel. A recipe that adds another kernel needs its drivers, so prefer that
-        // one. Among several, take the last by name, which is the newest of a series.
+        // one. Among several, take the newest.
         let kernels = tree.below("boot").filter(|path| path.starts_with("boot/vmlinuz-"));
-        let kernel = kernels.max_by_key(|path| (!path.contains("-cloud-"), *path));
+        let kernel = kernels.max_by_key(|path| (!path.contains("-cloud-"), version_numbers(path), *path));
         let kernel = kernel.ok_or_else(|| lacks("kernel", KERNEL_HINT))?;
         let version = kernel.trim_start_matches("boot/vmlinuz-");
         let image = tree.read(kernel)?.ok_or_else(|| lacks("kernel", KERNEL_HINT))?;
@@ -436,6 +436,11 @@ pub(crate) fn append<W: Write>(
     tar.append_data(&mut header(mode, size), path.trim_start_matches('/'), content)
 }
 
+/// The numbers in a kernel's name, by which `6.1.0-10` sorts after `6.1.0-9`.
+fn version_numbers(name: &str) -> Vec<u64> {
+    name.split(|c: char| !c.is_ascii_digit()).filter_map(|digits| digits.parse().ok()).collect()
+}
+
 /// A reader that hashes the bytes it passes on.
 struct Hashing<R> {
     inner: R,
@@ -447,5 +452,16 @@ impl<R: Read> Read for Hashing<R> {
         let read = self.inner.read(buffer)?;
         self.hash.update(&buffer[..read]);
         Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kernels_are_ordered_by_their_numbers() {
+        let names = ["6.1.0-9-amd64", "6.1.0-10-amd64", "6.9.7+bpo-amd64", "6.12.1+bpo-amd64"];
+        assert!(names.map(version_numbers).is_sorted());
     }
 }
