@@ -300,7 +300,7 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
     }
     let https_port = parse_flag(values, "https-listen-port")?.unwrap_or(6443);
     let supervisor_port = parse_flag(values, "supervisor-port")?.unwrap_or(https_port);
-    let api_port = parse_flag(values, "apiserver-port")?.unwrap_or(https_port + 1);
+    let api_port = parse_flag(values, "apiserver-port")?.unwrap_or(u16::saturating_add(https_port, 1));
     let api_address = parse_flag(values, "apiserver-bind-address")?;
     let kubeconfig = values.last("write-kubeconfig").map_or_else(|| layout.kubeconfig(), PathBuf::from);
     let taints = values.list("node-taint").into_iter().map(|taint| kubelet_flags::taint(&taint));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::bootstrap::{self, BootstrapError};
@@ -82,7 +82,7 @@ async fn create(local: &Local, ttl: Option<Duration>, description: &str) -> Resu
         "usage-bootstrap-authentication": STANDARD.encode("true"),
     });
     if let Some(ttl) = ttl {
-        let until = Timestamp::now() + SignedDuration::try_from(ttl).unwrap_or(SignedDuration::MAX / 2);
+        let until = Timestamp::now().checked_add(ttl).unwrap_or(Timestamp::MAX);
         data["expiration"] = json!(STANDARD.encode(format!("{until:.0}")));
     }
     let object = json!({
