@@ -76,7 +76,7 @@ pub(crate) async fn git(
         let stderr = process.stderr_tail();
         return Err(stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("git failed").to_owned());
     }
-    if text.len() >= OUTPUT_BYTES_MAX { Err("git says too much".to_owned()) } else { Ok(text) }
+    if text.len() >= OUTPUT_BYTES_MAX { Err("the output of git is too long".to_owned()) } else { Ok(text) }
 }
 
 /// Where a repository is fetched from: `https://…`, `ssh://…` or `user@host:path`, without a password in it.

@@ -112,7 +112,10 @@ fn a_failed_air_gap_download_names_its_url_and_both_alternatives() {
     let output = command.args(["--k3s-base-url", &base, "--airgap-images", "release"]).output().unwrap();
     let text = failed(&dir, &output, 3);
     let url = format!("{base}/v9.9.9%2Bk3s1/k3s-airgap-images-");
-    assert!(text.contains(&format!("the air-gap images of k3s v9.9.9+k3s1 could not be had from {url}")), "{text}");
+    assert!(
+        text.contains(&format!("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded from {url}")),
+        "{text}"
+    );
     assert!(text.contains("answered 404 Not Found"), "{text}");
     let hint = text.lines().find(|line| line.starts_with("hint: ")).unwrap();
     assert!(hint.contains(&url) && hint.contains("--airgap-images file:") && hint.contains("--airgap-images none"));
@@ -214,7 +217,7 @@ fn cached_downloads_are_used_only_for_their_own_mirror() {
     site.join().unwrap();
     // The binary is cached. The images are not, and only `harness.yaml` names their source.
     let text = run(&[], 2);
-    assert!(text.contains("the air-gap images of k3s v9.9.9+k3s1 could not be had"), "{text}");
+    assert!(text.contains("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded"), "{text}");
     assert!(text.contains("harness.yaml:2:17: k3s would be downloaded from "), "{text}");
     // Another server, which has nothing.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -278,7 +281,7 @@ fn an_upgrade_brings_the_images_of_the_new_release() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
     command.args(["run", "./gap.yaml", "--k3s-base-url", &base]).current_dir(dir.path()).env_clear();
     let text = failed(&dir, &command.env("HOME", dir.path()).output().unwrap(), 3);
-    assert!(text.contains("the air-gap images of k3s v9.9.9+k3s2 could not be had from "), "{text}");
+    assert!(text.contains("the air-gap images of k3s v9.9.9+k3s2 could not be downloaded from "), "{text}");
     assert!(site.join().unwrap()[3].contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
 }
 
@@ -314,7 +317,7 @@ fn an_upgrade_on_a_kept_lab_brings_images_if_the_run_had_them() {
     let (base, site) = release_site(4);
     let output = harness(&["step", "./gap.yaml"]).env("HARNESS_K3S_BASE_URL", &base).output().unwrap();
     let text = failed(&dir, &output, 3);
-    assert!(text.contains("the air-gap images of k3s v9.9.9+k3s2 could not be had from "), "{text}");
+    assert!(text.contains("the air-gap images of k3s v9.9.9+k3s2 could not be downloaded from "), "{text}");
     assert!(site.join().unwrap()[3].contains("/v9.9.9%2Bk3s2/k3s-airgap-images-"));
 }
 

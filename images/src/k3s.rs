@@ -110,7 +110,7 @@ pub enum K3sError {
     #[error("{0}")]
     Lay(#[from] FileError),
     /// The release is not in the cache and could not be fetched.
-    #[error("k3s {version} could not be had from {url}")]
+    #[error("k3s {version} could not be downloaded from {url}")]
     Release {
         /// The version asked for.
         version: String,
@@ -155,7 +155,7 @@ pub enum K3sError {
         k3s: String,
     },
     /// The tarball of a release's images is not in the cache and could not be fetched.
-    #[error("the air-gap images of k3s {version} could not be had from {url}")]
+    #[error("the air-gap images of k3s {version} could not be downloaded from {url}")]
     Airgap {
         /// The version asked for.
         version: String,

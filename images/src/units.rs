@@ -49,7 +49,7 @@ pub(crate) fn links(
             if recipe.units.unmasked.contains(&unit) {
                 continue;
             }
-            return Err(lacks("unit", "with an [Install] section, so it cannot be enabled"));
+            return Err(lacks("[Install] section in unit", "it cannot be enabled"));
         }
         let own_links = install.links(&name);
         if asked_for && own_links.is_empty() && install.also.is_empty() {

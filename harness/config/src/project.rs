@@ -167,7 +167,7 @@ impl Project {
             let Quarantine { owner, tracker, expires, .. } = entry;
             let message = format!("the quarantine of {} ended with {expires}: {owner}, {tracker}", entry.what());
             let error = self.wrong(&path(index, Some("expires")), message);
-            return Err(error.expected("a later day where it is not mended yet, or no entry where it is").into());
+            return Err(error.expected("a later day if the failure is not fixed yet, or no entry if it is").into());
         }
         Ok(self.quarantine_in_force(test, is_command, today))
     }

@@ -80,7 +80,7 @@ impl Quarantine {
     /// Validates what the types cannot express. `at` builds an error that points at a field.
     pub(crate) fn check(&self, at: impl Fn(Option<&str>, &str) -> YamlError) -> Result<(), YamlError> {
         if self.scenario.is_some() == self.test.is_some() {
-            return Err(at(None, "an entry is of one test").expected("either `scenario` or `test`"));
+            return Err(at(None, "an entry names exactly one test").expected("either `scenario` or `test`"));
         }
         let given = |name, text: &Option<String>| text.clone().map(|text| (name, text));
         let texts = [given("scenario", &self.scenario), given("test", &self.test), given("mode", &self.mode)];

@@ -29,7 +29,7 @@ impl Session {
         // Test and coverage reports are web pages too and often accompany logs, so only warn if there is nothing else.
         if self.web_pages > 0 && self.web_pages == self.logs.len() {
             notes.push(
-                "it is a web page and no log: save the raw log (a page to sign in comes where a download was not allowed)"
+                "it is a web page, not a log: save the raw log (a download without permission often gives the sign-in page)"
                     .to_owned(),
             );
         }

@@ -43,7 +43,7 @@ pub enum DraftError {
         why: String,
     },
     /// The log's last error is only a consequence, common to many different failures.
-    #[error("the log's last word is no cause: line {line}, {text:?}{}", says.as_ref().map_or_else(String::new, |says| format!(" ({says})")))]
+    #[error("the log's last error names no cause: line {line}, {text:?}{}", says.as_ref().map_or_else(String::new, |says| format!(" ({says})")))]
     Consequence {
         /// The line's number.
         line: u64,

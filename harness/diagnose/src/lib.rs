@@ -304,8 +304,10 @@ impl Session {
             }
         }
         if unpacked > 0 {
-            self.notes
-                .add(format!("{name}: left out what is there unpacked, too: {}", text::count_of(unpacked, "file")));
+            self.notes.add(format!(
+                "{name}: left out the files that are also there unpacked: {}",
+                text::count_of(unpacked, "file")
+            ));
         }
         self.runs.extend(runs.into_iter().map(run_context::Run::without_clocks));
     }

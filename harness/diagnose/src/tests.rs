@@ -274,7 +274,9 @@ fn an_archive_beside_its_own_files_is_read_once() {
     let read: Vec<&str> = got.logs.iter().map(|log| log.name.split_once('/').unwrap().1).collect();
     assert_eq!(read, ["artifacts.zip/server-2/k3s.log", "server-1/k3s.log"]);
     assert!(
-        got.notes.iter().any(|note| note.ends_with("artifacts.zip: left out what is there unpacked, too: 1 file")),
+        got.notes
+            .iter()
+            .any(|note| note.ends_with("artifacts.zip: left out the files that are also there unpacked: 1 file")),
         "{:?}",
         got.notes
     );

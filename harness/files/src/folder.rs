@@ -172,7 +172,7 @@ fn check_entry_name(name: &str) -> io::Result<&OsStr> {
 fn open_folder_nofollow(folder: BorrowedFd<'_>, name: &OsStr) -> io::Result<OwnedFd> {
     openat(folder, name, REAL_FOLDER, Mode::empty()).map_err(|errno| match errno {
         Errno::LOOP | Errno::NOTDIR => {
-            io::Error::new(io::ErrorKind::NotADirectory, "it is a link or a file, and no folder of its own")
+            io::Error::new(io::ErrorKind::NotADirectory, "it is a link or a file, not a folder")
         }
         other => other.into(),
     })

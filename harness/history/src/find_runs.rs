@@ -169,7 +169,7 @@ pub(crate) fn open_archive(path: &Utf8Path) -> Result<ZipArchive<Metered>, Error
     let metered = Metered { file: BufReader::new(file), left: Rc::clone(&left) };
     let archive = ZipArchive::new(metered).map_err(|error| Error::Document {
         path: path.to_string(),
-        why: format!("it is no whole zip archive: {error}"),
+        why: format!("it is not a complete zip archive: {error}"),
     })?;
     left.set(u64::MAX);
     Ok(archive)

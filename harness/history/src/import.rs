@@ -158,7 +158,7 @@ impl Store {
         }
         *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| Error::Document {
             path: found_run.path.clone(),
-            why: "the import has reached the most that it takes at once: import the rest again".to_owned(),
+            why: "the import has reached its size limit: import the rest again".to_owned(),
         })?;
         let folder = mover.create_staged(&run.id)?;
         runs_source.copy(found_run, &entries, &folder)?;

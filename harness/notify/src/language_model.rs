@@ -33,7 +33,7 @@ pub struct Model {
 #[derive(Debug, thiserror::Error)]
 pub enum ModelError {
     /// A variable is missing or invalid.
-    #[error("{0} is not set, or is not what it should be")]
+    #[error("{0} is not set, or is malformed")]
     Variable(&'static str),
     /// The service's URL is unusable.
     #[error("HARNESS_MODEL_URL")]

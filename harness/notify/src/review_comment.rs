@@ -71,7 +71,7 @@ type BuildText<'a> = &'a dyn Fn(Option<&str>) -> Option<String>;
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
     /// A variable is missing or invalid.
-    #[error("{0} is not set, or is not what it should be")]
+    #[error("{0} is not set, or is malformed")]
     Variable(&'static str),
     /// The job does not belong to a pull or merge request, and no number was given.
     #[error("this is no job of a pull or merge request: give its number with --number")]

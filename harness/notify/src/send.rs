@@ -83,7 +83,7 @@ impl Target {
         let Some(name) = url.host_str() else { return Err(SendError::Url { reason: "it has no host".to_owned() }) };
         let allows_http = is_loopback(name) || (has_no_secret && url.username().is_empty() && url.password().is_none());
         if url.scheme() != "https" && !(url.scheme() == "http" && allows_http) {
-            return Err(SendError::Url { reason: "only https is spoken, and http on this machine".to_owned() });
+            return Err(SendError::Url { reason: "only https is supported, and http to this machine".to_owned() });
         }
         let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
         Ok(Self { url, host, certificates: web::Certificates::default() })

@@ -342,7 +342,7 @@ pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document
     unsafe_arg.map_or(Ok(()), |(name, arg)| {
         let place = [place, &["config".into(), name.as_str().into()]].concat();
         Err(doc
-            .at(&place, format!("`{arg}` cannot be told to k3s's unit"))
+            .at(&place, format!("`{arg}` cannot be passed to k3s's unit"))
             .expected(format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end())))
     })
 }
@@ -355,7 +355,7 @@ fn check_flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_
     }
     match reserved_flag_reason(name, values) {
         Some(why) => {
-            Err(doc.at(place, format!("`{name}` would undo the plan")).expected(format!("no such flag: {why}")))
+            Err(doc.at(place, format!("`{name}` conflicts with the plan")).expected(format!("no such flag: {why}")))
         }
         None => Ok(()),
     }
@@ -382,11 +382,11 @@ pub(super) fn reserved_arg_reason(flag: &str, value: &str) -> Option<(&'static s
 fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if !is_safe_for_unit(value) || value.len() > VALUE_MAX_BYTES {
         let expected = format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end());
-        return Err(doc.at(place, format!("{value:?} cannot be told to k3s")).expected(expected));
+        return Err(doc.at(place, format!("{value:?} cannot be passed to k3s")).expected(expected));
     }
     match reserved_arg_reason(flag, value) {
         Some((name, why)) => {
-            Err(doc.at(place, format!("`{name}` would undo the plan")).expected(format!("no such argument: {why}")))
+            Err(doc.at(place, format!("`{name}` conflicts with the plan")).expected(format!("no such argument: {why}")))
         }
         None => Ok(()),
     }

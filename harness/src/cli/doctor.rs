@@ -78,7 +78,7 @@ pub(crate) fn render(diagnosis: &Diagnosis) -> String {
         }
     }
     if !diagnosis.mend.is_empty() {
-        out.push_str("\nTo mend it\n");
+        out.push_str("\nHow to fix it\n");
         for mend in &diagnosis.mend {
             let _ = writeln!(out, "  {mend}");
         }

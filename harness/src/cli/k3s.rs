@@ -239,7 +239,7 @@ fn describe_event(event: &DownloadEvent) -> Option<String> {
             format!("attempt {attempt} failed: {error}; again in {:.1} s", pause.as_secs_f64())
         }
         E::Restarted { url } => {
-            format!("what came of {url} in several parts is not the published file; fetching it in one")
+            format!("the resumed download of {url} does not match the published file; fetching it from the start")
         }
         E::Finished { path, bytes } => format!("{} fetched and checked: {path}", mib(*bytes)),
     })

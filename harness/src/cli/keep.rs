@@ -321,7 +321,7 @@ async fn take_down(
     let remains = tokio::select! {
         remains = lab.teardown() => remains,
         signal = signals.next() => {
-            log_line(format!("{signal}: it is to end at once"));
+            log_line(format!("{signal}: exiting at once"));
             supervisor.kill_all_now();
             let _ = tokio::time::timeout(ABORT_FLUSH_TIMEOUT, record.flush()).await;
             std::process::exit(i32::from(Blame::Interrupted.exit_code()));

@@ -82,7 +82,7 @@ fn send_notifications(global: &Global, args: &Args) -> Result<Vec<CommandError>,
     })?;
     let alerts = new_alerts(global, project.config(), &run, passed_before)?;
     if !project.config().notify.is_reported(passed(&run), compared_with) && alerts.is_empty() {
-        print(&format!("nobody is told of {}: see notify.when in harness.yaml\n", run.id));
+        print(&format!("no notification is sent for {}: see notify.when in harness.yaml\n", run.id));
         return Ok(Vec::new());
     }
     let report = report::read(&named.folder, 0, redactor())

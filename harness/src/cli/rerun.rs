@@ -120,7 +120,7 @@ fn run_with_reruns(
             }
         }
         if args.format != Format::Json {
-            print("its environment failed: it is made again\n");
+            print("the environment has failed: the run is repeated\n");
         }
     }
 }

@@ -417,7 +417,7 @@ fn what_a_runner_lacks_is_mended_by_one_command() {
                                    means: records are removed only when they take more than 20480 MiB: the disk is full before
                                    mend: sudo ci/runner/setup --keep-gib 4 ada
 
-    To mend it
+    How to fix it
       sudo ci/runner/setup --keep-gib 4 ada
     ");
 }

@@ -179,7 +179,7 @@ impl Copied {
             of(kept, "kept"),
             of(unread, "not read"),
             of(binary, "not kept: no text"),
-            of(unwritten, "not kept: the disk does not take it"),
+            of(unwritten, "not kept: writing to the disk failed"),
             of(too_large, &format!("not kept: larger than {} MiB", FILE_MAX_BYTES >> 20)),
             of(too_many, &format!("not kept: {FILES_MAX} are kept of one machine")),
         ];

@@ -136,7 +136,7 @@ fn has_completed(object: &Value) -> bool {
 fn outdated(object: &Value, condition: &Value) -> Option<String> {
     let generation = |value: &Value| value["observedGeneration"].as_u64();
     let seen = generation(condition).or_else(|| generation(&object["status"]))?;
-    (seen < object["metadata"]["generation"].as_u64()?).then(|| "its status is older than it".to_owned())
+    (seen < object["metadata"]["generation"].as_u64()?).then(|| "its status is from before its last change".to_owned())
 }
 
 /// Finds the condition of this type, ignoring case like kubectl.
@@ -279,7 +279,10 @@ mod tests {
         assert_eq!(unmet_reason(available(), &[deployment(1, "True")]), None);
         let described = "web: Available is False: MinimumReplicasUnavailable: no pods";
         assert_eq!(unmet_reason(available(), &[deployment(1, "False")]).unwrap(), described);
-        assert_eq!(unmet_reason(available(), &[deployment(2, "True")]).unwrap(), "web: its status is older than it");
+        assert_eq!(
+            unmet_reason(available(), &[deployment(2, "True")]).unwrap(),
+            "web: its status is from before its last change"
+        );
         assert_eq!(unmet_reason(available(), &[]).unwrap(), "it is not there");
         assert_eq!(unmet_reason(Condition::Absent, &[]), None);
         assert_eq!(unmet_reason(Condition::Absent, &[deployment(1, "True")]).unwrap(), "still there: web");
@@ -343,7 +346,10 @@ mod tests {
             field_is(r#".status.conditions[?(@.type=="Programmed")].status"#, Some("True")),
             field_is(r#".status.parents[*].conditions[?(@.type=="Programmed")].status"#, Some("True")),
         ] {
-            assert_eq!(unmet_reason(condition.clone(), &[gateway(1)]).unwrap(), "web: its status is older than it");
+            assert_eq!(
+                unmet_reason(condition.clone(), &[gateway(1)]).unwrap(),
+                "web: its status is from before its last change"
+            );
             assert_eq!(unmet_reason(condition, &[gateway(2)]), None);
         }
         let mut half_done = gateway(2);

@@ -87,7 +87,7 @@ impl Script {
             guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
             guest.write_file(&script, 0o700, run.script.as_bytes(), limit).await
         };
-        retry_while_unreachable(step, guest.node(), "laying the script into the guest", step.until, write).await?;
+        retry_while_unreachable(step, guest.node(), "writing the script to the guest", step.until, write).await?;
         let interpreter = if run.script.starts_with("#!") { "" } else { "bash --noprofile --norc -eo pipefail " };
         Ok(Self { command: format!(". {variables}; cd /root; exec {interpreter}{script}") })
     }

@@ -88,7 +88,7 @@ pub(super) async fn restore(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         restore_on_new_machine(step, first, file).await.map_err(|failure| failure.on(&first.name))?;
     }
     delete_stale_nodes(step, api_server_for(step, first)).await?;
-    Ok(PhaseResult::new((), format!("{} is what {file} has", first.name)))
+    Ok(PhaseResult::new((), format!("{} is restored from {file}", first.name)))
 }
 
 /// Finds the server that has a snapshot. If the step names no server, the snapshot may have been saved on another one

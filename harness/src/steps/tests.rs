@@ -299,7 +299,7 @@ async fn only_artifacts_that_are_written_count_as_kept() {
     // A file cannot replace this folder.
     std::fs::create_dir_all(bench.cx.record.path().join("step-1-b.txt/x")).unwrap();
     let note = artifacts::copy_from_host(&step, &["*.txt".to_owned()]).await;
-    assert_eq!(note, "; 1 artifact kept; 1 artifact not kept: the disk does not take it");
+    assert_eq!(note, "; 1 artifact kept; 1 artifact not kept: writing to the disk failed");
 }
 
 #[tokio::test]
@@ -352,7 +352,7 @@ async fn a_step_targets_the_current_cluster_members() {
     assert_eq!(bench.cx.members().iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["server-2"]);
     // A step fails if its target group is empty.
     bench.cx.with_members(|members| members.set("server-2", false));
-    assert!(meant(1).await.1.starts_with("no node is meant at this point of the steps"));
+    assert!(meant(1).await.1.starts_with("no node matches at this point of the steps"));
 }
 
 #[tokio::test]

@@ -104,7 +104,7 @@ fn no_mode_is_created_from_a_consequence() {
     let dir = dir.path();
     let log = "lab: rack b answers late\nerror: timed out waiting for the condition on nodes/agent-2\n";
     put(dir, &[("job.log", log.as_bytes().to_vec())]);
-    let why = predicate::str::contains("the log's last word is no cause: line 2")
+    let why = predicate::str::contains("the log's last error names no cause: line 2")
         .and(predicate::str::contains("--line N"))
         .and(predicate::str::contains("1: lab: rack b answers late"));
     harness(dir).args(["catalogue", "new", "SITE-1", "--from", "job.log"]).assert().code(2).stderr(why);
@@ -117,7 +117,7 @@ fn no_mode_is_created_from_a_consequence() {
     ] {
         put(dir, &[("end.log", format!("lab: rack b answers late\n{end}\n").into_bytes())]);
         let refused = harness(dir).args(["catalogue", "new", "SITE-1", "--from", "end.log"]).assert().code(2);
-        refused.stderr(predicate::str::contains("the log's last word is no cause"));
+        refused.stderr(predicate::str::contains("the log's last error names no cause"));
     }
     assert!(!dir.join("failures").exists());
     put(dir, &[("quota.log", b"Error: quota of project line4 is used up\n".to_vec())]);

@@ -266,7 +266,7 @@ fn changes_are_notified_and_delivery_errors_are_not_fatal() {
 fn a_failure_to_comment_is_not_fatal() {
     let project = Project::new();
     project.run(1, None);
-    let nowhere = "not told: finding where to comment: GITHUB_REPOSITORY is not set, or is not what it should be\n";
+    let nowhere = "not told: finding where to comment: GITHUB_REPOSITORY is not set, or is malformed\n";
     project.harness(&["comment", "last"]).assert().success().stderr(nowhere);
     project.harness(&["comment", "last", "--strict"]).assert().code(2).stderr(nowhere);
     let mut no_request = project.harness(&["comment", "last"]);

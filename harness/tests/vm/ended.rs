@@ -292,6 +292,6 @@ fn a_k3s_that_gets_no_further_is_given_up_before_the_deadline() {
         (&failure["phase"], &failure["node"], &failure["timed_out"]),
         (&"primary".into(), &"server-1".into(), &false.into())
     );
-    assert!(chain.contains("k3s-server.service left 3 times in a row with the same last word"), "{verdict:#}");
+    assert!(chain.contains("k3s-server.service exited 3 times in a row with the same error"), "{verdict:#}");
     assert!(chain.contains("level=fatal"), "{verdict:#}");
 }

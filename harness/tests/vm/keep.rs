@@ -137,7 +137,7 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     stdout(&harness(&bench, &["stop"]), 2);
     let recorded = harness(&bench, &["logs", "server-1"]);
     assert!(stdout(&recorded, 0).contains("k3s"));
-    assert!(String::from_utf8_lossy(&recorded.stderr).contains("no lab with it lives"), "{recorded:?}");
+    assert!(String::from_utf8_lossy(&recorded.stderr).contains("no running lab has this node"), "{recorded:?}");
 }
 
 /// Reaches the API of a kept lab as other programs do: by `harness kubectl`, and by the file of `harness kubeconfig`.

@@ -472,7 +472,7 @@ fn steps_that_misbehave_are_ended_and_told() {
     assert!(started.contains("k3s has started, and must not"), "{started}");
     // The step does not wait for its deadline.
     let restart = part(&verdict, "k3s restart");
-    assert!(restart["note"].as_str().unwrap().contains("left 3 times in a row with the same last word"), "{restart:#}");
+    assert!(restart["note"].as_str().unwrap().contains("exited 3 times in a row with the same error"), "{restart:#}");
     assert!(part(&verdict, "hangs")["note"].as_str().unwrap().contains("was killed"));
     let log = std::fs::metadata(run.dir.join("nodes/server-1/step-5.log")).unwrap();
     assert!(log.len() < 17 * 1024 * 1024, "{}", log.len());

@@ -197,7 +197,7 @@ impl Flake {
         let Self { own, reason, .. } = self;
         let test = self.title();
         let mut out = match own.tally {
-            Tally { runs: 0, .. } => format!("{test}: no run tells anything of it"),
+            Tally { runs: 0, .. } => format!("{test}: no run has a result for it"),
             Tally { failures: 0, runs } => {
                 let high = text::percent(own.interval.high);
                 format!("{test}: none of {} failed of the product, a rate under {high}", count_of(runs, "run"))

@@ -115,7 +115,7 @@ impl Observations<'_> {
         let points_to = if !Self::blame_the_test(self.within(&streak)) {
             "it needs something that its machines lack"
         } else if same_commit {
-            "no chance, and no change of the code: the same commit passed before"
+            "neither chance nor a change of the code: the same commit passed before"
         } else {
             "the code, not chance"
         };

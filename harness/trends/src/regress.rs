@@ -357,7 +357,7 @@ impl Compared {
     fn row(&self) -> [String; 4] {
         let settled = match self.comparison.runs_to_settle {
             Some(runs) => format!("{} would settle it at this rate", count_of(runs, "more run")),
-            None if self.sample.runs == 0 => "no run tells of it".to_owned(),
+            None if self.sample.runs == 0 => "no run has a result for it".to_owned(),
             None => "too small a difference to matter, or too small a baseline".to_owned(),
         };
         let since = self

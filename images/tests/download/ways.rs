@@ -91,7 +91,7 @@ async fn unavailable_release_names_its_url_and_both_alternatives() {
     let error = source.resolve_with(&AirgapImages::None, bench.cache(), &options, &on_event).await.unwrap_err();
     assert_eq!(bench.retries(), [], "what is refused is not tried again");
     let text = error.to_string();
-    assert!(text.starts_with("k3s v9.9.9+k3s1 could not be had from http://127.0.0.1:"), "{text}");
+    assert!(text.starts_with("k3s v9.9.9+k3s1 could not be downloaded from http://127.0.0.1:"), "{text}");
     assert!(text.contains("/v9.9.9%2Bk3s1/k3s"), "{text}");
     let cause = std::error::Error::source(&error).unwrap().to_string();
     assert!(cause.starts_with("no connection to the server of http://") && cause.contains("refused"), "{cause}");
@@ -145,7 +145,7 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
 
     let error = source.resolve_with(&AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap_err();
     let url = format!("{}/v9.9.9%2Bk3s1/{tarball}", server.base());
-    assert_eq!(error.to_string(), format!("the air-gap images of k3s v9.9.9+k3s1 could not be had from {url}"));
+    assert_eq!(error.to_string(), format!("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded from {url}"));
     let hint = error.hint().unwrap();
     for part in [url.as_str(), "--airgap-images file:/path/to/it", "--airgap-images none", "--k3s-base-url"] {
         assert!(hint.contains(part), "{part}: {hint}");

@@ -117,7 +117,7 @@ fn an_entry_holds_to_the_end_of_its_day_and_then_fails_its_own_test_only() {
     12 |     expires: 2027-01-15
        |              ^^^^^^^^^^
        = in quarantine[0].expires
-       = expected a later day where it is not mended yet, or no entry where it is
+       = expected a later day if the failure is not fixed yet, or no entry if it is
     ");
 }
 

@@ -148,7 +148,7 @@ fn archive_members_cannot_escape_their_run_folder() {
     zip(&path, &[("notes.txt", b"x")]);
     assert!(store.import(&path).unwrap_err().to_string().contains("no run.json in it"));
     fs::write(&path, "PK, or not").unwrap();
-    assert!(store.import(&path).unwrap_err().to_string().contains("a.zip: it is no whole zip archive"));
+    assert!(store.import(&path).unwrap_err().to_string().contains("a.zip: it is not a complete zip archive"));
 }
 
 #[test]

@@ -338,10 +338,10 @@ fn malformed_messages_are_recorded_and_never_answered() {
         (with(ip + 10, 0x12), "ignored an IPv4 header with a wrong checksum, or a fragment"),
         (with(ip + 20 + 7, 0x12), "ignored a UDP datagram with a wrong checksum"),
         (with(ip + 20 + 5, 0xff), "ignored a UDP datagram that is cut short"),
-        (with(dhcp, 2), "ignored a DHCP message that is none: its type, hardware type or magic number"),
-        (with(dhcp + 1, 32), "ignored a DHCP message that is none: its type, hardware type or magic number"),
-        (with(dhcp + 236, 0), "ignored a DHCP message that is none: its type, hardware type or magic number"),
-        (with(dhcp + 242, 99), "ignored a DHCP message that is none: its type, hardware type or magic number"),
+        (with(dhcp, 2), "ignored a DHCP message with a wrong type, hardware type or magic number"),
+        (with(dhcp + 1, 32), "ignored a DHCP message with a wrong type, hardware type or magic number"),
+        (with(dhcp + 236, 0), "ignored a DHCP message with a wrong type, hardware type or magic number"),
+        (with(dhcp + 242, 99), "ignored a DHCP message with a wrong type, hardware type or magic number"),
     ] {
         let outcome = responder.respond(&frame);
         assert_eq!(outcome.reply, None, "{words}");

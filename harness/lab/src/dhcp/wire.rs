@@ -146,7 +146,7 @@ fn parse_dhcp(payload: &[u8], own: ServerAddress) -> Incoming {
         return Incoming::Malformed("a DHCP message that is cut short");
     };
     let Ok(repr) = DhcpRepr::parse(&packet) else {
-        return Incoming::Malformed("a DHCP message that is none: its type, hardware type or magic number");
+        return Incoming::Malformed("a DHCP message with a wrong type, hardware type or magic number");
     };
     let kind = match repr.message_type {
         DhcpMessageType::Discover => Kind::Discover,

@@ -168,7 +168,7 @@ pub(super) async fn add_held_lines(shared: &Shared) {
     for (node, lines) in held.into_iter().filter(|(_, lines)| !lines.is_empty()) {
         let log = shared.record.log(&journal_path(&node), JOURNAL_MAX_BYTES);
         let start = line_start(&node, run_clock::now());
-        log.line(format!("{start}harness: (the last lines of those who have said more than there is room for)"));
+        log.line(format!("{start}harness: (the last lines of the writers that exceeded their share of this file)"));
         for lines in lines.chunks(BATCH_LINES) {
             lines.iter().for_each(|line| log.line(line.as_str()));
             // The write queue cannot hold all lines at once. If the disk is too slow, the queue counts the lines that
@@ -383,7 +383,7 @@ mod tests {
         assert!(classifier.observed() > u64::from(LINES), "the classifier was shown less");
         let text = read(&record, &journal_path("server-1")).await;
         assert!((text.len() as u64) < ORIGIN_MAX_BYTES + (1 << 20), "{} bytes", text.len());
-        let (first, last) = text.split_once("harness: (the last lines of those who").unwrap();
+        let (first, last) = text.split_once("harness: (the last lines of the writers that").unwrap();
         assert!(first.contains("k3s[7]: the last of k3s\n"), "the flood has cost what k3s says");
         assert!(last.lines().skip(1).all(|line| line.contains(" liar.service[181]: ")));
         let kept = text.lines().filter(|line| line.contains(" liar.service[181]: ")).count();

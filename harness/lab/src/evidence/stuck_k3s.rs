@@ -37,11 +37,11 @@ impl Shared {
     /// Marks a k3s as stuck, and raises the alarm unless a disturbance may be the cause.
     pub(super) fn give_up(&self, node: &str, unit: &str, at: Timestamp, hopeless: &StuckK3s) {
         let StuckK3s { ends, same, fatal_message } = hopeless;
-        let how = if *same { "with the same last word" } else { "" };
-        let name = format!("{} left {ends} times in a row {how}", quoted(unit));
+        let how = if *same { "with the same error" } else { "" };
+        let name = format!("{} exited {ends} times in a row {how}", quoted(unit));
         let name = name.trim_end().to_owned();
         let line = quoted(&self.record.redactor().clean(fatal_message));
-        let meaning = format!("{name}, and got no further in between: the rest of the time would not help");
+        let meaning = format!("{name}, and made no progress in between: waiting longer would not help");
         let alarm = Alarm::Fatal { node: Some(node.to_owned()), meaning, line: line.clone(), blame: Blame::Product };
         self.given_up.send_modify(|given_up| drop(given_up.insert(node.to_owned(), alarm.clone())));
         if self.is_disturbed(node) {

@@ -61,7 +61,7 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
             let lines = lines.unwrap_or_else(|error| {
                 if !warned {
                     let origin = &followed.source.origin;
-                    shared.sink.warn(format!("what {origin} says cannot be read: {}: {error}", tail.path));
+                    shared.sink.warn(format!("the {origin} log cannot be read: {}: {error}", tail.path));
                 }
                 warned = true;
                 None

@@ -74,7 +74,7 @@ async fn unreadable_console_warns_once_and_last_qemu_output_is_read() {
         tokio::time::sleep(Duration::from_millis(10)).await;
         told = bench.warnings();
     }
-    assert!(told.len() == 1 && told[0].contains("what console says cannot be read"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("the console log cannot be read"), "{told:?}");
     std::fs::write(&stderr, "qemu-system-x86_64: failed to initialize kvm: Permission denied\n").unwrap();
     // This polls the console once more.
     let classifier = bench.pump.finish().await.classifier;

@@ -143,7 +143,7 @@ async fn queue(
             }
             // Other users' claims cannot be checked, so they must not make this run fail.
             on_progress(ClaimProgress::Warning(&format!(
-                "waited {:.0} s for room, in vain: {obstacle}; labs of other users count no more, and this machine may be \
+                "waited {:.0} s for capacity: {obstacle}; labs of other users are ignored now, and this machine may be \
                  oversubscribed (FM-5)",
                 began.elapsed().as_secs_f64()
             )));

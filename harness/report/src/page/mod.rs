@@ -111,7 +111,7 @@ fn render_run(run: &Run, number: usize) -> Markup {
         @if !run.logs.is_empty() { h3 { "Logs" } (logs::logs(run, number, &places)) }
         @let network = network::draw(&run.plan, &run.timeline.active_legs);
         @if !network.0.is_empty() { h3 { "Network: " (run.plan.profile) } (network) }
-        h3 { "This very run again" }
+        h3 { "Repeat this run" }
         (reproduction(run))
         @if !run.lacks.is_empty() {
             h3 { "Not in this report" }

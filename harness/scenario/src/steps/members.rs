@@ -232,7 +232,7 @@ impl Members {
         if meant.is_empty() && !matches!((&step.action, &step.on), (Action::Host(_), _) | (_, OnNodes::Saved(_))) {
             return refused(
                 "on",
-                "no node is meant at this point of the steps".to_owned(),
+                "no node matches at this point of the steps".to_owned(),
                 "`on` with nodes that there are; machines outside the cluster are `helpers`",
             );
         }

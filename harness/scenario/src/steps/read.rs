@@ -85,7 +85,7 @@ impl Slow {
         if let Some(loss) =
             loss.as_ref().filter(|text| percent(text).is_none_or(|share| !(0.0..=100.0).contains(&share)))
         {
-            return Err(format!("`{loss}` is no part of what is sent, expected one like 5%"));
+            return Err(format!("`{loss}` is not a percentage, expected one like 5%"));
         }
         let is_rate = |text: &String| {
             number_and_unit(text).is_some_and(|(number, _)| number.parse::<u32>().is_ok_and(|number| number > 0))

@@ -129,7 +129,7 @@ fn invalid_steps_are_rejected_with_their_location() {
             "- {slow: eth1, on: a, during: [{run: a}]}",
             "steps.yaml:1:3: `slow` needs a NIC, and `delay`, `loss` or `rate`",
         ),
-        ("- {slow: eth1, loss: 5, on: a, during: [{run: a}]}", "steps.yaml:1:3: `5` is no part of what is sent"),
+        ("- {slow: eth1, loss: 5, on: a, during: [{run: a}]}", "steps.yaml:1:3: `5` is not a percentage"),
         ("- {slow: eth1, rate: fast, on: a, during: [{run: a}]}", "steps.yaml:1:3: `fast` is no rate"),
         ("- {unplug: eth1, on: a, during: [{include: b}]}", "steps.yaml:1:3: `include` cannot stand under `during`"),
         ("- {run: a, on: [server-1, $A]}", "steps.yaml:1:3: `$A` has to stand alone under `on`"),

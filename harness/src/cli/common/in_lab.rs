@@ -149,7 +149,7 @@ impl LogChoice {
         if self.run.is_none() {
             let run = dir.file_name().unwrap_or_default();
             // Standard error may be closed.
-            let _ = writeln!(std::io::stderr(), "no lab with it lives: the {what} is of run {run}");
+            let _ = writeln!(std::io::stderr(), "no running lab has this node: the {what} is from run {run}");
         }
         Ok(LogPlace::Records(dir.join("nodes").join(&self.node), named))
     }

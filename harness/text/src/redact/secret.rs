@@ -38,14 +38,14 @@ const PUBLIC: [&[u8]; 14] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SecretRefused {
     /// The secret is so short that ordinary words would be redacted.
-    #[error("a secret shorter than {SECRET_BYTES_MIN} characters is not taken out of what is shown and kept")]
+    #[error("a secret shorter than {SECRET_BYTES_MIN} characters is not redacted")]
     TooShort,
     /// It is too long for a key or a token.
-    #[error("a secret of more than {} KiB is not taken out of what is shown and kept", SECRET_BYTES_MAX / 1024)]
+    #[error("a secret of more than {} KiB is not redacted", SECRET_BYTES_MAX / 1024)]
     TooLong,
     /// The redactor is full.
     #[error(
-        "more than {SECRETS_MAX} secrets, or than {} KiB of them, are not taken out of what is shown and kept",
+        "more than {SECRETS_MAX} secrets, or than {} KiB of them, are not redacted",
         SECRETS_BYTES_MAX / 1024
     )]
     TooMany,

@@ -64,7 +64,7 @@ impl LogOrigins {
             ));
         } else if self.orchestrator && !of_node && !self.pods_described {
             out.push(format!(
-                "this is only the side of who looks at the cluster: fetch `journalctl -u {server}` of the servers"
+                "this log only shows a client of the cluster: fetch `journalctl -u {server}` of the servers"
             ));
         } else if self.agent && !self.server {
             out.push(format!(

@@ -247,9 +247,7 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
     let (no_year, year): (Vec<Timestamp>, Vec<Timestamp>) =
         evidence.iter().filter_map(|line| line.at).partition(|at| is_without_year(*at));
     if !no_year.is_empty() && !year.is_empty() {
-        reasons.push(
-            "some of its lines print no year, so that their place among the others is that of reading".to_owned(),
-        );
+        reasons.push("some of its lines have no year, so they are ordered as they were read".to_owned());
     }
     let node = all.tally.node_name(firing.node).map(str::to_owned).or_else(|| context.node.clone());
     let interrupted = context.health == Health::Interrupted;

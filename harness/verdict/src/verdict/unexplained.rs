@@ -165,7 +165,7 @@ fn remedy(all: &Classifier, ends: &Summary, words: Option<&LastWords>) -> Vec<St
     }
     if cause.is_some() {
         remedy.push(
-            "to know it by name the next time: `harness catalogue new SITE-1 --from LOG` makes a mode of your own of it"
+            "to have it recognised next time, add it as a failure mode: `harness catalogue new SITE-1 --from LOG`"
                 .to_owned(),
         );
     }

@@ -244,7 +244,7 @@ fn missing_year_is_mentioned_in_the_reason() {
     };
     let unsure = of(drop);
     assert_eq!(answer(&unsure), "FIREWALL", "{unsure}");
-    assert!(unsure.reason.contains("print no year"), "{unsure}");
+    assert!(unsure.reason.contains("have no year"), "{unsure}");
     let sure = of(&drop.replace("Nov 21 02:43:58", "2026-11-21T02:43:58+00:00"));
-    assert_eq!((answer(&sure).as_str(), sure.reason.contains("print no year")), ("FIREWALL", false), "{sure}");
+    assert_eq!((answer(&sure).as_str(), sure.reason.contains("have no year")), ("FIREWALL", false), "{sure}");
 }
