@@ -1,15 +1,16 @@
-//! Removes the leases that a k3s leaves behind when it ends.
+//! Removes the leases that a k3s process leaves behind when it exits.
 //!
-//! The controllers of the next k3s work only while they hold these leases. However old a lease is, they take it over only after
-//! watching it for its whole duration (client-go, `tools/leaderelection`). Where time-outs are lengthened, that takes minutes.
+//! The controllers of the next k3s only work while they hold these leases. However old a lease is, they take it over
+//! only after watching it for its full duration (client-go, `tools/leaderelection`). With extended timeouts, that takes
+//! minutes.
 
 use cluster::{ClusterApi, Lease};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::formation::context::Context;
 
-/// Removes the leases without a living holder: those of the k3s that had ended on this node by `ended`, and those that have run
-/// out. Does nothing where k3s has its own time-outs, since its controllers then wait only briefly.
+/// Removes leases without a live holder: expired ones, and those of the k3s that had exited on this node by `ended`.
+/// Does nothing if k3s uses its default timeouts, since its controllers then wait only briefly.
 pub(crate) async fn remove_abandoned(cx: &Context, api: &ClusterApi, node: &str, ended: Timestamp) {
     if cx.plan.timing.factor <= 1 {
         return;
@@ -26,7 +27,7 @@ pub(crate) async fn remove_abandoned(cx: &Context, api: &ClusterApi, node: &str,
     }
 }
 
-/// Whether the holder of a lease has ended. A controller's name as a holder is its host's name and a random part.
+/// Whether the holder of a lease is gone. A holder's name is its hostname plus a random suffix.
 fn is_abandoned(lease: &Lease, node: &str, ended: Timestamp, now: Timestamp) -> bool {
     let Ok(renewed) = lease.renewed.parse::<Timestamp>() else { return false };
     let was_here = lease.holder.strip_prefix(node).is_some_and(|rest| rest.starts_with('_'));
@@ -56,7 +57,7 @@ mod tests {
         assert!(!is_abandoned("server-10_ab", at(19)), "another server holds it");
         assert!(!is_abandoned("server-2_ab", at(11)), "another server holds it, and is late");
         assert!(is_abandoned("server-2_ab", at(9)), "it has run out");
-        // A component that is named after its host alone takes its own lease over at once.
+        // A component whose holder name is just the hostname takes its own lease over at once.
         assert!(!is_abandoned("server-1", at(19)));
         assert!(!is_abandoned("server-1_ab", "yesterday".to_owned()));
     }

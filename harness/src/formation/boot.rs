@@ -34,14 +34,14 @@ use record::exit::Blame;
 use record::failure::Failure;
 use scenario::WarmStart;
 
-/// How many lines of a guest's console are quoted where it did not answer.
+/// Number of console lines quoted if a guest does not answer.
 const CONSOLE_LINES: usize = 8;
 
 /// The user that the harness logs in as.
 const USER: &str = "root";
-/// How often QEMU is asked whether the guest has accepted a connection. That is cheap: QEMU looks into a table on the host.
+/// How often QEMU is asked whether the guest has accepted a connection. This is cheap: QEMU reads a table on the host.
 const CONNECTIONS_POLL: Duration = Duration::from_millis(100);
-/// How long the lab's inventory may take to be begun: two small files.
+/// Timeout for creating the lab's inventory, which is two small files.
 const INVENTORY_MAX: Duration = Duration::from_secs(30);
 
 /// A node's keys, and the id of the seed that contains them.
@@ -57,7 +57,7 @@ pub(super) struct NodeSeed {
 pub(super) struct Seeds {
     client_key: KeyPair,
     nodes: BTreeMap<String, NodeSeed>,
-    /// Tells other processes, such as `harness shell`, how to reach the lab's guests. A run goes on without one.
+    /// Tells other processes, such as `harness shell`, how to reach the lab's guests. A run continues without it.
     inventory: Option<Arc<Inventory>>,
 }
 
@@ -87,7 +87,7 @@ impl Seeds {
             };
             let mut files = seedfiles::seed_files(&cx.plan, node, &keys);
             if cx.warm.is_some() {
-                // Other attempts go on with the same machines. They get this file when they do.
+                // Other attempts resume the same VMs, so this file is written on resume instead.
                 files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
             }
             nodes.insert(node.name.clone(), NodeSeed { host_key, id: images::seed::id(&files), files });
@@ -109,10 +109,10 @@ impl Seeds {
         self.nodes.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no seed was made for {name}")))
     }
 
-    /// Begins the lab's inventory.
+    /// Creates the lab's inventory.
     ///
     /// # Errors
-    /// Where that takes too long, or the run has to end.
+    /// Fails on timeout, or if the run is aborted.
     pub(super) async fn list(&mut self, cx: &Context, disks: &Utf8Path) -> Result<(), Failure> {
         let (disks, plan, run_dir) = (disks.to_owned(), cx.plan.clone(), cx.record.path().to_owned());
         let client_key = self.client_key.private_openssh.clone();
@@ -120,7 +120,7 @@ impl Seeds {
         let begun = cx.guard.race("the lab's record", INVENTORY_MAX, begun).await;
         match begun.map_err(|failure| failure.in_phase(Phase::Boot))? {
             Ok(inventory) => self.inventory = Some(Arc::new(inventory)),
-            Err(error) => not_listed(cx, &error),
+            Err(error) => warn_not_in_inventory(cx, &error),
         }
         Ok(())
     }
@@ -140,7 +140,12 @@ pub(super) fn disk_of(node: &str) -> String {
 ///
 /// # Errors
 /// The environment's failure.
-pub(super) async fn lay_disks(cx: &Context, disks: Disks<'_>, seeds: &Seeds, base: &Utf8Path) -> Result<(), Failure> {
+pub(super) async fn create_disks(
+    cx: &Context,
+    disks: Disks<'_>,
+    seeds: &Seeds,
+    base: &Utf8Path,
+) -> Result<(), Failure> {
     let (nodes, frozen) = (&cx.plan.nodes, cx.warm.as_ref().and_then(Warm::frozen));
     let more = frozen_files::copying_max(&cx.plan, frozen);
     cx.longer_phase(Phase::Boot, more, "seeds written and overlays laid", async {
@@ -149,7 +154,7 @@ pub(super) async fn lay_disks(cx: &Context, disks: Disks<'_>, seeds: &Seeds, bas
             let files = nodes.iter().map(|node| (node.name.as_str(), disk_of(&node.name))).collect();
             frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
         } else {
-            try_join_all(nodes.iter().map(|node| lay_overlay(node, disks, base))).await?;
+            try_join_all(nodes.iter().map(|node| create_overlay(node, disks, base))).await?;
         }
         Ok(PhaseResult::new((), "a disk and a seed for each node"))
     })
@@ -163,18 +168,19 @@ async fn write_seed(node: &NodePlan, seeds: &Seeds, folder: &Utf8Path) -> Result
     written.map_err(|error| Failure::from_error(Blame::Environment, "writing a seed", &error).on(&node.name))
 }
 
-async fn lay_overlay(node: &NodePlan, disks: Disks<'_>, base: &Utf8Path) -> Result<(), Failure> {
+async fn create_overlay(node: &NodePlan, disks: Disks<'_>, base: &Utf8Path) -> Result<(), Failure> {
     let (base, tools, overlay) = (base.to_owned(), disks.tools.clone(), disks.folder.join(disk_of(&node.name)));
-    let laid = aside(move || async move { images::overlay::create(&base, &overlay, &tools).await }).await;
-    laid.map_err(|error| Failure::from_error(Blame::Environment, "making an overlay", &error).on(&node.name))
+    let created = aside(move || async move { images::overlay::create(&base, &overlay, &tools).await }).await;
+    created.map_err(|error| Failure::from_error(Blame::Environment, "making an overlay", &error).on(&node.name))
 }
 
-/// Starts all VMs and waits until each answers over SSH, but for those that stay off. A guest is added to `guests` as soon as it
-/// answers, even where others fail, and `prepare` is run on it at once. Its journal is followed from its boot on; reading it begins
-/// when `prepare` has ended, or after a second.
+/// Starts all VMs and waits until each answers over SSH, except those that stay off. A guest is added to `guests` as
+/// soon as it answers, even if others fail, and `prepare` runs on it immediately. Its journal is followed from boot;
+/// reading starts when `prepare` has finished, or after a second.
 ///
 /// # Errors
-/// The environment's failure; a wrong host key is never retried. Where `prepare` fails for a guest, the others are not waited for.
+/// An environment failure; a wrong host key is never retried. If `prepare` fails for one guest, the others are not
+/// awaited.
 pub(super) async fn boot<P>(
     cx: &Context,
     lab: &mut Lab,
@@ -186,7 +192,7 @@ pub(super) async fn boot<P>(
 where
     P: Future<Output = Result<(), Failure>>,
 {
-    // Frozen machines have started once QEMU has read their memory.
+    // A frozen VM only counts as started once QEMU has loaded its memory.
     let more = frozen_files::reading_max(&cx.plan, cx.warm.as_ref().and_then(Warm::frozen));
     let machines = cx
         .longer_phase(Phase::Boot, more, "QEMU to start", async {
@@ -226,7 +232,7 @@ where
         Ok::<_, Failure>((guest, vm))
     });
     each_prepared(booting, |(guest, vm): (Guest, Arc<Vm>)| {
-        // The preparation owns `under_way`. When it ends, successfully or not, that is dropped and completes `over`.
+        // The preparation owns `under_way`. Dropping it, on success or failure, completes `over`.
         let (under_way, over) = oneshot::channel::<Infallible>();
         let since = cx.warm.as_ref().map_or(Since::Boot, |warm| warm.journal_start(guest.node()));
         pump.follow_journal(guest.clone(), since, over.map(drop));
@@ -240,10 +246,10 @@ where
     .await
 }
 
-/// Waits until all machines have booted, and has each prepared as soon as it has.
+/// Waits until all VMs have booted, and prepares each as soon as it is up.
 ///
 /// # Errors
-/// The first failure: later ones may follow from it. Where a preparation fails, the other machines are not waited for.
+/// The first failure, since later ones may be caused by it. If a preparation fails, the other VMs are not awaited.
 async fn each_prepared<T, P: Future<Output = Result<(), Failure>>>(
     booting: impl Iterator<Item = impl Future<Output = Result<T, Failure>>>,
     mut prepare: impl FnMut(T) -> P,
@@ -268,14 +274,14 @@ async fn each_prepared<T, P: Future<Output = Result<(), Failure>>>(
 }
 
 /// The failure of a guest that shows another node's host key: it was given that node's seed.
-fn not_the_node(node: &str, other: &str) -> Failure {
+fn wrong_node_failure(node: &str, other: &str) -> Failure {
     Failure::new(Blame::Harness, format!("{node} is not the node the plan says (FM-3)"))
         .because(format!("identify: {node}: the SSH host key is that of {other:?}, plan says {node:?}"))
         .hint("a seed was mixed up between nodes: look at the seeds in plan.json")
         .in_phase(Phase::Identify)
 }
 
-/// Has the CPU time of the VM's vCPU threads sampled. Where that is not possible, the run goes on.
+/// Starts sampling the CPU time of the VM's vCPU threads. If that fails, the run continues.
 async fn watch_vcpus(pump: &EvidencePump, node: &str, vm: &Vm) {
     match VcpuThreads::of(vm).await {
         Err(error) => tracing::warn!(node, %error, "what the VM gets of the host's CPUs is not sampled"),
@@ -288,7 +294,7 @@ fn is_off(cx: &Context, node: &NodePlan) -> bool {
     cx.warm.as_ref().is_some_and(|warm| warm.is_off(&node.name))
 }
 
-/// Finds the port that leads to a guest's SSH, and tells other processes of it.
+/// Finds the host port that is forwarded to a guest's SSH server, and adds the guest to the inventory.
 async fn list(cx: &Context, node: &NodePlan, vm: &Vm, seeds: &Seeds) -> Result<u16, Failure> {
     let port = vm.ssh_port().await;
     let port = port
@@ -297,7 +303,7 @@ async fn list(cx: &Context, node: &NodePlan, vm: &Vm, seeds: &Seeds) -> Result<u
         let (inventory, node) = (Arc::clone(inventory), node.clone());
         let host_key = seeds.node(&node.name)?.host_key.public_openssh.clone();
         let added = blocking(move || inventory.add(&node, port, USER, &host_key)).await;
-        added.unwrap_or_else(|error| not_listed(cx, &error));
+        added.unwrap_or_else(|error| warn_not_in_inventory(cx, &error));
     }
     Ok(port)
 }
@@ -322,13 +328,14 @@ async fn boot_one(
             slowdown: cx.slowdown,
             events,
         };
-        // Ends a little before the phase's deadline: this error tells how often the guest was tried, and with what result.
+        // Times out just before the phase's deadline, because this error reports the number of attempts and their
+        // result.
         let limit = cx.deadline(Phase::Boot).mul_f64(0.99);
         let seen = BootSignals::default();
         let connected = tokio::select! {
             connected = Guest::connect_seen(target, limit, &seen) => connected,
             never = watch_from_outside(vm, &node.mgmt.interface, &seen) => match never {},
-            // A guest that goes on from its frozen memory has booted long ago. It may be idle, which would look like a hang.
+            // A resumed guest booted long ago. It may be idle, which would look like a hang.
             hang = hangs_early(vm, cx.slowdown), if cx.resumed_from() == WarmStart::No => {
                 return Err(hung_early(cx, node, &hang).await);
             }
@@ -344,18 +351,18 @@ async fn boot_one(
             Ok(guest) => Ok(PhaseResult::new(guest, "answers over SSH")),
             Err(error) => Err(match &error {
                 GuestError::HostKeyMismatch { offered, .. } => match seeds.owner_of(offered) {
-                    Some(other) => not_the_node(&node.name, other),
+                    Some(other) => wrong_node_failure(&node.name, other),
                     None => Failure::from_error(Blame::Environment, "another host key than the seed's", &error)
                         .hint("whoever answers on the forwarded port is not the guest this run has seeded"),
                 },
-                _ => unanswered(node, &error).await,
+                _ => no_answer_failure(node, &error).await,
             }),
         }
     })
     .await
 }
 
-/// Tells the connection attempts, through `seen`, what QEMU shows of the guest: that its network is up, and that it has
+/// Notifies the connection attempts, through `seen`, when QEMU shows that the guest's network is up and that it has
 /// accepted a connection. Never returns.
 async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallible {
     match vm.interface_up(mgmt).await {
@@ -372,7 +379,8 @@ async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallib
         match vm.ssh_connections_taken().await {
             Ok(0) => {}
             Ok(_) => break seen.taken(),
-            // The connection attempts go on without this, one at a time. If QEMU is gone, the alarm ends them.
+            // The connection attempts continue without this signal, one at a time. If QEMU has exited, the alarm aborts
+            // them.
             Err(error) => {
                 tracing::debug!(%error, "QEMU does not tell of connections");
                 break seen.taken();
@@ -398,7 +406,7 @@ async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure 
 }
 
 /// The failure of a guest that did not answer: what was tried, and the last lines of its console.
-async fn unanswered(node: &NodePlan, error: &GuestError) -> Failure {
+async fn no_answer_failure(node: &NodePlan, error: &GuestError) -> Failure {
     let mut failure = Failure::from_error(Blame::Environment, "the guest did not answer over SSH", error);
     let last_lines = console::last_words(&node.vm.console_log, CONSOLE_LINES).await;
     failure = failure.because(if last_lines.is_empty() {
@@ -410,7 +418,7 @@ async fn unanswered(node: &NodePlan, error: &GuestError) -> Failure {
     failure.hint(format!("nodes/{}/console.log in the run folder shows how far the guest came", node.name))
 }
 
-fn not_listed(cx: &Context, error: &InventoryError) {
+fn warn_not_in_inventory(cx: &Context, error: &InventoryError) {
     let why = record::error::chain_of(error).join(": ");
     cx.sink.warn(format!("`harness ps` and the commands that look inside will not know this lab: {why}"));
 }
@@ -420,7 +428,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_failure_is_told_and_not_one_that_came_after_it() {
+    async fn first_failure_is_reported() {
         let boot = |name: &'static str| async move {
             if name == "server-1" {
                 return Err(Failure::environment("server-1 did not answer"));

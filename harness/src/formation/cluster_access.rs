@@ -15,10 +15,10 @@ use record::exit::Blame;
 use record::failure::Failure;
 use text::redact::Secret;
 
-/// Where k3s leaves the token others join with.
+/// Where k3s writes the join token.
 const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
 
-/// Where k3s leaves the administrator's kubeconfig.
+/// Where k3s writes the administrator's kubeconfig.
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
 /// Pause before a guest that did not answer is asked again.
@@ -36,11 +36,11 @@ pub(crate) struct Access {
 }
 
 impl Access {
-    /// The API of a server. All who ask it share a client, which keeps its connection: a new one costs an emulated guest tens of
-    /// milliseconds.
+    /// The API client for a server. Callers share one client, which keeps its connection open: a new connection costs
+    /// an emulated guest tens of milliseconds.
     ///
     /// # Errors
-    /// The product's failure, where its kubeconfig cannot be used.
+    /// A product failure if its kubeconfig is unusable.
     pub(crate) fn api(&self, server: &Guest) -> Result<ClusterApi, Failure> {
         let mut apis = self.apis.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(api) = apis.get(server.node()) {
@@ -57,7 +57,7 @@ impl Access {
 pub(super) struct Cluster<'a> {
     /// The cluster's credentials, which must not get into any record.
     pub(super) access: Arc<Access>,
-    /// The servers that run, the first of them first.
+    /// The running servers, starting with the first server.
     pub(super) servers: Vec<Server<'a>>,
 }
 
@@ -73,10 +73,11 @@ impl Cluster<'_> {
 pub(super) struct Server<'a> {
     pub(super) node: &'a NodePlan,
     pub(super) guest: Guest,
-    /// Its own API, which nobody asks where the server's flags leave out the control plane.
+    /// The server's own API. Unused if the server's flags disable the control plane.
     pub(super) api: ClusterApi,
-    /// The server's etcd, asked from the server itself: etcd compares the addresses in a peer's certificate with the address that
-    /// the connection comes from. `None` where the cluster has another datastore, or the server's flags leave out etcd.
+    /// The server's etcd, queried from the server itself, because etcd compares the addresses in a peer's certificate
+    /// with the connection's source address. `None` if the cluster has another datastore, or the server's flags disable
+    /// etcd.
     pub(super) etcd: Option<EtcdPeer>,
 }
 
@@ -84,7 +85,7 @@ impl<'a> Server<'a> {
     /// Opens the connections to a server whose k3s reports that it is up.
     ///
     /// # Errors
-    /// The environment's failure, or the product's where it left no certificates or none that can be used.
+    /// An environment failure, or a product failure if k3s wrote no usable certificates.
     pub(super) async fn open(
         cx: &Context,
         guest: &Guest,
@@ -96,10 +97,10 @@ impl<'a> Server<'a> {
     }
 }
 
-/// Reads the certificates with which a server's etcd is asked.
+/// Reads the client certificates for a server's etcd.
 ///
 /// # Errors
-/// The product's failure, where it left none that can be used.
+/// A product failure if k3s wrote no usable certificates.
 pub(crate) async fn etcd_peer(cx: &Context, guest: &Guest) -> Result<EtcdPeer, Failure> {
     let load = || EtcdPeer::load(guest, cx.limit(Duration::from_secs(10)));
     let was_away = |error: &EtcdError| matches!(error, EtcdError::Guest(error) if error.was_away());
@@ -107,8 +108,8 @@ pub(crate) async fn etcd_peer(cx: &Context, guest: &Guest) -> Result<EtcdPeer, F
     loaded.map_err(|error| Failure::from_error(Blame::Product, "reading the certificates of etcd", &error))
 }
 
-/// Repeats a read, or what else may be done twice, as long as the guest does not answer or its connection breaks. A guest is busiest while
-/// its k3s starts, so that decides nothing. The caller's deadline ends the attempts.
+/// Retries a read, or another idempotent operation, while the guest does not answer or its connection breaks. A guest
+/// is busiest while k3s starts, so such errors are not conclusive. Only the caller's deadline bounds the retries.
 pub(crate) async fn read_again<T, E: std::error::Error>(
     read: impl AsyncFn() -> Result<T, E>,
     mut was_away: impl FnMut(&E) -> bool,
@@ -124,26 +125,26 @@ pub(crate) async fn read_again<T, E: std::error::Error>(
     }
 }
 
-/// Reads the join token that a server's k3s has written. One without the control plane may have no kubeconfig.
+/// Reads the join token that a server's k3s has written. A server without the control plane may have no kubeconfig.
 ///
 /// # Errors
 /// As for [`read_access`].
 pub(super) async fn read_token(cx: &Context, guest: &Guest) -> Result<JoinToken, Failure> {
     let [token] = read_files(cx, guest, [(TOKEN, TOKEN_FILE_MAX_BYTES)]).await?;
-    let token = JoinToken::parse(&token).map_err(|refused| not_of_k3s(TOKEN, &refused))?;
+    let token = JoinToken::parse(&token).map_err(|refused| malformed_file_failure(TOKEN, &refused))?;
     learn_token(cx, &token);
     Ok(token)
 }
 
-/// Reads the join token and the administrator's kubeconfig that k3s has written. Both are checked before use: a text that is not as
-/// k3s writes it gets into no file, command line or client.
+/// Reads the join token and the administrator's kubeconfig that k3s has written. Both are validated first, so malformed
+/// text never reaches a file, a command line or a client.
 pub(crate) async fn read_access(cx: &Context, guest: &Guest) -> Result<Access, Failure> {
     let files = [(TOKEN, TOKEN_FILE_MAX_BYTES), (KUBECONFIG, KUBECONFIG_MAX_BYTES)];
     let [token, kubeconfig] = read_files(cx, guest, files).await?;
-    let token = JoinToken::parse(&token).map_err(|refused| not_of_k3s(TOKEN, &refused))?;
-    let admin = AdminIdentity::parse(&kubeconfig).map_err(|refused| not_of_k3s(KUBECONFIG, &refused))?;
+    let token = JoinToken::parse(&token).map_err(|refused| malformed_file_failure(TOKEN, &refused))?;
+    let admin = AdminIdentity::parse(&kubeconfig).map_err(|refused| malformed_file_failure(KUBECONFIG, &refused))?;
     learn(cx, &token, &admin);
-    token.check_authorities(admin.authorities()).map_err(|refused| not_of_k3s(TOKEN, &refused))?;
+    token.check_authorities(admin.authorities()).map_err(|refused| malformed_file_failure(TOKEN, &refused))?;
     Ok(Access { token, admin, apis: Mutex::default() })
 }
 
@@ -161,20 +162,20 @@ async fn read_files<const N: usize>(
     })
 }
 
-fn not_of_k3s(path: &str, refused: &Refused) -> Failure {
+fn malformed_file_failure(path: &str, refused: &Refused) -> Failure {
     Failure::from_error(Blame::Product, format!("{path} is not as k3s writes it"), refused)
 }
 
-/// Has the token and the administrator's key redacted from now on, in whichever form a guest prints them.
+/// Registers the token and the administrator's key with the redactor, in every form that a guest may print them.
 ///
-/// Only values that have passed the checks of `guest_answers` are learnt, and no short parts of them: a guest must not be able to choose
-/// words that are taken out of records.
+/// Only values validated by `guest_answers` are registered, and no short substrings of them: a guest must not be able
+/// to choose which words are removed from records.
 fn learn(cx: &Context, token: &JoinToken, admin: &AdminIdentity) {
     learn_token(cx, token);
     learn_secret(cx, Secret::private_key(admin.key_pem()));
 }
 
-/// Has a join token redacted from now on.
+/// Registers a join token with the redactor.
 pub(crate) fn learn_token(cx: &Context, token: &JoinToken) {
     learn_secret(cx, Secret::join_token(token.expose()));
 }
@@ -208,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_guest_could_not_tell_is_read_again_and_a_refusal_is_not() {
+    async fn reads_are_retried_on_lost_connection_but_not_on_refusal() {
         let unreachable = GuestError::Unreachable {
             node: "server-1".to_owned(),
             addr: ([127, 0, 0, 1], 22).into(),

@@ -1,4 +1,4 @@
-//! The collect phase: after a failure, fetches from the guests what a person would look at next, while they still run.
+//! The collect phase: after a failure, fetches diagnostics from the guests while they are still running.
 //!
 //! Each item has its own deadline. One that cannot be fetched is named in the phase's note, and is never a failure itself.
 
@@ -34,27 +34,27 @@ const ITEMS: [(&str, &str); 11] = [
     ),
     ("k3s.txt", K3S),
     ("etcd.txt", ETCD),
-    // The end of the journal, in case it could not be followed to there, say because sshd answered late.
+    // The tail of the journal, in case following it fell behind, for example because sshd answered late.
     ("journal-tail.txt", "journalctl --no-pager --boot --output=short-iso-precise --lines=500"),
     (
         "files.txt",
         "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -200; file -b /usr/local/bin/k3s 2>/dev/null; od -An -tx1 -N20 /usr/local/bin/k3s",
     ),
-    // No `.log`: `harness diagnose` would take what pods say for k3s's own words.
+    // Not named `.log`: `harness diagnose` would mistake the pods' output for that of k3s.
     ("pods.txt", PODS),
-    // The last one, since an API may take a request and never answer. Before k3s has started, there is none to ask.
+    // Comes last, since an API may accept a request and never answer. There is no API before k3s has started.
     ("events.txt", "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl get pods,events -A -o wide"),
 ];
 
 /// Items that only a node with k3s has.
-const OF_K3S: [&str; 3] = ["k3s.txt", "files.txt", "pods.txt"];
+const K3S_ONLY_ITEMS: [&str; 3] = ["k3s.txt", "files.txt", "pods.txt"];
 
 /// Prints the last lines of the containers' logs with their names. The container that has written last comes first.
 const PODS: &str =
     "ls -t /var/log/pods/*/*/*.log 2>/dev/null | head -50 | xargs -r tail -v -n 50 2>/dev/null | head -c 1000000";
 
-/// Prints k3s's flags and configuration. The key `token` of a configuration file is too common a word to be redacted everywhere, so
-/// its value is removed here. The version is asked for last, so that a k3s that hangs costs only that.
+/// Prints k3s's flags and configuration. The key `token` of a configuration file is too common a word to be redacted
+/// everywhere, so its value is removed here. The version comes last, so that a hanging k3s loses only that.
 const K3S: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
     [ -e \"$f\" ] && echo \"# $f\" && sed -E 's/^([[:space:]]*\"?(agent-)?token\"?[[:space:]]*:).*/\\1 [redacted]/' \"$f\"; done; \
     for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; timeout 5 k3s --version";
@@ -72,9 +72,9 @@ const ETCD: &str = "d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--no
 
 /// How much longer than its deadline a command may take before it is abandoned, together with its partial output.
 const BACKSTOP: Duration = Duration::from_secs(2);
-/// Limit on the whole collection where a machine has died.
+/// Timeout for the entire collection if a VM has died.
 const AFTER_DEATH: Duration = Duration::from_secs(3);
-/// After so many items in a row without any output, a guest counts as hung.
+/// A guest counts as hung after this many consecutive items without output.
 const SILENT_MAX: u32 = 2;
 
 /// Collects the items from every node that was reached, after a run has failed.
@@ -90,35 +90,35 @@ pub(super) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, G
     let collect_one = async |guest: &Guest| {
         let node = cx.plan.node(guest.node());
         let has_k3s = node.is_some_and(|node| node.role.in_cluster());
-        let is_there = |file: &str| match file {
+        let applies = |file: &str| match file {
             "etcd.txt" => has_k3s && cx.plan.datastore.is_etcd(),
             "events.txt" => node.is_some_and(|node| node.parts().control_plane),
-            file => has_k3s || !OF_K3S.contains(&file),
+            file => has_k3s || !K3S_ONLY_ITEMS.contains(&file),
         };
-        let items: Vec<_> = ITEMS.into_iter().filter(|(file, _)| is_there(file)).collect();
-        collect_living(&cx.record, guest, lab.falls_silent(guest.node()), &items, deadline).await
+        let items: Vec<_> = ITEMS.into_iter().filter(|(file, _)| applies(file)).collect();
+        collect_if_alive(&cx.record, guest, lab.falls_silent(guest.node()), &items, deadline).await
     };
     let missed = tokio::select! {
         missed = join_all(guests.values().map(collect_one)) => missed.concat(),
         signal = cx.guard.interruption() => vec![format!("the rest, interrupted by {signal}")],
-        () = enough_after_a_death(cx) => vec![format!("what took longer than {} s", AFTER_DEATH.as_secs())],
+        () = timeout_after_vm_death(cx) => vec![format!("what took longer than {} s", AFTER_DEATH.as_secs())],
     };
     let note = if missed.is_empty() { "complete".to_owned() } else { format!("without {}", missed.join(", ")) };
     cx.end(Phase::Collect, began, missed.is_empty(), note);
 }
 
-/// Where a machine has died, completes after [`AFTER_DEATH`]; otherwise never. Such a failure needs no more evidence, and the other
-/// guests answer slowly, since they are busy with the loss of a peer.
-async fn enough_after_a_death(cx: &Context) {
+/// Completes after [`AFTER_DEATH`] if a VM has died; otherwise never. Such a failure needs no more evidence, and the
+/// other guests answer slowly, since they are busy with the loss of a peer.
+async fn timeout_after_vm_death(cx: &Context) {
     match cx.guard.alarm() {
         Some(Alarm::Machine { .. }) => tokio::time::sleep(AFTER_DEATH).await,
         _ => std::future::pending().await,
     }
 }
 
-/// Collects a node's items, unless its guest is gone or stopped: then every item would run into its deadline, so only the node is
-/// named. That can still happen during the collection, as a kernel prints its panic before QEMU is told of it.
-async fn collect_living(
+/// Collects a node's items. If its guest is dead or stopped, every item would time out, so only the node is reported as
+/// missing. This can also happen mid-collection, as a kernel prints its panic before it notifies QEMU.
+async fn collect_if_alive(
     record: &RunDir,
     guest: &Guest,
     silent: impl Future<Output = String>,
@@ -132,7 +132,7 @@ async fn collect_living(
     }
 }
 
-/// Fetches a node's items one after the other, each with its share of the deadline. Returns what is missing, in words.
+/// Fetches a node's items in sequence, each with its share of the deadline. Returns descriptions of the missing ones.
 async fn collect_node(record: &RunDir, guest: &Guest, items: &[(&str, &str)], deadline: Duration) -> Vec<String> {
     let each = deadline / u32::try_from(items.len().max(1)).unwrap_or(1);
     let mut missed = Vec::new();
@@ -189,7 +189,7 @@ mod tests {
     use record::testing::run_dir;
 
     #[tokio::test]
-    async fn a_part_that_hangs_costs_itself_only_and_no_token_is_kept() {
+    async fn hanging_item_does_not_affect_others_and_tokens_are_redacted() {
         let state = tempfile::tempdir().unwrap();
         let record = run_dir(&state).await;
         let sshd = Sshd::start();
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_falls_silent_under_the_collection_is_not_asked_on() {
+    async fn collection_stops_when_a_guest_goes_silent() {
         let state = tempfile::tempdir().unwrap();
         let record = run_dir(&state).await;
         let sshd = Sshd::start();
@@ -221,13 +221,13 @@ mod tests {
             "its vCPUs are stopped (guest-panicked)".to_owned()
         };
         let began = Instant::now();
-        let missed = collect_living(&record, &guest, silent, &items, Duration::from_secs(60)).await;
+        let missed = collect_if_alive(&record, &guest, silent, &items, Duration::from_secs(60)).await;
         assert_eq!(missed, ["server-1 (its vCPUs are stopped (guest-panicked))"]);
         assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     }
 
     #[tokio::test]
-    async fn a_guest_that_answers_in_between_is_asked_on() {
+    async fn collection_continues_while_a_guest_answers_intermittently() {
         let state = tempfile::tempdir().unwrap();
         let record = run_dir(&state).await;
         let sshd = Sshd::start();
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn of_each_container_the_last_lines_are_kept() {
+    fn last_lines_of_each_container_are_collected() {
         let dir = tempfile::tempdir().unwrap();
         for (pod, lines) in [("default_web_1", 60), ("kube-system_dns_2", 1)] {
             let folder = dir.path().join(pod).join("main");
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_of_a_configuration_file_is_taken_out_in_the_guest() {
+    fn config_file_token_is_redacted_in_the_guest() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config.yaml");
         std::fs::write(&file, "server: https://a\ntoken: s3cret\n  \"agent-token\": 'other'\ntoken-file: /x\n")

@@ -26,8 +26,8 @@ use crate::formation::preflight::DISK_MIB_PER_NODE;
 use crate::formation::progress::Progress;
 use crate::formation::warm_start::Warm;
 
-/// Limit on asking how much space a full disk has left.
-const FIGURES_MAX: Duration = Duration::from_millis(250);
+/// Timeout for querying the free space of a full disk.
+const FREE_SPACE_QUERY_MAX: Duration = Duration::from_millis(250);
 
 /// The failure of a command that the harness itself has run in a guest. A malformed answer is blamed on the product,
 /// anything else on the environment.
@@ -36,7 +36,7 @@ pub(super) fn guest_failure(context: impl Into<String>, error: &GuestError) -> F
     Failure::from_error(blame, context, error)
 }
 
-/// What a phase hands back: a value for the phases after it, a note for people, and how often it tried.
+/// The result of a phase: a value for later phases, a human-readable note, and the number of attempts.
 #[derive(Debug)]
 pub struct PhaseResult<T> {
     value: T,
@@ -45,12 +45,12 @@ pub struct PhaseResult<T> {
 }
 
 impl<T> PhaseResult<T> {
-    /// Done at the first attempt.
+    /// A result reached at the first attempt.
     pub fn new(value: T, note: impl Into<String>) -> Self {
         Self { value, note: note.into(), attempts: 1 }
     }
 
-    /// Done after some attempts.
+    /// Sets the number of attempts.
     #[must_use]
     pub fn after(mut self, attempts: u32) -> Self {
         self.attempts = attempts;
@@ -64,19 +64,19 @@ pub struct Context {
     pub plan: Plan,
     /// Where events go.
     pub sink: EventSink,
-    /// Ends every wait at the alarm or at its deadline.
+    /// Aborts every wait when the alarm is raised or its deadline passes.
     pub guard: Guard,
     /// The run folder.
     pub record: RunDir,
-    /// Takes down the evidence.
+    /// Records the evidence.
     pub recorder: Recorder,
-    /// Factor on the time limits of single commands in a guest: how much slower than the reference it is.
+    /// How much slower guests are than on the reference host. Scales the timeouts of single guest commands.
     pub slowdown: f64,
-    /// The lab's claim on this machine, held until everything is taken down.
+    /// The lab's claim on this host, held until teardown is complete.
     pub ticket: Option<Ticket>,
-    /// The SSH keys of the lab's guests; none before there is an image.
+    /// The SSH keys of the lab's guests; `None` until there is an image.
     pub(super) keys: Option<Arc<Keys>>,
-    /// The frozen machines that the run goes on with, or leaves for the next; none where it does neither.
+    /// The frozen VMs that the run resumes or saves for later runs; `None` if it does neither.
     pub(super) warm: Option<Warm>,
     /// Which nodes are in the cluster.
     pub(super) members: Mutex<Members>,
@@ -84,20 +84,20 @@ pub struct Context {
     progress: Mutex<Progress>,
 }
 
-/// What ends one part of a run, and collects its test cases.
+/// The limits of one part of a run, and where its test cases are collected.
 #[derive(Clone, Copy)]
 pub(crate) struct Limits<'a> {
-    /// Ends the part at the alarm.
+    /// Aborts the part when the alarm is raised.
     pub(crate) guard: &'a Guard,
     /// How long the part may take.
     pub(crate) deadline: Duration,
-    /// How much longer it may take where its work ends itself at the deadline, and has something to do afterwards.
+    /// Extra time for a part that enforces the deadline itself and has work to do afterwards.
     pub(crate) grace: Duration,
-    /// Test cases that the part has left so far, for its record.
+    /// Test cases that the part has produced so far, for its record.
     pub(crate) tests: Option<&'a Mutex<Vec<TestRecord>>>,
 }
 
-/// The records of the phases that have ended so far, shared while the run goes on.
+/// The records of the phases that have finished so far, shared during the run.
 pub(super) type Records = Arc<Mutex<Vec<PhaseRecord>>>;
 
 /// When a phase began, and how often units had been restarted by then.
@@ -128,7 +128,7 @@ impl Context {
         }
     }
 
-    /// From which frozen state the run goes on; [`WarmStart::No`] where it starts new machines.
+    /// The frozen state that the run resumes from; [`WarmStart::No`] if it boots new VMs.
     pub(super) fn resumed_from(&self) -> WarmStart {
         self.warm.as_ref().map_or(WarmStart::No, Warm::resumed_from)
     }
@@ -167,7 +167,7 @@ impl Context {
         self.part(Part::of(phase, node), limits, waits_for, work).await
     }
 
-    /// Like [`Context::phase`] for the whole lab, with more time than the phase has by itself.
+    /// Like [`Context::phase`] for the whole lab, with the deadline extended by `more`.
     ///
     /// # Errors
     /// As [`Context::phase`].
@@ -183,7 +183,7 @@ impl Context {
         self.part(Part::of(phase, None), limits, waits_for, work).await
     }
 
-    /// Like [`Context::phase`], for any part of a run. The part has limits of its own, and may go on after an alarm.
+    /// Like [`Context::phase`], for any part of a run. The part has its own limits, and may continue after an alarm.
     ///
     /// # Errors
     /// As [`Context::phase`].
@@ -201,7 +201,7 @@ impl Context {
         let result = match guard.race(&waits_for, deadline + grace, work).await {
             Ok(done) => Ok(done),
             Err(failure) => {
-                let mut failure = self.with_figures(self.judge_deadline(failure.in_phase(part.phase), &part)).await;
+                let mut failure = self.with_free_space(self.judge_deadline(failure.in_phase(part.phase), &part)).await;
                 failure.step = failure.step.or(part.step);
                 Err(match part.node {
                     Some(node) => failure.on(&node),
@@ -220,7 +220,7 @@ impl Context {
         result.map(|done| done.value)
     }
 
-    /// Reports the progress of a phase. The last message explains a deadline that passes.
+    /// Reports the progress of a phase. On timeout, the last message is added to the failure.
     pub fn progress(&self, phase: Phase, node: Option<&str>, message: impl Into<String>) {
         self.part_progress(&Part::of(phase, node), message);
     }
@@ -228,13 +228,13 @@ impl Context {
     /// Like [`Context::progress`], for any part of a run.
     pub(crate) fn part_progress(&self, part: &Part, message: impl Into<String>) {
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = progress.say(part.clone(), &message.into(), tokio::time::Instant::now()) {
+        if let Some(line) = progress.note_message(part.clone(), &message.into(), tokio::time::Instant::now()) {
             self.sink.progress(part.clone(), line);
         }
     }
 
-    /// Adds the last progress message to the failure of a deadline that has passed. If a phase that waits for k3s had made progress
-    /// by then, the product is to blame, unless the evidence shows otherwise.
+    /// Adds the last progress message to a timeout failure. If a phase that waits for k3s had made progress by then,
+    /// the product is to blame, unless the evidence shows otherwise.
     fn judge_deadline(&self, mut failure: Failure, part: &Part) -> Failure {
         if !failure.timed_out {
             return failure;
@@ -252,9 +252,9 @@ impl Context {
         failure.because(format!("last seen: {last}"))
     }
 
-    /// Adds to the failure of a full disk how much is free on the host and how much the lab may need. If the host has enough, a
+    /// Adds the host's free space and the lab's estimated need to a disk-full failure. If the host has enough space, a
     /// guest's own disk was full, and nothing is added.
-    async fn with_figures(&self, failure: Failure) -> Failure {
+    async fn with_free_space(&self, failure: Failure) -> Failure {
         let Some(disks) = self.plan.nodes.first().and_then(|node| node.vm.disks.first()?.path.parent()) else {
             return failure;
         };
@@ -263,7 +263,7 @@ impl Context {
         }
         let asked = disks.to_owned();
         let free = blocking(move || images::file_system::free_mib(&asked));
-        let Ok(Ok(free_mib)) = tokio::time::timeout(FIGURES_MAX, free).await else { return failure };
+        let Ok(Ok(free_mib)) = tokio::time::timeout(FREE_SPACE_QUERY_MAX, free).await else { return failure };
         let wanted_mib = self.plan.nodes.len() as u64 * DISK_MIB_PER_NODE;
         if free_mib >= wanted_mib {
             return failure;
@@ -299,7 +299,7 @@ impl Context {
         );
     }
 
-    /// Whether the scenario goes without a phase; if so, it is recorded as skipped.
+    /// Whether the scenario omits a phase. If so, the phase is recorded as skipped.
     pub fn skip_if_left_out(&self, phase: Phase) -> bool {
         let without = self.plan.without.contains(&phase);
         if without {
@@ -308,12 +308,12 @@ impl Context {
         without
     }
 
-    /// Records a phase there is nothing to do in.
+    /// Records a phase as skipped.
     pub fn skip(&self, phase: Phase, why: &str) {
         self.skip_part(Part::of(phase, None), why);
     }
 
-    /// Records a part of the run that is left out.
+    /// Records a part of the run as skipped.
     pub(crate) fn skip_part(&self, part: Part, why: &str) {
         let Part { phase, node, step } = part;
         let (outcome, note) = (PhaseOutcome::Skipped, why.to_owned());
@@ -337,7 +337,7 @@ impl Context {
         self.records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
     }
 
-    /// The records of the phases, shared: they grow while the run goes on.
+    /// A shared handle to the phase records, which grow during the run.
     pub(super) fn live_records(&self) -> Records {
         Arc::clone(&self.records)
     }

@@ -69,7 +69,7 @@ fn guest_of<'a>(guests: &'a BTreeMap<String, Guest>, node: &NodePlan) -> Result<
     guests.get(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} was never reached", node.name)))
 }
 
-/// Starts the k3s of the agents that are to be there before the first server.
+/// Starts k3s on the agents that must start before the first server.
 async fn start_first<'a>(
     cx: &'a Context,
     guests: &'a BTreeMap<String, Guest>,

@@ -1,5 +1,5 @@
-//! What has to be the same where frozen machines go on: for a run those of the same guests, image and QEMU, and under KVM of the same
-//! CPU; for a frozen lab QEMU's release and the CPU.
+//! Compatibility checks for resuming frozen VMs. A run needs the same guests, image and QEMU, and under KVM the same
+//! CPU. A frozen lab needs the same QEMU release and CPU.
 
 use std::time::Duration;
 
@@ -16,12 +16,13 @@ use sha2::{Digest as _, Sha256};
 
 use crate::formation::warm_start::ID_DIGITS;
 
-/// The version of the stored form. It is raised when clusters frozen by an earlier harness cannot be used any more.
+/// Version of the storage format. Increase it when clusters frozen by an earlier harness become unusable.
 const FROZEN_VERSION: u32 = 2;
 /// How long QEMU may take to print its version or its options.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// Everything that has to be the same for a frozen machine to go on. It is stored with the machines, to tell what differs.
+/// Everything that must match for a frozen VM to resume. It is stored with the VMs, so that differences can be
+/// reported.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Fit {
     /// The digest of the image's content: an image that was removed and built again has the same identifier, and may have newer
@@ -29,7 +30,7 @@ pub(super) struct Fit {
     image: String,
     /// QEMU's version, as it prints it.
     qemu: String,
-    /// The host's CPU; empty where machines are emulated.
+    /// The host's CPU; empty if VMs are emulated.
     cpu: String,
     /// The digest of the guests' plans.
     guests: String,
@@ -41,20 +42,20 @@ impl Fit {
         Ok(Self { image, qemu, cpu: cpu_for(plan), guests: plan.guests_digest(start) })
     }
 
-    /// The identifier of machines that fit.
+    /// The identifier shared by all compatible frozen VMs.
     pub(super) fn id(&self) -> String {
         let Self { image, qemu, cpu, guests } = self;
         let parts = format!("{FROZEN_VERSION}\n{image}\n{qemu}\n{cpu}\n{guests}");
         text::hex(&Sha256::digest(parts)).chars().take(ID_DIGITS).collect()
     }
 
-    /// Why the newest frozen machines of the same scenario do not fit, in words. `others` are all of them, newest first, each with
-    /// its stored [`Fit`].
-    pub(super) fn why_none(&self, k3s: &str, others: &[(ImageInfo, Option<String>)]) -> String {
+    /// Explains why the newest frozen VMs of the same scenario are incompatible. `others` lists all frozen VMs of the
+    /// scenario, newest first, each with its stored [`Fit`].
+    pub(super) fn explain_mismatch(&self, k3s: &str, others: &[(ImageInfo, Option<String>)]) -> String {
         let Some((newest, fit)) = others.first() else { return "there are none".to_owned() };
         let there: Option<Self> = fit.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let mut differs = Vec::new();
-        // The image has the k3s in it: the same one can have been named by another path.
+        // The image contains k3s, so compare images first: the same k3s may have been given by another path.
         if there.as_ref().is_none_or(|there| there.image != self.image) {
             if newest.k3s != k3s {
                 differs.push(format!("k3s ({})", newest.k3s));
@@ -82,7 +83,7 @@ impl Fit {
     }
 }
 
-/// What has to be the same where the machines go on: memory fits only what it was frozen with.
+/// The host properties that must match on resume: saved memory only works with the QEMU and CPU it was saved with.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FrozenOn {
     /// QEMU's version, as it prints it.
@@ -96,7 +97,7 @@ impl FrozenOn {
         Ok(Self { qemu: version(tools).await?, cpu: cpu_for(plan) })
     }
 
-    /// Checks that machines that were frozen there can go on here.
+    /// Checks that VMs frozen on `self` can resume on `here`.
     pub(super) fn check(&self, here: &Self) -> Result<(), Failure> {
         let refused = |what: &str, there: &str, here: &str| {
             let message = format!("the lab was frozen with another {what}: {there}; here it is {here}");
@@ -105,7 +106,7 @@ impl FrozenOn {
         if release(&self.qemu) != release(&here.qemu) {
             return refused("QEMU", &self.qemu, &here.qemu);
         }
-        // An earlier harness has stored more than what matters, or less: so another CPU may have more flags, but not fewer.
+        // Earlier versions stored more or fewer details than matter. So this CPU may have more flags, but not fewer.
         let (there, here) = (kvm::host::cpu_of(&self.cpu), kvm::host::cpu_of(&here.cpu));
         let lacks = lacking_flags(&here, &there);
         if lacks.is_empty() && without_flags(&there).eq(without_flags(&here)) {
@@ -116,7 +117,7 @@ impl FrozenOn {
     }
 }
 
-/// The line of a CPU's description that begins with this.
+/// The value of the named field in a CPU description.
 fn field<'a>(cpu: &'a str, name: &str) -> Option<&'a str> {
     cpu.lines().find_map(|line| Some(line.strip_prefix(name)?.split_once(": ")?.1))
 }
@@ -129,13 +130,13 @@ fn without_flags(cpu: &str) -> impl Iterator<Item = &str> {
     cpu.lines().filter(|line| !line.starts_with("flags"))
 }
 
-/// The flags that another CPU has, and this one does not.
+/// The flags that `other` has and `cpu` lacks.
 fn lacking_flags<'a>(cpu: &str, other: &'a str) -> Vec<&'a str> {
     let own: Vec<&str> = field(cpu, "flags").unwrap_or_default().split(' ').collect();
     field(other, "flags").unwrap_or_default().split(' ').filter(|flag| !own.contains(flag)).collect()
 }
 
-/// The first two numbers of a version of QEMU, which go by the form of its saved machines: `QEMU emulator version 7.2`.
+/// Cuts a QEMU version after the minor number, which determines the format of saved VMs: `QEMU emulator version 7.2`.
 fn release(version: &str) -> &str {
     version.match_indices('.').nth(1).map_or(version, |(end, _)| &version[..end])
 }
@@ -158,7 +159,7 @@ async fn ask_qemu(tools: &OwnedTools, topic: &str, args: &[&str]) -> Result<Stri
     Ok(exit.map_err(failed)?.output_tail)
 }
 
-/// The host's CPU, where machines of this plan run on it by KVM; otherwise empty.
+/// The host's CPU if the plan's VMs use KVM; otherwise empty.
 fn cpu_for(plan: &Plan) -> String {
     if plan.nodes.iter().any(|node| node.vm.accel == Accel::Kvm) { kvm::host::cpu() } else { String::new() }
 }
@@ -168,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_fit_is_named() {
+    fn incompatibilities_are_named() {
         let here = Fit { image: "i".into(), qemu: "7.2".into(), cpu: "c".into(), guests: "g".into() };
         let found = |k3s: &str, fit: Option<&Fit>| {
             let info = ImageInfo {
@@ -180,9 +181,9 @@ mod tests {
                 disk_bytes: 0,
                 fault: None,
             };
-            here.why_none("v2", &[(info, fit.map(|fit| serde_json::to_string(fit).unwrap()))])
+            here.explain_mismatch("v2", &[(info, fit.map(|fit| serde_json::to_string(fit).unwrap()))])
         };
-        assert_eq!(here.why_none("v2", &[]), "there are none");
+        assert_eq!(here.explain_mismatch("v2", &[]), "there are none");
         let other = Fit { image: "j".into(), qemu: "10.0".into(), ..here.clone() };
         assert_ne!(here.id(), other.id());
         assert_eq!(found("v2", Some(&other)), "those of today do not fit (they differ in image, QEMU (10.0))");
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_go_on_only_with_the_qemu_and_cpu_that_they_were_frozen_with() {
+    fn resuming_requires_the_same_qemu_and_cpu() {
         let on = |qemu: &str, cpu: &str| FrozenOn {
             qemu: format!("QEMU emulator version {qemu}"),
             cpu: if cpu.is_empty() {
@@ -218,7 +219,7 @@ mod tests {
             FrozenOn { cpu: one.cpu.replace("fpu", flags), ..one }
         };
         with("fpu avx2 pti").check(&with("avx2 user_shstk")).unwrap();
-        // An earlier harness did not take note of erms.
+        // Earlier versions did not record erms.
         with("avx2").check(&with("avx2 erms")).unwrap();
         let refused = with("fpu aes avx2").check(&with("aes")).unwrap_err().one_line();
         assert_eq!(refused, "the lab was frozen with another CPU: Xeon; here it is Xeon without avx2");

@@ -1,4 +1,4 @@
-//! The files of frozen machines, which can be large: how they are written, read and copied, and how long that may take.
+//! Writes, reads and copies the large files of frozen VMs, and computes timeouts for that.
 
 use std::time::Duration;
 
@@ -21,41 +21,42 @@ use crate::formation::keys::Keys;
 
 /// The file with the keys.
 const KEYS: &str = "keys.json";
-/// What is said where a disk does not take the machines in time.
+/// The error message if the VMs cannot be written to disk in time.
 pub(super) const TOO_SLOW: &str = "the disk took too long";
 /// How many MiB a slow disk reads or writes in a second.
 const SLOW_DISK_MIB_PER_S: u64 = 50;
-/// How long a disk may be busy with the work of others.
+/// How long a disk may be busy with the I/O of other processes.
 const BUSY_MAX: Duration = Duration::from_secs(30);
 
-/// How long the host of this plan may take to read or write so many MiB.
+/// Timeout for reading or writing `mib` MiB on the plan's host.
 pub(super) fn disk_max(plan: &Plan, mib: u64) -> Duration {
     (BUSY_MAX + Duration::from_secs(mib / SLOW_DISK_MIB_PER_S)).mul_f64(plan.host.slowdown)
 }
 
-/// How long the host of this plan may take to read these machines; nothing where there are none.
+/// Timeout for reading these frozen VMs on the plan's host; zero if there are none.
 pub(super) fn reading_max(plan: &Plan, frozen: Option<&FrozenCluster>) -> Duration {
     frozen.map_or(Duration::ZERO, |frozen| disk_max(plan, frozen.mib()))
 }
 
-/// How long it may take to copy their disks, also while all of their files are checked. Each MiB counts twice: it is read and written.
+/// Timeout for copying the frozen disks, possibly while all files are being verified. Each MiB counts twice: it is read
+/// and written.
 pub(super) fn copying_max(plan: &Plan, frozen: Option<&FrozenCluster>) -> Duration {
     2 * reading_max(plan, frozen)
 }
 
-/// The most MiB that the machines of this plan take on the disk when they are frozen: all memory, and the disks as they are.
+/// Upper bound in MiB on the size of the plan's VMs once frozen: all memory, plus the current size of the disks.
 pub(super) fn mib_max(plan: &Plan) -> u64 {
     let disks = plan.nodes.iter().flat_map(|node| &node.vm.disks).filter(|disk| !disk.read_only);
     plan.nodes.iter().map(|node| u64::from(node.memory_mib)).sum::<u64>() + mib_of(disks.map(|disk| &disk.path))
 }
 
-/// How many MiB these files have together.
+/// The total size of these files in MiB.
 fn mib_of<'a>(files: impl Iterator<Item = &'a Utf8PathBuf>) -> u64 {
     files.filter_map(|file| file.metadata().ok()).map(|meta| meta.len()).sum::<u64>().div_ceil(1024 * 1024)
 }
 
-/// Reserves a folder in the store for VMs of at most so many MiB. If another process builds or freezes something there, this reports
-/// that to `on_wait` and waits for it.
+/// Reserves a folder in the store for VMs of at most `mib_max` MiB. If another process is building or freezing
+/// something there, reports that to `on_wait` and waits.
 ///
 /// # Errors
 /// The reason: there is too little disk space, or the other process is not done after `wait_max`.
@@ -81,8 +82,8 @@ pub(super) async fn reserve(
     }
 }
 
-/// A folder that is removed on another thread when this is dropped, however the writing ends: some GiB may be in it, and the machines
-/// stand still meanwhile.
+/// A folder that is removed on another thread when this is dropped, however writing ends. It may hold several GiB, and
+/// the VMs are paused meanwhile.
 struct Unfinished(Option<NewCluster>);
 
 impl Drop for Unfinished {
@@ -93,10 +94,10 @@ impl Drop for Unfinished {
     }
 }
 
-/// Has machines written into `place` by `write`, which returns the files' names.
+/// Awaits `write`, which writes the VMs into `place` and returns the file names.
 ///
 /// # Errors
-/// Why that has failed, or that it took too long.
+/// Fails if `write` fails or exceeds `limit`.
 pub(super) async fn write_within(
     place: NewCluster,
     limit: Duration,
@@ -187,22 +188,22 @@ pub(super) fn start_of(frozen: &FrozenCluster, node: &str) -> Start {
     }
 }
 
-/// Copies files of frozen machines into the folder of a new lab, side by side. Each comes after the name of its node.
+/// Copies files of frozen VMs into the folder of a new lab, concurrently. `files` holds pairs of node and file name.
 ///
 /// # Errors
-/// The environment's failure: there is no room for all of them, or one cannot be copied.
+/// An environment failure if there is not enough disk space, or a file cannot be copied.
 pub(super) async fn copy_into_lab(
     frozen: &FrozenCluster,
     files: Vec<(&str, String)>,
     folder: &Utf8Path,
 ) -> Result<(), Failure> {
     let (paths, into) = (files.iter().map(|(_, file)| frozen.path(file)).collect::<Vec<_>>(), folder.to_owned());
-    let has_room = blocking(move || {
-        // Copies that share the blocks of the frozen files take no room.
+    let space_check = blocking(move || {
+        // Copies that share blocks with the frozen files need no disk space.
         let is_shared = paths.iter().any(|path| shares_blocks(path, &into));
         if is_shared { Ok(()) } else { require_free(&into, mib_of(paths.iter())) }
     });
-    has_room.await.map_err(|error| {
+    space_check.await.map_err(|error| {
         Failure::from_error(Blame::Environment, "copying the frozen disks", &error).hint(NO_SPACE_HINT)
     })?;
     let copies = files.into_iter().map(async |(node, file)| {
@@ -211,11 +212,12 @@ pub(super) async fn copy_into_lab(
             Failure::from_error(Blame::Environment, format!("copying {file}, which was frozen"), &error).on(node)
         })
     });
-    // All are waited for: a thread that still writes would be in the way of whoever removes the folder.
+    // Wait for all copies: a thread that is still writing would interfere with removing the folder.
     join_all(copies).await.into_iter().collect()
 }
 
-/// A copy that its owner may write to, whatever the original's permissions. Where the file system can, both share their blocks.
+/// Copies a file. The copy is writable by its owner, whatever the original's permissions. Both share their blocks if
+/// the file system supports that.
 pub(super) fn copy(from: &Utf8Path, to: &Utf8Path) -> std::io::Result<()> {
     std::io::copy(&mut std::fs::File::open(from)?, &mut std::fs::File::create_new(to)?).map(drop)
 }
@@ -231,7 +233,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn disks_without_room_are_refused_before_any_is_copied() {
+    async fn free_space_is_checked_before_copying_disks() {
         // Here, no copy shares its blocks with the original.
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let folder = Utf8Path::from_path(dir.path()).unwrap();
@@ -272,12 +274,12 @@ mod tests {
         assert_eq!(why, "another run still builds an image or freezes a cluster after 0.05 s");
         assert_eq!(waits.get(), 1);
         drop(building);
-        // The wait that has timed out may just have its last try, so this one may have to wait, too.
+        // The wait that timed out may still be making its last attempt, so this one may have to wait, too.
         reserve(&store, 1, Duration::from_secs(30), &on_wait).await.unwrap();
     }
 
     #[test]
-    fn large_disks_get_the_time_that_a_slow_disk_takes_for_them() {
+    fn timeouts_grow_with_disk_size() {
         let dir = tempfile::tempdir().unwrap();
         let mut plan = plan_of("simple");
         plan.host.slowdown = 2.0;
@@ -295,12 +297,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_written_in_time_is_removed_on_another_thread() {
+    fn timed_out_write_is_removed_on_another_thread() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().max_blocking_threads(1).build();
         runtime.unwrap().block_on(async {
-            // The only thread for work that blocks is taken, so whatever is gone by then was removed on this one.
+            // The only blocking thread is occupied, so anything that is gone by then was removed on this thread.
             let (go, wait) = std::sync::mpsc::channel::<()>();
             drop(tokio::task::spawn_blocking(move || wait.recv()));
             let place = store.new_cluster(1).unwrap().unwrap();
@@ -310,7 +312,7 @@ mod tests {
             assert_eq!(why, TOO_SLOW);
             assert!(folder.join("a.memory").exists());
             drop(go);
-            // The one thread comes to this last.
+            // The single blocking thread runs this last.
             tokio::task::spawn_blocking(move || assert!(!folder.exists())).await.unwrap();
             let place = store.new_cluster(1).unwrap().unwrap();
             let (place, files) = write_within(place, Duration::from_secs(9), async { Ok(Vec::new()) }).await.unwrap();

@@ -1,5 +1,6 @@
-//! Frozen labs: each is that of one run, frozen when the run was over or while the lab was kept, and thawed later. It is known by the
-//! run's id, or by the name that it was frozen under. The frozen machines from which other runs start are in `warm_start.rs`.
+//! Frozen labs. A frozen lab is the lab of one run, frozen after the run or while it was kept, and thawed later. It is
+//! identified by the run's id, or by the name it was frozen under. For the frozen VMs that other runs start from, see
+//! `warm_start.rs`.
 
 mod differences;
 mod freezer;
@@ -36,14 +37,14 @@ pub(super) use freezer::{Freezer, freeze};
 /// The file of a frozen lab that contains its [`LabFile`].
 const LAB: &str = "lab.json";
 
-/// What is known of a frozen lab besides its machines' memory and disks.
+/// The metadata of a frozen lab.
 #[derive(Serialize, Deserialize)]
 struct LabFile {
     plan: Plan,
-    /// The id of the image that the disks are laid over; `root_sha256` is that image's digest.
+    /// The id of the disks' backing image; `root_sha256` is that image's digest.
     image: String,
     root_sha256: String,
-    /// None in labs of earlier versions, which stay on one machine.
+    /// `None` in labs frozen by earlier versions, which cannot be exported.
     #[serde(default)]
     frozen_on: Option<FrozenOn>,
 }
@@ -62,11 +63,10 @@ pub struct FrozenLab {
 }
 
 impl FrozenLab {
-    /// The lab that was frozen under this name, or that the run with this id has left. Every byte of it is compared with what was
-    /// written.
+    /// Finds the lab that was frozen under this name or by the run with this id, and verifies every byte of it.
     ///
     /// # Errors
-    /// Where there is none, or where it cannot go on.
+    /// Fails if there is no such lab, or it cannot be resumed.
     pub fn find(store: Store, name: &str) -> Result<Self, CommandError> {
         let found = Self::find_unchecked(store, name)?;
         let checked = found.cluster.check();
@@ -89,7 +89,7 @@ impl FrozenLab {
         let (keys, text) = (frozen_files::keys_of(&cluster).map_err(failed)?, cluster.text(LAB).map_err(failed)?);
         let LabFile { plan, image, root_sha256, frozen_on } = serde_json::from_str(&text)
             .map_err(|error| CommandError::new(Blame::Environment, "reading the frozen lab's plan", &error))?;
-        // Its machines may have rebooted since their memory was marked.
+        // The guests may have rebooted since their memory was marked.
         let keys = Keys { mark: None, ..keys };
         check_plan(&plan, &cluster)?;
         let image = store.image_with_content(&image, &root_sha256).map_err(failed)?;
@@ -105,10 +105,10 @@ impl FrozenLab {
         !matches!(store.cluster(&identifier(name)), Ok(None))
     }
 
-    /// Writes the lab, with the image of its machines, for another machine.
+    /// Exports the lab and its base image as an archive for another host.
     ///
     /// # Errors
-    /// Where it cannot be read, or `out` not be written.
+    /// Fails if the lab cannot be read, or `out` cannot be written.
     pub fn export(&self, out: impl Write) -> Result<(), images::Error> {
         if self.frozen_on.is_none() {
             let why = "an earlier harness has frozen it: `harness thaw` and `harness freeze` do so anew";
@@ -117,13 +117,13 @@ impl FrozenLab {
         self.store.export(&self.cluster, &self.image, out)
     }
 
-    /// Takes over a lab that [`FrozenLab::export`] has written. Returns its name, and when it was frozen here again if it has been: then it
-    /// stays as it was at that time.
+    /// Imports a lab written by [`FrozenLab::export`]. Returns its name. If the lab has since been frozen again on this
+    /// host, that state is kept, and its time is returned too.
     ///
     /// # Errors
-    /// Where it is no such lab, or has no place here.
+    /// Fails if the archive is not a frozen lab, or it cannot be stored here.
     pub fn import(store: &Store, archive: impl Read) -> Result<(String, Option<String>), CommandError> {
-        // The names that `harness freeze --as` takes can be ids of runs, too.
+        // The names that `harness freeze --as` accepts are valid run ids, too.
         let id_of = |name: &str| history::is_run_id(name).then(|| identifier(name));
         let imported = store.import(archive, id_of).map_err(|error| {
             let blame =
@@ -134,7 +134,7 @@ impl FrozenLab {
         imported.ok_or_else(|| busy().hint("try again when it is done"))
     }
 
-    /// Takes note of how fast guests run here.
+    /// Records how fast guests run on this host.
     pub fn set_speed(&mut self, speed: &Calibration) {
         self.tsc_differs = self.plan.tsc_differs(speed);
     }
@@ -148,7 +148,7 @@ impl FrozenLab {
     }
 }
 
-/// Checks what a plan names. A lab may come from another machine, and must reach no other files than its own.
+/// Validates the names and disks of a plan. A lab may come from another host, and must only access its own files.
 fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), CommandError> {
     let refused =
         |what: String| Err(CommandError::plain(Blame::Configuration, format!("the frozen lab is refused: {what}")));
@@ -170,30 +170,30 @@ fn identifier(name: &str) -> String {
     text::hex(&Sha256::digest(format!("lab of {name}"))).chars().take(ID_DIGITS).collect()
 }
 
-/// Thaws a frozen lab, with the plan that [`FrozenLab::plan`] has for its new folders.
+/// Thaws a frozen lab, using the plan that [`FrozenLab::plan`] returned for its new folders.
 ///
-/// The lab is looked up once more when there is room for it. While this waits for room, another lab can be frozen under its name to
-/// make some, and this one then goes on from that state.
+/// The lab is looked up again once the host has capacity for it. During that wait, another lab may be frozen under the
+/// same name to free capacity. That newer state is then resumed.
 ///
 /// # Errors
-/// The environment's failure; nothing of the lab is left then.
+/// An environment failure. The lab has been torn down by then.
 pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Failure> {
     let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission } = setup.begin();
     let mut guests = BTreeMap::new();
     let FrozenLab { name, store, image, cluster, tsc_differs, frozen_on, .. } = frozen;
-    // Nobody can replace a frozen lab while somebody uses it.
+    // Release the frozen lab: no process can replace it while it is in use.
     drop(cluster);
-    // What the lab was frozen for may show again, and is no reason to give it up.
+    // The problem that the lab was frozen for may recur, and must not abort the thaw.
     let _disturbance = cx.recorder.announce_disturbance();
     let mut changes = Changes::default();
     let started = async {
-        // A lab that cannot go on here is refused at once, and not only when there is room for it.
+        // Reject an incompatible lab immediately, without waiting for capacity.
         let (here, ticket) = tokio::try_join!(
-            fitting(&cx, &tools, frozen_on.as_ref()),
+            check_host_compatible(&cx, &tools, frozen_on.as_ref()),
             preflight::preflight(&cx, &tools, dirs.disks(), &folders.cache, &admission),
         )?;
         cx.ticket = Some(ticket);
-        let frozen = found_again(&cx, &store, &name).await?;
+        let frozen = find_again(&cx, &store, &name).await?;
         let names = |plan: &Plan| plan.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
         if frozen.image.root_sha256 != image.root_sha256 || names(&frozen.plan) != names(&cx.plan) {
             let message = "another lab was frozen under this name while this one waited for room";
@@ -204,15 +204,15 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
         }
         let keys = Arc::new(frozen.keys);
         let mut seeds = Seeds::make(&cx, &keys)?;
-        // No machine runs before all of its files are known to be whole.
-        let (whole, switches, laid) = tokio::join!(
+        // No VM runs before all files have been verified.
+        let (verified, switches, copied_disks) = tokio::join!(
             check(&cx, &frozen.cluster),
             network::start_switches(&cx, &mut lab),
-            lay_disks(&cx, &frozen.cluster, dirs.disks()),
+            create_disks(&cx, &frozen.cluster, dirs.disks()),
         );
-        whole?;
+        verified?;
         switches?;
-        changes = laid?;
+        changes = copied_disks?;
         let off = cx.plan.nodes.iter().map(|node| &node.name).filter(|node| changes.is_off(node)).cloned().collect();
         cx.keys = Some(Arc::clone(&keys));
         cx.warm = Some(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
@@ -237,7 +237,7 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
     }
 }
 
-/// Turns the failure of a thawed lab into a warning where it has nothing but guests that do not answer.
+/// Downgrades the failure of a thawed lab to a warning if unresponsive guests are its only problem.
 fn tolerate_silent_guests(cx: &Context, started: Result<(), Failure>) -> Result<(), Failure> {
     match started {
         Err(failure) if is_only_silent(&failure, cx.warm.as_ref(), cx.guard.alarm().as_ref()) => {
@@ -251,13 +251,18 @@ fn tolerate_silent_guests(cx: &Context, started: Result<(), Failure>) -> Result<
     }
 }
 
-/// Whether a thawed lab has nothing but guests that do not answer. They may have been like that when the lab was frozen.
+/// Whether unresponsive guests are the only problem of a thawed lab. They may have been so when the lab was frozen.
 fn is_only_silent(failure: &Failure, warm: Option<&Warm>, alarm: Option<&Alarm>) -> bool {
     warm.is_some_and(Warm::has_resumed) && failure.blame != Blame::Interrupted && alarm.is_none()
 }
 
-/// What this machine has of what a frozen lab needs. Machines that were frozen elsewhere, or before an upgrade, may not go on here.
-async fn fitting(cx: &Context, tools: &OwnedTools, there: Option<&FrozenOn>) -> Result<FrozenOn, Failure> {
+/// Returns this host's QEMU and CPU, after checking them against `there`. VMs that were frozen on another host, or
+/// before an upgrade, may not be able to resume here.
+async fn check_host_compatible(
+    cx: &Context,
+    tools: &OwnedTools,
+    there: Option<&FrozenOn>,
+) -> Result<FrozenOn, Failure> {
     let compared = async {
         let here = FrozenOn::this_machine(&cx.plan, tools).await?;
         there.map_or(Ok(()), |there| there.check(&here))?;
@@ -266,8 +271,8 @@ async fn fitting(cx: &Context, tools: &OwnedTools, there: Option<&FrozenOn>) -> 
     cx.guard.race("QEMU's version", cx.deadline(Phase::Preflight), compared).await
 }
 
-/// Looks up a frozen lab that there is room for.
-async fn found_again(cx: &Context, store: &Store, name: &str) -> Result<FrozenLab, Failure> {
+/// Looks up a frozen lab again, once the host has capacity for it.
+async fn find_again(cx: &Context, store: &Store, name: &str) -> Result<FrozenLab, Failure> {
     let (store, name) = (store.clone(), name.to_owned());
     let found = async {
         let found = blocking(move || FrozenLab::find_unchecked(store, &name)).await;
@@ -277,7 +282,7 @@ async fn found_again(cx: &Context, store: &Store, name: &str) -> Result<FrozenLa
     found.map_err(|failure| failure.in_phase(Phase::Image))
 }
 
-/// Compares every byte of a frozen lab with what was written, while its disks are copied.
+/// Verifies every byte of a frozen lab, while its disks are being copied.
 async fn check(cx: &Context, cluster: &FrozenCluster) -> Result<(), Failure> {
     let more = frozen_files::copying_max(&cx.plan, Some(cluster));
     cx.longer_phase(Phase::Image, more, "every byte of the frozen lab to be compared with what was written", async {
@@ -289,8 +294,9 @@ async fn check(cx: &Context, cluster: &FrozenCluster) -> Result<(), Failure> {
     .await
 }
 
-/// Copies the frozen disks and seeds into the lab's folder, with what steps have changed, which it returns.
-async fn lay_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) -> Result<Changes, Failure> {
+/// Copies the frozen disks, the seeds and the record of changes made by steps into the lab's folder. Returns these
+/// changes.
+async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) -> Result<Changes, Failure> {
     let more = frozen_files::copying_max(&cx.plan, Some(cluster));
     cx.longer_phase(Phase::Boot, more, "disks and seeds as they were", async {
         let files_of = |node: &NodePlan| [boot::seed_of(&node.name), boot::disk_of(&node.name)];
@@ -330,7 +336,7 @@ mod tests {
         let name = ClusterName { id, scenario: "run-1".to_owned(), k3s: "v1".to_owned(), image };
         let place = store.new_cluster(1).unwrap().unwrap();
         for file in files {
-            // It is all holes, and takes no room.
+            // The file is sparse and needs no disk space.
             std::fs::File::create(place.dir().join(file)).unwrap().set_len(100 << 20).unwrap();
         }
         place.register(&name, files).unwrap();
@@ -339,26 +345,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_disk_has_the_time_to_read_a_lab_and_to_write_its_disks() {
+    async fn timeouts_allow_for_a_slow_disk() {
         let (dir, mut bench) = (tempfile::tempdir().unwrap(), Bench::new(json!([])).await);
         let folder = Utf8Path::from_path(dir.path()).unwrap();
         let (_, cluster) = frozen(&folder.join("store"), &["server-1.memory".to_owned()]);
         bench.cx.plan.host.slowdown = 1.0;
         bench.cx.plan.nodes.clear();
         check(&bench.cx, &cluster).await.unwrap();
-        lay_disks(&bench.cx, &cluster, folder).await.unwrap();
+        create_disks(&bench.cx, &cluster, folder).await.unwrap();
         let mut more = Vec::new();
         while let Next::Event(event) = bench.events.try_next() {
             if let EventKind::PhaseStarted { phase, deadline_ms, .. } = event.event {
                 more.push(Duration::from_millis(deadline_ms) - bench.cx.deadline(phase));
             }
         }
-        // 100 MiB are read and as many written, each at 50 MiB/s and after half a minute in which the disk is busy.
+        // 100 MiB are read and 100 MiB written, each at 50 MiB/s and after 30 s in which the disk is busy.
         assert_eq!(more, [Duration::from_secs(2 * (2 + 30)); 2]);
     }
 
     #[test]
-    fn a_thawed_lab_goes_on_with_guests_that_do_not_answer() {
+    fn thawed_lab_tolerates_unresponsive_guests() {
         let dir = tempfile::tempdir().unwrap();
         let (store, cluster) = frozen(Utf8Path::from_path(dir.path()).unwrap(), &[]);
         let client = guest::generate_ed25519("a").unwrap();

@@ -15,12 +15,13 @@ pub(super) struct Identity {
     pub(super) image: String,
 }
 
-/// A script that prints who a guest is, with the shell's built-ins only. It expects the output of `ip -o addr show` in `$addresses`.
+/// A script that prints a guest's identity, using only shell built-ins. It expects the output of `ip -o addr show` in
+/// `$addresses`.
 pub(super) const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; echo \"$1 $line\"; }\n\
     say hostname /proc/sys/kernel/hostname; say seed /etc/harness/seed; say image /etc/harness/image\n\
     while read -r _ dev _ addr _; do echo \"addr $dev $addr\"; done <<END\n$addresses\nEND\n";
 
-/// Compares what a guest says of itself, as it answered [`IDENTITY_SCRIPT`], with the plan.
+/// Compares the identity that a guest reported through [`IDENTITY_SCRIPT`] with the plan.
 ///
 /// # Errors
 /// Every difference, worded `identify: NODE: FIELD is "…", plan says "…"`.
@@ -79,7 +80,7 @@ mod tests {
     use plan::testing::plan_of;
 
     #[test]
-    fn what_differs_from_the_plan_is_named() {
+    fn differences_from_the_plan_are_named() {
         let plan = plan_of("simple");
         let node = &plan.nodes[0];
         let expected = Identity { seed: "ab".to_owned(), image: "cd".to_owned() };

@@ -60,7 +60,7 @@ pub async fn image(
     .await
 }
 
-/// Who is to blame where no image was made. A recipe and a k3s that do not fit each other would fail again at the next attempt.
+/// Who is to blame for a failed image build. An incompatible recipe and k3s would fail again on a retry.
 #[must_use]
 pub fn blame(error: &images::Error) -> Blame {
     use images::Error::{CannotStart, Elf, Recipe, RootfsLacks};
@@ -70,20 +70,20 @@ pub fn blame(error: &images::Error) -> Blame {
     }
 }
 
-/// What to do where no image was made, and the error does not say it itself.
+/// A hint for a failed image build, if the error does not already include one.
 #[must_use]
 pub fn hint(error: &images::Error) -> Option<&'static str> {
     use images::Error::{TooLittleMemory, Tool, ToolFailed};
     match error {
         TooLittleMemory { .. } => Some("end what else runs, or build the image on a machine with more memory"),
-        // The phase knows how much is free, and has a hint of its own.
+        // The phase knows the free space, and adds its own hint.
         ToolFailed { exit, .. } if exit.output_tail.contains("No space left on device") => None,
         Tool { .. } | ToolFailed { .. } => Some("`harness doctor` says what this machine lacks to build images"),
         _ => None,
     }
 }
 
-/// A step of a build in words.
+/// Describes a build event.
 #[must_use]
 pub fn words(event: &BuildEvent) -> String {
     let short = |id: &str| id.get(..12).unwrap_or(id).to_owned();
@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recipe_without_what_k3s_needs_is_no_failure_of_the_environment() {
+    fn incomplete_recipe_is_not_an_environment_failure() {
         let (recipe, what) = ("mine".to_owned(), "libsqlite3.so.0".to_owned());
         let mend = "add libsqlite3-0 to `packages`".to_owned();
         let lacks = images::Error::CannotStart { program: "k3s".to_owned(), recipe, what, mend };
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn where_a_tool_fails_doctor_knows_more_unless_the_disk_is_full() {
+    fn tool_failure_hints_at_doctor_unless_the_disk_is_full() {
         let failed = |output: &str| images::Error::ToolFailed {
             doing: "install packages".to_owned(),
             program: "mmdebstrap".to_owned(),

@@ -10,8 +10,8 @@ use record::event::Part;
 use record::failure::Failure;
 use scenario::Role;
 
-/// Starts k3s on a joiner, by `start`, and waits until its node is Ready with its roles, as the first server sees it. Returns `None` for
-/// an agent.
+/// Starts k3s on a joining node by awaiting `start`, and waits until the first server sees the node Ready with its
+/// roles. Returns `None` for an agent.
 ///
 /// # Errors
 /// The product's or the environment's failure.

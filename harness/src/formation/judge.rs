@@ -14,15 +14,15 @@ use verdict::{Classifier, UnitRestarts, Verdict};
 pub struct EndedRun {
     /// The first thing that went wrong.
     pub failure: Option<Failure>,
-    /// `false` where the scenario expects a message with the failure, and it was found neither in a journal nor among the causes.
+    /// `false` if the scenario expects a message with the failure, and neither a journal nor the causes contain it.
     pub message_said: bool,
     /// Processes and files of the lab that could not be removed.
     pub leftovers: Vec<String>,
-    /// Folders of the lab whose removal was given up, since their disk does not answer.
+    /// Folders of the lab whose removal timed out because their disk is unresponsive.
     pub abandoned: Vec<String>,
     /// Restarts of units.
     pub restarts: Vec<UnitRestarts>,
-    /// What was seen of the host during the run.
+    /// Host measurements taken during the run.
     pub host: HostSeen,
     /// The classifier, which has seen all evidence.
     pub classifier: Classifier,
@@ -30,11 +30,11 @@ pub struct EndedRun {
     pub phases: Vec<PhaseRecord>,
     /// The plan.
     pub plan: Plan,
-    /// The guest image, where the run got that far.
+    /// The guest image, if the run got that far.
     pub image: Option<String>,
     /// The run folder.
     pub record: RunDir,
-    /// Whether the lab is frozen, and can go on.
+    /// Whether the lab is frozen and can be thawed.
     pub is_frozen: bool,
 }
 
@@ -123,7 +123,7 @@ pub fn before_plan(
 
 /// Whether a failure came with the message that the scenario expects: in a journal (`was_logged`), or among the failure's causes. If
 /// not, that is added to the causes.
-pub(super) fn is_message_said(expected: &Expect, was_logged: bool, failure: &mut Option<Failure>) -> bool {
+pub(super) fn check_expected_message(expected: &Expect, was_logged: bool, failure: &mut Option<Failure>) -> bool {
     let (Some(message), Some(failure)) = (&expected.message, failure) else { return true };
     let is_found = was_logged || failure.chain.iter().any(|cause| cause.contains(message));
     if !is_found && failure.blame != Blame::Interrupted {
@@ -132,12 +132,12 @@ pub(super) fn is_message_said(expected: &Expect, was_logged: bool, failure: &mut
     is_found
 }
 
-/// Who is to blame, `None` where the run passed.
+/// Who is to blame; `None` if the run passed.
 fn judge_blame(ended: &EndedRun, verdict: &Verdict) -> Option<Blame> {
     let expected = &ended.plan.expect;
     match &ended.failure {
         Some(failure) if failure.blame == Blame::Interrupted => Some(Blame::Interrupted),
-        // A process that outlives the run is the harness's fault, whatever else the run was.
+        // A process that outlives the run is the harness's fault, whatever the run's outcome.
         _ if !ended.leftovers.is_empty() => Some(Blame::Harness),
         None if expected.outcome == ExpectedOutcome::Failure => Some(Blame::Product),
         None => None,
@@ -198,11 +198,11 @@ mod tests {
     fn an_expected_failure_comes_with_its_message() {
         let expected = |message: &str| Expect { message: Some(message.to_owned()), ..Expect::default() };
         let failure = || Some(Failure::product("k3s left 3 times").because("invalid token format"));
-        assert!(is_message_said(&Expect::default(), false, &mut failure()));
-        assert!(is_message_said(&expected("token format"), false, &mut failure()));
-        assert!(is_message_said(&expected("another"), true, &mut failure()));
+        assert!(check_expected_message(&Expect::default(), false, &mut failure()));
+        assert!(check_expected_message(&expected("token format"), false, &mut failure()));
+        assert!(check_expected_message(&expected("another"), true, &mut failure()));
         let mut unsaid = failure();
-        assert!(!is_message_said(&expected("another"), false, &mut unsaid));
+        assert!(!check_expected_message(&expected("another"), false, &mut unsaid));
         assert!(
             unsaid.unwrap().one_line().ends_with("the scenario expects the message \"another\", which nobody has said")
         );

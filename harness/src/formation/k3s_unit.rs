@@ -25,21 +25,21 @@ const ASK_EVERY: Duration = Duration::from_secs(15);
 const WRITE_MAX: Duration = Duration::from_secs(10);
 /// How long a k3s may take to stop: systemd kills it after 90 seconds.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(100);
-/// Guests tell their time since boot in hundredths of a second, rounded down.
+/// Resolution of a guest's uptime, which is rounded down.
 const UPTIME_UNIT: Duration = Duration::from_millis(10);
 
-/// A started unit, watched by its journal until the node it makes is Ready.
+/// A started k3s unit, watched through the journal until its node is Ready.
 pub(crate) struct UnitWatch<'a> {
     cx: &'a Context,
     guest: &'a Guest,
     unit: &'a str,
     entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
-    /// Entries before this moment of the guest's clock are of an earlier start.
+    /// Entries before this guest uptime belong to an earlier start.
     started_at_us: u64,
     /// Exits so far; each was followed by a restart.
     exits: u32,
-    exits_told: Exits,
-    /// When the k3s before the running one had ended.
+    exit_tracker: Exits,
+    /// When the previous k3s process exited.
     last_end: Timestamp,
     kubelet: Kubelet,
 }
@@ -47,7 +47,7 @@ pub(crate) struct UnitWatch<'a> {
 /// Writes the unit's environment file, stops a k3s that runs, and enqueues the start of the next one.
 ///
 /// # Errors
-/// What could not be written or started.
+/// Fails if the file cannot be written, or the unit cannot be started.
 pub(crate) async fn start<'a>(
     cx: &'a Context,
     guest: &'a Guest,
@@ -55,19 +55,19 @@ pub(crate) async fn start<'a>(
     token: Option<&JoinToken>,
     entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
 ) -> Result<UnitWatch<'a>, Failure> {
-    // Where sanitize was left out, the image may have started the unit already, with another configuration.
-    let start = start_anew(&node.k3s_unit);
+    // If sanitize was skipped, the image may have started the unit already, with another configuration.
+    let start = restart_command(&node.k3s_unit);
     let output = write_environment(cx, guest, node, token, (&start, WRITE_MAX + STOP_MAX)).await?;
     let started_at_us = started(cx, guest, &node.k3s_unit, &start, &output.stdout)?;
     let (unit, kubelet, last_end) = (&node.k3s_unit, Kubelet::default(), Timestamp::now());
-    let exits_told = Exits::default();
-    Ok(UnitWatch { cx, guest, unit, entries, started_at_us, exits: 0, exits_told, last_end, kubelet })
+    let exit_tracker = Exits::default();
+    Ok(UnitWatch { cx, guest, unit, entries, started_at_us, exits: 0, exit_tracker, last_end, kubelet })
 }
 
-/// Writes the unit's environment file, which counts from its next start on.
+/// Writes the unit's environment file, which takes effect at its next start.
 ///
 /// # Errors
-/// What could not be written.
+/// Fails if the file cannot be written.
 pub(crate) async fn configure(
     cx: &Context,
     guest: &Guest,
@@ -77,10 +77,10 @@ pub(crate) async fn configure(
     write_environment(cx, guest, node, token, ("true", WRITE_MAX)).await.map(drop)
 }
 
-/// Writes the unit's environment file, and then runs a command. Both have to be done within the time given.
+/// Writes the unit's environment file, then runs a command. The timeout covers both.
 ///
 /// # Errors
-/// What could not be written or done.
+/// Fails if the file cannot be written, or the command fails.
 async fn write_environment(
     cx: &Context,
     guest: &Guest,
@@ -101,13 +101,13 @@ async fn write_environment(
         )
     })?;
     let limit = cx.limit(within);
-    // The token is in it: readable by root only, and not on any command line.
+    // The file contains the token, so only root can read it, and its content is never on a command line.
     guest.write_file_then(environment_path(node.role), 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
         Failure::from_error(Blame::Environment, format!("configuring and starting {}", node.k3s_unit), &error)
     })
 }
 
-/// Where the unit of such a node has its environment file.
+/// The path of the unit's environment file for this role.
 pub(crate) fn environment_path(role: Role) -> &'static str {
     if role == Role::Server { images::contract::SERVER_ENV_PATH } else { images::contract::AGENT_ENV_PATH }
 }
@@ -116,11 +116,11 @@ pub(crate) fn environment_path(role: Role) -> &'static str {
 ///
 /// The time is read once the unit has stopped, so that its end does not count as an exit of the next k3s. Nothing is printed before
 /// the start, so that a lost connection cannot keep the unit from being started.
-fn start_anew(unit: &str) -> String {
+fn restart_command(unit: &str) -> String {
     format!("systemctl stop {unit}; read -r up _ </proc/uptime; systemctl start --no-block {unit} && echo $up")
 }
 
-/// Reads when a unit was started, and has its starts watched from then on.
+/// Parses the uptime at which a unit was started, and tells the recorder to watch its starts from then on.
 fn started(
     cx: &Context,
     guest: &Guest,
@@ -151,7 +151,7 @@ const HIDDEN: [(&str, &str, &str); 2] = [
 /// hidden value only goes through the first step, and its type excludes such characters.
 ///
 /// # Errors
-/// The argument that is not plain, or a placeholder without a value.
+/// Returns the unsafe argument, or a placeholder without a value.
 fn environment<'a>(args: &'a [String], hidden: impl Fn(&str) -> Option<&'a str>) -> Result<String, &'a str> {
     let (mut plain_args, mut variables) = (Vec::new(), String::new());
     let mut rest = args.iter().map(String::as_str).peekable();
@@ -212,7 +212,7 @@ impl UnitWatch<'_> {
         Ok(())
     }
 
-    /// Completes only when the unit will not come up again. To be raced against whatever follows its start.
+    /// Completes only when the unit has failed permanently. Race it against whatever follows the start.
     pub(crate) async fn failed_for_good(&mut self) -> Failure {
         loop {
             if let Err(failure) = self.next().await {
@@ -221,13 +221,14 @@ impl UnitWatch<'_> {
         }
     }
 
-    /// Waits for the next news of the unit, from the journal or from systemd itself.
+    /// Waits for the next update on the unit, from the journal or from systemd itself.
     ///
-    /// An exit after which systemd restarts k3s is no failure. A k3s that gets no further from start to start raises the alarm,
-    /// unless a step disturbs the cluster ([`lab::evidence::Recorder::k3s_is_stuck`]).
+    /// An exit after which systemd restarts k3s is not a failure. A k3s that makes no progress across restarts raises
+    /// the alarm, unless a step is disturbing the cluster ([`lab::evidence::Recorder::k3s_is_stuck`]).
     ///
     /// # Errors
-    /// The product's failure where the unit has failed for good; the environment's where the kubelet has given up at every start.
+    /// A product failure if the unit has failed permanently; an environment failure if the kubelet gave up at every
+    /// start.
     async fn next(&mut self) -> Result<UnitNote, Failure> {
         let due = self.kubelet.due_in();
         if due.is_some_and(|due| due.is_zero()) {
@@ -236,14 +237,14 @@ impl UnitWatch<'_> {
         let wait = due.unwrap_or(self.cx.limit(ASK_EVERY));
         let entry = entry_of(&mut self.entries, self.guest.node(), self.started_at_us);
         let received = tokio::time::timeout(wait, entry).await;
-        let has_left = matches!(&received, Ok(Ok(entry)) if self.exits_told.take(&entry.entry, self.unit));
-        let look = match received {
+        let has_exited = matches!(&received, Ok(Ok(entry)) if self.exit_tracker.take(&entry.entry, self.unit));
+        let should_poll = match received {
             Ok(Ok(entry)) if entry.entry.unit_started(self.unit) => {
                 self.kubelet.k3s_is_up();
                 return Ok(UnitNote::Started);
             }
-            Ok(Ok(_)) if has_left => {
-                self.kubelet.k3s_has_left();
+            Ok(Ok(_)) if has_exited => {
+                self.kubelet.k3s_has_exited();
                 self.exits += 1;
                 self.last_end = Timestamp::now();
                 false
@@ -258,7 +259,7 @@ impl UnitWatch<'_> {
             // Entries were missed, or there were none for a while, so systemd itself is asked.
             Ok(Err(RecvError::Lagged(_))) | Err(_) => true,
         };
-        if !look {
+        if !should_poll {
             return Ok(UnitNote::Nothing);
         }
         let note = self.ask().await?;
@@ -268,17 +269,17 @@ impl UnitWatch<'_> {
         Ok(note)
     }
 
-    /// Starts a k3s again whose kubelet has given up on its node.
+    /// Restarts k3s after its kubelet has given up on the node.
     ///
     /// # Errors
-    /// The environment's failure, where earlier starts have not helped.
+    /// An environment failure if earlier restarts have not helped.
     async fn start_again(&mut self) -> Result<UnitNote, Failure> {
         let (node, unit) = (self.guest.node(), self.unit);
         let why = "the kubelet within k3s gave up on its node, which the API server did not register in time";
         if !self.kubelet.may_start_again() {
             return Err(Failure::environment(format!("{why}, at each of {} starts of {unit}", self.starts())));
         }
-        let start = start_anew(unit);
+        let start = restart_command(unit);
         let output = match self.guest.exec(&start, self.cx.limit(STOP_MAX)).await {
             Ok(output) if output.success() => output,
             Ok(_) | Err(_) => {
@@ -298,17 +299,17 @@ impl UnitWatch<'_> {
         self.kubelet.again() + 1
     }
 
-    /// When the k3s before the one that runs had ended, by the host's clock.
+    /// When the previous k3s process exited, by the host's clock.
     pub(crate) fn last_end(&self) -> Timestamp {
         self.last_end
     }
 
-    /// Whether another k3s has run before the one that runs now, since the harness started it.
+    /// Whether k3s has exited or been restarted since the harness first started it.
     pub(super) fn has_ended_before(&self) -> bool {
         self.exits > 0 || self.starts() > 1
     }
 
-    /// How often k3s has exited or was started again, as the end of a note.
+    /// A suffix for the phase's note that says how often k3s exited or was restarted.
     pub(super) fn note(&self) -> String {
         let again = match self.kubelet.again() {
             0 => "",
@@ -323,7 +324,7 @@ impl UnitWatch<'_> {
         let ask = format!("{} {}", guest_answers::units::SHOW, self.unit);
         let output = match self.guest.exec(&ask, self.cx.limit(Duration::from_secs(10))).await {
             Ok(output) if output.success() => output,
-            // A guest too busy to answer says nothing about its unit.
+            // No answer from a busy guest says nothing about the unit's state.
             Ok(_) | Err(_) => return Ok(UnitNote::Nothing),
         };
         let state = UnitState::read(&output.stdout).map_err(|refused| {
@@ -341,8 +342,8 @@ impl UnitWatch<'_> {
     }
 }
 
-/// The next entry of a node's journal since a moment of its clock. Those of other nodes are passed over here, so that they do not put
-/// off the time at which systemd is asked.
+/// The next entry of a node's journal from uptime `since_us` on. Entries of other nodes are skipped here, so that they
+/// do not delay polling systemd.
 async fn entry_of(
     entries: &mut broadcast::Receiver<Arc<NodeJournalEntry>>,
     node: &str,
@@ -356,7 +357,7 @@ async fn entry_of(
     }
 }
 
-/// `; k3s exited N times on the way` where it did.
+/// `; k3s exited N times on the way`, or empty if it never exited.
 fn exits_note(exits: u32) -> String {
     match exits {
         0 => String::new(),
@@ -372,7 +373,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn entries_of_other_nodes_do_not_put_off_the_question_to_systemd() {
+    async fn entries_of_other_nodes_do_not_delay_polling_systemd() {
         let (log, mut entries) = broadcast::channel(8);
         let entry = |node: &str, monotonic_us| {
             let mut entry = JournalEntry::default();
@@ -394,10 +395,10 @@ mod tests {
     }
 
     #[test]
-    fn a_k3s_that_is_stopped_for_the_next_one_has_ended_before_that_ones_time() {
+    fn start_time_is_read_after_the_previous_k3s_has_stopped() {
         // It takes a while to stop, as k3s does.
         let systemctl = r#"systemctl() { [ "$1" != stop ] || { sleep 0.3; read -r ended _ </proc/uptime; }; }"#;
-        let script = format!("{systemctl}; {}; echo $ended", start_anew("k3s-server.service"));
+        let script = format!("{systemctl}; {}; echo $ended", restart_command("k3s-server.service"));
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         let times: Vec<f64> = text.lines().map(|line| line.parse().unwrap()).collect();

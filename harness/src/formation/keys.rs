@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Keys {
     pub(super) client: KeyPair,
     pub(super) hosts: BTreeMap<String, KeyPair>,
-    /// What a file in the memory of every guest contains since it was frozen; none in a lab, and in clusters of earlier versions.
+    /// The content of the marker file left in every guest's memory before freezing. `None` for frozen labs, and for
+    /// clusters of earlier versions.
     pub(super) mark: Option<String>,
 }
 
@@ -52,7 +53,7 @@ impl Keys {
     /// Reads a text that [`Keys::text`] has written.
     ///
     /// # Errors
-    /// Where the text is not of this form.
+    /// Fails if the text is malformed.
     pub(super) fn read(text: &str) -> Result<Self, serde_json::Error> {
         let pair = |pair: Pair| KeyPair { private_openssh: pair.private, public_openssh: pair.public };
         let StoredKeys { client, hosts, mark } = serde_json::from_str(text)?;
@@ -60,7 +61,7 @@ impl Keys {
         Ok(Self { client: pair(client), hosts, mark })
     }
 
-    /// The keys as a text. It is a secret.
+    /// Serializes the keys. The result is secret.
     pub(super) fn text(&self) -> String {
         let pair = |pair: &KeyPair| Pair { private: pair.private_openssh.clone(), public: pair.public_openssh.clone() };
         let hosts = self.hosts.iter().map(|(name, host)| (name.clone(), pair(host))).collect();

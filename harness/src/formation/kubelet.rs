@@ -1,14 +1,15 @@
-//! Decides when the harness has to start k3s again because the kubelet within it has given up.
+//! Decides when the harness has to restart k3s because its embedded kubelet has given up.
 //!
-//! A kubelet that gives up on its node exits, so that it is started again. Within k3s it cannot: k3s goes on without it, reports
-//! that it is up, and the node never gets Ready (see [`guest_answers::journal::JournalEntry::kubelet_gave_up`]). So the harness starts
-//! such a k3s again, a few times at most, and reports that.
+//! A standalone kubelet that gives up on its node exits and is restarted. Within k3s it cannot: k3s continues without
+//! it and reports that it is up, and the node never becomes Ready (see
+//! [`guest_answers::journal::JournalEntry::kubelet_gave_up`]). So the harness restarts k3s, a few times at most, and
+//! reports that.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How often k3s is started again at most. Later starts are shorter, since the first one has already written its files.
+/// Maximum number of restarts. Later starts are faster, since the first one has already written its files.
 const AGAIN_MAX: u32 = 2;
 /// How long k3s gets to exit by itself after its kubelet gave up: then systemd restarts it. Before such an exit, klog may
 /// take 10 s to write its last lines.
@@ -24,23 +25,23 @@ pub(super) struct Kubelet {
 }
 
 impl Kubelet {
-    /// systemd says that k3s is up.
+    /// Records that systemd reports k3s as up.
     pub(super) fn k3s_is_up(&mut self) {
         self.up = true;
     }
 
-    /// k3s has left: its next start has another kubelet.
-    pub(super) fn k3s_has_left(&mut self) {
+    /// Records that k3s has exited. Its next start has a new kubelet.
+    pub(super) fn k3s_has_exited(&mut self) {
         (self.up, self.gave_up_at) = (false, None);
     }
 
-    /// The kubelet says that it has given up.
+    /// Records that the kubelet has given up.
     pub(super) fn gave_up(&mut self) {
         self.gave_up_at.get_or_insert_with(Instant::now);
     }
 
-    /// How long until k3s has to be started again; `None` where it need not be. A k3s that is still starting is left alone: what it
-    /// writes meanwhile makes the next start shorter.
+    /// Time until k3s has to be restarted; `None` if no restart is needed. A k3s that is still starting is left alone:
+    /// the files it writes meanwhile speed up the next start.
     pub(super) fn due_in(&self) -> Option<Duration> {
         let gave_up_at = self.gave_up_at.filter(|_| self.up)?;
         Some(GRACE.saturating_sub(gave_up_at.elapsed()))
@@ -51,18 +52,18 @@ impl Kubelet {
         self.again < AGAIN_MAX
     }
 
-    /// The harness has started k3s again.
+    /// Records that the harness has restarted k3s.
     pub(super) fn started_again(&mut self) {
-        self.k3s_has_left();
+        self.k3s_has_exited();
         self.again += 1;
     }
 
-    /// The guest did not carry out the order to start k3s again. It is given again after another [`GRACE`].
+    /// Records that the restart command failed. It is retried after another [`GRACE`].
     pub(super) fn not_started_again(&mut self) {
         self.gave_up_at = Some(Instant::now());
     }
 
-    /// How often the harness has started k3s again.
+    /// How often the harness has restarted k3s.
     pub(super) fn again(&self) -> u32 {
         self.again
     }
@@ -77,11 +78,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn k3s_is_started_again_once_it_is_up_and_has_had_time_to_leave() {
+    async fn k3s_is_restarted_once_it_is_up_and_the_grace_period_is_over() {
         let mut kubelet = Kubelet::default();
         kubelet.k3s_is_up();
         assert_eq!(kubelet.due_in(), None);
-        kubelet.k3s_has_left();
+        kubelet.k3s_has_exited();
         kubelet.gave_up();
         after(60).await;
         assert_eq!(kubelet.due_in(), None, "its start goes on");
@@ -100,18 +101,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_k3s_that_leaves_by_itself_is_its_units_to_start_again() {
+    async fn k3s_that_exits_by_itself_is_left_to_systemd() {
         let mut kubelet = Kubelet::default();
         kubelet.k3s_is_up();
         kubelet.gave_up();
-        kubelet.k3s_has_left();
+        kubelet.k3s_has_exited();
         kubelet.k3s_is_up();
         after(60).await;
         assert_eq!((kubelet.due_in(), kubelet.again()), (None, 0));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_guest_that_does_not_answer_is_asked_again_after_a_while() {
+    async fn failed_restart_is_retried_after_a_while() {
         let mut kubelet = Kubelet::default();
         kubelet.k3s_is_up();
         kubelet.gave_up();

@@ -1,8 +1,8 @@
 //! Waits until a node's kubelet has reported since the node's k3s started.
 //!
-//! k3s says that it is up once its API and its etcd are; on a server, the kubelet starts after that. Until it reports, the API shows
-//! the node as it was before: Ready, even if it never becomes so again. A kubelet reports as soon as it starts, so this costs no time
-//! where all is well.
+//! k3s reports that it is up once its API and etcd are; on a server, the kubelet starts after that. Until the kubelet
+//! reports, the API shows the node's old state: Ready, even if it never becomes Ready again. A kubelet reports as soon
+//! as it starts, so this costs no time on a healthy node.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use jiff::Timestamp;
 use record::event::Part;
 
 use crate::formation::context::Context;
-use crate::formation::settle::LOOK_EVERY;
+use crate::formation::settle::POLL_INTERVAL;
 
-/// How long a guest may take on hardware to say when its k3s started.
+/// Timeout, on hardware, for asking a guest when its k3s started.
 const ANSWER: Duration = Duration::from_secs(10);
 
-/// Waits until a node has reported, to one of these APIs, since the main process of its k3s unit started last. Reports as progress what
-/// is missing. Without an API, there is nothing to wait for.
+/// Waits until a node has reported to one of these APIs since the last start of its k3s unit's main process. Reports
+/// what is missing as progress. Returns immediately if there is no API.
 pub(crate) async fn wait_for_report(cx: &Context, apis: &[ClusterApi], guest: &Guest, unit: &str, part: &Part) {
     if apis.is_empty() {
         return;
@@ -33,14 +33,14 @@ async fn by_one_api(cx: &Context, api: &ClusterApi, guest: &Guest, unit: &str, p
     let mut earlier_start = None;
     while let Err(why) = has_reported(cx, api, guest, unit, &mut earlier_start).await {
         cx.part_progress(part, cx.record.redactor().clean(&why));
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Whether a node has reported since its k3s started. One whose k3s does not run has not.
+/// Checks that a node has reported since its k3s started.
 ///
 /// # Errors
-/// Why that is not known.
+/// Returns the reason if it has not, if k3s is not running, or if the check fails.
 async fn has_reported(
     cx: &Context,
     api: &ClusterApi,
@@ -50,8 +50,8 @@ async fn has_reported(
 ) -> Result<(), String> {
     let node = guest.node();
     let missing = || format!("{node}: its kubelet has not reported since {unit} started");
-    // Without a report since an earlier start, there is none since the last one either. To ask for that starts a program in the guest,
-    // so that is done every other time. It has to be done again, since the guest's clock may have been set.
+    // No report since an earlier start implies none since the last start. Querying the start time runs a program in the
+    // guest, so it is done only every other time. It must be repeated, since the guest's clock may have been set.
     if let Some(earlier) = earlier_start.take()
         && matches!(api.has_reported(node, earlier).await, Ok(false))
     {
@@ -66,10 +66,10 @@ async fn has_reported(
     }
 }
 
-/// When a node's k3s unit started last; `None` where it is not up.
+/// When a node's k3s unit last started; `None` if it is not up.
 ///
 /// # Errors
-/// Why that is not known.
+/// Returns the reason if the query fails.
 pub(crate) async fn last_start(cx: &Context, guest: &Guest, unit: &str) -> Result<Option<UnitStart>, String> {
     let output = guest.exec_ok(&format!("{ASK_START} {unit}"), cx.limit(ANSWER)).await;
     let start = UnitStart::read(&output.map_err(|error| error.to_string())?.stdout);

@@ -15,7 +15,7 @@ use verdict::Classifier;
 
 use crate::formation::context::Context;
 
-/// How long the record of a lab without machines may take to be written.
+/// Timeout for writing the record of a lab that has no VMs yet.
 const ANNOUNCED_MAX: Duration = Duration::from_secs(3);
 
 /// What a lab needs before it can be started.
@@ -55,11 +55,11 @@ pub(super) struct NewLab {
 }
 
 impl LabSetup {
-    /// Lists the lab for `harness ps` and `harness stop`. It may take long until it has a machine.
+    /// Makes the lab visible to `harness ps` and `harness stop` early, since starting the first VM may take long.
     pub(crate) async fn announce(&self) {
         let (folder, plan, run_dir) = (self.dirs.disks().to_owned(), self.plan.clone(), self.record.path().to_owned());
         let announced = async { Ok(blocking(move || inventory::announce(&folder, &plan, &run_dir)).await) };
-        // A run that cannot list its lab goes on, and says so when its machines are to be listed.
+        // On failure the run continues, and warns later when it adds its VMs to the inventory.
         let _ = self.guard.race("the lab's record", ANNOUNCED_MAX, announced).await;
     }
 

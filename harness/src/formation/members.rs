@@ -1,4 +1,4 @@
-//! Keeps track of which nodes are in the cluster: those that formed it, until steps have nodes join or leave.
+//! Tracks which nodes are in the cluster: initially those that formed it, then as steps make nodes join or leave.
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -17,8 +17,8 @@ use crate::steps::Changes;
 
 impl Context {
     /// Reads or changes which nodes are in the cluster.
-    pub(crate) fn with_members<T>(&self, look: impl FnOnce(&mut Members) -> T) -> T {
-        look(&mut self.members.lock().unwrap_or_else(PoisonError::into_inner))
+    pub(crate) fn with_members<T>(&self, action: impl FnOnce(&mut Members) -> T) -> T {
+        action(&mut self.members.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The nodes of the cluster, in the plan's order.
@@ -36,7 +36,7 @@ impl Context {
         self.servers().into_iter().filter(|node| node.parts().control_plane).collect()
     }
 
-    /// The servers of the cluster that are members of its etcd, where it has one.
+    /// The servers that are members of the cluster's etcd, if it has one.
     pub(crate) fn etcd_members(&self) -> Vec<&NodePlan> {
         self.servers().into_iter().filter(|node| self.is_etcd_member(node)).collect()
     }
@@ -49,13 +49,13 @@ impl Context {
     /// The first server of the cluster, which others join.
     ///
     /// # Errors
-    /// A bug in the harness: what needs a server is refused where there is none.
+    /// A harness bug: scenarios that need a server but have none are rejected earlier.
     pub(crate) fn first_server(&self) -> Result<&NodePlan, Failure> {
         let first = self.servers().into_iter().next();
         first.ok_or_else(|| Failure::new(Blame::Harness, "the cluster has no server"))
     }
 
-    /// The first server of the cluster that serves the API. Agents join by it.
+    /// The first server of the cluster that serves the API. Agents join through it.
     ///
     /// # Errors
     /// As for [`Context::first_server`].
@@ -73,7 +73,7 @@ impl Context {
 /// Reads the credentials of a cluster that steps have changed, and which nodes are in it now.
 ///
 /// # Errors
-/// The last server's failure, where no server has credentials.
+/// The last server's failure, if no server has credentials.
 pub(crate) async fn read_access_and_members(
     cx: &Context,
     guests: &BTreeMap<String, Guest>,
@@ -100,7 +100,7 @@ pub(crate) async fn read_access_and_members(
         };
         match nodes_by(guest, &access).await {
             Ok(nodes) => {
-                take_in(cx, &nodes);
+                update_members(cx, &nodes);
                 return Ok(access);
             }
             Err(error) => drop(found.get_or_insert((access, error.to_string()))),
@@ -118,7 +118,7 @@ async fn nodes_by(guest: &Guest, access: &Access) -> Result<Vec<NodeState>, Clus
     ClusterApi::new(guest, &access.admin)?.nodes().await
 }
 
-fn take_in(cx: &Context, nodes: &[NodeState]) {
+fn update_members(cx: &Context, nodes: &[NodeState]) {
     cx.with_members(|members| {
         for node in &cx.plan.nodes {
             members.set(&node.name, nodes.iter().any(|seen| seen.name == node.name));

@@ -70,10 +70,11 @@ pub use partial_result::PartialResult;
 pub use started_lab::StartedLab;
 pub use teardown::{Leftovers, remove};
 
-/// How long the image store may take to be opened: a few folders are made.
+/// Timeout for opening the image store, which creates a few folders.
 const STORE_OPEN_MAX: Duration = Duration::from_secs(30);
-/// How long a run waits until its plan is written. Then it goes on, and the plan is written whenever the disk answers.
-const PLAN_KEPT_MAX: Duration = Duration::from_secs(3);
+/// How long a run waits for its plan to be written. After that it continues, and the plan is written when the disk
+/// responds.
+const PLAN_WRITE_MAX: Duration = Duration::from_secs(3);
 
 /// Everything that a run needs. All of it is ready before anything is started.
 pub struct RunInputs {
@@ -87,9 +88,10 @@ pub struct RunInputs {
     pub partial_result: PartialResult,
     /// Where programs of steps are started: the scenario's folder.
     pub steps_folder: Utf8PathBuf,
-    /// The frozen state from which the run may go on. Where there is none in the store, the run freezes its own machines for later runs.
+    /// The frozen state that the run may resume from. If the store has none, the run freezes its own VMs for later
+    /// runs.
     pub warm: WarmStart,
-    /// The name that the lab gets if it is frozen afterwards; without one, it is known by its run.
+    /// The lab's name if it is frozen afterwards. Defaults to the run's id.
     pub frozen_as: Option<String>,
 }
 
@@ -98,19 +100,19 @@ pub struct RunInputs {
 pub enum Afterwards {
     /// The lab is taken down.
     Gone,
-    /// The lab goes on running, for a while.
+    /// The lab keeps running for a while.
     Kept,
     /// The lab is frozen, and then taken down.
     Frozen,
 }
 
-/// Carries out a run until it has passed or failed, and takes its lab down, unless the lab has running machines and is to be kept.
-/// `afterwards` decides that. It is always called, with all that is known, before anything is taken down.
+/// Executes a run until it passes or fails, then tears its lab down, unless the lab has running VMs and `afterwards`
+/// decides to keep it. `afterwards` is always called, with the complete result, before any teardown.
 pub async fn run(
-    ingredients: RunInputs,
+    inputs: RunInputs,
     afterwards: impl FnOnce(&EndedRun) -> Afterwards,
 ) -> (EndedRun, Option<StartedLab>) {
-    let RunInputs { lab, recipe, k3s, partial_result, steps_folder, warm, frozen_as } = ingredients;
+    let RunInputs { lab, recipe, k3s, partial_result, steps_folder, warm, frozen_as } = inputs;
     lab.announce().await;
     let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission } = lab.begin();
     partial_result.begin(&cx);
@@ -161,8 +163,11 @@ pub async fn run(
         }
     }
     let EvidenceSoFar { classifier, restarts, host } = pump.finish().await;
-    let message_said =
-        judge::is_message_said(&cx.plan.expect, message.is_some_and(|words| words.was_logged()), &mut failure);
+    let message_said = judge::check_expected_message(
+        &cx.plan.expect,
+        message.is_some_and(|listener| listener.was_logged()),
+        &mut failure,
+    );
     let name = frozen_as.unwrap_or_else(|| cx.record.name().to_owned());
     let freezer = Freezer::new(name, &cx, prepared.as_ref().ok(), tools);
     let started_lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer };
@@ -187,7 +192,7 @@ pub async fn run(
     (ended, kept_lab)
 }
 
-/// Takes the lab down, freezes it before that, or hands it back to be kept, as `wanted` says.
+/// Tears the lab down, freezes it first, or returns it to be kept, depending on `wanted`.
 async fn end_lab(
     cx: &Context,
     started_lab: StartedLab,
@@ -197,7 +202,7 @@ async fn end_lab(
     match wanted {
         _ if !started_lab.lab.has_machines() => {}
         Afterwards::Kept => {
-            teardown::put_off(cx, started_lab.guests.keys());
+            teardown::record_kept(cx, started_lab.guests.keys());
             return Some(started_lab);
         }
         Afterwards::Frozen => ended.is_frozen = frozen_lab::freeze(cx, &started_lab, ended.failure.is_none()).await,
@@ -208,8 +213,8 @@ async fn end_lab(
     None
 }
 
-/// Does all that comes before the lab is started: writes the plan, checks the host, and finds or builds the image. The returned
-/// image is held, so that nobody removes it.
+/// Prepares for starting the lab: writes the plan, checks the host, and finds or builds the image. The returned image
+/// is locked, so that no other process removes it.
 async fn prepare(
     cx: &mut Context,
     disks: Disks<'_>,
@@ -218,7 +223,7 @@ async fn prepare(
     folders: &Folders,
     admission: &Admission,
 ) -> Result<(Image, Store), Failure> {
-    keep_plan(cx).await;
+    write_plan(cx).await;
     let opened = folders.clone();
     let open = blocking(move || image::open_store(&opened));
     let store = cx.guard.race("the image store to be opened", STORE_OPEN_MAX, open).await;
@@ -229,7 +234,7 @@ async fn prepare(
 }
 
 /// Writes `plan.json`, before the first phase.
-async fn keep_plan(cx: &Context) {
+async fn write_plan(cx: &Context) {
     let write = async {
         match cx.record.write_json("plan.json", &cx.plan).await {
             Err(stalled @ RecordError::Stalled { .. }) => Err(Failure::environment(stalled.to_string())),
@@ -238,7 +243,7 @@ async fn keep_plan(cx: &Context) {
         }
     };
     // If the alarm was raised, the next wait ends with it.
-    if let Err(failure) = cx.guard.race("plan.json to be written", PLAN_KEPT_MAX, write).await
+    if let Err(failure) = cx.guard.race("plan.json to be written", PLAN_WRITE_MAX, write).await
         && cx.guard.alarm().is_none()
     {
         cx.sink.warn(format!("the plan is not kept yet: {}", failure.one_line()));
@@ -257,7 +262,7 @@ async fn start_machines(
     let leases = network::start_switches(cx, lab).await?;
     let keys = cx.keys.as_ref().ok_or_else(|| Failure::new(Blame::Harness, "the lab has no SSH keys"))?;
     let mut seeds = Seeds::make(cx, keys)?;
-    boot::lay_disks(cx, disks, &seeds, &image.files.root).await?;
+    boot::create_disks(cx, disks, &seeds, &image.files.root).await?;
     seeds.list(cx, disks.folder).await?;
     // Each node is prepared as soon as it has booted. While others still boot, that costs no time.
     let prepare = |guest, vm| prepare_node(cx, guest, vm, &seeds, &image.id, &leases);
@@ -267,8 +272,8 @@ async fn start_machines(
     warm_start::freeze_at(None, cx, lab, guests).await
 }
 
-/// Forms the cluster, and goes through the steps of the scenario before and after that. Steps with `always` are carried out whatever
-/// has failed before them.
+/// Forms the cluster, and runs the scenario's steps before and after that. Steps with `always` run even after a
+/// failure.
 async fn work(steps: &Steps<'_>) -> Result<(), Failure> {
     let plan = &steps.cx.plan;
     let before = plan.steps_before_k3s();
@@ -334,9 +339,9 @@ async fn prepare_node(
     tokio::try_join!(check, clean).map(drop)
 }
 
-/// Completes when the guest has brought up each of its NICs that has a cable.
+/// Completes when the guest has brought up all of its plugged-in NICs.
 async fn nics_up(vm: &Vm, node: &NodePlan) {
     let plugged = node.vm.nics.iter().filter(|nic| !nic.unplugged);
-    // An error only means that QEMU does not tell, and is no reason to wait.
+    // An error only means that QEMU cannot report the state, which is no reason to wait.
     join_all(plugged.map(|nic| vm.interface_up(&nic.id))).await;
 }

@@ -19,12 +19,12 @@ use record::event::EventKind;
 use record::exit::Blame;
 use record::failure::Failure;
 
-/// How often a path is tried: the first frames may be lost while a bond and the switches learn who is where.
+/// Attempts per path: the first frames may be lost while a bond and the switches learn MAC addresses.
 const PATH_ATTEMPTS: u32 = 3;
-/// A port nobody listens on (discard, RFC 863): a refusal shows the path as well as a connection does.
+/// A port without a listener (discard, RFC 863): a refusal proves the path as well as a connection does.
 const QUIET_PORT: u16 = 9;
 /// The name in messages of the script that checks a guest's network, which is too long to be shown.
-const LOOK: &str = "the script that looks at the guest's network";
+const SCRIPT_NAME: &str = "the script that looks at the guest's network";
 /// The port of the last attempt: an image may have a firewall that drops packets to other ports.
 const SSH_PORT: u16 = 22;
 
@@ -61,7 +61,7 @@ pub(super) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Le
     .await
 }
 
-/// `2 switches`, `1 link`; nothing of what there is none of.
+/// `2 switches`, `1 link`; `None` for zero.
 fn count(how_many: usize, one: &str, more: &str) -> Option<String> {
     match how_many {
         0 => None,
@@ -70,14 +70,14 @@ fn count(how_many: usize, one: &str, more: &str) -> Option<String> {
     }
 }
 
-/// Waits until a guest's interfaces are as planned: addresses up, VLAN links present, the bond's legs alive. Returns who the guest
-/// says it is: the same command asks for that, since each command costs an emulated CPU a tenth of a second.
+/// Waits until a guest's interfaces are as planned: addresses up, VLAN links present, the bond's legs alive. Returns
+/// the guest's identity. The same command queries it, since each command costs an emulated CPU a tenth of a second.
 ///
-/// `nics_up` completes when QEMU shows that the guest has brought its NICs up. The guest is first asked then, or after a quarter of
-/// the time where QEMU shows nothing.
+/// `nics_up` completes when QEMU shows that the guest has brought its NICs up. The guest is first queried then, or
+/// after a quarter of the time if QEMU shows nothing.
 ///
 /// # Errors
-/// What is not as planned when the deadline is over.
+/// Fails with what still differs from the plan at the deadline.
 pub(super) async fn check_interfaces(
     cx: &Context,
     guest: &Guest,
@@ -88,12 +88,12 @@ pub(super) async fn check_interfaces(
     cx.phase(Phase::Network, Some(&node.name), "the profile's addresses, bond and VLAN links", async {
         let limit = cx.deadline(Phase::Network);
         let began = Instant::now();
-        let leased = leased(node, leases, in_guest(limit)).await?;
+        let leased = leased(node, leases, guest_wait_limit(limit)).await?;
         // QEMU's signs only say when to ask. The guest's answer decides.
-        let _ = tokio::time::timeout(in_guest(limit.saturating_sub(began.elapsed())) / 4, nics_up).await;
+        let _ = tokio::time::timeout(guest_wait_limit(limit.saturating_sub(began.elapsed())) / 4, nics_up).await;
         // The guest has to say what is missing before the phase's deadline, so it gets only the time that is left.
         let left = limit.saturating_sub(began.elapsed());
-        let answer = look(guest, node, left).await?;
+        let answer = probe_interfaces(guest, node, left).await?;
         if !answer.missing.is_empty() {
             return Err(Failure::new(
                 Blame::Configuration,
@@ -119,17 +119,21 @@ pub(super) async fn check_interfaces(
     .await
 }
 
-/// Has a guest wait until its interfaces are as planned, for less than `limit`. The answer says what is missing then.
+/// Runs a script in the guest that waits, for less than `limit`, until its interfaces are as planned. The answer lists
+/// what is still missing.
 ///
 /// # Errors
-/// The environment's failure, or the product's for an answer that cannot be one.
-pub(super) async fn look(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
+/// An environment failure, or a product failure for a malformed answer.
+pub(super) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
     let trouble = |error: GuestError| guest_failure("looking at the guest's network", &error);
     let output = guest.exec(&wait_script(node, limit), limit).await.map_err(trouble)?;
     let answer = Answer::read(&output.stdout, &can_be_missing(node))
-        .map_err(|refused| trouble(GuestError::malformed(guest.node(), LOOK, &refused)))?;
+        .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
     if !output.success() && answer.missing.is_empty() {
-        return Err(Failure::environment(format!("{LOOK} {} and says of nothing that it is missing", output.how())));
+        return Err(Failure::environment(format!(
+            "{SCRIPT_NAME} {} and says of nothing that it is missing",
+            output.how()
+        )));
     }
     Ok(answer)
 }
@@ -169,9 +173,9 @@ fn no_lease(node: &NodePlan, leases: &Leases, mac: Mac) -> Failure {
 
 /// Checks that every node reaches every other on every network of the profile, by each address family that it has.
 ///
-/// A path is good if a TCP connection is answered, even by a refusal. The guest's sshd opens it, to a port nobody listens
-/// on, so that no process is started in either guest. The paths of one guest are tried one after the other, and before anything else
-/// connects through it: sshd's answers on two at once could be mixed up.
+/// A path is good if a TCP connection is answered, even by a refusal. The guest's sshd opens it, to a port without a
+/// listener, so that no process is started in either guest. The paths of one guest are tried in sequence, before
+/// anything else connects through it: sshd's answers to two concurrent requests could be mixed up.
 ///
 /// # Errors
 /// The first path that does not carry traffic.
@@ -189,7 +193,7 @@ pub(super) async fn check_paths(cx: &Context, guests: &BTreeMap<String, Guest>) 
     .await
 }
 
-/// The paths from each of these guests to the others: an address, and what is said where it does not answer.
+/// The paths from each guest to the others, as pairs of an address and the message to report if it does not answer.
 pub(super) fn paths<'a>(cx: &Context, guests: &'a BTreeMap<String, Guest>) -> Vec<(&'a Guest, Vec<(IpAddr, String)>)> {
     let is_there =
         |check: &&GuestCheck| matches!(check, GuestCheck::Reach { node, .. } if guests.contains_key(node.as_str()));
@@ -200,19 +204,19 @@ pub(super) fn paths<'a>(cx: &Context, guests: &'a BTreeMap<String, Guest>) -> Ve
     cx.plan.nodes.iter().filter_map(of_node).collect()
 }
 
-/// Tries the paths of one guest, one after the other. Returns how often the worst of them was tried.
+/// Tries the paths of one guest in sequence. Returns the highest number of attempts that a path needed.
 ///
 /// # Errors
 /// The first path that does not carry traffic.
 pub(super) async fn check_paths_of(cx: &Context, guest: &Guest, own: Vec<(IpAddr, String)>) -> Result<u32, Failure> {
     let mut attempts = 1;
-    for (address, words) in own {
-        attempts = attempts.max(check_path(cx, guest, address, words).await?);
+    for (address, message) in own {
+        attempts = attempts.max(check_path(cx, guest, address, message).await?);
     }
     Ok(attempts)
 }
 
-/// The address at which another node has to answer, and the message where it does not.
+/// The address at which another node has to answer, and the message to report if it does not.
 fn path(node: &NodePlan, check: &GuestCheck) -> Option<(IpAddr, String)> {
     let GuestCheck::Reach { network, interface, node: to, address } = check else { return None };
     let here: Vec<_> = node.addresses.iter().filter(|own| &own.network == network).collect();
@@ -223,12 +227,12 @@ fn path(node: &NodePlan, check: &GuestCheck) -> Option<(IpAddr, String)> {
         (_, IpAddr::V4(_)) => "IPv4 ",
         (_, IpAddr::V6(_)) => "IPv6 ",
     };
-    let words =
+    let message =
         format!("{} does not reach {to} on network {network} ({vlan}, {family}{address} via {interface})", node.name);
-    Some((*address, words))
+    Some((*address, message))
 }
 
-async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, words: String) -> Result<u32, Failure> {
+async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: String) -> Result<u32, Failure> {
     let limit = cx.limit(Duration::from_secs(3));
     let mut last = String::new();
     for attempt in 1..=PATH_ATTEMPTS {
@@ -239,19 +243,19 @@ async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, words: String)
             Err(_) => last = format!("no answer from {address} within {limit:.0?}"),
         }
     }
-    Err(Failure::new(Blame::Configuration, words).on(guest.node()).because(last).hint(
+    Err(Failure::new(Blame::Configuration, message).on(guest.node()).because(last).hint(
         "compare the VLAN membership in plan.json with what the guests use: a tagged frame of a VLAN that is not on the trunk is dropped",
     ))
 }
 
 /// How much of a time limit a guest may spend on waiting. The rest is left for it to name what is missing: on a busy host, one
 /// round of checks takes far longer than the pause between rounds.
-fn in_guest(limit: Duration) -> Duration {
+fn guest_wait_limit(limit: Duration) -> Duration {
     limit.saturating_sub((limit / 5).max(Duration::from_secs(5)))
 }
 
-/// What the guest prints where a check fails; `None` for a check that is not made by the script.
-fn words_of(check: &GuestCheck) -> Option<String> {
+/// The message that the guest prints if a check fails; `None` for a check that the script does not perform.
+fn failure_message(check: &GuestCheck) -> Option<String> {
     match check {
         GuestCheck::Nic { interface, mac } => Some(format!("{interface} with MAC {mac}")),
         GuestCheck::Bond { interface, mode, members } => {
@@ -273,12 +277,12 @@ fn can_be_missing(node: &NodePlan) -> Vec<String> {
         GuestCheck::Bond { interface, members, .. } => members.iter().map(|leg| dead_leg(leg, interface)).collect(),
         _ => Vec::new(),
     };
-    node.checks.iter().flat_map(|check| legs(check).into_iter().chain(words_of(check))).collect()
+    node.checks.iter().flat_map(|check| legs(check).into_iter().chain(failure_message(check))).collect()
 }
 
-/// A script that waits in the guest until everything is there, and else prints what is missing. It mostly reads files: each program
-/// that it starts costs an emulated CPU tens of milliseconds, so a round starts one or two. Addresses come last in a boot, so the
-/// rest is checked when they are there, and once when the time is over.
+/// A script that waits in the guest until all checks pass, or prints what is missing. It mostly reads files: each
+/// program costs an emulated CPU tens of milliseconds, so a round starts only one or two. Addresses appear last during
+/// boot, so the rest is checked when they are present, and once more on timeout.
 ///
 /// A leg of a bond without a carrier is not waited for until the deadline, since a cable does not come late. It is reported once
 /// nothing else has been missing for an eighth of the time.
@@ -300,11 +304,11 @@ fn wait_script(node: &NodePlan, limit: Duration) -> String {
                 active = active.join("|"),
             ));
             for leg in members {
-                let words = dead_leg(leg, interface);
-                script.push_str(&format!("case $alive in *' {leg} '*) ;; *) m=\"$m;{words}\" ;; esac\n"));
+                let message = dead_leg(leg, interface);
+                script.push_str(&format!("case $alive in *' {leg} '*) ;; *) m=\"$m;{message}\" ;; esac\n"));
             }
         }
-        let Some(words) = words_of(check) else { continue };
+        let Some(message) = failure_message(check) else { continue };
         let test = match check {
             GuestCheck::Nic { interface, mac } => {
                 if is_leg(interface) {
@@ -334,11 +338,11 @@ fn wait_script(node: &NodePlan, limit: Duration) -> String {
             GuestCheck::Reach { .. } => continue,
         };
         let checks = if matches!(check, GuestCheck::Address { .. }) { &mut addresses } else { &mut script };
-        checks.push_str(&format!("{{ {test}; }} 2>/dev/null || {{ m=\"$m;{words}\"; other=1; }}\n"));
+        checks.push_str(&format!("{{ {test}; }} 2>/dev/null || {{ m=\"$m;{message}\"; other=1; }}\n"));
     }
-    // Where the plan has no IPv6 addresses, those that the guest has made itself are not listed: each would be one more line to read.
+    // If the plan has no IPv6 addresses, the guest's autoconfigured ones are not listed: each is one more line to read.
     let families = if node.addresses.iter().all(|own| own.address.is_ipv4()) { "-4 " } else { "" };
-    let seconds = in_guest(limit).as_secs().max(1);
+    let seconds = guest_wait_limit(limit).as_secs().max(1);
     let patience = (seconds / 8).max(3);
     format!(
         "nl='\n'\nn=0\nread -r up _ </proc/uptime\nend=$((${{up%.*}}+{seconds}))\nsince=\nwhile :; do\nm=\nother=\nover=\n\
@@ -367,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_says_what_is_missing_or_who_it_is() {
+    fn guest_reports_missing_interfaces_or_its_identity() {
         let plan = plan_of("simple");
         let node = &plan.nodes[0];
         let sys = tempfile::tempdir().unwrap();
@@ -384,28 +388,28 @@ mod tests {
                 _ => {}
             }
         }
-        let (code, said) = run_script(node, &addresses, sys.path());
-        assert_eq!(code, Some(0), "{said}");
-        assert!(said.contains("\naddr eth1 192.168.1.1/24\n") && said.starts_with("hostname "), "{said}");
-        let read = |said: &str| Answer::read(&said.as_bytes().to_vec().into(), &can_be_missing(node)).unwrap();
-        assert_eq!(read(&said).who.addresses.len(), node.addresses.len());
-        // All is named, though the rest is not looked at before the addresses are there.
+        let (code, stdout) = run_script(node, &addresses, sys.path());
+        assert_eq!(code, Some(0), "{stdout}");
+        assert!(stdout.contains("\naddr eth1 192.168.1.1/24\n") && stdout.starts_with("hostname "), "{stdout}");
+        let read = |stdout: &str| Answer::read(&stdout.as_bytes().to_vec().into(), &can_be_missing(node)).unwrap();
+        assert_eq!(read(&stdout).who.addresses.len(), node.addresses.len());
+        // Everything missing is named, although the other checks normally wait for the addresses.
         std::fs::write(sys.path().join("eth1/address"), "52:54:00:00:00:01\n").unwrap();
-        let (code, said) = run_script(node, "", sys.path());
-        assert_eq!(code, Some(1), "{said}");
-        assert!(said.contains("missing eth1 up with 192.168.1.1/24\n"), "{said}");
-        assert!(said.contains(&format!("missing eth1 with MAC {}\n", node.nics[0].mac)), "{said}");
-        assert_eq!(read(&said).missing.len(), said.lines().count(), "what is said is understood");
+        let (code, stdout) = run_script(node, "", sys.path());
+        assert_eq!(code, Some(1), "{stdout}");
+        assert!(stdout.contains("missing eth1 up with 192.168.1.1/24\n"), "{stdout}");
+        assert!(stdout.contains(&format!("missing eth1 with MAC {}\n", node.nics[0].mac)), "{stdout}");
+        assert_eq!(read(&stdout).missing.len(), stdout.lines().count(), "what is said is understood");
     }
 
     #[test]
-    fn a_path_that_does_not_carry_is_named_with_its_family_where_there_are_two() {
-        let words = |scenario: &str| -> Vec<String> {
+    fn broken_dual_stack_path_names_its_address_family() {
+        let message = |scenario: &str| -> Vec<String> {
             let node = &plan_of(scenario).nodes[0];
-            node.checks.iter().filter_map(|check| path(node, check)).map(|(_, words)| words).collect()
+            node.checks.iter().filter_map(|check| path(node, check)).map(|(_, message)| message).collect()
         };
         assert_eq!(
-            words("dual-stack"),
+            message("dual-stack"),
             [
                 "server-1 does not reach server-2 on network cluster (VLAN 200, IPv4 192.168.200.2 via eth1.200)",
                 "server-1 does not reach server-2 on network cluster (VLAN 200, IPv6 fd00:200::2 via eth1.200)",
@@ -413,14 +417,14 @@ mod tests {
             ]
         );
         assert_eq!(
-            words("simple"),
+            message("simple"),
             ["server-1 does not reach server-2 on network cluster (untagged, 192.168.1.2 via eth1)"]
         );
     }
 
-    /// The switch drops what a node asks: the wait ends by itself, and says where the question should have arrived.
+    /// The switch drops a node's DHCP request: the wait times out, and reports where the request should have arrived.
     #[tokio::test(start_paused = true)]
-    async fn a_lease_that_never_comes_is_named_with_what_was_seen_of_it() {
+    async fn missing_lease_is_reported_with_the_observed_traffic() {
         let plan = plan_of("dhcp-simple");
         let (_book, leases) = open_leases(&plan.dhcp[0]);
         let failure = leased(&plan.nodes[1], &[leases], Duration::from_secs(60)).await.unwrap_err();
@@ -429,7 +433,7 @@ mod tests {
             "server-2 got no lease on network cluster: its DISCOVER was never seen on switch access port 3"
         );
         assert_eq!(failure.blame, Blame::Configuration);
-        // A node that has its addresses by itself waits for nothing.
+        // A node with static addresses waits for nothing.
         let none = leased(&plan_of("simple").nodes[1], &[], Duration::ZERO).await.unwrap();
         assert!(none.is_empty());
     }

@@ -1,4 +1,4 @@
-//! The result of a run so far, for the report of a run that is ended at once.
+//! The result of a run so far, for the report of a run that is aborted.
 
 use std::sync::{Arc, OnceLock, PoisonError};
 
@@ -30,7 +30,7 @@ impl PartialResult {
         let _ = self.0.set(FormationRecords { plan, record, recorder, phases: cx.live_records() });
     }
 
-    /// The run as if it had ended now, over this failure; `None` where no formation has begun.
+    /// The run as if it had ended now with this failure; `None` if no formation has begun.
     #[must_use]
     pub fn ended(&self, mut failure: Failure) -> Option<EndedRun> {
         let FormationRecords { plan, record, recorder, phases } = self.0.get()?;

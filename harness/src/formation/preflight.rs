@@ -23,13 +23,14 @@ pub const RUN_TOOLS: [(&str, &str); 3] =
 /// Disk space a node's overlay, seed and records may come to need.
 pub const DISK_MIB_PER_NODE: u64 = 1024;
 
-/// How long the host's part of the checks may take; what is left of the phase's deadline is for waiting for other labs.
+/// Timeout for the host checks. The rest of the phase's deadline is for waiting on other labs.
 const CHECKS_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Checks tools, folders and disk, then claims the lab's part of the machine; says which warnings the plan came with.
+/// Reports the plan's warnings, checks tools, folders and disk space, then claims the lab's share of the host.
 ///
 /// # Errors
-/// Missing tools, with the command that installs them; a folder that cannot be used, a full disk, or no room beside other labs.
+/// Fails on missing tools (with the command that installs them), an unusable folder, a full disk, or if other labs
+/// leave too little capacity.
 pub async fn preflight(
     cx: &Context,
     tools: &OwnedTools,
@@ -77,7 +78,7 @@ async fn host_checks(nodes: u64, tools: &OwnedTools, disks: &Utf8Path, cache: &U
     Ok(free_mib)
 }
 
-/// Claims the lab's vCPUs and memory in the ledger all harnesses share, and says which labs it waits for.
+/// Claims the lab's vCPUs and memory in the ledger that all harnesses share, and reports which labs it waits for.
 async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
     let plan = &cx.plan;
     let claim = Claim {
@@ -88,7 +89,7 @@ async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
     };
     let policy = admission.policy;
     let wait_max = human_ms(millis(policy.wait_max));
-    let tell = |progress: ClaimProgress<'_>| match progress {
+    let report = |progress: ClaimProgress<'_>| match progress {
         ClaimProgress::Waiting(obstacle) => {
             cx.sink.progress(
                 Part::of(Phase::Preflight, None),
@@ -97,13 +98,13 @@ async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
         }
         ClaimProgress::Warning(warning) => cx.sink.warn(warning),
     };
-    admission.ledger.admit(claim, policy, Host::now, tell).await.map_err(|error| error.to_failure())
+    admission.ledger.admit(claim, policy, Host::now, report).await.map_err(|error| error.to_failure())
 }
 
 /// Checks that these tools are installed.
 ///
 /// # Errors
-/// All that are missing, with the command that installs them.
+/// Names all missing tools, with the command that installs them.
 pub fn missing_tools(tools: &[(&str, &str)]) -> Result<(), Failure> {
     let missing = tools.iter().filter(|(tool, _)| which::which(tool).is_err()).collect::<Vec<_>>();
     if missing.is_empty() {
@@ -123,7 +124,7 @@ pub fn has_apt() -> bool {
     Utf8Path::new("/usr/bin/apt-get").exists()
 }
 
-/// What to do about packages that are missing. Other distributions have names of their own for them.
+/// A hint for installing missing Debian packages. Other distributions use different package names.
 #[must_use]
 pub fn install_hint(packages: &str, has_apt: bool) -> String {
     if has_apt { format!("apt-get install {packages}") } else { format!("install what Debian calls {packages}") }

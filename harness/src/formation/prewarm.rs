@@ -19,7 +19,7 @@ use scenario::Role;
 
 /// The path that a joining k3s requests first.
 const PATH: &str = "/cacerts";
-/// How long the phase may go on after its deadline, by which its last attempt ends, to tell how the attempts went.
+/// Extra time after the phase's deadline, by which the last attempt ends, to report the results of the attempts.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Why a probe failed.
@@ -38,7 +38,7 @@ impl ProbeFailure {
             Self::Probe { kind: PrewarmError::Timeout | PrewarmError::Refused | PrewarmError::Tls, .. } => {
                 Class::Transient
             }
-            // No way there: another attempt would only hide a missing VLAN or link.
+            // No route: a retry would only hide a missing VLAN or link.
             Self::Probe { kind: PrewarmError::NoRoute | PrewarmError::Other, .. } | Self::Guest(_) => Class::Permanent,
         }
     }
@@ -96,8 +96,8 @@ pub(crate) async fn warm(
     };
     let warmed = retry(&policy, ProbeFailure::class, report, ask).await;
     if warmed.is_ok() {
-        // A second measurement tells a slow first connection from a slow path. It has the time that the attempts have left, and whether
-        // it succeeds does not matter.
+        // A second measurement distinguishes a slow first connection from a slow path. It gets the remaining time, and
+        // may fail.
         let _ = timeout_at(until, ask(0)).await;
     }
     let samples = samples.into_inner();
@@ -193,13 +193,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn attempts_that_take_all_of_the_time_are_told() {
-        // The kernel connects, and nobody answers.
+    async fn attempts_that_use_up_the_deadline_are_reported() {
+        // The kernel accepts the connection, but no process answers.
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let (done, measured) = prewarmed(&silent, 2, 1_000).await;
         let url = format!("https://{}/cacerts", silent.local_addr().unwrap());
-        let told = format!("server-1 does not get TCP and TLS to {url} in 2 attempts");
-        assert_eq!(done.unwrap_err().chain, [told, "timed out after 1 s".to_owned()]);
+        let summary = format!("server-1 does not get TCP and TLS to {url} in 2 attempts");
+        assert_eq!(done.unwrap_err().chain, [summary, "timed out after 1 s".to_owned()]);
         assert_eq!(measured, [None, None]);
     }
 

@@ -24,8 +24,9 @@ pub(super) struct EtcdServer<'a> {
     watch: UnitWatch<'a>,
 }
 
-/// Starts the first server with the control plane, and waits until its node is Ready with its roles. That is the phase primary. Where
-/// a server with etcd only has begun the cluster, this one joins it, and both nodes have to become Ready.
+/// Starts the first server with the control plane, and waits until its node is Ready with its roles. This is normally
+/// the primary phase. If an etcd-only server has initialised the cluster, this server joins it, and both nodes have to
+/// become Ready.
 ///
 /// # Errors
 /// The product's or the environment's failure.
@@ -98,7 +99,7 @@ pub(super) async fn begin_etcd<'a>(
 /// Starts the k3s of an agent before there is a cluster that it could join.
 ///
 /// # Errors
-/// What could not be written or started.
+/// Fails if the unit cannot be configured or started.
 pub(super) async fn start_first<'a>(
     cx: &'a Context,
     guest: &'a Guest,

@@ -1,7 +1,7 @@
-//! Thins out the progress messages of phases: each message is shown once, and again with a count after a while.
+//! Rate-limits the progress messages of phases: each message is shown once, and again with a count after a while.
 //!
-//! A wait that checks once a second would repeat itself for minutes. It may not be silent either: a CI service may end a job that
-//! prints nothing for ten minutes.
+//! A wait that polls once a second would repeat itself for minutes. It must not be silent either: a CI service may kill
+//! a job that prints nothing for ten minutes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use record::event::Part;
 
 /// The first and the longest pause before the same message is shown again. The pause doubles each time.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(240));
-/// How many different messages of one phase are told apart. All further ones count as one.
+/// Maximum number of distinct messages tracked per phase. All further ones count as one.
 const DIFFERENT_MAX: usize = 64;
 
 /// The progress messages of phases. The same message is shown again after a pause only, with its count.
@@ -37,7 +37,7 @@ struct RepeatedMessage {
 }
 
 impl RepeatedMessage {
-    /// ` (24 times in 1 min 08 s)`, nothing for what was said once.
+    /// ` (24 times in 1 min 08 s)`, or empty for a message seen only once.
     fn count(&self, now: Instant) -> String {
         match self.times {
             0 | 1 => String::new(),
@@ -47,8 +47,8 @@ impl RepeatedMessage {
 }
 
 impl Progress {
-    /// Counts a phase's message, and returns it where it is to be shown.
-    pub(super) fn say(&mut self, place: Part, message: &str, now: Instant) -> Option<String> {
+    /// Counts a phase's message, and returns it if it should be shown now.
+    pub(super) fn note_message(&mut self, place: Part, message: &str, now: Instant) -> Option<String> {
         let seen = self.places.entry(place).or_default();
         let mut same = without_measures(message);
         if seen.messages.len() >= DIFFERENT_MAX && !seen.messages.contains_key(&same) {
@@ -101,13 +101,13 @@ mod tests {
     }
 
     #[test]
-    fn the_same_is_told_once_and_then_with_its_count() {
+    fn repeated_message_is_shown_once_and_then_with_its_count() {
         let (mut progress, began) = (Progress::default(), Instant::now());
-        let told: Vec<_> = (0..900)
-            .filter_map(|second| progress.say(place(), "not settled: x", began + Duration::from_secs(second)))
+        let reported: Vec<_> = (0..900)
+            .filter_map(|second| progress.note_message(place(), "not settled: x", began + Duration::from_secs(second)))
             .collect();
         assert_eq!(
-            told,
+            reported,
             [
                 "not settled: x",
                 "not settled: x (61 times in 60.0 s)",
@@ -121,23 +121,24 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_told_and_a_flicker_is_not() {
+    fn changed_message_is_shown_but_flapping_is_not() {
         let (mut progress, now) = (Progress::default(), Instant::now());
-        let mut say = |message: &str| progress.say(place(), message, now).is_some();
-        assert!(say("server-1: no answer within 2.1 s") && say("server-2: no answer within 2.1 s"));
-        assert!(!say("server-1: no answer within 1.9 s") && !say("server-1: no answer within 12 s"));
-        assert!(say("server-1: /readyz fails a, b") && say("server-1: /readyz fails a"));
+        let mut note_message = |message: &str| progress.note_message(place(), message, now).is_some();
+        assert!(note_message("server-1: no answer within 2.1 s") && note_message("server-2: no answer within 2.1 s"));
+        assert!(!note_message("server-1: no answer within 1.9 s") && !note_message("server-1: no answer within 12 s"));
+        assert!(note_message("server-1: /readyz fails a, b") && note_message("server-1: /readyz fails a"));
         for _ in 0..10 {
-            assert!(!say("server-1: /readyz fails a, b") && !say("server-1: /readyz fails a"));
+            assert!(!note_message("server-1: /readyz fails a, b") && !note_message("server-1: /readyz fails a"));
         }
         assert_eq!(progress.last(&place(), now).unwrap(), "server-1: /readyz fails a (11 times in 0.00 s)");
     }
 
     #[test]
-    fn what_an_api_makes_up_is_bounded() {
+    fn number_of_distinct_messages_is_bounded() {
         let (mut progress, now) = (Progress::default(), Instant::now());
-        let told = (0..100_000).filter_map(|n| progress.say(place(), &format!("node-{n} came"), now)).count();
-        assert_eq!(told, DIFFERENT_MAX + 1);
+        let reported =
+            (0..100_000).filter_map(|n| progress.note_message(place(), &format!("node-{n} came"), now)).count();
+        assert_eq!(reported, DIFFERENT_MAX + 1);
         assert_eq!(progress.places[&place()].messages.len(), DIFFERENT_MAX + 1);
     }
 }

@@ -22,7 +22,7 @@ pub(super) async fn wait_ready(cx: &Context, part: &Part, api: &ClusterApi, want
     .await
 }
 
-/// The roles that nodes are still to get which are Ready otherwise.
+/// Describes the role labels that Ready nodes still lack.
 fn missing_roles(wanted: &[ExpectedNode], nodes: &[NodeState]) -> String {
     let missing = |node: &NodeState| {
         let expected = wanted.iter().find(|expected| expected.name == node.name)?;

@@ -14,7 +14,7 @@ use record::failure::Failure;
 /// The units that may run k3s.
 const UNITS: [&str; 3] = ["k3s-server.service", "k3s-agent.service", "k3s.service"];
 
-/// What k3s keeps under its data folder that binds a node to a cluster, and the node's own identity.
+/// The files that bind a node to a cluster: k3s's state in its data folder, and the node's identity.
 const STATE: [&str; 6] = [
     "/var/lib/rancher/k3s/server/db",
     "/var/lib/rancher/k3s/server/tls",
@@ -81,7 +81,7 @@ echo done
 /// Cleans one node and checks that it is clean.
 ///
 /// # Errors
-/// What was left, or why the node could not be cleaned.
+/// Fails if something remains, or the node cannot be cleaned.
 pub(super) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     cx.phase(Phase::Sanitize, Some(guest.node()), "no k3s process and no k3s state", async {
         Ok(PhaseResult::new((), note(&clean(cx, guest).await?)))
@@ -92,35 +92,35 @@ pub(super) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure>
 /// Stops k3s, removes its state, and checks that both are gone.
 ///
 /// # Errors
-/// What was left, or why the node could not be cleaned.
+/// Fails if something remains, or the node cannot be cleaned.
 async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
     let trouble = |error: GuestError| guest_failure("cleaning the node", &error);
     let output = guest.exec_ok(&script(), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
-    let found = Cleaned::read(&output.stdout, &UNITS, &STATE)
+    let cleaned = Cleaned::read(&output.stdout, &UNITS, &STATE)
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the script that cleans the node", &refused)))?;
-    if !found.finished {
+    if !cleaned.finished {
         return Err(Failure::environment("cleaning the node did not come to its end"));
     }
-    if !found.left.is_empty() {
-        return Err(Failure::product(format!("k3s state could not be removed: {}", listed(&found.left)))
+    if !cleaned.left.is_empty() {
+        return Err(Failure::product(format!("k3s state could not be removed: {}", listed(&cleaned.left)))
             .hint("a datastore of an earlier start makes a join with another token panic (FM-2)"));
     }
-    Ok(found)
+    Ok(cleaned)
 }
 
-fn note(found: &Cleaned) -> String {
-    if found.was_running.is_empty() && found.removed.is_empty() {
+fn note(cleaned: &Cleaned) -> String {
+    if cleaned.was_running.is_empty() && cleaned.removed.is_empty() {
         return "nothing to clean".to_owned();
     }
     let mut note = Vec::new();
-    if !found.was_running.is_empty() {
+    if !cleaned.was_running.is_empty() {
         note.push(format!(
             "stopped {} (started by the image: an auto-start race prevented)",
-            listed(&found.was_running)
+            listed(&cleaned.was_running)
         ));
     }
-    if !found.removed.is_empty() {
-        note.push(format!("removed {}", listed(&found.removed)));
+    if !cleaned.removed.is_empty() {
+        note.push(format!("removed {}", listed(&cleaned.removed)));
     }
     note.join("; ")
 }

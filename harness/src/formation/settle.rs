@@ -4,16 +4,16 @@
 //! member that joins meanwhile can cost it its leases (FM-1). So the cluster is checked from the host, after the first
 //! server is up and after each join:
 //!
-//! | seen | good when | by |
+//! | signal | good when | source |
 //! |---|---|---|
 //! | etcd | healthy | its `/health`, a read that a quorum has to confirm |
 //! | API server | ready | `/readyz` |
-//! | etcd's latency | a quarter of the election time-out at most | how long that read takes |
-//! | leases k3s lives by | renewed within half of their duration; each renewal is a write that etcd has committed | the API |
+//! | etcd's latency | a quarter of the election timeout at most | how long that read takes |
+//! | vital leases | renewed within half of their duration; each renewal is a write that etcd has committed | the API |
 //! | CPU | the VM wants less than 60 % of its vCPUs' time; on slow hosts, less than 85 % and not falling any more | QEMU's threads; costs the guest nothing |
 //!
-//! etcd and the API server have to be good. The other signs only show that the cluster is short of time, which may never change on
-//! a slow host. So they are waited for only for a while, and a sign that stays bad is reported.
+//! etcd and the API server must be healthy. The other signals only show that the cluster is under strain, which may
+//! never change on a slow host. So they are awaited only for a while, and a signal that stays bad is reported.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -27,28 +27,28 @@ use text::{human_ms, millis};
 use crate::formation::cluster_access::{Cluster, Server};
 use crate::formation::context::{Context, PhaseResult};
 
-/// How often the cluster is looked at, from the host.
-pub(super) const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the cluster is polled from the host.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause between two checks. Up to this, a pause is four times as long as the check before it, so that checks
 /// take a fifth of the time at most.
-const LOOK_EVERY_MAX: Duration = Duration::from_secs(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// Leases whose loss ends k3s.
+/// Leases whose loss makes k3s exit.
 const VITAL_LEASES: [&str; 4] =
     ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager", "k3s-cloud-controller-manager"];
 
-/// The share of its vCPUs' time above which a VM is still at work. An idle k3s server takes 6 to 20 % of a core (k3s,
-/// "Resource Profiling"), and so up to half of one that is emulated.
+/// The share of its vCPU time above which a VM counts as busy. An idle k3s server takes 6 to 20 % of a core (k3s,
+/// "Resource Profiling"), and so up to half of an emulated one.
 const BUSY: f64 = 0.6;
-/// On slow hosts an idle k3s may want more than that: 65 to 75 % of two vCPUs were seen where guests ran 17 times slower than on
-/// hardware. A load up to this share is the usual one once it has stopped falling.
+/// On slow hosts an idle k3s may exceed [`BUSY`]: 65 to 75 % of two vCPUs were seen with guests 17 times slower than on
+/// hardware. A load up to this share counts as normal once it has stopped falling.
 const USUAL_MAX: f64 = 0.85;
 /// A load has stopped falling once it has set no new low, by more than a tenth, for this long.
 const STEADY: Duration = Duration::from_secs(15);
 /// The share below which a VM is evidently idle.
 const IDLE: f64 = 0.3;
 /// How many checks in a row have to find all servers idle to end the wait before its period is over.
-const IDLE_LOOKS: u32 = 3;
+const IDLE_CHECKS: u32 = 3;
 
 /// How long the cluster has to stay quiet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,8 +75,8 @@ pub(super) async fn settle(cx: &Context, cluster: &Cluster<'_>, after: &str, unt
     .await
 }
 
-/// Waits until the cluster is quiet, without a deadline. Returns in words how quiet it is, and how often it was disturbed. Progress
-/// is reported for `part` of the run.
+/// Waits until the cluster is quiet, without a deadline. Returns a description of its state, and how often it was
+/// disturbed. Progress is reported for `part` of the run.
 pub(super) async fn quiet(cx: &Context, cluster: &Cluster<'_>, part: &Part, until: QuietFor) -> (String, u32) {
     let began = Instant::now();
     let period = Duration::from_millis(cx.plan.settle_ms);
@@ -92,9 +92,9 @@ pub(super) async fn quiet(cx: &Context, cluster: &Cluster<'_>, part: &Part, unti
         }
         match step.next {
             Next::Settled(note) => return (format!("{note} on {}", names(&cluster.servers)), calm.disturbances),
-            Next::Look { left } => {
-                let pause = (asked.elapsed() * 4).clamp(LOOK_EVERY, LOOK_EVERY_MAX);
-                // The last look is at the end of the period, not a second later.
+            Next::Poll { left } => {
+                let pause = (asked.elapsed() * 4).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX);
+                // The last check happens at the end of the period, not a second later.
                 tokio::time::sleep(left.map_or(pause, |left| pause.min(left))).await;
             }
         }
@@ -105,7 +105,7 @@ fn names(servers: &[Server<'_>]) -> String {
     servers.iter().map(|server| server.node.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Why the cluster is not quiet. Two problems are the same where only the details differ.
+/// Why the cluster is not quiet. Two problems count as the same if only their details differ.
 #[derive(Debug, Clone)]
 struct Problem {
     what: String,
@@ -129,7 +129,7 @@ impl std::fmt::Display for Problem {
 enum Observation {
     /// The cluster does not work.
     Wrong(Problem),
-    /// The cluster works, but is short of time.
+    /// The cluster works, but is under strain.
     Strained(Problem),
     /// The cluster works, with time to spare.
     Good,
@@ -153,7 +153,7 @@ async fn look(cx: &Context, cluster: &Cluster<'_>, renewals: &mut Renewals, load
             strained.get_or_insert(Problem::new(format!("{name}: etcd answers late"), details));
         }
         let busy = cx.recorder.busy(name);
-        if let Some(busy) = busy.filter(|busy| loads.is_at_work(name, *busy, Instant::now())) {
+        if let Some(busy) = busy.filter(|busy| loads.is_busy(name, *busy, Instant::now())) {
             let details = format!("{:.0} % of its {}", busy * 100.0, text::count_of(server.node.vcpus, "vCPU"));
             strained.get_or_insert(Problem::new(format!("{name} is still at work"), details));
         }
@@ -209,8 +209,8 @@ async fn healthy(cx: &Context, server: &Server<'_>) -> Result<Duration, Problem>
 /// Checks etcd and the API of one server once.
 ///
 /// # Errors
-/// What is wrong, in words.
-pub(super) async fn look_at(cx: &Context, server: &Server<'_>) -> Result<(), String> {
+/// Returns a description of the problem.
+pub(super) async fn check_server(cx: &Context, server: &Server<'_>) -> Result<(), String> {
     healthy(cx, server).await.map(drop).map_err(|problem| problem.to_string())
 }
 
@@ -219,8 +219,8 @@ pub(super) async fn look_at(cx: &Context, server: &Server<'_>) -> Result<(), Str
 struct Loads(BTreeMap<String, (f64, Instant)>);
 
 impl Loads {
-    /// Whether a VM does more than it does when it is idle.
-    fn is_at_work(&mut self, node: &str, busy: f64, now: Instant) -> bool {
+    /// Whether a VM's load is above its idle level.
+    fn is_busy(&mut self, node: &str, busy: f64, now: Instant) -> bool {
         let (lowest, since) = self.0.entry(node.to_owned()).or_insert((busy, now));
         if busy < *lowest * 0.9 {
             (*lowest, *since) = (busy, now);
@@ -229,12 +229,13 @@ impl Loads {
     }
 }
 
-/// The leases k3s lives by, and when each was last seen to be renewed, by the host's clock.
+/// The vital leases, and when each was last seen to be renewed, by the host's clock.
 #[derive(Debug, Default)]
 struct Renewals(BTreeMap<String, (Lease, Instant)>);
 
 impl Renewals {
-    /// Takes in the API's answer. Returns the first lease that has changed its holder, or was not renewed for too long.
+    /// Records the API's answer. Returns a problem for the first lease that changed its holder or is overdue for
+    /// renewal.
     fn note(&mut self, leases: Vec<Lease>, now: Instant) -> Option<Problem> {
         let mut problem = None;
         for lease in leases.into_iter().filter(|lease| VITAL_LEASES.contains(&lease.name.as_str())) {
@@ -264,17 +265,17 @@ impl Renewals {
     }
 }
 
-/// Decides after each look whether the cluster has been quiet for long enough. Pure.
+/// Decides after each check whether the cluster has been quiet for long enough. Pure.
 #[derive(Debug)]
 struct QuietJudge {
     period: Duration,
-    /// How long a shortage of time counts as a disturbance; after that, it is accepted.
+    /// How long strain counts as a disturbance; after that, it is accepted.
     patience: Duration,
     until: QuietFor,
     /// Since when all was good.
     good_since: Option<Duration>,
-    idle_looks: u32,
-    /// The problem that was reported last; `None` where all was good.
+    idle_checks: u32,
+    /// The last problem reported; `None` if all was good.
     last_reported: Option<String>,
     /// A problem that lasted too long to be waited out, and does not end the run.
     accepted: Option<Problem>,
@@ -285,15 +286,15 @@ struct QuietJudge {
 /// What follows from a check.
 #[derive(Debug)]
 struct Step {
-    /// One line, where something has changed.
+    /// A progress message, if something has changed.
     message: Option<String>,
     next: Next,
 }
 
 #[derive(Debug)]
 enum Next {
-    /// Look again; `left` is what is left of the period.
-    Look { left: Option<Duration> },
+    /// Check again; `left` is the remainder of the period.
+    Poll { left: Option<Duration> },
     /// The cluster is settled; the text says how.
     Settled(String),
 }
@@ -305,7 +306,7 @@ impl QuietJudge {
             patience,
             until,
             good_since: None,
-            idle_looks: 0,
+            idle_checks: 0,
             last_reported: None,
             accepted: None,
             disturbances: 0,
@@ -314,7 +315,7 @@ impl QuietJudge {
 
     /// Judges a check that was made `at` this time since the wait began.
     fn judge(&mut self, at: Duration, look: Observation) -> Step {
-        self.idle_looks = if matches!(look, Observation::Idle) { self.idle_looks + 1 } else { 0 };
+        self.idle_checks = if matches!(look, Observation::Idle) { self.idle_checks + 1 } else { 0 };
         let disturbed = match look {
             Observation::Wrong(problem) => Some(problem),
             Observation::Strained(problem) if at < self.patience => Some(problem),
@@ -332,11 +333,11 @@ impl QuietJudge {
             let message =
                 (self.last_reported.as_ref() != Some(&problem.what)).then(|| format!("not settled: {problem}"));
             self.last_reported = Some(problem.what);
-            return Step { message, next: Next::Look { left: None } };
+            return Step { message, next: Next::Poll { left: None } };
         }
         let since = *self.good_since.get_or_insert(at);
         let held = at.saturating_sub(since);
-        let idle = self.until == QuietFor::Idle && self.idle_looks >= IDLE_LOOKS;
+        let idle = self.until == QuietFor::Idle && self.idle_checks >= IDLE_CHECKS;
         if held >= self.period || idle {
             let how = if idle && held < self.period { "idle" } else { "good" };
             let though = self.accepted.as_ref().map_or_else(String::new, |problem| format!(", though {problem};"));
@@ -346,7 +347,7 @@ impl QuietJudge {
             Some(problem) => format!("going on, though {problem}"),
             None => "quiet now".to_owned(),
         });
-        Step { message, next: Next::Look { left: Some(self.period - held) } }
+        Step { message, next: Next::Poll { left: Some(self.period - held) } }
     }
 }
 
@@ -364,23 +365,24 @@ mod tests {
         Observation::Strained(Problem::new("server-1 is still at work", format!("{percent} % of its 2 vCPUs")))
     }
 
-    /// Makes one check a second until the cluster is settled. Returns when that was, the final note, and the news on the way.
+    /// Runs one check a second until the cluster is settled. Returns when that was, the final note, and the progress
+    /// messages.
     fn run(calm: &mut QuietJudge, look: impl Fn(u32) -> Observation) -> (u32, String, Vec<String>) {
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for second in 0..1000 {
             let step = calm.judge(S * second, look(second));
-            told.extend(step.message);
+            reported.extend(step.message);
             if let Next::Settled(note) = step.next {
-                return (second, note, told);
+                return (second, note, reported);
             }
         }
-        panic!("never settled: {told:?}");
+        panic!("never settled: {reported:?}");
     }
 
     #[test]
-    fn a_load_that_has_stopped_falling_is_the_usual_one() {
+    fn load_that_has_stopped_falling_counts_as_normal() {
         let (mut loads, began) = (Loads::default(), Instant::now());
-        let mut at_work = |second, busy| loads.is_at_work("server-1", busy, began + Duration::from_secs(second));
+        let mut at_work = |second, busy| loads.is_busy("server-1", busy, began + Duration::from_secs(second));
         assert!(at_work(0, 0.95) && at_work(5, 0.8) && at_work(14, 0.7), "it still falls");
         assert!(at_work(20, 0.72) && !at_work(30, 0.72), "it has stopped");
         assert!(at_work(40, 0.9), "a VM that wants all it can get is at work");
@@ -390,16 +392,16 @@ mod tests {
     #[test]
     fn a_whole_period_has_to_be_good() {
         let mut calm = QuietJudge::new(S * 10, S * 100, QuietFor::WholePeriod);
-        let (at, note, told) = run(&mut calm, |second| if second == 7 { wrong("etcd") } else { Observation::Idle });
+        let (at, note, reported) = run(&mut calm, |second| if second == 7 { wrong("etcd") } else { Observation::Idle });
         assert_eq!((at, note.as_str(), calm.disturbances), (18, "good for 10.0 s", 1));
-        assert_eq!(told, ["not settled: /readyz fails: etcd", "quiet now"]);
+        assert_eq!(reported, ["not settled: /readyz fails: etcd", "quiet now"]);
     }
 
     #[test]
-    fn what_comes_next_need_not_wait_for_a_cluster_that_idles() {
+    fn idle_cluster_ends_the_wait_early() {
         let (at, note, _) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), |_| Observation::Idle);
         assert_eq!((at, note.as_str()), (2, "idle for 2.00 s"));
-        // One that merely works is watched for the whole period.
+        // A cluster that works but is not idle is watched for the whole period.
         let (at, ..) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), |_| Observation::Good);
         assert_eq!(at, 10);
         let (at, ..) = run(&mut QuietJudge::new(Duration::ZERO, S, QuietFor::Idle), |_| Observation::Good);
@@ -407,32 +409,35 @@ mod tests {
     }
 
     #[test]
-    fn the_storm_of_a_first_start_is_waited_out_and_told_once() {
+    fn startup_load_is_waited_out_and_reported_once() {
         let storm = |second| if second < 60 { busy(90 + second % 10) } else { Observation::Good };
-        let (at, _, told) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), storm);
+        let (at, _, reported) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), storm);
         assert_eq!(at, 70);
-        assert_eq!(told, ["not settled: server-1 is still at work: 90 % of its 2 vCPUs", "quiet now"]);
+        assert_eq!(reported, ["not settled: server-1 is still at work: 90 % of its 2 vCPUs", "quiet now"]);
     }
 
     #[test]
-    fn a_host_that_is_always_short_is_no_reason_to_fail() {
-        let (at, note, told) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), |_| busy(99));
+    fn permanent_strain_does_not_fail_the_phase() {
+        let (at, note, reported) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), |_| busy(99));
         assert_eq!(at, 110);
         assert!(note.contains("though server-1 is still at work: 99 %"), "{note}");
-        assert_eq!(told.len(), 2, "{told:?}");
+        assert_eq!(reported.len(), 2, "{reported:?}");
         // A cluster that does not work is never accepted.
         let mut calm = QuietJudge::new(S * 10, S * 100, QuietFor::Idle);
-        assert!((0..900).all(|second| matches!(calm.judge(S * second, wrong("a")).next, Next::Look { .. })));
+        assert!((0..900).all(|second| matches!(calm.judge(S * second, wrong("a")).next, Next::Poll { .. })));
     }
 
     #[test]
-    fn the_same_trouble_is_told_once_whatever_its_details() {
-        let (_, _, told) = run(&mut QuietJudge::new(S, S, QuietFor::WholePeriod), |second| match second {
+    fn same_problem_is_reported_once_whatever_its_details() {
+        let (_, _, reported) = run(&mut QuietJudge::new(S, S, QuietFor::WholePeriod), |second| match second {
             0..=9 => wrong(&second.to_string()),
             10 => Observation::Wrong(Problem::new("etcd is unhealthy", "no leader")),
             _ => Observation::Good,
         });
-        assert_eq!(told, ["not settled: /readyz fails: 0", "not settled: etcd is unhealthy: no leader", "quiet now"]);
+        assert_eq!(
+            reported,
+            ["not settled: /readyz fails: 0", "not settled: etcd is unhealthy: no leader", "quiet now"]
+        );
     }
 
     #[test]

@@ -18,9 +18,9 @@ pub struct StartedLab {
     pub(super) guests: BTreeMap<String, Guest>,
     pub(super) supervisor: Supervisor,
     pub(super) dirs: LabDirs,
-    /// The lab's share of this machine, claimed for as long as it stands.
+    /// The lab's share of this host, claimed for as long as the lab exists.
     pub(super) ticket: Option<Ticket>,
-    /// Can freeze the lab; `None` where the run never got as far as starting machines.
+    /// Can freeze the lab; `None` if the run never got as far as starting VMs.
     pub(super) freezer: Option<Freezer>,
 }
 
@@ -46,16 +46,16 @@ impl StartedLab {
     /// Ends the run's own connections to the guests, once the run has no use for them.
     pub async fn disconnect(&mut self) {
         for guest in std::mem::take(&mut self.guests).into_values() {
-            // A guest that hangs must not hold up its own end.
+            // A hanging guest must not delay its own shutdown.
             let _ = tokio::time::timeout(Duration::from_millis(500), guest.disconnect()).await;
         }
     }
 
-    /// Writes the machines to the disk for `harness thaw`, under this name, or else the one that the lab has. Returns the name. The
-    /// machines stay paused. `on_wait` hears what it has to wait for first.
+    /// Writes the VMs to disk for `harness thaw`, under `name` or else the lab's current name. Returns the name used.
+    /// The VMs stay paused. `on_wait` is called with the reason if this has to wait first.
     ///
     /// # Errors
-    /// Why it was not possible, in words. The machines that ran go on then.
+    /// Returns the reason on failure. The VMs that were running are then resumed.
     pub async fn freeze(&self, name: Option<&str>, on_wait: &impl Fn(&str)) -> Result<String, String> {
         let freezer = self.freezer.as_ref().ok_or("its run has started no machine")?;
         let name = name.unwrap_or(freezer.name());
@@ -68,7 +68,7 @@ impl StartedLab {
         self.dirs.sockets()
     }
 
-    /// Completes when no machine of the lab runs any more: there is nothing left to look into.
+    /// Completes when all VMs of the lab have exited, so that nothing is left to inspect.
     pub async fn emptied(&self) {
         self.lab.emptied().await;
     }

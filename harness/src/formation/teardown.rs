@@ -20,14 +20,14 @@ const REMOVE_MAX: Duration = Duration::from_secs(5);
 pub struct Leftovers {
     /// Processes and files that could not be removed, which is a bug.
     pub leftovers: Vec<String>,
-    /// Folders whose removal was given up, and processes that no signal ends, since a disk does not answer.
+    /// Folders whose removal timed out and processes that cannot be killed, because a disk is unresponsive.
     pub abandoned: Vec<String>,
 }
 
 /// Removes a lab's folders.
 ///
 /// # Errors
-/// What is left, in words, where their disk does not answer.
+/// Describes what remains if the disk is unresponsive.
 pub async fn remove(dirs: LabDirs) -> Result<Result<(), RecordError>, String> {
     let folder = dirs.disks().to_owned();
     tokio::time::timeout(REMOVE_MAX, blocking(move || dirs.remove())).await.map_err(|_| {
@@ -46,9 +46,9 @@ pub(super) async fn teardown(cx: &Context, started_lab: StartedLab) -> Leftovers
     remains
 }
 
-/// Records that the lab is kept. Its guests go on logging, so a last line in each log of the run folder says
-/// that the run's part ends there.
-pub(super) fn put_off<'a>(cx: &Context, nodes: impl Iterator<Item = &'a String>) {
+/// Records that the lab is kept. Its guests keep logging, so each log in the run folder gets a last line that marks the
+/// end of the run.
+pub(super) fn record_kept<'a>(cx: &Context, nodes: impl Iterator<Item = &'a String>) {
     cx.skip(Phase::Teardown, "the lab is kept");
     for node in nodes {
         for (file, what, command) in [("journal.log", "journal", "logs"), ("console.log", "console", "console")] {

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use crate::formation::cluster_access::{Cluster, Server};
 use crate::formation::context::{Context, PhaseResult};
 use crate::formation::ready_nodes::{describe, expected, wait_ready};
-use crate::formation::settle::{LOOK_EVERY, look_at};
+use crate::formation::settle::{POLL_INTERVAL, check_server};
 use cluster::NodeState;
 use plan::{ETCD_PEER_PORT, Phase};
 use record::event::Part;
@@ -74,11 +74,11 @@ fn list(ips: &[IpAddr]) -> String {
 /// still wrong at the deadline does.
 pub(super) async fn verify_server(cx: &Context, server: &Server<'_>, part: &Part) {
     loop {
-        match tokio::try_join!(look_at(cx, server), check_members(cx, server)) {
+        match tokio::try_join!(check_server(cx, server), check_members(cx, server)) {
             Ok(_) => return,
             Err(why) => cx.part_progress(part, format!("{}: {why}", server.node.name)),
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -17,8 +17,8 @@ use crate::formation::ready_nodes::{describe, expected, wait_ready};
 use crate::formation::settle::{QuietFor, quiet};
 use crate::formation::verify::{as_planned, verify_server};
 
-/// Waits until a node that has joined is a member in every respect: Ready, in etcd where it is a server, and the servers are quiet.
-/// `through` are the servers that it has joined through, of which one serves the API.
+/// Waits until a joined node is a full member: it is Ready, a server is in etcd, and the servers are quiet. `through`
+/// lists the servers that it joined through, one of which serves the API.
 ///
 /// # Errors
 /// A connection to a server that cannot be opened.
@@ -58,7 +58,7 @@ pub(crate) async fn wait_whole(
 ) -> Result<String, Failure> {
     let mut servers = Vec::new();
     for node in cx.servers() {
-        // Opened anew: etcd's certificates may have been renewed.
+        // Reconnect: etcd's certificates may have been renewed.
         if let Some(guest) = guests.get(&node.name) {
             servers.push(Server::open(cx, guest, node, access).await?);
         }

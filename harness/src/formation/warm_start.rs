@@ -207,7 +207,7 @@ async fn usable(cx: &Context, store: &Store, name: &ClusterName, fit: &Fit) -> R
             let mut others = blocking(move || from.clusters_named(&scenario, FIT)).await.unwrap_or_default();
             // A lab that was frozen under the scenario's name has no such file.
             others.retain(|(_, fit)| fit.is_some());
-            return Err(fit.why_none(&name.k3s, &others));
+            return Err(fit.explain_mismatch(&name.k3s, &others));
         }
         Err(error) => {
             let why = chain_of(&error).join(": ");
@@ -282,7 +282,7 @@ pub(super) async fn resume(cx: &Context, guests: &BTreeMap<String, Guest>) -> Re
 /// The API of the cluster's first server that has one and is among these guests.
 ///
 /// # Errors
-/// The product's failure, where its kubeconfig cannot be used.
+/// A product failure if its kubeconfig is unusable.
 pub(super) fn api(cx: &Context, guests: &BTreeMap<String, Guest>, access: &Access) -> Result<ClusterApi, Failure> {
     let guest = cx.api_servers().into_iter().find_map(|node| guests.get(&node.name));
     let guest = guest.ok_or_else(|| Failure::environment("no server of the cluster answers"))?;

@@ -1,4 +1,4 @@
-//! Warns where a thawed lab differs from its plan. That is no error: a lab can be frozen in any state.
+//! Warns if a thawed lab differs from its plan. That is not an error: a lab can be frozen in any state.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -16,15 +16,17 @@ use crate::formation::members::read_access_and_members;
 use crate::formation::{network, warm_start};
 use crate::steps::Changes;
 
-/// How long a guest may take to have its interfaces as planned, besides a look on hardware. The guest itself waits 5 s less.
+/// Timeout for a guest's interfaces to match the plan: a fixed part, and one check on hardware. The guest itself waits
+/// 5 s less.
 const INTERFACES_MAX: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(2));
-/// How long all nodes may take to renew their heartbeats, each of which does so every 10 s; and besides, to be asked on hardware.
+/// Timeout for all nodes to renew their heartbeats, which each does every 10 s: a fixed part, and the query on
+/// hardware.
 const HEARTBEATS_MAX: (Duration, Duration) = (Duration::from_secs(11), Duration::from_secs(2));
 
 /// Warns of interfaces, bonds, paths and heartbeats that are not as planned.
 ///
 /// # Errors
-/// Only where the wait is ended, by an alarm or its deadline.
+/// Fails only if the alarm or the deadline aborts the wait.
 pub(super) async fn warn_of(cx: &Context, guests: &BTreeMap<String, Guest>, changes: &Changes) -> Result<(), Failure> {
     cx.phase(Phase::Verify, None, "interfaces, bonds, paths and heartbeats to be compared with the plan", async {
         let interfaces = cx.plan.nodes.iter().filter_map(|node| Some(interfaces(cx, guests.get(&node.name)?, node)));
@@ -43,17 +45,17 @@ pub(super) async fn warn_of(cx: &Context, guests: &BTreeMap<String, Guest>, chan
     .await
 }
 
-/// What of a guest's interfaces is not as planned.
+/// Describes how a guest's interfaces differ from the plan, if they do.
 async fn interfaces(cx: &Context, guest: &Guest, node: &NodePlan) -> Option<String> {
-    let (alone, look) = INTERFACES_MAX;
-    match network::look(guest, node, alone + cx.limit(look)).await {
+    let (alone, probe_interfaces) = INTERFACES_MAX;
+    match network::probe_interfaces(guest, node, alone + cx.limit(probe_interfaces)).await {
         Ok(answer) if answer.missing.is_empty() => None,
         Ok(answer) => Some(format!("{} lacks {}", node.name, answer.missing.join("; "))),
         Err(failure) => Some(format!("{}: {}", node.name, failure.one_line())),
     }
 }
 
-/// Which nodes of the cluster do not renew their heartbeats, or why the cluster does not tell.
+/// Describes which nodes do not renew their heartbeats, or why the cluster cannot be queried.
 async fn silent(cx: &Context, guests: &BTreeMap<String, Guest>, changes: &Changes) -> Option<String> {
     cx.plan.members().next()?;
     let part = Part::of(Phase::Verify, None);
@@ -65,7 +67,7 @@ async fn silent(cx: &Context, guests: &BTreeMap<String, Guest>, changes: &Change
     let renewed = async {
         let access = read_access_and_members(cx, guests, changes).await?;
         let api = warm_start::api(cx, guests, &access)?;
-        // A machine that is off or does not answer was told of before.
+        // VMs that are off or unresponsive have already been reported.
         let nodes = cx.members().into_iter().map(|node| node.name.clone()).filter(|name| guests.contains_key(name));
         warm_start::wait_renewed(cx, &api, nodes.collect(), report).await;
         Ok::<_, Failure>(())

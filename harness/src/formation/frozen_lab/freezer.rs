@@ -25,18 +25,18 @@ use crate::formation::started_lab::StartedLab;
 use crate::formation::{boot, frozen_files, warm_start};
 use crate::steps::CHANGES;
 
-/// How long the wait for the moment before the next heartbeats may take, which are 10 s apart; and besides, what comes before it on
-/// hardware.
+/// Timeout for reaching the moment before the next heartbeats, which are 10 s apart: a fixed part, and the preceding
+/// work on hardware.
 const DUE_MAX: (Duration, Duration) = (Duration::from_secs(27), Duration::from_secs(10));
 
-/// Freezes the lab of a run that is over. Returns whether that has worked; if so, the machines stay paused.
+/// Freezes the lab of a finished run. Returns whether that succeeded; if so, the VMs stay paused.
 pub(in crate::formation) async fn freeze(cx: &Context, lab: &StartedLab, has_passed: bool) -> bool {
     let began = cx.begin(Phase::Teardown, "the lab to be frozen");
     let on_wait = |waits: &str| cx.progress(Phase::Teardown, None, waits);
     let freeze = async {
-        // The state that a run has failed in may not last.
+        // Do not wait after a failure: the failing state may be transient.
         let paused = if has_passed { pause_when_due(cx, lab).await } else { BTreeSet::new() };
-        // What is frozen is the state that the run has ended in, however long this has to wait for other processes.
+        // Pause now to capture the run's final state, however long freezing has to wait for other processes.
         lab.lab.pause(paused).await.map_err(|failure| failure.one_line())?;
         lab.freeze(None, &on_wait).await
     };
@@ -55,8 +55,8 @@ pub(in crate::formation) async fn freeze(cx: &Context, lab: &StartedLab, has_pas
     written.is_ok()
 }
 
-/// Waits for the moment just before the nodes of the cluster renew their heartbeats, so that they do so soon after they go on. Returns
-/// the machines that are paused by then. Does not wait where there is no cluster, or where one of its machines is off.
+/// Waits until just before the nodes renew their heartbeats, so that they renew soon after resuming. Returns the VMs
+/// that are paused by then. Does not wait if there is no cluster, or one of its VMs is off.
 async fn pause_when_due(cx: &Context, lab: &StartedLab) -> BTreeSet<String> {
     let Some(guest) = cx.api_servers().into_iter().find_map(|node| lab.guests.get(&node.name)) else {
         return BTreeSet::new();
@@ -72,11 +72,11 @@ async fn pause_when_due(cx: &Context, lab: &StartedLab) -> BTreeSet<String> {
         Ok(warm_start::wait_until_due(cx, Phase::Teardown, &api, &lab.lab, &lab.guests).await)
     };
     let (alone, asking) = DUE_MAX;
-    // Frozen at another moment, the lab takes some seconds longer to go on.
+    // If frozen at another moment, the lab only takes a few seconds longer to resume.
     cx.guard.race("the next heartbeats", alone + cx.limit(asking), wait).await.unwrap_or_default()
 }
 
-/// What it takes to freeze a lab, besides its machines.
+/// Everything needed to freeze a lab, apart from its VMs.
 pub(in crate::formation) struct Freezer {
     /// The lab's name: the id of its run, if it was given no other.
     name: String,
@@ -84,14 +84,14 @@ pub(in crate::formation) struct Freezer {
     keys: Arc<Keys>,
     image: Image,
     store: Store,
-    /// Ask QEMU for its version.
+    /// Used to query QEMU's version.
     tools: OwnedTools,
-    /// How long it may wait for other processes that use the store: as long as an image may take to be built.
+    /// Timeout for waiting on other processes that use the store; the same as for building an image.
     wait_max: Duration,
 }
 
 impl Freezer {
-    /// The freezer for the lab of this name; `None` where its run has no image or no keys yet.
+    /// The freezer for the lab of this name; `None` if its run has no image or no keys yet.
     pub(in crate::formation) fn new(
         name: String,
         cx: &Context,
@@ -103,13 +103,13 @@ impl Freezer {
         Some(Self { name, plan, keys, image, store, tools, wait_max: cx.deadline(Phase::Image) })
     }
 
-    /// What `harness thaw` knows the lab by.
+    /// The name that identifies the lab to `harness thaw`.
     pub(in crate::formation) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Writes the machines to the disk, and leaves them paused. This replaces what was frozen under the same name before. If it has to
-    /// wait for another process first, it passes that on to `on_wait`. Where it fails, the machines that ran go on.
+    /// Writes the VMs to disk and leaves them paused, replacing any lab frozen under the same name. Calls `on_wait` if
+    /// it has to wait for another process. On failure, the VMs that were running are resumed.
     pub(in crate::formation) async fn freeze(
         &self,
         name: &str,
@@ -135,7 +135,7 @@ impl Freezer {
         }
     }
 
-    /// Writes the machines, which are paused, into `place`, and registers them in the store. Each of the two has this limit.
+    /// Writes the paused VMs into `place` and registers them in the store. `limit` applies to each step separately.
     async fn store_in(
         &self,
         place: NewCluster,

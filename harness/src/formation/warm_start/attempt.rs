@@ -1,4 +1,4 @@
-//! Tells machines that were frozen, or are to go on for a later run, which attempt of a campaign they work for.
+//! Writes the current campaign attempt into VMs that were resumed from, or frozen for, another run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use scenario::Environment;
 
 use crate::formation::context::{Context, PhaseResult, guest_failure};
 
-/// How long a guest may take to be told, on hardware.
-const TELL_MAX: Duration = Duration::from_secs(10);
+/// Timeout, on hardware, for writing the attempt to a guest.
+const WRITE_MAX: Duration = Duration::from_secs(10);
 
 /// Writes the attempt's number and seed into every guest, if the run is an attempt. k3s has them in its environment from its next
 /// start on.
 ///
 /// # Errors
-/// Where a guest cannot be told.
+/// Fails if the file cannot be written in a guest.
 pub(super) async fn write_to_guests(
     cx: &Context,
     phase: Phase,
@@ -30,17 +30,17 @@ pub(super) async fn write_to_guests(
         return Ok(());
     }
     cx.phase(phase, None, "the machines to be told their attempt", async {
-        try_join_all(targets.into_iter().map(|(node, file, guest)| tell_one(cx, guest, node, file))).await?;
+        try_join_all(targets.into_iter().map(|(node, file, guest)| write_to_guest(cx, guest, node, file))).await?;
         Ok(PhaseResult::new((), "they know their attempt"))
     })
     .await
 }
 
-async fn tell_one(cx: &Context, guest: &Guest, node: &NodePlan, file: &FilePlan) -> Result<(), Failure> {
+async fn write_to_guest(cx: &Context, guest: &Guest, node: &NodePlan, file: &FilePlan) -> Result<(), Failure> {
     let text = quote(&for_k3s(&String::from_utf8_lossy(&file.content), &node.environment));
     let then = format!("printf %s {text} > {}", NodePlan::K3S_ATTEMPT_PATH);
     let mode = u32::from_str_radix(&file.mode, 8).unwrap_or(0o644);
-    let written = guest.write_file_then(&file.path, mode, &file.content, &then, cx.limit(TELL_MAX)).await;
+    let written = guest.write_file_then(&file.path, mode, &file.content, &then, cx.limit(WRITE_MAX)).await;
     written.map(drop).map_err(|error| guest_failure("telling the guest its attempt", &error).on(guest.node()))
 }
 

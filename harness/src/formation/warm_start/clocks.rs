@@ -1,4 +1,4 @@
-//! The clocks of frozen guests: they have stood still, and are set when the guests go on.
+//! The clocks of frozen guests, which stop while frozen and are set on resume.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -12,26 +12,26 @@ use record::failure::Failure;
 
 use crate::formation::context::Context;
 
-/// How long it may take to have a guest count its time otherwise, on hardware.
+/// Timeout, on hardware, for switching a guest's clock source.
 const CHOOSE_MAX: Duration = Duration::from_secs(10);
-/// Where Linux is told what to count time by.
+/// The file that selects Linux's clock source.
 const CLOCK_SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
 
-/// What the clocks of frozen guests showed when the guests went on.
+/// What the clocks of frozen guests showed on resume.
 #[derive(Debug, Default)]
 pub(super) struct Clocks {
-    /// When the machines went on, by the host's clock.
+    /// When the VMs resumed, by the host's clock.
     resumed: OnceLock<Timestamp>,
     guests: Mutex<BTreeMap<String, Timestamp>>,
 }
 
 impl Clocks {
-    /// Notes that the machines go on now.
+    /// Records that the VMs resume now.
     pub(super) fn note_resumed(&self) {
         self.resumed.get_or_init(Timestamp::now);
     }
 
-    /// Whether the machines have gone on.
+    /// Whether the VMs have resumed.
     pub(super) fn has_resumed(&self) -> bool {
         self.resumed.get().is_some()
     }
@@ -57,33 +57,34 @@ impl Clocks {
 /// Sets the guests' clocks, which have stood still.
 ///
 /// # Errors
-/// Where a guest's clock cannot be set.
+/// Fails if a guest's clock cannot be set.
 pub(super) async fn set_clocks(guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
     try_join_all(guests.values().map(set_clock)).await.map(drop)
 }
 
-/// Has a guest count time by QEMU's timer if it goes on where the time stamp counter has another frequency.
+/// Switches a guest's clock source to QEMU's HPET if this host's time stamp counter has a different frequency.
 ///
 /// # Errors
-/// Where the guest cannot do that.
+/// Fails if the guest cannot switch.
 pub(super) async fn choose_clock(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     if !cx.warm.as_ref().is_some_and(|warm| warm.tsc_differs) {
         return Ok(());
     }
     let chosen = guest.exec_ok(&format!("echo hpet > {CLOCK_SOURCE}"), cx.limit(CHOOSE_MAX)).await;
-    chosen.map(drop).map_err(|error| not_right(guest.node(), &error))
+    chosen.map(drop).map_err(|error| clock_failure(guest.node(), &error))
 }
 
 /// Sets a guest's clock. Returns how far it was behind.
 ///
 /// # Errors
-/// Where the guest's clock cannot be set.
+/// Fails if the guest's clock cannot be set.
 pub(super) async fn set_clock(guest: &Guest) -> Result<SignedDuration, Failure> {
-    guest.set_clock().await.map_err(|error| not_right(guest.node(), &error))
+    guest.set_clock().await.map_err(|error| clock_failure(guest.node(), &error))
 }
 
-/// The failure of a guest whose clock is not right again. The harness had stopped it, so k3s is not to blame, whatever the guest says.
-fn not_right(node: &str, error: &GuestError) -> Failure {
+/// The failure to correct a guest's clock. The harness had stopped the clock, so k3s is not to blame, whatever the
+/// guest answers.
+fn clock_failure(node: &str, error: &GuestError) -> Failure {
     Failure::from_error(Blame::Environment, "setting the guest's clock", error).on(node)
 }
 
@@ -92,14 +93,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_the_harness_has_stopped_is_not_the_products_fault() {
+    fn clock_failure_is_not_blamed_on_the_product() {
         let (what, reason) = ("the guest's clocks".to_owned(), "it does not stay where it is set".to_owned());
-        let failure = not_right("a", &GuestError::Malformed { node: "a".to_owned(), what, reason });
+        let failure = clock_failure("a", &GuestError::Malformed { node: "a".to_owned(), what, reason });
         assert_eq!((failure.blame, failure.node.as_deref()), (Blame::Environment, Some("a")));
     }
 
     #[test]
-    fn a_renewal_before_the_clock_is_set_is_one_after_the_freezing() {
+    fn renewal_before_the_clock_is_set_counts_as_after_the_freeze() {
         let clocks = Clocks::default();
         assert!(!clocks.has_resumed());
         clocks.note_resumed();

@@ -20,7 +20,7 @@ const DISCARD_MAX: Duration = Duration::from_secs(30);
 /// the environment: the product is not at fault for having been frozen.
 pub(in crate::formation) async fn discard_frozen(cx: &Context, failure: Failure) -> Failure {
     let Some(warm @ Warm { store, machines: Machines::Frozen(frozen), .. }) = &cx.warm else { return failure };
-    if !is_theirs(&failure, warm.has_resumed(), cx.guard.alarm().as_ref()) {
+    if !may_be_caused_by_freezing(&failure, warm.has_resumed(), cx.guard.alarm().as_ref()) {
         return failure;
     }
     let (store, own) = (store.clone(), frozen.clone());
@@ -28,7 +28,7 @@ pub(in crate::formation) async fn discard_frozen(cx: &Context, failure: Failure)
         let removed = blocking(move || store.discard_cluster(own.id(), Some(&own))).await;
         removed.map_err(|error| Failure::from_error(Blame::Environment, "removing the frozen machines", &error))
     };
-    // The alarm may be why the run has failed. It does not end this.
+    // The alarm may be why the run failed. It must not abort the removal.
     let guard = cx.guard.after_failure();
     let hint = match guard.race("the frozen machines to be removed", DISCARD_MAX, removed).await {
         Ok(true) => "what was frozen is removed: run it again, and it starts new machines".to_owned(),
@@ -38,9 +38,9 @@ pub(in crate::formation) async fn discard_frozen(cx: &Context, failure: Failure)
     Failure { blame: Blame::Environment, ..failure }.hint(hint)
 }
 
-/// Whether frozen machines can be the cause of a failure: QEMU has refused their memory, or something has failed since they went on.
-/// They are not where the run was interrupted, or where this machine has failed them.
-fn is_theirs(failure: &Failure, resumed: bool, alarm: Option<&Alarm>) -> bool {
+/// Whether the frozen VMs may have caused a failure: QEMU rejected their memory, or something failed after they
+/// resumed. They are ruled out if the run was interrupted, or the host is at fault.
+fn may_be_caused_by_freezing(failure: &Failure, resumed: bool, alarm: Option<&Alarm>) -> bool {
     let by_host = matches!(alarm, Some(Alarm::Machine { blame: Blame::Environment, .. })) || failure.is_no_space();
     let refused = failure.chain.iter().any(|part| part.contains(Vm::MEMORY_REFUSED));
     failure.blame != Blame::Interrupted && (refused || resumed && !by_host)
@@ -59,18 +59,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frozen_machines_answer_only_for_what_can_be_their_fault() {
+    fn frozen_vms_are_only_blamed_for_failures_they_can_cause() {
         let silent = Failure::environment("the guest did not answer over SSH");
         let refused = Failure::environment("starting the VM of a").because(format!("QEMU {}", Vm::MEMORY_REFUSED));
-        assert!(is_theirs(&refused, false, None));
-        assert!(!is_theirs(&Failure::environment("starting switch a"), false, None), "they did not run yet");
-        assert!(is_theirs(&silent, true, None));
-        assert!(!is_theirs(&Failure::environment("write: No space left on device"), true, None));
-        assert!(!is_theirs(&Failure::new(Blame::Interrupted, "interrupted by SIGINT"), true, None));
+        assert!(may_be_caused_by_freezing(&refused, false, None));
+        assert!(
+            !may_be_caused_by_freezing(&Failure::environment("starting switch a"), false, None),
+            "they did not run yet"
+        );
+        assert!(may_be_caused_by_freezing(&silent, true, None));
+        assert!(!may_be_caused_by_freezing(&Failure::environment("write: No space left on device"), true, None));
+        assert!(!may_be_caused_by_freezing(&Failure::new(Blame::Interrupted, "interrupted by SIGINT"), true, None));
         let killed = Alarm::ended("a".to_owned(), true, "QEMU killed by signal 9".to_owned(), String::new());
-        assert!(!is_theirs(&killed.to_failure(), true, Some(&killed)));
+        assert!(!may_be_caused_by_freezing(&killed.to_failure(), true, Some(&killed)));
         let (machine, what) = ("a".to_owned(), "the guest's kernel panicked".to_owned());
         let panicked = Alarm::Machine { machine, is_node: true, what, tail: String::new(), blame: Blame::Product };
-        assert!(is_theirs(&panicked.to_failure(), true, Some(&panicked)));
+        assert!(may_be_caused_by_freezing(&panicked.to_failure(), true, Some(&panicked)));
     }
 }

@@ -1,9 +1,9 @@
-//! The heartbeats of a frozen cluster: at which moments to pause its machines, so that they follow soon after these go on, and whether
-//! they have followed.
+//! The heartbeats of a frozen cluster: chooses when to pause each VM so that its heartbeat follows soon after resume,
+//! and waits for these heartbeats.
 //!
-//! Each kubelet renews its heartbeat every 10 s, at a moment of its own, by a timer that stands still while its machine is paused. So
-//! each machine is paused just before its renewal, and waits for the others. A machine that goes on renews its heartbeat at the time
-//! that its clock shows then: that of its pause, until the clock is set.
+//! Each kubelet renews its heartbeat every 10 s, at its own offset, on a timer that stops while its VM is paused. So
+//! each VM is paused just before its renewal, and waits for the others. A resumed VM stamps its heartbeat with its own
+//! clock, which continues from the time of the pause until it is set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,19 +20,19 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::formation::context::Context;
 
-/// How often a kubelet renews its heartbeat, unless k3s is told otherwise.
+/// How often a kubelet renews its heartbeat by default.
 const PERIOD_MS: i64 = 10_000;
 /// How long before its renewal a machine is paused. Pausing it takes a moment.
 const LEAD_MS: i64 = 1_000;
 /// The longest time for which a machine waits for the others. Two machines need no more than half of a period.
 const HOLD_MAX_MS: i64 = PERIOD_MS / 2;
-/// An older heartbeat does not tell when the next one is due.
+/// Maximum age of a heartbeat from which the next one can be predicted.
 const AGE_MAX_MS: i64 = PERIOD_MS + 2_000;
 /// How often the cluster is asked for heartbeats, which mostly follow within a second or two.
 const ASK_EVERY: Duration = Duration::from_millis(150);
 
-/// Waits for the moment just before the heartbeats are renewed, for two and a half periods at most, and returns the machines that are
-/// paused by then. Does not wait where the cluster does not tell. Reports its progress for `phase`.
+/// Waits until just before the heartbeats are renewed, for two and a half periods at most, and returns the VMs that are
+/// paused by then. Does not wait if the renewals cannot be predicted. Reports its progress for `phase`.
 pub(in crate::formation) async fn wait_until_due(
     cx: &Context,
     phase: Phase,
@@ -41,7 +41,8 @@ pub(in crate::formation) async fn wait_until_due(
     guests: &BTreeMap<String, Guest>,
 ) -> BTreeSet<String> {
     let (part, members, mut paused) = (Part::of(phase, None), cx.members(), BTreeSet::new());
-    // Without a majority of its members, etcd elects no leader in half of its time for that, and k3s's own leases last longer.
+    // Stay within half of etcd's election timeout, so that no election starts while the quorum is paused. k3s's own
+    // leases last longer.
     let hold_max_ms = HOLD_MAX_MS.min(i64::try_from(cx.plan.timing.election_ms() / 2).unwrap_or(HOLD_MAX_MS));
     let (read, moments) = match next_moments(&members, api, guests, hold_max_ms).await {
         Ok(next) => next,
@@ -57,7 +58,7 @@ pub(in crate::formation) async fn wait_until_due(
     cx.part_progress(&part, format!("frozen in {}, just before the next heartbeats", human_ms(text::millis(last))));
     for (moment, name) in in_turn {
         sleep_until(read + moment).await;
-        // Those that are due last are paused with the rest of the lab.
+        // The VMs that are due last are paused with the rest of the lab.
         if let Some(vm) = lab.vm(name).filter(|_| moment < last)
             && !matches!(vm.pause().await, Ok(false))
         {
@@ -67,8 +68,8 @@ pub(in crate::formation) async fn wait_until_due(
     paused
 }
 
-/// When to pause each node, from the moment that is returned first. A machine that has just gone on from its frozen memory renews its
-/// heartbeat once by a clock that is not yet set. The next renewal is waited for then.
+/// Returns a reference instant, and the delay from it at which to pause each node. A VM that has just resumed renews
+/// its heartbeat once with a clock that is not yet set; in that case this waits for the next renewal.
 async fn next_moments(
     members: &[&NodePlan],
     api: &ClusterApi,
@@ -98,9 +99,9 @@ async fn next_moments(
     }
 }
 
-/// When to pause each node, from now on: just before it renews its heartbeat, in the order in which the renewals follow each other most
-/// closely. The last ones are paused earlier, where the first one would have to wait longer than it may. `last` has the last renewal of
-/// every node. `None` where one of them does not tell when the next is due.
+/// The delay from `now` at which to pause each node: just before it renews its heartbeat, in the order that keeps the
+/// pauses closest together. The last nodes are paused early if the first would otherwise wait longer than
+/// `hold_max_ms`. `last` holds each node's last renewal. `None` if the next renewal of any node cannot be predicted.
 fn moments(last: &[Timestamp], now: Timestamp, hold_max_ms: i64) -> Option<Vec<Duration>> {
     let ages: Vec<i64> = last.iter().map(|last| now.duration_since(*last).as_millis() as i64).collect();
     if ages.iter().any(|age| !(-LEAD_MS..=AGE_MAX_MS).contains(age)) {
@@ -115,7 +116,7 @@ fn moments(last: &[Timestamp], now: Timestamp, hold_max_ms: i64) -> Option<Vec<D
     Some(waits.iter().map(moment).collect())
 }
 
-/// Waits until each of these nodes has renewed its heartbeat since it went on. `report` hears who has not yet.
+/// Waits until each of these nodes has renewed its heartbeat since it resumed. Passes the pending nodes to `report`.
 pub(in crate::formation) async fn wait_renewed(
     cx: &Context,
     api: &ClusterApi,
@@ -147,7 +148,7 @@ mod tests {
 
     use super::*;
 
-    /// When each node is paused, where they have renewed their heartbeats so many milliseconds ago.
+    /// When each node is paused, given the ages of their heartbeats in milliseconds.
     fn paused(ages: &[i64], hold_max_ms: i64) -> Option<Vec<i64>> {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
         let last: Vec<_> = ages.iter().map(|age| now - SignedDuration::from_millis(*age)).collect();
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_that_are_old_or_missing_tell_nothing() {
+    fn old_or_missing_heartbeats_give_no_prediction() {
         assert_eq!(paused(&[], 1), None);
         assert_eq!(paused(&[1_000, 13_000], 1), None);
         assert_eq!(paused(&[-60_000], 1), None, "the guest's clock is wrong");
