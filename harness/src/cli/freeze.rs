@@ -1,7 +1,8 @@
-//! `harness freeze`: writes a kept lab to the disk, and ends it; or forms the cluster of a scenario for that.
+//! `harness freeze`: writes a kept lab to disk and stops it, or first forms a scenario's cluster to freeze.
 //!
-//! Only the process that owns the lab's machines can do that. It listens on a socket beside the lab's others: a connection is a
-//! request to freeze the lab. It has one line with the lab's new name, which may be empty, and is answered with one line.
+//! Only the process that owns the lab's VMs can freeze them. It listens on a socket in the lab's socket folder, and
+//! each connection is a freeze request. A request is one line with the lab's new name, which may be empty. The answer
+//! is one line, too.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream as StdUnixStream;
@@ -48,18 +49,18 @@ you like. What was frozen under the same name before is replaced. A thawed lab k
 A scenario's cluster is formed first, without the steps that come after that. Where it does not form, nothing is
 frozen. All options but --as are for that.")]
 pub(super) struct Args {
-    /// The lab, where several live (`harness ps` lists them); with --as also a scenario's name, or the path of its file
+    /// The lab, if several are running (`harness ps` lists them); with --as also a scenario's name, or the path of its
+    /// file
     #[arg(value_name = "LAB|SCENARIO")]
     lab: Option<String>,
-    /// The name that `harness thaw` is to know the lab by [default: the one that it was thawed by, else the id
-    /// of its run]
+    /// The name to use with `harness thaw` [default: the one that it was thawed by, else the id of its run]
     #[arg(long = "as", value_name = "NAME", value_parser = name)]
     name: Option<String>,
     #[command(flatten)]
     subject: Subject,
     #[command(flatten)]
     patience: Patience,
-    /// How the run shows itself that forms the cluster
+    /// Output format of the run that forms the cluster
     #[arg(long, value_enum, default_value_t)]
     format: Format,
 }
@@ -85,7 +86,7 @@ fn name(text: &str) -> Result<String, String> {
 enum Answer {
     /// The lab is frozen. The text is the name that `harness thaw` takes.
     Frozen(String),
-    /// The lab goes on. The text is why it could not be frozen.
+    /// The lab keeps running. The text is why it could not be frozen.
     NotFrozen(String),
 }
 
@@ -130,7 +131,7 @@ fn ask(lab: &LivingLab, name: Option<&str>) -> Result<Answer, CommandError> {
         CommandError::new(Blame::Environment, format!("asking the owner of lab {id} to freeze it"), error)
     };
     let mut owner = StdUnixStream::connect(socket).map_err(|error| failed(&error))?;
-    // If the owner has ended, reading its answer tells that.
+    // If the owner has exited, reading the answer detects that.
     let _ = writeln!(owner, "{}", name.unwrap_or_default());
     let mut answer = String::new();
     match owner.take(ANSWER_MAX_BYTES).read_to_string(&mut answer) {
@@ -165,9 +166,9 @@ impl FreezeRequests {
         &self.socket
     }
 
-    /// Waits for requests, and has the lab frozen by `freeze`, under a name if the request has one. Completes when that has worked, with
-    /// what `harness thaw` takes, or with `None` when the lab has expired. A request that is under way by then is carried out first. A
-    /// failure is answered, and the lab goes on.
+    /// Serves requests by calling `freeze` with the requested name, if any. Returns the name for `harness thaw` once
+    /// that succeeds, or `None` when the lab expires. A request in progress at that point is completed first. A failure
+    /// is sent to the client, and the lab keeps running.
     pub(super) async fn carry_out(
         &mut self,
         freeze: impl AsyncFn(Option<&str>) -> Result<String, String>,
@@ -230,20 +231,20 @@ mod tests {
         let time_is_over = Notify::new();
         let freeze = async |name: Option<&str>| {
             time_is_over.notify_one();
-            // Whoever waits for the end of the lab's time has its turn.
+            // Let the task that waits for the lab's expiry run.
             tokio::task::yield_now().await;
             Ok(name.unwrap().to_owned())
         };
         assert_eq!(requests.carry_out(freeze, time_is_over.notified()).await.as_deref(), Some("formed"));
-        let mut said = String::new();
-        asking.read_to_string(&mut said).await.unwrap();
-        assert_eq!(serde_json::from_str::<Answer>(&said).unwrap(), Answer::Frozen("formed".to_owned()));
-        // Where it cannot be frozen, its time is over after that.
+        let mut response = String::new();
+        asking.read_to_string(&mut response).await.unwrap();
+        assert_eq!(serde_json::from_str::<Answer>(&response).unwrap(), Answer::Frozen("formed".to_owned()));
+        // If freezing fails, the lab expires afterwards.
         let mut asking = UnixStream::connect(requests.socket()).await.unwrap();
         asking.write_all(b"\n").await.unwrap();
         let freeze = async |name: Option<&str>| Err(format!("no room for {name:?}"));
         assert_eq!(requests.carry_out(freeze, std::future::ready(())).await, None);
-        asking.read_to_string(&mut said).await.unwrap();
-        assert!(said.ends_with(r#"{"not-frozen":"no room for None"}"#), "{said}");
+        asking.read_to_string(&mut response).await.unwrap();
+        assert!(response.ends_with(r#"{"not-frozen":"no room for None"}"#), "{response}");
     }
 }

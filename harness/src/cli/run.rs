@@ -58,21 +58,22 @@ pub(super) struct Args {
     part: Part,
     #[command(flatten)]
     subject: Subject,
-    /// How the run shows itself
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(super) format: Format,
     #[command(flatten)]
     pub(super) patience: Patience,
-    /// Leave out the scenario's steps before this one, except for those before k3s starts
+    /// Skip the scenario's steps before this one, except for those before k3s starts
     #[arg(long, value_name = "NUMBER")]
     from_step: Option<usize>,
-    /// Leave out the scenario's steps after this one, except for those before k3s starts
+    /// Skip the scenario's steps after this one, except for those before k3s starts
     #[arg(long, value_name = "NUMBER")]
     until_step: Option<usize>,
-    /// Keep the lab when the run is over, except after Ctrl-C, to be looked at: see `harness ps`, `shell`, `exec`, `logs`, `stop`
+    /// Keep the lab for inspection when the run is over, except after Ctrl-C: see `harness ps`, `shell`, `exec`,
+    /// `logs`, `stop`
     #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "running", conflicts_with = "keep_on_failure")]
     keep: Option<KeptAs>,
-    /// Keep the lab where the run failed, except after Ctrl-C
+    /// Keep the lab if the run fails, except after Ctrl-C
     #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "running")]
     keep_on_failure: Option<KeptAs>,
     /// How long a lab is kept before it is taken down: 30m, 2h, 90s
@@ -83,7 +84,7 @@ pub(super) struct Args {
     /// The name under which `harness freeze` freezes the lab, if it has started this run.
     #[arg(skip)]
     pub(super) frozen_as: Option<String>,
-    /// Known failures of the scenario, which do not block; they stand in `harness.yaml`.
+    /// Known, non-blocking failures of the scenario, from `harness.yaml`.
     #[arg(skip)]
     pub(super) quarantine: Vec<Quarantine>,
     /// The failure modes that the run is judged by: the harness's, and the project's own.
@@ -97,19 +98,19 @@ impl Args {
         self.subject.base_url()
     }
 
-    /// From which frozen state the run may go on.
+    /// The frozen state that the run may resume from.
     pub(super) fn warm(&self) -> WarmStart {
         self.subject.warm()
     }
 
-    /// Whether a step is carried out. So many of them come before k3s starts.
+    /// Whether step `number` runs. The first `before_k3s` steps come before k3s starts, and always run.
     fn carries_out(&self, number: usize, before_k3s: usize) -> bool {
         let (from, until) = (self.from_step.unwrap_or(1), self.until_step.unwrap_or(usize::MAX));
         number <= before_k3s || (from..=until).contains(&number)
     }
 
-    /// Whether the files of this host that k3s and its images come from can be read, and are for guests, also each k3s that the run
-    /// upgrades to. If not, it does not help to try again.
+    /// Whether the local files for k3s, its images and every upgrade target are readable and suitable for guests. If
+    /// not, a retry cannot help.
     pub(super) fn has_k3s(&self) -> bool {
         let Ok(mut loaded) = load(&self.scenario, &base()) else { return false };
         let Ok((source, _)) = self.subject.lay_over(&mut loaded) else { return false };
@@ -173,7 +174,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let attempt = origin::attempt(&origin::variables);
     let is_of_campaign = attempt.as_ref().is_some_and(|attempt| !attempt.campaign.is_empty());
     match once(global, args.clone(), attempt, || false) {
-        // `harness detect` makes an attempt again that failed of its environment, and ends at once after a mistake.
+        // `harness detect` retries an attempt after an environment failure, but stops at once on a configuration error.
         Err(error) if is_of_campaign && error.blame == Blame::Environment && !args.has_k3s() => {
             Err(CommandError { blame: Blame::Configuration, ..error })
         }
@@ -181,18 +182,19 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     }
 }
 
-/// Makes one run, from reading its scenario to its report. `is_stopped` says whether a signal came before the run listens for signals.
+/// Executes one run, from reading its scenario to its report. `is_stopped` returns whether a signal arrived before the
+/// run installed its own handlers.
 pub(super) fn once(
     global: &Global,
     mut args: Args,
     attempt: Option<Attempt>,
     is_stopped: impl FnOnce() -> bool,
 ) -> Result<RunReport, CommandError> {
-    // Everything that can be wrong with what was asked for is found before anything is made or started.
+    // Validate the entire request before anything is created or started.
     let mut loaded = load(&args.scenario, &base()).map_err(|error| usage("reading the scenario", &error))?;
     if args.frozen_as.is_some() {
-        // Its cluster has to form, for which it needs the steps before k3s starts. What it expects of the others does not matter, and no
-        // quarantine excuses it.
+        // Forming the cluster needs the steps before k3s starts. The scenario's expectations about the other steps are
+        // irrelevant, and no quarantine applies.
         args.until_step = Some(loaded.scenario.before_k3s.len());
         loaded.scenario.expect = Expect::default();
     } else {
@@ -220,15 +222,15 @@ pub(super) fn once(
     ended
 }
 
-/// Refuses a scenario whose steps need a variable that is not set here. Only the steps with these numbers count.
+/// Rejects a scenario whose steps need an unset environment variable. Only the selected steps are checked.
 pub(super) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), CommandError> {
     steps::check_variables(scenario, is_wanted).map_err(|name| {
         CommandError::plain(Blame::Configuration, format!("a step needs ${name}, which is not set here"))
     })
 }
 
-/// Refuses steps that need a file which is not there, unless one of the steps with these numbers may write it before. All other missing
-/// files were found when the scenario was read.
+/// Rejects steps that need a missing file, unless an earlier selected step may write it. All other missing files were
+/// detected when the scenario was read.
 fn check_files(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), CommandError> {
     let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)).filter(|(number, _)| is_wanted(*number));
     let all = steps.flat_map(|(_, step)| step.with_inner());
@@ -239,9 +241,9 @@ fn check_files(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result
     })
 }
 
-/// Looks for the variables and files that the steps with these numbers need, checks the k3s that they upgrade to, and fetches releases, with
-/// their images where nodes have those of the release under test. So what cannot be had is known before anything starts. While the returned
-/// leases are held, nobody removes these releases from the cache.
+/// Checks the variables and files that the selected steps need, and the k3s versions that they upgrade to. Fetches
+/// those releases, with their images if the nodes use the images of the release under test. Anything unavailable is
+/// thus detected before the run starts. The returned leases keep these releases in the cache.
 pub(super) fn provide_for_steps(
     scenario: &mut Scenario,
     is_wanted: impl Fn(usize) -> bool,
@@ -268,10 +270,10 @@ pub(super) fn provide_for_steps(
     Ok(leases)
 }
 
-/// What is to be run, read and checked.
+/// The validated inputs of a run.
 pub(super) struct Job {
     pub(super) loaded: Loaded,
-    /// Warnings of settings in the scenario that this k3s may not use.
+    /// Warnings about scenario settings that this k3s may not use.
     warnings: Vec<String>,
     attempt: Option<Attempt>,
     pub(super) recipe: Recipe,
@@ -281,21 +283,22 @@ pub(super) struct Job {
     pub(super) folders: Folders,
 }
 
-/// The stages of a run, each of which takes what the one before it has made: admit → measure → plan → form → judge → close.
+/// Runs the stages of a run, each consuming the result of the previous one: admit → measure → plan → form → judge →
+/// close.
 async fn in_runtime(args: Args, mut job: Job, mut signals: Signals) -> Result<RunReport, CommandError> {
     let (sink, events) = EventSink::new();
     let supervisor = Supervisor::new()
         .map_err(|error| CommandError::new(Blame::Environment, "preparing to start processes", &error))?;
     let (loaded, recipe, k3s) = (job.loaded.clone(), job.recipe.clone(), job.k3s.clone());
     let mut tested = tokio::select! {
-        // It reads the files of steps, from a disk that may be slow.
+        // This reads the steps' files, possibly from a slow disk.
         tested = blocking(move || origin::tested(&loaded, &recipe, &k3s)) => tested,
         signal = signals.next() => {
             return Err(CommandError::plain(Blame::Interrupted, format!("interrupted by {signal}")));
         }
     };
     if args.from_step.is_some() || args.until_step.is_some() {
-        // Without some of its steps, the scenario is another test: its result says nothing of the whole one.
+        // A subset of the steps is a different test: its result says nothing about the full scenario.
         let steps = format!("{:?} {:?}", args.from_step, args.until_step);
         tested.digest = origin::digest(&[tested.digest.as_bytes(), steps.as_bytes()]);
         tested = tested.only_steps(args.from_step, args.until_step);
@@ -345,7 +348,7 @@ async fn planned(args: &Args, job: &Job, lab: &LabDirs, live_run: &LiveRun) -> R
     Ok(plan)
 }
 
-/// The error of a plan that cannot be made. The scenario is at fault, unless the path of the socket folder is.
+/// Converts a planning error. The scenario is to blame, unless the socket folder's path is the cause.
 fn planning(error: &PlanError) -> CommandError {
     if error.is_of_socket_folder() {
         return CommandError::new(Blame::Environment, "planning", error)
@@ -401,7 +404,7 @@ mod tests {
     use crate::cli::{Cli, Command};
 
     #[test]
-    fn a_file_that_only_a_step_left_out_writes_has_to_be_there() {
+    fn file_written_only_by_a_skipped_step_must_exist() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("mine.yaml");
         let text = "name: mine\ndescription: d\nprofile: simple\nnodes: [{name: server-1, role: server}]\n\

@@ -1,4 +1,4 @@
-//! `harness thaw`: resumes a lab that its run has left frozen, and keeps it for a while.
+//! `harness thaw`: resumes a frozen lab, and keeps it for a while.
 
 use std::fs::File;
 use std::io::{Read, Seek as _, Write as _};
@@ -27,7 +27,7 @@ use crate::formation::{self, FrozenLab, LabSetup, StartedLab};
 use crate::reporter::{self, Format};
 
 /// How long the reporters may take to print the last events.
-const SAY_MAX: Duration = Duration::from_secs(5);
+const PRINT_MAX: Duration = Duration::from_secs(5);
 
 /// `harness thaw`
 #[derive(Debug, clap::Args)]
@@ -41,8 +41,8 @@ const SAY_MAX: Duration = Duration::from_secs(5);
 The lab resumes as it was frozen, and is kept for a while: see `harness ps`, `shell`, `step`, `stop`. It stays frozen, too: each
 `thaw` begins with the same state.")]
 pub(super) struct Args {
-    /// The lab's name, if it was frozen under one; or the run that has left it: its id, the beginning or the end of it, `last`; or the
-    /// file of a lab from another machine
+    /// The lab's name, if it was frozen under one; or the run that froze it: its id, a prefix or suffix of the id, or
+    /// `last`; or a lab archive from another machine
     #[arg(default_value = "last")]
     run: String,
     /// How long the lab is kept before it is taken down: 30m, 2h, 90s
@@ -50,7 +50,7 @@ pub(super) struct Args {
     keep_for: Duration,
     #[command(flatten)]
     patience: Patience,
-    /// How it shows what is done
+    /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
 }
@@ -61,11 +61,11 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
     }
     let folders = global.folders()?;
     let store = open_store(&folders)?;
-    let run = match frozen_elsewhere(&args.run)? {
+    let run = match open_archive(&args.run)? {
         Some(archive) => {
             let (name, frozen_here) = FrozenLab::import(&store, archive)?;
             if let Some(when) = frozen_here {
-                // The time may come from a file of another machine, too.
+                // The time is escaped, since it may come from an imported archive.
                 let _ = writeln!(
                     std::io::stderr(),
                     "this machine has the lab as it was frozen at {}: it resumes from that state, not from the file",
@@ -74,7 +74,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
             }
             name
         }
-        // The history knows no names, and not the run of a lab from elsewhere.
+        // The history knows neither lab names nor the runs of imported labs.
         None if FrozenLab::is_here(&store, &args.run) => args.run.clone(),
         None => NamedRun::find(global, &args.run)?.id_here(global)?,
     };
@@ -82,8 +82,8 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
     block_on(resume(args, &folders, frozen)).map(|()| 0)
 }
 
-/// The archive of a lab, if that is what is named: a file that zstd has packed.
-fn frozen_elsewhere(named: &str) -> Result<Option<impl Read>, CommandError> {
+/// Opens `named` as a lab archive, if it is a zstd-compressed file.
+fn open_archive(named: &str) -> Result<Option<impl Read>, CommandError> {
     let failed = |error| CommandError::new(Blame::Environment, format!("reading {named}"), &error);
     let Ok(mut file) = File::open(named) else { return Ok(None) };
     let mut magic = [0; 4];
@@ -91,7 +91,7 @@ fn frozen_elsewhere(named: &str) -> Result<Option<impl Read>, CommandError> {
         return Ok(None);
     }
     let file = file.rewind().map(|()| file).map_err(failed)?;
-    // Standard error may be closed: the lab goes on all the same.
+    // Standard error may be closed; the lab resumes anyway.
     let _ = writeln!(std::io::stderr(), "reading the lab in {}", super::plain(named));
     zstd::Decoder::new(file).map(Some).map_err(failed)
 }
@@ -110,7 +110,7 @@ async fn resume(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result
     let dirs = dirs.map_err(|error| environment("making the lab's folders", &error))?;
     let plan = frozen.plan(dirs.id(), dirs.disks(), dirs.sockets());
     let speed = kvm::calibrate(plan.host.accel, &supervisor).await;
-    let speed = speed.map_err(|error| not_measured(&error))?;
+    let speed = speed.map_err(|error| calibration_error(&error))?;
     frozen.set_speed(&speed);
     let plan = plan.on_host(&speed).wait_for_host(args.patience.wait_for_host);
     let record = in_lab::records(dirs.disks(), "thawed", &plan, &sink).await?;
@@ -130,7 +130,8 @@ async fn resume(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result
         admission: Admission { ledger: Ledger::host_wide(), policy },
         plan,
     };
-    // Not before: until then, nobody would act on a signal. The next run removes what it leaves behind.
+    // Install the signal handlers only now: nothing would act on a signal earlier. The next run removes what an earlier
+    // signal leaves behind.
     let listener = signals::listen(Signals::open()?, bell, sink, supervisor, |_, _| async {});
     let (show, to_show) = EventSink::new();
     let reporter = reporter::for_format(args.format, redactor().clone());
@@ -147,13 +148,14 @@ async fn resume(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result
     while let Next::Event(event) = events.try_next() {
         show.pass(*event);
     }
-    // The reporter ends once its last sender is dropped. The lab itself sends events for as long as it lives,
-    // so they are passed on by `show`.
+    // The reporter ends once its last sender is dropped. The lab holds a sender for as long as it lives, so its events
+    // are forwarded through `show`.
     drop(show);
-    let _ = tokio::time::timeout(SAY_MAX, reporter).await;
+    let _ = tokio::time::timeout(PRINT_MAX, reporter).await;
     let lab = thawed?;
     let until_stopped = Signals::open()?;
-    // A signal may come when the last machine goes on already, and then ends no wait. A second one still ends all at once.
+    // A signal that arrives after the last VM has resumed aborts no wait, so check for it here. A second signal still
+    // exits immediately.
     if let Some(interrupted) = asked_to_end.interrupted_failure() {
         drop(lab.teardown().await);
         return Err(interrupted.into());
@@ -162,8 +164,8 @@ async fn resume(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result
     hold(args, lab, relay, until_stopped, &record).await
 }
 
-/// The error where the lab's guests do not run here. Under which acceleration they go on is not a choice any more.
-fn not_measured(error: &kvm::Error) -> CommandError {
+/// The error for a failed calibration. The acceleration was fixed when the lab was frozen, so there is no fallback.
+fn calibration_error(error: &kvm::Error) -> CommandError {
     let failed = CommandError::new(Blame::Environment, "measuring how fast guests run here", error);
     if matches!(error, kvm::Error::Calibration { accel: Accel::Kvm, .. }) {
         return failed.hint(
@@ -190,8 +192,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_without_kvm_is_told_what_the_lab_needs() {
-        let hint = |accel| not_measured(&kvm::Error::Calibration { accel, what: "QEMU exited 1".to_owned() }).hint;
+    fn host_without_kvm_gets_a_hint() {
+        let hint = |accel| calibration_error(&kvm::Error::Calibration { accel, what: "QEMU exited 1".to_owned() }).hint;
         assert!(hint(Accel::Kvm).unwrap().contains("was frozen under KVM"));
         assert_eq!(hint(Accel::Tcg), None);
     }
