@@ -124,7 +124,7 @@ impl Lab {
     /// Joins two switches by their position, on the given ports, and watches the link.
     ///
     /// # Errors
-    /// A failure that blames the environment, or the harness where the plan has no such switch.
+    /// An environment failure, or a harness failure if the plan has no such switch.
     pub async fn add_link(&mut self, a: (usize, u16), b: (usize, u16)) -> Result<(), Failure> {
         let (Some(left), Some(right)) = (self.switches.get(a.0), self.switches.get(b.0)) else {
             return Err(Failure::new(Blame::Harness, "the plan links switches it does not have"));
@@ -147,7 +147,7 @@ impl Lab {
     /// Plugs the harness's own DHCP server into its switch, and watches it.
     ///
     /// # Errors
-    /// A failure that blames the environment, or the harness where the plan has no such switch.
+    /// An environment failure, or a harness failure if the plan has no such switch.
     pub async fn add_dhcp(&mut self, plan: &DhcpPlan) -> Result<Leases, Failure> {
         let Some(switch) = self.switches.iter().find(|switch| switch.name() == plan.switch).cloned() else {
             return Err(Failure::new(
@@ -217,11 +217,12 @@ impl Lab {
         self.vms.values()
     }
 
-    /// Pauses all VMs at the same moment, but for those that were paused for this before. Returns these and all that ran, for
-    /// [`Lab::resume`]: a machine that a step has switched off is paused already, and would boot if it were resumed.
+    /// Pauses all VMs at the same moment. Returns the VMs that were running, plus `before`, which the caller has
+    /// already paused, for [`Lab::resume`]. A VM that a step has switched off is not included: it is already paused,
+    /// and would boot if resumed.
     ///
     /// # Errors
-    /// A failure that blames the environment. The VMs go on then.
+    /// An environment failure. The VMs are then resumed.
     pub async fn pause(&self, before: BTreeSet<String>) -> Result<BTreeSet<String>, Failure> {
         let (mut ran, mut failed) = (before, None);
         for (vm, paused) in self.vms().zip(join_all(self.vms().map(|vm| vm.pause())).await) {
@@ -239,14 +240,14 @@ impl Lab {
         })
     }
 
-    /// Resumes these VMs at the same moment. If the memory of any VM is still being saved, that is given up.
+    /// Resumes these VMs at the same moment. Cancels any memory save that is still in progress, on any VM.
     ///
     /// # Errors
     /// A failure that blames the environment.
     pub async fn resume(&self, ran: &BTreeSet<String>) -> Result<(), Failure> {
-        let go_on =
+        let resume_one =
             async |vm: &Arc<Vm>| if ran.contains(vm.name()) { vm.resume().await } else { vm.stop_saving().await };
-        let resumed = join_all(self.vms().map(go_on)).await;
+        let resumed = join_all(self.vms().map(resume_one)).await;
         let resumed: Result<Vec<()>, kvm::Error> = resumed.into_iter().collect();
         resumed.map(drop).map_err(|error| Failure::from_error(Blame::Environment, "resuming the guests", &error))
     }
@@ -322,8 +323,8 @@ impl Lab {
         join_all(self.vms.values().map(|vm| vm.died())).await;
     }
 
-    /// Ends everything: VMs, then links, then switches. Returns a message for each part that could not be ended. A process that survives
-    /// SIGKILL is not among them: the supervisor that has started it tells of it.
+    /// Stops everything: VMs, then links, then switches. Returns a message for each part that could not be stopped.
+    /// Processes that survive SIGKILL are not included: their supervisor reports them.
     pub async fn teardown(mut self) -> Vec<String> {
         self.stop().await
     }
@@ -345,7 +346,7 @@ impl Lab {
     }
 }
 
-/// Why a machine or a switch did not end. The supervisor tells of those that survive SIGKILL.
+/// Why a VM or a switch did not stop. Processes that survive SIGKILL are reported by the supervisor instead.
 fn why_not_ended<T>(end: Result<T, kvm::Error>) -> Option<String> {
     end.err().filter(|error| !matches!(error, kvm::Error::Survived(_))).map(|error| error.to_string())
 }
