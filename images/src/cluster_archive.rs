@@ -1,8 +1,8 @@
-//! An archive that takes a frozen cluster to another machine, with the image that its disks are laid over.
+//! Archives that move a frozen cluster and its backing image to another host.
 //!
-//! It is a tar archive with a folder for each of the two: first the manifest, then the files that it names. An archive may come from
-//! anywhere. So nothing in it decides where a file is written, and its content is compared with the manifest before it gets its
-//! place in the store.
+//! An archive is a tar file with one folder for the image and one for the cluster, each starting with the manifest,
+//! followed by the files it lists. Archives are untrusted: nothing in them decides where a file is written, and their
+//! content is verified against the manifest before it enters the store.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write};
@@ -31,31 +31,32 @@ const SPARE_MIB: u64 = 256;
 const BLOCK_BYTES: usize = 64 * 1024;
 
 impl Store {
-    /// Writes a frozen cluster and the image that its disks are laid over.
+    /// Writes a frozen cluster and its backing image as an archive.
     ///
     /// # Errors
-    /// Where one of them cannot be read, or `out` not be written.
+    /// Fails if either cannot be read, or `out` cannot be written.
     pub fn export(&self, cluster: &FrozenCluster, image: &Image, out: impl Write) -> Result<(), Error> {
         let gone = || Error::Corrupt { path: image.files.root.clone(), reason: "its image is gone".to_owned() };
-        let (folder, of_image, _lease) = self.lease(IMAGES, &image.id)?.ok_or_else(gone)?;
-        // An image of the same recipe that was built elsewhere may have other packages. So the image goes by its content.
-        let id = by_content(image);
-        let of_image = Manifest { id: id.clone(), made_from: None, ..of_image };
-        let of_cluster = Manifest { made_from: Some(id), ..cluster.manifest.clone() };
+        let (folder, image_manifest, _lease) = self.lease(IMAGES, &image.id)?.ok_or_else(gone)?;
+        // An image built elsewhere from the same recipe may have other packages, so the image is identified by its
+        // content.
+        let id = content_id(image);
+        let image_manifest = Manifest { id: id.clone(), made_from: None, ..image_manifest };
+        let cluster_manifest = Manifest { made_from: Some(id), ..cluster.manifest.clone() };
         let mut archive = tar::Builder::new(out);
-        add(&mut archive, (IMAGES, &of_image), &folder)?;
-        add(&mut archive, (CLUSTERS, &of_cluster), &cluster.folder)?;
+        add(&mut archive, (IMAGES, &image_manifest), &folder)?;
+        add(&mut archive, (CLUSTERS, &cluster_manifest), &cluster.folder)?;
         let finished = archive.into_inner().and_then(|mut out| out.flush());
         finished.map_err(Error::io("write an archive of", &cluster.folder))
     }
 
-    /// Reads an archive that [`Store::export`] has written, and registers the image and the cluster, unless the store has them. The
-    /// files of an image that it has are not unpacked.
-    /// `id_of` gives the only identifier that a cluster of this name may have. Returns the cluster's name, and when it was frozen here
-    /// if the store has another state of it, which it keeps; `None` while another process builds or removes something in the store.
+    /// Reads an archive written by [`Store::export`], and registers the image and the cluster unless the store already
+    /// has them. The files of a known image are not unpacked. `id_of` returns the only identifier that a cluster of a
+    /// given name may have. Returns the cluster's name and, if the store keeps a different state of it, when that was
+    /// frozen. Returns `None` while another process builds or removes something in the store.
     ///
     /// # Errors
-    /// [`Error::Archive`] where it is no such archive or was damaged on its way. Also where there is no room.
+    /// [`Error::Archive`] if the archive is invalid or damaged. Also fails if there is not enough disk space.
     pub fn import(
         &self,
         archive: impl Read,
@@ -65,17 +66,18 @@ impl Store {
         self.sweep()?;
         let mut archive = tar::Archive::new(archive);
         let mut entries = archive.entries().map_err(|error| unreadable(&error))?;
-        let of_image = read_manifest(&mut entries, IMAGES, &id_of)?;
-        let image = self.image_like(|other| files_of(other).eq(files_of(&of_image)))?;
+        let image_manifest = read_manifest(&mut entries, IMAGES, &id_of)?;
+        let image = self.find_image(|other| files_of(other).eq(files_of(&image_manifest)))?;
         if image.is_some() {
-            of_image.files.iter().try_for_each(|_| next_file(&mut entries, IMAGES).map(drop))?;
+            image_manifest.files.iter().try_for_each(|_| next_file(&mut entries, IMAGES).map(drop))?;
         } else {
-            self.unpack(&mut entries, IMAGES, &of_image)?;
+            self.unpack(&mut entries, IMAGES, &image_manifest)?;
         }
         let mut manifest = read_manifest(&mut entries, CLUSTERS, &id_of)?;
-        manifest.made_from = Some(image.as_ref().map_or(of_image.id, |image| image.id.clone()));
+        manifest.made_from = Some(image.as_ref().map_or(image_manifest.id, |image| image.id.clone()));
         if let Ok(Some(there)) = self.cluster(&manifest.id) {
-            // The id of a run, which has capitals, is one lab's alone, and that may have been frozen again here since.
+            // A run id, recognisable by its capitals, identifies exactly one lab, which may have been frozen again here
+            // since.
             let is_run = manifest.name.bytes().any(|byte| byte.is_ascii_uppercase());
             let is_other = !files_of(&there.manifest).eq(files_of(&manifest));
             if !is_run && is_other {
@@ -91,7 +93,7 @@ impl Store {
         Ok(Some((manifest.name, None)))
     }
 
-    /// Unpacks the files of an artifact, and registers it. One that the store has already is kept, unless it is damaged.
+    /// Unpacks the files of an artifact, and registers it. An existing artifact is kept, unless it is damaged.
     fn unpack<R: Read>(&self, entries: &mut Entries<'_, R>, part: &str, manifest: &Manifest) -> Result<(), Error> {
         let work = TempFolder::new(self.dir())?;
         if part == CLUSTERS {
@@ -107,7 +109,7 @@ impl Store {
             file_system::require_free(self.dir(), (stored >> 20).saturating_add(SPARE_MIB))?;
             write_sparse(&mut entry, &work.dir, file)?;
         }
-        // The others had their CRC compared while they were written.
+        // Files with a CRC were already verified while they were written.
         let mut unread = manifest.files.iter().filter(|file| file.crc32.is_none());
         if let Some(fault) = unread.find_map(|file| file.check_content(&work.dir)) {
             return Err(damaged(&fault));
@@ -121,10 +123,10 @@ impl Store {
         self.register(part, work, manifest).map(drop)
     }
 
-    /// The image whose root file system has this content, whichever machine has built it.
+    /// Finds the image whose root file system has this digest, whichever host built it.
     ///
     /// # Errors
-    /// Where it is in the store but damaged.
+    /// Fails if the image is in the store but damaged.
     pub fn image_with_content(&self, id: &str, root_sha256: &str) -> Result<Option<Image>, Error> {
         let named = self.image(id);
         if let Ok(Some(image)) = &named
@@ -132,7 +134,7 @@ impl Store {
         {
             return named;
         }
-        let found = self.image_like(|manifest| manifest.digest_of(ROOT) == Some(root_sha256))?;
+        let found = self.find_image(|manifest| manifest.digest_of(ROOT) == Some(root_sha256))?;
         if found.is_none() {
             // An image that is there but damaged is an error: `None` would mean that it is missing.
             named.and_then(|_| self.image(root_sha256.get(..ID_LEN).unwrap_or_default()))?;
@@ -140,17 +142,17 @@ impl Store {
         Ok(found)
     }
 
-    /// The first image with such a manifest that is not damaged.
-    fn image_like(&self, is_it: impl Fn(&Manifest) -> bool) -> Result<Option<Image>, Error> {
+    /// The first intact image whose manifest matches.
+    fn find_image(&self, is_match: impl Fn(&Manifest) -> bool) -> Result<Option<Image>, Error> {
         let like = |id: &String| {
             let manifest = Manifest::load(&self.dir().join(IMAGES).join(id));
-            manifest.is_ok_and(|manifest| manifest.is_some_and(|manifest| is_it(&manifest)))
+            manifest.is_ok_and(|manifest| manifest.is_some_and(|manifest| is_match(&manifest)))
         };
         Ok(self.ids(IMAGES)?.iter().filter(|id| like(id)).find_map(|id| self.image(id).ok().flatten()))
     }
 }
 
-/// What is in an artifact, whenever it was written.
+/// The identity of an artifact's files, without their modification times.
 fn files_of(manifest: &Manifest) -> impl Iterator<Item = (&str, u64, &str, Option<u32>)> {
     manifest.files.iter().map(|file| (file.name.as_str(), file.size, file.sha256.as_str(), file.crc32))
 }
@@ -167,7 +169,7 @@ fn damaged(fault: &str) -> Error {
     refused(&format!("it was damaged on its way: {fault}"))
 }
 
-/// The next file of an archive, after its artifact's identifier and its own name. It has to belong to this part of the store.
+/// The next file of an archive, as artifact id, file name and entry. It must belong to this part of the store.
 fn next_file<'a, R: Read>(entries: &mut Entries<'a, R>, part: &str) -> Result<(String, String, Entry<'a, R>), Error> {
     let entry = entries.next().ok_or_else(|| refused("there is no frozen lab in it"))?;
     let entry = entry.map_err(|error| unreadable(&error))?;
@@ -179,8 +181,8 @@ fn next_file<'a, R: Read>(entries: &mut Entries<'a, R>, part: &str) -> Result<(S
     }
 }
 
-/// Reads the manifest of an artifact. An archive must not choose the identifier: other runs would take its image for one that was built
-/// here.
+/// Reads the manifest of an artifact. An archive must not choose the identifier: other runs would mistake its image for
+/// a locally built one.
 fn read_manifest<R: Read>(
     entries: &mut Entries<'_, R>,
     part: &str,
@@ -205,7 +207,7 @@ fn read_manifest<R: Read>(
 }
 
 /// The identifier of an image from another machine.
-fn by_content(image: &Image) -> String {
+fn content_id(image: &Image) -> String {
     image.root_sha256.chars().take(ID_LEN).collect()
 }
 
@@ -230,8 +232,8 @@ fn add<W: Write>(
     Ok(())
 }
 
-/// Writes a file as it is listed, with holes where it has only zeros. A CRC is compared on the way, so that the file need not be read
-/// for it.
+/// Writes a file as listed in the manifest, with holes for blocks of zeros. A CRC is verified while writing, to avoid
+/// reading the file again.
 fn write_sparse(from: &mut impl Read, folder: &Utf8Path, listed: &FileEntry) -> Result<(), Error> {
     let path = folder.join(&listed.name);
     let failed = |error| Error::io("write", &path)(error);
@@ -310,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_goes_to_a_machine_that_has_built_the_image_anew() {
+    fn cluster_imports_on_a_host_that_rebuilt_the_image() {
         let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (here, there) = (store(&here), store(&there));
         let taken = frozen(&here, b"packages of Monday");
@@ -355,19 +357,19 @@ mod tests {
     }
 
     #[test]
-    fn another_lab_of_the_same_name_is_not_taken_for_the_one_in_the_archive() {
+    fn different_lab_with_the_same_name_is_not_mistaken_for_the_archived_one() {
         let error = imported_beside_another("run-1").unwrap_err().to_string();
         assert!(error.contains("another lab is frozen here under its name"), "{error}");
     }
 
     #[test]
-    fn a_lab_that_was_frozen_again_here_is_told_from_the_one_in_the_archive() {
+    fn lab_frozen_again_locally_is_distinguished_from_the_archived_one() {
         let (name, frozen_here) = imported_beside_another("RUN-1").unwrap().unwrap();
         assert!(name == "RUN-1" && frozen_here.is_some(), "{name} {frozen_here:?}");
     }
 
     #[test]
-    fn an_image_that_is_there_and_whole_is_not_unpacked() {
+    fn existing_intact_image_is_not_unpacked() {
         for is_whole in [true, false] {
             let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
             let (here, there) = (store(&here), store(&there));
@@ -391,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_that_is_not_whole_or_not_ours_leaves_nothing() {
+    fn damaged_or_foreign_archive_leaves_nothing_behind() {
         let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (here, there) = (store(&here), store(&there));
         let archive = exported(&here, &frozen(&here, b"packages"));

@@ -18,7 +18,7 @@ use crate::temp_folder::TempFolder;
 /// The store's folder for frozen clusters.
 pub(crate) const CLUSTERS: &str = "clusters";
 
-/// A frozen cluster. While this value (or a clone) lives, nobody else removes or replaces the cluster.
+/// A frozen cluster. While this value or a clone lives, no other process removes or replaces the cluster.
 #[derive(Debug, Clone)]
 pub struct FrozenCluster {
     pub(crate) folder: Utf8PathBuf,
@@ -27,10 +27,11 @@ pub struct FrozenCluster {
 }
 
 impl FrozenCluster {
-    /// Whether nobody else uses it. The caller holds the store's lock: only with that does anybody ask for more than a shared lock.
-    fn is_ours_alone(&self) -> bool {
+    /// Whether this is the only lease on the cluster. The caller must hold the store's lock, which every request for an
+    /// exclusive lease requires.
+    fn try_lock_exclusive(&self) -> bool {
         let lease = self.lease.file();
-        // flock(2): this replaces the shared lock, which is lost if somebody else has one, too.
+        // flock(2): this replaces the shared lock, which is lost if another process also holds one.
         let alone = flock(lease, FlockOperation::NonBlockingLockExclusive).is_ok();
         if !alone && let Err(error) = flock(lease, FlockOperation::NonBlockingLockShared) {
             tracing::warn!(folder = %self.folder, %error, "the lease on a frozen cluster is lost");
@@ -50,7 +51,7 @@ impl FrozenCluster {
         &self.manifest.created
     }
 
-    /// How many MiB its files have.
+    /// The total size of its files in MiB.
     #[must_use]
     pub fn mib(&self) -> u64 {
         self.manifest.files.iter().map(|file| file.size).sum::<u64>().div_ceil(1024 * 1024)
@@ -115,17 +116,17 @@ impl Store {
     /// The frozen cluster `id`, if there is one.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] where its files differ from its manifest; otherwise the operating system's error.
+    /// [`Error::Corrupt`] if its files differ from its manifest; otherwise the operating system's error.
     pub fn cluster(&self, id: &str) -> Result<Option<FrozenCluster>, Error> {
         let leased = self.lease(CLUSTERS, id)?;
         Ok(leased.map(|(folder, manifest, lease)| FrozenCluster { folder, manifest, lease: Arc::new(lease) }))
     }
 
-    /// The frozen clusters of this name, newest first, each with the text of one of its files, if it has that. This does not count
+    /// The frozen clusters of this name, newest first, each with the text of `file` if it has one. This does not count
     /// as a use.
     ///
     /// # Errors
-    /// Where the store cannot be read.
+    /// Fails if the store cannot be read.
     pub fn clusters_named(&self, name: &str, file: &str) -> Result<Vec<(ImageInfo, Option<String>)>, Error> {
         let folder = self.dir().join(CLUSTERS);
         let text = |cluster: &ImageInfo| std::fs::read_to_string(folder.join(&cluster.id).join(file)).ok();
@@ -133,13 +134,14 @@ impl Store {
         Ok(named.map(|cluster| (text(&cluster), cluster)).map(|(text, cluster)| (cluster, text)).collect())
     }
 
-    /// Makes room for a cluster of at most so many MiB. `None` while another process builds or removes something in the store.
+    /// Creates a temporary folder for a cluster of at most `mib_max` MiB. `None` while another process builds or
+    /// removes something in the store.
     ///
     /// # Errors
-    /// Where there is no room, or the store cannot be written to.
+    /// Fails if there is not enough disk space, or the store is not writable.
     pub fn new_cluster(&self, mib_max: u64) -> Result<Option<NewCluster>, Error> {
         let lock = lock::exclusive_now(&self.dir().join("build.lock"))?;
-        lock.map(|lock| self.room(lock, mib_max)).transpose()
+        lock.map(|lock| self.create_temp_cluster(lock, mib_max)).transpose()
     }
 
     /// As [`Store::new_cluster`], but waits until no other process builds or removes anything.
@@ -147,11 +149,11 @@ impl Store {
     /// # Errors
     /// As [`Store::new_cluster`].
     pub async fn new_cluster_in_turn(&self, mib_max: u64) -> Result<NewCluster, Error> {
-        self.room(lock::exclusive(&self.dir().join("build.lock"), || ()).await?, mib_max)
+        self.create_temp_cluster(lock::exclusive(&self.dir().join("build.lock"), || ()).await?, mib_max)
     }
 
-    fn room(&self, lock: Held, mib_max: u64) -> Result<NewCluster, Error> {
-        // A process that was killed while it froze a cluster has left its memory and its keys.
+    fn create_temp_cluster(&self, lock: Held, mib_max: u64) -> Result<NewCluster, Error> {
+        // A process that was killed while freezing a cluster may have left guest memory and keys behind.
         self.sweep()?;
         file_system::require_free(self.dir(), mib_max)?;
         let work = TempFolder::new(self.dir())?;
@@ -159,18 +161,18 @@ impl Store {
         Ok(NewCluster { store: self.clone(), work, lock })
     }
 
-    /// Removes a frozen cluster that cannot be used, unless somebody else uses it, or another process builds or removes something
-    /// in the store. `own` is the caller's own lease, if it has one. Returns whether the cluster is gone.
+    /// Removes an unusable frozen cluster, unless it is in use elsewhere, or another process builds or removes
+    /// something in the store. `own` is the caller's own lease, if any. Returns whether the cluster is gone.
     ///
     /// # Errors
-    /// Where it cannot be removed.
+    /// Fails if the cluster cannot be removed.
     pub fn discard_cluster(&self, id: &str, own: Option<&FrozenCluster>) -> Result<bool, Error> {
         let Some(_lock) = lock::exclusive_now(&self.dir().join("build.lock"))? else { return Ok(false) };
         let lease = self.dir().join(CLUSTERS).join(id).join(LEASE);
         let _alone = match own {
-            Some(own) if own.is_ours_alone() => None,
+            Some(own) if own.try_lock_exclusive() => None,
             Some(_) => return Ok(false),
-            // Nobody can hold a lease that is not there.
+            // Without a lease file, there is no holder.
             None if !lease.exists() => None,
             None => match lock::try_exclusive(&lease)? {
                 Some(alone) => Some(alone),
@@ -191,7 +193,7 @@ impl NewCluster {
     /// Moves the files into the store under `name`. If the store has that cluster already and it is intact, it is kept instead.
     ///
     /// # Errors
-    /// Where they cannot be read or registered.
+    /// Fails if the files cannot be read or registered.
     pub fn register(self, name: &ClusterName, files: &[String]) -> Result<(), Error> {
         if self.store.cluster(&name.id).is_ok_and(|there| there.is_some()) {
             return Ok(());
@@ -200,8 +202,8 @@ impl NewCluster {
         self.store.replace(CLUSTERS, self.work, &manifest)
     }
 
-    /// As [`NewCluster::register`], but replaces a cluster that is there already, as soon as nobody uses that any more: whoever
-    /// starts from it reads its files by their names.
+    /// As [`NewCluster::register`], but replaces an existing cluster. Waits until that is no longer in use, because
+    /// runs that start from it open its files by name.
     ///
     /// # Errors
     /// As [`NewCluster::register`].

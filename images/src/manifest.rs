@@ -20,7 +20,7 @@ pub(crate) const LEASE: &str = "lease";
 const VERSION: u32 = 1;
 
 /// How many files are read at the same time.
-const SIDE_BY_SIDE: usize = 8;
+const PARALLEL_READS: usize = 8;
 
 /// An artifact as it was registered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ pub(crate) struct Manifest {
 pub(crate) struct FileEntry {
     pub(crate) name: String,
     pub(crate) size: u64,
-    /// Modification time in nanoseconds since 1970. A file with another time is read before it is used.
+    /// Modification time in nanoseconds since 1970. If a file's time differs, its content is verified before use.
     pub(crate) mtime_ns: i128,
     /// Empty if the file has a CRC-32 instead.
     pub(crate) sha256: String,
@@ -68,10 +68,10 @@ fn mtime_ns(meta: &std::fs::Metadata) -> i128 {
     i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec())
 }
 
-/// Does the same for each file, several at a time on threads of their own. The results are in the order of the files.
+/// Applies `work` to each file, several at a time on separate threads. The results are in the order of the files.
 pub(crate) fn side_by_side<T: Sync, R: Send>(files: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let (work, mut done) = (&work, Vec::new());
-    for some in files.chunks(SIDE_BY_SIDE) {
+    for some in files.chunks(PARALLEL_READS) {
         std::thread::scope(|scope| {
             let threads: Vec<_> = some.iter().map(|file| scope.spawn(move || work(file))).collect();
             done.extend(threads.into_iter().map(|thread| match thread.join() {
@@ -108,9 +108,9 @@ impl FileEntry {
         Ok(sealed)
     }
 
-    /// Whether this modification time is the registered one, or that without fractions of a second: layers of container
-    /// images keep whole seconds only, and an image can be shipped in one.
-    const fn is_from(&self, mtime_ns: i128) -> bool {
+    /// Whether this modification time equals the registered one, exactly or truncated to seconds. Container image
+    /// layers only keep whole seconds, and an image can be shipped in one.
+    const fn matches_mtime(&self, mtime_ns: i128) -> bool {
         const SECOND: i128 = 1_000_000_000;
         mtime_ns == self.mtime_ns || mtime_ns == self.mtime_ns - self.mtime_ns % SECOND
     }
@@ -118,7 +118,7 @@ impl FileEntry {
     /// When the file was last changed.
     ///
     /// # Errors
-    /// In words, where it is gone or has another size.
+    /// Returns a message if the file is missing or has a different size.
     fn modified_ns(&self, folder: &Utf8Path) -> Result<i128, String> {
         match std::fs::metadata(folder.join(&self.name)) {
             Err(error) => Err(format!("{}: {error}", self.name)),
@@ -160,7 +160,7 @@ impl Manifest {
         }
     }
 
-    /// Reads the manifest of the artifact in `folder`; `None` where there is no such folder.
+    /// Reads the manifest of the artifact in `folder`; `None` if the folder does not exist.
     pub(crate) fn load(folder: &Utf8Path) -> Result<Option<Self>, Error> {
         let path = folder.join(MANIFEST);
         let text = match std::fs::read(&path) {
@@ -178,7 +178,7 @@ impl Manifest {
     /// Reads the manifest of the artifact with this identifier.
     ///
     /// # Errors
-    /// Why it is none, in words.
+    /// Returns a message if the manifest is invalid.
     pub(crate) fn parse(text: &[u8], id: &str) -> Result<Self, String> {
         let manifest: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if manifest.version != VERSION {
@@ -202,13 +202,13 @@ impl Manifest {
         sync_folder(folder)
     }
 
-    /// Writes the manifest. A reader sees the former one, if there was one, or this.
+    /// Writes the manifest atomically.
     fn write(&self, folder: &Utf8Path) -> Result<(), Error> {
         let path = folder.join(MANIFEST);
         let text = serde_json::to_vec_pretty(self)
             .map_err(|error| Error::Corrupt { path: path.clone(), reason: error.to_string() })?;
         let written = || -> std::io::Result<()> {
-            // Others may read images.
+            // Images are readable by other users.
             let mode = std::fs::Permissions::from_mode(0o644);
             let mut file = tempfile::Builder::new().permissions(mode).tempfile_in(folder)?;
             file.write_all(&text)?;
@@ -219,14 +219,14 @@ impl Manifest {
         written().map_err(Error::io("write", &path))
     }
 
-    /// The first difference between `folder` and the manifest. Copies of a store may not keep the files' times: a file with the right size
-    /// and another time is read, and if it is the one that was registered, its new time is, too.
+    /// The first difference between `folder` and the manifest. Copying a store may change modification times. So a file
+    /// with the right size but another time is verified, and if it is intact, its new time is registered.
     pub(crate) fn check(&mut self, folder: &Utf8Path) -> Option<String> {
         let mut is_copy = false;
         for file in &mut self.files {
             match file.modified_ns(folder) {
                 Err(fault) => return Some(fault),
-                Ok(modified) if !file.is_from(modified) => {
+                Ok(modified) if !file.matches_mtime(modified) => {
                     if let Some(fault) = file.check_content(folder) {
                         return Some(fault);
                     }
@@ -242,7 +242,8 @@ impl Manifest {
         None
     }
 
-    /// The first file that is gone or has another size. Reads no content, and so takes one with another time for a copy.
+    /// The first file that is missing or has a different size. Reads no content, so a file with another time is assumed
+    /// to be a copy.
     pub(crate) fn check_sizes(&self, folder: &Utf8Path) -> Option<String> {
         self.files.iter().find_map(|file| file.modified_ns(folder).err())
     }
@@ -271,15 +272,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_side_by_side_and_reported_in_their_order() {
-        let (tell, told) = mpsc::channel();
-        let told = Mutex::new(told);
-        let files: Vec<usize> = (0..2 * SIDE_BY_SIDE).collect();
+    fn files_are_read_in_parallel_and_reported_in_order() {
+        let (sender, receiver) = mpsc::channel();
+        let receiver = Mutex::new(receiver);
+        let files: Vec<usize> = (0..2 * PARALLEL_READS).collect();
         let read = side_by_side(&files, |file| {
             let is_read = match *file {
                 // The first one is read only when the second one is.
-                0 => told.lock().unwrap().recv_timeout(Duration::from_secs(60)).is_ok(),
-                1 => tell.send(()).is_ok(),
+                0 => receiver.lock().unwrap().recv_timeout(Duration::from_secs(60)).is_ok(),
+                1 => sender.send(()).is_ok(),
                 _ => true,
             };
             (*file, is_read)

@@ -1,4 +1,4 @@
-//! What is frozen is whole or not there, whatever ends the freezing.
+//! A frozen cluster is either complete or absent, however freezing ends.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ fn freeze(store: &Store) {
 }
 
 #[tokio::test]
-async fn a_lab_is_frozen_again_as_it_is_then() {
+async fn freezing_again_stores_the_current_state() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
     freeze(&store);
@@ -65,7 +65,7 @@ fn a_cluster_that_others_use_is_not_removed() {
 }
 
 #[tokio::test]
-async fn what_a_killed_process_has_left_is_removed_and_another_is_waited_for() {
+async fn leftovers_of_a_killed_process_are_removed_and_a_live_one_is_awaited() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
     let half = store.dir().join(TMP).join("x");
@@ -95,7 +95,7 @@ fn clusters_are_found_by_their_name() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_whole_or_not_there() {
+async fn cluster_is_either_complete_or_absent() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
     let place = store.new_cluster(1).unwrap().unwrap();
@@ -126,9 +126,9 @@ async fn a_cluster_is_whole_or_not_there() {
     assert!(store.clusters().unwrap().is_empty());
 }
 
-/// The old one is deleted only when the new one has its place, so that no moment to be killed at is a bad one.
+/// The old cluster is deleted only once the new one is in place, so the process can safely be killed at any moment.
 #[tokio::test]
-async fn a_cluster_that_is_replaced_is_there_at_every_moment() {
+async fn replacing_a_cluster_is_atomic() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
     freeze(&store);
@@ -155,7 +155,7 @@ async fn a_cluster_that_is_replaced_is_there_at_every_moment() {
     assert_eq!(left_in_tmp(&store), 0);
 }
 
-/// The files of a frozen cluster in the order in which they are written, and with each what a process leaves that is killed then.
+/// Simulates a kill after each file of a frozen cluster, in the order in which they are written.
 #[test]
 fn a_process_that_is_killed_while_it_freezes_leaves_nothing_that_is_used() {
     let whole = tempfile::tempdir().unwrap();
@@ -181,7 +181,7 @@ fn a_process_that_is_killed_while_it_freezes_leaves_nothing_that_is_used() {
             leave(&store.dir().join(TMP).join("x"));
             let is_used = || store.cluster(&name().id).is_ok_and(|found| found.is_some());
             assert!(!is_used() && store.clusters().unwrap().is_empty(), "{written} {half}");
-            // A disk that loses power may have the folder in its place, and not all that was in it.
+            // After a power loss, the folder may be in place with incomplete content.
             leave(&store.dir().join(CLUSTERS).join(name().id));
             assert!(!is_used(), "{written} {half}");
             freeze(&store);
@@ -191,7 +191,7 @@ fn a_process_that_is_killed_while_it_freezes_leaves_nothing_that_is_used() {
     }
 }
 
-/// Only what a manifest tells people can change unnoticed.
+/// Only the informational fields of a manifest can change unnoticed.
 #[test]
 fn a_damaged_byte_is_found_wherever_it_is() {
     let dir = tempfile::tempdir().unwrap();
