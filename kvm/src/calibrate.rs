@@ -1,10 +1,10 @@
 //! Measures how fast guest code runs on this host, by timing a small guest. A lab's deadlines are scaled by the result.
 //!
-//! The guest is a 64 KiB firmware image of its own (`-bios`), so that nothing but it runs: a loop of a
-//! read-modify-write of memory, a call, a return and a conditional jump in 16-bit real mode, then a write to QEMU's
-//! `isa-debug-exit` port. Unlike a plain counter, such a mix exercises what makes translated code slow (address
-//! lookups, indirect jumps). Two runs with different counts are timed from the start of the process to its end, so that
-//! their difference is the loop alone.
+//! The guest is a dedicated 64 KiB firmware image (`-bios`), so that nothing else runs. It loops over a
+//! read-modify-write of memory, a call, a return and a conditional jump in 16-bit real mode, then writes to QEMU's
+//! `isa-debug-exit` port. Unlike a plain counter, this mix exercises what makes translated code slow (address lookups,
+//! indirect jumps). Two runs with different counts are timed from process start to exit, so that their difference is
+//! the loop alone.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -32,11 +32,13 @@ pub const REFERENCE_ITERATIONS_PER_S: f64 = 350e6;
 /// Iterations a second of the same loop under TCG (QEMU 7.2) on the same host: 72 to 99 million in three runs.
 const TCG_TYPICAL_ITERATIONS_PER_S: f64 = 90e6;
 
-/// What the guest writes to the exit port; QEMU then exits with twice that and one (QEMU, `hw/misc/debugexit.c`).
+/// The value that the guest writes to the exit port. QEMU then exits with `2 * value + 1` (QEMU,
+/// `hw/misc/debugexit.c`).
 const DONE: u8 = 0x2a;
 const DONE_STATUS: i32 = 2 * DONE as i32 + 1;
 
-/// Up to this slowdown a guest under KVM counts as running on hardware: there are no warnings, and k3s keeps its own time-outs.
+/// Up to this slowdown a guest under KVM counts as running on hardware: there are no warnings, and k3s keeps its
+/// default timeouts.
 pub const SLOWDOWN_FINE: f64 = 3.0;
 
 /// The largest slowdown that is reported. On a host that slow no test succeeds, however long it waits.
@@ -45,7 +47,7 @@ pub const SLOWDOWN_MAX: f64 = 20.0;
 /// How long one run may take.
 const RUN_MAX: Duration = Duration::from_secs(10);
 
-/// The smallest firmware QEMU's PC machines take.
+/// The smallest firmware that QEMU's PC machines accept.
 const FIRMWARE_BYTES: usize = 64 * 1024;
 
 /// The speed of a guest on one virtual CPU.
@@ -55,15 +57,15 @@ pub struct Calibration {
     pub accel: Accel,
     /// Loop iterations a second.
     pub iterations_per_s: f64,
-    /// How many times slower than [`REFERENCE_ITERATIONS_PER_S`], from 1 to [`SLOWDOWN_MAX`]. Callers that scale a
-    /// time-out by it need no bounds of their own.
+    /// How many times slower than [`REFERENCE_ITERATIONS_PER_S`], from 1 to [`SLOWDOWN_MAX`]. Callers can scale a
+    /// timeout by it without clamping.
     pub slowdown: f64,
-    /// The same without the time that the guest waited for a core. Other work on the host does not change it.
+    /// The slowdown without the time that the guest waited for a core, so independent of other load on the host.
     #[serde(default = "hardware")]
     pub own_slowdown: f64,
     /// Whether it was measured on this host, or assumed.
     pub measured: bool,
-    /// Frequency of the host's time stamp counter, which emulated guests see, too. `None` under KVM, and where the
+    /// Frequency of the host's time stamp counter, which emulated guests see, too. `None` under KVM, or if the
     /// frequency varies or could not be measured.
     pub tsc_khz: Option<u32>,
 }
@@ -89,13 +91,13 @@ fn slowdown(iterations_per_s: f64) -> f64 {
     (REFERENCE_ITERATIONS_PER_S / iterations_per_s).clamp(1.0, SLOWDOWN_MAX)
 }
 
-/// What a calibration has that was stored before there was [`Calibration::own_slowdown`].
+/// The default of [`Calibration::own_slowdown`], for calibrations stored before that field existed.
 fn hardware() -> f64 {
     1.0
 }
 
-/// Measures the speed of guests under the acceleration that was chosen. A KVM that works can still be one that this QEMU cannot use. With
-/// `auto`, guests are emulated then, and the report says why.
+/// Measures the speed of guests under the chosen acceleration. This QEMU may be unable to use a KVM that passed the
+/// probe. With `auto`, guests are then emulated, and the report says why.
 pub async fn measure(report: AccelReport, supervisor: &Supervisor) -> (AccelReport, Result<Calibration, Error>) {
     match calibrate(report.accel, supervisor).await {
         Err(Error::Calibration { accel: Accel::Kvm, what }) if report.choice == AccelChoice::Auto => {
@@ -108,7 +110,7 @@ pub async fn measure(report: AccelReport, supervisor: &Supervisor) -> (AccelRepo
 /// Measures the speed of guests, in about a fifth of a second: by two runs of QEMU, or three if QEMU first had to be read from the disk.
 ///
 /// # Errors
-/// [`Error::Calibration`] where the guest did not do its loop; what starting QEMU can fail with.
+/// [`Error::Calibration`] if the guest did not complete its loop, or any error from starting QEMU.
 pub async fn calibrate(accel: Accel, supervisor: &Supervisor) -> Result<Calibration, Error> {
     let many: u32 = match accel {
         // Either count takes about a twentieth of a second. That is ten times what a start of QEMU varies by, and
@@ -119,17 +121,17 @@ pub async fn calibrate(accel: Accel, supervisor: &Supervisor) -> Result<Calibrat
     let few = 1;
     let begin = if accel == Accel::Tcg && has_steady_tsc() { Moment::now() } else { None };
     let mut start_up = run(accel, few, supervisor).await?;
-    let whole = run(accel, many, supervisor).await?;
+    let full_run = run(accel, many, supervisor).await?;
     // The first start may include reading QEMU from the disk. Subtracting such a start would make a slow guest look
     // fast, so it is measured again.
-    if whole.elapsed < start_up.elapsed * 5 / 3 {
+    if full_run.elapsed < start_up.elapsed * 5 / 3 {
         let again = run(accel, few, supervisor).await?;
         start_up = if again.elapsed < start_up.elapsed { again } else { start_up };
     }
-    let looped = whole.beyond(start_up);
+    let looped = full_run.beyond(start_up);
     let tsc_khz = begin.and_then(|begin| Moment::now()?.khz_since(&begin));
     let speed = |took: Duration| f64::from(many - few) / took.as_secs_f64();
-    let own_slowdown = slowdown(speed(whole.cpu_beyond(start_up)));
+    let own_slowdown = slowdown(speed(full_run.cpu_beyond(start_up)));
     Ok(Calibration { tsc_khz, own_slowdown, ..Calibration::new(accel, speed(looped), true) })
 }
 
@@ -137,7 +139,8 @@ pub async fn calibrate(accel: Accel, supervisor: &Supervisor) -> Result<Calibrat
 fn has_steady_tsc() -> bool {
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
-    // A guest has `tsc_known_freq` where its hypervisor states the frequency (Linux, `arch/x86/include/asm/cpufeatures.h`).
+    // A guest has `tsc_known_freq` if its hypervisor reports the frequency (Linux,
+    // `arch/x86/include/asm/cpufeatures.h`).
     flags.split_whitespace().any(|flag| matches!(flag, "constant_tsc" | "tsc_known_freq"))
 }
 
@@ -148,15 +151,15 @@ struct Moment {
 }
 
 impl Moment {
-    /// `None` where there is no such counter.
+    /// `None` if there is no such counter.
     fn now() -> Option<Self> {
         // The thread may be interrupted between the two readings, so the closest pair of 50 counts.
-        let look = || {
+        let sample = || {
             let at = Instant::now();
             let ticks = time_stamp()?;
             Some((at.elapsed(), Self { at, ticks }))
         };
-        (0..50).filter_map(|_| look()).min_by_key(|(apart, _)| *apart).map(|(_, moment)| moment)
+        (0..50).filter_map(|_| sample()).min_by_key(|(apart, _)| *apart).map(|(_, moment)| moment)
     }
 
     /// The counter's frequency since an earlier moment.
@@ -171,12 +174,12 @@ impl Moment {
 
 /// How long a run of QEMU took.
 #[derive(Clone, Copy)]
-struct Took {
+struct RunTime {
     elapsed: Duration,
     cpu: Duration,
 }
 
-impl Took {
+impl RunTime {
     /// How much longer this run took than `start_up`, a run without the loop. On a busy host a start alone can take
     /// longer than a start with the loop, so the difference in CPU time counts as well. The result is at least 1 ms,
     /// which is as good as the reference.
@@ -190,7 +193,7 @@ impl Took {
     }
 }
 
-async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<Took, Error> {
+async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<RunTime, Error> {
     let failed = |what: String| Error::Calibration { accel, what };
     // The firmware is in memory, so that no file can be left behind. QEMU is handed its descriptor.
     let memory = memfd_create("harness-calibrate", MFdFlags::MFD_CLOEXEC)
@@ -234,7 +237,7 @@ async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<T
     };
     let elapsed = begin.elapsed();
     if exit.code == Some(DONE_STATUS) {
-        return Ok(Took { elapsed, cpu: process.cpu_time().unwrap_or_default() });
+        return Ok(RunTime { elapsed, cpu: process.cpu_time().unwrap_or_default() });
     }
     if let Some(error) = unfit_qemu(&process.stderr_tail()) {
         return Err(error);
@@ -281,15 +284,17 @@ mod tests {
         std::thread::sleep(Duration::from_millis(50));
         let first = Moment::now().unwrap();
         std::thread::sleep(Duration::from_millis(50));
-        let (whole, half) = (Moment::now().unwrap().khz_since(&begin).unwrap(), first.khz_since(&begin).unwrap());
+        let (full_run, half) = (Moment::now().unwrap().khz_since(&begin).unwrap(), first.khz_since(&begin).unwrap());
         // The kernel accepts an error of a thousandth, too.
-        assert!(whole.abs_diff(half) < whole / 1000, "{whole} {half}");
+        assert!(full_run.abs_diff(half) < full_run / 1000, "{full_run} {half}");
     }
 
     #[test]
-    fn a_start_that_others_held_up_does_not_make_the_guest_fast() {
-        let took =
-            |elapsed: u64, cpu: u64| Took { elapsed: Duration::from_millis(elapsed), cpu: Duration::from_millis(cpu) };
+    fn delayed_startup_does_not_make_the_guest_look_fast() {
+        let took = |elapsed: u64, cpu: u64| RunTime {
+            elapsed: Duration::from_millis(elapsed),
+            cpu: Duration::from_millis(cpu),
+        };
         assert_eq!(took(130, 110).beyond(took(60, 50)), Duration::from_millis(70), "an idle host");
         assert_eq!(took(350, 110).beyond(took(400, 50)), Duration::from_millis(60), "a busy one");
         assert_eq!(took(50, 50).beyond(took(60, 50)), Duration::from_millis(1), "hardware");

@@ -1,6 +1,7 @@
-//! The memory that control groups leave to this process: those of its container, its service or its user's session.
+//! Memory limits from the control groups of this process: those of its container, service or user session.
 //!
-//! A group is held to its own limit and to those of all groups above it. A container sees some of these, or only its own.
+//! A group is bound by its own limit and by those of all its ancestors. A container sees some of these, or only its
+//! own.
 
 use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
 
@@ -9,23 +10,23 @@ use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
 pub(crate) struct MemoryLimit {
     /// The smallest limit.
     pub(crate) total_mib: u64,
-    /// The least that is left below a limit, if the kernel drops what it can read from disks again.
+    /// The smallest headroom under any limit, counting reclaimable caches as free.
     pub(crate) available_mib: u64,
 }
 
 /// A control group of this process that limits memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemoryGroup {
-    /// What `/proc/PID/cgroup` names it by: `memory`, or nothing in version 2 of control groups.
+    /// The controller name in `/proc/PID/cgroup`: `memory`, or empty for cgroup v2.
     pub controller: &'static str,
     /// Its path, as `/proc/PID/cgroup` has it.
     pub path: Utf8PathBuf,
-    /// What new programs in it could have without swapping.
+    /// Memory available to new programs in the group without swapping.
     pub available_mib: u64,
 }
 
 impl MemoryGroup {
-    /// All such groups of this process: each is in the next one.
+    /// All such groups of this process, innermost first.
     #[must_use]
     pub fn all() -> Vec<Self> {
         Self::read(|path| std::fs::read_to_string(path).unwrap_or_default())
@@ -40,13 +41,14 @@ impl MemoryGroup {
         limits(&read).into_iter().map(group).collect()
     }
 
-    /// Whether another process is held to the same limit: it is in this group, or in one below. One that cannot be seen is not.
+    /// Whether another process is bound by the same limit, by being in this group or a descendant. `false` if the
+    /// process is not visible.
     #[must_use]
     pub fn has(&self, pid: u32) -> bool {
-        self.is_of(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default())
+        self.contains_process(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default())
     }
 
-    fn is_of(&self, groups: &str) -> bool {
+    fn contains_process(&self, groups: &str) -> bool {
         // cgroup_namespaces(7): the path of a group outside of this container begins with `/..`.
         let is_outside = |path: &Utf8Path| path.components().any(|part| part == Utf8Component::ParentDir);
         let path = path_in(groups, self.controller).map(Utf8Path::new);
@@ -65,12 +67,12 @@ struct Group {
 
 /// A version of control groups, with the files of a group.
 struct Version {
-    /// What `/proc/self/cgroup` names the groups with these files by.
+    /// The controller name of these groups in `/proc/self/cgroup`.
     controller: &'static str,
-    /// Files that hold a limit in bytes; other words mean that there is none.
+    /// Files that hold a limit in bytes. A non-numeric value means no limit.
     limits: &'static [&'static str],
     used: &'static str,
-    /// The lines of `memory.stat` whose memory the kernel takes back when the group needs it.
+    /// The `memory.stat` keys for memory that the kernel reclaims when the group needs it.
     reclaimable: &'static [&'static str],
 }
 
@@ -90,8 +92,8 @@ const V2: Version = Version {
     reclaimable: &["active_file", "inactive_file", "slab_reclaimable"],
 };
 
-/// The limits of all groups that this process is in and can see; `None` where there are none. `read` returns a file's
-/// text, which is empty where the file cannot be read.
+/// The combined limits of all visible groups of this process; `None` if there are none. `read` returns a file's text,
+/// or an empty string if it cannot be read.
 pub(crate) fn memory_limit(read: impl Fn(&str) -> String) -> Option<MemoryLimit> {
     let limits = limits(&read).into_iter().map(|(_, limit)| limit);
     limits.reduce(|a, b| MemoryLimit {
@@ -116,7 +118,8 @@ fn path_in<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
     })
 }
 
-/// This process's group and those above it, where a line of `/proc/self/mountinfo` is of a file system that has them.
+/// This process's group and its ancestors, if `mount`, a line of `/proc/self/mountinfo`, is a cgroup file system that
+/// contains them.
 fn groups(mount: &str, own: &str) -> Option<Vec<Group>> {
     // proc_pid_mountinfo(5): the fourth and fifth fields are the part that is mounted, and where; after the dash come the
     // file system's type, its source and its options.
@@ -133,7 +136,7 @@ fn groups(mount: &str, own: &str) -> Option<Vec<Group>> {
     Some(below.ancestors().map(group).collect())
 }
 
-/// A path of `/proc/self/mountinfo`, where some characters are written as octal numbers.
+/// Decodes the octal escapes in a path from `/proc/self/mountinfo`.
 fn unescaped(path: &str) -> String {
     path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
@@ -170,7 +173,7 @@ mod tests {
 
     /// As `docker run --memory 8g` on a host with version 2.
     #[test]
-    fn a_container_has_what_its_own_group_leaves() {
+    fn container_is_limited_by_its_own_group() {
         let stat = format!("anon {GIB}\nfile {GIB}\ninactive_file {}\nactive_file {}\nshmem 9\n", GIB / 2, GIB / 4);
         let files = |max, used| {
             limit(&[
@@ -193,7 +196,7 @@ mod tests {
 
     /// As a service with `MemoryHigh=4G` in a slice with `MemoryMax=6G`, of which others have taken 3 GiB.
     #[test]
-    fn every_group_above_counts() {
+    fn ancestor_groups_count() {
         let files = [
             ("/proc/self/cgroup", "0::/ci.slice/ci-a\\x2db.slice/runner.service\n"),
             ("/proc/self/mountinfo", "35 24 0:30 / /sys/fs/cgroup rw shared:9 - cgroup2 cgroup2 rw\n"),
@@ -208,18 +211,21 @@ mod tests {
         let groups = MemoryGroup::read(reading(&files));
         let [service, slice] = &groups[..] else { panic!("{groups:?}") };
         assert_eq!((service.available_mib, slice.available_mib), (4096, 3072));
-        let shares = |group: &MemoryGroup, path: &str| group.is_of(&format!("0::{path}\n"));
+        let shares = |group: &MemoryGroup, path: &str| group.contains_process(&format!("0::{path}\n"));
         let runner = "/ci.slice/ci-a\\x2db.slice/runner.service";
         assert!(shares(service, runner) && shares(slice, runner) && shares(slice, "/ci.slice/other.service"));
         for other in ["/ci.slice-2/runner.service", "/", "/ci.slice/../user.slice"] {
             assert!(!shares(slice, other), "{other}");
         }
-        assert!(!shares(service, "/ci.slice/other.service") && !slice.is_of(""), "a process that cannot be seen");
+        assert!(
+            !shares(service, "/ci.slice/other.service") && !slice.contains_process(""),
+            "a process that cannot be seen"
+        );
     }
 
     /// Version 1 mounts a part of the groups into a container, whose processes see the whole path of their group.
     #[test]
-    fn version_1_has_files_of_its_own() {
+    fn cgroup_v1_uses_different_files() {
         let files = |group| {
             limit(&[
                 ("/proc/self/cgroup", group),

@@ -14,7 +14,7 @@ use crate::spec::SpecError;
 use crate::vde::{SwitchExit, SwitchSpecError};
 use crate::vm::VmExit;
 
-/// A failure of the machine layer. Its text is a fragment that reads after "failed to …: ".
+/// A failure of the machine layer. Its message is a fragment meant to follow "failed to …: ".
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -27,7 +27,7 @@ pub enum Error {
     /// A program is not installed.
     #[error("program {program:?} not found")]
     ProgramNotFound {
-        /// As it was looked for: a name in PATH, or a path.
+        /// The name searched in PATH, or the path.
         program: String,
     },
     /// A program could not be started.
@@ -37,7 +37,7 @@ pub enum Error {
         name: String,
         /// The program.
         program: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// No child is started any more: the supervisor is shutting down or its thread is gone.
@@ -49,12 +49,12 @@ pub enum Error {
     /// A process outlived SIGTERM, its grace and SIGKILL.
     #[error("{0}")]
     Survived(#[from] Survivor),
-    /// QEMU cannot be started with the rights it should have, and is not started with more.
+    /// QEMU cannot be started with restricted privileges. It is never started with more.
     #[error("QEMU cannot be confined: {what}")]
     NotConfined {
-        /// What stands in the way.
+        /// What prevents it.
         what: String,
-        /// What mends it.
+        /// How to fix it.
         mend: &'static str,
     },
     /// QEMU or the Linux kernel is too old: it lacks something that this crate needs.
@@ -82,7 +82,7 @@ pub enum Error {
         action: &'static str,
         /// The file, socket or pipe.
         path: Utf8PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// A specification that cannot work.
@@ -91,7 +91,7 @@ pub enum Error {
     /// A switch's specification that cannot work.
     #[error(transparent)]
     SwitchSpec(#[from] SwitchSpecError),
-    /// MAC addresses could not be given out.
+    /// MAC addresses could not be assigned.
     #[error(transparent)]
     Mac(#[from] MacError),
     /// QEMU's control channel failed.
@@ -110,18 +110,18 @@ pub enum Error {
         /// What QEMU did wrong, as the rest of a sentence that begins with "QEMU".
         what: String,
     },
-    /// QEMU ended where it should not have.
+    /// QEMU exited unexpectedly.
     #[error("{0}")]
     VmExited(Box<VmExit>),
-    /// QEMU answered, but its answer holds no port that leads to the guest's SSH.
+    /// QEMU's answer contains no port that is forwarded to the guest's SSH server.
     #[error("VM {vm}: no SSH forward in QEMU's answer to `info usernet`: {answer:?}")]
     NoSshForward {
         /// The VM's name.
         vm: String,
-        /// QEMU's answer, cut.
+        /// QEMU's answer, truncated.
         answer: String,
     },
-    /// A switch ended where it should not have.
+    /// A switch exited unexpectedly.
     #[error("{0}")]
     SwitchExited(Box<SwitchExit>),
     /// A switch did not carry out a management command.
@@ -154,7 +154,7 @@ pub enum Error {
         /// What the switch shows.
         found: String,
     },
-    /// A switch has ended a port that this process held.
+    /// A switch has closed a port that this process held.
     #[error("switch port {port} is closed: {why}")]
     PortClosed {
         /// `SWITCH:PORT`.
@@ -173,7 +173,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// How to fix the cause, where this crate knows it.
+    /// How to fix the cause, if known.
     #[must_use]
     pub fn mend(&self) -> Option<&'static str> {
         match self {
@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_may_not_be_started_is_told_from_one_that_has_no_room() {
+    fn spawn_hints_distinguish_permission_from_process_limit() {
         let mend = |errno: Errno| {
             let (name, program) = ("vm".to_owned(), "qemu-system-x86_64".to_owned());
             Error::Spawn { name, program, source: errno.into() }.mend()

@@ -1,4 +1,4 @@
-//! A guest's network as QEMU sees it: the way to its SSH port, who has connected to that, and which of its interfaces are up.
+//! A guest's network as QEMU sees it: the forwarded SSH port, the connections to it, and which interfaces are up.
 
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
@@ -8,10 +8,11 @@ use crate::spec::device_id;
 use crate::vm::{Vm, VmEvent};
 
 impl Vm {
-    /// The port of the host's 127.0.0.1 that leads to the guest's SSH; QEMU chose it, and holds it since its start.
+    /// The port on the host's 127.0.0.1 that is forwarded to the guest's SSH server. QEMU chose and bound it at
+    /// startup.
     ///
     /// # Errors
-    /// [`Error::Qmp`]; [`Error::NoSshForward`] where no NIC of the spec has one; [`Error::VmExited`] where QEMU ended.
+    /// [`Error::Qmp`]; [`Error::NoSshForward`] if no NIC of the spec has one; [`Error::VmExited`] if QEMU has exited.
     pub async fn ssh_port(&self) -> Result<u16, Error> {
         let answer = self.execute("human-monitor-command", json!({ "command-line": "info usernet" })).await?;
         let text = answer.as_str().unwrap_or_default();
@@ -81,7 +82,7 @@ fn taken_connections(usernet: &str, guest_port: u16) -> usize {
     usernet.lines().filter(taken).count()
 }
 
-/// Whether a NIC of `query-rx-filter`'s answer takes what is sent to the all-hosts group, 224.0.0.1.
+/// Whether a NIC in the answer to `query-rx-filter` has joined the all-hosts group, 224.0.0.1.
 fn in_all_hosts(filters: &Value) -> bool {
     let nics = filters.as_array().into_iter().flatten();
     let mut groups = nics.flat_map(|nic| nic["multicast-table"].as_array().into_iter().flatten());
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_the_guest_has_taken_are_counted() {
+    fn connections_accepted_by_the_guest_are_counted() {
         let usernet = "Hub -1 (mgmt):\r\n  Protocol[State]    FD  Source Address  Port   Dest. Address  Port RecvQ SendQ\r\n  TCP[ESTABLISHED]    9   10.0.2.2 40000   10.0.2.15 22 0 0\r\n  TCP[SYN_SENT]    9   10.0.2.2 40002   10.0.2.15 22 0 0\r\n  TCP[ESTABLISHED]    9   10.0.2.2 40004   10.0.2.15 6443 0 0\r\n  TCP[HOST_FORWARD]  11       127.0.0.1 44673       10.0.2.15    22     0     0\r\n";
         assert_eq!(taken_connections(usernet, 22), 1);
         assert_eq!(taken_connections("", 22), 0);

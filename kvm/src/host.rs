@@ -1,4 +1,5 @@
-//! What the host has to offer this process: cores, memory, load, CPU pressure. Read once, from `/proc` and the control groups.
+//! The host resources available to this process: cores, memory, load, CPU pressure. Read once, from `/proc` and the
+//! control groups.
 
 use std::fs;
 use std::thread;
@@ -12,18 +13,17 @@ use crate::cgroup;
 pub struct HostFacts {
     /// Cores this process may run on (cgroup quota and affinity included).
     pub cores: u32,
-    /// All memory, or the least that a control group of this process is limited to; 0 where `/proc/meminfo` does not tell.
+    /// Total memory, or the lowest limit of this process's control groups; 0 if missing from `/proc/meminfo`.
     pub memory_total_mib: u64,
-    /// What new programs could have without swapping, within the limits of the control groups; 0 where `/proc/meminfo` does
-    /// not tell.
+    /// Memory available without swapping, within the limits of the control groups; 0 if missing from `/proc/meminfo`.
     pub memory_available_mib: u64,
-    /// What new programs could have on the whole machine, whatever the control groups of this process are limited to; 0 where it
-    /// is not known.
+    /// Memory available on the whole host, ignoring the limits of control groups; 0 if unknown.
     #[serde(default)]
     pub machine_available_mib: u64,
-    /// Load average over one minute; 0 where `/proc/loadavg` does not tell.
+    /// Load average over one minute; 0 if `/proc/loadavg` cannot be read.
     pub load_1m: f64,
-    /// Share of the last 10 s in which some task waited for a CPU, in percent (`/proc/pressure/cpu`); `None` where the kernel does not measure it.
+    /// Share of the last 10 s in which some task waited for a CPU, in percent (`/proc/pressure/cpu`); `None` if the
+    /// kernel does not measure it.
     pub cpu_pressure_some_avg10: Option<f64>,
 }
 
@@ -44,8 +44,8 @@ pub fn host_facts() -> HostFacts {
     }
 }
 
-/// Beginnings of the names of what programs and kernels choose by what the CPU has. The other flags depend on the host's kernel and on how
-/// it was booted, and most guests get none of them.
+/// Prefixes of the CPU flags by which programs and kernels select code paths. The other flags depend on the host's
+/// kernel and its boot options, and most guests get none of them.
 const SEEN_BY_GUESTS: [&str; 38] = [
     "abm",
     "adx",
@@ -93,7 +93,7 @@ pub fn cpu() -> String {
     cpu_of(&fs::read_to_string("/proc/cpuinfo").unwrap_or_default())
 }
 
-/// The same of a text like `/proc/cpuinfo`, also of one that was shortened before.
+/// As [`cpu`], from text in the format of `/proc/cpuinfo`. Also accepts its own output.
 #[must_use]
 pub fn cpu_of(cpuinfo: &str) -> String {
     const LINES: [&str; 6] = ["vendor_id", "cpu family", "model", "model name", "stepping", "flags"];
@@ -122,7 +122,7 @@ fn meminfo_mib(meminfo: &str, key: &str) -> u64 {
         .map_or(0, |kib| kib / 1024)
 }
 
-/// The smaller of the machine's figure and a limit. 0 stands for an unknown figure, so where a limit leaves nothing, this is 1.
+/// The smaller of the host's figure and a limit. 0 means unknown, so an exhausted limit yields 1.
 fn within(machine_mib: u64, limit_mib: Option<u64>) -> u64 {
     limit_mib.map_or(machine_mib, |limit_mib| machine_mib.min(limit_mib.max(1)))
 }
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_counts_where_it_is_below_what_the_machine_has() {
+    fn limit_applies_only_below_the_host_memory() {
         assert_eq!(
             [within(24_000, None), within(24_000, Some(8_000)), within(24_000, Some(1 << 43))],
             [24_000, 8_000, 24_000]
@@ -162,17 +162,17 @@ mod tests {
     }
 
     #[test]
-    fn of_a_cpu_only_what_stays_is_told() {
+    fn cpu_description_keeps_only_stable_fields() {
         let one =
             "processor\t: 0\nmodel\t\t: 85\nmodel name\t: Xeon\ncpu MHz\t\t: 2000.1\nflags\t\t: fpu sse2 pti aes\n\n";
-        let told = cpu_of(&one.repeat(2));
-        assert_eq!(told, "model\t\t: 85\nmodel name\t: Xeon\nflags\t\t: aes sse2");
-        assert_eq!(cpu_of(&told), told);
+        let description = cpu_of(&one.repeat(2));
+        assert_eq!(description, "model\t\t: 85\nmodel name\t: Xeon\nflags\t\t: aes sse2");
+        assert_eq!(cpu_of(&description), description);
         assert_ne!(cpu(), "");
     }
 
     #[test]
-    fn this_host_tells_its_memory() {
+    fn host_memory_is_detected() {
         let facts = host_facts();
         assert!(facts.memory_total_mib >= facts.memory_available_mib && facts.memory_available_mib > 0);
     }

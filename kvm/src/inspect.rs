@@ -1,5 +1,5 @@
-//! Looks at a guest from outside, through QEMU, for when the guest itself does not answer: how often it uses its disks,
-//! and where its vCPUs are.
+//! Inspects an unresponsive guest from outside, through QEMU: its number of disk operations, and where its vCPUs are
+//! executing.
 
 use std::fmt;
 
@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use crate::error::Error;
 use crate::vm::Vm;
 
-/// Where a vCPU begins.
+/// The address at which a vCPU starts.
 const RESET_VECTOR: u64 = 0xfff0;
 
-/// Where a vCPU is.
+/// The execution state of a vCPU.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VcpuState {
     /// The address of its next instruction.
     pub address: u64,
-    /// Whether it waits for an interrupt. One that the guest has not started yet counts as waiting, too.
+    /// Whether it waits for an interrupt. A vCPU that the guest has not started yet also counts as halted.
     pub halted: bool,
 }
 
@@ -35,7 +35,7 @@ impl Vm {
         Ok(disk_operations(&self.execute("query-blockstats", Value::Null).await?))
     }
 
-    /// Where the vCPUs are, in their order.
+    /// The state of each vCPU, in order.
     ///
     /// # Errors
     /// As [`Vm::execute`].
@@ -70,7 +70,7 @@ fn vcpu_states(registers: &str) -> Vec<VcpuState> {
         Some(VcpuState { address, halted: field("HLT=")? == "1" })
     };
     let mut states: Vec<VcpuState> = registers.lines().filter_map(state).collect();
-    // Under KVM, QEMU says that a vCPU runs which was never started.
+    // Under KVM, QEMU reports a vCPU that was never started as running.
     states.iter_mut().skip(1).for_each(|vcpu| vcpu.halted |= vcpu.address == RESET_VECTOR);
     states
 }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_vcpus_are_is_read_from_their_registers() {
+    fn vcpu_states_are_parsed_from_registers() {
         let registers = "\r\nCPU#0\r\nRAX=0000000000000000 RBX=00000000000000ff\r\n\
             RIP=ffffffff81a0b2c3 RFL=00000246 [---Z-P-] CPL=0 II=0 A20=1 SMM=0 HLT=0\r\nES =0000 0\r\n\r\nCPU#1\r\n\
             EIP=0000fff0 EFL=00000002 [-------] CPL=0 II=0 A20=1 SMM=0 HLT=1\r\n";
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_done_with_all_disks_counts() {
+    fn operations_of_all_disks_are_summed() {
         let stats = json!([
             { "device": "disk-root", "stats": { "rd_operations": 3, "wr_operations": 1, "rd_bytes": 512 } },
             { "device": "disk-seed", "stats": { "rd_operations": 2, "wr_operations": 0 } },

@@ -43,7 +43,7 @@ pub use vde::{
 };
 pub use vm::{Vm, VmEvent, VmExit};
 
-/// The longest path a unix socket can have on Linux: `sun_path` is 108 bytes, one of which ends the text (unix(7)).
+/// The longest path of a unix socket on Linux: `sun_path` is 108 bytes, including the terminating NUL (unix(7)).
 pub const UNIX_PATH_MAX_BYTES: usize = 107;
 
 /// Checks a unix socket's path against [`UNIX_PATH_MAX_BYTES`].

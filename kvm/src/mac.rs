@@ -20,7 +20,7 @@ const MAX_NICS: usize = 4096;
 #[serde(try_from = "String", into = "String")]
 pub struct Mac([u8; 6]);
 
-/// Why a text is no MAC address, or why addresses could not be given out.
+/// Why a string is not a MAC address, or why addresses could not be assigned.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MacError {
     /// Not six two-digit hexadecimal octets between colons.
@@ -62,7 +62,7 @@ impl Mac {
     /// with the next attempt number. So no two are equal.
     ///
     /// # Errors
-    /// [`MacError::TooMany`] where the list is longer than 4096.
+    /// [`MacError::TooMany`] if the list is longer than 4096.
     pub fn derive_unique<'a, I>(nics: I) -> Result<Vec<Self>, MacError>
     where
         I: IntoIterator<Item = (&'a str, &'a str, &'a str)>,
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_never_has_one_address_twice_even_if_all_hashes_meet() {
+    fn addresses_are_unique_even_if_all_hashes_collide() {
         let nodes: Vec<String> = (0..9).map(|n| format!("server-{n}")).collect();
         let nics: Vec<_> =
             nodes.iter().flat_map(|n| ["eth0", "eth1", "eth2"].map(|nic| ("lab", n.as_str(), nic))).collect();

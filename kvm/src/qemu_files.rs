@@ -39,9 +39,9 @@ pub struct QemuDescriptors {
 pub struct DiskDescriptors {
     /// Its file, for reading.
     pub read: RawFd,
-    /// Its file, for reading and writing, where the guest may write to it. QEMU opens such a disk both ways.
+    /// Its file, for reading and writing, if the guest may write to it. QEMU opens such a disk both ways.
     pub write: Option<RawFd>,
-    /// The raw image beneath it, for reading, where the disk is an overlay.
+    /// The raw backing image, for reading, if the disk is an overlay.
     pub backing: Option<RawFd>,
 }
 
@@ -65,11 +65,12 @@ pub(crate) struct HeldPort {
 }
 
 impl QemuFiles {
-    /// Opens everything that the specification names. `user` is the user that QEMU runs as, where that is not this process's own.
+    /// Opens everything that the specification names. `user` is the user that QEMU runs as, if different from this
+    /// process's.
     pub(crate) async fn open(spec: &VmSpec, user: Option<&OwnUser>) -> Result<Self, Error> {
-        // Files are opened on a blocking thread: their disk may stall, and the caller must still be able to give up.
-        let (files_of, for_another) = (spec.clone(), user.is_some());
-        let opened = tokio::task::spawn_blocking(move || Self::files(&files_of, for_another)).await;
+        // Open files on a blocking thread: their disk may stall, and the caller must still be able to cancel.
+        let (files_of, is_other_user) = (spec.clone(), user.is_some());
+        let opened = tokio::task::spawn_blocking(move || Self::files(&files_of, is_other_user)).await;
         let mut this = opened.map_err(|_| Error::ShuttingDown { name: spec.name.clone() })??;
         let listener = UnixListener::bind(&spec.qmp_socket).map_err(io_error("listen on", &spec.qmp_socket))?;
         this.numbers.qmp = this.add(listener);
@@ -89,10 +90,10 @@ impl QemuFiles {
         Ok(this)
     }
 
-    fn files(spec: &VmSpec, for_another: bool) -> Result<Self, Error> {
+    fn files(spec: &VmSpec, is_other_user: bool) -> Result<Self, Error> {
         let mut this = Self::default();
-        this.numbers.kernel = this.add(read_again(&spec.kernel, for_another)?);
-        this.numbers.initrd = this.add(read_again(&spec.initrd, for_another)?);
+        this.numbers.kernel = this.add(open_reopenable(&spec.kernel, is_other_user)?);
+        this.numbers.initrd = this.add(open_reopenable(&spec.initrd, is_other_user)?);
         for disk in &spec.disks {
             let numbers = this.disk(disk)?;
             this.numbers.disks.push(numbers);
@@ -140,9 +141,9 @@ fn open(options: &mut OpenOptions, path: &Utf8Path) -> Result<File, Error> {
 }
 
 /// Opens a file that QEMU will open again by its descriptor's name, for which QEMU's user needs the right to read it.
-fn read_again(path: &Utf8Path, for_another: bool) -> Result<File, Error> {
+fn open_reopenable(path: &Utf8Path, is_other_user: bool) -> Result<File, Error> {
     let file = open(OpenOptions::new().read(true), path)?;
-    if for_another && !readable_by_all(&file).map_err(io_error("look at", path))? {
+    if is_other_user && !readable_by_all(&file).map_err(io_error("look at", path))? {
         let what = format!("QEMU does not run as root, and {path} can be read by its owner alone");
         return Err(Error::NotConfined { what, mend: "chmod a+r that file" });
     }
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_regular_file_is_not_handed_over() {
+    fn only_regular_files_are_handed_over() {
         let dir = tempfile::tempdir().unwrap();
         let dir = Utf8Path::from_path(dir.path()).unwrap();
         std::fs::write(dir.join("file"), "x").unwrap();

@@ -22,7 +22,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::unix::connect_when_there;
+use crate::unix::connect_when_listening;
 
 /// The longest line that is read; QEMU's longest answers (`query-qmp-schema`) are some 200 KiB.
 pub const LINE_MAX_BYTES: usize = 4 * 1024 * 1024;
@@ -48,7 +48,7 @@ pub enum QmpError {
         /// The last attempt's error.
         what: String,
     },
-    /// No answer in time (`greeting` where it was the greeting that did not come).
+    /// No answer arrived in time. The command is `greeting` if the greeting was missing.
     #[error("QMP {command} unanswered after {timeout_ms} ms")]
     Timeout {
         /// The command.
@@ -85,7 +85,7 @@ pub enum QmpError {
 pub struct QmpEvent {
     /// Its name, such as `SHUTDOWN`.
     pub name: String,
-    /// Its data; null where it has none.
+    /// Its data; null if it has none.
     pub data: Value,
     /// Microseconds since the epoch by the host's clock, as QEMU read it.
     pub timestamp_us: Option<u64>,
@@ -162,13 +162,13 @@ impl Shared {
 }
 
 impl Qmp {
-    /// Connects, waiting for the socket to be there, and negotiates; all within `timeout`.
+    /// Waits for the socket to exist, connects and negotiates, all within `timeout`.
     ///
     /// # Errors
     /// [`QmpError::Connect`], [`QmpError::Timeout`], [`QmpError::Closed`] or [`QmpError::Protocol`].
     pub async fn connect(path: &Utf8Path, timeout: Duration) -> Result<Self, QmpError> {
         let deadline = Instant::now() + timeout;
-        let stream = connect_when_there(path, deadline)
+        let stream = connect_when_listening(path, deadline)
             .await
             .map_err(|error| QmpError::Connect { path: path.to_owned(), what: error.to_string() })?;
         let (read, write) = stream.into_split();
@@ -193,7 +193,7 @@ impl Qmp {
         &self.inner.greeting
     }
 
-    /// Runs a command; `arguments` is an object, or null for none. An answer that comes after the time-out is dropped.
+    /// Runs a command; `arguments` is an object, or null for none. An answer that arrives after the timeout is dropped.
     ///
     /// # Errors
     /// [`QmpError::Timeout`], [`QmpError::Refused`], or what closed the connection.
@@ -254,7 +254,8 @@ impl Qmp {
         first.unwrap_or_else(|| self.inner.shared.events.subscribe())
     }
 
-    /// Waits until the connection is gone and says why. All events that came before are in the receivers by then.
+    /// Waits until the connection is closed, and returns the reason. All earlier events have reached the receivers by
+    /// then.
     pub async fn closed(&self) -> QmpError {
         let mut closed = self.inner.shared.closed.subscribe();
         let _ = closed.wait_for(Option::is_some).await;
@@ -278,7 +279,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Writes whole lines only, so that a caller that gives up leaves no half command on the wire. Returns, and so closes
+/// Writes only complete lines, so that a cancelled caller leaves no partial command on the wire. Returns, and so closes
 /// its half of the socket, once the reading side has ended.
 async fn write_all(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Line>, shared: Arc<Shared>) {
     let mut closed = shared.closed.subscribe();
@@ -306,7 +307,7 @@ async fn write_all(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Line>, s
     let _ = closed.wait_for(Option::is_some).await;
 }
 
-/// Sends the beginning of a text with a file (`SCM_RIGHTS`, unix(7)), and says how much of the text that was.
+/// Sends a prefix of `text` together with a file (`SCM_RIGHTS`, unix(7)). Returns the number of bytes sent.
 async fn send_with(write: &OwnedWriteHalf, text: &[u8], file: &File) -> io::Result<usize> {
     let stream = write.as_ref();
     let send = || {
@@ -360,7 +361,7 @@ fn dispatch(mut message: Value, shared: &Shared) {
 
 fn timestamp_us(message: &Value) -> Option<u64> {
     let timestamp = message.get("timestamp")?;
-    // QEMU sends -1 where it could not read the clock.
+    // QEMU sends -1 if it could not read the clock.
     let part = |key: &str| timestamp.get(key).and_then(Value::as_u64);
     part("seconds")?.checked_mul(1_000_000)?.checked_add(part("microseconds")?)
 }
@@ -371,7 +372,7 @@ struct Lines<R> {
 }
 
 impl<R: AsyncBufRead + Unpin> Lines<R> {
-    /// The next JSON object that `wanted` takes; anything else is counted as garbage.
+    /// The next JSON object that `wanted` accepts; anything else is counted as garbage.
     async fn next_matching(&mut self, wanted: impl Fn(&Value) -> bool) -> Result<Value, QmpError> {
         loop {
             let line = self.next_line().await?;

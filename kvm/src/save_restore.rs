@@ -15,7 +15,7 @@ use crate::process::Supervisor;
 use crate::spec::VmSpec;
 use crate::vm::{QMP_TIMEOUT, Vm, VmEvent};
 
-/// How much is written in a second at most: QEMU's own limit is meant for networks.
+/// The migration bandwidth limit in bytes per second. QEMU's default is meant for networks.
 const BYTES_PER_S_MAX: u64 = 64 << 30;
 /// How soon QEMU is asked again whether a migration has ended.
 const ASK_AGAIN: Duration = Duration::from_millis(2);
@@ -38,14 +38,14 @@ pub(crate) enum Ram {
 }
 
 impl Vm {
-    /// What the error says of a QEMU that did not take the memory that it was given.
+    /// Part of the error message when QEMU rejects a saved memory state.
     pub const MEMORY_REFUSED: &str = "did not take the memory that was saved";
 
     /// Starts QEMU with the memory that [`Vm::save_memory`] has written for the same machine. Its virtual CPUs stay
     /// stopped until [`Vm::resume`].
     ///
     /// # Errors
-    /// As [`Vm::start`]; [`Error::Memory`] and [`Error::VmExited`] where it is not the memory of such a machine.
+    /// As [`Vm::start`]; [`Error::Memory`] or [`Error::VmExited`] if the saved memory does not match the machine.
     pub async fn start_with_memory(spec: VmSpec, memory: &Utf8Path, sup: &Supervisor) -> Result<Self, Error> {
         let stream = open_file(memory, OpenOptions::new().read(true)).await?;
         Self::launch(spec, sup, INCOMING.map(String::from).into(), None).await?.load(stream, Ram::InStream).await
@@ -59,7 +59,8 @@ impl Vm {
         }
     }
 
-    /// Stops the virtual CPUs. All that the guest has written to its disks is in their files then. Returns whether they ran.
+    /// Stops the virtual CPUs. All guest writes have then reached the disk files. Returns whether the CPUs were
+    /// running.
     ///
     /// # Errors
     /// As [`Vm::execute`].
@@ -69,8 +70,8 @@ impl Vm {
         Ok(ran)
     }
 
-    /// Lets the virtual CPUs run again. If the memory is still being saved, that is given up first: QEMU would stop the virtual CPUs
-    /// again at its end.
+    /// Resumes the virtual CPUs. A save in progress is cancelled first, since QEMU would stop them again when it
+    /// completes.
     ///
     /// # Errors
     /// As [`Vm::stop_saving`].
@@ -79,17 +80,17 @@ impl Vm {
         self.execute("cont", Value::Null).await.map(drop)
     }
 
-    /// Gives up the saving of the memory, if that is under way. The virtual CPUs stay stopped.
+    /// Cancels a memory save that is in progress. The virtual CPUs stay stopped.
     ///
     /// # Errors
-    /// As [`Vm::execute`]; [`Error::Memory`] where the saving does not end.
+    /// As [`Vm::execute`]; [`Error::Memory`] if the save does not stop in time.
     pub async fn stop_saving(&self) -> Result<(), Error> {
-        let given_up = tokio::time::timeout(CANCEL_MAX, self.give_up_migration()).await;
-        given_up.unwrap_or_else(|_| Err(self.does_not_end(CANCEL_MAX)))
+        let result = tokio::time::timeout(CANCEL_MAX, self.cancel_migration()).await;
+        result.unwrap_or_else(|_| Err(self.migration_timeout(CANCEL_MAX)))
     }
 
     /// Cancels a migration that is under way, and waits for its end.
-    async fn give_up_migration(&self) -> Result<(), Error> {
+    async fn cancel_migration(&self) -> Result<(), Error> {
         // Subscribed before QEMU is asked, so that no change is missed in between.
         let mut events = self.events.subscribe();
         let mut cancelled = false;
@@ -100,7 +101,7 @@ impl Vm {
                 match events.recv().await {
                     Ok(VmEvent::Exited(exit)) => return Err(exit.into()),
                     Ok(event) if migration_status(&event).is_none() => {}
-                    // It has another state. Where events were lost, the next question tells.
+                    // The status has changed, or events were lost. Either way, query again.
                     _ => break,
                 }
             }
@@ -108,7 +109,7 @@ impl Vm {
         if cancelled { self.migration_ended().await } else { Ok(()) }
     }
 
-    fn does_not_end(&self, limit: Duration) -> Error {
+    fn migration_timeout(&self, limit: Duration) -> Error {
         let what = format!("did not end a migration within {} s", limit.as_secs());
         Error::Memory { vm: self.name().to_owned(), what }
     }
@@ -137,12 +138,12 @@ impl Vm {
             }
             Ok(())
         };
-        tokio::time::timeout(QMP_TIMEOUT, ended).await.unwrap_or_else(|_| Err(self.does_not_end(QMP_TIMEOUT)))
+        tokio::time::timeout(QMP_TIMEOUT, ended).await.unwrap_or_else(|_| Err(self.migration_timeout(QMP_TIMEOUT)))
     }
 
-    /// Moves the memory through a file in either direction, and waits for its end.
+    /// Runs a migration to or from a file, and waits for it to finish.
     async fn migrate(&self, command: &str, file: File, ram: Ram) -> Result<(), Error> {
-        // A capability outlasts its migration, so it is set either way.
+        // A capability persists across migrations, so it is always set explicitly.
         let capabilities = json!({ "capabilities": [
             { "capability": "events", "state": true },
             { "capability": "x-ignore-shared", "state": ram == Ram::InOwnFile },
@@ -152,7 +153,8 @@ impl Vm {
         let mut events = self.events.subscribe();
         let begun = self.execute(command, json!({ "uri": uri })).await;
         if uri == file_of_set() {
-            // The migration has the file open by itself now. What is left in the set would keep its space from being freed.
+            // The migration now has its own descriptor. The one left in the set would keep the file's space from being
+            // freed.
             self.execute("remove-fd", json!({ "fdset-id": SET })).await?;
         }
         begun?;
@@ -178,7 +180,7 @@ impl Vm {
         }
     }
 
-    /// Hands QEMU an open file, and says by which URI a migration finds it.
+    /// Passes an open file to QEMU, and returns its migration URI.
     async fn hand_over(&self, file: File) -> Result<String, Error> {
         let version = &self.qmp().greeting()["QMP"]["version"]["qemu"];
         let number = |part: &str| version[part].as_u64().unwrap_or_default();
@@ -198,7 +200,7 @@ fn file_of_set() -> String {
     format!("file:/dev/fdset/{SET}")
 }
 
-/// The new state of a migration, where an event tells of one.
+/// The new status of a migration, if the event reports one.
 fn migration_status(event: &VmEvent) -> Option<&str> {
     match event {
         VmEvent::Other { name, data } if name == "MIGRATION" => data["status"].as_str(),
@@ -206,12 +208,13 @@ fn migration_status(event: &VmEvent) -> Option<&str> {
     }
 }
 
-/// Whether a migration goes on, by the answer to `query-migrate` (QAPI `MigrationStatus`). There is no status before the first one.
+/// Whether the answer to `query-migrate` shows a migration in progress (QAPI `MigrationStatus`). There is no status
+/// before the first migration.
 fn is_under_way(answer: &Value) -> bool {
     !matches!(answer["status"].as_str(), None | Some("none" | "completed" | "failed" | "cancelled"))
 }
 
-/// The error for a QEMU that was given a memory to go on with. One that was killed has not refused it.
+/// Converts an error from loading saved memory into a rejection. A QEMU that was killed by a signal did not reject it.
 fn refused(error: Error) -> Error {
     let (vm, why) = match error {
         Error::VmExited(exit) if exit.exit.signal.is_none() => (exit.name.clone(), exit.to_string()),
@@ -236,7 +239,7 @@ mod tests {
     use crate::vm::VmExit;
 
     #[test]
-    fn a_migration_is_over_when_it_says_so() {
+    fn migration_status_decides_whether_it_is_in_progress() {
         for over in [json!({}), json!({ "status": "completed" }), json!({ "status": "cancelled" })] {
             assert!(!is_under_way(&over), "{over}");
         }
@@ -251,8 +254,8 @@ mod tests {
             let (name, stderr_tail) = ("a".to_owned(), "load of migration failed".to_owned());
             refused(VmExit { name, exit: ExitInfo { code, signal }, stderr_tail }.into()).to_string()
         };
-        let said = ended(Some(1), None);
-        assert!(said.contains(Vm::MEMORY_REFUSED) && said.contains("load of migration failed"), "{said}");
+        let message = ended(Some(1), None);
+        assert!(message.contains(Vm::MEMORY_REFUSED) && message.contains("load of migration failed"), "{message}");
         assert!(!ended(None, Some(9)).contains(Vm::MEMORY_REFUSED));
     }
 }

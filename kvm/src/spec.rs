@@ -18,7 +18,7 @@ pub const QEMU: &str = "qemu-system-x86_64";
 /// The longest virtio-blk serial (`VIRTIO_BLK_ID_BYTES` of the virtio specification, section 5.2).
 pub const DISK_SERIAL_MAX_BYTES: usize = 20;
 
-/// Everything QEMU is told about one VM.
+/// The complete QEMU configuration of one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct VmSpec {
@@ -60,7 +60,7 @@ pub struct DiskSpec {
     /// The image file.
     #[schemars(with = "String")]
     pub path: Utf8PathBuf,
-    /// The raw image beneath an overlay, which is read where the overlay has nothing of its own. It is named here, whatever the overlay's header names.
+    /// The raw backing image of an overlay. It overrides the name in the overlay's header.
     #[schemars(with = "Option<String>")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backing: Option<Utf8PathBuf>,
@@ -114,7 +114,7 @@ pub struct NicSpec {
 pub enum NicBackend {
     /// QEMU's own user-mode network, cut off from the outside (`restrict=on`).
     User {
-        /// Whether a port of the host's 127.0.0.1, chosen by QEMU, leads to the guest's port 22.
+        /// Whether a port on the host's 127.0.0.1, chosen by QEMU, is forwarded to the guest's port 22.
         ssh_forward: bool,
     },
     /// A numbered port of a VDE switch.
@@ -142,7 +142,7 @@ pub enum SpecError {
         /// The largest it may be.
         max: u64,
     },
-    /// A name with characters that QEMU or the guest would not take.
+    /// A name with characters that QEMU or the guest would reject.
     #[error("{field} {value:?} is not a usable name")]
     BadName {
         /// The field's name.
@@ -158,7 +158,7 @@ pub enum SpecError {
         /// What both hold.
         value: String,
     },
-    /// A unix socket's path that the kernel would not take.
+    /// A unix socket path that is too long for the kernel.
     #[error("socket path is {bytes} bytes, at most {UNIX_PATH_MAX_BYTES} fit: {path}")]
     SocketPathTooLong {
         /// The path.
@@ -220,16 +220,16 @@ fn escape(value: &str) -> String {
 /// What QEMU may not do, by its own seccomp filter (QEMU, `qemu-options.hx`): obsolete system calls, gaining privileges, starting processes, and setting its own priority and affinity.
 pub(crate) const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 
-/// Has QEMU pause a guest whose kernel panicked. QEMU has the option since 6.0.
+/// Makes QEMU pause a guest whose kernel panicked. The option exists since QEMU 6.0.
 pub(crate) const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 
-/// The command line of the VM, program first, as somebody would start it by hand: with all files by their paths.
+/// The VM's command line, program first, with all files given by path, as for starting it by hand.
 ///
 /// A [`crate::Vm`] is started with [`argv_handed_over`] instead, which is the same machine.
 ///
 /// Choices that are not obvious from the data:
 /// - `q35` with the devices no node needs left out (`-nodefaults`, no USB, SMBus or SATA, no option ROMs): less to emulate and to probe.
-/// - `-msg timestamp=on` puts the host's time before what QEMU says on its standard error.
+/// - `-msg timestamp=on` prefixes QEMU's messages on standard error with the host's time.
 /// - No `-no-reboot`: a guest that reboots shows as a RESET event and boots again, with its console appended to; with the option QEMU would end instead.
 /// - `-action panic=pause` with a `pvpanic` device: a panicked guest is paused, and a GUEST_PANICKED event reports it.
 /// - `ctrl_vlan=off`: only the guest's kernel filters VLANs. A QEMU that reads a saved memory forgets which VLANs the
@@ -249,14 +249,14 @@ pub fn argv_handed_over(spec: &VmSpec, numbers: &QemuDescriptors) -> Vec<String>
 
 /// How the command line names the files and sockets that QEMU uses: by path ([`ByPath`]) or by descriptor ([`QemuDescriptors`]).
 trait Naming {
-    /// What a `-drive` says about locks on the disk's files.
+    /// The `-drive` options for locking the disk's files.
     const LOCKING: &'static str = "";
 
     /// Adds the options that must come before those that refer to them.
     fn declare(&self, spec: &VmSpec, args: &mut Args);
     fn kernel(&self, spec: &VmSpec) -> String;
     fn initrd(&self, spec: &VmSpec) -> String;
-    /// The file of a `-drive`, and the image beneath it.
+    /// The file of a `-drive`, and its backing image.
     fn disk(&self, spec: &VmSpec, at: usize) -> (String, Option<String>);
     fn console(&self, spec: &VmSpec) -> String;
     /// The backend of the control channel's socket.
@@ -360,14 +360,14 @@ fn fdset(set: usize) -> String {
     format!("/dev/fdset/{set}")
 }
 
-/// A descriptor of the process that opens this (proc(5)).
+/// The path by which a process opens one of its own descriptors (proc(5)).
 pub(crate) fn own_descriptor(fd: RawFd) -> String {
     format!("/proc/self/fd/{fd}")
 }
 
-/// Memory that QEMU may take beside an emulated guest's own, for its translations of the guest's code. Unless it is told, that is an
-/// eighth of the host's, up to 1 GiB. What a lab claims of the host does not count it: a guest hardly uses all of its own memory as
-/// well, and three guests of 2 GiB are to start on a runner with 7.
+/// The size of TCG's translation cache, in addition to guest memory. The default is an eighth of the host's memory, up
+/// to 1 GiB. A lab's claim on the host does not include it: a guest rarely uses all of its own memory as well, and
+/// three guests of 2 GiB must be able to start on a runner with 7 GiB.
 const TRANSLATIONS_MIB: u32 = 512;
 
 fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {

@@ -28,7 +28,7 @@ pub(crate) const PAGE_BYTES: usize = 4096;
 /// The restrictions on a child, and the descriptors that it keeps.
 #[derive(Debug, Default)]
 pub(crate) struct Confinement {
-    /// The user and group it becomes, with these further groups and no others. The caller must be root then.
+    /// The user and group it switches to, with exactly these supplementary groups. Requires root.
     pub(crate) user: Option<(Uid, Gid, Vec<Gid>)>,
     /// Descriptors that it keeps, under the same numbers.
     pub(crate) fds: Vec<OwnedFd>,
@@ -54,9 +54,10 @@ pub(crate) fn confine(command: &mut Command, confinement: Confinement) {
 /// `CLOSE_RANGE_CLOEXEC` of close_range(2): exec closes them, and until then they work.
 const AT_EXEC: libc::c_uint = 1 << 2;
 
-/// Has exec close all descriptors from this number on (Linux 5.11).
+/// Marks all descriptors from this number on as close-on-exec (Linux 5.11).
 fn close_at_exec(from: libc::c_uint) -> nix::Result<()> {
-    // SAFETY: a system call with three numbers that touches no memory; nothing is closed before exec. By its number, since C libraries have had it for less long than kernels.
+    // SAFETY: a system call with three integer arguments that touches no memory; nothing is closed before exec. It is
+    // called by number, since C libraries added a wrapper later than the kernel added the call.
     let marked = unsafe { libc::syscall(libc::SYS_close_range, from, libc::c_uint::MAX, AT_EXEC) };
     Errno::result(marked).map(drop)
 }
@@ -92,7 +93,8 @@ fn confined(confinement: &Confinement) -> io::Result<()> {
     })
 }
 
-/// Has the child killed (SIGKILL) when the thread that starts it ends, and with it when this process does (prctl(2), `PR_SET_PDEATHSIG`).
+/// Arranges for the child to get SIGKILL when the thread that starts it exits, and so when this process does (prctl(2),
+/// `PR_SET_PDEATHSIG`).
 ///
 /// If the parent died between fork and prctl, no signal comes. The child then sees another parent than it should, and does not exec.
 pub(crate) fn die_with_parent(command: &mut Command) {
@@ -109,19 +111,21 @@ fn still_owned(parent: Pid) -> io::Result<()> {
     if getppid() == parent { Ok(()) } else { Err(io::Error::from_raw_os_error(Errno::ESRCH as i32)) }
 }
 
-/// The processor's time stamp counter, where there is one.
+/// The processor's time stamp counter, if there is one.
 pub(crate) fn time_stamp() -> Option<u64> {
-    // SAFETY: RDTSC reads a register and touches no memory. Only a process that has asked for it (prctl(2), `PR_SET_TSC`) is ended for it, and none of ours does.
+    // SAFETY: RDTSC reads a register and touches no memory. It only faults in a process that has disabled it (prctl(2),
+    // `PR_SET_TSC`), which none of ours does.
     #[cfg(target_arch = "x86_64")]
     return Some(unsafe { std::arch::x86_64::_rdtsc() });
     #[cfg(not(target_arch = "x86_64"))]
     None
 }
 
-/// Has the runtime watch a descriptor until it can be read.
+/// Registers a descriptor with the runtime for read readiness.
 pub(crate) fn watch_readable(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: the descriptor must stay the same open file for as long as it is registered. It is owned, so nobody else closes it; AsyncFd hands out shared references only,
-    // by which it cannot be exchanged; and it takes it out of the registration before it closes it.
+    // SAFETY: the descriptor must stay the same open file for as long as it is registered. It is owned, so nothing else
+    // closes it; AsyncFd hands out shared references only, through which it cannot be replaced; and AsyncFd deregisters
+    // it before closing it.
     unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }.map_err(|error| error.into_parts().1)
 }
 
@@ -131,8 +135,8 @@ struct GuestPage([u8; PAGE_BYTES]);
 
 /// Maps one page, beginning with `code` and otherwise zero, at guest physical address 0 of `vm`.
 ///
-/// The page is never freed: the kernel may read and write it for as long as the VM's descriptors live, and a vCPU
-/// thread that had to be given up may keep them. Only one page is lost, since a process probes once.
+/// The page is never freed: the kernel may access it for as long as the VM's descriptors live, and an abandoned vCPU
+/// thread may keep them. Only one page leaks, since a process probes once.
 pub(crate) fn give_guest_one_page(vm: &VmFd, code: &[u8]) -> Result<(), kvm_ioctls::Error> {
     let mut page = Box::new(GuestPage([0; PAGE_BYTES]));
     let fits = code.len().min(PAGE_BYTES);

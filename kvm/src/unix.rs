@@ -14,7 +14,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// Connects as soon as a process listens. No event reports that another process listens, so this tries again at growing
 /// intervals until the deadline, and then returns the last error.
-pub(crate) async fn connect_when_there(path: &Utf8Path, deadline: Instant) -> io::Result<UnixStream> {
+pub(crate) async fn connect_when_listening(path: &Utf8Path, deadline: Instant) -> io::Result<UnixStream> {
     let mut pause = FIRST_PAUSE;
     loop {
         match UnixStream::connect(path.as_std_path()).await {

@@ -59,7 +59,7 @@ pub enum VmEvent {
     },
     /// The guest's kernel panicked, as the pvpanic device reports. The VM stays paused.
     GuestPanicked {
-        /// All that QEMU says about it.
+        /// QEMU's details about the panic.
         detail: Value,
     },
     /// QEMU is gone; always the last event.
@@ -110,7 +110,8 @@ impl Vm {
     /// Starts QEMU and waits until it answers on QMP. Guest code runs from then on.
     ///
     /// # Errors
-    /// [`Error::Spec`]; [`Error::Io`] where the QMP socket is in use already; [`Error::ProgramNotFound`] without QEMU; [`Error::VmExited`] (`QEMU exited 1: …`) where it ended instead; [`Error::Qmp`] where it stays silent.
+    /// [`Error::Spec`]; [`Error::Io`] if the QMP socket is already in use; [`Error::ProgramNotFound`] without QEMU;
+    /// [`Error::VmExited`] (`QEMU exited 1: …`) if it exits during startup; [`Error::Qmp`] if it does not answer.
     pub async fn start(spec: VmSpec, sup: &Supervisor) -> Result<Self, Error> {
         Self::launch(spec, sup, Vec::new(), None).await
     }
@@ -157,7 +158,7 @@ impl Vm {
         let forwarder = tokio::spawn(forward(spec.name.clone(), qmp.clone(), process.clone(), events.clone(), ports));
         let first_events = Mutex::new(Some(first_events));
         let vm = Self { spec, process, qmp, events, first_events, forwarder, ram_file: None };
-        // The guest's firmware looks at the NICs only long after this.
+        // The guest's firmware only probes the NICs long after this.
         for nic in vm.spec.nics.iter().filter(|nic| nic.unplugged) {
             vm.execute("set_link", json!({ "name": nic.id, "up": false })).await?;
         }
@@ -190,7 +191,7 @@ impl Vm {
         first.unwrap_or_else(|| self.events.subscribe())
     }
 
-    /// Waits for QEMU's end. Cancel-safe; any number of callers may wait.
+    /// Waits for QEMU to exit. Cancel-safe; any number of callers may wait.
     pub async fn died(&self) -> VmExit {
         died(&self.spec.name, &self.process).await
     }
@@ -217,10 +218,10 @@ impl Vm {
         &self.qmp
     }
 
-    /// Runs a QMP command, racing QEMU's end.
+    /// Runs a QMP command, and reports it if QEMU exits meanwhile.
     ///
     /// # Errors
-    /// [`Error::VmExited`] where QEMU ended, else [`Error::Qmp`].
+    /// [`Error::VmExited`] if QEMU has exited, else [`Error::Qmp`].
     pub async fn execute(&self, command: &str, arguments: Value) -> Result<Value, Error> {
         let source = match self.qmp.execute(command, arguments, QMP_TIMEOUT).await {
             Ok(value) => return Ok(value),
@@ -234,8 +235,8 @@ impl Vm {
         Err(Error::Qmp { vm: self.spec.name.clone(), source })
     }
 
-    /// Ends QEMU without asking the guest: by QMP `quit`, after `grace` by SIGTERM, and after `grace` again by SIGKILL.
-    /// If QEMU has already ended, this only returns how.
+    /// Stops QEMU without asking the guest: by QMP `quit`, after `grace` by SIGTERM, and after another `grace` by
+    /// SIGKILL. If QEMU has already exited, this only returns how.
     ///
     /// # Errors
     /// [`Error::Survived`].
@@ -287,8 +288,8 @@ fn not_started(exit: VmExit) -> Error {
     unfit_qemu(&exit.stderr_tail).unwrap_or_else(|| exit.into())
 }
 
-/// Recognises by its standard error a QEMU that lacks something that every start needs: an option (QEMU,
-/// `softmmu/vl.c`), or the sandbox (`softmmu/qemu-seccomp.c`), without which QEMU is never started.
+/// Detects from its standard error that QEMU lacks a required feature: an option (QEMU, `softmmu/vl.c`), or the sandbox
+/// (`softmmu/qemu-seccomp.c`), without which QEMU is never started.
 pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
     if let Some(line) = stderr.lines().find(|line| line.contains("-action: invalid option")) {
         return Some(Error::TooOld {
@@ -310,7 +311,7 @@ async fn died(name: &str, process: &Process) -> VmExit {
     VmExit { name: name.to_owned(), exit, stderr_tail: process.stderr_tail() }
 }
 
-/// Passes QEMU's events on until its end, and holds its switch ports until then.
+/// Forwards QEMU's events and holds its switch ports until it exits.
 async fn forward(
     name: String,
     qmp: Qmp,
@@ -378,15 +379,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_qemu_that_lacks_something_is_told_from_one_that_failed() {
+    fn missing_qemu_feature_is_distinguished_from_other_failures() {
         let missing = [
             "qemu-system-x86_64: -sandbox on,spawn=deny: There is no option group 'sandbox'",
             "qemu-system-x86_64: -sandbox on: sandboxing request but seccomp is not compiled into this build",
             "qemu-system-x86_64: -sandbox on: failed to install seccomp syscall filter in the kernel",
         ];
-        for said in missing {
-            let error = unfit_qemu(&format!("{said}\n")).unwrap();
-            assert_eq!(error.to_string(), format!("QEMU cannot be confined: {said}"));
+        for message in missing {
+            let error = unfit_qemu(&format!("{message}\n")).unwrap();
+            assert_eq!(error.to_string(), format!("QEMU cannot be confined: {message}"));
             assert!(error.mend().is_some());
         }
         let old = unfit_qemu("qemu-system-x86_64: -action: invalid option\n").unwrap();
@@ -406,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn events_keep_what_is_not_known() {
+    fn unknown_events_are_preserved() {
         let event = |name: &str, data: Value| {
             translate(QmpEvent { name: name.into(), data, timestamp_us: None, raw: Value::Null })
         };

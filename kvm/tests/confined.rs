@@ -86,8 +86,8 @@ fn status(pid: u32) -> BTreeMap<String, String> {
     fields.map(|(key, value)| (key.to_owned(), value.split_whitespace().collect::<Vec<_>>().join(" "))).collect()
 }
 
-/// Checks that a process cannot gain privileges, has a seccomp filter, inherits no environment variables but the
-/// allowed ones, and, where this process is root, has a user of its own.
+/// Checks that a process cannot gain privileges, has a seccomp filter, inherits only the allowed environment variables,
+/// and has a dedicated user if this process is root.
 #[track_caller]
 fn assert_no_rights(pid: u32) {
     let status = status(pid);
@@ -171,7 +171,7 @@ async fn a_qemu_has_no_rights_and_nothing_but_what_it_was_handed() {
         );
     }
 
-    // Every descriptor is of something it was handed, or of a kind that leads nowhere.
+    // Every descriptor is either one that it was handed, or of a harmless kind.
     let handed = ["kernel", "initrd", "overlay", "root.raw", "seed", "console.log"].map(|name| dir.join(name));
     for fd in std::fs::read_dir(format!("/proc/{}/fd", vm.pid())).unwrap().filter_map(Result::ok) {
         let Ok(to) = std::fs::read_link(fd.path()) else { continue };
@@ -182,7 +182,7 @@ async fn a_qemu_has_no_rights_and_nothing_but_what_it_was_handed() {
             "it has {to}"
         );
     }
-    // Of the switch it has the socket for its frames, and not the stream on which a switch gives out ports.
+    // It has the switch's data socket, but not the control stream on which ports are requested.
     let own_port = dir.join("sw").canonicalize_utf8().unwrap().join(format!(".{}-00001", std::process::id()));
     let sockets = unix_sockets(vm.pid());
     assert!(sockets.iter().any(|path| *path == own_port), "{sockets:?}");
@@ -190,7 +190,7 @@ async fn a_qemu_has_no_rights_and_nothing_but_what_it_was_handed() {
 
     assert_eq!(std::fs::read_link(format!("/proc/{}/cwd", vm.pid())).unwrap(), std::path::Path::new("/"));
 
-    // It holds its port of the switch, and gives it back by its end.
+    // It holds its switch port, and releases it on exit.
     assert_eq!(switch.plugged(1).await.unwrap(), [std::process::id()]);
     assert!(vm.stop(GRACE).await.unwrap().exit.success());
     tokio::time::timeout(GRACE, async {
@@ -205,7 +205,7 @@ async fn a_qemu_has_no_rights_and_nothing_but_what_it_was_handed() {
 
 /// QMP makes QEMU try what a guest that has taken it over might try.
 #[tokio::test]
-async fn a_qemu_opens_no_file_of_ours_and_connects_to_nobody() {
+async fn qemu_cannot_open_our_files_or_connect() {
     let dir = tempfile::tempdir().unwrap();
     let dir = Utf8PathBuf::from_path_buf(dir.path().canonicalize().unwrap()).unwrap();
     let sup = Supervisor::new().unwrap();
@@ -266,7 +266,7 @@ async fn a_switch_has_no_rights_and_opens_no_file_of_ours() {
         assert!(error.ends_with("1013 Permission denied"), "{error}");
         assert!(load("/etc/passwd").await.is_err());
     }
-    // It goes on, and can still take a port.
+    // The switch keeps running, and still accepts a client.
     let port = kvm::Port::plug(&switch, 1, "the harness").await.unwrap();
     port.send(&[0xff; 60]).await.unwrap();
     drop(port);
@@ -276,7 +276,8 @@ async fn a_switch_has_no_rights_and_opens_no_file_of_ours() {
     assert!(!sockets.exists() && !dir.join("sw").is_symlink() && !dir.join("sw.mgmt").is_symlink(), "a folder is left");
 }
 
-/// Runs the same tests as an unprivileged user, where the children cannot have users of their own and only the other rules protect files.
+/// Runs the same tests as an unprivileged user. The children then have no dedicated users, and only the other rules
+/// protect files.
 #[test]
 fn all_of_it_holds_for_an_ordinary_user() {
     use std::os::unix::process::CommandExt as _;
@@ -294,13 +295,13 @@ fn all_of_it_holds_for_an_ordinary_user() {
     let mut tests = std::process::Command::new(&program);
     tests.args(["--test-threads", "1", "--nocapture", "--skip", "all_of_it_holds_for_an_ordinary_user"]);
     let output = tests.current_dir("/").uid(NOBODY).gid(NOBODY).output().unwrap();
-    let said = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    println!("{said}");
-    assert!(output.status.success() && said.contains("test result: ok. 4 passed"));
+    let printed = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+    println!("{printed}");
+    assert!(output.status.success() && printed.contains("test result: ok. 4 passed"));
 }
 
 #[tokio::test]
-async fn two_supervisors_have_two_users_and_one_has_one() {
+async fn each_supervisor_has_exactly_one_user() {
     let (a, b) = (Supervisor::new().unwrap(), Supervisor::new().unwrap());
     let mut users = Vec::new();
     for sup in [&a, &a, &b] {

@@ -31,19 +31,20 @@ async fn calibration_runs_a_real_guest() {
     assert!(supervisor.running().is_empty());
 }
 
-/// Whatever QEMU says of KVM here, `auto` has a speed to go by.
+/// Whether or not QEMU can use KVM here, `auto` yields a measured speed.
 #[tokio::test]
-async fn a_kvm_that_qemu_cannot_use_is_left_alone() {
+async fn auto_falls_back_if_qemu_cannot_use_kvm() {
     let supervisor = Supervisor::new().unwrap();
     let found = resolve(AccelChoice::Auto).await.unwrap();
     let hopeful = AccelReport { accel: Accel::Kvm, ..found.clone() };
     let (report, measured) = measure(hopeful.clone(), &supervisor).await;
-    // There may be no such device. The harness does not hand one to QEMU that only root may open, and says how to change that.
+    // The device may not exist. If only root may open it, the harness does not pass it to QEMU, and explains how to fix
+    // that.
     if matches!(measured, Err(Error::NotConfined { .. } | Error::Io { .. })) {
         return;
     }
     assert_eq!(measured.unwrap().accel, report.accel);
-    // A KVM that was found too slow can be one that QEMU uses all the same.
+    // QEMU may be able to use a KVM that the probe found too slow.
     if report.accel == Accel::Tcg {
         assert!(report.reason.starts_with("KVM is not usable: QEMU cannot use it: "), "{}", report.reason);
         let (_, asked_for) = measure(AccelReport { choice: AccelChoice::Kvm, ..hopeful }, &supervisor).await;

@@ -28,7 +28,7 @@ async fn ready(process: &Process) {
 
 fn alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    // A zombie that init has not fetched yet is dead.
+    // A zombie that init has not reaped yet counts as dead.
     stat.rsplit(')').next().is_some_and(|rest| !rest.trim_start().starts_with('Z') && !rest.is_empty())
 }
 
@@ -79,7 +79,7 @@ async fn term_then_kill_to_the_whole_group() {
     ready(&polite).await;
     assert_eq!(polite.terminate(GRACE).await.unwrap().code, Some(7));
 
-    // Deaf to SIGTERM, with a child of its own that would outlive it.
+    // Ignores SIGTERM, and has a child that would outlive it.
     let deaf = sup
         .spawn(sh("deaf", "trap '' TERM; sleep 1000 & echo child $!; echo ready; while :; do sleep 0.05; done"))
         .await

@@ -28,17 +28,17 @@ impl Server {
 
     async fn negotiated(listener: UnixListener) -> Self {
         let mut server = Self::accept(listener).await;
-        server.say(GREETING).await;
-        let id = server.asked("qmp_capabilities").await;
-        server.say(&format!("{}\r\n", json!({"return": {}, "id": id}))).await;
+        server.send(GREETING).await;
+        let id = server.expect_command("qmp_capabilities").await;
+        server.send(&format!("{}\r\n", json!({"return": {}, "id": id}))).await;
         server
     }
 
-    async fn say(&mut self, text: &str) {
+    async fn send(&mut self, text: &str) {
         self.write.write_all(text.as_bytes()).await.unwrap();
     }
 
-    async fn asked(&mut self, command: &str) -> Value {
+    async fn expect_command(&mut self, command: &str) -> Value {
         let line = self.lines.next_line().await.unwrap().unwrap();
         let message: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(message["execute"], command);
@@ -46,7 +46,7 @@ impl Server {
     }
 
     async fn answer(&mut self, id: &Value, value: Value) {
-        self.say(&format!("{}\r\n", json!({"return": value, "id": id}))).await;
+        self.send(&format!("{}\r\n", json!({"return": value, "id": id}))).await;
     }
 }
 
@@ -69,8 +69,8 @@ async fn commands_are_matched_by_id_and_events_keep_unknown_fields() {
     assert_eq!(qmp.greeting()["QMP"]["version"]["qemu"]["major"], 7);
     let mut events = qmp.events();
     let serve = async {
-        let (one, two) = (server.asked("one").await, server.asked("two").await);
-        server.say("{\"event\": \"NEVER_SEEN\", \"data\": {\"x\": [1]}, \"timestamp\": {\"seconds\": 2, \"microseconds\": 5}, \"extra\": true}\r\n").await;
+        let (one, two) = (server.expect_command("one").await, server.expect_command("two").await);
+        server.send("{\"event\": \"NEVER_SEEN\", \"data\": {\"x\": [1]}, \"timestamp\": {\"seconds\": 2, \"microseconds\": 5}, \"extra\": true}\r\n").await;
         server.answer(&two, json!("second")).await;
         server.answer(&one, json!({"first": 1})).await;
         server
@@ -84,9 +84,9 @@ async fn commands_are_matched_by_id_and_events_keep_unknown_fields() {
     assert_eq!((event.data, event.raw["extra"].clone()), (json!({"x": [1]}), json!(true)));
 
     let refuse = async {
-        let id = server.asked("bad").await;
+        let id = server.expect_command("bad").await;
         server
-            .say(&format!("{}\n", json!({"error": {"class": "GenericError", "desc": "no such thing"}, "id": id})))
+            .send(&format!("{}\n", json!({"error": {"class": "GenericError", "desc": "no such thing"}, "id": id})))
             .await;
     };
     let (refused, ()) = tokio::join!(qmp.execute("bad", Value::Null, LONG), refuse);
@@ -123,8 +123,8 @@ async fn late_and_wrong_answers_do_not_reach_the_next_command() {
         QmpError::Timeout { command: "stalled".into(), timeout_ms: 100 }
     );
     let serve = async {
-        let stalled = server.asked("stalled").await;
-        let next = server.asked("next").await;
+        let stalled = server.expect_command("stalled").await;
+        let next = server.expect_command("next").await;
         server.answer(&stalled, json!("late")).await;
         server.answer(&json!(999), json!("nobody's")).await;
         server.answer(&json!("text"), json!("no number")).await;
@@ -136,11 +136,11 @@ async fn late_and_wrong_answers_do_not_reach_the_next_command() {
 }
 
 #[tokio::test]
-async fn a_close_reaches_all_who_wait() {
+async fn close_wakes_all_waiters() {
     let (_dir, qmp, mut server) = connected().await;
     let close = async {
-        server.asked("one").await;
-        server.say("{\"event\": \"SHUTDOWN\"}\n").await;
+        server.expect_command("one").await;
+        server.send("{\"event\": \"SHUTDOWN\"}\n").await;
         drop(server);
     };
     let mut events = qmp.events();
@@ -152,20 +152,20 @@ async fn a_close_reaches_all_who_wait() {
 }
 
 #[tokio::test]
-async fn garbage_is_put_up_with_up_to_a_bound() {
+async fn garbage_is_tolerated_up_to_a_limit() {
     let (_dir, qmp, mut server) = connected().await;
     let serve = async {
-        let id = server.asked("one").await;
-        server.say("not json\n\n[1, 2]\n{\"unknown\": 1}\n\u{fffd}\n").await;
+        let id = server.expect_command("one").await;
+        server.send("not json\n\n[1, 2]\n{\"unknown\": 1}\n\u{fffd}\n").await;
         // A megabyte in one line, which is valid: events may be large.
-        server.say(&format!("{}\n", json!({"event": "BIG", "data": "x".repeat(1 << 20)}))).await;
+        server.send(&format!("{}\n", json!({"event": "BIG", "data": "x".repeat(1 << 20)}))).await;
         server.answer(&id, json!(1)).await;
     };
     let mut events = qmp.events();
     let (one, ()) = tokio::join!(qmp.execute("one", Value::Null, LONG), serve);
     one.unwrap();
     assert_eq!(events.recv().await.unwrap().data.as_str().unwrap().len(), 1 << 20);
-    server.say(&"noise\n".repeat(100)).await;
+    server.send(&"noise\n".repeat(100)).await;
     assert!(matches!(qmp.closed().await, QmpError::Protocol { .. }));
 }
 

@@ -85,7 +85,7 @@ async fn a_trunk_carries_its_vlans_and_nothing_else() {
     assert!(sup.running().is_empty());
 }
 
-/// Root of a container may lack the capabilities that it takes to give a switch a user of its own.
+/// Root in a container may lack the capabilities needed to give a switch a dedicated user.
 #[test]
 fn root_without_its_capabilities_has_switches_too() {
     if !nix::unistd::geteuid().is_root() {
@@ -94,8 +94,8 @@ fn root_without_its_capabilities_has_switches_too() {
     let mut test = std::process::Command::new("setpriv");
     test.args(["--bounding-set=-all", "--inh-caps=-all"]).arg(std::env::current_exe().unwrap());
     let output = test.args(["--exact", "a_trunk_carries_its_vlans_and_nothing_else"]).output().unwrap();
-    let said = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    assert!(output.status.success() && said.contains("test result: ok. 1 passed"), "{said}");
+    let printed = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
+    assert!(output.status.success() && printed.contains("test result: ok. 1 passed"), "{printed}");
 }
 
 /// So that a bond's failover takes no longer than the bond itself.
@@ -116,7 +116,7 @@ async fn an_address_that_moves_to_another_port_is_found_there_at_once() {
         port.send(&frame(None, "here I am")).await.unwrap();
         assert_eq!(at(&peer).await, frame(None, "here I am"));
         peer.send(&to_it("for you")).await.unwrap();
-        // What was sent to all comes first at the other ports.
+        // Broadcasts arrive first at the other ports.
         let answer = async { while at(port).await != to_it("for you") {} };
         timeout(ARRIVES, answer).await.expect("it went to the port where the address was before");
     }
@@ -167,7 +167,7 @@ async fn a_link_carries_the_trunk_between_switches_and_its_end_is_seen() {
     assert_eq!(at(&b).await, frame(Some(200), "across"));
     b.send(&frame(Some(200), "and back")).await.unwrap();
     assert_eq!(at(&a).await, frame(Some(200), "and back"));
-    // The longest there is: 1500 bytes behind a header with a tag.
+    // The longest frame: 1500 bytes of payload after a tagged header.
     let mut full = frame(Some(200), "full");
     full.resize(1518, 0x5a);
     a.send(&full).await.unwrap();
@@ -200,7 +200,7 @@ async fn a_link_carries_the_trunk_between_switches_and_its_end_is_seen() {
 }
 
 #[tokio::test]
-async fn a_switch_that_stands_still_holds_up_neither_the_other_nor_the_link() {
+async fn stopped_switch_blocks_neither_the_other_nor_the_link() {
     let (_dir, dir) = temp();
     let sup = Supervisor::new().unwrap();
     let (left, right, link) = joined(&dir, &sup).await;
@@ -227,7 +227,7 @@ async fn a_switch_that_stands_still_holds_up_neither_the_other_nor_the_link() {
 }
 
 #[tokio::test]
-async fn this_process_is_a_port_like_any_other_and_sees_its_end() {
+async fn in_process_port_carries_frames_and_detects_closing() {
     let (_dir, dir) = temp();
     let sup = Supervisor::new().unwrap();
     let ports = vec![port(1, None, &[100, 200]), port(2, Some(200), &[]), port(3, Some(100), &[])];
@@ -245,7 +245,7 @@ async fn this_process_is_a_port_like_any_other_and_sees_its_end() {
     own.send(&frame(None, "and back")).await.unwrap();
     assert_eq!(at(&trunk).await, frame(Some(200), "and back"));
 
-    // One port is held once by this process, and is free again when it is dropped, with nothing left behind.
+    // This process can hold a port only once. Dropping the port frees it and leaves nothing behind.
     let error = Port::plug(&switch, 2, "again").await.unwrap_err();
     assert!(error.to_string().starts_with("could not make the socket of a switch port"), "{error}");
     own.send(&frame(None, "still plugged in")).await.unwrap();
@@ -258,8 +258,8 @@ async fn this_process_is_a_port_like_any_other_and_sees_its_end() {
 
     // The switch's death ends a wait for frames at once.
     signal(&switch, Signal::SIGKILL);
-    let mut room = [0; 64];
-    let error = timeout(GRACE, own.receive(&mut room)).await.unwrap().unwrap_err();
+    let mut buffer = [0; 64];
+    let error = timeout(GRACE, own.receive(&mut buffer)).await.unwrap().unwrap_err();
     assert!(error.to_string().starts_with("switch port sw:2 is closed: "), "{error}");
     assert!(matches!(own.send(&[0; 64]).await, Err(Error::PortClosed { .. })));
     let error = Port::plug(&switch, 3, "too late").await.unwrap_err();
@@ -275,7 +275,7 @@ async fn this_process_is_a_port_like_any_other_and_sees_its_end() {
 }
 
 #[tokio::test]
-async fn refusals_and_failures_say_what_the_switch_said() {
+async fn errors_include_the_switch_output() {
     let (_dir, dir) = temp();
     let sup = Supervisor::new().unwrap();
     let switch = Switch::start(spec(&dir, "sw", vec![port(1, None, &[4093])]), &sup).await.unwrap();
@@ -288,7 +288,7 @@ async fn refusals_and_failures_say_what_the_switch_said() {
     switch.command("vlan/delport 4093 1").await.unwrap();
     assert!(matches!(switch.verify().await, Err(Error::SwitchMismatch { .. })));
 
-    // A second switch on the same sockets is never taken for the first.
+    // A second switch on the same sockets is never mistaken for the first.
     let error = Switch::start(spec(&dir, "sw", vec![]), &sup).await.unwrap_err();
     assert!(matches!(error, Error::Io { .. }), "{error}");
     let mut same_dir = spec(&dir, "sw", vec![]);
@@ -310,7 +310,7 @@ async fn many_listings_do_not_block_the_switch() {
     for _ in 0..50 {
         assert!(switch.command("vlan/allprint").await.unwrap().len() > 3 * 64);
     }
-    // A caller that gives up half-way does not leave its answer to the next.
+    // The answer to a cancelled command does not reach the next caller.
     for _ in 0..20 {
         let _ = timeout(Duration::from_micros(300), switch.command("port/allprint")).await;
         let info = switch.command("port/showinfo").await.unwrap();
@@ -319,7 +319,7 @@ async fn many_listings_do_not_block_the_switch() {
     assert!(sup.shutdown(GRACE).await.is_empty());
 }
 
-/// How many full frames cross from one switch to the other in a second, while more are sent than can.
+/// How many full-size frames per second cross a saturated link between two switches.
 async fn frames_a_second(by_vde_plug: bool) -> u32 {
     let (_dir, dir) = temp();
     let sup = Supervisor::new().unwrap();
@@ -334,11 +334,11 @@ async fn frames_a_second(by_vde_plug: bool) -> u32 {
     let mut full = frame(Some(200), "full");
     full.resize(1518, 0x5a);
     let sending = tokio::spawn(async move { while from.send(&full).await.is_ok() {} });
-    let (mut crossed, mut room) = (0, [0; FRAME_MAX_BYTES]);
-    // The first shows that the way is open.
-    to.receive(&mut room).await.unwrap();
+    let (mut crossed, mut buffer) = (0, [0; FRAME_MAX_BYTES]);
+    // The first frame shows that the path works.
+    to.receive(&mut buffer).await.unwrap();
     let _ = timeout(Duration::from_secs(1), async {
-        while to.receive(&mut room).await.is_ok() {
+        while to.receive(&mut buffer).await.is_ok() {
             crossed += 1;
         }
     })

@@ -29,7 +29,7 @@ fn kernel(code: &[u8]) -> Vec<u8> {
 }
 
 /// Writes "ok\n" to the first serial port.
-const SAY_OK: &[u8] = &[0xba, 0xf8, 0x03, 0xb0, b'o', 0xee, 0xb0, b'k', 0xee, 0xb0, b'\n', 0xee];
+const PRINT_OK: &[u8] = &[0xba, 0xf8, 0x03, 0xb0, b'o', 0xee, 0xb0, b'k', 0xee, 0xb0, b'\n', 0xee];
 /// Writes `x` to the first serial port, for ever.
 const FLOOD: &[u8] = &[0xba, 0xf8, 0x03, 0xb0, b'x', 0xee, 0xeb, 0xfd];
 /// `sti; l: hlt; jmp l`
@@ -101,7 +101,7 @@ async fn until(events: &mut Receiver<VmEvent>, wanted: impl Fn(&VmEvent) -> bool
 }
 
 #[tokio::test]
-async fn a_guest_runs_and_what_happens_to_it_is_seen() {
+async fn guest_runs_and_its_events_are_reported() {
     let (_dir, dir) = temp();
     let sup = Supervisor::new().unwrap();
     let switch_spec = SwitchSpec {
@@ -111,7 +111,7 @@ async fn a_guest_runs_and_what_happens_to_it_is_seen() {
         ports: vec![PortSpec { port: 3, label: "eth1".into(), native_vlan: None, tagged_vlans: vec![200] }],
     };
     let switch = Switch::start(switch_spec, &sup).await.unwrap();
-    let mut spec = spec(&dir, &[SAY_OK, RESET_ONCE, PANIC, IDLE]);
+    let mut spec = spec(&dir, &[PRINT_OK, RESET_ONCE, PANIC, IDLE]);
     spec.nics.push(NicSpec {
         id: "eth1".into(),
         mac: Mac::derive("t", "n", "eth1"),
@@ -243,25 +243,25 @@ async fn a_qemu_that_will_not_start_says_why() {
     assert!(sup.running().is_empty());
 }
 
-/// The guest says "ok" when it boots, and then `x` without end.
+/// The guest prints "ok" when it boots, and then `x` forever.
 #[tokio::test]
-async fn a_guest_goes_on_with_its_memory_in_another_qemu() {
+async fn guest_resumes_from_saved_memory_in_another_qemu() {
     let (_dir, dir) = temp();
     let sup = Supervisor::new().unwrap();
-    let mut spec = spec(&dir, &[SAY_OK, FLOOD]);
+    let mut spec = spec(&dir, &[PRINT_OK, FLOOD]);
     spec.disks[0].read_only = false;
     let memory = dir.join("memory");
-    let said = |console: &Utf8Path| std::fs::read_to_string(console).unwrap_or_default();
-    let says = async |console: &Utf8Path, bytes: usize| {
+    let console_text = |console: &Utf8Path| std::fs::read_to_string(console).unwrap_or_default();
+    let wait_for_output = async |console: &Utf8Path, bytes: usize| {
         let flood = async {
-            while said(console).len() < bytes {
+            while console_text(console).len() < bytes {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         timeout(GRACE, flood).await.expect("the guest says nothing");
     };
     let vm = Vm::start(spec.clone(), &sup).await.unwrap();
-    says(&spec.console_log, 10).await;
+    wait_for_output(&spec.console_log, 10).await;
     assert!(vm.pause().await.unwrap());
     assert!(!vm.pause().await.unwrap(), "it does not run any more");
     vm.save_memory(&memory).await.unwrap();
@@ -274,8 +274,7 @@ async fn a_guest_goes_on_with_its_memory_in_another_qemu() {
         vm.save_memory(&dir.join(format!("memory-{number}"))).await.unwrap();
         vm.resume().await.unwrap();
     }
-    // Where saving is given up on its way, QEMU must not stop the guest at its end.
-    // The first receiver also has the events of the past.
+    // If a save is cancelled midway, QEMU must not stop the guest afterwards. The first receiver also has past events.
     let (_, mut events) = (vm.events(), vm.events());
     let has_begun = async {
         let active = |event: &VmEvent| matches!(event, VmEvent::Other { data, .. } if data["status"] == "active");
@@ -294,16 +293,16 @@ async fn a_guest_goes_on_with_its_memory_in_another_qemu() {
     assert!(!still("memory-") && !still("given-up"), "their space is not freed when they are removed: {open:?}");
     let migration = vm.execute("query-migrate", Value::Null).await.unwrap();
     assert!(["cancelled", "completed"].contains(&migration["status"].as_str().unwrap()), "{migration}");
-    let before = said(&spec.console_log).len();
-    says(&spec.console_log, before + 10).await;
+    let before = console_text(&spec.console_log).len();
+    wait_for_output(&spec.console_log, before + 10).await;
     vm.stop(GRACE).await.unwrap();
 
     let other = VmSpec { console_log: dir.join("console-2"), qmp_socket: dir.join("qmp-2"), ..spec.clone() };
     let vm = Vm::start_with_memory(other.clone(), &memory, &sup).await.unwrap();
-    assert_eq!(said(&other.console_log), "", "it stands still until it is told to go on");
+    assert_eq!(console_text(&other.console_log), "", "it stands still until it is told to go on");
     vm.resume().await.unwrap();
-    says(&other.console_log, 10).await;
-    assert!(said(&other.console_log).bytes().all(|byte| byte == b'x'), "it has booted again");
+    wait_for_output(&other.console_log, 10).await;
+    assert!(console_text(&other.console_log).bytes().all(|byte| byte == b'x'), "it has booted again");
     vm.stop(GRACE).await.unwrap();
 
     // The memory of a different machine is refused, and so is a file that holds no memory.

@@ -1,6 +1,7 @@
 //! Decides whether guests run under KVM or under TCG, QEMU's translator, by running a small guest.
 //!
-//! Looking at `/dev/kvm` is not enough: on some hosts it opens, VMs and vCPUs can be made, and yet no guest makes progress.
+//! Checking `/dev/kvm` is not enough: on some hosts it opens and VMs and vCPUs can be created, yet no guest makes
+//! progress.
 
 mod probe;
 
@@ -16,10 +17,10 @@ use crate::error::Error;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AccelChoice {
-    /// KVM where it is usable, else TCG.
+    /// KVM if it is usable, else TCG.
     #[default]
     Auto,
-    /// KVM; an error where it is not usable.
+    /// KVM; an error if it is not usable.
     Kvm,
     /// QEMU's own translator.
     Tcg,
@@ -41,9 +42,10 @@ impl Accel {
     pub const fn cpu_model(self) -> &'static str {
         match self {
             Self::Kvm => "host",
-            // ERMS and FSRM promise quick string instructions: kernels and C libraries then move and clear memory byte by byte
-            // with them, which TCG emulates one byte at a time. FSRM goes with ERMS: Linux 6.1 hangs in `memmove` on a CPU that
-            // has it alone, and QEMU's has had it since 8.0. QEMU knows both names since 5.1, so no version refuses them.
+            // ERMS and FSRM advertise fast string instructions. Kernels and C libraries then use these to move and
+            // clear memory, which TCG emulates one byte at a time. FSRM must be disabled together with ERMS: Linux 6.1
+            // hangs in `memmove` on a CPU with only FSRM, which QEMU's has had since 8.0. QEMU has known both names
+            // since 5.1, so no supported version rejects them.
             Self::Tcg => "max,-erms,-fsrm",
         }
     }
@@ -93,9 +95,9 @@ pub struct KvmProbe {
     pub usable: bool,
     /// Why it is usable or not, with figures.
     pub reason: String,
-    /// `KVM_GET_API_VERSION`, where `/dev/kvm` could be opened.
+    /// `KVM_GET_API_VERSION`, if `/dev/kvm` could be opened.
     pub api_version: Option<i32>,
-    /// Loop iterations of the last measured run; 0 where none ended.
+    /// Loop iterations of the last measured run; 0 if none finished.
     pub loop_iterations: u64,
     /// How long that run took.
     pub loop_elapsed_us: Option<u64>,
@@ -114,10 +116,10 @@ pub struct AccelReport {
     pub kvm: KvmProbe,
 }
 
-/// Chooses the acceleration. This ends within some 3 s, even if KVM hangs.
+/// Chooses the acceleration. Returns within about 3 s, even if KVM hangs.
 ///
 /// # Errors
-/// [`Error::KvmUnusable`], with the figures, where KVM was asked for and is not usable.
+/// [`Error::KvmUnusable`], with the measurements, if KVM was requested and is not usable.
 pub async fn resolve(choice: AccelChoice) -> Result<AccelReport, Error> {
     let kvm = match choice {
         AccelChoice::Tcg => KvmProbe::failed("not tried, since tcg was asked for".to_owned(), None),
@@ -137,7 +139,7 @@ fn settle(choice: AccelChoice, kvm: KvmProbe) -> Result<AccelReport, Error> {
 }
 
 impl AccelReport {
-    /// The same with emulated guests, where QEMU cannot use KVM.
+    /// Falls back to emulation, for a QEMU that cannot use KVM.
     pub(crate) fn without_kvm(self, why: &str) -> Self {
         let kvm = KvmProbe { usable: false, reason: format!("QEMU cannot use it: {why}"), ..self.kvm };
         Self { accel: Accel::Tcg, reason: format!("KVM is not usable: {}", kvm.reason), kvm, ..self }
@@ -155,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_choice_and_the_probe_settle_it() {
+    fn acceleration_follows_from_choice_and_probe() {
         let slow = || KvmProbe::failed("too slow".into(), Some(12));
         let fast = || KvmProbe { usable: true, ..slow() };
         assert_eq!(settle(AccelChoice::Auto, slow()).unwrap().accel, Accel::Tcg);

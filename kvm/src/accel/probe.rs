@@ -30,21 +30,21 @@ const ROUNDS: [u64; 4] = [1_000, 10_000, 100_000, 1_000_000];
 /// How long the last round may take: 25 times what hardware needs, an eighth of what was measured under emulation.
 const LAST_ROUND_MAX: Duration = Duration::from_millis(100);
 
-/// How often a round is tried that takes too long. The quickest try counts, since a busy host can delay any single one.
+/// Attempts for a round that is too slow. The fastest counts, since a busy host can delay any single one.
 const TRIES: u32 = 3;
 
 /// How long the whole probe may take.
 const DEADLINE: Duration = Duration::from_secs(2);
 
-/// The pause between signals to the thread of a guest that does not end, and their greatest number. One signal may not
-/// be enough: it could arrive just before KVM_RUN is entered.
+/// The interval between signals to the thread of a stuck guest, and their maximum number. One signal may not be enough:
+/// it could arrive just before KVM_RUN is entered.
 const KICK_PAUSE: Duration = Duration::from_millis(10);
 const KICKS_MAX: u32 = 100;
 
 /// The version of the KVM API that never changes any more (Linux, `Documentation/virt/kvm/api.rst`, 4.1).
 const API_VERSION: i32 = 12;
 
-/// Tries KVM in a thread of its own, with a deadline.
+/// Probes KVM on a dedicated thread, with a deadline.
 pub(super) async fn probe() -> KvmProbe {
     run(COUNT_DOWN, DEADLINE).await
 }
@@ -95,8 +95,8 @@ fn try_kvm(code: &[u8], stop: &AtomicBool) -> KvmProbe {
     judge(api_version, |iterations| count_down(&mut vcpu, iterations, stop))
 }
 
-/// How long a round may take. The first has no limit: in it, the kernel prepares the guest. The others before the last may
-/// take four times their share, as a guest's entry and exit count for more in them.
+/// The time limit of a round. The first has none, since the kernel sets up the guest during it. The middle rounds may
+/// take four times their share, as guest entry and exit weigh more in them.
 fn round_max(iterations: u64) -> Duration {
     let (first, last) = (ROUNDS[0], ROUNDS[ROUNDS.len() - 1]);
     if iterations == first {
@@ -108,7 +108,7 @@ fn round_max(iterations: u64) -> Duration {
     }
 }
 
-/// Has `count_down` run the rounds, until one is too slow.
+/// Runs the rounds through `count_down`, until one is too slow.
 fn judge(api_version: i32, mut count_down: impl FnMut(u64) -> Result<Duration, String>) -> KvmProbe {
     let mut probe = KvmProbe::failed(String::new(), Some(api_version));
     for iterations in ROUNDS {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_delays_some_tries_has_kvm_all_the_same() {
+    fn kvm_is_usable_despite_some_delayed_attempts() {
         for delayed in [&[][..], &[1], &[2], &[2, 3], &[3], &[3, 4], &[4], &[1, 2, 4]] {
             let (probe, _) = judged(1e9, delayed);
             assert!(probe.usable && probe.loop_iterations == 1_000_000, "{delayed:?}: {probe:?}");
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_never_ends_is_given_up_at_the_deadline() {
+    async fn stuck_guest_is_aborted_at_the_deadline() {
         let begin = Instant::now();
         // `l: jmp l`
         let probe = run(&[0xeb, 0xfe], Duration::from_millis(100)).await;

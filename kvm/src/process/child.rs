@@ -1,4 +1,4 @@
-//! One child process: signals to its group, its end, and its outputs.
+//! A child process: signals to its group, its exit, and its output.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct Shared {
     pub(super) name: String,
     /// Set only after the outputs were read to their end, or [`DRAIN_WAIT`] has passed.
     pub(super) exit: watch::Sender<Option<ExitInfo>>,
-    /// The CPU time it took, known from its end on.
+    /// The CPU time it used, set once it has exited.
     pub(super) cpu_time: OnceLock<Duration>,
     pub(super) group: Group,
     pub(super) stdout: Arc<Tail>,
@@ -35,7 +35,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Sends a signal to the child's whole group. That it is gone already is no error.
+    /// Sends a signal to the child's process group. A group that is already gone is not an error.
     pub(super) fn signal(&self, signal: Signal) {
         self.group.signal(signal);
     }
@@ -135,7 +135,7 @@ pub(super) async fn watch_over(
 /// The CPU time that all threads of a process took, in steps of 10 ms (proc_pid_stat(5)).
 fn cpu_time(pid: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The program's name, in brackets before these fields, may itself hold blanks and brackets.
+    // The program name, in parentheses before these fields, may itself contain spaces and parentheses.
     let mut fields = stat[stat.rfind(')')? + 1..].split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
     // There are 100 ticks in a second on every x86_64 Linux (`USER_HZ`).
@@ -163,7 +163,7 @@ impl Process {
         &self.shared.name
     }
 
-    /// Waits for its end. Cancel-safe; any number of callers may wait.
+    /// Waits for it to exit. Cancel-safe; any number of callers may wait.
     pub async fn exited(&self) -> ExitInfo {
         self.shared.exited().await
     }
@@ -183,23 +183,23 @@ impl Process {
     /// Sends SIGTERM to its group, and after `grace` SIGKILL.
     ///
     /// # Errors
-    /// The process itself, where it is still there 5 s after SIGKILL.
+    /// [`Survivor`] if the process still exists 5 s after SIGKILL.
     pub async fn terminate(&self, grace: Duration) -> Result<ExitInfo, Survivor> {
         self.shared.terminate(grace).await
     }
 
-    /// Sends SIGKILL to its group, without waiting for its end.
+    /// Sends SIGKILL to its group, without waiting for it to exit.
     pub fn kill_now(&self) {
         self.shared.signal(Signal::SIGKILL);
     }
 
-    /// The end of its standard error, where that is drained.
+    /// The tail of its standard error, if that is drained.
     #[must_use]
     pub fn stderr_tail(&self) -> String {
         self.shared.stderr.text()
     }
 
-    /// The end of its standard output, where that is drained.
+    /// The tail of its standard output, if that is drained.
     #[must_use]
     pub fn stdout_tail(&self) -> String {
         self.shared.stdout.text()
@@ -210,8 +210,8 @@ impl Process {
         // This comes before the outputs are read: an exit is reported only once they are complete.
         let ended = self.try_exited().is_some();
         let mut new = NewOutput::default();
-        self.shared.stdout.read_on(&mut position.stdout_bytes, ended, &mut new);
-        self.shared.stderr.read_on(&mut position.stderr_bytes, ended, &mut new);
+        self.shared.stdout.read_new(&mut position.stdout_bytes, ended, &mut new);
+        self.shared.stderr.read_new(&mut position.stderr_bytes, ended, &mut new);
         new
     }
 }
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_but_a_child_has_a_group() {
+    fn only_child_pids_have_a_group() {
         for nobody in [0, 1, u32::MAX] {
             assert_eq!(*Group::of(nobody).leader.lock().unwrap(), None);
         }

@@ -1,13 +1,13 @@
-//! The one place that starts and ends child processes.
+//! The only module that starts and terminates child processes.
 //!
-//! Every child has a process group of its own. It is ended by SIGTERM and, after a grace period, by SIGKILL; if this
-//! process ends in any way, the kernel kills it. A [`Process`] owns its child: dropping it kills the child's group at
-//! once, as a backstop to [`Process::terminate`].
+//! Every child has its own process group. It is terminated by SIGTERM and, after a grace period, by SIGKILL. If this
+//! process exits in any way, the kernel kills the child. A [`Process`] owns its child: dropping it kills the child's
+//! group at once, as a backstop to [`Process::terminate`].
 //!
 //! A child that handles data from guests (QEMU, and the switches with their frames) is confined. It cannot gain
-//! privileges, inherits almost no environment variables, and reaches only those parts of this host that it needs
-//! (`sandbox`). Where this process is root, it also runs as a user that owns nothing else: one user for all QEMUs of a
-//! supervisor, and one for each switch.
+//! privileges, inherits almost no environment variables, and can only access the parts of this host that it needs
+//! (`sandbox`). If this process is root, the child also runs as a user that owns nothing else: one user for all QEMUs
+//! of a supervisor, and one for each switch.
 //!
 //! One limit: when this process is killed with SIGKILL, the kernel kills the children, but not the processes that they
 //! have started. QEMU and `vde_switch` start none.
@@ -49,7 +49,7 @@ pub struct CommandSpec {
     pub args: Vec<String>,
     /// Environment variables set on top of this process's.
     pub env: Vec<(String, String)>,
-    /// Its working directory; this process's where `None`.
+    /// Its working directory; inherited if `None`.
     pub cwd: Option<Utf8PathBuf>,
     /// Its standard input.
     pub stdin: Stdin,
@@ -88,7 +88,7 @@ impl CommandSpec {
 pub enum Stdin {
     /// `/dev/null`: end of file at once.
     Null,
-    /// A pipe that is held open for as long as the child runs, with nothing in it. For programs that take the end of their input as an order to exit.
+    /// An empty pipe that stays open while the child runs. For programs that exit at end of input.
     HeldOpen,
 }
 
@@ -111,7 +111,7 @@ pub enum Sink {
     FileAndTail {
         /// The file.
         path: Utf8PathBuf,
-        /// How many bytes are written to it before a mark ends it.
+        /// How many bytes are written to the file before it is cut off with a marker.
         file_max_bytes: u64,
         /// How many bytes are kept.
         tail_bytes: usize,
@@ -121,9 +121,9 @@ pub enum Sink {
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ExitInfo {
-    /// The exit status, where it exited.
+    /// The exit status, if it exited normally.
     pub code: Option<i32>,
-    /// The signal, where one killed it.
+    /// The signal that killed it, if any.
     pub signal: Option<i32>,
 }
 
@@ -156,8 +156,8 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Whether the kernel holds up one of its threads in a call that no signal interrupts, as one to a disk that does not answer. The
-    /// process ends once that call has ended.
+    /// Whether one of its threads is in uninterruptible sleep, for example on an unresponsive disk. The process exits
+    /// once that system call returns.
     #[must_use]
     pub fn is_held_up(&self) -> bool {
         let threads =
@@ -168,7 +168,8 @@ impl Survivor {
     }
 }
 
-/// Whether the state in `/proc/PID/task/TID/stat` is `D` (proc_pid_stat(5)). The program's name before it may itself hold blanks and brackets.
+/// Whether the state in `/proc/PID/task/TID/stat` is `D` (proc_pid_stat(5)). The program name before it may itself
+/// contain spaces and parentheses.
 fn is_uninterruptible(stat: &str) -> bool {
     stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with('D'))
 }
@@ -178,7 +179,7 @@ mod tests {
     use super::is_uninterruptible;
 
     #[test]
-    fn a_process_that_waits_for_a_disk_is_told_from_one_that_only_sleeps() {
+    fn disk_wait_is_distinguished_from_sleep() {
         assert!(is_uninterruptible("42 (sync) D 1 42 42 0"));
         assert!(!is_uninterruptible("42 (a) D b) S 1 42 42 0"), "the name is not the state");
         assert!(!is_uninterruptible(""));

@@ -36,7 +36,7 @@ pub struct OutputPosition {
     pub(super) stderr_bytes: u64,
 }
 
-/// What a child has written since a reader looked last.
+/// What a child has written since the reader's last call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewOutput {
     /// The complete lines, those of standard output first. Once the child has ended, text after the last newline counts as a line, too.
@@ -62,14 +62,14 @@ impl Tail {
             let buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
             (buffer.bytes.iter().copied().collect::<Vec<u8>>(), buffer.dropped > 0)
         };
-        let first_whole =
+        let first_complete =
             bytes.iter().position(|&b| b == b'\n').map(|at| at + 1).filter(|&at| truncated && at < bytes.len());
-        String::from_utf8_lossy(&bytes[first_whole.unwrap_or(0)..]).into_owned()
+        String::from_utf8_lossy(&bytes[first_complete.unwrap_or(0)..]).into_owned()
     }
 
     /// Adds the output after `position` to `new`, and advances `position` past it. An incomplete last line is left for
     /// the next call, unless the child has `ended`.
-    pub(super) fn read_on(&self, position: &mut u64, ended: bool, new: &mut NewOutput) {
+    pub(super) fn read_new(&self, position: &mut u64, ended: bool, new: &mut NewOutput) {
         let buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
         let missed = buffer.dropped.saturating_sub(*position);
         new.missed_bytes += missed;
@@ -130,7 +130,7 @@ impl OpenSink {
         })
     }
 
-    /// The child's end of the output, and, where that is a pipe, what drains it.
+    /// The child's end of the output and, for a pipe, its drain.
     pub(super) fn into_stdio(self) -> (Stdio, Option<Drain>) {
         match self {
             Self::Null => (Stdio::null(), None),
@@ -148,7 +148,8 @@ pub(super) struct Drain {
 }
 
 impl Drain {
-    /// Reads to the end. A file that cannot be written to is given up with a warning: evidence that cannot be kept must not stop the child.
+    /// Reads to the end. If the file cannot be written, it is abandoned with a warning: losing evidence must not stop
+    /// the child.
     pub(super) async fn run(mut self, mut from: impl AsyncRead + Unpin, tail: Arc<Tail>) {
         let mut chunk = vec![0u8; 8192];
         loop {
@@ -175,7 +176,7 @@ impl BoundedFile {
     /// and noted in the file later.
     async fn append(&mut self, chunk: &[u8]) -> std::io::Result<()> {
         let limit = if self.behind { Duration::ZERO } else { FILE_ANSWER_MAX };
-        // If this wait is given up, nothing is lost: the pending piece stays in the file's own buffer.
+        // Nothing is lost if this times out: the pending piece stays in the file's own buffer.
         let written = timeout(limit, self.file.flush()).await;
         if let Ok(written) = written {
             written?;
@@ -204,12 +205,12 @@ impl BoundedFile {
         if fits as u64 == self.left_bytes {
             piece.extend_from_slice(b"\n[cut here: the output went past its bound]\n");
         }
-        // The whole piece goes into one call: the file is idle and takes all of it into its buffer, even if the wait
-        // for the disk is given up.
+        // Write the piece in one call: the file is idle and buffers all of it, even if the wait for the disk times out.
         self.file.write_all(&piece).await?;
         self.left_bytes -= fits as u64;
         self.skipped_bytes = 0;
-        // tokio's File hands writes to another thread: without the flush a line could still be on its way when the process's end is told.
+        // tokio's File hands writes to another thread. Without the flush, a line could still be pending when the
+        // process's exit is reported.
         self.file.flush().await
     }
 }
@@ -219,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tail_keeps_the_last_whole_lines() {
+    fn tail_keeps_the_last_complete_lines() {
         let tail = Tail::default();
         tail.push(b"first line\nsecond line\n", 64);
         assert_eq!(tail.text(), "first line\nsecond line\n");
@@ -232,31 +233,31 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_of_a_tail_gets_every_line_once_and_is_told_what_it_missed() {
+    fn tail_reader_gets_every_line_once_and_a_count_of_missed_bytes() {
         let (tail, mut at) = (Tail::default(), 0);
-        let mut read_on = |tail: &Tail, ended| {
+        let mut read_new = |tail: &Tail, ended| {
             let mut new = NewOutput::default();
-            tail.read_on(&mut at, ended, &mut new);
+            tail.read_new(&mut at, ended, &mut new);
             (new.lines, new.missed_bytes)
         };
         let lines = |lines: &[&str]| lines.iter().map(|&line| line.to_owned()).collect::<Vec<_>>();
         tail.push(b"one\ntw", 8);
-        assert_eq!(read_on(&tail, false), (lines(&["one"]), 0));
+        assert_eq!(read_new(&tail, false), (lines(&["one"]), 0));
         tail.push(b"o\n", 8);
-        assert_eq!(read_on(&tail, false), (lines(&["two"]), 0), "the tail has dropped nothing that was not told");
+        assert_eq!(read_new(&tail, false), (lines(&["two"]), 0), "the tail has dropped nothing that was not told");
         tail.push(b"three\n", 8);
-        assert_eq!(read_on(&tail, false), (lines(&["three"]), 0));
+        assert_eq!(read_new(&tail, false), (lines(&["three"]), 0));
         tail.push(b"0123456789\nabc\n", 8);
-        assert_eq!(read_on(&tail, false), (lines(&["789", "abc"]), 7));
+        assert_eq!(read_new(&tail, false), (lines(&["789", "abc"]), 7));
         tail.push(&[b'x'; 20], 8);
-        assert_eq!(read_on(&tail, false), (lines(&[]), 12), "one endless line");
-        assert_eq!(read_on(&tail, false), (lines(&[]), 0), "told once");
-        assert_eq!(read_on(&tail, true), (lines(&["xxxxxxxx"]), 0));
-        assert_eq!(read_on(&tail, true), (lines(&[]), 0));
+        assert_eq!(read_new(&tail, false), (lines(&[]), 12), "one endless line");
+        assert_eq!(read_new(&tail, false), (lines(&[]), 0), "told once");
+        assert_eq!(read_new(&tail, true), (lines(&["xxxxxxxx"]), 0));
+        assert_eq!(read_new(&tail, true), (lines(&[]), 0));
     }
 
     #[tokio::test]
-    async fn a_bounded_file_ends_with_a_mark_and_the_tail_goes_on() {
+    async fn bounded_file_ends_with_a_marker_and_the_tail_continues() {
         let dir = tempfile::tempdir().unwrap();
         let path = camino::Utf8PathBuf::from_path_buf(dir.path().join("log")).unwrap();
         let sink = OpenSink::open(&Sink::FileAndTail { path: path.clone(), file_max_bytes: 4, tail_bytes: 3 }).unwrap();
@@ -279,9 +280,9 @@ mod tests {
         };
         let drain = Drain { file: Some(file), tail_bytes: 5 };
         let tail = Arc::new(Tail::default());
-        let said = vec![b'x'; 1024 * 1024];
+        let output = vec![b'x'; 1024 * 1024];
         // Most of the 128 pieces do not fit into the pipe: if each were waited for, this would take more than 20 s.
-        timeout(Duration::from_secs(10), drain.run(&said[..], tail.clone())).await.unwrap();
+        timeout(Duration::from_secs(10), drain.run(&output[..], tail.clone())).await.unwrap();
         assert_eq!(tail.text(), "xxxxx");
         let mut kept = vec![0; 64 * 1024];
         std::io::Read::read_exact(&mut reader, &mut kept).unwrap();

@@ -13,7 +13,7 @@ use crate::sys;
 pub struct PidFd(OwnedFd);
 
 impl PidFd {
-    /// Opens a process; `None` where there is none of that id.
+    /// Opens a process; `None` if there is none with that id.
     ///
     /// If the process is not a child of this one, check its identity *after* this call: an earlier check may have been
     /// about another process that had the same id.
@@ -29,7 +29,7 @@ impl PidFd {
         }
     }
 
-    /// Sends it a signal; `false` where it has ended.
+    /// Sends it a signal. Returns `false` if it has exited.
     ///
     /// # Errors
     /// The system's error, for example that the process belongs to another user.
@@ -46,7 +46,7 @@ impl PidFd {
     /// Waits until the process has ended, but does not reap it: a child must still be waited for. Needs a tokio runtime.
     ///
     /// # Errors
-    /// The system's error, where the descriptor cannot be watched.
+    /// The system's error if the descriptor cannot be watched.
     pub async fn ended(self) -> io::Result<()> {
         sys::watch_readable(self.0)?.readable().await.map(drop)
     }

@@ -28,7 +28,7 @@ use crate::error::Error;
 /// How this host's files are protected from a QEMU or a switch that a guest has taken over, in addition to the rules for sockets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Confinement {
-    /// It runs as a user of its own, since this process is root.
+    /// It runs as a dedicated user, since this process is root.
     pub own_user: bool,
     /// It can open only its own files and the system's, since the kernel has Landlock.
     pub landlock: bool,
@@ -43,7 +43,7 @@ impl Confinement {
     }
 }
 
-/// Reads after "QEMU is …".
+/// Completes the sentence "QEMU is …".
 impl fmt::Display for Confinement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match (self.own_user, self.landlock) {
@@ -58,7 +58,7 @@ impl fmt::Display for Confinement {
 /// What a child may use on this host, beyond the descriptors that it is handed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ChildAccess {
-    /// QEMU may use its firmware, random numbers, and a port of this host that leads to the guest.
+    /// QEMU may use its firmware, random numbers, and a host port that is forwarded to the guest.
     Qemu {
         /// Whether it has to open `/dev/kvm`.
         kvm: bool,
@@ -70,10 +70,10 @@ pub(crate) enum ChildAccess {
     },
 }
 
-/// The rules for one child, ready to be put into force between fork and exec.
+/// The rules for one child, ready to be applied between fork and exec.
 #[derive(Debug, Default)]
 pub(crate) struct Rules {
-    /// A Landlock ruleset; `None` where the kernel has none.
+    /// A Landlock ruleset; `None` if the kernel lacks Landlock.
     pub(crate) landlock: Option<OwnedFd>,
     /// A seccomp filter.
     pub(crate) seccomp: BpfProgram,
@@ -157,8 +157,8 @@ impl ChildAccess {
                     | AccessFs::ResolveUnix;
                 rules
                     .add_rules(path_beneath_rules([sockets], own))?
-                    // A switch removes its folder when it ends. The right covers its neighbours, too, but only an empty
-                    // folder can be removed.
+                    // A switch removes its folder when it exits. This right also covers sibling folders, but only empty
+                    // ones can be removed.
                     .add_rules(path_beneath_rules(sockets.parent(), BitFlags::from(AccessFs::RemoveDir)))?
             }
         };
@@ -204,7 +204,7 @@ impl ChildAccess {
     }
 }
 
-/// The bits of a socket's type that are no flags (Linux, `include/linux/net.h`: SOCK_TYPE_MASK).
+/// The bits of a socket's type that are not flags (Linux, `include/linux/net.h`: SOCK_TYPE_MASK).
 const SOCKET_KIND: u64 = 0xf;
 
 type Condition = Result<SeccompCondition, seccompiler::BackendError>;
@@ -224,8 +224,8 @@ fn libraries() -> Vec<PathBuf> {
     env::split_paths(&named).filter(|path| path.is_absolute()).collect()
 }
 
-/// Whether a descriptor is of a regular file that has a name and is open only for reading. Files in memory need no
-/// rule, and Landlock takes none for them.
+/// Whether a descriptor refers to a named regular file that is open read-only. Memory files need no rule, and Landlock
+/// accepts none for them.
 fn is_file_for_reading(fd: &OwnedFd) -> bool {
     let flags = fcntl(fd, FcntlArg::F_GETFL).map(OFlag::from_bits_truncate);
     flags.is_ok_and(|flags| flags & OFlag::O_ACCMODE == OFlag::O_RDONLY)
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn files_for_reading_may_be_opened_again_and_nothing_else() {
+    fn only_read_only_files_may_be_reopened() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let writing = std::fs::File::create(&path).unwrap();

@@ -20,7 +20,7 @@ use crate::sys;
 /// How many starts may wait for the thread.
 const QUEUE: usize = 32;
 
-/// A child to be started, with everything that can fail beforehand done.
+/// A request to start a child. All fallible preparation is already done.
 pub(super) struct Request {
     pub(super) name: String,
     pub(super) program: String,
@@ -81,7 +81,7 @@ fn serve(request: Request, registry: &Arc<Registry>) {
         runtime.spawn(watch_over(child, pidfd, drains, shared.clone(), registry.clone()));
         shared
     });
-    // If the caller has given up in the meantime, no one owns the child, so it is killed.
+    // If the caller was cancelled in the meantime, the child has no owner, so it is killed.
     if let Err(Ok(orphan)) = reply.send(answer) {
         orphan.signal(nix::sys::signal::Signal::SIGKILL);
     }

@@ -1,4 +1,4 @@
-//! The supervisor: it starts all child processes, keeps a list of those that run, and ends them.
+//! The supervisor: starts all child processes, tracks the running ones, and terminates them.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -67,7 +67,7 @@ impl Registry {
     }
 }
 
-/// Starts processes and ends them. Clones are the same supervisor.
+/// Starts and terminates processes. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct Supervisor {
     requests: mpsc::Sender<Request>,
@@ -88,7 +88,7 @@ pub(crate) struct Handed {
 /// How a child is confined.
 #[derive(Debug)]
 struct Confined {
-    /// The user, group and further groups that the child gets; `None` for those of this process.
+    /// The child's user, group and supplementary groups; `None` to inherit those of this process.
     user: Option<(Uid, Gid, Vec<Gid>)>,
     fds: Vec<OwnedFd>,
     reach: ChildAccess,
@@ -102,7 +102,7 @@ impl Supervisor {
     /// Makes a supervisor and starts its thread.
     ///
     /// # Errors
-    /// [`Error::Spawn`] where the thread cannot be started.
+    /// [`Error::Spawn`] if the thread cannot be started.
     pub fn new() -> Result<Self, Error> {
         let registry = Arc::new(Registry::default());
         let requests = spawner::start(registry.clone()).map_err(|source| Error::Spawn {
@@ -123,10 +123,10 @@ impl Supervisor {
         self.start(spec, None).await
     }
 
-    /// Starts QEMU, confined: see [`super`]. Where this process is root, it runs as [`Supervisor::confined_user`].
+    /// Starts QEMU, confined: see [`super`]. If this process is root, QEMU runs as [`Supervisor::confined_user`].
     ///
     /// # Errors
-    /// As [`Supervisor::spawn`], [`Error::NotConfined`], and [`Error::TooOld`] of the kernel.
+    /// As [`Supervisor::spawn`]; [`Error::NotConfined`]; [`Error::TooOld`] if the kernel is too old.
     pub(crate) async fn spawn_confined(&self, spec: CommandSpec, handed: Handed) -> Result<Process, Error> {
         if !can_confine() {
             let what = "this Linux kernel is too old: close_range(2) has no CLOSE_RANGE_CLOEXEC".to_owned();
@@ -141,7 +141,7 @@ impl Supervisor {
     }
 
     /// Starts a switch, confined: see [`super`]. The switch may use the folder `sockets`, which belongs to `user`, or
-    /// to this process's user where `user` is `None`.
+    /// to this process's user if `user` is `None`.
     ///
     /// # Errors
     /// As [`Supervisor::spawn`], and [`Error::NotConfined`].
@@ -160,7 +160,7 @@ impl Supervisor {
     /// # Errors
     /// [`Error::NotConfined`].
     pub(crate) async fn confined_user(&self) -> Result<Option<&OwnUser>, Error> {
-        // Taking a user reads files and looks at every process, which can block.
+        // Reserving a user reads files and scans all processes, which can block.
         let take = || async {
             let taken = tokio::task::spawn_blocking(OwnUser::take).await;
             taken.map_err(|_| Error::ShuttingDown { name: "a confined process".to_owned() })?
@@ -170,8 +170,8 @@ impl Supervisor {
 
     async fn start(&self, spec: CommandSpec, confined: Option<Confined>) -> Result<Process, Error> {
         self.registry.admit(&spec.name)?;
-        // The program is looked for and log files are opened on a blocking thread: their disk may stall, and the caller must still
-        // be able to give up.
+        // Find the program and open log files on a blocking thread: their disk may stall, and the caller must still be
+        // able to cancel.
         let (wanted, sinks) = (spec.program.clone(), (spec.stdout.clone(), spec.stderr.clone()));
         let open = move || {
             let program = which::which(&wanted).map_err(|_| Error::ProgramNotFound { program: wanted })?;
@@ -221,7 +221,7 @@ impl Supervisor {
         self.registry.all().iter().map(|child| (child.pid, child.name.clone())).collect()
     }
 
-    /// Ends all processes at the same time: each group gets SIGTERM, and after `grace` SIGKILL. No process is started
+    /// Terminates all processes concurrently: each group gets SIGTERM, and after `grace` SIGKILL. No process is started
     /// from then on. Returns the processes that survived.
     pub async fn shutdown(&self, grace: Duration) -> Vec<Survivor> {
         self.registry.close();
@@ -241,7 +241,8 @@ impl Supervisor {
         self.running().into_iter().map(|(pid, name)| Survivor { pid, name }).collect()
     }
 
-    /// Sends SIGKILL to the group of every process, without waiting for their end. No process is started from then on.
+    /// Sends SIGKILL to the group of every process, without waiting for them to exit. No process is started from then
+    /// on.
     pub fn kill_all_now(&self) {
         self.registry.close();
         for child in self.registry.all() {

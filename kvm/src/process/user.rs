@@ -1,4 +1,4 @@
-//! The user that a confined child process runs as, where this process is root: a user id that owns nothing else on this host.
+//! The user that a confined child runs as if this process is root: a user id that owns nothing else on this host.
 
 use std::fs;
 use std::hash::{BuildHasher as _, Hasher as _};
@@ -14,8 +14,8 @@ use nix::unistd::{Gid, Uid, geteuid};
 
 use crate::error::Error;
 
-/// User ids that are given out only for as long as a program runs, and that no account has (systemd,
-/// `docs/UIDS-GIDS.md`: dynamic service users).
+/// User ids that are only allocated while a program runs, and that no account has (systemd, `docs/UIDS-GIDS.md`:
+/// dynamic service users).
 const IDS: RangeInclusive<u32> = 61_184..=65_519;
 
 /// The lock file: a user id is taken while the byte at that offset is locked. The file belongs to root, in a folder
@@ -25,14 +25,14 @@ const LOCKS: &str = "/run/harness-users";
 /// The parent of the folders that such users get, each named after the user id. Every user may pass through it, but only root can list it.
 const FOLDERS: &str = "/run/harness-switches";
 
-/// The kernel's hypervisor.
+/// The KVM device.
 const KVM: &str = "/dev/kvm";
 
 /// The capabilities that this process needs to give its children another user, and to deal with them afterwards: CHOWN,
 /// DAC_OVERRIDE, KILL, SETGID and SETUID (`linux/capability.h`). Root of a container may lack them.
 const CAPABILITIES: u64 = 1 << 0 | 1 << 1 | 1 << 5 | 1 << 6 | 1 << 7;
 
-/// The group that a file seems to have where its own is not in the user namespace (user_namespaces(7)).
+/// The group that a file appears to have if its real group is not mapped in the user namespace (user_namespaces(7)).
 const UNMAPPED_GROUP: u32 = 65_534;
 
 /// A user id that is reserved for as long as this value lives. Its group has the same number.
@@ -56,11 +56,11 @@ impl Drop for OwnUser {
 }
 
 impl OwnUser {
-    /// Reserves a user id that no account, no process and no other lab has. Returns `None` where the children run as this
-    /// process's own user: see [`can_have_users`].
+    /// Reserves a user id that no account, process or other lab uses. Returns `None` if children run as this process's
+    /// own user: see [`can_have_users`].
     ///
     /// # Errors
-    /// [`Error::NotConfined`] where no id is free, or the lock file cannot be used.
+    /// [`Error::NotConfined`] if no id is free, or the lock file cannot be used.
     pub(crate) fn take() -> Result<Option<Self>, Error> {
         if !can_have_users() {
             return Ok(None);
@@ -145,7 +145,7 @@ fn remove_abandoned(folders: &Utf8Path, locks: &Utf8Path) {
     let Ok(entries) = folders.read_dir_utf8() else { return };
     for entry in entries.filter_map(Result::ok) {
         let Ok(id) = entry.file_name().parse() else { continue };
-        // The file is opened anew for each id: closing it releases the lock.
+        // The file is reopened for each id: closing it releases the lock.
         let Ok(lock) = fs::OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW).open(locks) else { return };
         if fcntl(&lock, FcntlArg::F_OFD_SETLK(&one_byte(id))).is_ok() {
             let _ = fs::remove_dir_all(entry.path());
@@ -168,7 +168,7 @@ fn id_maps() -> [String; 2] {
     ["uid_map", "gid_map"].map(|map| fs::read_to_string(format!("/proc/self/{map}")).unwrap_or_default())
 }
 
-/// Whether confined children have users of their own here. They have none where this process
+/// Whether confined children get dedicated users on this host. They do not if this process
 ///
 /// - is not root, or is root without root's capabilities,
 /// - is root in a user namespace without further ids, and so an unprivileged user to the host,
@@ -190,7 +190,7 @@ fn has_capabilities(status: &str) -> bool {
 
 /// Whether only members of a group that the user namespace lacks may open a device of that mode and group.
 fn needs_unmapped_group(mode: u32, gid: u32, gid_map: &str) -> bool {
-    // A namespace with all groups, up to the last one, shows each as it is.
+    // A namespace that maps all groups, up to the last id, shows every group unchanged.
     let shows_all = is_mapped(gid_map, u32::MAX - 1);
     gid == UNMAPPED_GROUP && !shows_all && matches!(groups_for(mode, gid), Some(Some(_)))
 }
@@ -203,10 +203,11 @@ fn is_mapped(map: &str, id: u32) -> bool {
     })
 }
 
-/// The ids of this host's own accounts and groups, and those that systemd has given to services just now (a file for each: `src/core/dynamic-user.c`).
+/// The ids of this host's accounts and groups, and those that systemd has currently allocated to services (one file
+/// each: `src/core/dynamic-user.c`).
 ///
-/// The files are read instead of calling `getpwuid(3)`: for the answer that may load libnss-systemd, in which a
-/// statically linked program crashes.
+/// The files are read directly because `getpwuid(3)` may load libnss-systemd, which crashes a statically linked
+/// program.
 fn ids_of_accounts() -> Vec<u32> {
     let tables = ["/etc/passwd", "/etc/group"].map(|table| fs::read_to_string(table).unwrap_or_default());
     // passwd(5), group(5): a name, a password, the number.
@@ -230,7 +231,7 @@ fn ids_of_processes() -> Vec<u32> {
 /// The groups that another user needs in order to open `/dev/kvm`.
 ///
 /// # Errors
-/// [`Error::NotConfined`] where no harmless group helps.
+/// [`Error::NotConfined`] if no group other than root's grants access.
 pub(crate) fn kvm_groups() -> Result<Vec<Gid>, Error> {
     let path = Utf8PathBuf::from(KVM);
     let meta = fs::metadata(&path).map_err(|source| Error::Io { action: "look at", path, source })?;
@@ -264,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_labs_never_have_the_same_user_and_the_ids_come_back() {
+    fn user_ids_are_exclusive_and_reusable() {
         let dir = tempfile::tempdir().unwrap();
         let locks = Utf8PathBuf::from_path_buf(dir.path().join("locks")).unwrap();
         let taken = [ids_of_accounts(), ids_of_processes()].concat();
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_accounts_and_of_processes_are_nobodys() {
+    fn ids_of_accounts_and_processes_are_not_reserved() {
         let dir = tempfile::tempdir().unwrap();
         let locks = Utf8PathBuf::from_path_buf(dir.path().join("locks")).unwrap();
         assert!(ids_of_accounts().contains(&0));
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_goes_with_its_user_and_one_that_was_left_with_the_next() {
+    fn user_folder_is_removed_on_drop_or_by_the_next_user() {
         if !geteuid().is_root() {
             return println!("NOT TESTED: only root gives folders away");
         }
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn root_of_a_container_may_lack_what_it_takes() {
+    fn container_root_may_lack_the_required_capabilities() {
         let status = |mask: &str| format!("Name:\tharness\nCapPrm:\t000001ffffffffff\nCapEff:\t{mask}\nCapBnd:\t0\n");
         // All, those of `docker run`, those of `podman run`.
         for mask in ["000001ffffffffff", "00000000a80425fb", "00000000800405fb"] {
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn kvms_group_is_given_only_where_it_helps_and_is_not_roots() {
+    fn kvm_group_is_granted_only_if_needed_and_not_root() {
         assert_eq!(groups_for(0o20_666, 0), Some(None));
         assert_eq!(groups_for(0o20_660, 104), Some(Some(Gid::from_raw(104))));
         assert_eq!(groups_for(0o20_660, 0), None);

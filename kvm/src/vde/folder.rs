@@ -1,8 +1,8 @@
 //! The folder that holds a switch's sockets.
 //!
-//! A switch that runs as this process's user has them in the folder that its specification names. A switch with a user
-//! of its own cannot enter that folder: its sockets are in a folder that this user owns, and the specification's paths
-//! are symbolic links to them.
+//! A switch that runs as this process's user keeps them in the folder that its specification names. A switch with a
+//! dedicated user cannot enter that folder. Its sockets are in a folder owned by that user, and the specification's
+//! paths are symbolic links to them.
 
 use std::fs;
 use std::io;
@@ -23,7 +23,7 @@ const NAME_MAX_BYTES: usize = 48;
 pub(super) struct SocketFolder {
     /// The folder, without links in its path.
     pub(super) path: Utf8PathBuf,
-    /// The user that the switch runs as, where that is not this process's own.
+    /// The user that the switch runs as, if different from this process's.
     pub(super) user: Option<OwnUser>,
     links: Vec<Utf8PathBuf>,
 }
@@ -32,7 +32,7 @@ impl SocketFolder {
     /// Makes the folder, for a switch that is not running yet. Blocks.
     ///
     /// # Errors
-    /// [`Error::Io`] where the folder or a link to it cannot be made; [`Error::NotConfined`].
+    /// [`Error::Io`] if the folder or a link to it cannot be created; [`Error::NotConfined`].
     pub(super) fn make(spec: &SwitchSpec) -> Result<Self, Error> {
         let mut user = OwnUser::take()?;
         let path = match &mut user {

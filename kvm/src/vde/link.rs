@@ -1,7 +1,8 @@
 //! A cable between two switches: a thread of this process that has a port on each, and passes frames both ways.
 //!
-//! A frame is taken from one switch only when the one before it has gone to the other. So the thread holds one frame for each direction, and where a switch is busy, the frames wait in the
-//! socket of the other. A switch never waits for a socket that is full: it drops the frame, as real ones do.
+//! A frame is read from one switch only after the previous one was sent to the other. So the thread holds one frame per
+//! direction, and while one switch is busy, frames queue up in the socket from the other. A switch never blocks on a
+//! full socket: it drops the frame, as real ones do.
 
 use std::io::{self, Read as _};
 use std::net::Shutdown;
@@ -16,7 +17,7 @@ use super::port::{FRAME_MAX_BYTES, OwnSocket, Port};
 use super::{LinkEnd, Switch};
 use crate::error::Error;
 
-/// How many frames are passed in one direction before the thread looks at the other direction, and at whether it should end.
+/// How many frames are forwarded in one direction before the thread checks the other direction and whether to exit.
 const BURST: u32 = 64;
 
 /// A running link. Dropping it unplugs it.
@@ -38,7 +39,7 @@ struct End {
     _socket: OwnSocket,
 }
 
-/// A frame that was received from one switch and not yet sent to the other. `length` is 0 where there is none.
+/// A frame received from one switch and not yet sent to the other. `length` is 0 if there is none.
 struct Held {
     bytes: Box<[u8; FRAME_MAX_BYTES]>,
     length: usize,
@@ -48,7 +49,7 @@ impl Link {
     /// Joins port `a.1` of switch `a.0` with port `b.1` of switch `b.0`. Both switches have given their port when this returns.
     ///
     /// # Errors
-    /// What [`Port::plug`] fails with; [`Error::Io`] where the system gives no thread or no sockets for it.
+    /// As [`Port::plug`]; [`Error::Io`] if the thread or its sockets cannot be created.
     pub async fn connect(a: (&Switch, u16), b: (&Switch, u16)) -> Result<Self, Error> {
         let name = format!("{}:{}-{}:{}", a.0.name(), a.1, b.0.name(), b.1);
         let label = format!("link {name}");
@@ -57,13 +58,13 @@ impl Link {
         let [a, b] = ports.map(End::try_from);
         let ends = [a.map_err(failed)?, b.map_err(failed)?];
         let (unplug, unplugged) = UnixStream::pair().map_err(failed)?;
-        let (tell, ended) = watch::channel(None);
+        let (ended_sender, ended) = watch::channel(None);
         let thread = std::thread::Builder::new().name("link".to_owned());
         let spawned = thread.spawn(move || {
             let why = pass_frames(&ends, &unplugged);
             // The ports must be free before the link's end is announced.
             drop(ends);
-            let _ = tell.send(Some(why));
+            let _ = ended_sender.send(Some(why));
         });
         spawned.map_err(failed)?;
         Ok(Self { name, unplug, ended })
@@ -84,7 +85,7 @@ impl Link {
 
     /// Unplugs it and waits until both ports are free.
     pub async fn unplug(&self) {
-        // It fails only where the thread has ended already.
+        // This only fails if the thread has already exited.
         let _ = self.unplug.shutdown(Shutdown::Both);
         self.ended().await;
     }
@@ -100,11 +101,11 @@ impl TryFrom<Port> for End {
     }
 }
 
-/// Passes frames until the link is unplugged or one of its ports is closed; says which.
+/// Forwards frames until the link is unplugged or one of its ports is closed. Returns the reason.
 fn pass_frames(ends: &[End; 2], unplugged: &UnixStream) -> String {
     let mut held = [Held::none(), Held::none()];
     loop {
-        // While a frame is held, wait for room at the other switch; otherwise wait for the next frame.
+        // While a frame is held, wait until the other switch's socket is writable; otherwise wait for the next frame.
         let mut wanted = [PollFlags::empty(); 2];
         for (from, to) in [(0, 1), (1, 0)] {
             if held[from].length > 0 { wanted[to] |= PollFlags::POLLOUT } else { wanted[from] |= PollFlags::POLLIN }
@@ -156,7 +157,7 @@ impl Held {
         Self { bytes: Box::new([0; FRAME_MAX_BYTES]), length: 0 }
     }
 
-    /// Passes frames until there are no more, there is no room for them, or it is the other direction's turn.
+    /// Forwards frames until none are left, the destination is full, or it is the other direction's turn.
     fn pass(&mut self, from: &End, to: &End) -> Result<(), String> {
         for _ in 0..BURST {
             if self.length == 0 {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 
-use crate::unix::connect_when_there;
+use crate::unix::connect_when_listening;
 
 const PROMPT: &[u8] = b"vde$ ";
 
@@ -37,7 +37,7 @@ pub(super) enum Answer {
 impl Mgmt {
     /// Connects, waiting for the switch to listen.
     pub(super) async fn connect(path: &Utf8Path, deadline: Instant) -> Result<Self, String> {
-        let stream = connect_when_there(path, deadline)
+        let stream = connect_when_listening(path, deadline)
             .await
             .map_err(|error| format!("could not connect to management socket {path}: {error}"))?;
         let mut mgmt = Self { stream };

@@ -25,7 +25,8 @@ pub use port::{FRAME_MAX_BYTES, Port};
 pub(crate) use port::{OwnSocket, Plugged, plug};
 pub use switch::Switch;
 
-/// The highest VLAN `vde_switch` 2.3.2 takes; it refuses 4094, which 802.1Q would allow, and uses 4095 for "none".
+/// The highest VLAN that `vde_switch` 2.3.2 accepts. It rejects 4094, which 802.1Q would allow, and uses 4095 for
+/// "none".
 pub const VLAN_MAX: u16 = 4093;
 
 /// The highest port number; above any lab, and far below what the switch's tables could hold.
@@ -56,7 +57,7 @@ pub struct SwitchSpec {
 pub struct PortSpec {
     /// Its number, from 1.
     pub port: u16,
-    /// Who is plugged in, for people.
+    /// A human-readable label for what is plugged in.
     pub label: String,
     /// The VLAN of untagged frames, 0 for the switch's default one; `None`: untagged frames go nowhere.
     pub native_vlan: Option<u16>,
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_switch_would_refuse_is_refused_before() {
+    fn invalid_switch_specs_are_rejected_early() {
         let refused = |ports| spec(ports).validate().unwrap_err();
         assert_eq!(
             spec(vec![port(1, None, &[1, 4093]), port(2, Some(0), &[]), port(1000, Some(7), &[8])]).validate(),
@@ -211,18 +212,18 @@ mod tests {
     }
 
     #[test]
-    fn paths_without_room_for_sockets_are_refused_with_their_length() {
+    fn overlong_socket_paths_are_rejected_with_their_length() {
         let long = |n: usize| format!("/{}", "d".repeat(n - 1));
         let mut with_dir = spec(vec![]);
         with_dir.socket_dir = long(92).into();
         assert_eq!(with_dir.validate(), Ok(()));
         with_dir.socket_dir = long(93).into();
-        let said = with_dir.validate().unwrap_err().to_string();
-        assert!(said.contains("is 93 bytes, at most 92 "), "{said}");
+        let message = with_dir.validate().unwrap_err().to_string();
+        assert!(message.contains("is 93 bytes, at most 92 "), "{message}");
         let mut with_mgmt = spec(vec![]);
         with_mgmt.mgmt_socket = long(108).into();
-        let said = with_mgmt.validate().unwrap_err().to_string();
-        assert!(said.contains("is 108 bytes, at most 107 fit"), "{said}");
+        let message = with_mgmt.validate().unwrap_err().to_string();
+        assert!(message.contains("is 108 bytes, at most 107 fit"), "{message}");
         let mut odd = spec(vec![]);
         odd.socket_dir = "/run/a[1]".into();
         assert!(matches!(odd.validate(), Err(SwitchSpecError::DirectoryCharacters(_))));

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::Switch;
 use crate::error::Error;
 
-/// The longest frame, in bytes, that is received whole. A longer one arrives cut, but no guest's MTU here allows it.
+/// The longest frame, in bytes, that is received intact. Longer ones are truncated, but no guest's MTU allows them.
 pub const FRAME_MAX_BYTES: usize = 9 * 1024;
 
 /// How long the switch may take to answer a request for a port.
@@ -77,8 +77,8 @@ impl Port {
     /// in its list of ports.
     ///
     /// # Errors
-    /// [`Error::Io`] where this side's socket cannot be made, such as when this process holds that port already; [`Error::SwitchProtocol`] where the switch does not have the port or does not give it;
-    /// [`Error::SwitchExited`] where it ended instead.
+    /// [`Error::Io`] if the local socket cannot be created, for example because this process already holds the port;
+    /// [`Error::SwitchProtocol`] if the switch lacks the port or refuses it; [`Error::SwitchExited`] if it has exited.
     pub async fn plug(switch: &Switch, port: u16, label: &str) -> Result<Self, Error> {
         let dir = &switch.spec().socket_dir;
         let what = |why| format!("port {port} could not be had for {label}: {why}");
@@ -147,15 +147,15 @@ impl Port {
 /// because it is not running.
 ///
 /// # Errors
-/// [`Error::Io`] where this side's socket cannot be made.
+/// [`Error::Io`] if the local socket cannot be created.
 pub(crate) async fn plug(dir: &Utf8Path, port: u16, label: &str) -> Result<Result<Plugged, String>, Error> {
-    // A switch with a user of its own cannot follow this process's symbolic links, so it gets the real path.
+    // A switch with a dedicated user cannot follow this process's symbolic links, so it gets the real path.
     let dir = match dir.canonicalize_utf8() {
         Ok(dir) => dir,
         Err(error) => return Ok(Err(error.to_string())),
     };
     let pid = std::process::id();
-    // Named as libvdeplug names its clients' sockets, for which the switch's folder has room.
+    // Named like libvdeplug's client sockets, so that the path fits the length limit.
     let path = dir.join(format!(".{pid}-{port:05}"));
     let failed = |source| Error::Io { action: "make the socket of a switch port", path: path.clone(), source };
     let data = UnixDatagram::bind(&path).map_err(failed)?;

@@ -23,7 +23,8 @@ const EXIT_AFTER_CLOSE: Duration = Duration::from_secs(2);
 
 /// A running switch. Dropping it kills the process at once, as a backstop to [`Switch::stop`].
 ///
-/// It reads what guests send, so it is confined (see [`crate::process`]): it reaches its own folder of sockets, and has a user of its own where this process is root.
+/// It reads what guests send, so it is confined (see [`crate::process`]): it can access its own socket folder, and has
+/// a dedicated user if this process is root.
 #[derive(Debug)]
 pub struct Switch {
     spec: SwitchSpec,
@@ -39,7 +40,9 @@ impl Switch {
     /// Starts a switch, sets up its ports and VLANs, and checks that it shows them as they were asked for.
     ///
     /// # Errors
-    /// [`Error::SwitchSpec`]; [`Error::Io`] where the management socket is in use already; [`Error::ProgramNotFound`]; [`Error::SwitchExited`] where it ended instead; [`Error::SwitchRefused`], [`Error::SwitchProtocol`], [`Error::SwitchMismatch`].
+    /// [`Error::SwitchSpec`]; [`Error::Io`] if the management socket is already in use; [`Error::ProgramNotFound`];
+    /// [`Error::SwitchExited`] if it exits during setup; [`Error::SwitchRefused`], [`Error::SwitchProtocol`],
+    /// [`Error::SwitchMismatch`].
     pub async fn start(spec: SwitchSpec, sup: &Supervisor) -> Result<Self, Error> {
         spec.validate()?;
         // A second switch on the same path would exit, but only after this process had already talked to the first one.
@@ -82,8 +85,8 @@ impl Switch {
     async fn set_up(&self) -> Result<(), Error> {
         let connected = Mgmt::connect(&self.folder.mgmt(), Instant::now() + START_TIMEOUT).await;
         *self.mgmt.lock().await = Some(self.or_exit(connected).await?);
-        // By default, an address stays at its port for three seconds after its last frame. A bond that has changed its NIC would get nothing
-        // for so long. Real switches go by the newest frame.
+        // By default, a MAC address stays bound to its port for three seconds after its last frame, so a bond would
+        // receive nothing for that long after a failover. Real switches follow the newest frame.
         self.command("hash/setminper -1").await?;
         let ports = &self.spec.ports;
         let vlans: BTreeSet<u16> = ports
@@ -132,7 +135,8 @@ impl Switch {
     /// Runs a management command and returns its data lines.
     ///
     /// # Errors
-    /// [`Error::SwitchRefused`] with the switch's answer; [`Error::SwitchProtocol`] without one; [`Error::SwitchExited`] where it ended.
+    /// [`Error::SwitchRefused`] with the switch's answer; [`Error::SwitchProtocol`] without one;
+    /// [`Error::SwitchExited`] if it has exited.
     pub async fn command(&self, command: &str) -> Result<Vec<String>, Error> {
         let mut slot = self.mgmt.lock().await;
         let mut mgmt = match slot.take() {
@@ -196,14 +200,14 @@ impl Switch {
         self.process.pid()
     }
 
-    /// Waits for its end. Cancel-safe; any number of callers may wait.
+    /// Waits for it to exit. Cancel-safe; any number of callers may wait.
     pub async fn died(&self) -> SwitchExit {
         let exit = self.process.exited().await;
         SwitchExit { name: self.spec.name.clone(), exit, output_tail: output_tail(&self.process) }
     }
 
-    /// Ends the switch: by SIGTERM, on which it removes its sockets, and after `grace` by SIGKILL. If it has already
-    /// ended, this only returns how.
+    /// Stops the switch with SIGTERM, on which it removes its sockets, and after `grace` with SIGKILL. If it has
+    /// already exited, this only returns how.
     ///
     /// # Errors
     /// [`Error::Survived`].
