@@ -14,19 +14,20 @@ use super::line_stream::{Lines, StdStream, Step};
 
 /// How often the clocks are read at most. The quickest answer counts: the first ones include the shell's start.
 const EXCHANGES: u32 = 6;
-/// Longest time for all of them, before it is scaled.
+/// Timeout for all exchanges together, before scaling.
 const LIMIT: Duration = Duration::from_secs(5);
 /// `/proc/uptime` counts hundredths of a second and cuts the rest off.
 const UPTIME_STEP: Duration = Duration::from_millis(10);
 
-/// Answers every line with the guest's uptime and time of day. A line with a number of seconds changes the time of day by these first.
-/// A shell without `EPOCHREALTIME` (bash 5 has it) asks date(1).
+/// Answers every line with the guest's uptime and time of day. If the line holds a number of seconds, the time of day
+/// is first shifted by that. A shell without `EPOCHREALTIME` (new in bash 5) uses date(1).
 const COMMAND: &str = "while read -r by; do [ -z \"$by\" ] || date --set=\"$by seconds\" >/dev/null || exit; \
     read -r up _ </proc/uptime; echo \"$up ${EPOCHREALTIME:-$(date +%s.%6N)}\"; done";
 
 /// How far a clock may be off after it was set.
 const SET_WITHIN: Duration = Duration::from_millis(50);
-/// How often that is tried. On a busy host, most measurements can be off by more than that, and two good ones in a row are needed.
+/// Maximum number of attempts to set a clock. On a busy host, most measurements can be off by more than [`SET_WITHIN`],
+/// and two good ones in a row are needed.
 const SET_ATTEMPTS: u32 = 10;
 
 /// What the guest's clocks showed at a moment of the host's.
@@ -34,7 +35,7 @@ const SET_ATTEMPTS: u32 = 10;
 pub struct ClockReading {
     /// The moment, on the host's clock: the middle of the exchange.
     pub at: Timestamp,
-    /// The same moment as the time that has passed counts, whatever the host's clock is set to.
+    /// The same moment on the host's monotonic clock.
     pub moment: Instant,
     /// The guest's time of day.
     pub realtime: Timestamp,
@@ -48,7 +49,7 @@ impl Guest {
     /// Sets the guest's clock to the host's, within 50 ms or the uncertainty of the measurement. Returns how far it was behind.
     ///
     /// # Errors
-    /// As [`Guest::clock`]; [`GuestError::Malformed`] where the clock cannot be set.
+    /// As [`Guest::clock`]; [`GuestError::Malformed`] if the clock cannot be set.
     pub async fn set_clock(&self) -> Result<SignedDuration, GuestError> {
         self.set_clock_by(COMMAND).await
     }
@@ -69,10 +70,10 @@ impl Guest {
             // A relative change, so that it does not matter when the guest makes it.
             by = format!("{:+.6}", behind.as_secs_f64());
         }
-        Err(self.no_clock("it does not stay where it is set"))
+        Err(self.clock_error("it does not stay where it is set"))
     }
 
-    fn no_clock(&self, reason: &str) -> GuestError {
+    fn clock_error(&self, reason: &str) -> GuestError {
         GuestError::Malformed {
             node: self.node().to_owned(),
             what: "the guest's clocks".to_owned(),
@@ -87,8 +88,7 @@ impl Guest {
     /// Reads the guest's clocks. One shell in the guest, for a few round trips.
     ///
     /// # Errors
-    /// [`GuestError::Malformed`] where the guest answers with something else or not in time, and what starting a command
-    /// can end with.
+    /// [`GuestError::Malformed`] if the guest's answer is malformed or late, or any error from starting a command.
     pub async fn clock(&self) -> Result<ClockReading, GuestError> {
         let mut shell = ClockShell::start(self, COMMAND).await?;
         let reading = shell.read("", Duration::ZERO).await?;
@@ -111,12 +111,12 @@ impl<'a> ClockShell<'a> {
     async fn start(guest: &'a Guest, command: &str) -> Result<Self, GuestError> {
         let (end, silence) = (guest.clock_end(), "no answer in time".to_owned());
         let started = timeout_at(end, guest.start(command, end)).await;
-        let session = started.map_err(|_| guest.no_clock(&silence))??;
+        let session = started.map_err(|_| guest.clock_error(&silence))??;
         Ok(Self { guest, writer: Arc::clone(&session.writer), lines: Lines::new(session), end, silence })
     }
 
-    /// Changes the time of day by so many seconds, if `by` is not empty. Then reads the clocks until a reading is exact to `enough`, or
-    /// as often as they are read at most, and returns the best reading.
+    /// Shifts the time of day by `by` seconds, unless `by` is empty. Then reads the clocks, at most [`EXCHANGES`]
+    /// times, until the uncertainty is within `enough`. Returns the best reading.
     async fn read(&mut self, by: &str, enough: Duration) -> Result<ClockReading, GuestError> {
         let mut best: Option<ClockReading> = None;
         let mut line = format!("{by}\n");
@@ -130,10 +130,10 @@ impl<'a> ClockShell<'a> {
             }
             line = "\n".to_owned();
         }
-        best.ok_or_else(|| self.guest.no_clock(&self.silence))
+        best.ok_or_else(|| self.guest.clock_error(&self.silence))
     }
 
-    /// Sends a line, and reads the clocks from the answer; `None` where there is none.
+    /// Sends a line, and parses the clocks from the answer; `None` if there is no answer.
     async fn exchange(&mut self, line: &str) -> Result<Option<ClockReading>, GuestError> {
         let asked = (Timestamp::now(), Instant::now());
         // This write can block: a guest that hangs does not reopen the channel's window.
@@ -153,7 +153,7 @@ impl<'a> ClockShell<'a> {
         };
         let round_trip = asked.1.elapsed();
         let read = guest_answers::clock::reading(&answer);
-        let (uptime, realtime) = read.map_err(|refused| self.guest.no_clock(&refused.to_string()))?;
+        let (uptime, realtime) = read.map_err(|refused| self.guest.clock_error(&refused.to_string()))?;
         Ok(Some(ClockReading {
             at: asked.0 + round_trip / 2,
             moment: asked.1 + round_trip / 2,
@@ -163,7 +163,7 @@ impl<'a> ClockShell<'a> {
         }))
     }
 
-    /// The end of its input ends the shell. Waiting for that saves killing it.
+    /// Closes the shell's input and waits for it to exit, which avoids having to kill it.
     async fn finish(mut self) {
         let _ = timeout_at(self.end, async {
             let _ = self.writer.eof().await;
@@ -193,7 +193,8 @@ mod tests {
         assert_eq!(guest.connections(), 1);
     }
 
-    /// In place of date(1), since the guest is this host: tells a time that is off by what is in a file, and sets it by adding to that.
+    /// A replacement for date(1), since the guest is this host. It prints a time shifted by the offset in a file, and
+    /// sets the time by adding to that offset.
     const DATE: &str =
         r#"case $1 in --set=*) echo "${1#--set=}" >>FILE ;; *) exec date --date="$(cat FILE)" "$1" ;; esac"#;
 

@@ -27,7 +27,7 @@ pub enum GuestError {
         node: String,
         /// The login name.
         user: String,
-        /// Authentication methods the server would still take.
+        /// Authentication methods that the server would still accept.
         methods: String,
     },
     /// No connection was made in the time given.
@@ -80,7 +80,7 @@ pub enum GuestError {
         /// The end of what it wrote to stderr (or to stdout when stderr was empty).
         stderr_tail: String,
     },
-    /// The server did not open a channel or did not take a request on it.
+    /// The server refused to open a channel, or refused a request on it.
     #[error("{node}: ssh server refused {what}: {reason}")]
     ChannelRefused {
         /// The node.
@@ -137,7 +137,7 @@ impl GuestError {
         Self::ConnectionLost { node: node.to_owned(), during: format!("under `{}`", brief(command)), reason }
     }
 
-    /// An answer of a guest's command that the border has refused.
+    /// The error for command output that `guest_answers` has rejected.
     pub fn malformed(node: &str, command: impl Into<String>, refused: &Refused) -> Self {
         Self::Malformed { node: node.to_owned(), what: command.into(), reason: refused.to_string() }
     }
@@ -163,7 +163,7 @@ impl GuestError {
         matches!(self, GuestError::ConnectionLost { .. } | GuestError::Unreachable { .. } | GuestError::Closed { .. })
     }
 
-    /// Whether the guest did not answer in time, or there was no connection to it: the next attempt opens a new one.
+    /// Whether the guest timed out or was not connected. The next attempt opens a new connection if needed.
     pub fn was_away(&self) -> bool {
         matches!(self, GuestError::Deadline { .. } | GuestError::ConnectionLost { .. } | GuestError::Unreachable { .. })
     }
@@ -190,6 +190,6 @@ fn tail_of(text: &str) -> String {
 }
 
 fn partial_tail(output: &ExecOutput) -> String {
-    let text = output.last_words(256);
+    let text = output.output_tail(256);
     if text.is_empty() { "; no output".to_owned() } else { format!("; last output: {text}") }
 }

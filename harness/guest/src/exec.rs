@@ -17,7 +17,7 @@ pub(crate) const OUTPUT_MAX_BYTES: usize = 4 * 1024 * 1024;
 const FILE_MAX_BYTES: usize = 32 * 1024 * 1024;
 /// How long to wait for more output after a command has ended, if a process that it left behind keeps the channel open.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
-/// The longest text that the guest's shell itself writes to a file. It reads it byte by byte.
+/// The longest text that the guest's shell writes to a file itself, since it reads its input byte by byte.
 const SHORT_TEXT_MAX_BYTES: usize = 4 * 1024;
 /// Bytes of stderr that an error carries.
 const STDERR_TAIL_BYTES: usize = 2_048;
@@ -45,8 +45,8 @@ impl ExecOutput {
         self.status == Some(0)
     }
 
-    /// The end of its output for a message: of standard error, or of standard output where that is empty.
-    pub(super) fn last_words(&self, bytes: usize) -> String {
+    /// The tail of standard error, or of standard output if that is empty, for use in messages.
+    pub(super) fn output_tail(&self, bytes: usize) -> String {
         let output = if self.stderr.is_empty() { &self.stdout } else { &self.stderr };
         output.tail(bytes)
     }
@@ -117,12 +117,12 @@ impl Guest {
         Ok(output.stdout)
     }
 
-    /// Reads a few small text files, each with the most bytes it may have, in one round trip. The shell reads them itself: sshd starts
-    /// one shell for all of them, and that starts no other program. Bytes that are not UTF-8 come out changed, and NULs are dropped.
+    /// Reads a few small text files, each given with its size limit, in one round trip. A single shell reads them all
+    /// without starting other programs. Invalid UTF-8 is replaced, and NULs are dropped.
     ///
     /// # Errors
-    /// [`GuestError::Failed`] with the name of a file that cannot be read; [`GuestError::TooLong`] with that of one that is
-    /// longer than it may be; [`GuestError::Malformed`] where the output does not have one text for each file.
+    /// [`GuestError::Failed`] if a file cannot be read; [`GuestError::TooLong`] if one exceeds its limit; both name the
+    /// file. [`GuestError::Malformed`] if the output does not have one text for each file.
     pub async fn read_texts<const N: usize>(
         &self,
         files: &[(String, usize); N],
@@ -156,7 +156,7 @@ impl Guest {
         Ok(std::array::from_fn(|i| String::from_utf8_lossy(texts[i]).into_owned()))
     }
 
-    /// Writes a file so that a reader sees the old content or the new, never a part of it.
+    /// Writes a file atomically: a reader sees either the old content or the new.
     ///
     /// `mode` is the file's permission bits. The directory must exist. If the connection breaks on the way, the old file
     /// stays: the guest checks the new one's size before it replaces the old one.
@@ -170,9 +170,9 @@ impl Guest {
         self.write_file_then(path, mode, content, "exit 0", deadline).await.map(drop)
     }
 
-    /// As [`Guest::write_file`], and runs a command line once the file is in its place: one round trip for both.
+    /// As [`Guest::write_file`], then runs a command line once the file is in place, in the same round trip.
     ///
-    /// Anything but its exit status 0 is a [`GuestError::Failed`].
+    /// Any exit status other than 0 is a [`GuestError::Failed`].
     pub async fn write_file_then(
         &self,
         path: &str,
@@ -205,7 +205,7 @@ impl Guest {
             command: brief(command),
             how: output.how(),
             status: output.status,
-            stderr_tail: output.last_words(STDERR_TAIL_BYTES),
+            stderr_tail: output.output_tail(STDERR_TAIL_BYTES),
         })
     }
 

@@ -1,9 +1,9 @@
 //! [`Guest`]: one SSH connection per node, repaired when it breaks, with many channels on it.
 //!
-//! The SSH library hands a channel's data to that channel's queue and stops reading the connection while
-//! the queue is full: a slow reader of one channel would hold up all of them. So the readers here never wait long for their
-//! caller: where it is too slow, `stream` drops lines and counts them, and `journal` ends the command and starts it again
-//! later. Only `pipe` waits.
+//! The SSH library puts a channel's data into that channel's queue, and stops reading the connection while the queue is
+//! full. A slow reader of one channel would block all of them, so the readers here never wait long for their caller. If
+//! it is too slow, `stream` drops lines and counts them, and `journal` stops the command and restarts it later. Only
+//! `pipe` waits.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use guest_answers::output::quoted;
 /// Session channels in use at one time. sshd allows ten by default (`MaxSessions`). One more is kept in reserve, one may be
 /// killing an abandoned command, and sshd counts a closed one until it has processed all that it has received.
 const SESSIONS_MAX: u32 = 6;
-/// How long a session that was refused is requested again.
+/// How long to keep retrying a refused session.
 const REFUSED_LIMIT: Duration = Duration::from_secs(2);
 /// Time a channel may take to open.
 const OPEN_LIMIT: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ const OPEN_ATTEMPTS: u32 = 5;
 /// A TCP connection made by the guest's sshd, carried by a channel.
 pub type GuestStream = ChannelStream<Msg>;
 
-/// Where a guest is and how it is known.
+/// The address and credentials of a guest.
 #[derive(Clone)]
 pub struct SshTarget {
     /// The node's name, for messages.
@@ -118,8 +118,8 @@ impl Guest {
 
     /// Connects as soon as the guest answers, for at most `deadline`.
     ///
-    /// Returns at once with [`GuestError::HostKeyMismatch`] or [`GuestError::AuthRefused`], which no
-    /// waiting mends; otherwise [`GuestError::Unreachable`] at the deadline. Cancel-safe.
+    /// Fails immediately with [`GuestError::HostKeyMismatch`] or [`GuestError::AuthRefused`], which waiting cannot fix;
+    /// otherwise with [`GuestError::Unreachable`] at the deadline. Cancel-safe.
     pub async fn connect(target: SshTarget, deadline: Duration) -> Result<Guest, GuestError> {
         let connection = wait_for_ssh::until(&target, Instant::now() + deadline, None).await?;
         Ok(Guest::over(target, Some(connection)))
@@ -131,7 +131,7 @@ impl Guest {
         Ok(Guest::over(target, Some(connection)))
     }
 
-    /// A guest that does not answer now. The first operation connects to it.
+    /// A guest without a connection yet. The first operation connects to it.
     pub fn unconnected(target: SshTarget) -> Guest {
         Guest::over(target, None)
     }
@@ -168,8 +168,8 @@ impl Guest {
     /// Opens a TCP connection from the guest to `host:port`. No process is started in the guest.
     ///
     /// # Errors
-    /// [`GuestError::ChannelRefused`] with the guest's reason where it cannot connect: `Connection refused`, `No route to
-    /// host`. A lost SSH connection.
+    /// [`GuestError::ChannelRefused`] with the guest's reason if it cannot connect: `Connection refused`,
+    /// `No route to host`. Also fails if the SSH connection is lost.
     pub async fn direct_tcpip(&self, host: &str, port: u16) -> Result<GuestStream, GuestError> {
         self.tcpip(host, port, true).await.map(Channel::into_stream)
     }
@@ -191,7 +191,7 @@ impl Guest {
         }
     }
 
-    async fn tcpip(&self, host: &str, port: u16, refusal_is_news: bool) -> Result<Channel<Msg>, GuestError> {
+    async fn tcpip(&self, host: &str, port: u16, report_tcp_refusal: bool) -> Result<Channel<Msg>, GuestError> {
         let what = format!("a connection to {host}:{port}");
         let limit = self.inner.target.scaled(OPEN_LIMIT);
         let open = self.open(&what, Instant::now() + limit, |connection| {
@@ -207,29 +207,30 @@ impl Guest {
             }),
         };
         if let Err(error) = &opened
-            && (refusal_is_news || !error.is_tcp_refusal())
+            && (report_tcp_refusal || !error.is_tcp_refusal())
         {
-            self.tell_refusal(error);
+            self.emit_refusal(error);
         }
         opened
     }
 
-    fn tell_refusal(&self, error: &GuestError) {
+    fn emit_refusal(&self, error: &GuestError) {
         if let GuestError::ChannelRefused { what, reason, .. } = error {
-            self.inner.target.events.tell(SshEvent::ChannelRefused { what: what.clone(), reason: reason.clone() });
+            self.inner.target.events.emit(SshEvent::ChannelRefused { what: what.clone(), reason: reason.clone() });
         }
     }
 
-    /// Says goodbye and ends the connection. Other clones get [`GuestError::Closed`] from then on.
+    /// Closes the connection gracefully. Other clones get [`GuestError::Closed`] from then on.
     pub async fn disconnect(self) {
         self.inner.closed.store(true, Ordering::SeqCst);
-        // Nobody waits for it any more.
+        // Wake any operation that is waiting for the VM to be powered on.
         self.switched_on();
         self.hang_up().await;
     }
 
-    /// Notes that the machine was switched off, and ends the connection. Until it is on again, no other is opened: an operation waits,
-    /// within its deadline. QEMU's user-mode network would accept each connection, and keep it for as long as the machine is off.
+    /// Records that the VM was powered off, and closes the connection. Until it is on again, operations wait, within
+    /// their deadline, instead of reconnecting: QEMU's user-mode network would accept each connection, and keep it for
+    /// as long as the VM is off.
     pub async fn switched_off(&self) {
         self.inner.off.send_replace(true);
         self.hang_up().await;
@@ -240,7 +241,7 @@ impl Guest {
         self.inner.off.send_replace(false);
     }
 
-    /// Waits until the machine is on. This cannot fail: the sender is as old as this guest.
+    /// Waits until the VM is powered on. This cannot fail: the sender lives as long as `self`.
     pub(super) async fn until_on(&self) {
         let _ = self.inner.off.subscribe().wait_for(|off| !*off).await;
     }
@@ -274,7 +275,8 @@ impl Guest {
             if let Some(channel) = connection.take_reserve() {
                 break (connection, channel);
             }
-            // A caller that gives up leaves behind a session that is still being opened. It counts until then.
+            // A cancelled caller leaves behind a session that is still being opened, so the permit is held until that
+            // finishes.
             let open = |connection: Arc<Connection>| {
                 let permit = Arc::clone(&permit);
                 async move {
@@ -285,7 +287,7 @@ impl Guest {
             };
             let opened = self.open("a session", end, open).await;
             if let Err(error) = &opened {
-                self.tell_refusal(error);
+                self.emit_refusal(error);
             }
             match opened {
                 Ok(opened) => break opened,
@@ -321,7 +323,7 @@ impl Guest {
             return Ok(Arc::clone(connection));
         }
         if let Some(dead) = current.take() {
-            self.inner.target.events.tell(SshEvent::Lost { reason: dead.ended() });
+            self.inner.target.events.emit(SshEvent::Lost { reason: dead.ended() });
         }
         let connection = tokio::select! {
             connection = wait_for_ssh::until(&self.inner.target, end, None) => Arc::new(connection?),
@@ -344,27 +346,27 @@ impl Guest {
             let opening = open(Arc::clone(&connection));
             let (sender, receiver) = oneshot::channel();
             let refusing = Arc::clone(&connection);
-            // This task runs to its end even if the caller gives up. Otherwise the server would keep an open channel, or
-            // the next caller would get the reason of this refusal.
+            // This task runs to completion even if the caller is cancelled. Otherwise the server would keep an open
+            // channel, or the next caller would get the reason for this refusal.
             tokio::spawn(async move {
                 let opened = opening.await;
-                let words = match &opened {
+                let description = match &opened {
                     Err(russh::Error::ChannelOpenFailure(ChannelOpenFailure::ConnectFailed)) => {
                         refusing.refusal().await
                     }
                     _ => String::new(),
                 };
-                if let Err((Ok(unwanted), _)) = sender.send((opened, words)) {
+                if let Err((Ok(unwanted), _)) = sender.send((opened, description)) {
                     let unwanted: Channel<Msg> = unwanted;
                     let _ = unwanted.close().await;
                 }
             });
             match receiver.await {
                 Ok((Ok(channel), _)) => return Ok((connection, channel)),
-                Ok((Err(russh::Error::ChannelOpenFailure(why)), words)) => {
-                    let reason = match words.is_empty() {
+                Ok((Err(russh::Error::ChannelOpenFailure(why)), description)) => {
+                    let reason = match description.is_empty() {
                         true => why_refused(why),
-                        false => format!("{}: {words}", why_refused(why)),
+                        false => format!("{}: {description}", why_refused(why)),
                     };
                     return Err(GuestError::ChannelRefused {
                         node: self.node().to_owned(),
@@ -386,7 +388,7 @@ impl Guest {
     }
 }
 
-/// sshd's reason not to open a channel (RFC 4254, 5.1), in words.
+/// Describes sshd's reason for refusing a channel (RFC 4254, 5.1).
 fn why_refused(why: ChannelOpenFailure) -> String {
     match why {
         ChannelOpenFailure::AdministrativelyProhibited => "it is not allowed to".to_owned(),

@@ -28,7 +28,7 @@ pub(super) struct SshHandler {
     refusals: mpsc::Sender<String>,
 }
 
-/// The most reasons that wait to be read: each is read by the task that opened the channel.
+/// Maximum number of queued refusal reasons. Each is read by the task that opened the channel.
 const REFUSALS_MAX: usize = 16;
 
 /// An error of these callbacks or of the library.
@@ -154,7 +154,7 @@ impl NoBanner {
     }
 }
 
-/// Opens a connection and waits for sshd's banner, until `given_up` ends.
+/// Opens a connection and waits for sshd's banner, until `given_up` completes.
 pub(super) async fn banner(target: &SshTarget, given_up: impl Future<Output = ()>) -> Result<TcpStream, NoBanner> {
     let opened = Instant::now();
     let wait = async {

@@ -1,6 +1,6 @@
 //! Follows the journal of a guest without loss or repetition, from its boot or from a given time on.
 //!
-//! Entries are parsed by [`guest_answers::journal`], which also tells who has written them.
+//! Entries are parsed by [`guest_answers::journal`], which also identifies who wrote them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,13 +19,13 @@ use super::line_stream::{Lines, StdStream, Step, StreamEnd};
 use super::quote::quote;
 use super::ssh_event::SshEvent;
 
-/// Entries waiting for a reader: 4 MiB of the longest messages, for each node. If a reader falls further behind, journalctl
-/// is ended and started again at the cursor later: until then, the entries wait in the guest.
+/// Entries queued for a reader: 4 MiB per node with the longest messages. If a reader falls further behind, journalctl
+/// is stopped and later restarted at the cursor. Until then, the entries wait in the guest.
 const QUEUE_ENTRIES: usize = 256;
-/// The longest line of journalctl that is read whole. JSON takes up to six bytes for one of a message, and there are other
-/// fields. While a line is parsed, its JSON values take sixteen times its length in memory.
+/// The longest journalctl line that is read without truncation. JSON needs up to six bytes per byte of a message, and
+/// there are other fields. While a line is parsed, its JSON values take sixteen times its length in memory.
 const LINE_MAX_BYTES: usize = 256 * 1024;
-/// How long to wait for room in a full queue before journalctl is ended, to be started again at the cursor.
+/// How long to wait for space in a full queue before stopping journalctl, to restart it at the cursor later.
 const FULL_WAIT: Duration = Duration::from_millis(200);
 /// Pause before the journal is opened again: doubled up to the maximum, reset by an entry.
 const REOPEN_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -50,9 +50,9 @@ pub enum Since {
 
 /// A guest's journal as a sequence of entries.
 ///
-/// It survives the loss of the connection, a restarted sshd and a slow reader: it goes on after the last
-/// entry that was taken into its queue. It ends when it is dropped, or when the guest can never be reached
-/// again (another host key, a refused login, [`Guest::disconnect`]).
+/// It survives a lost connection, a restarted sshd and a slow reader, by continuing after the last queued entry. It
+/// ends when it is dropped, or when the guest is permanently unreachable (another host key, a refused login,
+/// [`Guest::disconnect`]).
 #[derive(Debug)]
 pub struct Journal {
     entries: mpsc::Receiver<JournalEntry>,
@@ -89,7 +89,7 @@ impl Journal {
         self.counters.opened.load(Ordering::Relaxed)
     }
 
-    /// How many lines were left out because they were no entries.
+    /// How many lines were skipped because they were not valid entries.
     pub fn malformed(&self) -> u64 {
         self.counters.malformed.load(Ordering::Relaxed)
     }
@@ -110,7 +110,7 @@ async fn follow(
 ) {
     let mut cursor: Option<String> = None;
     let mut pause = REOPEN_PAUSE_MIN;
-    let interrupted = |reason: String| guest.target().events.tell(SshEvent::JournalInterrupted { reason });
+    let interrupted = |reason: String| guest.target().events.emit(SshEvent::JournalInterrupted { reason });
     while !sender.is_closed() {
         guest.until_on().await;
         let before = cursor.clone();
@@ -119,7 +119,7 @@ async fn follow(
         match ended {
             Ok(Ended::ReaderGone) => return,
             Ok(Ended::ReaderSlow) => {
-                // Nothing is read from the guest until there is room again.
+                // Nothing is read from the guest until the queue has space again.
                 if sender.reserve().await.is_err() {
                     return;
                 }
@@ -170,8 +170,8 @@ async fn follow_once(
     let mut lines = Lines::with_limit(session, LINE_MAX_BYTES);
     loop {
         let (bytes, cut) = match lines.next().await {
-            // Half an entry, since the connection was lost. The next journalctl prints it again, whole.
-            Step::Line { whole: false, .. } => continue,
+            // A partial entry, cut off by a lost connection. The next journalctl prints it again in full.
+            Step::Line { complete: false, .. } => continue,
             Step::Line { source: StdStream::Stdout, bytes, cut, .. } => (bytes, cut),
             Step::Line { source: StdStream::Stderr, bytes, .. } => {
                 tracing::debug!(node = guest.node(), line = %quoted(&String::from_utf8_lossy(&bytes)), "journalctl");

@@ -14,7 +14,7 @@ pub struct KeyPair {
     pub public_openssh: String,
 }
 
-/// Names the public half only: a key pair in a log must not be a leak.
+/// Shows only the public key, so that logging a key pair leaks nothing.
 impl std::fmt::Debug for KeyPair {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KeyPair").field("public_openssh", &self.public_openssh).finish_non_exhaustive()
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_output_keeps_the_private_half_to_itself() {
+    fn debug_output_omits_the_private_key() {
         let pair = generate_ed25519("x").unwrap();
         let shown = format!("{pair:?}");
         assert!(shown.contains("ssh-ed25519"), "{shown}");

@@ -1,4 +1,4 @@
-//! The way into a guest: SSH with a pinned host key, one connection per node and many channels on it.
+//! Access to guests: SSH with a pinned host key, one connection per node and many channels on it.
 //!
 //! | file | concern |
 //! |---|---|
@@ -6,14 +6,14 @@
 //! | `guest` | [`Guest`]: the connection, its repair, channels |
 //! | `session` | one connection, and a session that leaves nothing running |
 //! | `handshake` | from a closed port to an authenticated connection |
-//! | `wait_for_ssh` | looking for a guest until it answers |
+//! | `wait_for_ssh` | connecting to a guest until it answers |
 //! | `exec` | one command: output, status, deadline; files over it |
 //! | `line_stream` | a long-running command, line by line |
 //! | `pipe` | a command whose standard streams are connected to the caller's |
 //! | `journal` | the journal, followed without loss or repetition |
 //! | `clock` | the guest's clock against the host's |
 //! | `ssh_event` | events of the connection, for a run's evidence |
-//! | `quote` | words made safe for the guest's shell |
+//! | `quote` | quoting for the guest's shell |
 //!
 //! Architecture invariant: nothing here knows about machines, images, plans or k3s. It takes an address
 //! and keys, and answers with bytes.

@@ -12,7 +12,7 @@ use super::exec::LINGER;
 use super::guest::Guest;
 use super::session::{Next, Session};
 
-/// The longest line that is kept whole, in bytes.
+/// The longest line that is not truncated, in bytes.
 pub(super) const LINE_MAX_BYTES: usize = 64 * 1024;
 /// Lines waiting for a reader.
 const QUEUE_LINES: usize = 256;
@@ -99,8 +99,8 @@ impl Drop for LineStream {
 impl Guest {
     /// Starts a command whose output is read line by line, with empty standard input.
     ///
-    /// A reader that is slower than the command loses lines, and is told how many: it never stops the
-    /// other channels of the connection.
+    /// A reader that is slower than the command loses lines, and receives their count. It never blocks the other
+    /// channels of the connection.
     pub async fn stream(&self, command: &str) -> Result<LineStream, GuestError> {
         let session = self.start_without_input(command).await?.lingering(self.target().scaled(LINGER));
         let (sender, items) = mpsc::channel(QUEUE_LINES);
@@ -188,7 +188,7 @@ pub(super) enum Step {
         bytes: Vec<u8>,
         cut: bool,
         /// Whether a newline ended it: what came last before a connection was lost may be half a line.
-        whole: bool,
+        complete: bool,
     },
     End(StreamEnd),
 }
@@ -208,7 +208,7 @@ impl Lines {
         Self::with_limit(session, LINE_MAX_BYTES)
     }
 
-    /// As [`Lines::new`], with lines kept whole up to another length.
+    /// As [`Lines::new`], with a different limit on the length of stdout lines.
     pub(super) fn with_limit(session: Session, line_max_bytes: usize) -> Self {
         Lines {
             session: Some(session),
@@ -226,13 +226,13 @@ impl Lines {
             let source = *source;
             let splitter = if source == StdStream::Stdout { &mut self.stdout } else { &mut self.stderr };
             if let Some((bytes, cut)) = splitter.take(data) {
-                return Step::Line { source, bytes, cut, whole: true };
+                return Step::Line { source, bytes, cut, complete: true };
             }
             let Some(session) = &mut self.session else {
                 for (source, splitter) in [(StdStream::Stdout, &mut self.stdout), (StdStream::Stderr, &mut self.stderr)]
                 {
                     if let Some((bytes, cut)) = splitter.rest() {
-                        return Step::Line { source, bytes, cut, whole: false };
+                        return Step::Line { source, bytes, cut, complete: false };
                     }
                 }
                 let lost = || StreamEnd::Lost { reason: "ended".into() };
@@ -262,9 +262,9 @@ impl Splitter {
     fn take(&mut self, data: &mut Bytes) -> Option<(Vec<u8>, bool)> {
         let newline = data.iter().position(|b| *b == b'\n');
         let piece = data.split_to(newline.unwrap_or(data.len()));
-        let room = self.max_bytes.saturating_sub(self.line.len());
-        self.line.extend_from_slice(&piece[..piece.len().min(room)]);
-        self.cut |= piece.len() > room;
+        let capacity = self.max_bytes.saturating_sub(self.line.len());
+        self.line.extend_from_slice(&piece[..piece.len().min(capacity)]);
+        self.cut |= piece.len() > capacity;
         if newline.is_some() {
             data.advance(1);
         }
@@ -273,8 +273,8 @@ impl Splitter {
 
     /// What came after the last newline.
     fn rest(&mut self) -> Option<(Vec<u8>, bool)> {
-        let found = !self.line.is_empty() || self.cut;
-        found.then(|| (std::mem::take(&mut self.line), std::mem::take(&mut self.cut)))
+        let has_rest = !self.line.is_empty() || self.cut;
+        has_rest.then(|| (std::mem::take(&mut self.line), std::mem::take(&mut self.cut)))
     }
 }
 
@@ -284,15 +284,15 @@ mod tests {
 
     fn lines(chunks: &[&[u8]]) -> Vec<(Vec<u8>, bool)> {
         let mut splitter = Splitter::new(LINE_MAX_BYTES);
-        let mut found = Vec::new();
+        let mut has_rest = Vec::new();
         for chunk in chunks {
             let mut data = Bytes::copy_from_slice(chunk);
             while let Some(line) = splitter.take(&mut data) {
-                found.push(line);
+                has_rest.push(line);
             }
         }
-        found.extend(splitter.rest());
-        found
+        has_rest.extend(splitter.rest());
+        has_rest
     }
 
     #[test]
@@ -306,13 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_cut_and_marked_and_the_next_is_whole() {
+    fn long_line_is_truncated_and_marked_and_the_next_is_intact() {
         let long = vec![b'x'; LINE_MAX_BYTES / 2 + 1];
-        let found = lines(&[&long, &long, b"tail\nnext\n"]);
-        assert_eq!(found.len(), 2);
-        assert_eq!(found[0].0.len(), LINE_MAX_BYTES);
-        assert!(found[0].1);
-        assert_eq!(found[1], (b"next".to_vec(), false));
+        let has_rest = lines(&[&long, &long, b"tail\nnext\n"]);
+        assert_eq!(has_rest.len(), 2);
+        assert_eq!(has_rest[0].0.len(), LINE_MAX_BYTES);
+        assert!(has_rest[0].1);
+        assert_eq!(has_rest[1], (b"next".to_vec(), false));
         let exact = vec![b'x'; LINE_MAX_BYTES];
         assert_eq!(lines(&[&exact, b"\n"]), [(exact, false)]);
     }

@@ -1,7 +1,7 @@
 //! Runs a command whose input and outputs are the caller's streams, byte for byte and without a limit.
 //!
-//! Unlike all other readers of a channel, this one waits for the reader of its output, and holds up all channels of the
-//! connection meanwhile. So it needs a connection of its own.
+//! Unlike all other channel readers, this one waits for the consumer of its output, and blocks all channels of the
+//! connection meanwhile. So it needs a dedicated connection.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ const INPUT_CHUNK_BYTES: usize = 32 * 1024;
 impl Guest {
     /// Runs a command line with its streams joined to the caller's, until it ends or `stop` does.
     ///
-    /// `None` means that `stop` came first; the command is killed then, as where a stream fails. [`Guest::until_killed`] waits for
-    /// its death. Without `stdin` the command's input is empty.
+    /// `None` means that `stop` completed first. The command is then killed, as it is if a stream fails;
+    /// [`Guest::until_killed`] waits for that. Without `stdin` the command's input is empty.
     ///
     /// # Errors
-    /// [`GuestError::Local`] where a stream of the caller's failed (a closed pipe for example; the command is
-    /// killed), [`GuestError::ConnectionLost`] and what starting a command can end with.
+    /// [`GuestError::Local`] if one of the caller's streams fails, such as a closed pipe (the command is killed);
+    /// [`GuestError::ConnectionLost`]; or any error from starting a command.
     pub async fn pipe<I, O, E>(
         &self,
         command: &str,
@@ -44,8 +44,8 @@ impl Guest {
         }
     }
 
-    /// Waits until a command is dead that [`Guest::pipe`] has killed; `ended` is what that has returned. This waits for all commands on
-    /// the connection, so that it is only for a caller with a connection of its own.
+    /// Waits until a command killed by [`Guest::pipe`] is gone; `ended` is the result of that call. This waits for all
+    /// commands on the connection, so use it only with a dedicated connection.
     pub async fn until_killed(&self, ended: &Result<Option<StreamEnd>, GuestError>) {
         if matches!(ended, Ok(None) | Err(GuestError::Local { .. })) {
             self.idle().await;
@@ -74,7 +74,8 @@ impl Guest {
                 let mut chunk = vec![0; INPUT_CHUNK_BYTES];
                 loop {
                     let n = stdin.read(&mut chunk).await.map_err(local("reading what is to be sent"))?;
-                    // An error only ends the input. Why the command takes no more of it, or that it has ended, is seen below.
+                    // An error only ends the input. The loop below detects why the command stopped reading, or that it
+                    // has exited.
                     if n == 0 || writer.data(&chunk[..n]).await.is_err() {
                         break;
                     }

@@ -24,7 +24,7 @@ async fn megabytes_go_through_unchanged_and_the_status_is_the_commands() {
 }
 
 #[tokio::test]
-async fn what_is_stopped_is_killed_and_can_be_waited_for() {
+async fn stopped_command_is_killed_and_can_be_awaited() {
     let sshd = Sshd::start();
     let guest = guest(&sshd).await;
     let (mut tx, rx) = tokio::io::duplex(64);

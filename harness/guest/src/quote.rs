@@ -1,4 +1,4 @@
-//! Words made safe for a POSIX shell.
+//! Quoting for a POSIX shell.
 
 /// Quotes one word so that a POSIX shell takes it literally, whatever is in it.
 ///

@@ -20,8 +20,8 @@ use guest_answers::output::quoted;
 pub(super) const REFUSED_PAUSE: Duration = Duration::from_millis(25);
 /// How long to wait for the server's reason for a refusal. The library reports the refusal first and its reason right
 /// after, from the same task, so this time passes only if that task does not run.
-const WORDS_WITHIN: Duration = Duration::from_secs(5);
-/// After so many times its linger, a command counts as ended even if a process that it has left behind writes on.
+const REASON_WITHIN: Duration = Duration::from_secs(5);
+/// After this many linger periods, a command counts as finished even if a process it left behind keeps writing.
 const LINGERS_MAX: u32 = 10;
 
 /// One authenticated connection.
@@ -57,7 +57,7 @@ impl Connection {
     /// The server's reason for the refusal that the caller has just received. Two refusals at the same moment may get each other's.
     pub(super) async fn refusal(&self) -> String {
         let reason = async { self.refused.lock().await.recv().await };
-        tokio::time::timeout(WORDS_WITHIN, reason).await.ok().flatten().unwrap_or_default()
+        tokio::time::timeout(REASON_WITHIN, reason).await.ok().flatten().unwrap_or_default()
     }
 
     /// Opens a session channel for the connection's own use. The reason of a refusal is taken from the queue, so that no caller gets it.
@@ -104,7 +104,7 @@ pub(super) struct Session {
     finished: bool,
     /// How the command has ended, and when. A process that it has left behind may keep its output open.
     exited: Option<(StreamEnd, Instant)>,
-    /// How long to wait then for more output; without it, until the output is closed.
+    /// How long to wait for more output after the exit; `None` waits until the output is closed.
     linger: Option<Duration>,
 }
 
@@ -137,8 +137,8 @@ impl Session {
         }
     }
 
-    /// The same, but it ends soon after its command, even if a process that the command has left behind keeps the output open: once
-    /// nothing was written for `linger`, or after ten times as long.
+    /// Makes the session end soon after its command, even if a process left behind keeps the output open: after
+    /// `linger` without output, or ten times that at most.
     pub(super) fn lingering(mut self, linger: Duration) -> Self {
         self.linger = Some(linger);
         self
@@ -165,7 +165,7 @@ impl Session {
                 Some(until) => match tokio::time::timeout_at(until, self.reader.wait()).await {
                     Ok(message) => message,
                     Err(_) => {
-                        // What the command has left behind on purpose runs on.
+                        // Processes that the command left behind on purpose keep running.
                         self.finished = true;
                         let _ = self.writer.close().await;
                         return self.end();
@@ -191,7 +191,7 @@ impl Session {
         }
     }
 
-    /// How the command has ended, by what the server has said of it.
+    /// How the command ended, as reported by the server.
     fn end(&mut self) -> Next {
         let end = self.exited.take().map(|(end, _)| end);
         Next::End(end.unwrap_or(StreamEnd::Exited { status: None, signal: None }))
@@ -244,8 +244,8 @@ impl Drop for Session {
     }
 }
 
-/// How often the processes of an abandoned command are looked for: it may start more of them faster than they are killed.
-const KILL_LOOKS_MAX: u32 = 50;
+/// Maximum number of scans for the processes of an abandoned command, which may fork faster than they are killed.
+const KILL_SCANS_MAX: u32 = 50;
 
 /// The environment variable that carries a command's tag.
 const TAG: &str = "HARNESS_EXEC";
@@ -260,17 +260,17 @@ fn new_tag() -> String {
 
 /// The command that kills everything that was started with `tag`.
 ///
-/// The shell that sshd started has the tag in its command line, and what it has started has it in the environment. Programs like
-/// timeout(1) and setsid(1) make process groups of their own, so each process that has the tag is killed with its group. These are
-/// looked for again until there are none, since some may just have been started. The pattern is put together by the shell, so that this
-/// command's own line does not match; that of its grep does, but grep has ended by then.
+/// The shell that sshd started has the tag in its command line, and its descendants have it in their environment.
+/// Programs like timeout(1) and setsid(1) create their own process groups, so each tagged process is killed with its
+/// group. The scan repeats until it finds none, since some may just have been started. The shell assembles the pattern,
+/// so that this command's own line does not match; that of its grep does, but grep has exited by then.
 ///
-/// Where nothing was there at all, a second look follows later: sshd may only have been about to start the shell.
+/// If the first scan finds nothing, a second follows later: sshd may not have started the shell yet.
 fn kill_command(tag: &str) -> String {
     let (head, tail) = tag.split_at(tag.len() / 2);
     // The group is the third field after the program's name in `stat`, which ends with the last `)`: see proc(5).
     format!(
-        "exec 2>/dev/null; killed=; empty=0; n=0; while [ $n -lt {KILL_LOOKS_MAX} ]; do n=$((n+1)); found=; \
+        "exec 2>/dev/null; killed=; empty=0; n=0; while [ $n -lt {KILL_SCANS_MAX} ]; do n=$((n+1)); found=; \
            for f in $(grep -lsaF {TAG}={head}''{tail} /proc/[0-9]*/cmdline /proc/[0-9]*/environ); do \
              read -r s <${{f%/*}}/stat || continue; set -- ${{s##*) }}; \
              [ \"$3\" -gt 1 ] && kill -s KILL -- -$3 && found=1; \
@@ -282,8 +282,9 @@ fn kill_command(tag: &str) -> String {
 }
 
 impl Connection {
-    /// Kills what an abandoned command has started, as far as that is possible within `limit`. Errors are not reported. The wait for
-    /// other commands to be killed does not count: what is not killed keeps its session in use for good.
+    /// Kills what an abandoned command has started, as far as possible within `limit`. Errors are not reported. Waiting
+    /// for other kills does not count against `limit`, because a command that is not killed occupies its session
+    /// permanently.
     async fn kill(&self, tag: &str, limit: Duration) {
         let _one_at_a_time = self.killing.lock().await;
         let _ = tokio::time::timeout(limit, self.kill_now(tag)).await;

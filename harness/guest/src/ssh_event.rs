@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Failed attempts are reported together, at the latest after this time.
-const TOLD_EVERY: Duration = Duration::from_secs(30);
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why a connection attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -134,7 +134,7 @@ impl SshEventSink {
         Self::new(drop)
     }
 
-    pub(super) fn tell(&self, ssh_event: SshEvent) {
+    pub(super) fn emit(&self, ssh_event: SshEvent) {
         (self.0)(ssh_event);
     }
 }
@@ -166,22 +166,22 @@ impl<'a> Attempts<'a> {
         count.count = count.count.saturating_add(1);
         count.last_at = now;
         why.clone_into(&mut count.last);
-        if now - self.reported_at >= TOLD_EVERY {
-            self.tell();
+        if now - self.reported_at >= REPORT_INTERVAL {
+            self.emit();
         }
     }
 
-    fn tell(&mut self) {
+    fn emit(&mut self) {
         self.reported_at = Instant::now();
         for (class, Count { count, first, last_at, last }) in std::mem::take(&mut self.failed) {
-            self.sink.tell(SshEvent::Failed { class, count, over: last_at - first, last });
+            self.sink.emit(SshEvent::Failed { class, count, over: last_at - first, last });
         }
     }
 }
 
 impl Drop for Attempts<'_> {
     fn drop(&mut self) {
-        self.tell();
+        self.emit();
     }
 }
 
@@ -193,10 +193,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_thousand_refusals_are_one_line_with_a_count() {
-        let told = Arc::new(Mutex::new(Vec::new()));
+        let reported = Arc::new(Mutex::new(Vec::new()));
         let sink = SshEventSink::new({
-            let told = Arc::clone(&told);
-            move |ssh_event: SshEvent| told.lock().unwrap().push(ssh_event.to_string())
+            let reported = Arc::clone(&reported);
+            move |ssh_event: SshEvent| reported.lock().unwrap().push(ssh_event.to_string())
         });
         {
             let mut attempts = Attempts::new(&sink);
@@ -205,10 +205,10 @@ mod tests {
                 tokio::time::advance(Duration::from_millis(10)).await;
             }
             attempts.failed(AttemptClass::Silent, "no banner");
-            assert!(told.lock().unwrap().is_empty(), "told too soon");
+            assert!(reported.lock().unwrap().is_empty(), "told too soon");
         }
         assert_eq!(
-            *told.lock().unwrap(),
+            *reported.lock().unwrap(),
             [
                 "1000 connection attempts failed within 10.0 s (ended-before-banner), the last: closed before the banner",
                 "1 connection attempts failed within 0.0 s (silent), the last: no banner",

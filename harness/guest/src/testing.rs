@@ -1,7 +1,7 @@
 //! A real sshd on loopback, for tests of what talks to guests.
 //!
-//! Every connection gets an sshd of its own (`sshd -i`), so that there is no port to race for and single
-//! sessions can be killed. A machine without sshd fails these tests: `ci/setup` installs it.
+//! Every connection gets its own sshd (`sshd -i`), so that there is no port to race for and single sessions can be
+//! killed. A machine without sshd fails these tests: `ci/setup` installs it.
 
 #![allow(missing_docs, clippy::unwrap_used, reason = "only tests see it")]
 
@@ -16,15 +16,15 @@ use super::{Guest, GuestError, KeyPair, SshEventSink, SshTarget, generate_ed2551
 
 const SSHD: &str = "/usr/sbin/sshd";
 
-/// How a connection is treated.
+/// How the test server treats a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Door {
     /// Given to sshd.
     Open,
-    /// Taken and closed at once: a guest without sshd behind QEMU's forwarded port.
+    /// Accepted and closed at once, like a guest without sshd behind QEMU's forwarded port.
     Refusing,
-    /// Taken and held: a guest without network behind QEMU's forwarded port.
+    /// Accepted and held open, like a guest without network behind QEMU's forwarded port.
     Silent,
 }
 
@@ -56,8 +56,8 @@ impl Sshd {
         std::os::unix::fs::PermissionsExt::set_mode(&mut mode, 0o600);
         std::fs::set_permissions(path("host"), mode).unwrap();
         std::fs::write(path("authorized"), &identity.public_openssh).unwrap();
-        // Another home: what the user's shell does at its start would be part of every figure here, and a
-        // command killed in the middle of it could leave a lock behind.
+        // Use a separate home: the user's shell startup files would distort every timing here, and a command killed
+        // while they run could leave a lock behind.
         let config = format!(
             "HostKey {d}/host\nAuthorizedKeysFile {d}/authorized\nPidFile none\nUsePAM no\nStrictModes no\n\
              PasswordAuthentication no\nKbdInteractiveAuthentication no\nPermitRootLogin prohibit-password\nLogLevel ERROR\n\
@@ -124,7 +124,7 @@ impl Sshd {
         }
     }
 
-    /// Kills what commands left running: known by the home that sshd gave them.
+    /// Kills processes that commands left running, identified by the home that sshd gave them.
     fn kill_commands(&self) {
         let home = format!("HOME={}", self.dir.path().display());
         for entry in std::fs::read_dir("/proc").unwrap().flatten() {

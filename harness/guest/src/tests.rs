@@ -130,7 +130,7 @@ async fn processes_in_groups_of_their_own_end_with_their_command() {
     let text = partial.text();
     let pids: Vec<&str> = text.lines().collect();
     assert_eq!(pids.len(), 3, "{text}");
-    // One that has ended and that nobody has waited for has an empty command line.
+    // A zombie has an empty command line.
     let runs = |pid: &&str| std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty());
     eventually("the end of all processes", || !pids.iter().any(runs)).await;
 }
@@ -143,7 +143,7 @@ async fn a_daemon_left_behind_does_not_hold_the_command() {
     let output = guest.exec("sleep 30 & echo started; exit 0", LONG).await.unwrap();
     assert_eq!((output.status, output.stdout.as_slice()), (Some(0), &b"started\n"[..]));
     shorter_than(started, 5_000, "the command");
-    // Nor does one that writes on.
+    // Nor does a daemon that keeps writing.
     assert!(guest.exec("while sleep 0.1; do echo on; done & exit 0", LONG).await.unwrap().success());
 }
 
@@ -299,7 +299,7 @@ async fn abandoned_commands_leave_no_sessions_behind() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_loses_lines_and_holds_up_nobody() {
+async fn slow_reader_loses_lines_without_blocking_other_channels() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let folder = tempfile::tempdir().unwrap();
@@ -376,9 +376,9 @@ async fn a_tcp_connection_through_the_guest() {
     assert_eq!(guest.connections(), 2);
 }
 
-/// A caller may give up before its refusal arrives. The next caller must not get that refusal's reason.
+/// A caller may be cancelled before its refusal arrives. The next caller must not get that refusal's reason.
 #[tokio::test]
-async fn a_refusal_nobody_waited_for_is_not_taken_for_another() {
+async fn abandoned_refusal_is_not_mistaken_for_another() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     for _ in 0..5 {
@@ -446,13 +446,13 @@ async fn the_journal_loses_and_repeats_nothing_when_connections_break() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_of_the_journal_loses_nothing_and_holds_up_nobody() {
+async fn slow_journal_reader_loses_nothing_and_blocks_no_other_channel() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let (program, file) = fake_journalctl(&sshd);
     append(&file, 1..=20_000);
     let mut journal = Journal::follow_with(guest.clone(), Since::Boot, &program, 32);
-    // For a reader this slow, journalctl is ended, and started again once there is room.
+    // For a reader this slow, journalctl is stopped, and restarted once the queue has space.
     let mut read = 0;
     while journal.opened() < 2 {
         read += 1;
@@ -467,7 +467,7 @@ async fn a_slow_reader_of_the_journal_loses_nothing_and_holds_up_nobody() {
 }
 
 #[tokio::test]
-async fn lines_that_are_no_entries_are_counted_and_left_out() {
+async fn malformed_journal_lines_are_counted_and_skipped() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let (program, file) = fake_journalctl(&sshd);

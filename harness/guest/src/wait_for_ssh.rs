@@ -1,4 +1,4 @@
-//! Looking for a guest until it answers: when the next connection is opened, and how long each one is kept.
+//! Connects to a guest until it answers: decides when to open the next connection, and how long to keep each one.
 //!
 //! Two facts of QEMU's user-mode network (libslirp) shape the search:
 //!
@@ -9,10 +9,11 @@
 //!   then on the guest answers every SYN itself: one connection at a time, a short pause after each
 //!   refusal, and a connection that stays open has sshd at its other end and is waited on.
 //!
-//! Each connection that a guest accepts costs it a process, even one that was given up in the meantime, and a starved guest
-//! needs seconds for it. So a caller that can watch the guest from outside reports what it sees ([`BootSignals`]): no
-//! connection is opened before the guest's network is up, and none beside one that was accepted. Without such reports,
-//! connections are opened at a fixed spacing until the guest answers, and only a few are open at once.
+//! Each connection that a guest accepts costs it a process, even if the connection has been abandoned, and a starved
+//! guest needs seconds for that. So a caller that can watch the guest from outside reports what it sees
+//! ([`BootSignals`]): no connection is opened before the guest's network is up, and none in addition to one that was
+//! accepted. Without such reports, connections are opened at a fixed interval until the guest answers, and only a few
+//! are open at once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -34,9 +35,9 @@ use crate::ssh_event::{AttemptClass, Attempts, SshEvent};
 const UNSEEN_PATIENCE: Duration = Duration::from_secs(15);
 /// How long connections follow each other closely once the guest's network is up: the first may come before it has its address.
 const CLOSELY_FOR: Duration = Duration::from_secs(4);
-/// Pause between a guest's network coming up and the first connection. An interface that has just come up may drop its answer
-/// (its queue is attached a moment later), and libslirp sends a SYN again only after 6 s. No guest boots in so short a time: one that is
-/// up earlier in the search goes on from its frozen memory, and has had its interface for long.
+/// Pause between a guest's network coming up and the first connection. An interface that has just come up may drop its
+/// answer (its queue is attached a moment later), and libslirp only resends a SYN after 6 s. No guest boots this fast,
+/// so one that is up sooner has resumed from frozen memory and needs no pause.
 const UP_PAUSE: Duration = Duration::from_millis(150);
 /// Time between two connections while they follow each other closely, and how long each is kept.
 const CLOSE_SPACING: Duration = Duration::from_millis(250);
@@ -49,7 +50,8 @@ const TAKEN_LIFETIME: Duration = Duration::from_secs(8);
 const SPACING: Duration = Duration::from_millis(400);
 /// How long a connection is kept while the guest has not answered.
 const UNHEARD_LIFETIME: Duration = Duration::from_millis(2_400);
-/// The first and then every eighth of them is kept this long, for a guest too starved to show its banner sooner.
+/// The first connection and every eighth after it are kept this long, for a guest too starved to send its banner
+/// sooner.
 const PATIENT_LIFETIME: Duration = Duration::from_secs(25);
 const PATIENT_EVERY: u32 = 8;
 /// Connections open at one time.
@@ -58,14 +60,14 @@ const OUTSTANDING_MAX: usize = 14;
 const HEARD_LIFETIME: Duration = Duration::from_secs(25);
 /// Pause after the guest's kernel has refused a connection. The login is late by half of this, on average.
 const REFUSED_PAUSE: Duration = Duration::from_millis(25);
-/// Pause after a handshake that failed for a passing reason (sshd restarting, too many start-ups).
+/// Pause after a transient handshake failure (sshd restarting, too many start-ups).
 const HANDSHAKE_PAUSE: Duration = Duration::from_millis(250);
-/// An end that comes later says nothing about the guest: libslirp gives a SYN up after 75 s.
+/// A connection that ends later than this says nothing about the guest: libslirp abandons a SYN after 75 s.
 const REFUSAL_AGE_MAX: Duration = Duration::from_secs(60);
 /// Time for the key exchange and the login.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(20);
 
-/// What a caller that watches a starting guest from outside reports to the search for it.
+/// Signals from a caller that watches a booting guest from outside. They set the pace of the connection attempts.
 #[derive(Debug, Default)]
 pub struct BootSignals {
     coming: Notify,
@@ -102,7 +104,7 @@ impl BootSignals {
     }
 }
 
-/// What is known of a guest that is being looked for, and when the next connection to it is opened.
+/// What is known about the guest so far, and when to open the next connection.
 struct Pace<'a> {
     target: &'a SshTarget,
     /// How much longer than on a fast host the pauses are.
@@ -201,7 +203,7 @@ pub(super) async fn until(
                     let result = log_in(target, stream, end).await;
                     if let Some(ssh_event) = last_event(&result, started, pace.opened) {
                         drop(failed);
-                        target.events.tell(ssh_event);
+                        target.events.emit(ssh_event);
                         return result;
                     }
                     (pace.has_answered, pace.next) = (true, Instant::now() + HANDSHAKE_PAUSE);
@@ -238,7 +240,7 @@ pub(super) async fn until(
     }
 }
 
-/// Waits for a report about the guest; for ever if nothing watches it.
+/// Waits for a signal about the guest; forever if nothing watches it.
 async fn seen_event(seen: Option<&BootSignals>, which: fn(&BootSignals) -> &Notify) {
     match seen {
         Some(seen) => which(seen).notified().await,
@@ -246,7 +248,7 @@ async fn seen_event(seen: Option<&BootSignals>, which: fn(&BootSignals) -> &Noti
     }
 }
 
-/// Ends when a connection without a banner is to be given up: later if the guest was seen to accept one.
+/// Completes when a connection without a banner should be abandoned; later if the guest was seen to accept one.
 async fn given_up(target: &SshTarget, lifetime: Duration, seen: Option<&BootSignals>) {
     sleep(lifetime).await;
     if seen.is_some_and(BootSignals::is_taken) {
@@ -260,7 +262,7 @@ async fn log_in(target: &SshTarget, stream: TcpStream, end: Instant) -> Result<C
     timeout_at(limit, handshake(target, stream)).await.unwrap_or_else(|_| Err(handshake_timed_out(target)))
 }
 
-/// The event of a login that ends the search; none where it goes on.
+/// The event for a login result that ends the search; `None` if the search continues.
 fn last_event(result: &Result<Connection, GuestError>, started: Instant, attempts: u32) -> Option<SshEvent> {
     match result {
         Ok(_) => Some(SshEvent::Connected { after: started.elapsed(), attempts }),

@@ -7,7 +7,7 @@ use super::testing::{Door, Sshd};
 use super::tests::{LONG, eventually, shorter_than};
 use super::*;
 
-/// Starts a search, and returns what reports to it.
+/// Starts connecting. Returns the signals that set the pace, and the task.
 fn searching(sshd: &Sshd, slowdown: f64) -> (Arc<BootSignals>, tokio::task::JoinHandle<Result<Guest, GuestError>>) {
     let target = SshTarget { slowdown, ..sshd.target() };
     let seen = Arc::new(BootSignals::default());
@@ -52,7 +52,7 @@ async fn a_guest_that_is_watched_is_left_alone_until_its_network_is_up() {
 }
 
 #[tokio::test]
-async fn a_guest_that_cannot_be_watched_is_looked_for_at_once() {
+async fn unwatchable_guest_is_tried_immediately() {
     let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Open);
     let (seen, connecting) = searching(&sshd, 4.0);
     let told = Instant::now();
@@ -63,7 +63,7 @@ async fn a_guest_that_cannot_be_watched_is_looked_for_at_once() {
 
 /// The clock is paused: tokio moves it on when nothing else happens, so that the test takes no 15 s.
 #[tokio::test(start_paused = true)]
-async fn a_guest_whose_network_is_never_seen_is_looked_for_all_the_same() {
+async fn guest_whose_network_is_never_seen_is_tried_anyway() {
     let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Silent);
     let began = tokio::time::Instant::now();
     let (_seen, connecting) = searching(&sshd, 1.0);
@@ -102,7 +102,7 @@ async fn a_guest_that_never_answers_is_unreachable_at_the_deadline() {
 }
 
 #[tokio::test]
-async fn a_machine_that_is_off_is_not_called() {
+async fn powered_off_vm_is_not_contacted() {
     let sshd = Sshd::start();
     let guest = sshd.guest().await;
     let mut lines = guest.stream("exec sleep 1000").await.unwrap();
@@ -118,7 +118,7 @@ async fn a_machine_that_is_off_is_not_called() {
 }
 
 #[tokio::test]
-async fn a_guest_seen_to_take_a_connection_is_given_time_and_no_other() {
+async fn accepted_connection_gets_more_time_and_no_second_is_opened() {
     let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Silent);
     let (seen, connecting) = searching(&sshd, sshd.target().slowdown);
     seen.up();
