@@ -1,4 +1,4 @@
-//! Tells whether two plans make the same guests, so that one run can resume the VMs that another has frozen.
+//! Decides whether two plans produce the same guests, so that one run can resume the VMs that another has frozen.
 
 use camino::Utf8PathBuf;
 use kvm::{NicBackend, VmSpec};
@@ -18,8 +18,8 @@ impl NodePlan {
     /// Where k3s's unit reads the same on machines that were frozen, without the variables that the scenario sets itself.
     pub const K3S_ATTEMPT_PATH: &str = "/etc/harness/attempt-for-k3s";
 
-    /// The file with the attempt's number and seed, if the run is one of several attempts. Machines that are frozen do not have it
-    /// yet, and get it when they go on: so all attempts can go on with the same ones.
+    /// The file with the attempt's number and seed, if the run is one of several attempts. Frozen VMs only get it on
+    /// resume, so that all attempts can share them.
     #[must_use]
     pub fn attempt_file(&self) -> Option<&FilePlan> {
         self.files.iter().find(|file| file.path == Self::ATTEMPT_PATH)
@@ -31,7 +31,7 @@ impl Plan {
     /// them afterwards, and where this lab's files are.
     #[must_use]
     pub fn guests_digest(&self, frozen: WarmStart) -> String {
-        let mut nodes: Vec<NodePlan> = self.nodes.iter().map(placeless).collect();
+        let mut nodes: Vec<NodePlan> = self.nodes.iter().map(without_lab_paths).collect();
         // The nodes' arguments have only placeholders for the datastore's endpoint and the token.
         let mut secrets = (self.datastore.endpoint(), self.token.as_ref().map(Token::expose));
         if frozen == WarmStart::Booted {
@@ -52,7 +52,7 @@ impl Plan {
         text::hex(&Sha256::digest(&text))
     }
 
-    /// The frequency of the time stamp counter that the guests were told; none where they measure it.
+    /// The time stamp counter frequency passed to the guests; `None` if they measure it themselves.
     #[must_use]
     pub fn tsc_khz(&self) -> Option<u32> {
         let words = self.nodes.first()?.vm.cmdline.split(' ');
@@ -61,7 +61,7 @@ impl Plan {
 }
 
 /// A node without the paths of its lab.
-fn placeless(node: &NodePlan) -> NodePlan {
+fn without_lab_paths(node: &NodePlan) -> NodePlan {
     let name = |path: &mut Utf8PathBuf| *path = path.file_name().unwrap_or_default().into();
     let mut node = node.clone();
     node.files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
@@ -81,7 +81,7 @@ fn placeless(node: &NodePlan) -> NodePlan {
     node
 }
 
-/// A kernel's parameters with another frequency of the counter.
+/// A kernel command line with the time stamp counter frequency replaced.
 pub(super) fn with_tsc_khz(cmdline: &str, khz: u32) -> String {
     let changed = |word: &str| match word.starts_with(TSC_KHZ) {
         true => format!("{TSC_KHZ}{khz}"),
@@ -90,7 +90,7 @@ pub(super) fn with_tsc_khz(cmdline: &str, khz: u32) -> String {
     cmdline.split(' ').map(changed).collect::<Vec<_>>().join(" ")
 }
 
-/// Rounds the counter's frequency to whole MHz: every run measures it anew, and it is never quite the same.
+/// Rounds the counter's frequency to whole MHz, since every run measures a slightly different value.
 fn to_mhz(word: &str) -> String {
     match word.strip_prefix(TSC_KHZ).and_then(|khz| khz.parse::<u32>().ok()) {
         Some(khz) => format!("{TSC_KHZ}{}000", khz.saturating_add(500) / 1000),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_in_a_guest_counts() {
+    fn everything_inside_a_guest_affects_the_digest() {
         let warm = Inputs { warm: WarmStart::Formed, ..inputs() };
         let plain = digest(&warm, |_| ());
         assert_ne!(plain, digest(&warm, |scenario| scenario.nodes[1].memory_mib += 1));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn machines_that_have_booted_do_for_any_flags_of_k3s() {
+    fn digest_of_booted_vms_ignores_k3s_flags() {
         let booted = Inputs { warm: WarmStart::Booted, ..inputs() };
         let plain = digest(&booted, |_| ());
         assert_eq!(plain, digest(&booted, |scenario| scenario.lean = true));

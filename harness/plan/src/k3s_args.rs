@@ -36,7 +36,7 @@ const LEAN: [(&str, &str); 8] = [
     ("kubelet-arg", "event-qps=2"),
 ];
 
-/// What every output says of a lean k3s.
+/// The caveat that every output shows for a lean k3s.
 pub(super) const LEAN_CAVEAT: &str = "lean k3s: cloud controller, network policy and helm controller are off and not tested, and it takes fewer requests at a time";
 
 /// What k3s's arguments depend on besides the scenario: the node and its place in the network.
@@ -49,7 +49,7 @@ pub(super) struct Place<'a> {
     pub(super) join: Option<IpAddr>,
 }
 
-/// The value that a flag has the last time it is given: behind a `=`, or as the next argument.
+/// The last value given for a flag, either after `=` or as the next argument.
 #[must_use]
 pub fn last_value<'a>(args: &'a [String], flag: &str) -> Option<&'a str> {
     let value = |(at, arg): (usize, &'a String)| match arg.strip_prefix(flag)? {
@@ -59,7 +59,7 @@ pub fn last_value<'a>(args: &'a [String], flag: &str) -> Option<&'a str> {
     args.iter().enumerate().rev().find_map(value)
 }
 
-/// The arguments behind `k3s server` or `k3s agent`: those that the plan needs, overridden by the scenario's.
+/// The arguments after `k3s server` or `k3s agent`: those that the plan needs, overridden by the scenario's.
 pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) -> Vec<String> {
     let ips: Vec<String> = place.ips.iter().map(IpAddr::to_string).collect();
     let server = place.node.role == Role::Server;
@@ -133,7 +133,7 @@ pub(super) fn args(scenario: &Scenario, timing: &TimingPlan, place: &Place<'_>) 
     for (flag, value) in place.node.k3s_flags().all() {
         flags.merge(flag, &value);
     }
-    flags.words()
+    flags.into_args()
 }
 
 /// The IPv4 or the IPv6 value for each address, in the order of the addresses.
@@ -141,7 +141,7 @@ fn of_families(ips: &[IpAddr], ipv4: &str, ipv6: &str) -> String {
     ips.iter().map(|ip| if ip.is_ipv4() { ipv4 } else { ipv6 }).collect::<Vec<_>>().join(",")
 }
 
-/// Whether k3s goes without its cloud controller, which tells the cluster both addresses of a node.
+/// Whether k3s's cloud controller is disabled. It normally reports both addresses of a node to the cluster.
 fn has_no_cloud_controller(scenario: &Scenario) -> bool {
     let is_off = |(flag, value): &(&str, FlagValue)| {
         *flag == "disable-cloud-controller" && value.all().iter().any(|value| value == "true")
@@ -161,8 +161,9 @@ pub fn is_given(flag: &str, role: Role) -> bool {
     }
 }
 
-/// Warnings about flags for all nodes that are not passed to some of them. Agents join by the servers' own port all the same.
-pub(super) fn not_given(scenario: &Scenario) -> Vec<String> {
+/// Warnings about flags for all nodes that are not passed to some roles. The supervisor port is exempt, since agents
+/// still join through it.
+pub(super) fn withheld_flag_warnings(scenario: &Scenario) -> Vec<String> {
     let flags = scenario.k3s_flags().all();
     let of_role = |role: Role| {
         let missing: Vec<String> = flags
@@ -197,7 +198,7 @@ impl Flags {
             name == flag && if flag.ends_with("-arg") { arg(old) == arg(value) } else { !ADDED.contains(&flag) }
         };
         match self.0.iter_mut().find(same) {
-            // Where a gate is named twice, Kubernetes uses the last.
+            // If a gate is named twice, Kubernetes uses the last value.
             Some((_, old)) if value.starts_with(FEATURE_GATES) => {
                 old.push(',');
                 old.push_str(&value[FEATURE_GATES.len()..]);
@@ -221,13 +222,13 @@ impl Flags {
         }
     }
 
-    /// The flags as words of a command line. A flag that is on stands alone.
-    fn words(self) -> Vec<String> {
+    /// The flags as command-line arguments. A flag set to `true` has no value.
+    fn into_args(self) -> Vec<String> {
         let word = |(flag, value): (String, String)| match value.as_str() {
             "true" => vec![format!("--{flag}")],
             "false" => vec![format!("--{flag}=false")],
             _ if is_switch(&flag) == Some(false) => vec![format!("--{flag}"), value],
-            // Behind a switch, k3s takes a word by itself for the end of all flags.
+            // After a boolean flag, k3s would treat a separate value as the end of all flags.
             _ => vec![format!("--{flag}={value}")],
         };
         self.0.into_iter().flat_map(word).collect()
@@ -251,9 +252,9 @@ mod tests {
         assert_eq!(value(&["--etcd-snapshot-dir-not", "/a"]), None);
     }
 
-    /// Go's flags take a word behind a switch for the end of all flags.
+    /// Go's flag parser treats a separate value after a boolean flag as the end of all flags.
     #[test]
-    fn a_switch_costs_no_flag_behind_it() {
+    fn boolean_flag_does_not_swallow_later_flags() {
         let mut loaded = shipped("simple");
         loaded.scenario.k3s_config = serde_json::from_str(r#"{"disable-kube-proxy": "no"}"#).unwrap();
         let args = ["--disable-network-policy=0", "--disable-apiserver=T", "--debug=maybe", "--of-tomorrow=5", "--v=1"];

@@ -78,7 +78,7 @@ pub struct Paths {
     pub disks: Utf8PathBuf,
     /// The folder for sockets. Its path has to be short: a unix socket's path has at most 107 bytes.
     pub sockets: Utf8PathBuf,
-    /// The image's root file system, beneath every node's own disk.
+    /// The image's root file system, which backs every node's overlay.
     pub root: Utf8PathBuf,
     /// The image's kernel.
     pub kernel: Utf8PathBuf,
@@ -87,7 +87,7 @@ pub struct Paths {
 }
 
 impl Paths {
-    /// Stand-ins for a plan that is only shown: `<disks>/…`, `<image>/vmlinuz`.
+    /// Placeholders for a plan that is only displayed: `<disks>/…`, `<image>/vmlinuz`.
     #[must_use]
     pub fn placeholders() -> Self {
         Self {
@@ -130,10 +130,10 @@ pub enum PlanError {
         /// The switch.
         switch: String,
     },
-    /// MAC addresses could not be given out.
+    /// MAC addresses could not be assigned.
     #[error(transparent)]
     Mac(#[from] kvm::MacError),
-    /// A VM that QEMU would not take, usually because a socket's path is too long.
+    /// An invalid VM specification, usually because a socket's path is too long.
     #[error("node {node:?}: {source}")]
     Vm {
         /// The node.
@@ -159,7 +159,7 @@ pub enum PlanError {
         /// The last one.
         until: usize,
     },
-    /// A step cannot do without one before it that the run leaves out.
+    /// A step depends on an earlier step that the run skips.
     #[error("step `{step}` cannot do without the steps before number {first}, which are left out: {why}")]
     NeedsLeftOut {
         /// The step.
@@ -169,7 +169,7 @@ pub enum PlanError {
         /// What the step needs.
         why: String,
     },
-    /// A switch that vde_switch would not take, usually because its sockets' paths are too long.
+    /// An invalid switch specification, usually because its sockets' paths are too long.
     #[error("switch {switch:?}: {source}")]
     Switch {
         /// The switch.
@@ -180,7 +180,7 @@ pub enum PlanError {
 }
 
 impl PlanError {
-    /// Whether the folder for sockets is the problem. The scenario is not at fault then, and another folder mends it.
+    /// Whether the socket folder is the problem. If so, the scenario is not at fault, and another folder fixes it.
     #[must_use]
     pub fn is_of_socket_folder(&self) -> bool {
         use SwitchSpecError as E;
@@ -194,7 +194,7 @@ impl PlanError {
     }
 }
 
-/// The warning that guests are slower here than this k3s has been seen to bear; none where their speed was not measured.
+/// A warning if guests are slower here than this k3s is known to tolerate; `None` if their speed was not measured.
 fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     let slowdown = Some(inputs.calibration).filter(|speed| speed.measured)?.slowdown;
     let servers = nodes.iter().filter(|node| node.role == Role::Server).count();
@@ -237,7 +237,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         phases::phases(scenario, &nodes, inputs, &phases::Slowness { over: &oversubscription, timing: &timing });
     let mut warnings = network::warnings(scenario, profile);
     warnings.extend(oversubscription.warning.clone());
-    warnings.extend(k3s_args::not_given(scenario));
+    warnings.extend(k3s_args::withheld_flag_warnings(scenario));
     warnings.extend(steps::odd_blanks(&steps));
     for phase in &scenario.without {
         warnings.push(format!("the scenario goes without {phase}: what it prevents may happen"));

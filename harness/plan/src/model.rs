@@ -17,7 +17,7 @@ use crate::steps::StepPlan;
 /// Everything a run would do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Plan {
-    /// Version of this form.
+    /// Version of this format.
     pub schema_version: u32,
     /// The lab's id.
     pub lab: String,
@@ -29,7 +29,7 @@ pub struct Plan {
     pub profile: String,
     /// Which k3s, as every output names it.
     pub k3s: String,
-    /// The tarball of images laid into every node for k3s to import.
+    /// The image tarballs copied into every node for k3s to import.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
     /// The recipe of the guest image.
@@ -37,45 +37,45 @@ pub struct Plan {
     /// Where the cluster keeps its objects.
     #[serde(default, skip_serializing_if = "Datastore::is_etcd")]
     pub datastore: Datastore,
-    /// The token the first server is started with, which is in no record.
+    /// The token that the first server is started with. It is never recorded.
     #[serde(skip)]
     pub token: Option<Token>,
     /// How the run is expected to end.
     pub expect: Expect,
     /// What is known of the host.
     pub host: HostPlan,
-    /// vCPUs asked for against cores there are.
+    /// Requested vCPUs compared with available cores.
     pub oversubscription: Oversubscription,
     /// The switches, with the VLANs of every port.
     pub switches: Vec<SwitchSpec>,
-    /// What joins them.
+    /// The links between the switches.
     pub links: Vec<LinkPlan>,
-    /// The harness's own DHCP servers, one per network that has its addresses from one.
+    /// The harness's own DHCP servers, one for each network that uses DHCP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dhcp: Vec<DhcpPlan>,
-    /// All machines; the first of the cluster is the server that begins it.
+    /// All machines. The first cluster member is the server that initialises the cluster.
     pub nodes: Vec<NodePlan>,
     /// How long etcd and the API have to stay good after each join.
     pub settle_ms: u64,
-    /// k3s's own time-outs.
+    /// k3s's own timeouts.
     pub timing: TimingPlan,
-    /// What a pass of this run does not cover, such as the default time-outs of k3s. Every output lists it.
+    /// What a pass of this run does not cover, such as the default timeouts of k3s. Every output lists it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub caveats: Vec<String>,
-    /// How the joiners' paths to their server are tried.
+    /// How the paths from joining nodes to their server are probed.
     pub prewarm: PrewarmPlan,
-    /// Preventions the scenario goes without.
+    /// Preventive phases that the scenario omits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<Phase>,
     /// The phases in their order.
     pub phases: Vec<PhasePlan>,
-    /// What is done before k3s starts, and with the cluster once it has formed.
+    /// The steps that run before k3s starts, and after the cluster has formed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub steps: Vec<StepPlan>,
-    /// The names of saved values that steps which this run leaves out would use as tokens.
+    /// The names of saved values that skipped steps would use as tokens.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tokens_of_left_out: Vec<String>,
-    /// What a person should know before the run.
+    /// Warnings to show before the run.
     pub warnings: Vec<String>,
 }
 
@@ -119,26 +119,26 @@ pub struct HostPlan {
     pub measured: bool,
     /// Cores the harness may use.
     pub cores: u32,
-    /// All memory; 0 where not known.
+    /// Total memory; 0 if unknown.
     pub memory_total_mib: u64,
-    /// Memory to be had; 0 where not known.
+    /// Available memory; 0 if unknown.
     pub memory_available_mib: u64,
-    /// That it is too slow for the servers of this plan, with the figures.
+    /// A warning with the measurements, if the host is too slow for this plan's servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub too_slow: Option<String>,
 }
 
-/// k3s's own time-outs, in this run.
+/// k3s's own timeouts in this run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct TimingPlan {
-    /// What they are multiplied by; 1 where k3s keeps what it has.
+    /// The factor on k3s's timeouts; 1 if it keeps its defaults.
     pub factor: u32,
-    /// What etcd's are multiplied by.
+    /// The factor on etcd's timeouts.
     pub etcd_factor: u32,
-    /// Whether etcd's are not only because this k3s has no flag for it.
+    /// Whether etcd's timeouts are unscaled only because this k3s has no flag for them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub etcd_arg_missing: bool,
-    /// Whether kubelets do without a CSINode, which they give up after 25 s: see `images::K3sProperties`.
+    /// Whether kubelets run without a CSINode, on which they would give up after 25 s: see `images::K3sProperties`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub csi_gate_closed: bool,
 }
@@ -149,21 +149,21 @@ impl Default for TimingPlan {
     }
 }
 
-/// vCPUs asked for against cores there are.
+/// Requested vCPUs compared with available cores.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Oversubscription {
-    /// vCPUs over all nodes. Those of a node that leaves the number to the plan (`auto`) count with its share of the cores: it
-    /// may use more, but all nodes together seldom do.
+    /// vCPUs over all nodes. A node with `auto` counts with its share of the cores: it may use more, but all nodes
+    /// together seldom do.
     pub vcpus: u32,
     /// Cores of the host.
     pub cores: u32,
-    /// The one by the other.
+    /// vCPUs per core.
     pub ratio: f64,
-    /// The warning, where the ratio is above 1 (FM-5).
+    /// The warning, if the ratio is above 1 (FM-5).
     pub warning: Option<String>,
 }
 
-/// Two switches joined.
+/// A link between two switches.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LinkPlan {
     /// One end.
@@ -188,7 +188,7 @@ pub struct DhcpPlan {
     pub network: String,
     /// The switch it is plugged into.
     pub switch: String,
-    /// The port of it; it carries the network untagged.
+    /// The switch port, which carries the network untagged.
     pub port: u16,
     /// Its MAC.
     pub mac: Mac,
@@ -198,7 +198,7 @@ pub struct DhcpPlan {
     pub prefix: u8,
     /// How long a lease lasts; clients renew it after half of that.
     pub lease_s: u32,
-    /// Who gets which address. Nobody else gets one.
+    /// The reserved addresses. Other clients get no address.
     pub reservations: Vec<ReservationPlan>,
 }
 
@@ -207,7 +207,7 @@ pub struct DhcpPlan {
 pub struct ReservationPlan {
     /// The node.
     pub node: String,
-    /// The MAC it asks with.
+    /// The MAC of its DHCP client.
     pub mac: Mac,
     /// The address it gets.
     pub address: Ipv4Addr,
@@ -218,7 +218,7 @@ pub struct ReservationPlan {
 pub struct NodePlan {
     /// Its name.
     pub name: String,
-    /// What it is to the cluster.
+    /// Its role in the cluster.
     pub role: Role,
     /// When it joins the cluster.
     #[serde(default, skip_serializing_if = "Joins::is_at_start")]
@@ -241,28 +241,28 @@ pub struct NodePlan {
     pub bond: Option<BondPlan>,
     /// Its addresses, one per network and family.
     pub addresses: Vec<AddressPlan>,
-    /// Its address on the cluster network; where that has both families, the one of the first.
+    /// Its address on the cluster network; on a dual-stack network, that of the first family.
     pub cluster_ip: IpAddr,
     /// The interface that has it.
     pub flannel_iface: String,
     /// The systemd unit that runs k3s here; empty on a helper.
     pub k3s_unit: String,
-    /// k3s's arguments behind `k3s server` or `k3s agent`; the token is [`super::TOKEN_PLACEHOLDER`].
+    /// k3s's arguments after `k3s server` or `k3s agent`; the token is [`super::TOKEN_PLACEHOLDER`].
     pub k3s_args: Vec<String>,
     /// Environment variables the scenario gives k3s here.
     #[serde(default, skip_serializing_if = "Environment::is_empty")]
     pub environment: Environment,
-    /// Files the scenario lays into it.
+    /// Files that the scenario installs on it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<FilePlan>,
-    /// The node whose seed it is given, where the scenario mixes them up on purpose.
+    /// The node whose seed it gets, if the scenario mixes up seeds on purpose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed_of: Option<String>,
     /// What has to hold in the guest before k3s is started.
     pub checks: Vec<GuestCheck>,
     /// The VM.
     pub vm: VmSpec,
-    /// The command line that follows from it.
+    /// The VM's QEMU command line.
     pub argv: Vec<String>,
 }
 
@@ -280,7 +280,7 @@ impl NodePlan {
         Parts::of(self.role, |flag| self.k3s_args.iter().any(|arg| arg.strip_prefix("--") == Some(flag)))
     }
 
-    /// The roles that its node object shows, in a cluster whose datastore is, or is not, the etcd of its own servers.
+    /// The roles that its node object shows. `has_etcd` says whether the cluster uses embedded etcd.
     #[must_use]
     pub fn roles(&self, has_etcd: bool) -> Vec<&'static str> {
         let parts = self.parts();
@@ -315,7 +315,7 @@ impl NodePlan {
     }
 }
 
-/// A file the scenario lays into a node.
+/// A file that the scenario installs on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FilePlan {
     /// Where it is in the guest.
@@ -355,7 +355,7 @@ pub struct NicPlan {
     pub mac: Mac,
     /// The switch.
     pub switch: String,
-    /// The port of it.
+    /// The switch port.
     pub port: u16,
 }
 
@@ -368,7 +368,7 @@ pub struct BondPlan {
     pub members: Vec<String>,
     /// How it uses them.
     pub mode: BondMode,
-    /// How often links are looked at.
+    /// The link monitoring interval.
     pub miimon_ms: u32,
     /// The member preferred when all are up.
     pub primary: String,
@@ -383,7 +383,7 @@ pub struct AddressPlan {
     pub network: String,
     /// The interface that has the address.
     pub interface: String,
-    /// The NIC or bond that carries it; the interface itself where there is no VLAN.
+    /// The NIC or bond that carries it; the interface itself if there is no VLAN.
     pub parent: String,
     /// The VLAN.
     pub vlan: Option<u16>,
@@ -420,7 +420,7 @@ pub enum GuestCheck {
     Vlan {
         /// The link.
         interface: String,
-        /// What it lies on.
+        /// Its parent interface.
         parent: String,
         /// The VLAN.
         vlan: u16,
@@ -438,7 +438,7 @@ pub enum GuestCheck {
     Reach {
         /// The network.
         network: String,
-        /// The interface the way leads through.
+        /// The outgoing interface.
         interface: String,
         /// The other node.
         node: String,
@@ -452,9 +452,9 @@ pub enum GuestCheck {
 pub struct PrewarmPlan {
     /// Attempts at most.
     pub attempts: u32,
-    /// Each one's deadline.
+    /// The timeout of each attempt.
     pub attempt_timeout_ms: u64,
-    /// The pause between two.
+    /// The pause between attempts.
     pub pause_ms: u64,
 }
 
@@ -464,7 +464,7 @@ impl Default for PrewarmPlan {
     }
 }
 
-/// What a phase's deadline holds for.
+/// What a phase's deadline applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PhaseScope {
@@ -481,14 +481,14 @@ pub enum PhaseScope {
 pub struct PhasePlan {
     /// The phase.
     pub phase: Phase,
-    /// What the deadline holds for.
+    /// What the deadline applies to.
     pub scope: PhaseScope,
     /// The nodes it works on; none means there is nothing to do.
     pub nodes: Vec<String>,
-    /// When it is given up.
+    /// The time after which the phase is aborted.
     pub deadline_ms: u64,
-    /// What hardware KVM with a core per vCPU would get.
+    /// The deadline on hardware KVM with a core per vCPU.
     pub base_ms: u64,
-    /// What made the one of the other.
+    /// How the deadline was derived from the base.
     pub scaled_by: String,
 }

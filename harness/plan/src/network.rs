@@ -123,13 +123,13 @@ pub(super) fn next_port(switch: &SwitchSpec) -> u16 {
     u16::try_from(switch.ports.len()).unwrap_or(u16::MAX).saturating_add(1)
 }
 
-/// Whether a NIC carries the networks of this parent: it is that itself, or a leg of that bond.
+/// Whether a NIC carries the networks of this parent, by being the parent itself or a leg of that bond.
 fn carries(profile: &Profile, nic: &Nic, parent: &str) -> bool {
     let is_leg = |bond: &Bond| bond.name == parent && bond.members.contains(&nic.name);
     nic.name == parent || profile.bond.as_ref().is_some_and(is_leg)
 }
 
-/// Where two untagged networks meet on one switch, or on joined ones.
+/// A warning if two untagged networks meet on one switch, or on linked switches.
 fn untagged_together(profile: &Profile) -> Option<String> {
     let switches_of = |parent: &str| -> Vec<&str> {
         profile.nics.iter().filter(|nic| carries(profile, nic, parent)).map(|nic| nic.switch.as_str()).collect()
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn untagged_networks_that_are_one_are_warned_of() {
+    fn untagged_networks_on_one_segment_cause_a_warning() {
         let mut loaded = shipped("vlans");
         let warned = |loaded: &Loaded| {
             let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();

@@ -106,7 +106,7 @@ fn api_address(scenario: &Scenario, profile: &Profile) -> Result<Option<IpAddr>,
     Ok(addresses.find(|own| own.network == profile.cluster_network).map(|own| own.address))
 }
 
-/// The files that the scenario lays into this node: its own, and those for all nodes that it does not replace.
+/// The files that the scenario installs on this node: its own, and those for all nodes that it does not replace.
 fn files(scenario: &Scenario, node: &ScenarioNode) -> Vec<FilePlan> {
     let own = |file: &&NodeFile| node.files.iter().any(|own| own.path == file.path);
     let of_all = scenario.files.iter().filter(|file| !own(file));

@@ -25,7 +25,7 @@ enum Scaling {
     Fixed(&'static str),
 }
 
-/// How oversubscribed the host is, and how much longer k3s's own time-outs are.
+/// How oversubscribed the host is, and how much longer k3s's own timeouts are.
 pub(super) struct Slowness<'a> {
     pub(super) over: &'a Oversubscription,
     pub(super) timing: &'a TimingPlan,
@@ -131,11 +131,11 @@ impl Plan {
         self
     }
 
-    /// Gives the phase `preflight` this much time besides its own, to wait for other labs on this machine to end.
+    /// Extends the phase `preflight` by `wait_max`, to wait for other labs on this host to end.
     #[must_use]
     pub fn wait_for_host(mut self, wait_max: Duration) -> Self {
         if let Some(preflight) = self.phases.iter_mut().find(|planned| planned.phase == Phase::Preflight) {
-            // The plan of a frozen lab has the time that its own run waited.
+            // Start from the base: the plan of a frozen lab already includes the wait of its original run.
             let wait_ms = text::millis(wait_max);
             preflight.deadline_ms = preflight.base_ms.saturating_add(wait_ms);
             preflight.scaled_by = PREFLIGHT_SCALING.to_owned();

@@ -208,7 +208,7 @@ fn below(loaded: &Loaded) {
 }
 
 #[test]
-fn nothing_that_is_accepted_is_refused_below() {
+fn accepted_scenarios_are_not_rejected_by_lower_layers() {
     let folder = tempfile::tempdir().unwrap();
     let base = Utf8Path::from_path(folder.path()).unwrap();
     std::fs::create_dir_all(base.join("scenarios/profiles")).unwrap();

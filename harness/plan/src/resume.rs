@@ -21,7 +21,7 @@ impl Plan {
         self
     }
 
-    /// The same plan on a host where guests run at this speed: where they are slower there, all deadlines are longer.
+    /// Adapts the plan to a host where guests run at this speed. If they are slower, all phase deadlines are extended.
     #[must_use]
     pub fn on_host(mut self, speed: &Calibration) -> Self {
         let slower = (speed.slowdown / self.host.slowdown.max(1.0)).max(1.0);
@@ -30,7 +30,7 @@ impl Plan {
         }
         self.host.slowdown *= slower;
         if let Some(khz) = speed.tsc_khz.filter(|_| self.tsc_differs(speed)) {
-            // This is for guests that reboot.
+            // The new command line only takes effect in guests that reboot.
             for node in &mut self.nodes {
                 node.vm.cmdline = with_tsc_khz(&node.vm.cmdline, khz);
                 node.argv = kvm::argv(&node.vm);
@@ -39,8 +39,8 @@ impl Plan {
         self
     }
 
-    /// Whether the clocks of these guests run wrong on a host of this speed. Emulated guests count by the host's time stamp counter,
-    /// and were told its frequency when they booted.
+    /// Whether the clocks of these guests would drift on a host of this speed. Emulated guests keep time by the host's
+    /// time stamp counter, whose frequency they were given at boot.
     #[must_use]
     pub fn tsc_differs(&self, speed: &Calibration) -> bool {
         let both = self.tsc_khz().zip(speed.tsc_khz);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_is_moved_is_the_one_that_would_be_made_there() {
+    fn moved_plan_equals_a_plan_made_for_that_lab() {
         let loaded = shipped("bonding-vlans");
         // Labs that are not warm have MACs of their own.
         let here = Inputs { warm: WarmStart::Formed, ..inputs() };

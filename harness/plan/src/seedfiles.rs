@@ -132,7 +132,7 @@ fn nics(node: &NodePlan, files: &mut Files) {
 }
 
 fn bond_files(node: &NodePlan, bond: &BondPlan, files: &mut Files) {
-    // The bonding module would make a bond0 of its own, in another mode, as soon as it is loaded.
+    // Otherwise the bonding module would create its own bond0, in another mode, as soon as it is loaded.
     files.add("/etc/modprobe.d/harness-bonding.conf", 0o644, "options bonding max_bonds=0\n");
     let netdev = format!(
         "[NetDev]\nName={}\nKind=bond\nMACAddress={}\n\n\

@@ -1,4 +1,4 @@
-//! Leaves out steps of the scenario: those after a number, or those before one.
+//! Skips the steps of a scenario before or after a given number.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,10 @@ use crate::steps::tokens;
 impl Plan {
     /// The same plan without the steps before number `from` and after number `until`. A caveat in every output names the steps left out.
     ///
-    /// The steps before k3s starts stay in any case: the cluster forms by them.
+    /// The steps before k3s starts always stay, since forming the cluster depends on them.
     ///
     /// # Errors
-    /// There are no such steps, or one of them cannot do without those before `from`.
+    /// Fails if there are no such steps, or one of them depends on a step before `from`.
     pub fn only_steps(self, from: Option<usize>, until: Option<usize>, scenario: &Scenario) -> Result<Self, PlanError> {
         let count = self.steps.len();
         if let Some(number) = [from, until].into_iter().flatten().find(|number| *number > count) {
@@ -39,7 +39,7 @@ impl Plan {
         let last = last.max(self.steps_before_k3s());
         let left_out = self.steps.split_off(self.steps.partition_point(|step| step.number <= last));
         self.tokens_of_left_out.extend(tokens(&left_out).map(str::to_owned));
-        self.say_left_out(last + 1, count);
+        self.add_skipped_caveat(last + 1, count);
         self
     }
 
@@ -48,14 +48,14 @@ impl Plan {
         let (before_k3s, last) = (self.steps_before_k3s(), self.steps.last().map_or(0, |step| step.number));
         let left_out = self.steps.iter().filter(|step| !step.before_k3s && step.number < first);
         self.tokens_of_left_out.extend(tokens(left_out).map(str::to_owned));
-        // Without them, `all` can be other nodes.
+        // Plan the steps again: without the skipped ones, `all` may refer to other nodes.
         let mut plan = self.with_steps_from(first, scenario);
         plan.steps.retain(|step| step.number <= last);
-        plan.say_left_out(before_k3s + 1, first.saturating_sub(1));
+        plan.add_skipped_caveat(before_k3s + 1, first.saturating_sub(1));
         Ok(plan)
     }
 
-    fn say_left_out(&mut self, from: usize, to: usize) {
+    fn add_skipped_caveat(&mut self, from: usize, to: usize) {
         let left_out = match to.checked_sub(from) {
             None => return,
             Some(0) => format!("step {to}"),
@@ -64,7 +64,7 @@ impl Plan {
         self.caveats.push(format!("{left_out} of the scenario: left out, and not tested"));
     }
 
-    /// Checks that the steps from number `first` on need nothing that those before it save, and no node that these have had join.
+    /// Checks that the steps from number `first` on need no value saved by, and no node joined by, an earlier step.
     fn check_from(&self, first: usize) -> Result<(), PlanError> {
         let (mut with_all, mut without) = (self.formed(), self.formed());
         let mut not_saved: BTreeSet<&str> = BTreeSet::new();

@@ -26,11 +26,11 @@ pub struct StepPlan {
     pub before_k3s: bool,
     /// What outputs and reports call it.
     pub name: String,
-    /// The nodes it is about; none where only a variable says which.
+    /// The nodes it targets; empty if only a variable names them.
     pub nodes: Vec<String>,
-    /// When it is given up.
+    /// The time after which the step is aborted.
     pub deadline_ms: u64,
-    /// What hardware KVM with a core per vCPU would get.
+    /// The deadline on hardware KVM with a core per vCPU.
     pub base_ms: u64,
     /// The steps that are carried out while this one lasts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -54,7 +54,7 @@ impl Plan {
         self.steps.iter().filter(|step| step.before_k3s).count()
     }
 
-    /// Whether a step of the scenario has k3s use as its token what is saved under this name, also one that the run leaves out.
+    /// Whether any step of the scenario, even a skipped one, uses the value saved under this name as k3s's token.
     #[must_use]
     pub fn is_used_as_token(&self, name: &str) -> bool {
         tokens(&self.steps).chain(self.tokens_of_left_out.iter().map(String::as_str)).any(|token| token == name)
@@ -66,7 +66,7 @@ impl Plan {
         formed(&self.nodes, &self.datastore)
     }
 
-    /// All nodes that are ever to be in the cluster: steps before k3s starts take these for its members.
+    /// All nodes that will ever be in the cluster. Steps before k3s starts treat these as its members.
     #[must_use]
     pub fn before_k3s(&self) -> Members {
         members(&self.nodes, &self.datastore, |node| node.role.in_cluster())
@@ -98,8 +98,8 @@ impl Plan {
         variables
     }
 
-    /// The plan of a step anew, for the members that the cluster has when it is carried out: with its nodes, and time for all of them. `step`
-    /// is that of `old`, perhaps with a saved value in the place of its variable.
+    /// Plans a step again for the cluster's current members, updating its nodes and its deadline. `step` is the step of
+    /// `old`, possibly with a saved value substituted for its variable.
     #[must_use]
     pub fn planned_for(&self, members: &Members, old: &StepPlan, step: &Step) -> StepPlan {
         let factor = factor(self.host.slowdown, &self.oversubscription);
@@ -109,7 +109,7 @@ impl Plan {
     }
 }
 
-/// The names of the saved values that steps have k3s use as its token.
+/// The names of the saved values that steps use as k3s's token.
 pub(super) fn tokens<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> impl Iterator<Item = &'a str> {
     steps.into_iter().flat_map(|planned| planned.step.with_inner()).filter_map(|step| match &step.action {
         Action::K3s(k3s) => k3s.token.as_deref(),
@@ -117,7 +117,7 @@ pub(super) fn tokens<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> impl 
     })
 }
 
-/// Warnings of commands with a character that only looks like a space: a shell takes it for a letter.
+/// Warnings about commands with a character that only looks like a space, which a shell treats as a letter.
 pub(super) fn odd_blanks(steps: &[StepPlan]) -> impl Iterator<Item = String> {
     let all = steps.iter().flat_map(|planned| planned.step.with_inner().map(move |step| (planned, step)));
     all.filter_map(|(planned, step)| {
@@ -189,8 +189,9 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     StepPlan { number, before_k3s: false, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
 }
 
-/// Gives a step the time that passes equally fast on every host: for which it holds a condition longer than it says, until k3s's longer
-/// time-outs show that a node is gone, and for which the cluster has to be quiet. Returns that time in milliseconds.
+/// Adds the time that does not depend on the host's speed to a step's deadline: an extended hold of a condition, the
+/// extra time until k3s's longer timeouts show that a node is gone, and the settle period. Returns that time in
+/// milliseconds.
 fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -> u64 {
     let own = match &plan.step.action {
         Action::Wait(Waited::Object(wait)) => {
@@ -234,7 +235,7 @@ mod tests {
     use crate::{Inputs, Phase, plan};
 
     #[test]
-    fn a_hold_of_ready_is_right_on_every_host() {
+    fn ready_hold_is_adjusted_to_the_host() {
         let held = |hold: &str, factor| {
             let mut loaded = shipped("simple");
             let wait = serde_json::json!({ "wait": "node/server-1", "for": "Ready", "hold": hold });
@@ -255,7 +256,7 @@ mod tests {
         let waits = ["Ready=Unknown", ready, "Ready=False", "Present"]
             .map(|condition| serde_json::json!({ "wait": "node/server-1", "for": condition }));
         loaded.scenario.steps = serde_json::from_value(waits.into()).unwrap();
-        // The longest time-outs, on a host as fast as hardware.
+        // The longest timeouts, on a host as fast as hardware.
         loaded.scenario.timing = Timing::Scaled;
         let inputs = Inputs { warm: WarmStart::Formed, calibration: guests(Accel::Kvm, 1.0), ..inputs() };
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs).unwrap();
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_whose_nodes_are_saved_by_another_gets_them_when_it_is_carried_out() {
+    fn step_with_saved_nodes_is_planned_when_it_runs() {
         let mut loaded = shipped("simple");
         loaded.scenario.steps = serde_json::from_value(serde_json::json!([
             {"run": "hostname", "save_as": "LEADER"},
@@ -356,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_left_out_step_would_use_as_a_token_is_known_to_be_one() {
+    fn tokens_of_skipped_steps_are_still_known() {
         let mut loaded = shipped("simple");
         loaded.scenario.steps = serde_json::from_value(serde_json::json!([
             {"run": "k3s token create", "save_as": "TOKEN"},
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_with_a_blank_that_is_no_space_is_warned_of() {
+    fn unusual_whitespace_in_a_command_causes_a_warning() {
         let mut loaded = shipped("simple");
         let steps = serde_json::json!([{"run": "curl -f a"}, {"host": "curl\u{a0}-f a"}, {"run": "a\nb\u{a0}c"}]);
         loaded.scenario.steps = serde_json::from_value(steps).unwrap();

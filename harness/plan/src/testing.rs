@@ -34,7 +34,7 @@ pub fn inputs() -> Inputs {
     }
 }
 
-/// Guests that run so many times slower than on hardware.
+/// A calibration for guests that run `slowdown` times slower than on hardware.
 pub fn guests(accel: Accel, slowdown: f64) -> Calibration {
     Calibration { accel, slowdown, own_slowdown: slowdown, ..inputs().calibration }
 }

@@ -18,7 +18,7 @@ fn text() {
 }
 
 #[test]
-fn what_is_written_can_be_read_again() {
+fn plan_round_trips_through_json() {
     for name in SHIPPED {
         let plan = plan_of(name);
         let text = serde_json::to_string(&plan).unwrap();
@@ -122,7 +122,7 @@ fn an_agent_gets_an_agents_flags() {
     assert_eq!(plan.joiners().count(), 1);
 }
 
-/// The first server leaves by a step. Then steps are about the servers that have the part they need.
+/// A step removes the first server. Later steps then target the servers that run the component they need.
 #[test]
 fn what_is_expected_of_a_server_follows_from_its_parts() {
     let mut loaded = shipped("bonding-vlans-3");
@@ -182,7 +182,7 @@ fn a_helper_is_a_machine_like_the_others_and_no_part_of_the_cluster() {
 }
 
 #[test]
-fn a_node_that_joins_later_is_no_part_of_what_forms() {
+fn node_that_joins_later_is_not_an_initial_member() {
     let mut loaded = shipped("simple");
     loaded.scenario.nodes[1].joins = scenario::Joins::Later;
     let run = serde_json::json!({ "run": "true", "on": "all" });
@@ -229,7 +229,7 @@ fn value(json: serde_json::Value) -> scenario::FlagValue {
 }
 
 #[test]
-fn what_a_scenario_says_of_k3s_is_laid_over_what_the_plan_needs() {
+fn scenario_flags_override_planned_flags() {
     let mut loaded = shipped("simple");
     let scenario = &mut loaded.scenario;
     scenario.k3s_config = [
@@ -280,7 +280,7 @@ fn feature_gates_of_a_scenario_are_added_to_those_of_the_plan() {
 }
 
 #[test]
-fn a_lean_k3s_goes_without_and_every_output_can_say_so() {
+fn lean_k3s_disables_components_and_adds_a_caveat() {
     let mut loaded = shipped("simple");
     (loaded.scenario.lean, loaded.scenario.disable) = (true, vec!["traefik".to_owned()]);
     let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
@@ -291,7 +291,7 @@ fn a_lean_k3s_goes_without_and_every_output_can_say_so() {
 }
 
 #[test]
-fn a_host_too_slow_for_its_servers_is_told_before_anything_starts() {
+fn host_too_slow_for_its_servers_causes_a_warning() {
     let too_slow = |name: &str, slowdown: f64, source: &str| {
         let loaded = shipped(name);
         let mut inputs = inputs();
@@ -310,7 +310,7 @@ fn a_host_too_slow_for_its_servers_is_told_before_anything_starts() {
 }
 
 #[test]
-fn a_wrong_vlan_is_the_guests_alone() {
+fn wrong_vlan_affects_only_the_guest() {
     let mut loaded = shipped("vlans");
     loaded.scenario.nodes[1].vlans.insert("cluster".to_owned(), 201);
     let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
@@ -399,7 +399,7 @@ fn a_cluster_has_the_families_of_its_network_in_their_order() {
     let both = serde_json::json!([v4, v6]);
     assert_eq!((of_kubelet(&plan_on(both.clone(), false)), of_kubelet(&plan_on(both.clone(), true))), (0, 2));
     assert_eq!(of_kubelet(&plan_on(serde_json::json!(v4), true)), 0);
-    // The same where the server alone is set to go without it.
+    // The same applies if only the server disables it.
     let mut loaded = shipped("simple-agent");
     loaded.profile.networks[0].subnet = serde_json::from_value(both).unwrap();
     loaded.scenario.nodes[0].k3s_args = vec!["--disable-cloud-controller".to_owned()];
@@ -407,7 +407,7 @@ fn a_cluster_has_the_families_of_its_network_in_their_order() {
 }
 
 #[test]
-fn flags_for_all_nodes_reach_those_that_have_them_and_the_rest_is_said() {
+fn shared_flags_reach_only_roles_that_support_them_and_warn_otherwise() {
     let mut loaded = shipped("simple-agent");
     let of_both = [
         "airgap-extra-registry",
@@ -464,7 +464,7 @@ fn paths_too_long_for_sockets_are_refused() {
 }
 
 #[test]
-fn what_no_loader_would_let_pass_is_an_error_not_a_panic() {
+fn unvalidated_input_is_an_error_not_a_panic() {
     let mut loaded = shipped("simple");
     loaded.profile.cluster_network = "nowhere".to_owned();
     assert!(matches!(plan(&loaded.scenario, &loaded.profile, &inputs()), Err(PlanError::NoNetwork { .. })));

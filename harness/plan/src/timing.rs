@@ -1,8 +1,8 @@
-//! k3s's own time-outs, lengthened where guests are slow.
+//! k3s's own timeouts, extended if guests are slow.
 //!
-//! k3s is made for hardware: a leader that cannot renew its lease for ten seconds gives up, and k3s exits. In a guest that runs
-//! eight times slower, the leader was only slow (FM-1). So k3s's time-outs are multiplied where it has flags for them. A run that
-//! passes this way has not tested the time-outs that k3s has by default.
+//! k3s is designed for hardware: a leader that cannot renew its lease for ten seconds gives up, and k3s exits. In a
+//! guest that runs eight times slower, the leader may merely be slow (FM-1). So the timeouts that k3s has flags for are
+//! multiplied. A run that passes this way has not tested k3s's default timeouts.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use super::model::TimingPlan;
 use scenario::steps::{ObjectWait, STAYS_READY};
 use scenario::{Scenario, Timing, WarmStart};
 
-/// The least and the most that time-outs are multiplied by: etcd takes no election time-out above 50 s, ten times k3s's.
+/// Bounds on the timeout factor. etcd accepts no election timeout above 50 s, which is ten times k3s's default.
 const FACTOR_MIN: u32 = 2;
 const FACTOR_MAX: u32 = 10;
 
@@ -23,8 +23,8 @@ const ELECTION_MS: u64 = 5_000;
 const LEASE_S: u32 = 15;
 const RENEW_DEADLINE_S: u32 = 10;
 const NODE_GRACE_S: u32 = 40;
-/// How often kube-controller-manager looks whether a node's grace period is over.
-const NODE_LOOK_S: u32 = 5;
+/// How often kube-controller-manager checks whether a node's grace period is over.
+const NODE_MONITOR_PERIOD_S: u32 = 5;
 /// How often a lease is renewed, in place of every 2 s: each renewal costs a slow guest a write. Some controllers work in rounds
 /// of the same period. These cost writes, too, but must not become slow themselves.
 const RETRY_PERIOD: &str = "5s";
@@ -32,8 +32,8 @@ const RETRY_PERIOD: &str = "5s";
 /// The flags for those components of a server that elect a leader by a lease.
 const LEADING: [&str; 3] = ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"];
 
-/// Plans k3s's time-outs by the scenario and the speed of guests. A cluster that may be frozen gets the longest ones, because it
-/// may be resumed when the host is slower.
+/// Plans k3s's timeouts from the scenario and the speed of guests. A cluster that may be frozen gets the longest ones,
+/// because it may be resumed when the host is slower.
 pub(super) fn timing(
     scenario: &Scenario,
     calibration: &Calibration,
@@ -41,7 +41,7 @@ pub(super) fn timing(
     warm: WarmStart,
 ) -> TimingPlan {
     let slowdown = calibration.slowdown;
-    // Whether a frozen cluster fits must not depend on what else the host does.
+    // Whether a frozen cluster is compatible must not depend on other load on the host.
     let decides = if warm == WarmStart::Formed { calibration.own_slowdown } else { slowdown };
     let slow = calibration.accel == Accel::Tcg || slowdown.is_nan() || decides > SLOWDOWN_FINE;
     let scaled = match scenario.timing {
@@ -53,10 +53,11 @@ pub(super) fn timing(
         return TimingPlan::default();
     }
     let factor = if warm == WarmStart::Formed { FACTOR_MAX } else { factor(slowdown) };
-    // A single etcd member always has its quorum, so it needs no longer time-outs.
+    // A single etcd member always has its quorum, so it needs no extended timeouts.
     let many =
         scenario.datastore.is_etcd() && scenario.nodes.iter().filter(|node| node.parts(scenario).etcd).count() > 1;
-    // Only half of the factor: the first member of a cluster waits for up to a whole election time-out before it elects itself.
+    // Only half of the factor: the first member of a cluster waits up to a full election timeout before it elects
+    // itself.
     let etcd_factor = if many && properties.etcd_arg { factor.div_ceil(2).max(FACTOR_MIN) } else { 1 };
     TimingPlan {
         factor,
@@ -74,30 +75,30 @@ fn factor(slowdown: f64) -> u32 {
 }
 
 impl TimingPlan {
-    /// The time after which etcd takes its leader for dead.
+    /// The time after which etcd considers its leader dead.
     #[must_use]
     pub fn election_ms(&self) -> u64 {
         ELECTION_MS * u64::from(self.etcd_factor)
     }
 
-    /// How long a condition is held. Where a node that is gone stays Ready for longer than k3s has it by default, a wait for Ready nodes
-    /// that would prove nothing here is longer by as much.
+    /// How long a condition must hold. With extended timeouts, a lost node stays Ready for longer than by default. A
+    /// hold on Ready nodes that would then prove nothing is extended by the difference.
     #[must_use]
     pub fn held(&self, wait: &ObjectWait) -> Duration {
         let hold = wait.hold.unwrap_or_default();
-        let slow = Duration::from_secs((NODE_GRACE_S * self.factor + NODE_LOOK_S).into());
+        let slow = Duration::from_secs((NODE_GRACE_S * self.factor + NODE_MONITOR_PERIOD_S).into());
         let here = if self.factor > 1 { slow } else { STAYS_READY };
         let is_longer = wait.hold.is_some() && wait.is_for_ready_nodes() && hold <= here;
         if is_longer { hold + here - STAYS_READY } else { hold }
     }
 
-    /// How much longer than by default k3s takes to show what a wait is for: that a node is gone.
+    /// The extra time that k3s needs, compared with its defaults, to show that a node is gone; zero for other waits.
     pub(super) fn longer_grace(&self, wait: &ObjectWait) -> Duration {
         let longer = Duration::from_secs((NODE_GRACE_S * self.factor.saturating_sub(1)).into());
         if wait.is_for_lost_nodes() { longer } else { Duration::ZERO }
     }
 
-    /// The note about longer time-outs that every output has; none where k3s has its own.
+    /// The caveat about extended timeouts that every output shows; `None` if k3s uses its defaults.
     #[must_use]
     pub fn caveat(&self) -> Option<String> {
         let etcd = match self.etcd_factor {
@@ -132,8 +133,8 @@ impl TimingPlan {
         args
     }
 
-    /// The argument for every node's kubelet, with k3s's flag for it. With CSI migration, a kubelet gives up if its node is
-    /// registered late, and k3s goes on without it. Without CSI migration, only volumes of clouds behave differently.
+    /// The argument for every node's kubelet, with k3s's flag for it. With CSI migration, a kubelet gives up if its
+    /// node is registered late, and k3s continues without it. Disabling CSI migration only affects cloud volumes.
     pub(super) fn kubelet_args(&self) -> Option<(&'static str, &'static str)> {
         self.csi_gate_closed.then_some(("kubelet-arg", "feature-gates=CSIMigration=false"))
     }
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn whether_a_frozen_cluster_fits_does_not_depend_on_other_work() {
+    fn frozen_cluster_timing_does_not_depend_on_host_load() {
         let busy = Calibration { own_slowdown: 1.0, ..guests(Accel::Kvm, 5.0) };
         let factor = |warm| super::timing(&shipped("simple").scenario, &busy, properties(true, false), warm).factor;
         assert_eq!((factor(WarmStart::Formed), factor(WarmStart::No)), (1, 5));
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_the_factor_the_time_outs_fit_each_other() {
+    fn timeouts_are_consistent_for_every_factor() {
         for slowdown in 1..=12 {
             let plan = plan(Timing::Scaled, Accel::Tcg, f64::from(slowdown));
             assert!(plan.election_ms() <= 50_000, "etcd refuses more");
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_is_left_alone_where_it_is_alone_and_where_there_is_no_flag() {
+    fn etcd_timeouts_are_unscaled_for_one_member_or_without_the_flag() {
         let calibration = guests(Accel::Tcg, 8.0);
         let of = |name: &str, etcd_arg| {
             super::timing(&shipped(name).scenario, &calibration, properties(etcd_arg, false), WarmStart::No)
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn kubelets_do_without_what_they_would_give_up_where_they_can() {
+    fn csi_migration_is_disabled_where_possible() {
         let calibration = |slowdown| guests(Accel::Kvm, slowdown);
         let of = |slowdown, csi_gate| {
             super::timing(&shipped("smoke").scenario, &calibration(slowdown), properties(true, csi_gate), WarmStart::No)

@@ -8,8 +8,9 @@ use scenario::{ScenarioNode, Vcpus};
 /// The most virtual CPUs of a node that asks for `auto`: a guest boots, and k3s starts, markedly quicker on two than on one,
 /// emulated or not. More were not measured to help.
 const AUTO_MAX: u32 = 2;
-/// The most virtual CPUs for each core that an emulated guest boots with dependably. With four for each (QEMU 7.2, eight on two
-/// cores), one boot in twenty hangs in the kernel: a halted CPU misses what the others wait for. With two for each, none of 101 did.
+/// The most virtual CPUs per core with which an emulated guest boots reliably. With four per core (QEMU 7.2, eight on
+/// two cores), one boot in twenty hangs in the kernel: a halted CPU misses what the others wait for. With two per core,
+/// none of 101 did.
 const EMULATED_PER_CORE_MAX: u32 = 2;
 
 /// The virtual CPUs of a node.
@@ -17,7 +18,7 @@ const EMULATED_PER_CORE_MAX: u32 = 2;
 pub(super) struct NodeVcpus {
     /// How many the VM has.
     pub(super) given: u32,
-    /// How many they count as when the needs of all nodes and labs are held against the host's cores.
+    /// How many are counted when the needs of all nodes and labs are compared with the host's cores.
     pub(super) counted: u32,
 }
 
@@ -39,16 +40,17 @@ impl NodeVcpus {
             Vcpus::Count(count) => Self { given: count, counted: count },
             Vcpus::Auto => Self {
                 given: cores.clamp(1, AUTO_MAX),
-                // Where there are more nodes than cores, one each is already more than the host has (FM-5): then even idle
-                // nodes take each other's time, and an etcd that cannot send its heartbeats costs the cluster its leader (FM-1).
+                // With more nodes than cores, even one vCPU each oversubscribes the host (FM-5). Then even idle nodes
+                // compete for CPU time, and an etcd that cannot send its heartbeats costs the cluster its leader
+                // (FM-1).
                 counted: (cores / nodes.max(1)).clamp(1, AUTO_MAX),
             },
         }
     }
 }
 
-/// Holds the nodes' vCPUs against the host's cores. `all_auto` means that every node has `vcpus: auto`, so that the warning does
-/// not advise it.
+/// Compares the nodes' vCPUs with the host's cores. `all_auto` means that every node has `vcpus: auto`, so that the
+/// warning does not advise it.
 pub(super) fn oversubscription(vcpus: &[NodeVcpus], cores: u32, all_auto: bool, accel: Accel) -> Oversubscription {
     let counted = vcpus.iter().fold(0_u32, |sum, node| sum.saturating_add(node.counted));
     let ratio = f64::from(counted) / f64::from(cores.max(1));
@@ -110,7 +112,7 @@ mod tests {
         let warning = over.warning.unwrap();
         assert!(warning.contains("8 vCPUs") && warning.contains("4 cores") && warning.contains("FM-5"), "{warning}");
         assert!(warning.contains("use `vcpus: auto`") && !warning.contains("hang"), "{warning}");
-        // The warning does not advise `vcpus: auto` where every node has it already.
+        // The warning does not advise `vcpus: auto` if every node has it already.
         let warning = oversubscription(&nodes(&[1, 1, 1]), 2, true, Accel::Tcg).warning.unwrap();
         assert!(!warning.contains("auto") && warning.contains("use fewer nodes or a larger host"), "{warning}");
         for (vcpus, accel, hangs) in [(8, Accel::Tcg, true), (8, Accel::Kvm, false), (4, Accel::Tcg, false)] {
