@@ -254,7 +254,7 @@ async fn in_process_port_carries_frames_and_detects_closing() {
     timeout(ARRIVES, async { while !switch.plugged(2).await.unwrap().is_empty() {} }).await.unwrap();
     let own = Port::plug(&switch, 2, "the harness").await.unwrap();
     let error = Port::plug(&switch, 9, "nobody").await.unwrap_err();
-    assert!(error.to_string().contains("port 9 could not be had for nobody: it has no such port"), "{error}");
+    assert!(error.to_string().contains("port 9 is not available for nobody: it has no such port"), "{error}");
 
     // The switch's death ends a wait for frames at once.
     signal(&switch, Signal::SIGKILL);

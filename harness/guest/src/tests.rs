@@ -490,7 +490,7 @@ fn futures_are_send(guest: &Guest, lines: &mut LineStream, journal: &mut Journal
     send(guest.write_file("", 0, b"", LONG));
     send(guest.stream(""));
     send(guest.direct_tcpip("", 0));
-    send(guest.direct_tcpip("", 0));
+    send(guest.tcp_answered("", 0));
     send(guest.clone().disconnect());
     send(lines.next());
     send(journal.next());

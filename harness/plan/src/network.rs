@@ -143,7 +143,7 @@ fn untagged_together(profile: &Profile) -> Option<String> {
         untagged[n + 1..].iter().find(meets).map(|other| (one, other))
     })?;
     Some(format!(
-        "the networks {} and {} are one: both are untagged, on the same switch or on joined ones; VLANs or a switch for each part them",
+        "the networks {} and {} are not separated: both are untagged, on the same switch or on joined ones; give each a VLAN or a switch",
         one.name, other.name
     ))
 }
@@ -203,7 +203,7 @@ mod tests {
         let mut loaded = shipped("vlans");
         let warned = |loaded: &Loaded| {
             let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
-            plan.warnings.iter().any(|warning| warning.contains("are one: both are untagged"))
+            plan.warnings.iter().any(|warning| warning.contains("are not separated: both are untagged"))
         };
         let second = Nic { name: "eth2".to_owned(), ..loaded.profile.nics[0].clone() };
         loaded.profile.nics.push(second);

@@ -402,7 +402,7 @@ async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure 
         failure.because(format!("the last it said on its console:\n{}", last_lines.join("\n")))
     };
     failure
-        .hint("another version of QEMU, or another kernel: these two do not get along (`harness doctor` names QEMU's)")
+        .hint("another version of QEMU, or another kernel: these two are incompatible (`harness doctor` names QEMU's)")
 }
 
 /// The failure of a guest that did not answer: what was tried, and the last lines of its console.

@@ -111,7 +111,7 @@ impl FrozenLab {
     /// Fails if the lab cannot be read, or `out` cannot be written.
     pub fn export(&self, out: impl Write) -> Result<(), images::Error> {
         if self.frozen_on.is_none() {
-            let why = "an earlier harness has frozen it: `harness thaw` and `harness freeze` do so anew";
+            let why = "an earlier harness has frozen it: `harness thaw` and `harness freeze` freeze it again";
             return Err(images::Error::Archive(why.to_owned()));
         }
         self.store.export(&self.cluster, &self.image, out)

@@ -127,7 +127,7 @@ pub(super) fn check_expected_message(expected: &Expect, was_logged: bool, failur
     let (Some(message), Some(failure)) = (&expected.message, failure) else { return true };
     let is_found = was_logged || failure.chain.iter().any(|cause| cause.contains(message));
     if !is_found && failure.blame != Blame::Interrupted {
-        failure.chain.push(format!("the scenario expects the message {message:?}, which nobody has said"));
+        failure.chain.push(format!("the scenario expects the message {message:?}, which was not logged"));
     }
     is_found
 }
@@ -204,7 +204,7 @@ mod tests {
         let mut unsaid = failure();
         assert!(!check_expected_message(&expected("another"), false, &mut unsaid));
         assert!(
-            unsaid.unwrap().one_line().ends_with("the scenario expects the message \"another\", which nobody has said")
+            unsaid.unwrap().one_line().ends_with("the scenario expects the message \"another\", which was not logged")
         );
     }
 }

@@ -97,7 +97,7 @@ async fn write_environment(
         // `{arg:?}` escapes the argument, which may contain any character.
         Failure::new(
             Blame::Configuration,
-            format!("the argument {arg:?} of {} cannot be told to its unit", node.k3s_unit),
+            format!("the argument {arg:?} of {} cannot be passed to its unit", node.k3s_unit),
         )
     })?;
     let limit = cx.limit(within);

@@ -130,10 +130,7 @@ pub(super) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Dura
     let answer = Answer::read(&output.stdout, &can_be_missing(node))
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
     if !output.success() && answer.missing.is_empty() {
-        return Err(Failure::environment(format!(
-            "{SCRIPT_NAME} {} and says of nothing that it is missing",
-            output.how()
-        )));
+        return Err(Failure::environment(format!("{SCRIPT_NAME} {} but names nothing that is missing", output.how())));
     }
     Ok(answer)
 }

@@ -48,7 +48,7 @@ async fn verify_nodes(cx: &Context, cluster: &Cluster<'_>, part: &Part) -> Resul
     let nodes = wait_ready(cx, part, cluster.api(), &wanted).await;
     if let Some(stranger) = nodes.iter().find(|node| !wanted.iter().any(|member| member.name == node.name)) {
         let why =
-            if cx.plan.node(&stranger.name).is_some() { "that no step had join" } else { "the plan does not know" };
+            if cx.plan.node(&stranger.name).is_some() { "that no step has joined" } else { "the plan does not know" };
         return Err(Failure::product(format!("the cluster has a node {why}: {}", stranger.name)));
     }
     for node in members {

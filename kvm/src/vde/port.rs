@@ -81,7 +81,7 @@ impl Port {
     /// [`Error::SwitchProtocol`] if the switch lacks the port or refuses it; [`Error::SwitchExited`] if it has exited.
     pub async fn plug(switch: &Switch, port: u16, label: &str) -> Result<Self, Error> {
         let dir = &switch.spec().socket_dir;
-        let what = |why| format!("port {port} could not be had for {label}: {why}");
+        let what = |why| format!("port {port} is not available for {label}: {why}");
         // The switch does not answer a request for a port that it does not have.
         if !switch.spec().ports.iter().any(|spec| spec.port == port) {
             let what = what("it has no such port".to_owned());
