@@ -210,7 +210,7 @@ impl Checkout {
 /// The error for a commit that cannot be fetched. `why` is git's message.
 fn fetch_error((url, reference): (&str, &str), why: String) -> CommandError {
     // A server only reports this to clients that may read the repository.
-    let is_unknown = ["couldn't find remote ref", "not our ref"].iter().any(|words| why.contains(words));
+    let is_unknown = ["couldn't find remote ref", "not our ref"].iter().any(|phrase| why.contains(phrase));
     let (blame, hint) = if is_unknown {
         (Blame::Configuration, "--ref takes a branch, a tag, or all 40 digits of a commit")
     } else {

@@ -210,8 +210,8 @@ mod tests {
             let of_another = named.iter().skip(2).find(|starter| starter.text.contains(SCENARIO_OF_CI));
             assert_eq!(of_another.map(|starter| starter.path), None, "{service:?}");
             // A file that is already in place must not tell its reader to copy it there.
-            let told_to_copy = named.iter().find(|starter| starter.text.contains("Copy this"));
-            assert_eq!(told_to_copy.map(|starter| starter.path), None);
+            let asks_to_copy = named.iter().find(|starter| starter.text.contains("Copy this"));
+            assert_eq!(asks_to_copy.map(|starter| starter.path), None);
         }
     }
 

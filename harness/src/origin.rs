@@ -137,7 +137,7 @@ pub fn attempt(variables: Variables<'_>) -> Option<Attempt> {
 /// Passes the attempt's number and seed to the guests, in k3s's environment and in the file [`NodePlan::ATTEMPT_PATH`].
 /// Machines that are frozen for reuse by other attempts have neither: they get the file when they resume, and k3s's
 /// environment is derived from it.
-pub fn tell_guests(scenario: &mut Scenario, attempt: &Attempt, warm: WarmStart) {
+pub fn pass_attempt_to_guests(scenario: &mut Scenario, attempt: &Attempt, warm: WarmStart) {
     let pairs = [(variable::ATTEMPT, attempt.number.to_string()), (variable::SEED, attempt.seed.to_string())];
     let content: String = pairs.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
     // A cluster is not frozen if any steps run before k3s.
@@ -486,7 +486,7 @@ steps:
             let file = folder.join("x.yaml");
             std::fs::write(&file, text).unwrap();
             let mut scenario = scenario::load(file.as_str(), folder).unwrap().scenario;
-            tell_guests(&mut scenario, &Attempt { number: 3, seed: 7, ..Attempt::default() }, warm);
+            pass_attempt_to_guests(&mut scenario, &Attempt { number: 3, seed: 7, ..Attempt::default() }, warm);
             assert_eq!(scenario.files[0].bytes, b"HARNESS_ATTEMPT=3\nHARNESS_SEED=7\n");
             scenario.environment.into_keys().collect::<Vec<_>>()
         };

@@ -53,16 +53,16 @@ impl Machine {
 }
 
 fn conclusion(text: &str) -> Value {
-    let mut told: Value = serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"));
-    let mut told = match told.get_mut("conclusion") {
+    let mut document: Value = serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"));
+    let mut document = match document.get_mut("conclusion") {
         Some(one) => one.take(),
-        None => told["conclusions"][0].take(),
+        None => document["conclusions"][0].take(),
     };
     // The names of runs differ between machines.
-    for kind in told["failures"].as_array_mut().unwrap() {
+    for kind in document["failures"].as_array_mut().unwrap() {
         kind["runs"] = Value::Null;
     }
-    told
+    document
 }
 
 /// The arguments of a manifest's container, with its volume paths mapped to this machine.
@@ -109,14 +109,14 @@ fn merged_shards_match_one_machine_and_a_lost_shard_is_reported() {
 
     let merge = container_args("merge.yaml", &machine);
     let merge: Vec<&str> = merge.iter().map(String::as_str).collect();
-    let (code, told, _) = machine.run(&merge);
-    assert_eq!(code, Some(6), "{told}");
-    assert!(told.starts_with("INCOMPLETE: nothing is known of 2 of 6 attempts\n"), "{told}");
+    let (code, stdout, _) = machine.run(&merge);
+    assert_eq!(code, Some(6), "{stdout}");
+    assert!(stdout.starts_with("INCOMPLETE: nothing is known of 2 of 6 attempts\n"), "{stdout}");
 
     assert!(shard("1").status().unwrap().success());
-    let (code, told, stderr) = machine.run(&[&merge[..], &["--json"]].concat());
-    assert_eq!(code, Some(1), "{told}{stderr}");
-    assert_eq!(conclusion(&told), conclusion(&alone));
+    let (code, stdout, stderr) = machine.run(&[&merge[..], &["--json"]].concat());
+    assert_eq!(code, Some(1), "{stdout}{stderr}");
+    assert_eq!(conclusion(&stdout), conclusion(&alone));
 }
 
 /// GitLab expands a job into at most 200 (`PARALLEL_LIMIT`), and rejects a job that needs more than 50 others
@@ -182,9 +182,9 @@ fn a_report_names_the_tests_that_failed() {
     let report = r#"<testsuites><testsuite name="s" tests="1" failures="1" errors="0"><testcase name="TestLease" classname="store"><failure message="no"/></testcase></testsuite></testsuites>"#;
     machine.script("suite", &format!("#!/bin/sh\necho '{report}' > report.xml\nexit 1\n"));
     let args = ["detect", "--command", "./suite", "--junit", "report.xml", "--runs", "2"];
-    let (code, told, stderr) = machine.run(&args);
+    let (code, stdout, stderr) = machine.run(&args);
     assert_eq!(code, Some(1), "{stderr}");
-    assert!(told.contains("failed 2 times: suite exited with status 1: failed: store TestLease"), "{told}");
+    assert!(stdout.contains("failed 2 times: suite exited with status 1: failed: store TestLease"), "{stdout}");
 
     let (code, _, stderr) = machine.run(&[&args[..], &["--parallel", "2"]].concat());
     assert_eq!(code, Some(2));
@@ -197,9 +197,9 @@ fn an_attempt_stopped_after_enough_results_is_dropped() {
     machine.script("hangs-last", "#!/bin/sh\n[ $HARNESS_ATTEMPT -lt 9 ] || exec sleep 600\nsleep 0.5\nexit 1\n");
     let args =
         ["detect", "--command", "./hangs-last", "--parallel", "9", "--sound-rate", "0.01", "--flaky-rate", "0.9"];
-    let (code, told, stderr) = machine.run(&args);
+    let (code, stdout, stderr) = machine.run(&args);
     assert_eq!(code, Some(1), "{stderr}");
-    assert!(told.contains("failed") && !told.contains("say nothing"), "{told}");
+    assert!(stdout.contains("failed") && !stdout.contains("say nothing"), "{stdout}");
 }
 
 #[test]
@@ -215,10 +215,10 @@ fn a_quarantine_excuses_no_other_failure_that_came_after_the_rate_was_settled() 
     let third = "[ $HARNESS_ATTEMPT != 3 ] || { echo 'error: a new bug'; exit 1; }";
     machine.script("lab", &format!("#!/bin/sh\n{third}\n{waits}\necho '{known}'\nexit 1\n"));
     let args = ["detect", "--command", "./lab", "--parallel", "3", "--time-limit", "1m"];
-    let (code, told, stderr) = machine.run(&args);
-    assert_eq!(code, Some(1), "{told}{stderr}");
-    assert!(told.contains("the quarantine does not name the failure of attempt 3: "), "{told}");
-    assert!(!told.contains("do not block"), "{told}");
+    let (code, stdout, stderr) = machine.run(&args);
+    assert_eq!(code, Some(1), "{stdout}{stderr}");
+    assert!(stdout.contains("the quarantine does not name the failure of attempt 3: "), "{stdout}");
+    assert!(!stdout.contains("do not block"), "{stdout}");
 }
 
 #[test]
@@ -228,13 +228,13 @@ fn a_sharded_campaign_carries_its_quarantine() {
     let entry = |mode: &str| {
         format!("quarantine:\n  - {{test: fails, {mode}owner: a, reason: b, tracker: c, expires: 2999-01-31}}\n")
     };
-    for (mode, code, said) in
+    for (mode, code, expected) in
         [("", 0, "its failures do not block"), ("mode: FM-1, ", 1, "does not name the failure of attempt 1")]
     {
         let project = machine.path().join("harness.yaml");
         fs::write(&project, entry(mode)).unwrap();
-        let (alone, told, stderr) = machine.run(&["detect", "--command", "./fails", "--runs", "2"]);
-        assert!(alone == Some(code) && told.contains(said), "{told}{stderr}");
+        let (alone, stdout, stderr) = machine.run(&["detect", "--command", "./fails", "--runs", "2"]);
+        assert!(alone == Some(code) && stdout.contains(expected), "{stdout}{stderr}");
         machine.run(&["shards", "--command", "./fails", "--runs", "2", "--shards", "2"]);
         // The machines that run and merge the attempts may not have the project.
         fs::remove_file(project).unwrap();
@@ -243,11 +243,11 @@ fn a_sharded_campaign_carries_its_quarantine() {
             assert_eq!(machine.run(&part).0, Some(0));
         }
         let merge = ["merge", "--campaign", "campaign.json", "packs"];
-        let (merged, told, stderr) = machine.run(&merge);
-        assert!(merged == Some(code) && told.contains(said), "{told}{stderr}");
-        let (_, told, _) = machine.run(&[&merge[..], &["--json"]].concat());
-        let told: Value = serde_json::from_str(&told).unwrap();
-        assert_eq!(told["quarantined"]["fails"]["owner"].as_str(), (code == 0).then_some("a"), "{told:#}");
+        let (merged, stdout, stderr) = machine.run(&merge);
+        assert!(merged == Some(code) && stdout.contains(expected), "{stdout}{stderr}");
+        let (_, stdout, _) = machine.run(&[&merge[..], &["--json"]].concat());
+        let document: Value = serde_json::from_str(&stdout).unwrap();
+        assert_eq!(document["quarantined"]["fails"]["owner"].as_str(), (code == 0).then_some("a"), "{document:#}");
 
         // Files from an earlier version have no quarantine, and an earlier version reads the rules without it.
         let path = machine.path().join("campaign.json");
@@ -263,9 +263,9 @@ fn a_sharded_campaign_carries_its_quarantine() {
 fn a_hanging_command_is_killed_with_its_children() {
     let machine = Machine::new();
     machine.script("hangs", "#!/bin/sh\nsleep 601 &\necho $! > pid\nwait\n");
-    let (code, told, _) = machine.run(&["detect", "--command", "./hangs", "--time-limit", "5s", "--runs", "1"]);
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("did not end within"), "{told}");
+    let (code, stdout, _) = machine.run(&["detect", "--command", "./hangs", "--time-limit", "5s", "--runs", "1"]);
+    assert_eq!(code, Some(1), "{stdout}");
+    assert!(stdout.contains("did not end within"), "{stdout}");
     let pid = fs::read_to_string(machine.path().join("pid")).unwrap();
     let state = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
     assert!(state.is_empty() || state.contains(" Z "), "it still runs: {state}");
@@ -275,30 +275,30 @@ fn a_hanging_command_is_killed_with_its_children() {
 fn a_command_that_cannot_be_started_is_no_failure_of_the_product() {
     let machine = Machine::new();
     machine.script("windows", "#!/bin/sh\r\nexit 0\r\n");
-    let (code, told, stderr) = machine.run(&["detect", "--command", "./windows", "--runs", "2"]);
-    assert_eq!(code, Some(2), "{told}{stderr}");
-    assert!(stderr.contains("could not be started") && stderr.contains("end as on Windows"), "{told}{stderr}");
+    let (code, stdout, stderr) = machine.run(&["detect", "--command", "./windows", "--runs", "2"]);
+    assert_eq!(code, Some(2), "{stdout}{stderr}");
+    assert!(stderr.contains("could not be started") && stderr.contains("end as on Windows"), "{stdout}{stderr}");
 
     // With `--repo`, the program cannot be checked in advance.
     let attempt = ["attempt", "--name=gone", "--time-limit=1m", "--", "./gone"];
-    let (code, told, stderr) = machine.run(&attempt);
-    assert_eq!(code, Some(2), "{told}{stderr}");
+    let (code, stdout, stderr) = machine.run(&attempt);
+    assert_eq!(code, Some(2), "{stdout}{stderr}");
 
     // A program cannot be executed while it is open for writing.
     fs::copy("/bin/true", machine.path().join("written")).unwrap();
     let _being_written = fs::OpenOptions::new().append(true).open(machine.path().join("written")).unwrap();
-    let (code, told, stderr) = machine.run(&["detect", "--command", "./written", "--runs", "1", "--reruns", "1"]);
-    assert_eq!(code, Some(3), "{told}{stderr}");
-    assert!(told.contains("set aside 2 times: written could not be started"), "{told}{stderr}");
+    let (code, stdout, stderr) = machine.run(&["detect", "--command", "./written", "--runs", "1", "--reruns", "1"]);
+    assert_eq!(code, Some(3), "{stdout}{stderr}");
+    assert!(stdout.contains("set aside 2 times: written could not be started"), "{stdout}{stderr}");
 }
 
 #[test]
 fn command_output_does_not_shift_the_blame() {
     let machine = Machine::new();
     machine.script("full", "#!/bin/sh\necho 'write /data/x: no space left on device'\nexit 1\n");
-    let (code, told, _) = machine.run(&["detect", "--command", "./full", "--runs", "2"]);
-    assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("2 of 2 runs failed"), "{told}");
+    let (code, stdout, _) = machine.run(&["detect", "--command", "./full", "--runs", "2"]);
+    assert_eq!(code, Some(1), "{stdout}");
+    assert!(stdout.contains("2 of 2 runs failed"), "{stdout}");
 }
 
 fn git(machine: &Machine, args: &[&str]) {
@@ -314,8 +314,8 @@ fn files_written_by_a_test_do_not_change_its_sources() {
     fs::write(machine.path().join(".gitignore"), "state\ncache\n").unwrap();
     git(&machine, &["add", "."]);
     git(&machine, &["commit", "--quiet", "-m", "first"]);
-    let (code, told, stderr) = machine.run(&["detect", "--command", "./logs", "--runs", "6", "--seed", "5"]);
-    assert_eq!(code, Some(1), "{told}{stderr}");
+    let (code, stdout, stderr) = machine.run(&["detect", "--command", "./logs", "--runs", "6", "--seed", "5"]);
+    assert_eq!(code, Some(1), "{stdout}{stderr}");
     let flakes: Value = serde_json::from_str(&machine.run(&["flakes", "--json"]).1).unwrap();
     let own = &flakes["tests"][0]["own"];
     assert!(own["tally"]["failures"].as_u64().unwrap() > 0, "{flakes:#}");
@@ -328,9 +328,9 @@ fn an_attempt_without_records_says_why() {
     // A file in place of the folder acts like an unwritable disk, even for root.
     fs::create_dir(machine.path().join("state")).unwrap();
     fs::write(machine.path().join("state/runs"), "").unwrap();
-    let (code, told, stderr) = machine.run(&["detect", "--command", "true", "--runs", "1", "--reruns", "0"]);
-    assert_eq!(code, Some(3), "{told}{stderr}");
-    assert!(told.contains("set aside: making the run folder: ") && told.contains("(os error "), "{told}");
+    let (code, stdout, stderr) = machine.run(&["detect", "--command", "true", "--runs", "1", "--reruns", "0"]);
+    assert_eq!(code, Some(3), "{stdout}{stderr}");
+    assert!(stdout.contains("set aside: making the run folder: ") && stdout.contains("(os error "), "{stdout}");
 }
 
 #[test]
@@ -446,7 +446,7 @@ fn a_campaign_keeps_its_results_after_a_second_signal() {
     machine.script("slow", &format!("#!/bin/sh\n[ $HARNESS_ATTEMPT = 1 ] && exit 1\n{waits}\n"));
     machine.run(&["shards", "--command", "./slow", "--attempts", "2", "--shards", "1"]);
     let (alone, shard) = (["--command", "./slow", "--runs", "2"], ["--campaign", "campaign.json", "--shard", "1/1"]);
-    for (args, told) in [(alone, "1 of 1 run failed"), (shard, "the shard's records: ")] {
+    for (args, expected) in [(alone, "1 of 1 run failed"), (shard, "the shard's records: ")] {
         let mut campaign = machine.harness(&[&["detect"][..], &args].concat()).stdout(Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_raw(campaign.id().cast_signed());
         let mut wait_for = |file: &str| {
@@ -465,9 +465,9 @@ fn a_campaign_keeps_its_results_after_a_second_signal() {
         assert!(campaign.try_wait().unwrap().is_none(), "it did not wait for its attempt");
         kill(pid, Signal::SIGTERM).unwrap();
         let output = campaign.wait_with_output().unwrap();
-        let said = String::from_utf8(output.stdout).unwrap();
-        assert_eq!(output.status.code(), Some(130), "{said}");
-        assert!(said.contains(told), "{said}");
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(130), "{stdout}");
+        assert!(stdout.contains(expected), "{stdout}");
     }
 }
 

@@ -100,8 +100,8 @@ fn a_waiting_run_names_the_lab_that_blocks_it() {
         .code(3);
     let output = out.get_output();
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    for words in ["waiting for room, 5.00 s at most", "lab k3v9xa (vlans, 1000 vCPUs", "--wait-for-host"] {
-        assert!(text.contains(words), "{words} is not in:\n{text}");
+    for expected in ["waiting for room, 5.00 s at most", "lab k3v9xa (vlans, 1000 vCPUs", "--wait-for-host"] {
+        assert!(text.contains(expected), "{expected} is not in:\n{text}");
     }
     drop(ticket);
     assert!(ledger.living().unwrap().is_empty());

@@ -54,8 +54,8 @@ fn a_symlink_in_a_lab_folder_is_not_followed() {
             .output();
         let done = done.unwrap();
         assert!(photos.join("one").exists(), "{command:?} followed the link");
-        let said = String::from_utf8_lossy(&done.stderr);
-        assert!(said.contains("photos") && !lab.exists(), "{command:?}: {said}");
+        let stderr = String::from_utf8_lossy(&done.stderr);
+        assert!(stderr.contains("photos") && !lab.exists(), "{command:?}: {stderr}");
     }
 }
 
@@ -198,11 +198,11 @@ fn a_token_is_sent_to_its_own_host_alone() {
     };
     // x-access-token:token-of-mine
     let sent = Some("Basic eC1hY2Nlc3MtdG9rZW46dG9rZW4tb2YtbWluZQ==".to_owned());
-    let said = fetch("renamed");
+    let stderr = fetch("renamed");
     let asked = std::mem::take(&mut *own.asked.lock().unwrap());
-    assert!(asked.contains(&(format!("/mine/{INFO}"), sent)), "{asked:?}: {said}");
-    let said = fetch("away");
-    assert!(said.contains(&elsewhere), "{said}");
+    assert!(asked.contains(&(format!("/mine/{INFO}"), sent)), "{asked:?}: {stderr}");
+    let stderr = fetch("away");
+    assert!(stderr.contains(&elsewhere), "{stderr}");
     assert_eq!(*other.asked.lock().unwrap(), []);
 }
 
@@ -220,10 +220,10 @@ fn a_ci_user_gets_nothing_of_roots() {
     let mut root = Command::new("script");
     root.args(["--quiet", "--return", "--command", &line, "/dev/null"]).env("OF_ROOT", "1");
     let done = root.output().unwrap();
-    let said = String::from_utf8_lossy(&done.stdout);
-    assert_eq!(done.status.code(), Some(3), "{said}");
-    assert!(said.starts_with("65534") && said.contains("HOME="), "{said}");
+    let stdout = String::from_utf8_lossy(&done.stdout);
+    assert_eq!(done.status.code(), Some(3), "{stdout}");
+    assert!(stdout.starts_with("65534") && stdout.contains("HOME="), "{stdout}");
     for of_root in ["OF_ROOT", "a terminal", "/dev/pts", "/dev/tty"] {
-        assert!(!said.contains(of_root), "{of_root}: {said}");
+        assert!(!stdout.contains(of_root), "{of_root}: {stdout}");
     }
 }

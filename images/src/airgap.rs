@@ -71,7 +71,7 @@ impl AirgapImages {
     ///
     /// # Errors
     /// Fails on the first invalid source, or if `none` is combined with others.
-    pub fn listed(text: &str) -> Result<Self, K3sError> {
+    pub fn parse_list(text: &str) -> Result<Self, K3sError> {
         let starts_source = |part: &str| matches!(part.split(':').next(), Some("file" | "release" | "none"));
         let mut parts: Vec<String> = Vec::new();
         for part in text.split(',') {
@@ -379,16 +379,16 @@ mod tests {
     #[test]
     fn several_sources_round_trip_through_text() {
         let count = |text: &str| {
-            let read = AirgapImages::listed(text).unwrap();
+            let read = AirgapImages::parse_list(text).unwrap();
             assert_eq!(read.to_string(), text);
             read.each().len()
         };
         assert_eq!(["none", "release", "file:a,b.tar", "release,file:/x/a,b.tar,file:c.tgz"].map(count), [0, 1, 1, 3]);
-        assert!(matches!(AirgapImages::listed("release,none"), Err(K3sError::AirgapNoneInList)));
-        assert!(matches!(AirgapImages::listed("release,file:a.zip"), Err(K3sError::AirgapName { .. })));
-        assert!(matches!(AirgapImages::listed(""), Err(K3sError::AirgapSyntax { .. })));
+        assert!(matches!(AirgapImages::parse_list("release,none"), Err(K3sError::AirgapNoneInList)));
+        assert!(matches!(AirgapImages::parse_list("release,file:a.zip"), Err(K3sError::AirgapName { .. })));
+        assert!(matches!(AirgapImages::parse_list(""), Err(K3sError::AirgapSyntax { .. })));
         let many = vec!["release"; LIST_MAX + 1].join(",");
-        assert!(matches!(AirgapImages::listed(&many), Err(K3sError::AirgapCount { .. })));
+        assert!(matches!(AirgapImages::parse_list(&many), Err(K3sError::AirgapCount { .. })));
     }
 
     #[test]
@@ -421,7 +421,7 @@ mod tests {
         let error = AirgapImages::Release.version(&K3sSource::Standin).unwrap_err();
         assert!(error.to_string().contains("standin is no release"), "{error}");
         assert!(error.hint().unwrap().contains("--airgap-images file:"), "{error:?}");
-        let several = AirgapImages::listed("file:a.tar,release").unwrap();
+        let several = AirgapImages::parse_list("file:a.tar,release").unwrap();
         assert_eq!(several.version(&release).unwrap(), Some("v1.35.0+k3s1"));
         assert!(several.version(&K3sSource::Standin).is_err());
     }

@@ -160,9 +160,9 @@ impl Plan {
         let binary_files = self.binaries.iter().flat_map(|(_, binary)| &binary.files).map(|file| &file.guest_path);
         let added_paths: Vec<&str> = self.recipe.files.keys().chain(binary_files).map(String::as_str).collect();
         for (binary, needs) in dynamic {
-            if let Some(Missing { what, mend }) = needs.missing(&tree, &added_paths)? {
+            if let Some(Missing { what, remedy }) = needs.missing(&tree, &added_paths)? {
                 let (program, recipe) = (binary.label.clone(), self.recipe.name.clone());
-                return Err(Error::CannotStart { program, recipe, what, mend });
+                return Err(Error::CannotStart { program, recipe, what, remedy });
             }
         }
         Ok(())

@@ -370,21 +370,21 @@ mod tests {
 
     #[test]
     fn existing_intact_image_is_not_unpacked() {
-        for is_whole in [true, false] {
+        for is_intact in [true, false] {
             let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
             let (here, there) = (store(&here), store(&there));
             let archive = exported(&here, &frozen(&here, b"packages"));
             let (cluster, image) = frozen(&there, b"packages");
             drop(cluster);
             assert!(there.discard_cluster(&"cd".repeat(16), None).unwrap());
-            if !is_whole {
+            if !is_intact {
                 std::fs::remove_file(&image.files.root).unwrap();
             }
             assert_eq!(there.import(&*archive, of_lab).unwrap(), Some(("run-1".to_owned(), None)));
             let found = there.image_with_content("", &image.root_sha256).unwrap().unwrap();
             assert_eq!(
                 (there.list().unwrap().len(), found.id == image.id),
-                if is_whole { (1, true) } else { (2, false) }
+                if is_intact { (1, true) } else { (2, false) }
             );
             // Otherwise the image would be removed while the cluster stays.
             let cluster = there.cluster(&"cd".repeat(16)).unwrap().unwrap();

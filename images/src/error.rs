@@ -70,7 +70,7 @@ pub enum Error {
         hint: &'static str,
     },
     /// A program that the loader would not start in the image.
-    #[error("{program} cannot start in an image of {recipe}: it needs {what}; {mend}")]
+    #[error("{program} cannot start in an image of {recipe}: it needs {what}; {remedy}")]
     CannotStart {
         /// The program's name, as every output shows it.
         program: String,
@@ -79,7 +79,7 @@ pub enum Error {
         /// What it needs and the image does not have.
         what: String,
         /// What to do about it.
-        mend: String,
+        remedy: String,
     },
     /// An artifact of the store is not what was registered.
     #[error("{path} is not what was registered: {reason}")]

@@ -148,7 +148,7 @@ impl Store {
     ///
     /// # Errors
     /// As [`Store::new_cluster`].
-    pub async fn new_cluster_in_turn(&self, mib_max: u64) -> Result<NewCluster, Error> {
+    pub async fn wait_new_cluster(&self, mib_max: u64) -> Result<NewCluster, Error> {
         self.create_temp_cluster(lock::exclusive(&self.dir().join("build.lock"), || ()).await?, mib_max)
     }
 

@@ -108,7 +108,7 @@ pub enum K3sError {
     },
     /// The stand-in that is embedded in this program could not be written into the cache.
     #[error("{0}")]
-    Lay(#[from] FileError),
+    WriteStandin(#[from] FileError),
     /// The release is not in the cache and could not be fetched.
     #[error("k3s {version} could not be downloaded from {url}")]
     Release {
@@ -293,7 +293,7 @@ impl K3sSource {
             Self::File(path) => Ok(elf::check_for_guest(path)?),
             Self::Standin => match crate::standin::find()? {
                 crate::standin::StandinPlace::File(path) => Ok(elf::check_for_guest(&path)?),
-                crate::standin::StandinPlace::Inside => Ok(()),
+                crate::standin::StandinPlace::Embedded => Ok(()),
             },
             Self::Release(_) => Ok(()),
         }

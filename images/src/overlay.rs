@@ -35,7 +35,7 @@ pub async fn create(base: &Utf8Path, path: &Utf8Path, runner: &dyn ToolRunner) -
 ///
 /// # Errors
 /// The system's error.
-pub fn has_its_data_elsewhere(disk: &Utf8Path) -> std::io::Result<bool> {
+pub fn has_external_data_file(disk: &Utf8Path) -> std::io::Result<bool> {
     use std::io::Read as _;
     let mut header = Vec::new();
     std::fs::File::open(disk)?.take(80).read_to_end(&mut header)?;
@@ -60,7 +60,7 @@ mod tests {
         let is_elsewhere = |features: u8| {
             let header = [b"QFI\xfb".as_slice(), &[0; 75], &[features]].concat();
             std::fs::write(file.path(), header).unwrap();
-            has_its_data_elsewhere(Utf8Path::from_path(file.path()).unwrap()).unwrap()
+            has_external_data_file(Utf8Path::from_path(file.path()).unwrap()).unwrap()
         };
         assert_eq!([0, 1, 4, 5].map(is_elsewhere), [false, false, true, true]);
     }

@@ -207,8 +207,8 @@ fn paths_outside_the_recipe_folder_are_rejected() {
     let absolute = inner.join("sub/motd");
     for path in ["/etc/passwd", "../secret", "sub/../../secret", "link", "up/secret", absolute.as_str()] {
         let error = source(path).unwrap_err().to_string();
-        for words in ["r.yaml:5:13:", path, "it leads out of the folder", "in the recipe's own folder or below it"] {
-            assert!(error.contains(words), "{path}: {words} is not in {error}");
+        for expected in ["r.yaml:5:13:", path, "it leads out of the folder", "in the recipe's own folder or below it"] {
+            assert!(error.contains(expected), "{path}: {expected} is not in {error}");
         }
     }
     let error = source("missing").unwrap_err().to_string();

@@ -43,7 +43,7 @@ pub(crate) struct Missing {
     /// The loader, the library or the symbol version, for messages.
     pub(crate) what: String,
     /// What to do about it, such as which package to add.
-    pub(crate) mend: String,
+    pub(crate) remedy: String,
 }
 
 impl Needs {
@@ -95,26 +95,26 @@ impl Needs {
         let has = |path: &str| tree.has(path) || tree.has(&format!("usr{path}")) || added_paths.contains(&path);
         if !has(interpreter) {
             let name = interpreter.rsplit('/').next().unwrap_or_default();
-            let mend = if name.starts_with("ld-musl-") {
+            let remedy = if name.starts_with("ld-musl-") {
                 "add musl to `packages`, or link it statically"
             } else {
                 "link it statically, or for Debian's loader"
             };
-            return Ok(Some(Missing { what: format!("the loader {interpreter}"), mend: mend.to_owned() }));
+            return Ok(Some(Missing { what: format!("the loader {interpreter}"), remedy: remedy.to_owned() }));
         }
         let is_added = |name: &str| added_paths.iter().any(|path| path.rsplit('/').next() == Some(name));
         for library in &self.libraries {
             if tree.find(library).is_none() && !is_added(library) {
-                let mend = format!("add {} to `packages`", package_of(library));
-                return Ok(Some(Missing { what: library.clone(), mend }));
+                let remedy = format!("add {} to `packages`", package_of(library));
+                return Ok(Some(Missing { what: library.clone(), remedy }));
             }
         }
         for (library, version) in &self.versions {
             let Some(content) = tree.find(library).map(|path| tree.read(path)).transpose()?.flatten() else { continue };
             let defined = format!("\0{version}\0");
             if !is_added(library) && !content.windows(defined.len()).any(|text| text == defined.as_bytes()) {
-                let mend = "build it on that release of Debian or an earlier one, or link it statically".to_owned();
-                return Ok(Some(Missing { what: format!("{version} of {library}, which is older there"), mend }));
+                let remedy = "build it on that release of Debian or an earlier one, or link it statically".to_owned();
+                return Ok(Some(Missing { what: format!("{version} of {library}, which is older there"), remedy }));
             }
         }
         Ok(None)
@@ -176,15 +176,15 @@ mod tests {
         let (loader, libc) = ("usr/lib64/ld-linux-x86-64.so.2", "usr/lib/x86_64-linux-gnu/libc.so.6");
         let missing = |files: &[(&str, &str)], added_paths: &[&str]| {
             let missing = needs.missing(&tree(&dir, files), added_paths).unwrap();
-            missing.map(|missing| format!("{}: {}", missing.what, missing.mend))
+            missing.map(|missing| format!("{}: {}", missing.what, missing.remedy))
         };
-        let told = missing(&[(libc, "")], &[]).unwrap();
-        assert!(told.starts_with("the loader /lib64/ld-linux-x86-64.so.2: link it statically"), "{told}");
-        let told = missing(&[(loader, ""), (libc, "")], &[]).unwrap();
-        assert_eq!(told, "libsqlite3.so.0: add libsqlite3-0 to `packages`");
+        let message = missing(&[(libc, "")], &[]).unwrap();
+        assert!(message.starts_with("the loader /lib64/ld-linux-x86-64.so.2: link it statically"), "{message}");
+        let message = missing(&[(loader, ""), (libc, "")], &[]).unwrap();
+        assert_eq!(message, "libsqlite3.so.0: add libsqlite3-0 to `packages`");
         let own = &["/opt/lib/libsqlite3.so.0"];
-        let told = missing(&[(loader, ""), (libc, "\0GLIBC_2.36\0")], own).unwrap();
-        assert!(told.starts_with("GLIBC_2.38 of libc.so.6, which is older there: build it on"), "{told}");
+        let message = missing(&[(loader, ""), (libc, "\0GLIBC_2.36\0")], own).unwrap();
+        assert!(message.starts_with("GLIBC_2.38 of libc.so.6, which is older there: build it on"), "{message}");
         assert_eq!(missing(&[(loader, ""), (libc, "\0GLIBC_2.38\0")], own), None);
     }
 

@@ -32,14 +32,14 @@ pub enum StandinPlace {
     /// A file of this host.
     File(Utf8PathBuf),
     /// Embedded in this program, which writes it into the cache when it is needed.
-    Inside,
+    Embedded,
 }
 
 impl std::fmt::Display for StandinPlace {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(path) => write!(f, "{path}"),
-            Self::Inside => f.write_str("inside this program"),
+            Self::Embedded => f.write_str("inside this program"),
         }
     }
 }
@@ -69,7 +69,7 @@ fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_embedded: b
         .and_then(|exe| exe.parent().map(|folder| folder.join(STANDIN_NAME)));
     match beside {
         Some(path) if path.is_file() => Ok(StandinPlace::File(path)),
-        _ if has_embedded => Ok(StandinPlace::Inside),
+        _ if has_embedded => Ok(StandinPlace::Embedded),
         Some(path) => Err(K3sError::StandinMissing { looked: path.into_string() }),
         None => Err(K3sError::StandinMissing { looked: format!("{STANDIN_NAME} beside the harness") }),
     }
@@ -82,7 +82,7 @@ fn find_in(env: Option<String>, exe: Option<std::path::PathBuf>, has_embedded: b
 pub(crate) fn file(cache: &Utf8Path) -> Result<Utf8PathBuf, K3sError> {
     match find()? {
         StandinPlace::File(path) => Ok(path),
-        StandinPlace::Inside => write_to_cache(EMBEDDED.unwrap_or_default(), cache),
+        StandinPlace::Embedded => write_to_cache(EMBEDDED.unwrap_or_default(), cache),
     }
 }
 
@@ -171,7 +171,7 @@ mod tests {
             error.contains("ci/build") && error.contains("cargo install --locked --git URL k3s-standin"),
             "{error}"
         );
-        assert_eq!(find_in(None, Some(exe.clone()), true).unwrap(), StandinPlace::Inside);
+        assert_eq!(find_in(None, Some(exe.clone()), true).unwrap(), StandinPlace::Embedded);
 
         fs::write(dir.path().join(STANDIN_NAME), "x").unwrap();
         let beside = find_in(None, Some(exe), true).unwrap();

@@ -55,7 +55,7 @@ pub enum Error {
         /// What prevents it.
         what: String,
         /// How to fix it.
-        mend: &'static str,
+        remedy: &'static str,
     },
     /// QEMU or the Linux kernel is too old: it lacks something that this crate needs.
     #[error("{what}")]
@@ -63,7 +63,7 @@ pub enum Error {
         /// Which of them, and what it lacks.
         what: String,
         /// The oldest version that has it.
-        mend: &'static str,
+        remedy: &'static str,
     },
     /// A NIC did not get its port of a switch.
     #[error("VM {vm}: NIC {nic} is not plugged in: {what}")]
@@ -175,9 +175,9 @@ pub enum Error {
 impl Error {
     /// How to fix the cause, if known.
     #[must_use]
-    pub fn mend(&self) -> Option<&'static str> {
+    pub fn remedy(&self) -> Option<&'static str> {
         match self {
-            Self::NotConfined { mend, .. } | Self::TooOld { mend, .. } => Some(mend),
+            Self::NotConfined { remedy, .. } | Self::TooOld { remedy, .. } => Some(remedy),
             Self::Spawn { source, .. } => match source.raw_os_error().map(Errno::from_raw) {
                 Some(Errno::EPERM) => {
                     Some("a seccomp profile that allows close_range(2), as newer container runtimes have it")
@@ -198,12 +198,12 @@ mod tests {
 
     #[test]
     fn spawn_hints_distinguish_permission_from_process_limit() {
-        let mend = |errno: Errno| {
+        let remedy = |errno: Errno| {
             let (name, program) = ("vm".to_owned(), "qemu-system-x86_64".to_owned());
-            Error::Spawn { name, program, source: errno.into() }.mend()
+            Error::Spawn { name, program, source: errno.into() }.remedy()
         };
-        assert!(mend(Errno::EPERM).unwrap().contains("seccomp"));
-        assert!(mend(Errno::EAGAIN).unwrap().contains("--pids-limit"));
-        assert_eq!(mend(Errno::ENOEXEC), None);
+        assert!(remedy(Errno::EPERM).unwrap().contains("seccomp"));
+        assert!(remedy(Errno::EAGAIN).unwrap().contains("--pids-limit"));
+        assert_eq!(remedy(Errno::ENOEXEC), None);
     }
 }

@@ -25,7 +25,7 @@ impl Vm {
     ///
     /// # Errors
     /// As [`Vm::execute`].
-    pub async fn ssh_connections_taken(&self) -> Result<usize, Error> {
+    pub async fn ssh_connections_accepted(&self) -> Result<usize, Error> {
         let answer = self.execute("human-monitor-command", json!({ "command-line": "info usernet" })).await?;
         Ok(taken_connections(answer.as_str().unwrap_or_default(), 22))
     }

@@ -145,7 +145,7 @@ fn open_reopenable(path: &Utf8Path, is_other_user: bool) -> Result<File, Error> 
     let file = open(OpenOptions::new().read(true), path)?;
     if is_other_user && !readable_by_all(&file).map_err(io_error("look at", path))? {
         let what = format!("QEMU does not run as root, and {path} can be read by its owner alone");
-        return Err(Error::NotConfined { what, mend: "chmod a+r that file" });
+        return Err(Error::NotConfined { what, remedy: "chmod a+r that file" });
     }
     Ok(file)
 }

@@ -127,10 +127,10 @@ impl Vm {
         unix::claim(&spec.qmp_socket).await?;
         let QemuFiles { numbers, mut fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?).await?;
         fds.extend(ram);
-        let mut words = argv_handed_over(&spec, &numbers).into_iter();
-        let program = words.next().unwrap_or_default();
-        let words = words.chain(options);
-        let mut command = CommandSpec::new(format!("qemu {}", spec.name), program).args(words);
+        let mut argv = argv_handed_over(&spec, &numbers).into_iter();
+        let program = argv.next().unwrap_or_default();
+        let argv = argv.chain(options);
+        let mut command = CommandSpec::new(format!("qemu {}", spec.name), program).args(argv);
         command.stderr = Sink::FileAndTail {
             path: spec.stderr_log.clone(),
             file_max_bytes: STDERR_LOG_MAX_BYTES,
@@ -294,7 +294,7 @@ pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
     if let Some(line) = stderr.lines().find(|line| line.contains("-action: invalid option")) {
         return Some(Error::TooOld {
             what: format!("this QEMU is too old: {}", line.trim()),
-            mend: "QEMU 6.0 or later",
+            remedy: "QEMU 6.0 or later",
         });
     }
     let line = stderr
@@ -302,7 +302,7 @@ pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
         .find(|line| line.contains("-sandbox") || line.contains("seccomp") || line.contains("'sandbox'"))?;
     Some(Error::NotConfined {
         what: line.trim().to_owned(),
-        mend: "a QEMU built with seccomp, as Debian's qemu-system-x86 is, on a kernel with CONFIG_SECCOMP_FILTER",
+        remedy: "a QEMU built with seccomp, as Debian's qemu-system-x86 is, on a kernel with CONFIG_SECCOMP_FILTER",
     })
 }
 
@@ -388,11 +388,11 @@ mod tests {
         for message in missing {
             let error = unfit_qemu(&format!("{message}\n")).unwrap();
             assert_eq!(error.to_string(), format!("QEMU cannot be confined: {message}"));
-            assert!(error.mend().is_some());
+            assert!(error.remedy().is_some());
         }
         let old = unfit_qemu("qemu-system-x86_64: -action: invalid option\n").unwrap();
         assert_eq!(old.to_string(), "this QEMU is too old: qemu-system-x86_64: -action: invalid option");
-        assert_eq!(old.mend(), Some("QEMU 6.0 or later"));
+        assert_eq!(old.remedy(), Some("QEMU 6.0 or later"));
         assert!(unfit_qemu("qemu: could not load kernel\n").is_none());
     }
 

@@ -52,9 +52,9 @@ fn spec(accel: Accel) -> VmSpec {
 }
 
 /// Puts each option with its value on a line of its own, for people to read.
-fn lines(words: Vec<String>) -> String {
+fn lines(argv: Vec<String>) -> String {
     let mut text = String::new();
-    for word in words {
+    for word in argv {
         let separator = if word.starts_with('-') && !text.is_empty() {
             "\n"
         } else if text.is_empty() {

@@ -142,7 +142,7 @@ fn unix_sockets(pid: u32) -> Vec<String> {
     let table = std::fs::read_to_string("/proc/net/unix").unwrap();
     let path_of = |inode: &str| {
         let line = table.lines().map(|line| line.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>());
-        let found = line.into_iter().find(|words| words.get(6) == Some(&inode))?;
+        let found = line.into_iter().find(|fields| fields.get(6) == Some(&inode))?;
         Some(found.get(7).copied().unwrap_or_default().to_owned())
     };
     let fds = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().filter_map(Result::ok);

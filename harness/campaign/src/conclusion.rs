@@ -235,13 +235,13 @@ fn group_by_kind(failures: &[(u32, &Try)]) -> Vec<FailureKind> {
 }
 
 /// Replaces all numbers, hexadecimal ones included, by `#`, so that `after 12.3 s` and `after 40.1 s` are the same.
-fn without_numbers(words: &str) -> String {
+fn without_numbers(message: &str) -> String {
     let masked = |word: &str| {
         let is_number = word.contains(|c: char| c.is_ascii_digit())
             && word.chars().all(|c| c.is_ascii_hexdigit() || ".:,-x%s".contains(c));
         if is_number { "#".to_owned() } else { word.replace(|c: char| c.is_ascii_digit(), "#") }
     };
-    words.split_whitespace().map(masked).collect::<Vec<_>>().join(" ")
+    message.split_whitespace().map(masked).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

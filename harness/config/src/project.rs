@@ -152,7 +152,7 @@ impl Project {
 
     /// Builds an error that points at a value in the file.
     #[must_use]
-    pub fn wrong(&self, path: &[Segment], message: impl Into<String>) -> YamlError {
+    pub fn error_at(&self, path: &[Segment], message: impl Into<String>) -> YamlError {
         let file = self.file.as_ref().map_or(FILE_NAME, |file| file.as_str());
         YamlError::at(&self.text, file, path, message)
     }
@@ -165,8 +165,8 @@ impl Project {
     pub fn quarantine_of(&self, test: &str, is_command: bool, today: Date) -> Result<Vec<Quarantine>, Error> {
         if let Some((index, entry)) = self.entries_of(test, is_command).find(|(_, entry)| entry.is_expired(today)) {
             let Quarantine { owner, tracker, expires, .. } = entry;
-            let message = format!("the quarantine of {} ended with {expires}: {owner}, {tracker}", entry.what());
-            let error = self.wrong(&path(index, Some("expires")), message);
+            let message = format!("the quarantine of {} ended with {expires}: {owner}, {tracker}", entry.label());
+            let error = self.error_at(&path(index, Some("expires")), message);
             return Err(error.expected("a later day if the failure is not fixed yet, or no entry if it is").into());
         }
         Ok(self.quarantine_in_force(test, is_command, today))
@@ -197,7 +197,7 @@ fn read_short(path: &Utf8Path) -> io::Result<Option<String>> {
     match read_document(path) {
         Ok(text) => {
             let key = first_key(&text);
-            if let Some(meant) = KEYS.iter().find(|known| yaml::is_slip(key, known)) {
+            if let Some(meant) = KEYS.iter().find(|known| yaml::is_typo(key, known)) {
                 return Err(io::Error::other(format!("it begins with `{key}`, did you mean `{meant}`?")));
             }
             let is_ours = KEYS.contains(&key);

@@ -62,7 +62,7 @@ impl Quarantine {
     /// Whether the entry covers this failure. `is_of_test` is false if the environment or the harness is to blame: only
     /// an entry that names its mode covers such a failure.
     #[must_use]
-    pub fn names(&self, test: &str, mode: Option<&str>, is_of_test: bool) -> bool {
+    pub fn covers(&self, test: &str, mode: Option<&str>, is_of_test: bool) -> bool {
         self.name() == test
             && match &self.mode {
                 Some(named) => mode.is_some_and(|mode| mode.eq_ignore_ascii_case(named)),
@@ -72,7 +72,7 @@ impl Quarantine {
 
     /// The test, and the failure mode if one is named: `smoke`, `smoke (FM-1)`.
     #[must_use]
-    pub fn what(&self) -> String {
+    pub fn label(&self) -> String {
         let mode = self.mode.as_ref().map_or_else(String::new, |mode| format!(" ({mode})"));
         format!("{}{mode}", self.name())
     }

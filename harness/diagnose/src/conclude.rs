@@ -13,7 +13,7 @@ impl Session {
     pub(super) fn conclude(mut self) -> Result<Diagnosis, Error> {
         let context = self.context();
         if self.notes.has_lost_log {
-            self.classifier.lose_log();
+            self.classifier.mark_log_incomplete();
         }
         let verdict = self.verdict(&context);
         let mut notes = self.notes.into_texts();
@@ -38,7 +38,7 @@ impl Session {
             1 => notes.push("one file is empty".to_owned()),
             n => notes.push(format!("{n} files are empty")),
         }
-        let last_lines = verdict.last_words.iter().flat_map(|words| &words.lines).map(|line| &line.text);
+        let last_lines = verdict.last_words.iter().flat_map(|tail| &tail.lines).map(|line| &line.text);
         if verdict.evidence.iter().map(|line| &line.text).chain(last_lines).any(|text| text.contains('\u{fffd}')) {
             notes.push(
                 "some letters are shown as \u{fffd}: a log is neither in UTF-8 nor in UTF-16; `iconv -f WINDOWS-1252 -t UTF-8 LOG` may help"

@@ -17,7 +17,7 @@ const OPEN_MAX: usize = 64;
 
 /// The larger files read so far, keyed by a hash of their size and start. Files are only hashed in full if their keys
 /// match.
-pub(super) struct Seen {
+pub(super) struct SeenFiles {
     files: HashMap<u64, Vec<SeenFile>>,
     count: usize,
     count_max: usize,
@@ -35,7 +35,7 @@ enum Content {
     Hashed([u8; 32]),
 }
 
-impl Seen {
+impl SeenFiles {
     /// Remembers up to this many files.
     pub(super) fn new(count_max: usize) -> Self {
         Self { files: HashMap::new(), count: 0, count_max, open: 0 }
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn duplicates_must_match_to_the_last_byte() {
         let dir = tempfile::tempdir().unwrap();
-        let mut seen = Seen::new(1000);
+        let mut seen = SeenFiles::new(1000);
         let mut find_duplicate = |name: &str, bytes: &[u8]| {
             let file = file(&dir, name, bytes);
             seen.find_duplicate(name, &file, &bytes[..HEAD_BYTES.min(bytes.len())])

@@ -83,7 +83,7 @@ const OTHERS_MAX: usize = 5;
 
 /// The input for a drafted mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Picked {
+pub struct DraftInput {
     /// The proposed name of the failure.
     pub name: String,
     /// The lines, with their numbers in the log.
@@ -128,7 +128,7 @@ impl Wanted {
 /// # Errors
 ///
 /// Returns [`DraftError`] if there is no such line, or the catalogue already explains the log.
-pub fn lines_of(log: &Utf8Path, picked: &[u64], catalogue: &Catalogue) -> Result<Picked, DraftError> {
+pub fn lines_of(log: &Utf8Path, picked: &[u64], catalogue: &Catalogue) -> Result<DraftInput, DraftError> {
     if picked.is_empty() {
         return pick_last_error(log, catalogue);
     }
@@ -146,10 +146,10 @@ pub fn lines_of(log: &Utf8Path, picked: &[u64], catalogue: &Catalogue) -> Result
         return Err(DraftError::NoLine { path: log.to_owned(), line: *line });
     }
     let name = found.first().map(|(_, line)| line.clone()).unwrap_or_default();
-    Ok(Picked { name, lines: found })
+    Ok(DraftInput { name, lines: found })
 }
 
-fn pick_last_error(log: &Utf8Path, catalogue: &Catalogue) -> Result<Picked, DraftError> {
+fn pick_last_error(log: &Utf8Path, catalogue: &Catalogue) -> Result<DraftInput, DraftError> {
     let input = [Input::Path(log.as_std_path().to_owned())];
     let diagnosis = diagnose(&input, catalogue, &Limits::default()).map_err(DraftError::Diagnose)?;
     let verdict = diagnosis.verdict;
@@ -175,7 +175,7 @@ fn pick_last_error(log: &Utf8Path, catalogue: &Catalogue) -> Result<Picked, Draf
             others: others.split_off(first),
         });
     }
-    Ok(Picked { name: verdict.name.clone(), lines: vec![(line.line, line.text.clone())] })
+    Ok(DraftInput { name: verdict.name.clone(), lines: vec![(line.line, line.text.clone())] })
 }
 
 /// Writes the mode to `DIR/id.yaml` and returns that path.

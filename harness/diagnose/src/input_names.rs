@@ -12,10 +12,10 @@ use crate::tree::printable_name;
 pub fn names_of(paths: &[&Path]) -> Vec<String> {
     let parts_of = |path: &Path| -> (Vec<String>, usize) {
         let is_folder = path.is_dir();
-        let whole = if is_folder { fs::canonicalize(path).unwrap_or_default() } else { path.to_owned() };
+        let full_path = if is_folder { fs::canonicalize(path).unwrap_or_default() } else { path.to_owned() };
         let normal =
             |part| if let Component::Normal(part) = part { Some(part.to_string_lossy().into_owned()) } else { None };
-        (whole.components().filter_map(normal).collect(), if is_folder { 1 } else { 3 })
+        (full_path.components().filter_map(normal).collect(), if is_folder { 1 } else { 3 })
     };
     let mut inputs: Vec<(Vec<String>, usize)> = paths.iter().map(|path| parts_of(path)).collect();
     loop {

@@ -30,11 +30,11 @@ use std::rc::Rc;
 
 use verdict::{Catalogue, Classifier, SourceKind, Verdict};
 
-pub use draft::{DraftError, Picked, lines_of, write_draft};
+pub use draft::{DraftError, DraftInput, lines_of, write_draft};
 pub use input_names::names_of;
 pub use limits::Limits;
 
-use copies::Seen;
+use copies::SeenFiles;
 use draft::Wanted;
 use file_type::{FileType, HEAD_BYTES, head_of_file};
 use limits::{Bound, LenientReader};
@@ -165,7 +165,7 @@ struct Session {
     run_ids: Vec<String>,
     /// Number of archive members visited, read or not. Files in folders do not count, since the user put them there.
     archive_members_visited: usize,
-    seen: Seen,
+    seen: SeenFiles,
     /// Paths of files in folders, by size. Used to detect an archive next to its extracted contents.
     on_disk: HashMap<u64, Vec<String>>,
     /// Lines to extract from a log. If set, logs are not passed to the classifier.
@@ -186,7 +186,7 @@ impl Session {
             runs: Vec::new(),
             run_ids: Vec::new(),
             archive_members_visited: 0,
-            seen: Seen::new(limits.files_max),
+            seen: SeenFiles::new(limits.files_max),
             on_disk: HashMap::new(),
             wanted: None,
         }
@@ -312,8 +312,8 @@ impl Session {
         self.runs.extend(runs.into_iter().map(run_context::Run::without_clocks));
     }
 
-    /// Whether a larger archive member also exists in a folder with the same path and size. As with [`Seen`], small
-    /// files are exempt, since two nodes may log the same few lines.
+    /// Whether a larger archive member also exists in a folder with the same path and size. As with [`SeenFiles`],
+    /// small files are exempt, since two nodes may log the same few lines.
     fn is_unpacked(&self, member: &Member) -> bool {
         let alike = self.on_disk.get(&member.bytes).filter(|_| member.bytes > HEAD_BYTES as u64);
         alike.is_some_and(|paths| paths.iter().any(|path| Path::new(path).ends_with(&member.path)))

@@ -224,7 +224,7 @@ impl Run {
     /// Evidence lines for guest clocks that were skewed, worded as the harness logs them.
     pub(super) fn clocks_off(&self) -> impl Iterator<Item = Evidence> + '_ {
         self.clocks.iter().filter_map(|(node, clock)| {
-            let text = clock.off(node)?;
+            let text = clock.offset_warning(node)?;
             Some(Evidence::new(Some(node), verdict::Source::harness(), Some(clock.measured_at), text))
         })
     }

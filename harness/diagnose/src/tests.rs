@@ -109,7 +109,7 @@ fn a_log_that_was_copied_from_a_screen_gives_the_same_answer() {
 
 #[test]
 fn bad_input_gets_an_answer_or_a_clear_error() {
-    let whole = gz(format!("{}{FM2}", "filler line\n".repeat(50_000)).as_bytes());
+    let intact = gz(format!("{}{FM2}", "filler line\n".repeat(50_000)).as_bytes());
     let early = gz(format!(
         "{FM2}{}",
         (0..40_000).map(|n: u32| format!("{}\n", n.wrapping_mul(2_654_435_761))).collect::<String>()
@@ -122,12 +122,12 @@ fn bad_input_gets_an_answer_or_a_clear_error() {
     corrupt_zip[end..].fill(0xee);
     assert_eq!(show("e", b""), "error: nothing to read: the input is empty");
     assert_eq!(show("e.gz", &gz(b"")), "error: nothing to read: the input is empty");
-    assert!(show("x.gz", &whole[..12]).starts_with("error: nothing to read:\nx.gz: ends early: "));
+    assert!(show("x.gz", &intact[..12]).starts_with("error: nothing to read:\nx.gz: ends early: "));
     assert!(
         show("x.gz", &early[..early.len() / 2]).starts_with("FM-2 1 [\"x.gz: ends early: "),
         "what stands before is read"
     );
-    assert!(show("x.gz", &whole[..whole.len() - 9]).contains("x.gz: ends early: "));
+    assert!(show("x.gz", &intact[..intact.len() - 9]).contains("x.gz: ends early: "));
     assert!(show("x.zst", &zstd[..zstd.len() - 3]).contains("x.zst: ends early: "));
     assert!(show("prog", b"\x7fELF\x02\x01").ends_with("prog: not read: it is a program"));
     assert!(show("zeros", &[0; 4096]).ends_with("zeros: not read: it is binary"));

@@ -39,17 +39,17 @@ pub fn uptime(output: &GuestOutput) -> Result<Duration, Refused> {
 
 /// Reads `12.34`. Digits beyond microseconds are dropped.
 fn seconds(text: &str) -> Option<Duration> {
-    let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-    let whole = digits(whole)?.parse().ok().filter(|&seconds: &u64| seconds < UPTIME_MAX_S)?;
-    Some(Duration::from_secs(whole) + Duration::from_micros(micros(part)?))
+    let (whole_seconds, part) = text.split_once('.').unwrap_or((text, "0"));
+    let whole_seconds = digits(whole_seconds)?.parse().ok().filter(|&seconds: &u64| seconds < UPTIME_MAX_S)?;
+    Some(Duration::from_secs(whole_seconds) + Duration::from_micros(micros(part)?))
 }
 
 /// Reads seconds since the epoch: `1795228350.123456`.
 fn time_of_day(text: &str) -> Option<Timestamp> {
     let (seconds, part) = text.split_once(['.', ','])?;
-    let whole = digits(seconds.strip_prefix('-').unwrap_or(seconds))?.parse::<i64>().ok()?;
-    let whole = if seconds.starts_with('-') { -whole } else { whole };
-    let all = whole.checked_mul(1_000_000)?.checked_add(i64::try_from(micros(part)?).ok()?)?;
+    let whole_seconds = digits(seconds.strip_prefix('-').unwrap_or(seconds))?.parse::<i64>().ok()?;
+    let whole_seconds = if seconds.starts_with('-') { -whole_seconds } else { whole_seconds };
+    let all = whole_seconds.checked_mul(1_000_000)?.checked_add(i64::try_from(micros(part)?).ok()?)?;
     Timestamp::from_microsecond(all).ok()
 }
 

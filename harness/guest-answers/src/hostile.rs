@@ -98,7 +98,7 @@ proptest! {
         });
         let entry = JournalEntry::parse(fields.to_string().as_bytes()).unwrap();
         prop_assert!(!matches!(entry.origin(), Origin::Systemd | Origin::Kernel));
-        let who = entry.who();
+        let who = entry.display_name();
         check_message(&who)?;
         prop_assert!(!who.is_empty() && !who.contains([' ', '[', ':']), "{who:?}");
     }

@@ -76,7 +76,7 @@ pub struct JournalEntry {
     pub monotonic_us: u64,
     /// For systemd's entries, the unit they are about (`UNIT`). Otherwise, the unit that wrote it (`_SYSTEMD_UNIT`).
     pub unit: Option<String>,
-    /// `SYSLOG_IDENTIFIER`: what the writer calls itself. See [`JournalEntry::who`].
+    /// `SYSLOG_IDENTIFIER`: what the writer calls itself. See [`JournalEntry::display_name`].
     pub identifier: Option<String>,
     /// The process that wrote it.
     pub pid: Option<u32>,
@@ -177,7 +177,7 @@ impl JournalEntry {
     ///
     /// Only systemd and the kernel are shown as `systemd` and `kernel`. No guest program is shown under the name of a
     /// host program (QEMU, the switches, this harness). The name is always one word.
-    pub fn who(&self) -> String {
+    pub fn display_name(&self) -> String {
         match &self.origin {
             Origin::Systemd => "systemd".to_owned(),
             Origin::Kernel => "kernel".to_owned(),
@@ -249,7 +249,7 @@ pub struct Exits {
 
 impl Exits {
     /// Whether this entry is the first to show that the program of `unit` has exited.
-    pub fn take(&mut self, entry: &JournalEntry, unit: &str) -> bool {
+    pub fn observe(&mut self, entry: &JournalEntry, unit: &str) -> bool {
         if entry.process_exited(unit) {
             self.exit_seen = true;
             return true;

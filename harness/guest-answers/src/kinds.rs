@@ -197,7 +197,7 @@ pub fn has_definition_named(body: &[u8], group: Option<&str>, word: &str) -> Res
 ///
 /// # Errors
 /// Names the malformed field.
-pub fn has_own_server(body: &[u8]) -> Result<bool, Refused> {
+pub fn is_aggregated(body: &[u8]) -> Result<bool, Refused> {
     json::read(body).map(|ApiService { spec }| spec.service.is_some())
 }
 
@@ -263,7 +263,7 @@ mod tests {
 
     #[test]
     fn an_aggregated_server_has_a_service() {
-        let own = |spec: Value| has_own_server(json!({ "spec": spec }).to_string().as_bytes()).unwrap();
+        let own = |spec: Value| is_aggregated(json!({ "spec": spec }).to_string().as_bytes()).unwrap();
         assert!(own(json!({"service": {"name": "metrics-server", "namespace": "kube-system"}})));
         assert!(!own(json!({"group": "example.com"})) && !own(json!({"service": null})));
     }

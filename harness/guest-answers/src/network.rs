@@ -147,12 +147,12 @@ impl Answer {
     }
 }
 
-fn missing_interface(words: &str, can_be_missing: &[String]) -> Result<String, Refused> {
+fn missing_interface(reported: &str, can_be_missing: &[String]) -> Result<String, Refused> {
     can_be_missing
         .iter()
-        .find(|entry| *entry == words)
+        .find(|entry| *entry == reported)
         .cloned()
-        .ok_or_else(|| expected("what is missing", "something of the plan", words.as_bytes()))
+        .ok_or_else(|| expected("what is missing", "something of the plan", reported.as_bytes()))
 }
 
 fn set_once<T>(

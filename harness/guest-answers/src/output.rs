@@ -1,7 +1,7 @@
 //! [`GuestOutput`]: the bytes that a command in a guest has printed.
 //!
 //! Other crates only get values that a parser of this crate has validated, or text made safe for a message or a record.
-//! Only [`GuestOutput::pieces`] exposes unchecked bytes.
+//! Only [`GuestOutput::split_nul`] exposes unchecked bytes.
 
 use std::borrow::Cow;
 
@@ -71,7 +71,7 @@ impl GuestOutput {
     }
 
     /// Splits the output at NUL bytes, which separate several files or names. The pieces are unchecked.
-    pub fn pieces(&self) -> Vec<&[u8]> {
+    pub fn split_nul(&self) -> Vec<&[u8]> {
         self.0.split(|&byte| byte == 0).collect()
     }
 

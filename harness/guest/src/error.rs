@@ -133,7 +133,7 @@ pub enum GuestError {
 
 impl GuestError {
     /// The connection was lost under a command.
-    pub(super) fn lost(node: &str, command: &str, reason: String) -> Self {
+    pub(super) fn connection_lost(node: &str, command: &str, reason: String) -> Self {
         Self::ConnectionLost { node: node.to_owned(), during: format!("under `{}`", brief(command)), reason }
     }
 
@@ -164,7 +164,7 @@ impl GuestError {
     }
 
     /// Whether the guest timed out or was not connected. The next attempt opens a new connection if needed.
-    pub fn was_away(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, GuestError::Deadline { .. } | GuestError::ConnectionLost { .. } | GuestError::Unreachable { .. })
     }
 }

@@ -58,7 +58,7 @@ impl ExecOutput {
     }
 
     /// `exited 1`, `was killed by signal KILL`, or `ended without a status`.
-    pub fn how(&self) -> String {
+    pub fn describe_exit(&self) -> String {
         match (&self.status, &self.signal) {
             (Some(status), _) => format!("exited {status}"),
             (None, Some(signal)) => format!("was killed by signal {signal}"),
@@ -141,7 +141,7 @@ impl Guest {
         let limit_bytes = files.iter().map(|(_, max_bytes)| max_bytes + 2).sum();
         let output = self.exec_with(&command, None, limit_bytes, deadline).await?;
         let output = self.succeeded(&format!("read {paths}"), output)?;
-        let mut texts = output.stdout.pieces();
+        let mut texts = output.stdout.split_nul();
         let too_long = files.iter().zip(&texts).find(|((_, max_bytes), text)| text.len() > max_bytes + 1);
         if let Some(((path, limit_bytes), _)) = too_long {
             let (node, what) = (self.node().to_owned(), path.clone());
@@ -203,7 +203,7 @@ impl Guest {
         Err(GuestError::Failed {
             node: self.node().to_owned(),
             command: brief(command),
-            how: output.how(),
+            how: output.describe_exit(),
             status: output.status,
             stderr_tail: output.output_tail(STDERR_TAIL_BYTES),
         })
@@ -264,7 +264,9 @@ impl Guest {
                     (output.status, output.signal) = (status, signal);
                     return Ok(());
                 }
-                Next::End(StreamEnd::Lost { reason }) => return Err(GuestError::lost(self.node(), command, reason)),
+                Next::End(StreamEnd::Lost { reason }) => {
+                    return Err(GuestError::connection_lost(self.node(), command, reason));
+                }
             }
         }
     }
@@ -275,7 +277,7 @@ impl Guest {
         session.exec(command).await.map_err(|_| GuestError::ConnectionLost {
             node: self.node().to_owned(),
             during: format!("before `{}`", brief(command)),
-            reason: session.lost(),
+            reason: session.loss_reason(),
         })?;
         Ok(session)
     }

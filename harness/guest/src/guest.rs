@@ -126,7 +126,11 @@ impl Guest {
     }
 
     /// As [`Guest::connect`], but `seen` says when the guest's network is up and when it has accepted a connection.
-    pub async fn connect_seen(target: SshTarget, deadline: Duration, seen: &BootSignals) -> Result<Guest, GuestError> {
+    pub async fn connect_with_signals(
+        target: SshTarget,
+        deadline: Duration,
+        seen: &BootSignals,
+    ) -> Result<Guest, GuestError> {
         let connection = wait_for_ssh::until(&target, Instant::now() + deadline, Some(seen)).await?;
         Ok(Guest::over(target, Some(connection)))
     }

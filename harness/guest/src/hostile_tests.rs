@@ -38,7 +38,7 @@ async fn a_guest_cannot_open_channels_to_the_harness() {
     let config = Arc::new(server::Config { keys: vec![host.private().unwrap()], ..server::Config::default() });
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let (refused, mut told) = mpsc::channel(1);
+    let (refused, mut refusals) = mpsc::channel(1);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let opener = Opener { refused: refused.clone() };
@@ -58,6 +58,6 @@ async fn a_guest_cannot_open_channels_to_the_harness() {
     };
     // Either result will do: the login succeeds, or the connection is lost before the client hears of that.
     let guest = Guest::connect(target, Duration::from_secs(2)).await;
-    assert_eq!(tokio::time::timeout(LONG, told.recv()).await.unwrap(), Some(true), "a channel was taken");
+    assert_eq!(tokio::time::timeout(LONG, refusals.recv()).await.unwrap(), Some(true), "a channel was taken");
     drop(guest);
 }

@@ -102,7 +102,9 @@ impl Guest {
                 Next::Output(StdStream::Stderr, data) => {
                     write(stderr, &data).await.map_err(local("writing the error output"))?;
                 }
-                Next::End(StreamEnd::Lost { reason }) => return Err(GuestError::lost(self.node(), command, reason)),
+                Next::End(StreamEnd::Lost { reason }) => {
+                    return Err(GuestError::connection_lost(self.node(), command, reason));
+                }
                 Next::End(exited) => return Ok(exited),
             }
         }

@@ -36,14 +36,14 @@ async fn stopped_command_is_killed_and_can_be_awaited() {
         tokio::io::AsyncBufReadExt::read_line(&mut lines, &mut pid).await.unwrap();
         pid
     };
-    let (told, when_told) = tokio::sync::oneshot::channel::<()>();
+    let (release, released) = tokio::sync::oneshot::channel::<()>();
     let stop = async {
-        let _ = when_told.await;
+        let _ = released.await;
     };
     let piped = guest.pipe("echo $$; exec sleep 1000", None::<tokio::io::Empty>, &mut tx, &mut err, stop);
     let (ended, pid) = tokio::join!(piped, async {
         let pid = started.await;
-        told.send(()).unwrap();
+        release.send(()).unwrap();
         pid
     });
     guest.until_killed(&ended).await;

@@ -151,7 +151,7 @@ impl Session {
     }
 
     /// What ended the connection, for messages.
-    pub(super) fn lost(&self) -> String {
+    pub(super) fn loss_reason(&self) -> String {
         self.connection.ended()
     }
 
@@ -180,7 +180,7 @@ impl Session {
                 Some(ChannelMsg::Failure) => {
                     return Next::End(StreamEnd::Lost { reason: "the request to run the command was denied".into() });
                 }
-                None if self.exited.is_none() => return Next::End(StreamEnd::Lost { reason: self.lost() }),
+                None if self.exited.is_none() => return Next::End(StreamEnd::Lost { reason: self.loss_reason() }),
                 Some(ChannelMsg::Close) | None => {
                     self.finish();
                     return self.end();

@@ -19,7 +19,7 @@ const SSHD: &str = "/usr/sbin/sshd";
 /// How the test server treats a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Door {
+pub enum ConnectionMode {
     /// Given to sshd.
     Open,
     /// Accepted and closed at once, like a guest without sshd behind QEMU's forwarded port.
@@ -33,7 +33,7 @@ pub struct Sshd {
     pub addr: SocketAddr,
     pub host: KeyPair,
     pub identity: KeyPair,
-    door: Arc<AtomicU8>,
+    connection_mode: Arc<AtomicU8>,
     accepted: Arc<AtomicU64>,
     children: Arc<Mutex<Vec<Child>>>,
 }
@@ -41,10 +41,10 @@ pub struct Sshd {
 impl Sshd {
     pub fn start() -> Sshd {
         let host = generate_ed25519("test host").unwrap();
-        Sshd::start_with(host, Door::Open)
+        Sshd::start_with(host, ConnectionMode::Open)
     }
 
-    pub fn start_with(host: KeyPair, door: Door) -> Sshd {
+    pub fn start_with(host: KeyPair, connection_mode: ConnectionMode) -> Sshd {
         assert!(std::path::Path::new(SSHD).exists(), "{SSHD} is missing: apt-get install openssh-server");
         // sshd insists on its privilege separation directory when it runs as root.
         let _ = std::fs::create_dir_all("/run/sshd");
@@ -68,14 +68,14 @@ impl Sshd {
 
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
-        let door = Arc::new(AtomicU8::new(door as u8));
+        let connection_mode = Arc::new(AtomicU8::new(connection_mode as u8));
         let accepted = Arc::new(AtomicU64::new(0));
         let children = Arc::new(Mutex::new(Vec::new()));
         let sshd = Sshd {
             addr,
             host,
             identity,
-            door: Arc::clone(&door),
+            connection_mode: Arc::clone(&connection_mode),
             accepted: Arc::clone(&accepted),
             children: Arc::clone(&children),
             dir,
@@ -86,9 +86,9 @@ impl Sshd {
             for stream in listener.incoming() {
                 let Ok(stream) = stream else { return };
                 accepted.fetch_add(1, Ordering::SeqCst);
-                match door.load(Ordering::SeqCst) {
-                    n if n == Door::Refusing as u8 => drop(stream),
-                    n if n == Door::Silent as u8 => held.push(stream),
+                match connection_mode.load(Ordering::SeqCst) {
+                    n if n == ConnectionMode::Refusing as u8 => drop(stream),
+                    n if n == ConnectionMode::Silent as u8 => held.push(stream),
                     _ => {
                         let input = OwnedFd::from(stream.try_clone().unwrap());
                         let child = Command::new(SSHD)
@@ -107,8 +107,8 @@ impl Sshd {
         sshd
     }
 
-    pub fn set(&self, door: Door) {
-        self.door.store(door as u8, Ordering::SeqCst);
+    pub fn set(&self, connection_mode: ConnectionMode) {
+        self.connection_mode.store(connection_mode as u8, Ordering::SeqCst);
     }
 
     /// TCP connections so far.
@@ -166,7 +166,7 @@ impl Sshd {
 
 impl Drop for Sshd {
     fn drop(&mut self) {
-        self.set(Door::Refusing);
+        self.set(ConnectionMode::Refusing);
         self.kill_sessions();
         // Wakes the accepting thread, which holds the listener until its process ends otherwise.
         let _ = std::net::TcpStream::connect(self.addr);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::FutureExt as _;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::testing::{Door, Sshd};
+use super::testing::{ConnectionMode, Sshd};
 use super::*;
 
 pub(super) const LONG: Duration = Duration::from_secs(20);
@@ -47,7 +47,7 @@ async fn a_host_key_of_another_kind_is_a_mismatch() {
         private_openssh: key.to_openssh(russh::keys::ssh_key::LineEnding::LF).unwrap().to_string(),
         public_openssh: key.public_key().to_openssh().unwrap(),
     };
-    let sshd = Sshd::start_with(ecdsa, Door::Open);
+    let sshd = Sshd::start_with(ecdsa, ConnectionMode::Open);
     let mut target = sshd.target();
     target.host_key = generate_ed25519("pinned").unwrap().public().unwrap();
     let error = sshd.connect(target).await.unwrap_err();
@@ -110,8 +110,8 @@ async fn a_command_that_never_returns_ends_at_its_deadline_and_is_gone_from_the_
     assert!(started.elapsed() >= limit);
     // Twice the deadline would be six seconds.
     shorter_than(started, 5_500, "the deadline");
-    let GuestError::Deadline { partial, limit: told, .. } = &error else { panic!("{error}") };
-    assert_eq!(*told, limit);
+    let GuestError::Deadline { partial, limit: reported, .. } = &error else { panic!("{error}") };
+    assert_eq!(*reported, limit);
     let pid = partial.text().trim().to_owned();
     assert!(!pid.is_empty() && error.to_string().contains(&format!("last output: {pid}")), "{error}");
     eventually("the end of the command", || !std::path::Path::new(&format!("/proc/{pid}")).exists()).await;
@@ -178,8 +178,8 @@ async fn files_with_any_content_and_name() {
         assert_eq!(mode & 0o7777, 0o640);
         guest.write_file(&path, 0o600, b"", LONG).await.unwrap();
         assert_eq!(guest.read_file(&path, LONG).await.unwrap(), b"");
-        let said = guest.write_file_then(&path, 0o600, b"new", "echo then", LONG).await;
-        assert_eq!(said.unwrap().text(), "then\n");
+        let output = guest.write_file_then(&path, 0o600, b"new", "echo then", LONG).await;
+        assert_eq!(output.unwrap().text(), "then\n");
         assert_eq!(std::fs::read(&path).unwrap(), b"new");
         let failed = guest.write_file_then(&path, 0o600, b"newer", "false", LONG).await.unwrap_err();
         assert!(matches!(&failed, GuestError::Failed { status: Some(1), .. }), "{failed}");
@@ -243,14 +243,14 @@ async fn a_lost_connection_ends_the_command_and_is_repaired_by_the_next() {
     assert_eq!(guest.connections(), 2);
 
     // While sshd is away, the operation waits within its own deadline.
-    sshd.set(Door::Refusing);
+    sshd.set(ConnectionMode::Refusing);
     sshd.kill_sessions();
     let waiting = tokio::spawn({
         let guest = guest.clone();
         async move { guest.exec("echo third", LONG).await }
     });
     tokio::time::sleep(Duration::from_millis(400)).await;
-    sshd.set(Door::Open);
+    sshd.set(ConnectionMode::Open);
     assert_eq!(waiting.await.unwrap().unwrap().stdout, b"third\n");
 
     guest.clone().disconnect().await;
@@ -433,11 +433,11 @@ async fn the_journal_loses_and_repeats_nothing_when_connections_break() {
     sshd.kill_sessions();
     append(&file, 501..=700);
     expect(&mut journal, 301..=700).await;
-    sshd.set(Door::Refusing);
+    sshd.set(ConnectionMode::Refusing);
     sshd.kill_sessions();
     append(&file, 701..=800);
     tokio::time::sleep(Duration::from_millis(300)).await;
-    sshd.set(Door::Open);
+    sshd.set(ConnectionMode::Open);
     expect(&mut journal, 701..=800).await;
     append(&file, 801..=801);
     expect(&mut journal, 801..=801).await;

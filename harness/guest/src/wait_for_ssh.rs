@@ -72,8 +72,8 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(20);
 pub struct BootSignals {
     coming: Notify,
     up: AtomicBool,
-    taking: Notify,
-    taken: AtomicBool,
+    accepting: Notify,
+    accepted: AtomicBool,
 }
 
 impl BootSignals {
@@ -87,8 +87,8 @@ impl BootSignals {
         self.up.load(Ordering::Acquire)
     }
 
-    fn is_taken(&self) -> bool {
-        self.taken.load(Ordering::Acquire)
+    fn is_accepted(&self) -> bool {
+        self.accepted.load(Ordering::Acquire)
     }
 
     /// Reports that the guest cannot be watched: the search begins to connect at once.
@@ -98,9 +98,9 @@ impl BootSignals {
     }
 
     /// Reports that the guest has accepted a connection: no other is opened while that one lasts.
-    pub fn taken(&self) {
-        self.taken.store(true, Ordering::Release);
-        self.taking.notify_one();
+    pub fn accepted(&self) {
+        self.accepted.store(true, Ordering::Release);
+        self.accepting.notify_one();
     }
 }
 
@@ -128,8 +128,8 @@ impl<'a> Pace<'a> {
 
     /// Whether another connection may be opened beside those that wait. A guest that answers gets one at a time, unless it
     /// may not have accepted that one.
-    fn may_open(&self, waiting: usize, is_taken: bool) -> bool {
-        waiting == 0 || (waiting < OUTSTANDING_MAX && !(self.has_answered && is_taken))
+    fn may_open(&self, waiting: usize, is_accepted: bool) -> bool {
+        waiting == 0 || (waiting < OUTSTANDING_MAX && !(self.has_answered && is_accepted))
     }
 
     /// Notes that a connection is opened now. Returns how long to keep it.
@@ -189,7 +189,7 @@ pub(super) async fn until(
     let mut failed = Attempts::new(&target.events);
     let mut last = "no banner".to_owned();
     loop {
-        let may_open = pace.may_open(waiting.len(), seen.is_none_or(BootSignals::is_taken));
+        let may_open = pace.may_open(waiting.len(), seen.is_none_or(BootSignals::is_accepted));
         let (class, why) = tokio::select! {
             biased;
             () = sleep_until(end) => {
@@ -217,7 +217,7 @@ pub(super) async fn until(
                     (failure.class(), failure.to_string())
                 }
             },
-            () = seen_event(seen, |seen| &seen.taking) => {
+            () = seen_event(seen, |seen| &seen.accepting) => {
                 pace.has_answered = true;
                 continue;
             }
@@ -251,7 +251,7 @@ async fn seen_event(seen: Option<&BootSignals>, which: fn(&BootSignals) -> &Noti
 /// Completes when a connection without a banner should be abandoned; later if the guest was seen to accept one.
 async fn given_up(target: &SshTarget, lifetime: Duration, seen: Option<&BootSignals>) {
     sleep(lifetime).await;
-    if seen.is_some_and(BootSignals::is_taken) {
+    if seen.is_some_and(BootSignals::is_accepted) {
         sleep(target.scaled(TAKEN_LIFETIME)).await;
     }
 }

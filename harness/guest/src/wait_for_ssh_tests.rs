@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::testing::{Door, Sshd};
+use super::testing::{ConnectionMode, Sshd};
 use super::tests::{LONG, eventually, shorter_than};
 use super::*;
 
@@ -11,16 +11,16 @@ use super::*;
 fn searching(sshd: &Sshd, slowdown: f64) -> (Arc<BootSignals>, tokio::task::JoinHandle<Result<Guest, GuestError>>) {
     let target = SshTarget { slowdown, ..sshd.target() };
     let seen = Arc::new(BootSignals::default());
-    let told = Arc::clone(&seen);
-    (seen, tokio::spawn(async move { Guest::connect_seen(target, LONG, &told).await }))
+    let signals = Arc::clone(&seen);
+    (seen, tokio::spawn(async move { Guest::connect_with_signals(target, LONG, &signals).await }))
 }
 
 #[tokio::test]
 async fn a_guest_that_refuses_at_first_is_found_soon_after_it_listens() {
-    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Refusing);
+    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), ConnectionMode::Refusing);
     let connecting = tokio::spawn(Guest::connect(sshd.target(), LONG));
     eventually("the fifth attempt", || sshd.accepted() >= 5).await;
-    sshd.set(Door::Open);
+    sshd.set(ConnectionMode::Open);
     let opened = Instant::now();
     connecting.await.unwrap().unwrap();
     shorter_than(opened, 10_000, "finding the guest");
@@ -28,11 +28,11 @@ async fn a_guest_that_refuses_at_first_is_found_soon_after_it_listens() {
 
 #[tokio::test]
 async fn a_guest_that_is_silent_at_first_is_found_without_a_storm() {
-    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Silent);
+    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), ConnectionMode::Silent);
     let connecting = tokio::spawn(Guest::connect(sshd.target(), LONG));
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert!(sshd.accepted() <= 5, "{} attempts", sshd.accepted());
-    sshd.set(Door::Open);
+    sshd.set(ConnectionMode::Open);
     let opened = Instant::now();
     connecting.await.unwrap().unwrap();
     shorter_than(opened, 10_000, "finding the guest");
@@ -40,31 +40,31 @@ async fn a_guest_that_is_silent_at_first_is_found_without_a_storm() {
 
 #[tokio::test]
 async fn a_guest_that_is_watched_is_left_alone_until_its_network_is_up() {
-    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Open);
+    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), ConnectionMode::Open);
     let (seen, connecting) = searching(&sshd, 4.0);
     tokio::time::sleep(Duration::from_millis(700)).await;
     assert_eq!(sshd.accepted(), 0, "each would have cost the guest a process");
-    let told = Instant::now();
+    let signalled_at = Instant::now();
     seen.up();
     connecting.await.unwrap().unwrap();
     // Without a report, the search would begin after a minute.
-    shorter_than(told, 10_000, "a connection to a guest that is up");
+    shorter_than(signalled_at, 10_000, "a connection to a guest that is up");
 }
 
 #[tokio::test]
 async fn unwatchable_guest_is_tried_immediately() {
-    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Open);
+    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), ConnectionMode::Open);
     let (seen, connecting) = searching(&sshd, 4.0);
-    let told = Instant::now();
+    let signalled_at = Instant::now();
     seen.connect_now();
     connecting.await.unwrap().unwrap();
-    shorter_than(told, 10_000, "a connection to a guest nobody sees");
+    shorter_than(signalled_at, 10_000, "a connection to a guest nobody sees");
 }
 
 /// The clock is paused: tokio moves it on when nothing else happens, so that the test takes no 15 s.
 #[tokio::test(start_paused = true)]
 async fn guest_whose_network_is_never_seen_is_tried_anyway() {
-    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Silent);
+    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), ConnectionMode::Silent);
     let began = tokio::time::Instant::now();
     let (_seen, connecting) = searching(&sshd, 1.0);
     eventually("a connection", || sshd.accepted() >= 1).await;
@@ -74,7 +74,7 @@ async fn guest_whose_network_is_never_seen_is_tried_anyway() {
 
 #[tokio::test]
 async fn once_it_is_up_connections_follow_closely() {
-    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Silent);
+    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), ConnectionMode::Silent);
     // Without reports, attempts would be 1.6 s apart.
     let (seen, connecting) = searching(&sshd, 4.0);
     seen.up();
@@ -83,13 +83,13 @@ async fn once_it_is_up_connections_follow_closely() {
     let first = Instant::now();
     eventually("the fourth attempt", || sshd.accepted() >= 4).await;
     shorter_than(first, 2_500, "three attempts that follow closely");
-    sshd.set(Door::Open);
+    sshd.set(ConnectionMode::Open);
     connecting.await.unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn a_guest_that_never_answers_is_unreachable_at_the_deadline() {
-    for door in [Door::Silent, Door::Refusing] {
+    for door in [ConnectionMode::Silent, ConnectionMode::Refusing] {
         let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), door);
         let started = Instant::now();
         let error = Guest::connect(sshd.target(), Duration::from_millis(600)).await.unwrap_err();
@@ -119,11 +119,11 @@ async fn powered_off_vm_is_not_contacted() {
 
 #[tokio::test]
 async fn accepted_connection_gets_more_time_and_no_second_is_opened() {
-    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), Door::Silent);
+    let sshd = Sshd::start_with(generate_ed25519("h").unwrap(), ConnectionMode::Silent);
     let (seen, connecting) = searching(&sshd, sshd.target().slowdown);
     seen.up();
     eventually("connections that follow closely", || sshd.accepted() >= 3).await;
-    seen.taken();
+    seen.accepted();
     // Connections that are on their way still arrive. After that, several more would follow in the time that is observed.
     tokio::time::sleep(Duration::from_millis(300)).await;
     let accepted = sshd.accepted();

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::run::{PhaseTook, Run};
+use crate::run::{PhaseDuration, Run};
 
 /// A phase counts as much slower if it took at least this many times as long …
 const LONGER_TIMES: u64 = 2;
@@ -48,9 +48,9 @@ pub struct PhasePair {
     /// The node, if the phase runs per node. If a step targeted different nodes, this is the first run's.
     pub node: Option<String>,
     /// How it went in the first run; `None` if the run did not reach it.
-    pub first: Option<PhaseTook>,
+    pub first: Option<PhaseDuration>,
     /// How it went in the second run.
-    pub second: Option<PhaseTook>,
+    pub second: Option<PhaseDuration>,
     /// Whether it ended differently, or took much longer in one of them.
     pub differs: bool,
 }
@@ -59,7 +59,7 @@ impl PhasePair {
     /// Whether it ended differently.
     #[must_use]
     pub fn ends_differ(&self) -> bool {
-        let end = |took: &Option<PhaseTook>| took.as_ref().map(|took| took.outcome.clone());
+        let end = |took: &Option<PhaseDuration>| took.as_ref().map(|took| took.outcome.clone());
         self.differs && end(&self.first) != end(&self.second)
     }
 
@@ -113,19 +113,20 @@ pub fn compare(first: &Run, second: &Run) -> Comparison {
     }
 }
 
-fn phases(first: &[PhaseTook], second: &[PhaseTook]) -> Vec<PhasePair> {
-    let same_name = |a: &PhaseTook, b: &PhaseTook| without_number(&a.phase) == without_number(&b.phase);
-    let same = |a: &PhaseTook, b: &PhaseTook| a.node == b.node && same_name(a, b);
+fn phases(first: &[PhaseDuration], second: &[PhaseDuration]) -> Vec<PhasePair> {
+    let same_name = |a: &PhaseDuration, b: &PhaseDuration| without_number(&a.phase) == without_number(&b.phase);
+    let same = |a: &PhaseDuration, b: &PhaseDuration| a.node == b.node && same_name(a, b);
     // A step's node may be determined only at run time, and differ between runs.
-    let moved = |one: &PhaseTook, others: &[PhaseTook]| {
+    let moved = |one: &PhaseDuration, others: &[PhaseDuration]| {
         one.node.is_some() && without_number(&one.phase).1 && !others.iter().any(|other| same(one, other))
     };
-    let mut pairs: Vec<(Option<&PhaseTook>, Option<&PhaseTook>)> = first.iter().map(|one| (Some(one), None)).collect();
+    let mut pairs: Vec<(Option<&PhaseDuration>, Option<&PhaseDuration>)> =
+        first.iter().map(|one| (Some(one), None)).collect();
     // A phase that only the second run has is placed after the phase that comes before it there.
     let mut after = 0;
     for other in second {
         // A phase may have several parts without a node, and steps may share a name; these are paired in their order.
-        let find = |is_like: &dyn Fn(&PhaseTook) -> bool| {
+        let find = |is_like: &dyn Fn(&PhaseDuration) -> bool| {
             pairs.iter().position(|(one, taken)| taken.is_none() && one.is_some_and(is_like))
         };
         let like = find(&|one| same(one, other))
@@ -151,7 +152,7 @@ fn without_number(phase: &str) -> (&str, bool) {
     step.map_or((phase, false), |(_, name)| (name, true))
 }
 
-fn pair(first: Option<&PhaseTook>, second: Option<&PhaseTook>) -> PhasePair {
+fn pair(first: Option<&PhaseDuration>, second: Option<&PhaseDuration>) -> PhasePair {
     let differs = match (first, second) {
         (Some(a), Some(b)) => {
             let (less, more) = (a.elapsed_ms.min(b.elapsed_ms), a.elapsed_ms.max(b.elapsed_ms));
@@ -239,8 +240,8 @@ mod tests {
     use super::*;
     use crate::testing::Record;
 
-    fn took(phase: &str, outcome: &str, elapsed_ms: u64) -> PhaseTook {
-        PhaseTook {
+    fn took(phase: &str, outcome: &str, elapsed_ms: u64) -> PhaseDuration {
+        PhaseDuration {
             phase: phase.to_owned(),
             node: None,
             outcome: outcome.to_owned(),
@@ -296,8 +297,8 @@ mod tests {
         let same = [("step 1 join", false), ("step 2 the app answers", false), ("step 3 the app answers", false)];
         assert_eq!(differs, [&[("step 1 load", true)], &same[..]].concat());
         // A step on the leader is the same step, whichever node was the leader.
-        let on = |nodes: &[&str]| -> Vec<PhaseTook> {
-            let took = |node: &&str| PhaseTook {
+        let on = |nodes: &[&str]| -> Vec<PhaseDuration> {
+            let took = |node: &&str| PhaseDuration {
                 node: Some((*node).to_owned()),
                 ..took("step 1 node off on $LEADER", "ok", 10)
             };

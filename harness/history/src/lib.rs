@@ -47,7 +47,7 @@ pub use gc::{Bounds, Collected, RemovedRun};
 pub use import::Imported;
 pub use k3s::{is_own_build, k3s_of};
 pub use query::{Count, Episode, Failure, Filter, FilterValues, Listed, LostTime, Point, Series};
-pub use run::{Annotation, Details, EvidenceLine, Host, Outcome, PhaseTook, RecordDigest, Relation, Run};
+pub use run::{Annotation, Details, EvidenceLine, Host, Outcome, PhaseDuration, RecordDigest, Relation, Run};
 pub use run_folder::{is_run_id, read_run};
 pub use store::{Store, Synced};
 pub use totals::Total;

@@ -320,7 +320,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Index`].
-    pub fn lost(&self, filter: &Filter) -> Result<Vec<LostTime>, Error> {
+    pub fn lost_time(&self, filter: &Filter) -> Result<Vec<LostTime>, Error> {
         let (conditions, values) = filter.conditions();
         let query = format!(
             "SELECT strftime('%G-W%V', started_ms / 1000, 'unixepoch') AS week, iif({STEP_AT_FAULT}, NULL, mode) AS known,

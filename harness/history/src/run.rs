@@ -81,7 +81,7 @@ pub struct Details {
     /// The program's last output, if no mode explains the failure.
     pub last_words: Option<String>,
     /// The phases with their times, in the order they ended.
-    pub phases: Vec<PhaseTook>,
+    pub phases: Vec<PhaseDuration>,
     /// What made the failure more likely.
     pub contributing: Vec<String>,
     /// The lines that the verdict is based on.
@@ -99,7 +99,7 @@ pub struct Details {
 /// How long a phase took, or one node's part of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PhaseTook {
+pub struct PhaseDuration {
     /// The phase.
     pub phase: String,
     /// The node, if the phase runs per node.

@@ -18,7 +18,7 @@ use verdict::Blame;
 
 use crate::Error;
 use crate::files::{bytes_below, read_bounded};
-use crate::run::{Annotation, Details, EvidenceLine, Host, Outcome, PhaseTook, RecordDigest, Run};
+use crate::run::{Annotation, Details, EvidenceLine, Host, Outcome, PhaseDuration, RecordDigest, Run};
 
 /// Largest `run.json`, bytes.
 pub(crate) const HEADER_BYTES_MAX: u64 = 1 << 20;
@@ -177,7 +177,7 @@ struct Report {
     #[serde(default)]
     caveats: Vec<String>,
     #[serde(default)]
-    phases: Vec<PhaseTook>,
+    phases: Vec<PhaseDuration>,
     #[serde(default)]
     elapsed_ms: u64,
     #[serde(default)]
@@ -317,7 +317,7 @@ fn add_report(run: &mut Run, report: Report) {
     let (verdict, mut failure) = (report.verdict, report.failure.unwrap_or_default());
     let blame = report.blame.filter(|_| !report.passed);
     run.outcome = Outcome::of(report.passed, blame);
-    run.blame = blame.and_then(Blame::somebody);
+    run.blame = blame.and_then(Blame::unless_interrupted);
     run.elapsed_ms = Some(report.elapsed_ms);
     run.image = report.image.as_deref().map(bounded_name);
     run.slowdown = report.slowdown.filter(|slowdown| slowdown.is_finite());
@@ -338,7 +338,7 @@ fn add_report(run: &mut Run, report: Report) {
         node: seen.node.as_deref().map(bounded_name),
         text: bounded_line(&seen.text),
     });
-    let phases = report.phases.into_iter().take(PHASES_MAX).map(|took| PhaseTook {
+    let phases = report.phases.into_iter().take(PHASES_MAX).map(|took| PhaseDuration {
         phase: bounded_name(&part_name(&took.phase, took.step.as_deref())),
         step: None,
         node: took.node.as_deref().map(bounded_name),
@@ -348,7 +348,7 @@ fn add_report(run: &mut Run, report: Report) {
     run.details = Details {
         headline: bounded_line(&headline),
         finding,
-        last_words: verdict.last_words.and_then(|words| words.headline).map(|headline| bounded_line(&headline.text)),
+        last_words: verdict.last_words.and_then(|tail| tail.headline).map(|headline| bounded_line(&headline.text)),
         phases: phases.collect(),
         contributing: verdict.contributing.iter().take(LINES_MAX).map(|one| bounded_line(&one.text)).collect(),
         evidence: evidence.collect(),

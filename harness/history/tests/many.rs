@@ -88,7 +88,7 @@ fn run_queries(state: &Utf8Path, runs: usize) -> Duration {
         assert!(store.episode_of(&shown.id).unwrap().is_some());
         shown.details.phases.len()
     });
-    command("history lost", &|store| store.lost(&all()).unwrap().len());
+    command("history lost", &|store| store.lost_time(&all()).unwrap().len());
     command("metrics", &|store| store.totals().unwrap().len());
     command("points of 14 days", &|store| {
         store.points(&Series { since: Some(fortnight), ..Series::default() }).unwrap().len()

@@ -162,7 +162,7 @@ impl AlarmBell {
 
 impl Guard {
     /// Waits until the alarm is raised.
-    pub async fn rung(&self) -> Alarm {
+    pub async fn wait_for_alarm(&self) -> Alarm {
         wait_until_set(&self.alarm).await
     }
 
@@ -201,7 +201,7 @@ impl Guard {
 
     /// A guard for reverting changes: it ignores alarms, and reacts to an interruption only after a few seconds.
     #[must_use]
-    pub fn putting_back(&self) -> Self {
+    pub fn for_revert(&self) -> Self {
         Self { grace_period: REVERT_GRACE_PERIOD, ..self.after_failure() }
     }
 
@@ -210,7 +210,7 @@ impl Guard {
     async fn cause_of(&self, failure: Failure) -> Failure {
         // An interruption this early cannot be a reaction to the failure, which has not been printed yet. The signal
         // may have reached a child tool first.
-        match tokio::time::timeout(CAUSE_WINDOW, self.rung()).await {
+        match tokio::time::timeout(CAUSE_WINDOW, self.wait_for_alarm()).await {
             Ok(alarm) => alarm.to_failure().because(format!("seen first as: {}", failure.one_line())),
             Err(_) => failure,
         }
@@ -233,7 +233,7 @@ impl Guard {
                 Ok(value) => Ok(value),
                 Err(failure) => Err(self.cause_of(failure).await),
             },
-            alarm = self.rung() => Err(alarm.to_failure()),
+            alarm = self.wait_for_alarm() => Err(alarm.to_failure()),
             // This is for an interruption after another alarm, and for guards that ignore alarms.
             signal = self.interruption() => Err(Alarm::Interrupted { signal }.to_failure()),
             () = tokio::time::sleep_until(until) => {
@@ -327,8 +327,8 @@ mod tests {
         };
         let race = async |guard: Guard, time| guard.race("x", Duration::from_secs(60), work(time)).await;
         assert!(race(guard.after_failure(), Duration::from_secs(1)).await.is_err());
-        assert!(race(guard.putting_back(), Duration::from_secs(1)).await.is_ok());
-        assert!(race(guard.putting_back(), Duration::from_secs(59)).await.is_err(), "nobody waits that long");
+        assert!(race(guard.for_revert(), Duration::from_secs(1)).await.is_ok());
+        assert!(race(guard.for_revert(), Duration::from_secs(59)).await.is_err(), "nobody waits that long");
     }
 
     #[tokio::test]

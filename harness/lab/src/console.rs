@@ -26,7 +26,7 @@ const LINE_CHARS: usize = 200;
 
 /// Returns the last non-empty lines of a console log, made safe to print. Returns no lines if the log is missing or its
 /// disk stalls, since they only accompany a more important message.
-pub async fn last_words(path: &Utf8Path, lines: usize) -> Vec<String> {
+pub async fn last_lines(path: &Utf8Path, lines: usize) -> Vec<String> {
     let path = path.to_owned();
     tokio::time::timeout(READ_TIMEOUT, blocking(move || read_last_lines(&path, lines))).await.unwrap_or_default()
 }
@@ -83,19 +83,19 @@ mod tests {
     async fn last_lines_are_limited_truncated_and_escaped() {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("console.log");
-        assert!(last_words(&path, 3).await.is_empty());
+        assert!(last_lines(&path, 3).await.is_empty());
         let endless = "x".repeat(100_000);
         let text = format!(
             "{endless}\r\n[ 1.0] one\r\n\r\n\x1b[31m[ 2.0] two\x1b[0m\r\n\0\u{9b}2Jthree K3S_TOKEN=secret \u{fffd}"
         );
         std::fs::write(&path, text.as_bytes()).unwrap();
         assert_eq!(
-            last_words(&path, 3).await,
+            last_lines(&path, 3).await,
             ["[ 1.0] one", "\\x1b[31m[ 2.0] two\\x1b[0m", "\\x00\\x9b2Jthree K3S_TOKEN=[redacted] \u{fffd}"]
         );
-        let all = last_words(&path, 10).await;
+        let all = last_lines(&path, 10).await;
         assert_eq!((all.len(), all[0].chars().count()), (4, LINE_CHARS + 1));
         std::fs::write(&path, b"\xff\xfe binary \xf0").unwrap();
-        assert_eq!(last_words(&path, 3).await, ["\u{fffd}\u{fffd} binary \u{fffd}"]);
+        assert_eq!(last_lines(&path, 3).await, ["\u{fffd}\u{fffd} binary \u{fffd}"]);
     }
 }

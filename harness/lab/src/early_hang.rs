@@ -174,11 +174,11 @@ mod tests {
         let hang = timeout(Duration::from_secs(60), wait_for_hang(&vm, TEST_SILENCE_MAX)).await.unwrap();
         assert!(hang.silent_for >= TEST_SILENCE_MAX, "{hang}");
         assert_eq!(hang.vcpus.iter().map(|vcpu| vcpu.halted).collect::<Vec<_>>(), [false, true], "{hang}");
-        let said = hang.to_string();
+        let message = hang.to_string();
         let silent_s = hang.silent_for.as_secs();
-        assert!(said.starts_with(&format!("no sign of life for {silent_s} s: ")), "{said}");
-        assert!(said.contains("vCPU 0 running at 0x"), "{said}");
-        assert!(said.contains("; QEMU ") && said.ends_with("CPU model max,-erms,-fsrm under tcg"), "{said}");
+        assert!(message.starts_with(&format!("no sign of life for {silent_s} s: ")), "{message}");
+        assert!(message.contains("vCPU 0 running at 0x"), "{message}");
+        assert!(message.contains("; QEMU ") && message.ends_with("CPU model max,-erms,-fsrm under tcg"), "{message}");
         assert!(supervisor.shutdown(Duration::from_secs(5)).await.is_empty());
     }
 

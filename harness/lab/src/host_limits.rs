@@ -42,9 +42,9 @@ pub struct Shortage {
     /// The affected resource: [`LIMITS`], [`INOTIFY`] or [`CLOCK`].
     pub of: &'static str,
     /// What it means for a run.
-    pub means: String,
+    pub consequence: String,
     /// How to fix it.
-    pub mend: String,
+    pub remedy: String,
 }
 
 impl HostLimits {
@@ -76,9 +76,9 @@ impl HostLimits {
     #[must_use]
     pub fn shortages(&self) -> Vec<Shortage> {
         let mut short = Vec::new();
-        let mut check_minimum = |of: &'static str, have: Option<u64>, min: u64, what: &str, mend: String| {
+        let mut check_minimum = |of: &'static str, have: Option<u64>, min: u64, what: &str, remedy: String| {
             if let Some(have) = have.filter(|have| *have < min) {
-                short.push(Shortage { of, means: format!("{what}: {have}, a run may need {min}"), mend });
+                short.push(Shortage { of, consequence: format!("{what}: {have}, a run may need {min}"), remedy });
             }
         };
         let ulimit =
@@ -87,30 +87,31 @@ impl HostLimits {
         check_minimum(LIMITS, self.processes, PROCESSES_MIN, "few processes and threads may run", ulimit("u", 4_096));
         let sysctl = |name: &str, value: u64| format!("sudo sysctl -w fs.inotify.{name}={value}");
         let (instances, watches) = (INOTIFY_INSTANCES_MIN, INOTIFY_WATCHES_MIN);
-        let mend = sysctl("max_user_instances", 8_192);
+        let remedy = sysctl("max_user_instances", 8_192);
         check_minimum(
             INOTIFY,
             self.inotify_instances,
             instances,
             "few inotify instances are left for the tools of a run",
-            mend,
+            remedy,
         );
-        let mend = sysctl("max_user_watches", 524_288);
+        let remedy = sysctl("max_user_watches", 524_288);
         check_minimum(
             INOTIFY,
             self.inotify_watches,
             watches,
             "few inotify watches are left for the tools of a run",
-            mend,
+            remedy,
         );
-        let mend = || "set it: `sudo timedatectl set-ntp true`, or `sudo date -s TIME`".to_owned();
+        let remedy = || "set it: `sudo timedatectl set-ntp true`, or `sudo date -s TIME`".to_owned();
         if !self.clock_is_sane() {
-            let means =
+            let consequence =
                 "guests take this clock over: certificates would be made in the wrong year, and downloads refused";
-            short.push(Shortage { of: CLOCK, means: means.to_owned(), mend: mend() });
+            short.push(Shortage { of: CLOCK, consequence: consequence.to_owned(), remedy: remedy() });
         } else if self.clock_synchronised == Some(false) {
-            let means = "no time server has set it yet; a step in the middle of a run looks like lost leases (FM-1)";
-            short.push(Shortage { of: CLOCK, means: means.to_owned(), mend: mend() });
+            let consequence =
+                "no time server has set it yet; a step in the middle of a run looks like lost leases (FM-1)";
+            short.push(Shortage { of: CLOCK, consequence: consequence.to_owned(), remedy: remedy() });
         }
         short
     }

@@ -148,7 +148,7 @@ impl Owner {
 
     /// Whether the owner of the lab in folder `lab` is still running: a process with its id exists, is not a zombie,
     /// and has the same start time.
-    fn lives(&self, lab: &Utf8Path) -> bool {
+    fn is_running(&self, lab: &Utf8Path) -> bool {
         match fs::read_to_string(format!("/proc/{}/stat", self.pid)) {
             Ok(stat) => start_ticks(&stat) == Some(self.start_ticks) && !is_zombie(&stat),
             // The process has exited, or `/proc` hides other users' processes (proc(5), `hidepid`).

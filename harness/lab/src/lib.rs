@@ -189,8 +189,8 @@ impl Lab {
             started.map_err(|error| {
                 let failure = Failure::from_error(Blame::Environment, format!("starting the VM of {name}"), &error);
                 let failure = failure.on(&name);
-                match error.mend() {
-                    Some(mend) => failure.hint(mend),
+                match error.remedy() {
+                    Some(remedy) => failure.hint(remedy),
                     None => failure,
                 }
             })
@@ -301,7 +301,7 @@ impl Lab {
 
     /// Waits until a node's guest cannot answer any more, and returns the reason as [`Lab::silenced`] does. Never
     /// returns for a node without a VM. Cancel-safe.
-    pub async fn falls_silent(&self, node: &str) -> String {
+    pub async fn wait_unresponsive(&self, node: &str) -> String {
         let Some(vm) = self.vms.get(node) else { return std::future::pending().await };
         // Subscribed before the first check, so that a change in between is not missed.
         let mut events = vm.events();
@@ -319,7 +319,7 @@ impl Lab {
     }
 
     /// Completes when the last VM has ended. Cancel-safe.
-    pub async fn emptied(&self) {
+    pub async fn wait_all_exited(&self) {
         join_all(self.vms.values().map(|vm| vm.died())).await;
     }
 

@@ -91,7 +91,7 @@ struct VmSample<'a> {
 
 /// The host's extremes over a run, and the figures of each VM.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct HostSeen {
+pub struct HostSummary {
     /// Highest `some avg10` of `/proc/pressure/cpu`, percent.
     pub cpu_pressure_some_avg10: Option<f64>,
     /// Highest 1-minute load.
@@ -106,14 +106,14 @@ pub struct HostSeen {
 pub struct HostSampler {
     log: RecordLog,
     watched: Vec<Watched>,
-    seen: HostSeen,
+    seen: HostSummary,
 }
 
 impl HostSampler {
     /// A sampler that writes its samples to `log`. It keeps the extremes even if the log cannot be written.
     #[must_use]
     pub fn new(log: RecordLog) -> Self {
-        Self { log, watched: Vec::new(), seen: HostSeen::default() }
+        Self { log, watched: Vec::new(), seen: HostSummary::default() }
     }
 
     /// Watches a VM from now on.
@@ -180,9 +180,9 @@ impl HostSampler {
 
     /// The extremes and VM figures so far.
     #[must_use]
-    pub fn seen(&self) -> HostSeen {
+    pub fn seen(&self) -> HostSummary {
         let vms = self.watched.iter().map(Watched::facts).collect();
-        HostSeen { vms, ..self.seen.clone() }
+        HostSummary { vms, ..self.seen.clone() }
     }
 }
 

@@ -74,23 +74,23 @@ mod tests {
 
     #[tokio::test]
     async fn stdout_and_stderr_are_recorded_once() {
-        let said = recorded("echo out1; echo err1 >&2; read go <$0; echo out2; echo err2 >&2; printf last").await;
+        let lines = recorded("echo out1; echo err1 >&2; read go <$0; echo out2; echo err2 >&2; printf last").await;
         // The order between stdout and stderr is unknown.
-        assert_eq!(said.iter().filter(|line| line.ends_with('1')).count(), 2, "{said:?}");
-        let mut sorted = said.clone();
+        assert_eq!(lines.iter().filter(|line| line.ends_with('1')).count(), 2, "{lines:?}");
+        let mut sorted = lines.clone();
         sorted.sort();
-        assert_eq!(sorted, ["sw: err1", "sw: err2", "sw: last", "sw: out1", "sw: out2"], "{said:?}");
+        assert_eq!(sorted, ["sw: err1", "sw: err2", "sw: last", "sw: out1", "sw: out2"], "{lines:?}");
     }
 
     #[tokio::test]
     async fn overflow_is_counted_and_nothing_is_recorded_twice() {
-        let said = recorded("echo first; read go <$0; head -c 50000 /dev/zero | tr '\\0' x; echo; echo last").await;
-        let lengths: Vec<_> = said.iter().map(String::len).collect();
-        let all = |wanted: &str| said.iter().filter(|line| *line == wanted).count();
+        let lines = recorded("echo first; read go <$0; head -c 50000 /dev/zero | tr '\\0' x; echo; echo last").await;
+        let lengths: Vec<_> = lines.iter().map(String::len).collect();
+        let all = |wanted: &str| lines.iter().filter(|line| *line == wanted).count();
         assert_eq!((all("sw: first"), all("sw: last")), (1, 1), "{lengths:?}");
-        let kept: usize = said.iter().map(|line| line.matches('x').count()).sum();
+        let kept: usize = lines.iter().map(|line| line.matches('x').count()).sum();
         let count = |line: &str| line.strip_prefix("sw: (")?.split_once(" bytes of what")?.0.parse::<usize>().ok();
-        let missed: usize = said.iter().filter_map(|line| count(line)).sum();
+        let missed: usize = lines.iter().filter_map(|line| count(line)).sum();
         assert!(missed > 0, "{lengths:?}");
         assert_eq!(kept + missed, 50_000, "{lengths:?}");
     }

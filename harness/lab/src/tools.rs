@@ -64,7 +64,7 @@ impl OwnedTools {
                     let output_tail = output_tails(process);
                     owned.process = None;
                     return Err(match ended {
-                        Err(survivor) if !survivor.is_held_up() => {
+                        Err(survivor) if !survivor.is_uninterruptible() => {
                             ToolError::Aborted { name: command.name, reason: survivor.to_string() }
                         }
                         // A process that is blocked on disk I/O has the signal pending, and exits when the I/O

@@ -8,7 +8,7 @@ use retry::Class;
 use serde_json::Value;
 
 use crate::protobuf;
-use crate::send::{Client, Patience, SendError, Target};
+use crate::send::{Client, RetryConfig, SendError, Target};
 
 /// Maximum response size, in bytes.
 const ANSWER_BYTES_MAX: usize = 64 << 10;
@@ -110,15 +110,15 @@ impl Collector {
     ///
     /// # Errors
     /// [`SendError`] of the last attempt.
-    pub async fn send(&self, traces: &str, patience: &Patience) -> Result<(), SendError> {
-        let sent = self.send_as(self.encoding.unwrap_or(Encoding::Json), traces, patience).await;
+    pub async fn send(&self, traces: &str, retry_config: &RetryConfig) -> Result<(), SendError> {
+        let sent = self.send_as(self.encoding.unwrap_or(Encoding::Json), traces, retry_config).await;
         match &sent {
             // JSON was only the default, and this collector does not accept it. Some respond with 415, others with 400
             // because they parse it as protobuf.
             Err(SendError::Status { status, .. })
                 if self.encoding.is_none() && ["400", "415"].iter().any(|code| status.starts_with(code)) =>
             {
-                match self.send_as(Encoding::Protobuf, traces, patience).await {
+                match self.send_as(Encoding::Protobuf, traces, retry_config).await {
                     // If the second attempt gets no error status, the first response is more informative.
                     Err(error) if !matches!(error, SendError::Status { .. }) => sent,
                     second => second,
@@ -128,9 +128,9 @@ impl Collector {
         }
     }
 
-    async fn send_as(&self, encoding: Encoding, traces: &str, patience: &Patience) -> Result<(), SendError> {
+    async fn send_as(&self, encoding: Encoding, traces: &str, retry_config: &RetryConfig) -> Result<(), SendError> {
         // Sending spans twice does no harm: they have ids, by which the collector recognizes them.
-        let client = Client::new(&self.to, patience)?.repeatable();
+        let client = Client::new(&self.to, retry_config)?.repeatable();
         let (content_type, body) = match encoding {
             Encoding::Json => ("application/json", traces.as_bytes().to_vec()),
             Encoding::Protobuf => {
@@ -170,7 +170,7 @@ fn certificates(
     match own {
         (Some(_), None) => missing(key, "set beside the client's certificate"),
         (None, Some(_)) => missing(chain, "set beside the client's key"),
-        (own, key) => Ok(web::Certificates { authorities, own: own.zip(key) }),
+        (own, key) => Ok(web::Certificates { authorities, client_identity: own.zip(key) }),
     }
 }
 

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::json;
 use text::printable::{defuse_ci_commands, printable};
 
-use crate::send::{Client, Patience, SendError, Target};
+use crate::send::{Client, RetryConfig, SendError, Target};
 
 /// Maximum number of characters of a verdict that are sent.
 const VERDICT_CHARS_MAX: usize = 12_000;
@@ -96,9 +96,9 @@ impl Model {
     /// The timeout and retry policy for a model. The timeout is longer than for other services, because generating text
     /// is slow.
     #[must_use]
-    pub fn patience() -> Patience {
+    pub fn retry_config() -> RetryConfig {
         let policy = Policy::Constant { interval: std::time::Duration::from_secs(2), max_attempts: 2 };
-        Patience { answer_timeout: std::time::Duration::from_secs(60), policy, ..Patience::default() }
+        RetryConfig { answer_timeout: std::time::Duration::from_secs(60), policy, ..RetryConfig::default() }
     }
 
     /// Asks what caused a run to fail. `verdict` must already be redacted. Only the beginning of a long verdict is
@@ -106,12 +106,12 @@ impl Model {
     ///
     /// # Errors
     /// [`SendError`] of the last attempt.
-    pub async fn guess(&self, verdict: &str, patience: &Patience) -> Result<Guess, SendError> {
+    pub async fn guess(&self, verdict: &str, retry_config: &RetryConfig) -> Result<Guess, SendError> {
         let data: String = verdict.chars().take(VERDICT_CHARS_MAX).collect();
         let messages =
             [json!({ "role": "system", "content": SYSTEM_PROMPT }), json!({ "role": "user", "content": data })];
         let body = json!({ "model": self.name, "messages": messages, "stream": false }).to_string();
-        let client = Client::new(&self.to, patience)?;
+        let client = Client::new(&self.to, retry_config)?;
         let attempt = || {
             let request = client.post(self.to.url.clone(), body.clone());
             let request = if let Some(key) = &self.key { request.bearer_auth(key) } else { request };

@@ -34,5 +34,5 @@ pub use language_model::{Guess, Model, ModelError};
 pub use mail::mail;
 pub use message::Message;
 pub use review_comment::{PlaceError, ReviewComment};
-pub use send::{Patience, SendError, Target, send};
+pub use send::{RetryConfig, SendError, Target, send};
 pub use slack::slack;

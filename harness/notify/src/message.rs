@@ -99,7 +99,7 @@ impl Message {
 
     /// Adds alerts for the run's test.
     #[must_use]
-    pub fn with_news(self, news: &[String]) -> Self {
+    pub fn with_alerts(self, news: &[String]) -> Self {
         Self { news: news.iter().map(|text| one_line(text)).collect(), ..self }
     }
 

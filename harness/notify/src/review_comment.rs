@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use crate::Message;
 use crate::fit::truncate_escaped;
-use crate::send::{Client, Patience, SendError, Target, rate_limit_pause};
+use crate::send::{Client, RetryConfig, SendError, Target, rate_limit_pause};
 
 /// The invisible first line of the comment, used to find it again.
 const MARKER: &str = "<!-- harness: results of runs -->";
@@ -107,7 +107,7 @@ impl ReviewComment {
             let file = |name| get(name).map(PathBuf::from);
             let certificates = web::Certificates {
                 authorities: file("CI_SERVER_TLS_CA_FILE"),
-                own: file("CI_SERVER_TLS_CERT_FILE").zip(file("CI_SERVER_TLS_KEY_FILE")),
+                client_identity: file("CI_SERVER_TLS_CERT_FILE").zip(file("CI_SERVER_TLS_KEY_FILE")),
             };
             let api = Target::parse(&need("CI_API_V4_URL")?)?.with_certificates(certificates);
             return Ok(Self {
@@ -135,14 +135,14 @@ impl ReviewComment {
 
     /// The timeout and retry policy for comments. GitHub's rate limits on commenting last a minute or more.
     #[must_use]
-    pub fn patience() -> Patience {
+    pub fn retry_config() -> RetryConfig {
         let policy = Policy::Exponential {
             initial: Duration::from_millis(500),
             max_interval: Duration::from_secs(5),
             max_elapsed: Duration::from_secs(180),
             max_attempts: 4,
         };
-        Patience { retry_after_max: Duration::from_secs(90), policy, ..Patience::default() }
+        RetryConfig { retry_after_max: Duration::from_secs(90), policy, ..RetryConfig::default() }
     }
 
     /// Writes the result of `run` into the comment, together with `how_often`, a text about its test's failure rate.
@@ -150,8 +150,8 @@ impl ReviewComment {
     ///
     /// # Errors
     /// [`SendError`] of the last attempt.
-    pub async fn tell(&self, run: &Run, how_often: Option<&str>, patience: &Patience) -> Result<(), SendError> {
-        let client = Client::new(&self.api, patience)?.repeatable();
+    pub async fn post(&self, run: &Run, how_often: Option<&str>, retry_config: &RetryConfig) -> Result<(), SendError> {
+        let client = Client::new(&self.api, retry_config)?.repeatable();
         let is_wanted = |before: Option<&str>| before.is_some() || !self.only_update;
         let text = |before: Option<&str>| is_wanted(before).then(|| comment(run, how_often, before));
         // Every attempt searches for the comment first, so one that was created despite an error is not duplicated.

@@ -26,7 +26,7 @@ const RATE_LIMIT_PAUSE: Duration = Duration::from_secs(60);
 
 /// The timeout and retry policy for a service.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Patience {
+pub struct RetryConfig {
     /// The timeout from starting to connect until the response is read.
     pub answer_timeout: Duration,
     /// The longest pause that a service may request. If it requests more, there is no retry.
@@ -35,7 +35,7 @@ pub struct Patience {
     pub policy: Policy,
 }
 
-impl Default for Patience {
+impl Default for RetryConfig {
     fn default() -> Self {
         Self {
             answer_timeout: Duration::from_secs(10),
@@ -183,8 +183,8 @@ impl SendError {
 ///
 /// # Errors
 /// [`SendError`] of the last attempt.
-pub async fn send(to: &Target, body: &Value, patience: &Patience) -> Result<(), SendError> {
-    let client = Client::new(to, patience)?;
+pub async fn send(to: &Target, body: &Value, retry_config: &RetryConfig) -> Result<(), SendError> {
+    let client = Client::new(to, retry_config)?;
     client
         .with_retries(|| async {
             client.send_request(client.post(to.url.clone(), body.to_string()), 0).await.map(drop)
@@ -196,7 +196,7 @@ pub async fn send(to: &Target, body: &Value, patience: &Patience) -> Result<(), 
 pub(crate) struct Client<'a> {
     http: reqwest::Client,
     host: &'a str,
-    patience: &'a Patience,
+    retry_config: &'a RetryConfig,
     is_repeatable: bool,
 }
 
@@ -208,8 +208,8 @@ pub(crate) struct Answer {
 }
 
 impl<'a> Client<'a> {
-    pub(crate) fn new(to: &'a Target, patience: &'a Patience) -> Result<Self, SendError> {
-        Ok(Self { http: http_client(to)?, host: &to.host, patience, is_repeatable: false })
+    pub(crate) fn new(to: &'a Target, retry_config: &'a RetryConfig) -> Result<Self, SendError> {
+        Ok(Self { http: http_client(to)?, host: &to.host, retry_config, is_repeatable: false })
     }
 
     /// Marks this client's requests as idempotent, so that they may be sent twice.
@@ -250,7 +250,7 @@ impl<'a> Client<'a> {
         retry_after: Option<Duration>,
         is_retryable: bool,
     ) -> SendError {
-        let is_pause_acceptable = retry_after.is_none_or(|wait| wait <= self.patience.retry_after_max);
+        let is_pause_acceptable = retry_after.is_none_or(|wait| wait <= self.retry_config.retry_after_max);
         let class = if is_retryable && is_pause_acceptable { Class::Transient } else { Class::Permanent };
         let (host, status, reason) = (self.host.to_owned(), status.to_string(), one_line(reason));
         SendError::Status { host, status, reason, retry_after, class }
@@ -275,7 +275,7 @@ impl<'a> Client<'a> {
             SendError::Broken { .. } if self.is_repeatable => Class::Transient,
             _ => error.class(),
         };
-        let done = retry::retry(&self.patience.policy, class, on_retry, |_| {
+        let done = retry::retry(&self.retry_config.policy, class, on_retry, |_| {
             let (until, attempt) = (wait_until.take(), attempt());
             async move {
                 if let Some(until) = until {
@@ -290,7 +290,7 @@ impl<'a> Client<'a> {
     /// Sends one request and reads a response of at most `bytes_max` bytes. A longer one is an error; with 0, the body
     /// is not read.
     pub(crate) async fn send_request(&self, request: RequestBuilder, bytes_max: usize) -> Result<Answer, SendError> {
-        let after = self.patience.answer_timeout;
+        let after = self.retry_config.answer_timeout;
         let answered = tokio::time::timeout(after, self.send_without_timeout(request, bytes_max)).await;
         answered.map_err(|_| SendError::Silent { host: self.host.to_owned(), after })?
     }

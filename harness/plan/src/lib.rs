@@ -182,7 +182,7 @@ pub enum PlanError {
 impl PlanError {
     /// Whether the socket folder is the problem. If so, the scenario is not at fault, and another folder fixes it.
     #[must_use]
-    pub fn is_of_socket_folder(&self) -> bool {
+    pub fn is_socket_folder_error(&self) -> bool {
         use SwitchSpecError as E;
         match self {
             Self::Vm { source, .. } => matches!(source, SpecError::SocketPathTooLong { .. }),
@@ -238,7 +238,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     let mut warnings = network::warnings(scenario, profile);
     warnings.extend(oversubscription.warning.clone());
     warnings.extend(k3s_args::withheld_flag_warnings(scenario));
-    warnings.extend(steps::odd_blanks(&steps));
+    warnings.extend(steps::space_lookalike_warnings(&steps));
     for phase in &scenario.without {
         warnings.push(format!("the scenario goes without {phase}: what it prevents may happen"));
     }

@@ -193,9 +193,9 @@ mod tests {
     /// Ports of another NIC may carry that VLAN on the same switch.
     #[test]
     fn a_wrong_vlan_is_missing_on_the_ports_of_the_node() {
-        let told = "server-2 uses VLAN 201 for network cluster; its switch ports do not carry it";
+        let expected = "server-2 uses VLAN 201 for network cluster; its switch ports do not carry it";
         let warnings = plan_of("vlans-broken").warnings;
-        assert!(warnings.iter().any(|warning| warning.ends_with(told)), "{warnings:?}");
+        assert!(warnings.iter().any(|warning| warning.ends_with(expected)), "{warnings:?}");
     }
 
     #[test]

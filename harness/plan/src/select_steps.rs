@@ -74,7 +74,7 @@ impl Plan {
                 let saves = step.text().save_as.as_deref();
                 if planned.number < first {
                     not_saved.extend(saves);
-                    with_all.follow(step);
+                    with_all.apply_step(step);
                     continue;
                 }
                 if let Some(name) = not_saved.iter().find(|name| step.uses(name)) {
@@ -85,8 +85,8 @@ impl Plan {
                     return Err(needs(format!("one of them has {} join the cluster", node.name)));
                 }
                 without.check(step).map_err(|refusal| needs(refusal.to_string()))?;
-                with_all.follow(step);
-                without.follow(step);
+                with_all.apply_step(step);
+                without.apply_step(step);
                 not_saved.retain(|name| saves != Some(name));
             }
         }
@@ -123,9 +123,9 @@ mod tests {
             {"run": "echo $TOKEN"},
         ]);
         let all = only([1, 6], &steps).unwrap();
-        let told =
+        let omissions =
             |plan: &Plan| plan.caveats.iter().filter(|text| text.contains("left out")).cloned().collect::<Vec<_>>();
-        assert_eq!((all.steps.len(), told(&all).len()), (6, 0));
+        assert_eq!((all.steps.len(), omissions(&all).len()), (6, 0));
         assert_eq!(only([2, 6], &steps).unwrap(), all, "the first step is before k3s starts");
         assert!(only([5, 6], &steps).unwrap_err().starts_with("step `6 run echo $TOKEN` cannot do without"));
 
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(one.steps[1].nodes, ["server-1"], "server-2 has not joined");
         assert!(one.is_used_as_token("TOKEN"));
         let left_out = |steps: &str| format!("{steps} of the scenario: left out, and not tested");
-        assert_eq!(told(&one), [left_out("step 6"), left_out("steps 2 to 4")]);
+        assert_eq!(omissions(&one), [left_out("step 6"), left_out("steps 2 to 4")]);
     }
 
     #[test]
@@ -154,9 +154,9 @@ mod tests {
             (&join, json!({"wait": "node/server-2", "for": "Ready"}), "one of them has server-2 join the cluster"),
             (&join, json!({"k3s": "leave", "on": "server-1"}), "the last server cannot leave the cluster"),
         ] {
-            let told = only([3, 3], &json!([left_out, step])).expect_err(why);
-            assert!(told.contains(" cannot do without the steps before number 3, which are left out: "), "{told}");
-            assert!(told.starts_with("step `3 ") && told.contains(why), "{told}");
+            let error = only([3, 3], &json!([left_out, step])).expect_err(why);
+            assert!(error.contains(" cannot do without the steps before number 3, which are left out: "), "{error}");
+            assert!(error.starts_with("step `3 ") && error.contains(why), "{error}");
         }
         let again = json!([save, save, {"run": "echo $NAME $NAMES", "on": "$NAME"}]);
         assert!(only([3, 4], &again).is_ok(), "it is saved again");

@@ -1,6 +1,6 @@
 //! The steps of a scenario, with the nodes each is about and its deadline.
 
-use scenario::steps::{Action, K3sAction, Machine, Members, Waited};
+use scenario::steps::{Action, K3sAction, Machine, Members, WaitTarget};
 use scenario::{Datastore, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use text::millis;
@@ -118,7 +118,7 @@ pub(super) fn tokens<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> impl 
 }
 
 /// Warnings about commands with a character that only looks like a space, which a shell treats as a letter.
-pub(super) fn odd_blanks(steps: &[StepPlan]) -> impl Iterator<Item = String> {
+pub(super) fn space_lookalike_warnings(steps: &[StepPlan]) -> impl Iterator<Item = String> {
     let all = steps.iter().flat_map(|planned| planned.step.with_inner().map(move |step| (planned, step)));
     all.filter_map(|(planned, step)| {
         let command = match &step.action {
@@ -126,7 +126,7 @@ pub(super) fn odd_blanks(steps: &[StepPlan]) -> impl Iterator<Item = String> {
             Action::Host(host) => &host.command,
             _ => return None,
         };
-        let blank = text::yaml::odd_blank(command)?;
+        let blank = text::yaml::space_lookalike(command)?;
         Some(format!("step {}: the command has {blank}, which a shell takes for a letter", planned.number))
     })
 }
@@ -170,14 +170,14 @@ fn members(nodes: &[NodePlan], datastore: &Datastore, is_in: impl Fn(&NodePlan) 
 
 /// Plans a step for the members that the cluster has before it, and changes `members` to those it has afterwards.
 fn planned(number: usize, name: String, step: &Step, members: &mut Members, factor: f64) -> StepPlan {
-    let meant: Vec<String> = members.meant(step).into_iter().map(str::to_owned).collect();
-    let worked_on = members.worked_on(step) as u64;
-    members.follow(step);
+    let meant: Vec<String> = members.targets(step).into_iter().map(str::to_owned).collect();
+    let affected_count = members.affected_count(step) as u64;
+    members.apply_step(step);
     let mut during = Vec::new();
     for (at, inner) in (1..).zip(&step.during) {
         during.push(planned(number, format!("{name}, {at}: {}", inner.name), inner, members, factor));
     }
-    let own_ms = step.within.map_or_else(|| own_time(step, worked_on), |within| millis(within.get()));
+    let own_ms = step.within.map_or_else(|| own_time(step, affected_count), |within| millis(within.get()));
     let (base_ms, deadline_ms) = match during.as_slice() {
         // The time for which a condition has to hold is not scaled: it passes equally fast on every host.
         [] => (
@@ -194,11 +194,11 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
 /// milliseconds.
 fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -> u64 {
     let own = match &plan.step.action {
-        Action::Wait(Waited::Object(wait)) => {
+        Action::Wait(WaitTarget::Object(wait)) => {
             millis(timing.held(wait).saturating_sub(wait.hold.unwrap_or_default()) + timing.longer_grace(wait))
         }
         _ if plan.step.within.is_some() => 0,
-        Action::Wait(Waited::Cluster) => settle_ms,
+        Action::Wait(WaitTarget::Cluster) => settle_ms,
         Action::K3s(k3s) if matches!(k3s.action, K3sAction::Join | K3sAction::Rejoin) => {
             settle_ms * plan.nodes.len().max(1) as u64
         }
@@ -211,8 +211,8 @@ fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -
 
 fn own_time(step: &Step, nodes: u64) -> u64 {
     match &step.action {
-        Action::Wait(Waited::Cluster) => START_MS,
-        Action::Wait(Waited::Object(_)) | Action::Apply(_) | Action::Delete(_) => OBJECT_MS,
+        Action::Wait(WaitTarget::Cluster) => START_MS,
+        Action::Wait(WaitTarget::Object(_)) | Action::Apply(_) | Action::Delete(_) => OBJECT_MS,
         Action::Run(run) => run.timeout.map_or(RUN_MS, |timeout| RUN_MS.max(millis(timeout))),
         Action::Host(_) => HOST_MS,
         Action::Files(_) | Action::Images(_) => FILES_MS,
@@ -240,7 +240,7 @@ mod tests {
             let mut loaded = shipped("simple");
             let wait = serde_json::json!({ "wait": "node/server-1", "for": "Ready", "hold": hold });
             loaded.scenario.steps = vec![serde_json::from_value(wait).unwrap()];
-            let Action::Wait(Waited::Object(wait)) = &loaded.scenario.steps[0].action else { panic!("no wait") };
+            let Action::Wait(WaitTarget::Object(wait)) = &loaded.scenario.steps[0].action else { panic!("no wait") };
             let timing = TimingPlan { factor, ..TimingPlan::default() };
             let planned = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
             assert!(planned.steps[0].deadline_ms >= millis(planned.timing.held(wait)));
@@ -377,7 +377,7 @@ mod tests {
         let steps = serde_json::json!([{"run": "curl -f a"}, {"host": "curl\u{a0}-f a"}, {"run": "a\nb\u{a0}c"}]);
         loaded.scenario.steps = serde_json::from_value(steps).unwrap();
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
-        let said = plan.warnings.iter().filter(|warning| warning.contains("a no-break space (U+00A0)"));
-        assert_eq!(said.map(|warning| &warning[..8]).collect::<Vec<_>>(), ["step 2: ", "step 3: "]);
+        let warnings = plan.warnings.iter().filter(|warning| warning.contains("a no-break space (U+00A0)"));
+        assert_eq!(warnings.map(|warning| &warning[..8]).collect::<Vec<_>>(), ["step 2: ", "step 3: "]);
     }
 }

@@ -246,7 +246,7 @@ fn scenario_flags_override_planned_flags() {
     scenario.nodes[1].k3s_args = vec!["--kubelet-arg=max-pods=20".to_owned()];
     let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
     let [server, agent] = [0, 1].map(|n| plan.nodes[n].k3s_args.join(" "));
-    for said in [
+    for expected in [
         "--kube-scheduler-arg leader-elect-renew-deadline=100s --kube-scheduler-arg leader-elect-retry-period=7s",
         "--kube-scheduler-arg v=2",
         "--tls-san 192.168.1.1",
@@ -256,7 +256,7 @@ fn scenario_flags_override_planned_flags() {
         "--debug=false",
         "--kubelet-arg max-pods=50 --kubelet-arg v=3",
     ] {
-        assert!(server.contains(said), "{said} is not in {server}");
+        assert!(server.contains(expected), "{expected} is not in {server}");
     }
     assert_eq!(server.matches("leader-elect-retry-period").count(), 3, "one each: {server}");
     // An agent gets those flags for all nodes that agents have, overridden by its own.
@@ -301,8 +301,8 @@ fn host_too_slow_for_its_servers_causes_a_warning() {
         assert_eq!(plan.host.too_slow.is_some(), plan.warnings.iter().any(|warning| warning.contains("too slow")));
         plan.host.too_slow
     };
-    let told = too_slow("simple", 7.6, "release:v1.35.0+k3s1").unwrap();
-    assert!(told.starts_with("this host is too slow for 2 k3s servers: guests run 7.6 times slower"), "{told}");
+    let message = too_slow("simple", 7.6, "release:v1.35.0+k3s1").unwrap();
+    assert!(message.starts_with("this host is too slow for 2 k3s servers: guests run 7.6 times slower"), "{message}");
     assert_eq!(too_slow("simple", 3.9, "release:v1.35.0+k3s1"), None);
     assert_eq!(too_slow("smoke", 7.6, "release:v1.35.0+k3s1"), None);
     assert!(too_slow("smoke", 12.0, "release:v1.35.0+k3s1").is_some());
@@ -424,8 +424,8 @@ fn shared_flags_reach_only_roles_that_support_them_and_warn_otherwise() {
         "vpn-auth",
         "vpn-auth-file",
     ];
-    let said = of_both.into_iter().chain(["disable-apiserver-lb", "etcd-s3", "tls-san"]);
-    loaded.scenario.k3s_config = said.map(|flag| (flag.to_owned(), FlagValue::One("x".to_owned()))).collect();
+    let flags = of_both.into_iter().chain(["disable-apiserver-lb", "etcd-s3", "tls-san"]);
+    loaded.scenario.k3s_config = flags.map(|flag| (flag.to_owned(), FlagValue::One("x".to_owned()))).collect();
     let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
     let has = |role, flag: &str| {
         let node = plan.nodes.iter().find(|node| node.role == role).unwrap();
@@ -436,12 +436,12 @@ fn shared_flags_reach_only_roles_that_support_them_and_warn_otherwise() {
     }
     assert!(has(Role::Agent, "disable-apiserver-lb") && !has(Role::Server, "disable-apiserver-lb"));
     assert!(has(Role::Server, "etcd-s3") && !has(Role::Agent, "etcd-s3"));
-    let said: Vec<&String> = plan.warnings.iter().filter(|warning| warning.contains("are not given")).collect();
+    let warnings: Vec<&String> = plan.warnings.iter().filter(|warning| warning.contains("are not given")).collect();
     let expected = [
         "servers are not given `disable-apiserver-lb`, said for all nodes: `k3s server` is not known to have such a flag",
         "agents are not given `etcd-s3`, `tls-san`, said for all nodes: `k3s agent` is not known to have such a flag",
     ];
-    assert_eq!(said, expected);
+    assert_eq!(warnings, expected);
 }
 
 #[test]

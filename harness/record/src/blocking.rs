@@ -24,7 +24,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 /// Runs a future that both awaits and may block. If the caller stops waiting, the future is cancelled at its next await
 /// point.
-pub async fn aside<T, F>(work: impl FnOnce() -> F + Send + 'static) -> T
+pub async fn run_cancellable<T, F>(work: impl FnOnce() -> F + Send + 'static) -> T
 where
     F: Future<Output = T>,
     T: Send + 'static,
@@ -76,12 +76,12 @@ mod tests {
         }
         let (sender, ended) = mpsc::channel();
         let sender = SendWhenDropped(sender);
-        let work = aside(move || async move {
+        let work = run_cancellable(move || async move {
             let _sender = sender;
             std::future::pending::<()>().await;
         });
         assert!(tokio::time::timeout(Duration::from_millis(50), work).await.is_err());
         blocking(move || ended.recv().unwrap()).await;
-        assert_eq!(aside(|| async { 7 }).await, 7);
+        assert_eq!(run_cancellable(|| async { 7 }).await, 7);
     }
 }

@@ -39,7 +39,7 @@ impl GuestClock {
 
     /// Returns a warning if the clock is off: `clock: server-2: the guest's clock is 3600.0 s behind the host's …`.
     #[must_use]
-    pub fn off(&self, node: &str) -> Option<String> {
+    pub fn offset_warning(&self, node: &str) -> Option<String> {
         if self.offset_us.unsigned_abs() < self.limit_us() {
             return None;
         }
@@ -60,7 +60,7 @@ impl GuestClock {
 
     /// Converts a time since the guest's boot to the host's clock.
     #[must_use]
-    pub fn place(&self, monotonic_us: u64) -> Option<Timestamp> {
+    pub fn host_time(&self, monotonic_us: u64) -> Option<Timestamp> {
         let since_boot = SignedDuration::from_micros(i64::try_from(monotonic_us).ok()?);
         self.booted_at.checked_add(since_boot).ok()
     }

@@ -237,12 +237,13 @@ impl RunDir {
 
     /// Writes a text under this name, without waiting. An existing file is replaced atomically: a reader sees the old
     /// one, the new one or none.
-    pub fn keep(&self, name: &str, text: impl Into<String>) {
+    pub fn write_detached(&self, name: &str, text: impl Into<String>) {
         self.put(Job::Document { name: name.to_owned(), text: text.into(), json: false, answer: None });
     }
 
-    /// Like [`RunDir::keep`], for a text of many MiB, but waits until it is written. It uses none of the queue capacity
-    /// of other records: only one such text is queued at a time, and the next waits for its turn without a timeout.
+    /// Like [`RunDir::write_detached`], for a text of many MiB, but waits until it is written. It uses none of the
+    /// queue capacity of other records: only one such text is queued at a time, and the next waits for its turn without
+    /// a timeout.
     ///
     /// # Errors
     /// [`RecordError`], including when the disk does not respond.
@@ -252,15 +253,15 @@ impl RunDir {
         self.request(|answer| Job::Large { name, text, turn, answer }).await
     }
 
-    /// As [`RunDir::keep`], for a JSON document.
-    pub fn keep_json<T: Serialize>(&self, name: &str, value: &T) {
+    /// As [`RunDir::write_detached`], for a JSON document.
+    pub fn write_json_detached<T: Serialize>(&self, name: &str, value: &T) {
         match json_text(value) {
             Ok(text) => self.put(Job::Document { name: name.to_owned(), text, json: true, answer: None }),
             Err(error) => self.sink.warn(format!("{name} cannot be encoded: {error}")),
         }
     }
 
-    /// As [`RunDir::keep_json`], but waits until the file is written.
+    /// As [`RunDir::write_json_detached`], but waits until the file is written.
     ///
     /// # Errors
     /// [`RecordError`], including when the disk does not respond.

@@ -114,7 +114,7 @@ type StepOnNode<'a> = (Option<&'a str>, Option<&'a str>);
 
 /// Removes the run's own failure from a list of failed step parts.
 #[must_use]
-pub fn besides<'a, T>(
+pub fn without_primary_failure<'a, T>(
     mut parts: Vec<&'a T>,
     (step, node): StepOnNode<'_>,
     place: impl Fn(&'a T) -> StepOnNode<'a>,
@@ -157,7 +157,7 @@ impl RunReport {
         let failed = self.phases.iter().filter(|part| part.step.is_some() && part.outcome == PhaseOutcome::Failed);
         let (step, node) =
             self.failure.as_ref().map_or((None, None), |failure| (failure.step.as_deref(), failure.node.as_deref()));
-        besides(failed.collect(), (step, node), |part| (part.step.as_deref(), part.node.as_deref()))
+        without_primary_failure(failed.collect(), (step, node), |part| (part.step.as_deref(), part.node.as_deref()))
     }
 
     /// What the evidence of a run that did not pass showed, in one line.

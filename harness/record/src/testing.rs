@@ -31,14 +31,14 @@ pub fn header() -> RunHeader {
 }
 
 /// Creates a run folder. Also returns the event queue that receives its warnings.
-pub async fn run_dir_told(state: &tempfile::TempDir) -> (RunDir, Events, EventSink) {
+pub async fn run_dir_with_events(state: &tempfile::TempDir) -> (RunDir, Events, EventSink) {
     let (sink, events) = EventSink::new();
     let state = Utf8Path::from_path(state.path()).unwrap();
     (RunDir::create(state, &header(), &Redactor::new(), &sink).await.unwrap(), events, sink)
 }
 
 pub async fn run_dir(state: &tempfile::TempDir) -> RunDir {
-    run_dir_told(state).await.0
+    run_dir_with_events(state).await.0
 }
 
 /// Flushes all records, then reads a file of the run folder. Returns an empty string if it does not exist.

@@ -17,7 +17,7 @@ use text::printable::defuse_ci_commands;
 
 use crate::attempt_runs::{Tries, by_attempt};
 use crate::printable::one_line;
-use crate::run::{Outcome, PhaseTook, Run, TestTook};
+use crate::run::{Outcome, PhaseDuration, Run, TestDuration};
 
 /// GitLab reads files below 30 MB.
 pub const JUNIT_BYTES_MAX: usize = 29_000_000;
@@ -162,7 +162,7 @@ fn description(run: &Run) -> String {
     add_line("run", &run.id);
     add_line("k3s", &run.k3s);
     add_line("known", &run.quarantine().unwrap_or_default());
-    add_line("failed", &run.failed_of());
+    add_line("failed", &run.failure_message());
     for later in run.later_failures() {
         add_line("then failed in", &later);
     }
@@ -172,7 +172,7 @@ fn description(run: &Run) -> String {
         let node = seen.node.as_ref().map_or_else(String::new, |node| format!("{node}: "));
         add_line("seen", &format!("{node}{}: {}", seen.says, seen.text));
     }
-    for line in found.last_words.iter().flat_map(|words| &words.lines).take(20) {
+    for line in found.last_words.iter().flat_map(|tail| &tail.lines).take(20) {
         add_line("said last", &line.text);
     }
     for cause in found.contributing.iter().take(5) {
@@ -191,7 +191,7 @@ fn description(run: &Run) -> String {
 fn phases(tries: &Tries<'_>) -> Vec<TestCase> {
     let run = tries.last();
     let mut names: Vec<String> = Vec::new();
-    let mut parts: BTreeMap<String, Vec<&PhaseTook>> = BTreeMap::new();
+    let mut parts: BTreeMap<String, Vec<&PhaseDuration>> = BTreeMap::new();
     for phase in &run.verdict.phases {
         // The node name is not truncated, because it distinguishes parts with the same name.
         let node = phase.node.as_ref().map_or_else(String::new, |node| format!(" {node}"));
@@ -215,7 +215,7 @@ fn phases(tries: &Tries<'_>) -> Vec<TestCase> {
 }
 
 /// A test case of a program that a step has run.
-fn test_case(tries: &Tries<'_>, step: &PhaseTook, test: &TestTook) -> TestCase {
+fn test_case(tries: &Tries<'_>, step: &PhaseDuration, test: &TestDuration) -> TestCase {
     let mut text = one_line(&test.message, 700);
     let mut status = match test.outcome.as_str() {
         "ok" => TestCaseStatus::success(),
@@ -238,7 +238,7 @@ fn test_case(tries: &Tries<'_>, step: &PhaseTook, test: &TestTook) -> TestCase {
     case
 }
 
-fn phase_status(run: &Run, phase: &PhaseTook) -> TestCaseStatus {
+fn phase_status(run: &Run, phase: &PhaseDuration) -> TestCaseStatus {
     // Every failed step is reported, including those that ran after the first failure.
     let ended_the_run = phase.is_step
         || run.verdict.failure.as_ref().is_some_and(|failure| {

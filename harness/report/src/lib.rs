@@ -47,5 +47,5 @@ pub use otlp::{TraceContext, VariableError, otlp, pairs};
 pub use page::{PAGE_LOGS_BYTES_MAX, html};
 pub use perfetto::trace;
 pub use recent::{Recent, RecentRun};
-pub use run::{Evidence, Log, Outcome, PhaseTook, Run, Verdict};
+pub use run::{Evidence, Log, Outcome, PhaseDuration, Run, Verdict};
 pub use run_folder::{ReadError, read, unreadable};

@@ -132,9 +132,9 @@ fn verdict(run: &Run) -> String {
 /// The reference part: remedies and phases.
 fn details(run: &Run) -> String {
     let (mut out, verdict) = (String::new(), &run.verdict);
-    let failed_of = run.failed_of();
-    if !failed_of.is_empty() && failed_of != run.why() {
-        let _ = writeln!(out, "- what the run says: {}", code(&one_line(&failed_of, 500)));
+    let failure_message = run.failure_message();
+    if !failure_message.is_empty() && failure_message != run.why() {
+        let _ = writeln!(out, "- what the run says: {}", code(&one_line(&failure_message, 500)));
     }
     let contributing = verdict.found.contributing.iter().map(|cause| (run.contributing_word(), &cause.text));
     let remedy = verdict.found.remedy.iter().map(|step| ("to do", step));

@@ -5,7 +5,7 @@ use record::exit::Blame;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
 use record::read_back::{failed_at_its_end, part_name, step_at_fault};
-use record::run_result::{Quarantined, besides};
+use record::run_result::{Quarantined, without_primary_failure};
 use serde::{Deserialize, Serialize};
 
 use crate::plan::Plan;
@@ -86,7 +86,7 @@ pub struct Verdict {
     /// What was different from k3s's defaults or left out, such as longer timeouts.
     pub caveats: Vec<String>,
     /// The phases with their times, in the order they ended.
-    pub phases: Vec<PhaseTook>,
+    pub phases: Vec<PhaseDuration>,
     /// How long the run took.
     pub elapsed_ms: u64,
     /// The guest image its nodes had.
@@ -197,10 +197,10 @@ struct WrittenPhase {
     elapsed_ms: u64,
     attempts: u32,
     note: String,
-    tests: Vec<TestTook>,
+    tests: Vec<TestDuration>,
 }
 
-impl From<WrittenPhase> for PhaseTook {
+impl From<WrittenPhase> for PhaseDuration {
     fn from(stored: WrittenPhase) -> Self {
         let WrittenPhase { phase, node, step, outcome, elapsed_ms, attempts, note, tests } = stored;
         let (phase, is_step) = (part_name(&phase, step.as_deref()), step.is_some());
@@ -211,7 +211,7 @@ impl From<WrittenPhase> for PhaseTook {
 /// A test case of a program that a step has run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct TestTook {
+pub struct TestDuration {
     /// Its name.
     pub name: String,
     /// `ok`, `failed` or `skipped`.
@@ -225,7 +225,7 @@ pub struct TestTook {
 /// How long a phase took, or one node's part of it, or a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "WrittenPhase")]
-pub struct PhaseTook {
+pub struct PhaseDuration {
     /// The phase; `step 3 the app answers` for a step.
     pub phase: String,
     /// The node, if the phase runs per node.
@@ -243,19 +243,19 @@ pub struct PhaseTook {
     pub is_step: bool,
     /// The test cases of the program that it has run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub tests: Vec<TestTook>,
+    pub tests: Vec<TestDuration>,
 }
 
-impl PhaseTook {
+impl PhaseDuration {
     /// Returns at most `max` failed test cases and a summary of all outcomes; `None` if there are no test cases.
-    pub(crate) fn summarize_tests(&self, max: usize) -> Option<(Vec<&TestTook>, String)> {
+    pub(crate) fn summarize_tests(&self, max: usize) -> Option<(Vec<&TestDuration>, String)> {
         let count = |outcome: &str| self.tests.iter().filter(|test| test.outcome == outcome).count();
         let (passed, skipped) = (count("ok"), count("skipped"));
         let failed = self.tests.len() - passed - skipped;
         let counts = [(failed, "failed"), (passed, "passed"), (skipped, "skipped")];
         let counts: Vec<String> =
             counts.iter().filter(|(count, _)| *count > 0).map(|(count, how)| format!("{count} {how}")).collect();
-        let is_failed = |test: &&TestTook| !matches!(test.outcome.as_str(), "ok" | "skipped");
+        let is_failed = |test: &&TestDuration| !matches!(test.outcome.as_str(), "ok" | "skipped");
         let left_out =
             if failed > max { format!("; {} failed ones are not listed", failed - max) } else { String::new() };
         let all = format!("{}: {}{left_out}", text::count_of(self.tests.len() as u64, "test"), counts.join(", "));
@@ -321,7 +321,7 @@ impl Run {
 
     /// The run's own failure message, in one line; empty if there is none.
     #[must_use]
-    pub fn failed_of(&self) -> String {
+    pub fn failure_message(&self) -> String {
         let Verdict { failure, leftovers, failure_expected, .. } = &self.verdict;
         let step = failure.iter().filter_map(|failure| failure.step.as_ref()).map(|step| format!("step {step}"));
         let chain = failure.iter().flat_map(|failure| &failure.chain);
@@ -341,7 +341,8 @@ impl Run {
         let step = failure.and_then(|failure| failure.step.as_deref()).map(|step| part_name("", Some(step)));
         let node = failure.and_then(|failure| failure.node.as_deref());
         let failed = self.verdict.phases.iter().filter(|part| part.is_step && part.outcome == "failed").collect();
-        let later = besides(failed, (step.as_deref(), node), |part| (Some(&part.phase), part.node.as_deref()));
+        let later =
+            without_primary_failure(failed, (step.as_deref(), node), |part| (Some(&part.phase), part.node.as_deref()));
         let lines = later.into_iter().map(|part| {
             let node = part.node.as_ref().map_or_else(String::new, |node| format!(" on {node}"));
             one_line(&format!("{}{node}: {}", part.phase, part.note), 400)
@@ -382,13 +383,13 @@ impl Run {
         match self.outcome {
             Outcome::Passed if self.verdict.failure.is_some() => "it failed as the scenario expects".to_owned(),
             Outcome::Passed => String::new(),
-            Outcome::Unfinished if self.verdict.failure.is_some() => self.failed_of(),
+            Outcome::Unfinished if self.verdict.failure.is_some() => self.failure_message(),
             Outcome::Unfinished => "the run goes on, or was killed".to_owned(),
-            Outcome::Failed if self.is_caused_by_step() => self.failed_of(),
+            Outcome::Failed if self.is_caused_by_step() => self.failure_message(),
             Outcome::Failed | Outcome::Interrupted => {
                 let last =
-                    found.last_words.as_ref().and_then(|words| words.headline.as_ref()).map(|headline| &headline.text);
-                self.finding().or_else(|| last.cloned()).unwrap_or_else(|| self.failed_of())
+                    found.last_words.as_ref().and_then(|tail| tail.headline.as_ref()).map(|headline| &headline.text);
+                self.finding().or_else(|| last.cloned()).unwrap_or_else(|| self.failure_message())
             }
         }
     }

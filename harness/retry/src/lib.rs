@@ -51,7 +51,7 @@ pub struct Retried<T> {
 
 /// Why no further attempt was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum GaveUp {
+pub enum StopReason {
     /// The last error is permanent.
     Permanent,
     /// The policy allows no more attempts.
@@ -65,7 +65,7 @@ pub enum GaveUp {
 #[error(
     "{error} ({attempts} {}{})",
     if *.attempts == 1 { "attempt" } else { "attempts" },
-    if *.gave_up == GaveUp::Elapsed { ", out of time" } else { "" }
+    if *.stop_reason == StopReason::Elapsed { ", out of time" } else { "" }
 )]
 pub struct RetryError<E: std::fmt::Display> {
     /// The last attempt's error.
@@ -73,7 +73,7 @@ pub struct RetryError<E: std::fmt::Display> {
     /// Attempts made.
     pub attempts: u32,
     /// Why no other attempt followed.
-    pub gave_up: GaveUp,
+    pub stop_reason: StopReason,
 }
 
 enum Pauses {
@@ -140,13 +140,13 @@ where
             Err(error) => error,
         };
         if classify(&error) == Class::Permanent {
-            return Err(RetryError { error, attempts, gave_up: GaveUp::Permanent });
+            return Err(RetryError { error, attempts, stop_reason: StopReason::Permanent });
         }
         if attempts >= policy.max_attempts() {
-            return Err(RetryError { error, attempts, gave_up: GaveUp::Attempts });
+            return Err(RetryError { error, attempts, stop_reason: StopReason::Attempts });
         }
         let Some(pause) = pauses.next() else {
-            return Err(RetryError { error, attempts, gave_up: GaveUp::Elapsed });
+            return Err(RetryError { error, attempts, stop_reason: StopReason::Elapsed });
         };
         on_retry(attempts, &error, pause);
         tokio::time::sleep(pause).await;
@@ -184,7 +184,7 @@ mod tests {
         let error = runtime()
             .block_on(retry(&constant(2), |_| Class::Transient, |_, _, _| {}, |n| async move { Err::<(), _>(n) }))
             .unwrap_err();
-        assert_eq!((error.error, error.attempts, error.gave_up), (2, 2, GaveUp::Attempts));
+        assert_eq!((error.error, error.attempts, error.stop_reason), (2, 2, StopReason::Attempts));
         assert_eq!(error.to_string(), "2 (2 attempts)");
     }
 
@@ -193,7 +193,7 @@ mod tests {
         let error = runtime()
             .block_on(retry(&constant(9), |_| Class::Permanent, |_, _, _| {}, |n| async move { Err::<(), _>(n) }))
             .unwrap_err();
-        assert_eq!((error.attempts, error.gave_up), (1, GaveUp::Permanent));
+        assert_eq!((error.attempts, error.stop_reason), (1, StopReason::Permanent));
     }
 
     #[test]
@@ -213,7 +213,7 @@ mod tests {
                 |n| async move { Err::<(), _>(n) },
             ))
             .unwrap_err();
-        assert_eq!(error.gave_up, GaveUp::Elapsed);
+        assert_eq!(error.stop_reason, StopReason::Elapsed);
         assert!(pauses[0] >= Duration::from_millis(2) && pauses[0] <= Duration::from_millis(6), "{pauses:?}");
         assert!(pauses.iter().all(|pause| *pause <= Duration::from_millis(12)), "{pauses:?}");
     }

@@ -344,7 +344,7 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
 }
 
 /// Checks that the scenario and the profile are compatible.
-pub(super) fn together(
+pub(super) fn compatibility(
     scenario: &Scenario,
     scenario_doc: Document<'_>,
     profile: &Profile,

@@ -6,7 +6,7 @@ use std::fmt;
 use images::k3s_flags::is_switch;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use text::yaml::{Segment, YamlError, truth};
+use text::yaml::{Segment, YamlError, parse_yaml11_bool};
 
 use super::check::Document;
 use super::{POD_CIDR, SERVICE_CIDR, Scenario, server_components};
@@ -163,7 +163,7 @@ impl<'de> Deserialize<'de> for FlagValue {
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<FlagValue, E> {
                 // k3s reads its `config.yaml` as YAML 1.1.
-                Ok(FlagValue::One(truth(text).map_or_else(|| text.to_owned(), |on| on.to_string())))
+                Ok(FlagValue::One(parse_yaml11_bool(text).map_or_else(|| text.to_owned(), |on| on.to_string())))
             }
 
             fn visit_bool<E: de::Error>(self, flag: bool) -> Result<FlagValue, E> {

@@ -204,7 +204,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
     }
     let step_settings = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;
-    check::together(&scenario, scenario_doc, &profile, profile_doc)?;
+    check::compatibility(&scenario, scenario_doc, &profile, profile_doc)?;
     Ok(Loaded { scenario, scenario_source, profile, profile_source, file, text, step_settings })
 }
 

@@ -29,7 +29,7 @@ impl Parts {
 
     /// Whether the node runs both etcd and the control plane.
     #[must_use]
-    pub fn is_whole(self) -> bool {
+    pub fn has_all(self) -> bool {
         self.control_plane && self.etcd
     }
 }

@@ -166,9 +166,9 @@ fn error_line(stderr: &str) -> String {
 }
 
 /// Builds a try that is set aside because it says nothing about the test.
-fn set_aside_try(words: String, began: std::time::Instant) -> Try {
+fn set_aside_try(message: String, began: std::time::Instant) -> Try {
     let elapsed_ms = text::millis(began.elapsed());
-    Try { run: None, end: End::SetAside, mode: None, k3s: None, words, elapsed_ms }
+    Try { run: None, end: End::SetAside, mode: None, k3s: None, words: message, elapsed_ms }
 }
 
 /// The records that an attempt left of its run.
@@ -206,9 +206,9 @@ fn read_document<T: DeserializeOwned>(path: &Utf8Path) -> Option<T> {
 
 /// The try that a run's verdict describes.
 fn try_from_report(run: String, report: &RunReport) -> Try {
-    let words = report.cause();
+    let message = report.cause();
     let mode = report.mode().map(str::to_owned);
-    Try { run: Some(run), end: End::of(report.blame), mode, k3s: None, words, elapsed_ms: report.elapsed_ms }
+    Try { run: Some(run), end: End::of(report.blame), mode, k3s: None, words: message, elapsed_ms: report.elapsed_ms }
 }
 
 #[cfg(test)]
@@ -236,8 +236,8 @@ mod tests {
         let runs = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/af782fd/runs");
         let folder = runs.join("20261222T170309Z-full-xr5eju");
         let report: RunReport = read_document(&folder.join("verdict.json")).unwrap();
-        let words = try_from_report(report.run.clone(), &report).words;
-        assert_eq!(words, "DISK-FULL no space left");
-        assert_eq!(history::read_run(&folder).unwrap().details.finding, Some(words));
+        let message = try_from_report(report.run.clone(), &report).words;
+        assert_eq!(message, "DISK-FULL no space left");
+        assert_eq!(history::read_run(&folder).unwrap().details.finding, Some(message));
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn show(verdict: &str) {
 fn ask(verdict: &str) -> Result<Guess, CommandError> {
     let model = Model::find(secrets::variable)
         .map_err(|error| CommandError::new(Blame::Configuration, "finding the model", &error))?;
-    let guessed = runtime()?.block_on(model.guess(&redactor().clean(verdict), &Model::patience()));
+    let guessed = runtime()?.block_on(model.guess(&redactor().clean(verdict), &Model::retry_config()));
     guessed.map_err(|error| CommandError::new(Blame::Environment, "asking the model", &error))
 }
 

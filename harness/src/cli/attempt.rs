@@ -91,7 +91,7 @@ async fn attempt(args: Args, folders: record::Folders) -> Result<u8, CommandErro
         attempt: origin::attempt(&origin::variables),
     };
     let RunSetup { began, lab, header, record } =
-        RunSetup::lay_unless_stopped(subject, &supervisor, &folders, &sink, &mut signals).await?;
+        RunSetup::prepare_unless_stopped(subject, &supervisor, &folders, &sink, &mut signals).await?;
     let recorders: Vec<Box<dyn Reporter>> = vec![Box::new(RecordReporter::new(record.events()))];
     let driven =
         tokio::spawn(reporter::drive(events, reporter::for_format(Format::Json, redactor().clone()), recorders));
@@ -114,7 +114,7 @@ async fn attempt(args: Args, folders: record::Folders) -> Result<u8, CommandErro
         failure.chain.extend(blocking(move || failure_reasons(report.as_deref(), since, &output)).await);
     }
     let blame = failure.as_ref().map(|failure| failure.blame);
-    let attribution = blame.and_then(Blame::somebody);
+    let attribution = blame.and_then(Blame::unless_interrupted);
     let context = Context {
         health: health(failure.as_ref()),
         blame: attribution,

@@ -9,7 +9,7 @@ use crate::cli::common::test_filter::project;
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::{print, print_exactly, print_value};
 use crate::reporter::text_columns;
-use diagnose::{DraftError, Picked, lines_of, write_draft};
+use diagnose::{DraftError, DraftInput, lines_of, write_draft};
 use record::error::CommandError;
 use record::exit::Blame;
 use text::wrap;
@@ -162,7 +162,8 @@ fn write_new_mode(
             .hint("give an id of your own, such as SITE-1"));
     }
     let catalogue = load_catalogue(dir.is_dir().then_some(dir))?;
-    let Picked { name: proposed_name, lines } = lines_of(from, picked, &catalogue).map_err(|error| failed(&error))?;
+    let DraftInput { name: proposed_name, lines } =
+        lines_of(from, picked, &catalogue).map_err(|error| failed(&error))?;
     let name = name.unwrap_or(proposed_name);
     let path = write_draft(dir, id, &name, &lines, from).map_err(|error| failed(&error))?;
     // Load it the way every command does, which tests the examples.

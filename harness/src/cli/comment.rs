@@ -57,6 +57,6 @@ fn post_comment(global: &Global, args: &Args) -> Result<(), CommandError> {
         None
     });
     let how_often = how_often.map(|conclusion| redactor().clean(&conclusion.render()).into_owned());
-    let written = runtime()?.block_on(review.tell(&run, how_often.as_deref(), &ReviewComment::patience()));
+    let written = runtime()?.block_on(review.post(&run, how_often.as_deref(), &ReviewComment::retry_config()));
     written.map_err(|error| CommandError::new(Blame::Environment, "writing the comment", &error))
 }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use history::compare::{Comparison, PhasePair, compare};
-use history::{Listed, Outcome, PhaseTook};
+use history::{Listed, Outcome, PhaseDuration};
 use record::error::CommandError;
 use text::human_ms;
 
@@ -27,7 +27,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
-    let [first, second] = [&args.first, &args.second].map(|named| NamedRun::find(global, named)?.listed(global));
+    let [first, second] = [&args.first, &args.second].map(|named| NamedRun::find(global, named)?.history_entry(global));
     let ((first, _), (second, _)) = (first?, second?);
     let comparison = compare(&first.run, &second.run);
     if args.json {
@@ -98,7 +98,7 @@ fn render_comparison((first, second): (&Listed, &Listed), comparison: &Compariso
     out
 }
 
-fn took(phase: Option<&PhaseTook>) -> String {
+fn took(phase: Option<&PhaseDuration>) -> String {
     match phase {
         None => "not reached".to_owned(),
         Some(took) if took.outcome == "ok" => human_ms(took.elapsed_ms),

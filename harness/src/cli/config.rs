@@ -11,7 +11,7 @@ use text::redact::Secret;
 use text::yaml::{Segment, show_path};
 
 use crate::cli::common::redaction::set_secrets;
-use crate::cli::common::run_options::{Patience, Subject};
+use crate::cli::common::run_options::{HostWait, Subject};
 use crate::cli::common::table::Table;
 use crate::cli::common::test_filter::project;
 use crate::cli::{Global, print, print_value};
@@ -52,7 +52,7 @@ struct RunOptions {
     #[command(flatten)]
     subject: Subject,
     #[command(flatten)]
-    patience: Patience,
+    host_wait: HostWait,
 }
 
 impl Args {
@@ -150,9 +150,9 @@ fn option_setting(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project
         Some(url) if Secret::in_url(&url).is_some() => "set".into(),
         Some(value) => value.into(),
     };
-    let by_default = described_default(arg).map(|words| match ignored {
-        Some(line) => format!("{words}, not that of {}", self::place(project, line)),
-        None => words,
+    let by_default = described_default(arg).map(|description| match ignored {
+        Some(line) => format!("{description}, not that of {}", self::place(project, line)),
+        None => description,
     });
     Setting { name: name.to_owned(), value, from, place, by_default }
 }
@@ -160,8 +160,8 @@ fn option_setting(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project
 /// Extracts a default that is only described in an option's help: `[default: the scenario's]`.
 fn described_default(arg: &Arg) -> Option<String> {
     let help = arg.get_help()?.to_string();
-    let (_, words) = help.split_once("[default: ")?;
-    Some(words.split(']').next()?.split_whitespace().collect::<Vec<_>>().join(" "))
+    let (_, description) = help.split_once("[default: ")?;
+    Some(description.split(']').next()?.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 fn place(project: &Project, line: usize) -> String {

@@ -51,7 +51,7 @@ async fn follow(path: &Utf8Path, lab: &LivingLab) -> Result<u8, CommandError> {
     let mut out = FilteredWriter::new(io::stdout(), super::redactor().clone());
     loop {
         // Check before reading, so that everything written before the lab ended is still read.
-        let over = !lab.lives();
+        let over = !lab.is_running();
         match copy_rest(&mut file, &mut out) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(0),
             copied => copied.map_err(|error| reading(&error))?,

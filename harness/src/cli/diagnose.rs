@@ -153,11 +153,11 @@ fn name_by_path(diagnosis: &mut Diagnosis, inputs: &[Input]) {
     };
     let verdict = &mut diagnosis.verdict;
     verdict.evidence.iter_mut().for_each(|line| by_path(&mut line.origin));
-    if let Some(words) = &mut verdict.last_words {
+    if let Some(tail) = &mut verdict.last_words {
         // The advice names the same log: `begin with line 7 of job.log: …`.
-        let short = format!(" of {}: ", words.origin);
-        by_path(&mut words.origin);
-        let path = format!(" of {}: ", words.origin);
+        let short = format!(" of {}: ", tail.origin);
+        by_path(&mut tail.origin);
+        let path = format!(" of {}: ", tail.origin);
         verdict.remedy.iter_mut().for_each(|advice| *advice = advice.replace(&short, &path));
     }
     diagnosis.logs.iter_mut().for_each(|log| by_path(&mut log.name));

@@ -79,8 +79,8 @@ pub(crate) fn render(diagnosis: &Diagnosis) -> String {
     }
     if !diagnosis.mend.is_empty() {
         out.push_str("\nHow to fix it\n");
-        for mend in &diagnosis.mend {
-            let _ = writeln!(out, "  {mend}");
+        for remedy in &diagnosis.mend {
+            let _ = writeln!(out, "  {remedy}");
         }
     }
     out

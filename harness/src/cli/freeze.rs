@@ -18,7 +18,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::cli::common::in_lab::lookup;
-use crate::cli::common::run_options::{Patience, Subject};
+use crate::cli::common::run_options::{HostWait, Subject};
 use crate::cli::{Global, print, run};
 use crate::reporter::Format;
 
@@ -59,7 +59,7 @@ pub(super) struct Args {
     #[command(flatten)]
     subject: Subject,
     #[command(flatten)]
-    patience: Patience,
+    host_wait: HostWait,
     /// Output format of the run that forms the cluster
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -92,12 +92,12 @@ enum Answer {
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let folders = global.folders()?;
-    let Args { lab, name, subject, patience, format } = args;
+    let Args { lab, name, subject, host_wait, format } = args;
     let living = living(&folders);
     if let (Some(scenario), Some(name)) = (&lab, &name)
         && !living.iter().any(|one| one.record.lab == *scenario)
     {
-        let args = run::Args::freezing(scenario.clone(), subject, patience, format, name.clone());
+        let args = run::Args::freezing(scenario.clone(), subject, host_wait, format, name.clone());
         return run::once(global, args, None, || false).map(|report| report.exit_code);
     }
     let lab = pick_lab(living, lab.as_deref(), &folders.state).map_err(|error| match lab {

@@ -92,11 +92,11 @@ async fn front(args: &Args) -> Result<u8, CommandError> {
 }
 
 async fn sweeper(args: &Args, group: i32) -> Result<u8, CommandError> {
-    let Some((program, words)) = args.command.split_first() else { return Ok(Blame::Configuration.exit_code()) };
+    let Some((program, arguments)) = args.command.split_first() else { return Ok(Blame::Configuration.exit_code()) };
     prctl::set_child_subreaper(true).map_err(|error| failed("becoming a subreaper", &error))?;
     let ended = signal(SignalKind::child()).map_err(|error| failed("listening for signals", &error))?;
     let mut command = std::process::Command::new(program);
-    let started = match command.args(words).stdin(Stdio::null()).process_group(group).spawn() {
+    let started = match command.args(arguments).stdin(Stdio::null()).process_group(group).spawn() {
         Ok(started) => started,
         Err(error) => return not_started(args, &error),
     };

@@ -354,7 +354,7 @@ fn gc(global: &Global, args: &Gc) -> Result<u8, CommandError> {
 }
 
 fn lost(global: &Global, filter: &Filter, price: Option<f64>, json: bool) -> Result<u8, CommandError> {
-    let lost = with_history(global, |store| store.lost(filter))?;
+    let lost = with_history(global, |store| store.lost_time(filter))?;
     let cost = |ms: u64| price.map(|price| price * minutes(ms));
     if lost.is_empty() {
         unknown_names::warn(global, filter);
@@ -415,7 +415,7 @@ pub(super) fn age(text: &str) -> Result<Duration, String> {
 }
 
 fn blame(text: &str) -> Result<Blame, String> {
-    let parsed = serde_json::from_value(text.into()).ok().and_then(Blame::somebody);
+    let parsed = serde_json::from_value(text.into()).ok().and_then(Blame::unless_interrupted);
     parsed.ok_or_else(|| "expected product, configuration, environment or harness".to_owned())
 }
 

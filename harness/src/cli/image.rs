@@ -15,7 +15,7 @@ use kvm::Supervisor;
 use crate::cli::common::signals::Signals;
 use crate::cli::k3s::{K3sArgs, K3sRequest};
 use crate::cli::{Global, base, block_on, k3s, print, print_value, runtime, usage};
-use crate::formation::image::{blame, hint, store_folder, words};
+use crate::formation::image::{blame, describe_event, hint, store_folder};
 use lab::OwnedTools;
 use record::Folders;
 use record::error::CommandError;
@@ -153,7 +153,7 @@ async fn with_tools<T>(
     let began = std::time::Instant::now();
     // Standard error may be closed; the image is built anyway.
     let print_event = |event: BuildEvent| {
-        let _ = writeln!(std::io::stderr(), "[{:6.1} s] {}", began.elapsed().as_secs_f64(), words(&event));
+        let _ = writeln!(std::io::stderr(), "[{:6.1} s] {}", began.elapsed().as_secs_f64(), describe_event(&event));
     };
     let built = tokio::select! {
         built = work(&tools, &print_event) => built.map_err(|error| store_error("building the image", &error)),
@@ -162,7 +162,7 @@ async fn with_tools<T>(
         }
     };
     let survivors = supervisor.shutdown(Duration::from_secs(3)).await;
-    match survivors.iter().find(|survivor| !survivor.is_held_up()) {
+    match survivors.iter().find(|survivor| !survivor.is_uninterruptible()) {
         Some(survivor) => Err(CommandError::plain(Blame::Harness, survivor.to_string())),
         None => built,
     }

@@ -14,7 +14,7 @@ use crate::cli::common::signals::Signals;
 use crate::cli::common::test_filter::project;
 use crate::cli::{runtime, working_folder};
 use crate::secrets;
-use record::blocking::aside;
+use record::blocking::run_cancellable;
 use record::error::CommandError;
 use record::exit::Blame;
 use scenario::{Scenario, Timing};
@@ -30,7 +30,7 @@ pub(super) struct K3sArgs {
     k3s_base_url: Option<String>,
     /// Image tarballs copied into every node for k3s to import: release, release:VERSION, file:/path/to/images.tar.zst,
     /// a comma-separated list of these, or none [default: the scenario's, else none]
-    #[arg(long, value_name = "SOURCE", value_parser = AirgapImages::listed, env = "HARNESS_AIRGAP_IMAGES")]
+    #[arg(long, value_name = "SOURCE", value_parser = AirgapImages::parse_list, env = "HARNESS_AIRGAP_IMAGES")]
     airgap_images: Option<AirgapImages>,
 }
 
@@ -156,7 +156,7 @@ async fn interruptible(wanted: &K3sRequest<'_>, cache: &Utf8Path) -> Result<(K3s
     let (source, airgap_images) = (wanted.source.clone(), wanted.airgap_images.clone());
     let (options, cache) = (wanted.options.clone(), cache.to_owned());
     // The cache's disk may stall. A separate thread keeps that from blocking signal handling.
-    let resolved = aside(move || async move {
+    let resolved = run_cancellable(move || async move {
         let printer = DownloadPrinter::default();
         let print_event = |event| printer.print(&event);
         let binary = source.resolve_with(&airgap_images, &cache, &options, &print_event).await;

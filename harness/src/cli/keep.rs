@@ -30,7 +30,7 @@ use tokio::task::JoinHandle;
 
 use crate::cli::common::signals::Signals;
 use crate::cli::freeze::FreezeRequests;
-use crate::formation::{Afterwards, StartedLab};
+use crate::formation::{LabFate, StartedLab};
 use crate::secrets;
 use lab::{Alarm, AlarmBell, inventory};
 use record::blocking::blocking;
@@ -83,17 +83,17 @@ pub(super) enum Keep {
 
 impl Keep {
     /// What becomes of the lab after a run with this outcome. The lab of an interrupted run is never kept.
-    pub(super) fn afterwards(self, passed: bool, interrupted: bool) -> Afterwards {
+    pub(super) fn lab_fate(self, passed: bool, interrupted: bool) -> LabFate {
         let kept_as = match self {
             Self::Always(kept_as) => kept_as,
             Self::OnFailure(kept_as) if !passed => kept_as,
             Self::FrozenIfPassed if passed => KeptAs::Frozen,
-            Self::Never | Self::OnFailure(_) | Self::FrozenIfPassed => return Afterwards::Gone,
+            Self::Never | Self::OnFailure(_) | Self::FrozenIfPassed => return LabFate::Gone,
         };
         match kept_as {
-            _ if interrupted => Afterwards::Gone,
-            KeptAs::Running => Afterwards::Kept,
-            KeptAs::Frozen => Afterwards::Frozen,
+            _ if interrupted => LabFate::Gone,
+            KeptAs::Running => LabFate::Kept,
+            KeptAs::Frozen => LabFate::Frozen,
         }
     }
 
@@ -298,7 +298,7 @@ pub(super) async fn hold(
                 None => "it has expired".to_owned(),
             },
             signal = signals.next() => format!("{signal}: it is to end"),
-            () = lab.emptied() => "none of its machines runs any more".to_owned(),
+            () = lab.wait_all_exited() => "none of its machines runs any more".to_owned(),
         };
         log_line(why);
     } else {
@@ -408,15 +408,15 @@ mod tests {
     #[test]
     fn keeping_depends_on_the_outcome_and_never_follows_an_interruption() {
         let (always, on_failure) = (Keep::Always(KeptAs::Running), Keep::OnFailure(KeptAs::Frozen));
-        assert_eq!([true, false].map(|passed| always.afterwards(passed, false)), [Afterwards::Kept; 2]);
-        assert_eq!(on_failure.afterwards(false, false), Afterwards::Frozen);
-        assert_eq!(on_failure.afterwards(true, false), Afterwards::Gone);
+        assert_eq!([true, false].map(|passed| always.lab_fate(passed, false)), [LabFate::Kept; 2]);
+        assert_eq!(on_failure.lab_fate(false, false), LabFate::Frozen);
+        assert_eq!(on_failure.lab_fate(true, false), LabFate::Gone);
         for keep in [Keep::Never, always, on_failure] {
-            assert_eq!([true, false].map(|passed| keep.afterwards(passed, true)), [Afterwards::Gone; 2]);
+            assert_eq!([true, false].map(|passed| keep.lab_fate(passed, true)), [LabFate::Gone; 2]);
         }
-        assert_eq!(Keep::Never.afterwards(false, false), Afterwards::Gone);
-        let formed = [true, false].map(|passed| Keep::FrozenIfPassed.afterwards(passed, false));
-        assert_eq!(formed, [Afterwards::Frozen, Afterwards::Gone]);
+        assert_eq!(Keep::Never.lab_fate(false, false), LabFate::Gone);
+        let formed = [true, false].map(|passed| Keep::FrozenIfPassed.lab_fate(passed, false));
+        assert_eq!(formed, [LabFate::Frozen, LabFate::Gone]);
         assert!(always.needs_owner() && !on_failure.needs_owner());
     }
 
@@ -442,7 +442,7 @@ mod tests {
         let (link, relay, guard) = relay();
         assert!(guard.alarm().is_none());
         drop(relay);
-        let alarm = guard.rung().await;
+        let alarm = guard.wait_for_alarm().await;
         assert!(matches!(&alarm, Alarm::Interrupted { signal } if signal.contains("death")), "{alarm:?}");
         assert!(!link.report(0).await, "nobody was there to be told");
     }

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use camino::Utf8PathBuf;
 use config::Config;
 use history::{Filter, Outcome, Run, Series, Store};
-use notify::{Message, Patience, Target, discord, mail, send, slack};
+use notify::{Message, RetryConfig, Target, discord, mail, send, slack};
 use record::error::CommandError;
 use record::exit::Blame;
 use record::read_back::blames_test;
@@ -71,7 +71,7 @@ pub(super) fn report_errors(errors: &[CommandError], is_strict: bool) -> u8 {
 fn send_notifications(global: &Global, args: &Args) -> Result<Vec<CommandError>, CommandError> {
     let project = project_with_quarantine()?;
     let named = NamedRun::find(global, &args.run)?;
-    let run = named.listed(global)?.0.run;
+    let run = named.history_entry(global)?.0.run;
     // Compare a test failure only with earlier test failures. Otherwise a full disk yesterday would make it look old.
     let is_of_test = run.outcome == Outcome::Failed && blames_test(run.blame);
     let (passed_before, compared_with) = with_history(global, |store| {
@@ -87,7 +87,7 @@ fn send_notifications(global: &Global, args: &Args) -> Result<Vec<CommandError>,
     }
     let report = report::read(&named.folder, 0, redactor())
         .map_err(|error| CommandError::new(Blame::Configuration, format!("reading the run {}", run.id), &error))?;
-    let message = Message::new(&report, passed_before).with_news(&alerts);
+    let message = Message::new(&report, passed_before).with_alerts(&alerts);
 
     let mut results = Vec::new();
     if args.slack {
@@ -155,6 +155,6 @@ fn post(whom: &str, variable: &str, body: &Value) -> Result<(), CommandError> {
     let url = secrets::variable(variable).filter(|url| !url.trim().is_empty());
     let url = url.ok_or_else(|| CommandError::plain(Blame::Configuration, format!("{whom}: {variable} is not set")))?;
     let target = Target::parse(&url).map_err(|error| CommandError::new(Blame::Configuration, variable, &error))?;
-    let sent = runtime()?.block_on(send(&target, body, &Patience::default()));
+    let sent = runtime()?.block_on(send(&target, body, &RetryConfig::default()));
     sent.map_err(|error| CommandError::new(Blame::Environment, whom, &error))
 }

@@ -37,7 +37,7 @@ impl Args {
 
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let mut loaded = load(&args.scenario, &base()).map_err(|error| usage("reading the scenario", &error))?;
-    let (source, mut warnings) = args.subject.lay_over(&mut loaded)?;
+    let (source, mut warnings) = args.subject.apply_to(&mut loaded)?;
     let scenario = &loaded.scenario;
     let recipe = args.subject.recipe(&loaded).map(drop);
     for refused in [quarantine::in_force(&scenario.name).map(drop), recipe, check_variables(scenario, |_| true)] {

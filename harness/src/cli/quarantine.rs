@@ -124,7 +124,7 @@ pub(super) fn excused(quarantine: &[Quarantine], report: RunReport) -> RunReport
         return report;
     }
     let is_of_test = End::of(report.blame) == End::Failed;
-    let Some(entry) = quarantine.iter().find(|entry| entry.names(&report.scenario, report.mode(), is_of_test)) else {
+    let Some(entry) = quarantine.iter().find(|entry| entry.covers(&report.scenario, report.mode(), is_of_test)) else {
         return report;
     };
     RunReport { exit_code: 0, quarantined: Some(quarantined(entry)), ..report }
@@ -155,7 +155,7 @@ pub(super) fn excuse<'a>(
     conclusion: &Conclusion,
     tries: impl Iterator<Item = (u32, &'a Try)>,
 ) -> (Option<Quarantined>, String) {
-    let naming = |mode: Option<&str>| quarantine.iter().find(|entry| entry.names(&conclusion.test, mode, true));
+    let naming = |mode: Option<&str>| quarantine.iter().find(|entry| entry.covers(&conclusion.test, mode, true));
     let is_unnamed = |one: &Try| one.end == End::Failed && naming(one.mode.as_deref()).is_none();
     let unnamed = tries.filter(|(_, one)| is_unnamed(one)).min_by_key(|(number, _)| *number);
     let is_known = quarantine.iter().any(|entry| entry.name() == conclusion.test);

@@ -57,7 +57,7 @@ struct Tried {
     report: Option<RunReport>,
     blame: Option<Blame>,
     exit_code: u8,
-    words: String,
+    message: String,
 }
 
 /// Performs the run, and repeats it while its environment fails.
@@ -131,12 +131,12 @@ impl Tried {
             report: None,
             blame: Some(error.blame),
             exit_code: error.blame.exit_code(),
-            words: error.chain.join(": "),
+            message: error.chain.join(": "),
         }
     }
 
     fn of_report(report: RunReport) -> Self {
-        Self { blame: report.blame, exit_code: report.exit_code, words: report.cause(), report: Some(report) }
+        Self { blame: report.blame, exit_code: report.exit_code, message: report.cause(), report: Some(report) }
     }
 }
 
@@ -158,8 +158,8 @@ fn summary_text(tries: &[Tried], flaky: FlakyResult) -> String {
         let run = one.report.as_ref().map_or_else(String::new, |report| {
             format!(" after {} (harness show {})", human_ms(report.elapsed_ms), report.run)
         });
-        let words = if one.blame.is_some() { format!(": {}", one.words) } else { String::new() };
-        let _ = writeln!(text, "  {number}. {blame}{run}{words}");
+        let message = if one.blame.is_some() { format!(": {}", one.message) } else { String::new() };
+        let _ = writeln!(text, "  {number}. {blame}{run}{message}");
     }
     if tries.last().is_some_and(|last| last.exit_code == 0) {
         text.push_str(match flaky {
@@ -193,8 +193,8 @@ mod tests {
         codes
             .iter()
             .map(|code| {
-                let words = "QEMU was killed".to_owned();
-                Tried { report: None, blame: blame(*code), exit_code: *code, words }
+                let message = "QEMU was killed".to_owned();
+                Tried { report: None, blame: blame(*code), exit_code: *code, message }
             })
             .collect()
     }

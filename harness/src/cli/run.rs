@@ -23,7 +23,7 @@ use scenario::{Expect, Loaded, Scenario, Step, WarmStart, load};
 use verdict::Catalogue;
 
 use crate::cli::common::live_run::LiveRun;
-use crate::cli::common::run_options::{Patience, Subject};
+use crate::cli::common::run_options::{HostWait, Subject};
 use crate::cli::common::run_setup::{RunSetup, RunSubject};
 use crate::cli::common::signals::Signals;
 use crate::cli::detect::AttemptOptions;
@@ -62,7 +62,7 @@ pub(super) struct Args {
     #[arg(long, value_enum, default_value_t)]
     pub(super) format: Format,
     #[command(flatten)]
-    pub(super) patience: Patience,
+    pub(super) host_wait: HostWait,
     /// Skip the scenario's steps before this one, except for those before k3s starts
     #[arg(long, value_name = "NUMBER")]
     from_step: Option<usize>,
@@ -113,7 +113,7 @@ impl Args {
     /// not, a retry cannot help.
     pub(super) fn has_k3s(&self) -> bool {
         let Ok(mut loaded) = load(&self.scenario, &base()) else { return false };
-        let Ok((source, _)) = self.subject.lay_over(&mut loaded) else { return false };
+        let Ok((source, _)) = self.subject.apply_to(&mut loaded) else { return false };
         let scenario = &mut loaded.scenario;
         let before_k3s = scenario.before_k3s.len();
         let mut numbers = before_k3s + 1..;
@@ -126,7 +126,7 @@ impl Args {
     pub(super) fn freezing(
         scenario: String,
         subject: Subject,
-        patience: Patience,
+        host_wait: HostWait,
         format: Format,
         name: String,
     ) -> Self {
@@ -135,7 +135,7 @@ impl Args {
             part: Part::default(),
             subject,
             format,
-            patience,
+            host_wait,
             from_step: None,
             until_step: None,
             keep: None,
@@ -201,7 +201,7 @@ pub(super) fn once(
         args.quarantine = quarantine::in_force(&loaded.scenario.name)?;
     }
     args.catalogue = Some(load_catalogue(None)?);
-    let (source, warnings) = args.subject.lay_over(&mut loaded)?;
+    let (source, warnings) = args.subject.apply_to(&mut loaded)?;
     let recipe = args.subject.recipe(&loaded)?;
     let folders = global.folders()?;
     let before_k3s = loaded.scenario.before_k3s.len();
@@ -311,14 +311,14 @@ async fn in_runtime(args: Args, mut job: Job, mut signals: Signals) -> Result<Ru
         attempt: job.attempt.take(),
     };
     if let Some(attempt) = &asked.attempt {
-        origin::tell_guests(&mut job.loaded.scenario, attempt, args.warm());
+        origin::pass_attempt_to_guests(&mut job.loaded.scenario, attempt, args.warm());
     }
-    let run_setup = RunSetup::lay_unless_stopped(asked, &supervisor, &job.folders, &sink, &mut signals).await?;
-    let (live_run, lab) = LiveRun::set(&args, run_setup, supervisor, (sink, events), signals)?;
+    let run_setup = RunSetup::prepare_unless_stopped(asked, &supervisor, &job.folders, &sink, &mut signals).await?;
+    let (live_run, lab) = LiveRun::start(&args, run_setup, supervisor, (sink, events), signals)?;
     live_run.announce(&job);
     let end = match planned(&args, &job, &lab, &live_run).await {
         Ok(plan) => live_run.form(&args, plan, job, lab).await,
-        Err(error) => live_run.give_up(error, lab).await,
+        Err(error) => live_run.abort(error, lab).await,
     };
     live_run.close(&args, end).await
 }
@@ -328,7 +328,7 @@ async fn planned(args: &Args, job: &Job, lab: &LabDirs, live_run: &LiveRun) -> R
     let (inputs, reason) = tokio::select! {
         biased;
         measured = measure(args, job, lab, &live_run.supervisor) => measured?,
-        alarm = live_run.guard.rung() => {
+        alarm = live_run.guard.wait_for_alarm() => {
             let failure = alarm.to_failure();
             return Err(failure.into());
         }
@@ -336,7 +336,7 @@ async fn planned(args: &Args, job: &Job, lab: &LabDirs, live_run: &LiveRun) -> R
     let mut plan = plan(&job.loaded.scenario, &job.loaded.profile, &inputs)
         .and_then(|plan| plan.only_steps(args.from_step, args.until_step, &job.loaded.scenario))
         .map_err(|error| planning(&error))?
-        .wait_for_host(args.patience.wait_for_host);
+        .wait_for_host(args.host_wait.wait_for_host);
     plan.warnings.extend(job.warnings.iter().cloned());
     live_run.sink.emit(EventKind::HostMeasured {
         accel: plan.host.accel.to_string(),
@@ -350,7 +350,7 @@ async fn planned(args: &Args, job: &Job, lab: &LabDirs, live_run: &LiveRun) -> R
 
 /// Converts a planning error. The scenario is to blame, unless the socket folder's path is the cause.
 fn planning(error: &PlanError) -> CommandError {
-    if error.is_of_socket_folder() {
+    if error.is_socket_folder_error() {
         return CommandError::new(Blame::Environment, "planning", error)
             .hint("set XDG_RUNTIME_DIR to a shorter path, without white space or brackets");
     }
@@ -377,7 +377,7 @@ async fn measure(
             kvm::Error::ProgramNotFound { .. } => {
                 Some(install_hint("qemu-system-x86 qemu-utils vde2 mmdebstrap", has_apt()))
             }
-            _ => error.mend().map(str::to_owned),
+            _ => error.remedy().map(str::to_owned),
         };
         let failed = CommandError::new(Blame::Environment, "measuring how fast guests run here", &error);
         CommandError { hint: hint.or_else(|| failed.hint.clone()), ..failed }

@@ -27,7 +27,7 @@ pub(super) struct Args {
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let named = NamedRun::find(global, &args.run)?;
-    let (listed, episode) = named.listed(global)?;
+    let (listed, episode) = named.history_entry(global)?;
     let records = &named.folder;
     let went_wrong = matches!(listed.run.outcome, Outcome::Failed | Outcome::Interrupted);
     let verdict = if went_wrong { of_run(records)? } else { None };
@@ -59,10 +59,10 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
     let shows = if run.step_at_fault().is_some() { "what may explain it" } else { "evidence shows" };
     field(shows, details.finding.as_deref().unwrap_or_default());
     // If no mode explains the run, show the log lines that are worth reading first.
-    match verdict.and_then(|verdict| verdict.last_words.as_ref()).filter(|words| !words.lines.is_empty()) {
-        Some(words) => {
-            for line in &words.lines {
-                field("said last", &format!("{}:{}: {}", words.origin, line.line, line.text));
+    match verdict.and_then(|verdict| verdict.last_words.as_ref()).filter(|tail| !tail.lines.is_empty()) {
+        Some(tail) => {
+            for line in &tail.lines {
+                field("said last", &format!("{}:{}: {}", tail.origin, line.line, line.text));
             }
         }
         None => field("last words", details.last_words.as_deref().unwrap_or_default()),

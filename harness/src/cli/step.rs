@@ -258,7 +258,7 @@ fn host_context(lab: &LivingLab, loaded: &Loaded, supervisor: Supervisor) -> Hos
 #[cfg(test)]
 mod tests {
     use camino::Utf8Path;
-    use guest::testing::{Door, Sshd};
+    use guest::testing::{ConnectionMode, Sshd};
     use lab::inventory::Inventory;
     use plan::testing::plan_of;
 
@@ -267,7 +267,7 @@ mod tests {
     #[tokio::test]
     async fn commands_continue_without_a_dead_machine() {
         let (dead, alive, folder) = (Sshd::start(), Sshd::start(), tempfile::tempdir().unwrap());
-        dead.set(Door::Silent);
+        dead.set(ConnectionMode::Silent);
         let folder = Utf8Path::from_path(folder.path()).unwrap();
         let mut plan = plan_of("simple");
         plan.host.slowdown = 1.0;
@@ -282,7 +282,7 @@ mod tests {
         let (sink, _events) = EventSink::new();
         let (_record, guests) = connect_guests(&lab, &plan, &sink, &Changes::default()).await.unwrap();
         assert_eq!(guests.values().map(Guest::connections).collect::<Vec<_>>(), [0, 1]);
-        dead.set(Door::Open);
+        dead.set(ConnectionMode::Open);
         std::fs::write(dead.dir.path().join("authorized"), &alive.identity.public_openssh).unwrap();
         guests["server-1"].exec_ok("true", Duration::from_secs(20)).await.unwrap();
     }

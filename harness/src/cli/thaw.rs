@@ -17,7 +17,7 @@ use verdict::Classifier;
 
 use crate::cli::common::find_run::NamedRun;
 use crate::cli::common::in_lab;
-use crate::cli::common::run_options::Patience;
+use crate::cli::common::run_options::HostWait;
 use crate::cli::common::signals::{self, Signals};
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::keep::{self, FinalReport, RelayLink};
@@ -49,7 +49,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = super::duration)]
     keep_for: Duration,
     #[command(flatten)]
-    patience: Patience,
+    host_wait: HostWait,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -112,12 +112,12 @@ async fn resume(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result
     let speed = kvm::calibrate(plan.host.accel, &supervisor).await;
     let speed = speed.map_err(|error| calibration_error(&error))?;
     frozen.set_speed(&speed);
-    let plan = plan.on_host(&speed).wait_for_host(args.patience.wait_for_host);
+    let plan = plan.on_host(&speed).wait_for_host(args.host_wait.wait_for_host);
     let record = in_lab::records(dirs.disks(), "thawed", &plan, &sink).await?;
     let written = record.write_json("plan.json", &plan).await;
     written.map_err(|error| environment("writing the plan", &error))?;
     let catalogue = load_catalogue(None)?;
-    let policy = AdmissionPolicy { wait_max: args.patience.wait_for_host, ..AdmissionPolicy::default() };
+    let policy = AdmissionPolicy { wait_max: args.host_wait.wait_for_host, ..AdmissionPolicy::default() };
     let setup = LabSetup {
         folders: folders.clone(),
         dirs,

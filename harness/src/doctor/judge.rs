@@ -66,13 +66,13 @@ fn install(seen: &Seen, packages: &str) -> String {
 }
 
 fn tool_finding(tool: &ToolSeen, seen: &Seen) -> Finding {
-    let (area, (level, means)) = match tool.tool.purpose {
+    let (area, (level, consequence)) = match tool.tool.purpose {
         Purpose::Run => (Area::RunTools, (Level::Problem, "every run needs it".to_owned())),
         Purpose::Build => (Area::BuildTools, build_level(seen)),
     };
     let fix = install(seen, tool.tool.package);
     let Some(path) = &tool.path else {
-        let mut finding = Finding::ok(area, tool.tool.name, "not on this machine").bad(level, means, fix);
+        let mut finding = Finding::ok(area, tool.tool.name, "not on this machine").bad(level, consequence, fix);
         finding.package = Some(tool.tool.package.to_owned());
         return finding;
     };
@@ -94,8 +94,8 @@ fn archive_keys(seen: &Seen) -> Finding {
     if let Some(path) = &seen.archive_keyring {
         return Finding::ok(area, name, path.as_str());
     }
-    let (level, means) = build_level(seen);
-    let mut finding = Finding::ok(area, name, "not on this machine").bad(level, means, install(seen, PACKAGE));
+    let (level, consequence) = build_level(seen);
+    let mut finding = Finding::ok(area, name, "not on this machine").bad(level, consequence, install(seen, PACKAGE));
     finding.package = Some(PACKAGE.to_owned());
     finding
 }
@@ -111,7 +111,7 @@ fn containment(seen: &Seen) -> Finding {
     if seen.root && has("unshare") {
         return Finding::ok(area, name, format!("images can be built {who}, without any: {}", one_line(fault)));
     }
-    let (level, means) = build_level(seen);
+    let (level, consequence) = build_level(seen);
     let finding = Finding::ok(area, name, one_line(fault));
     // An older unshare reports the option as unknown.
     let lacks_map_auto = fault.contains("--map-auto");
@@ -139,7 +139,7 @@ fn containment(seen: &Seen) -> Finding {
         by_root()
     };
     let why = if lacks_map_auto { ": that takes util-linux 2.38 or later" } else { "" };
-    finding.bad(level, format!("{means} ({who}){why}"), fix)
+    finding.bad(level, format!("{consequence} ({who}){why}"), fix)
 }
 
 fn guests(seen: &Seen) -> Vec<Finding> {
@@ -290,24 +290,25 @@ fn memory(seen: &Seen) -> Finding {
             Decision::Wait(_) | Decision::Admit => {}
         }
     }
-    let mut means = Vec::new();
+    let mut consequences = Vec::new();
     if !too_large.is_empty() {
-        means.push(format!("no room for {}", too_large.join(", ")));
+        consequences.push(format!("no room for {}", too_large.join(", ")));
     }
     if !waiting.is_empty() {
-        means.push(format!("other labs have the memory for now, and a run waits for them: {}", waiting.join(", ")));
+        consequences
+            .push(format!("other labs have the memory for now, and a run waits for them: {}", waiting.join(", ")));
     }
-    if means.is_empty() {
+    if consequences.is_empty() {
         return finding;
     }
     if too_large.is_empty() {
-        return finding.warning(means.join("; "), "wait, or end labs of yours: `harness ps` shows them");
+        return finding.warning(consequences.join("; "), "wait, or end labs of yours: `harness ps` shows them");
     }
     let fix = "end what else runs, or lower memory_mib in a scenario of your own";
     if too_large.len() == planned {
         finding.problem("no scenario has room", fix)
     } else {
-        finding.warning(means.join("; "), fix)
+        finding.warning(consequences.join("; "), fix)
     }
 }
 
@@ -324,7 +325,7 @@ fn limits(seen: &Seen) -> Vec<Finding> {
     let finding = |of: &str, text: String| {
         let finding = Finding::ok(Area::Host, of, text);
         match shortages.iter().find(|shortage| shortage.of == of) {
-            Some(shortage) => finding.warning(&shortage.means, &shortage.mend),
+            Some(shortage) => finding.warning(&shortage.consequence, &shortage.remedy),
             None => finding,
         }
     };
@@ -395,12 +396,16 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
             (DISK_MIB_PER_NODE, largest * DISK_MIB_PER_NODE, format!("a run of {largest} nodes"))
         };
         if free_mib < wanted {
-            let means = format!("{what} may need {wanted} MiB");
+            let consequence = format!("{what} may need {wanted} MiB");
             let fix = format!(
                 "free some space (`harness image gc --unused-days 0` removes all images and frozen labs that no run uses, \
                  `harness history gc --max-gib 1` old records), or {choose}"
             );
-            return if free_mib < least { finding.problem(means, fix) } else { finding.warning(means, fix) };
+            return if free_mib < least {
+                finding.problem(consequence, fix)
+            } else {
+                finding.warning(consequence, fix)
+            };
         }
     }
     let slow = match (&folder.sync_fault, folder.sync_ms) {
@@ -411,7 +416,9 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
         _ => None,
     };
     match slow {
-        Some(means) if folder.disks => finding.warning(means, format!("see what else writes (`iotop`), or {choose}")),
+        Some(consequence) if folder.disks => {
+            finding.warning(consequence, format!("see what else writes (`iotop`), or {choose}"))
+        }
         _ => finding,
     }
 }
@@ -463,10 +470,10 @@ fn fix_commands(findings: &[Finding], seen: &Seen) -> Vec<String> {
     }
     let is_listed = |finding: &&Finding| finding.level == Level::Problem || finding.area == Area::Runner;
     let others = findings.iter().filter(is_listed).filter(|finding| finding.package.is_none());
-    for mend in others.filter_map(|finding| finding.mend.as_ref()) {
-        let installed = mend.strip_prefix(&install(seen, "")).is_some_and(|package| packages.contains(&package));
-        if !installed && !all.contains(mend) {
-            all.push(mend.clone());
+    for remedy in others.filter_map(|finding| finding.mend.as_ref()) {
+        let installed = remedy.strip_prefix(&install(seen, "")).is_some_and(|package| packages.contains(&package));
+        if !installed && !all.contains(remedy) {
+            all.push(remedy.clone());
         }
     }
     all

@@ -93,19 +93,19 @@ impl Finding {
         Self { area, name: name.into(), level: Level::Ok, seen: seen.into(), means: None, mend: None, package: None }
     }
 
-    fn bad(mut self, level: Level, means: impl Into<String>, fix: impl Into<String>) -> Self {
+    fn bad(mut self, level: Level, consequence: impl Into<String>, fix: impl Into<String>) -> Self {
         self.level = level;
-        self.means = Some(means.into());
+        self.means = Some(consequence.into());
         self.mend = Some(fix.into());
         self
     }
 
-    fn warning(self, means: impl Into<String>, fix: impl Into<String>) -> Self {
-        self.bad(Level::Warning, means, fix)
+    fn warning(self, consequence: impl Into<String>, fix: impl Into<String>) -> Self {
+        self.bad(Level::Warning, consequence, fix)
     }
 
-    fn problem(self, means: impl Into<String>, fix: impl Into<String>) -> Self {
-        self.bad(Level::Problem, means, fix)
+    fn problem(self, consequence: impl Into<String>, fix: impl Into<String>) -> Self {
+        self.bad(Level::Problem, consequence, fix)
     }
 }
 

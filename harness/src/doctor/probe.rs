@@ -215,7 +215,9 @@ pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Erro
         runner: None,
     };
     // A sync that is held up by a busy disk exits by itself.
-    for survivor in supervisor.shutdown(Duration::from_secs(2)).await.iter().filter(|survivor| !survivor.is_held_up()) {
+    for survivor in
+        supervisor.shutdown(Duration::from_secs(2)).await.iter().filter(|survivor| !survivor.is_uninterruptible())
+    {
         tracing::error!(%survivor, "a tool is left behind");
     }
     Ok(seen)
@@ -247,7 +249,7 @@ async fn accel(supervisor: &Supervisor) -> AccelSeen {
     let (report, calibration) = match kvm::resolve(AccelChoice::Auto).await {
         Ok(report) => {
             let (report, calibrated) = kvm::measure(report, supervisor).await;
-            (Ok(report), calibrated.map_err(|error| (error.to_string(), error.mend().map(str::to_owned))))
+            (Ok(report), calibrated.map_err(|error| (error.to_string(), error.remedy().map(str::to_owned))))
         }
         Err(error) => (Err(error.to_string()), Err(("there is no acceleration to measure".to_owned(), None))),
     };
@@ -256,7 +258,7 @@ async fn accel(supervisor: &Supervisor) -> AccelSeen {
         report_fault: report.as_ref().err().cloned(),
         report: report.ok(),
         calibration_fault: calibration.as_ref().err().map(|(fault, _)| fault.clone()),
-        calibration_mend: calibration.as_ref().err().and_then(|(_, mend)| mend.clone()),
+        calibration_mend: calibration.as_ref().err().and_then(|(_, remedy)| remedy.clone()),
         calibration: calibration.ok(),
     }
 }

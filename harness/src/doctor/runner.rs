@@ -70,11 +70,11 @@ fn group(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
             .warning("this process is older than that, or /dev/kvm has another group", setup),
         (Some(true), _) => ok(name, format!("{} is in it", seen.user)),
         (_, device) => {
-            let means = match device {
+            let consequence = match device {
                 KvmDevice::Accessible => "/dev/kvm is open now, and may be closed after the next start",
                 KvmDevice::Absent | KvmDevice::Forbidden => "guests are emulated, many times slower",
             };
-            ok(name, format!("{} is not in it", seen.user)).warning(means, setup)
+            ok(name, format!("{} is not in it", seen.user)).warning(consequence, setup)
         }
     }
 }

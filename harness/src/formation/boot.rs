@@ -29,7 +29,7 @@ use lab::load_sampler::VcpuThreads;
 use lab::{Lab, Machine, OwnedTools, Start, console};
 use plan::seedfiles::{self, NodeKeys};
 use plan::{NodePlan, Phase};
-use record::blocking::{aside, blocking};
+use record::blocking::{blocking, run_cancellable};
 use record::exit::Blame;
 use record::failure::Failure;
 use scenario::WarmStart;
@@ -170,7 +170,7 @@ async fn write_seed(node: &NodePlan, seeds: &Seeds, folder: &Utf8Path) -> Result
 
 async fn create_overlay(node: &NodePlan, disks: Disks<'_>, base: &Utf8Path) -> Result<(), Failure> {
     let (base, tools, overlay) = (base.to_owned(), disks.tools.clone(), disks.folder.join(disk_of(&node.name)));
-    let created = aside(move || async move { images::overlay::create(&base, &overlay, &tools).await }).await;
+    let created = run_cancellable(move || async move { images::overlay::create(&base, &overlay, &tools).await }).await;
     created.map_err(|error| Failure::from_error(Blame::Environment, "making an overlay", &error).on(&node.name))
 }
 
@@ -333,7 +333,7 @@ async fn boot_one(
         let limit = cx.deadline(Phase::Boot).mul_f64(0.99);
         let seen = BootSignals::default();
         let connected = tokio::select! {
-            connected = Guest::connect_seen(target, limit, &seen) => connected,
+            connected = Guest::connect_with_signals(target, limit, &seen) => connected,
             never = watch_from_outside(vm, &node.mgmt.interface, &seen) => match never {},
             // A resumed guest booted long ago. It may be idle, which would look like a hang.
             hang = hangs_early(vm, cx.slowdown), if cx.resumed_from() == WarmStart::No => {
@@ -376,14 +376,14 @@ async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallib
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
-        match vm.ssh_connections_taken().await {
+        match vm.ssh_connections_accepted().await {
             Ok(0) => {}
-            Ok(_) => break seen.taken(),
+            Ok(_) => break seen.accepted(),
             // The connection attempts continue without this signal, one at a time. If QEMU has exited, the alarm aborts
             // them.
             Err(error) => {
                 tracing::debug!(%error, "QEMU does not tell of connections");
-                break seen.taken();
+                break seen.accepted();
             }
         }
     }
@@ -395,7 +395,7 @@ async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure 
     // Also noted in the evidence, so that the run folder shows it.
     cx.recorder.note(&Stream::qmp(&node.name), "hang", &format!("the guest shows {hang}"));
     let failure = Failure::environment("the guest hung before it could say why").because(hang.to_string());
-    let last_lines = console::last_words(&node.vm.console_log, CONSOLE_LINES).await;
+    let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
     let failure = if last_lines.is_empty() {
         failure
     } else {
@@ -408,7 +408,7 @@ async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure 
 /// The failure of a guest that did not answer: what was tried, and the last lines of its console.
 async fn no_answer_failure(node: &NodePlan, error: &GuestError) -> Failure {
     let mut failure = Failure::from_error(Blame::Environment, "the guest did not answer over SSH", error);
-    let last_lines = console::last_words(&node.vm.console_log, CONSOLE_LINES).await;
+    let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
     failure = failure.because(if last_lines.is_empty() {
         "it has said nothing on its console".to_owned()
     } else {

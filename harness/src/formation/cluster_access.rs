@@ -103,8 +103,8 @@ impl<'a> Server<'a> {
 /// A product failure if k3s wrote no usable certificates.
 pub(crate) async fn etcd_peer(cx: &Context, guest: &Guest) -> Result<EtcdPeer, Failure> {
     let load = || EtcdPeer::load(guest, cx.limit(Duration::from_secs(10)));
-    let was_away = |error: &EtcdError| matches!(error, EtcdError::Guest(error) if error.was_away());
-    let loaded = read_again(load, was_away).await;
+    let is_transient = |error: &EtcdError| matches!(error, EtcdError::Guest(error) if error.is_transient());
+    let loaded = read_again(load, is_transient).await;
     loaded.map_err(|error| Failure::from_error(Blame::Product, "reading the certificates of etcd", &error))
 }
 
@@ -112,11 +112,11 @@ pub(crate) async fn etcd_peer(cx: &Context, guest: &Guest) -> Result<EtcdPeer, F
 /// is busiest while k3s starts, so such errors are not conclusive. Only the caller's deadline bounds the retries.
 pub(crate) async fn read_again<T, E: std::error::Error>(
     read: impl AsyncFn() -> Result<T, E>,
-    mut was_away: impl FnMut(&E) -> bool,
+    mut is_transient: impl FnMut(&E) -> bool,
 ) -> Result<T, E> {
     loop {
         match read().await {
-            Err(error) if was_away(&error) => {
+            Err(error) if is_transient(&error) => {
                 tracing::debug!(%error, "read again");
                 tokio::time::sleep(ASK_AGAIN).await;
             }
@@ -156,7 +156,7 @@ async fn read_files<const N: usize>(
 ) -> Result<[String; N], Failure> {
     let files = files.map(|(path, max_bytes)| (path.to_owned(), max_bytes));
     let read = || guest.read_texts(&files, cx.limit(Duration::from_secs(10)));
-    read_again(read, GuestError::was_away).await.map_err(|error| {
+    read_again(read, GuestError::is_transient).await.map_err(|error| {
         let blame = if error.is_connection() { Blame::Environment } else { Blame::Product };
         Failure::from_error(blame, "reading what k3s leaves for joiners", &error)
     })
@@ -203,7 +203,7 @@ mod tests {
     /// The answers of a guest, read one after the other.
     async fn read(answers: Vec<Result<u8, GuestError>>) -> (Result<u8, GuestError>, usize) {
         let answers = RefCell::new(answers.into_iter());
-        let read = read_again(async || answers.borrow_mut().next().unwrap(), GuestError::was_away).await;
+        let read = read_again(async || answers.borrow_mut().next().unwrap(), GuestError::is_transient).await;
         let left = answers.borrow().len();
         (read, left)
     }

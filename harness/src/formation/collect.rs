@@ -96,7 +96,7 @@ pub(super) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, G
             file => has_k3s || !K3S_ONLY_ITEMS.contains(&file),
         };
         let items: Vec<_> = ITEMS.into_iter().filter(|(file, _)| applies(file)).collect();
-        collect_if_alive(&cx.record, guest, lab.falls_silent(guest.node()), &items, deadline).await
+        collect_if_alive(&cx.record, guest, lab.wait_unresponsive(guest.node()), &items, deadline).await
     };
     let missed = tokio::select! {
         missed = join_all(guests.values().map(collect_one)) => missed.concat(),
@@ -175,7 +175,7 @@ async fn collect_node(record: &RunDir, guest: &Guest, items: &[(&str, &str)], de
             text.push_str("\n--- standard error ---\n");
             text.push_str(&output.stderr.record(redactor));
         }
-        record.keep(&format!("nodes/{name}"), text);
+        record.write_detached(&format!("nodes/{name}"), text);
     }
     missed
 }
@@ -185,7 +185,7 @@ mod tests {
     use std::time::Instant;
 
     use super::*;
-    use guest::testing::{Door, Sshd};
+    use guest::testing::{ConnectionMode, Sshd};
     use record::testing::run_dir;
 
     #[tokio::test]
@@ -247,7 +247,7 @@ mod tests {
         let record = run_dir(&state).await;
         let sshd = Sshd::start();
         let guest = sshd.guest().await;
-        sshd.set(Door::Refusing);
+        sshd.set(ConnectionMode::Refusing);
         sshd.kill_sessions();
         let items = [("a.txt", "echo a"), ("b.txt", "echo b")];
         let missed = collect_node(&record, &guest, &items, Duration::from_secs(2)).await;

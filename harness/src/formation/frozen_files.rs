@@ -9,7 +9,7 @@ use images::{FrozenCluster, NewCluster, Store};
 use kvm::Vm;
 use lab::{Lab, Start};
 use plan::Plan;
-use record::blocking::{aside, blocking};
+use record::blocking::{blocking, run_cancellable};
 use record::error::{NO_SPACE_HINT, chain_of};
 use record::exit::Blame;
 use record::failure::Failure;
@@ -72,7 +72,7 @@ pub(super) async fn reserve(
         return Ok(place);
     }
     on_wait("waiting for another run that builds an image or freezes a cluster");
-    let in_turn = aside(move || async move { later.new_cluster_in_turn(mib_max).await });
+    let in_turn = run_cancellable(move || async move { later.wait_new_cluster(mib_max).await });
     match timeout(wait_max, in_turn).await {
         Ok(place) => place.map_err(failed),
         Err(_) => {

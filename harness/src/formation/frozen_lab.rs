@@ -158,7 +158,7 @@ fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), CommandError> 
             return refused(format!("{:?} is no machine of a plan", node.name));
         }
         let disk = cluster.path(&boot::disk_of(&node.name));
-        if images::overlay::has_its_data_elsewhere(&disk).unwrap_or(true) {
+        if images::overlay::has_external_data_file(&disk).unwrap_or(true) {
             return refused(format!("{disk} is no disk of the harness"));
         }
     }

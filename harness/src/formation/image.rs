@@ -10,7 +10,7 @@ use crate::formation::context::{Context, PhaseResult};
 use lab::OwnedTools;
 use plan::Phase;
 use record::Folders;
-use record::blocking::aside;
+use record::blocking::run_cancellable;
 use record::event::Part;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -46,10 +46,10 @@ pub async fn image(
 ) -> Result<Image, Failure> {
     cx.phase(Phase::Image, None, format!("the image {} with {}", recipe.name, k3s.label), async {
         let sink = cx.sink.clone();
-        let report = move |event: BuildEvent| sink.progress(Part::of(Phase::Image, None), words(&event));
+        let report = move |event: BuildEvent| sink.progress(Part::of(Phase::Image, None), describe_event(&event));
         let (store, tools) = (store.clone(), tools.clone());
         let (wanted, binary) = (recipe.clone(), k3s.guest_binary());
-        let ensured = aside(move || async move { store.ensure(&wanted, &[binary], &tools, &report).await });
+        let ensured = run_cancellable(move || async move { store.ensure(&wanted, &[binary], &tools, &report).await });
         let image = ensured.await.map_err(|error| {
             let failure = Failure::from_error(blame(&error), format!("preparing the image {}", recipe.name), &error);
             Failure { hint: failure.hint.clone().or_else(|| hint(&error).map(str::to_owned)), ..failure }
@@ -85,7 +85,7 @@ pub fn hint(error: &images::Error) -> Option<&'static str> {
 
 /// Describes a build event.
 #[must_use]
-pub fn words(event: &BuildEvent) -> String {
+pub fn describe_event(event: &BuildEvent) -> String {
     let short = |id: &str| id.get(..12).unwrap_or(id).to_owned();
     match event {
         BuildEvent::Hit { id } => format!("image {} is in the store", short(id)),
@@ -109,8 +109,8 @@ mod tests {
     #[test]
     fn incomplete_recipe_is_not_an_environment_failure() {
         let (recipe, what) = ("mine".to_owned(), "libsqlite3.so.0".to_owned());
-        let mend = "add libsqlite3-0 to `packages`".to_owned();
-        let lacks = images::Error::CannotStart { program: "k3s".to_owned(), recipe, what, mend };
+        let remedy = "add libsqlite3-0 to `packages`".to_owned();
+        let lacks = images::Error::CannotStart { program: "k3s".to_owned(), recipe, what, remedy };
         assert_eq!(blame(&lacks), Blame::Configuration);
         let full = std::io::ErrorKind::StorageFull.into();
         let disk = FileError::of::<images::Error>("write", "/x")(full);

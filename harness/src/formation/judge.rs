@@ -1,6 +1,6 @@
 //! Judges a run: turns its failure and its evidence into the report that is written as `verdict.json`.
 
-use lab::load_sampler::HostSeen;
+use lab::load_sampler::HostSummary;
 use plan::{Phase, Plan};
 use record::error::CommandError;
 use record::exit::Blame;
@@ -15,7 +15,7 @@ pub struct EndedRun {
     /// The first thing that went wrong.
     pub failure: Option<Failure>,
     /// `false` if the scenario expects a message with the failure, and neither a journal nor the causes contain it.
-    pub message_said: bool,
+    pub expected_message_found: bool,
     /// Processes and files of the lab that could not be removed.
     pub leftovers: Vec<String>,
     /// Folders of the lab whose removal timed out because their disk is unresponsive.
@@ -23,7 +23,7 @@ pub struct EndedRun {
     /// Restarts of units.
     pub restarts: Vec<UnitRestarts>,
     /// Host measurements taken during the run.
-    pub host: HostSeen,
+    pub host: HostSummary,
     /// The classifier, which has seen all evidence.
     pub classifier: Classifier,
     /// The phases.
@@ -91,7 +91,7 @@ pub fn before_plan(
     let context = verdict::Context {
         health: health(Some(&failure)),
         phase: failure.phase,
-        blame: failure.blame.somebody(),
+        blame: failure.blame.unless_interrupted(),
         errors: failure.chain.clone(),
         ..verdict::Context::default()
     };
@@ -148,7 +148,7 @@ fn judge_blame(ended: &EndedRun, verdict: &Verdict) -> Option<Blame> {
             let blame = weighed.unwrap_or(failure.blame);
             let expected_here = expected.outcome == ExpectedOutcome::Failure
                 && expected.phase.is_none_or(|phase| failure.phase == Some(phase))
-                && ended.message_said
+                && ended.expected_message_found
                 // A switch that dies or a starved host is never what a scenario expects.
                 && matches!(blame, Blame::Product | Blame::Configuration);
             (!expected_here).then_some(blame)
@@ -172,7 +172,7 @@ fn context(ended: &EndedRun) -> verdict::Context {
         health: health(failure),
         phase: failure.and_then(|failure| failure.phase),
         node: failure.and_then(|failure| failure.node.clone()),
-        blame: failure.and_then(|failure| failure.blame.somebody()),
+        blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
         answered: failure.is_some_and(|failure| failure.answered),
         errors: failure.map_or_else(Vec::new, |failure| failure.chain.clone()),
         host: Some(verdict::HostFacts {

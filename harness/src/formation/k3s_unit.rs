@@ -237,7 +237,7 @@ impl UnitWatch<'_> {
         let wait = due.unwrap_or(self.cx.limit(ASK_EVERY));
         let entry = entry_of(&mut self.entries, self.guest.node(), self.started_at_us);
         let received = tokio::time::timeout(wait, entry).await;
-        let has_exited = matches!(&received, Ok(Ok(entry)) if self.exit_tracker.take(&entry.entry, self.unit));
+        let has_exited = matches!(&received, Ok(Ok(entry)) if self.exit_tracker.observe(&entry.entry, self.unit));
         let should_poll = match received {
             Ok(Ok(entry)) if entry.entry.unit_started(self.unit) => {
                 self.kubelet.k3s_is_up();

@@ -107,7 +107,7 @@ pub(crate) async fn read_access_and_members(
         }
     }
     let (access, why) = found.ok_or(last)?;
-    changes.take_in_members(cx);
+    changes.restore_members(cx);
     cx.sink.warn(format!(
         "the nodes are taken to be those that were in the cluster after the last step, since its API does not tell: {why}"
     ));

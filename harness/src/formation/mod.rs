@@ -97,7 +97,7 @@ pub struct RunInputs {
 
 /// What becomes of a lab when its run is over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Afterwards {
+pub enum LabFate {
     /// The lab is taken down.
     Gone,
     /// The lab keeps running for a while.
@@ -108,10 +108,7 @@ pub enum Afterwards {
 
 /// Executes a run until it passes or fails, then tears its lab down, unless the lab has running VMs and `afterwards`
 /// decides to keep it. `afterwards` is always called, with the complete result, before any teardown.
-pub async fn run(
-    inputs: RunInputs,
-    afterwards: impl FnOnce(&EndedRun) -> Afterwards,
-) -> (EndedRun, Option<StartedLab>) {
+pub async fn run(inputs: RunInputs, afterwards: impl FnOnce(&EndedRun) -> LabFate) -> (EndedRun, Option<StartedLab>) {
     let RunInputs { lab, recipe, k3s, partial_result, steps_folder, warm, frozen_as } = inputs;
     lab.announce().await;
     let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission } = lab.begin();
@@ -136,11 +133,11 @@ pub async fn run(
         }
     }
     let lab_folder = dirs.disks().to_owned();
-    let surroundings = HostContext { supervisor: supervisor.clone(), lab_folder, folder: steps_folder };
+    let host_context = HostContext { supervisor: supervisor.clone(), lab_folder, folder: steps_folder };
     let mut failure = match &prepared {
         Ok((image, _)) => match start_machines(&cx, disks, image, &mut lab, &mut pump, &mut guests).await {
             Ok(()) => {
-                let steps = Steps::new(&cx, Some(&lab), &guests, &surroundings, Changes::default());
+                let steps = Steps::new(&cx, Some(&lab), &guests, &host_context, Changes::default());
                 work(&steps).await.err()
             }
             Err(failure) => Some(warm_start::discard_frozen(&cx, failure).await),
@@ -163,7 +160,7 @@ pub async fn run(
         }
     }
     let EvidenceSoFar { classifier, restarts, host } = pump.finish().await;
-    let message_said = judge::check_expected_message(
+    let expected_message_found = judge::check_expected_message(
         &cx.plan.expect,
         message.is_some_and(|listener| listener.was_logged()),
         &mut failure,
@@ -174,7 +171,7 @@ pub async fn run(
     cx.plan.caveats.extend(cx.warm.as_ref().and_then(Warm::caveat));
     let mut ended = EndedRun {
         failure,
-        message_said,
+        expected_message_found,
         leftovers: Vec::new(),
         abandoned: Vec::new(),
         restarts,
@@ -193,20 +190,15 @@ pub async fn run(
 }
 
 /// Tears the lab down, freezes it first, or returns it to be kept, depending on `wanted`.
-async fn end_lab(
-    cx: &Context,
-    started_lab: StartedLab,
-    wanted: Afterwards,
-    ended: &mut EndedRun,
-) -> Option<StartedLab> {
+async fn end_lab(cx: &Context, started_lab: StartedLab, wanted: LabFate, ended: &mut EndedRun) -> Option<StartedLab> {
     match wanted {
         _ if !started_lab.lab.has_machines() => {}
-        Afterwards::Kept => {
+        LabFate::Kept => {
             teardown::record_kept(cx, started_lab.guests.keys());
             return Some(started_lab);
         }
-        Afterwards::Frozen => ended.is_frozen = frozen_lab::freeze(cx, &started_lab, ended.failure.is_none()).await,
-        Afterwards::Gone => {}
+        LabFate::Frozen => ended.is_frozen = frozen_lab::freeze(cx, &started_lab, ended.failure.is_none()).await,
+        LabFate::Gone => {}
     }
     let remains = teardown::teardown(cx, started_lab).await;
     (ended.leftovers, ended.abandoned) = (remains.leftovers, remains.abandoned);

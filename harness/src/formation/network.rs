@@ -130,7 +130,10 @@ pub(super) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Dura
     let answer = Answer::read(&output.stdout, &can_be_missing(node))
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
     if !output.success() && answer.missing.is_empty() {
-        return Err(Failure::environment(format!("{SCRIPT_NAME} {} but names nothing that is missing", output.how())));
+        return Err(Failure::environment(format!(
+            "{SCRIPT_NAME} {} but names nothing that is missing",
+            output.describe_exit()
+        )));
     }
     Ok(answer)
 }
@@ -159,8 +162,8 @@ fn no_lease(node: &NodePlan, leases: &Leases, mac: Mac) -> Failure {
         Blame::Configuration,
         format!("{} got no lease on network {network}: {}", node.name, leases.why_not(mac)),
     );
-    for stranger in leases.strangers() {
-        failure = failure.because(stranger);
+    for client in leases.unknown_clients() {
+        failure = failure.because(client);
     }
     failure.hint(format!(
         "dhcp.log in the run folder has every DHCP message that reached the server, nodes/{}/journal.log what systemd-networkd says; compare the VLANs in plan.json",

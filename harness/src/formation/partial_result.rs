@@ -43,7 +43,7 @@ impl PartialResult {
         let EvidenceSoFar { classifier, restarts, host } = recorder.so_far();
         Some(EndedRun {
             failure: Some(failure),
-            message_said: plan.expect.message.is_none(),
+            expected_message_found: plan.expect.message.is_none(),
             leftovers: Vec::new(),
             abandoned: Vec::new(),
             restarts,

@@ -9,7 +9,7 @@ use lab::OwnedTools;
 use lab::host_limits::HostLimits;
 use lab::ledger::{Admission, Claim, ClaimProgress, Host, Ticket};
 use plan::Phase;
-use record::blocking::aside;
+use record::blocking::run_cancellable;
 use record::error::NO_SPACE_HINT;
 use record::event::Part;
 use record::exit::Blame;
@@ -42,12 +42,12 @@ pub async fn preflight(
         cx.sink.warn(warning.clone());
     }
     for shortage in HostLimits::read().shortages() {
-        cx.sink.warn(format!("this machine: {}; {}", shortage.means, shortage.mend));
+        cx.sink.warn(format!("this machine: {}; {}", shortage.consequence, shortage.remedy));
     }
     cx.phase(Phase::Preflight, None, "tools, folders, disk space, and room beside other labs", async {
         let (nodes, tools) = (cx.plan.nodes.len() as u64, tools.clone());
         let (disks, cache) = (disks.to_owned(), cache.to_owned());
-        let checks = aside(move || async move { host_checks(nodes, &tools, &disks, &cache).await });
+        let checks = run_cancellable(move || async move { host_checks(nodes, &tools, &disks, &cache).await });
         let free_mib = cx.guard.race("tools, folders and disk space", CHECKS_DEADLINE, checks).await?;
         let ticket = claim(cx, admission).await?;
         let claimed = ticket.claim();

@@ -104,10 +104,10 @@ pub(crate) async fn warm(
     emit(cx, guest.node(), &samples);
     match warmed {
         Ok(warmed) => Ok(PhaseResult::new((), note(&samples)).after(warmed.attempts)),
-        Err(gave_up) => Err(Failure::from_error(
-            gave_up.error.blame(),
-            format!("{} does not get TCP and TLS to {url} in {} attempts", guest.node(), gave_up.attempts),
-            &gave_up.error,
+        Err(last) => Err(Failure::from_error(
+            last.error.blame(),
+            format!("{} does not get TCP and TLS to {url} in {} attempts", guest.node(), last.attempts),
+            &last.error,
         )),
     }
 }

@@ -69,7 +69,7 @@ impl StartedLab {
     }
 
     /// Completes when all VMs of the lab have exited, so that nothing is left to inspect.
-    pub async fn emptied(&self) {
-        self.lab.emptied().await;
+    pub async fn wait_all_exited(&self) {
+        self.lab.wait_all_exited().await;
     }
 }

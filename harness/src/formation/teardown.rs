@@ -67,7 +67,7 @@ impl StartedLab {
         self.disconnect().await;
         let mut remains = Leftovers { leftovers: self.lab.teardown().await, abandoned: Vec::new() };
         for survivor in self.supervisor.shutdown(GRACE).await {
-            if survivor.is_held_up() {
+            if survivor.is_uninterruptible() {
                 remains
                     .abandoned
                     .push(format!("{survivor}: it waits for a disk that does not answer, and ends with that"));

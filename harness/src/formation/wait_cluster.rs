@@ -50,7 +50,7 @@ pub(crate) async fn wait_joined(
 ///
 /// # Errors
 /// A difference from the plan that waiting longer cannot change, such as a node that the plan does not have.
-pub(crate) async fn wait_whole(
+pub(crate) async fn wait_healthy(
     cx: &Context,
     guests: &BTreeMap<String, Guest>,
     access: &Arc<Access>,

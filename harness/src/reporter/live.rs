@@ -9,7 +9,7 @@ use text::human_ms;
 use text::printable::printable;
 use text::redact::Redactor;
 
-use super::restarts::meanwhile;
+use super::restarts::restarts_suffix;
 use super::{Reporter, has_colours, line, mark, part_name, scope, step_name};
 
 /// Draws on standard error.
@@ -73,8 +73,11 @@ impl Reporter for LiveReporter {
                     if matches!(outcome, PhaseOutcome::Ok) { String::new() } else { format!("{} ", mark(*outcome)) };
                 let tries = if *attempts > 1 { format!(" ({attempts} attempts)") } else { String::new() };
                 let who = format!("{} {}", part_name(*phase, step.as_deref()), scope(node.as_deref()));
-                let note =
-                    format!("{}{note}{}", step_name(step.as_deref()), meanwhile(node.as_deref(), *outcome, restarts));
+                let note = format!(
+                    "{}{note}{}",
+                    step_name(step.as_deref()),
+                    restarts_suffix(node.as_deref(), *outcome, restarts)
+                );
                 let note = self.redactor.clean(&note);
                 let note = printable(&note);
                 self.print_line(&format!("{sign} {who:<21} {:>9}  {word}{note}{tries}", human_ms(*phase_elapsed_ms)));

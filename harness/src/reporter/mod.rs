@@ -147,8 +147,8 @@ fn line(event: &EventKind) -> Option<String> {
             let (mark, took) = (mark(*outcome), human_ms(*phase_elapsed_ms));
             let (title, name) = (title(*phase, node.as_deref(), step.as_deref()), step_name(step.as_deref()));
             let tries = if *attempts > 1 { format!(", {attempts} attempts") } else { String::new() };
-            let meanwhile = restarts::meanwhile(node.as_deref(), *outcome, restarts);
-            format!("{title} {mark} {took} {name}{note}{tries}{meanwhile}")
+            let restarts_suffix = restarts::restarts_suffix(node.as_deref(), *outcome, restarts);
+            format!("{title} {mark} {took} {name}{note}{tries}{restarts_suffix}")
         }
         EventKind::PrewarmMeasured { node, tcp_ms, tls_ms } => {
             let show = |samples: &[Option<f64>]| {

@@ -45,7 +45,7 @@ fn pace(apart_ms: &[u64]) -> Option<String> {
 
 /// Describes the unit restarts during a phase, as a suffix for its line. If the phase succeeded, its note already
 /// covers the restarts on its own node.
-pub(super) fn meanwhile(node: Option<&str>, outcome: PhaseOutcome, restarts: &[UnitRestarts]) -> String {
+pub(super) fn restarts_suffix(node: Option<&str>, outcome: PhaseOutcome, restarts: &[UnitRestarts]) -> String {
     let is_listed = |unit: &&UnitRestarts| outcome != PhaseOutcome::Ok || node != Some(unit.node.as_str());
     let units = restarts.iter().filter(is_listed).map(counted).collect::<Vec<_>>().join("; ");
     if units.is_empty() { units } else { format!("; restarted meanwhile: {units}") }
@@ -80,9 +80,9 @@ mod tests {
     #[test]
     fn a_phase_line_lists_restarts_during_the_phase() {
         let restarts = [unit("server-1", 3, &[60_000]), unit("server-2", 1, &[])];
-        let of = |outcome| meanwhile(Some("server-2"), outcome, &restarts);
+        let of = |outcome| restarts_suffix(Some("server-2"), outcome, &restarts);
         assert_eq!(of(PhaseOutcome::Ok), "; restarted meanwhile: k3s-server.service on server-1 3 times, 60.0 s apart");
         assert!(of(PhaseOutcome::Failed).ends_with("; k3s-server.service on server-2 once"));
-        assert_eq!(meanwhile(None, PhaseOutcome::Ok, &[]), "");
+        assert_eq!(restarts_suffix(None, PhaseOutcome::Ok, &[]), "");
     }
 }

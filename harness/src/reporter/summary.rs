@@ -151,13 +151,13 @@ mod tests {
         report.phases = vec![part("2 curl", "agent-1"), part("2 curl", "server-1"), part("3 logs", "server-1")];
         let failure = report.failure.as_mut().unwrap();
         (failure.step, failure.node) = (Some("2 curl".to_owned()), Some("server-1".to_owned()));
-        let told = summary(&report);
-        let later: Vec<&str> = told.lines().filter(|line| line.contains("then failed")).collect();
+        let printed = summary(&report);
+        let later: Vec<&str> = printed.lines().filter(|line| line.contains("then failed")).collect();
         let expected = [
             "  then failed in step 2 curl on agent-1: agent-1 said no",
             "  then failed in step 3 logs on server-1: server-1 said no",
         ];
-        assert_eq!(later, expected, "{told}");
+        assert_eq!(later, expected, "{printed}");
 
         assert_eq!(report.mode(), None, "a quarantine of FM-2 must not excuse what the step has found");
         report.blame = Some(Blame::Environment);
@@ -178,12 +178,12 @@ mod tests {
         };
         assert_eq!(diagnosed(&report), verdict::Outcome::Failed);
         (report.passed, report.failure_expected) = (true, true);
-        let told = summary(&report);
+        let printed = summary(&report);
         for line in ["failed in preflight: it exited 7", "curl: (7) Failed to connect", "exit status 7"] {
-            assert!(told.contains(&format!("\n  as expected: {line}\n")), "{told}");
+            assert!(printed.contains(&format!("\n  as expected: {line}\n")), "{printed}");
         }
-        assert!(!told.contains("because") && !told.contains(UNEXPLAINED), "{told}");
-        assert_eq!(diagnosed(&report), verdict::Outcome::Healthy, "{told}");
+        assert!(!printed.contains("because") && !printed.contains(UNEXPLAINED), "{printed}");
+        assert_eq!(diagnosed(&report), verdict::Outcome::Healthy, "{printed}");
     }
 
     #[test]
@@ -194,16 +194,16 @@ mod tests {
             let header = record::testing::header();
             before_plan(&header, &error, "/runs/x", classifier, 5_000)
         };
-        let told = summary(&report(&classifier));
-        assert!(told.starts_with("\nINTERRUPTED smoke after 5.00 s\n"), "{told}");
-        assert!(told.contains("\n  ended in preflight: interrupted by SIGTERM\n"), "{told}");
-        assert!(!told.contains("failure mode") && !told.contains("worth reading"), "{told}");
+        let printed = summary(&report(&classifier));
+        assert!(printed.starts_with("\nINTERRUPTED smoke after 5.00 s\n"), "{printed}");
+        assert!(printed.contains("\n  ended in preflight: interrupted by SIGTERM\n"), "{printed}");
+        assert!(!printed.contains("failure mode") && !printed.contains("worth reading"), "{printed}");
 
         let text = "panic: bootstrap data already found and encrypted with different token";
         let _ = classifier.observe(&Evidence::new(Some("server-2"), Source::journal(), None, text));
         let report = report(&classifier);
-        let told = summary(&report);
-        assert!(told.starts_with("\nINTERRUPTED smoke after 5.00 s; until then: FM-2 "), "{told}");
+        let printed = summary(&report);
+        assert!(printed.starts_with("\nINTERRUPTED smoke after 5.00 s; until then: FM-2 "), "{printed}");
         assert_eq!(report.exit_code, 130);
         let EventKind::RunFinished { finding, .. } = report.finished() else { panic!("another event") };
         assert!(finding.unwrap().starts_with("FM-2 "));

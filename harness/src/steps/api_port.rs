@@ -86,7 +86,7 @@ async fn dial(servers: &[Guest], (host, port): (&str, u16), fallback_delay: Dura
 
 #[cfg(test)]
 mod tests {
-    use guest::testing::{Door, Sshd};
+    use guest::testing::{ConnectionMode, Sshd};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
@@ -118,7 +118,7 @@ mod tests {
     async fn a_server_that_is_off_keeps_no_client_waiting() {
         let (off, on) = (Sshd::start(), Sshd::start());
         let servers = vec![off.guest().await, on.guest().await];
-        off.set(Door::Silent);
+        off.set(ConnectionMode::Silent);
         off.kill_sessions();
         reach(servers, FALLBACK_DELAY).await;
     }

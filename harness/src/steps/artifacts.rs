@@ -67,7 +67,7 @@ pub(super) async fn copy_from_guest(step: &CurrentStep<'_>, guest: &Guest, patte
     let Ok(listed) = guest.exec_ok(&list_command(patterns), limit()).await else {
         return "; its artifacts cannot be read".to_owned();
     };
-    let pieces = listed.stdout.pieces();
+    let pieces = listed.stdout.split_nul();
     let (names, mut copied) = select_files(pieces.iter().map(|name| String::from_utf8_lossy(name)));
     for name in names {
         let content = guest.read_file(&name, limit()).await.ok();
@@ -82,10 +82,10 @@ pub(super) async fn copy_from_host(step: &CurrentStep<'_>, patterns: &[String]) 
         return String::new();
     }
     let until = Instant::now() + READ_ALL_TIMEOUT;
-    let surroundings = step.steps.surroundings;
+    let host_context = step.steps.host_context;
     let mut spec = CommandSpec::new("artifacts", "bash").args(["--noprofile", "--norc", "-c", &list_command(patterns)]);
-    (spec.stdout, spec.cwd) = (Sink::Tail { bytes: NAMES_MAX_BYTES }, Some(surroundings.folder.clone()));
-    let Ok(listing) = surroundings.supervisor.spawn(spec).await else {
+    (spec.stdout, spec.cwd) = (Sink::Tail { bytes: NAMES_MAX_BYTES }, Some(host_context.folder.clone()));
+    let Ok(listing) = host_context.supervisor.spawn(spec).await else {
         return "; its artifacts cannot be read".to_owned();
     };
     if tokio::time::timeout(READ_TIMEOUT, listing.exited()).await.is_err() {
@@ -93,7 +93,7 @@ pub(super) async fn copy_from_host(step: &CurrentStep<'_>, patterns: &[String]) 
     }
     let (names, mut copied) = select_files(listing.stdout_tail().split('\0').map(Cow::from));
     for name in names {
-        let path = surroundings.folder.join(&name);
+        let path = host_context.folder.join(&name);
         let read = timeout_at(until, blocking(move || read_file(&path))).await;
         let content = read.ok().and_then(Result::ok).map(GuestOutput::from);
         copied.add(step, &unused_name(step, "", &name), content, until).await;
@@ -189,7 +189,7 @@ impl Copied {
 
 fn is_text(content: &GuestOutput) -> bool {
     // Text never contains a NUL.
-    content.pieces().len() == 1
+    content.split_nul().len() == 1
 }
 
 fn read_file(path: &Utf8Path) -> io::Result<Vec<u8>> {

@@ -79,7 +79,7 @@ impl Changes {
     }
 
     /// Restores the cluster membership that was recorded after the last step.
-    pub(crate) fn take_in_members(&self, cx: &Context) {
+    pub(crate) fn restore_members(&self, cx: &Context) {
         let Some(names) = &self.members else { return };
         let nodes = cx.plan.nodes.iter();
         cx.with_members(|members| nodes.for_each(|node| members.set(&node.name, names.contains(&node.name))));
@@ -121,7 +121,7 @@ impl Steps<'_> {
             if *lock(&self.written_changes) == text {
                 return Ok(());
             }
-            let (folder, copy) = (self.surroundings.lab_folder.clone(), text.clone());
+            let (folder, copy) = (self.host_context.lab_folder.clone(), text.clone());
             let written = blocking(move || write(&folder, &copy)).await;
             written.map_err(|error| Failure::from_error(Blame::Environment, format!("writing {FILE}"), &error))?;
             *lock(&self.written_changes) = text;

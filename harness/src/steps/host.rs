@@ -43,7 +43,7 @@ const WAITS_FOR: &str = "the program to end";
 
 /// Runs the program.
 pub(super) async fn host(step: &CurrentStep<'_>, host: &Host) -> Result<(), Failure> {
-    let secrets = secrets(&step.steps.cx.record, &host.surroundings.secrets)?;
+    let secrets = secrets(&step.steps.cx.record, &host.program_options.secrets)?;
     artifacts::part(step, None, WAITS_FOR, run_program(step, host, secrets)).await
 }
 
@@ -54,23 +54,23 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     servers.sort_by_key(|node| lock(&step.steps.unplugged).contains(&node.name));
     let servers = servers.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned());
     let api_forward = ApiPort::open(servers.collect()).await?;
-    let surroundings = step.steps.surroundings;
+    let host_context = step.steps.host_context;
     let mut env = environment(step, api_forward.port).await?;
     env.extend(step.saved());
-    env.extend(host.surroundings.variables.iter().cloned());
+    env.extend(host.program_options.variables.iter().cloned());
     env.extend(secrets);
     let began = std::time::SystemTime::now();
     let argv = ["guard", "--", "bash", "--noprofile", "--norc", "-eo", "pipefail", "-c", host.command.as_str()];
     let mut spec = CommandSpec::new(format!("step-{}", step.plan.number), "/proc/self/exe").args(argv);
     let tail = Sink::Tail { bytes: STDOUT_MAX_BYTES };
     (spec.stdin, spec.stdout, spec.stderr) = (Stdin::HeldOpen, tail.clone(), tail);
-    (spec.env, spec.cwd) = (env, Some(surroundings.folder.clone()));
-    let started = surroundings.supervisor.spawn(spec).await;
+    (spec.env, spec.cwd) = (env, Some(host_context.folder.clone()));
+    let started = host_context.supervisor.spawn(spec).await;
     let program = started.map_err(|error| Failure::from_error(Blame::Environment, "starting the program", &error))?;
     let mut program = Program { process: Arc::new(program), position: OutputPosition::default() };
     let log = step.steps.cx.record.log(&format!("step-{}.log", step.plan.number), LOG_MAX_BYTES);
     let mut output = Output::new(log, step.steps.cx.record.redactor(), &host.expect);
-    let learn = |line: &str| tokens::learn_line(step, host.surroundings.save_as.as_deref(), line.as_bytes());
+    let learn = |line: &str| tokens::learn_line(step, host.program_options.save_as.as_deref(), line.as_bytes());
     let work = async {
         let exit = program.collect_until_exit(&mut output, &learn).await;
         output.judge_on_host(&host.expect, exit)
@@ -84,12 +84,12 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     }
     let tests = junit_report::read(step, host, began).await;
     step.store_tests(&tests);
-    let artifacts_note = artifacts::copy_from_host(step, &host.surroundings.artifacts).await;
+    let artifacts_note = artifacts::copy_from_host(step, &host.program_options.artifacts).await;
     if judged.is_err() {
         artifacts::report_after_failure(step, None, &artifacts_note);
     }
     judged.map_err(|failure| tests.explain(failure))?;
-    if let Some(name) = &host.surroundings.save_as {
+    if let Some(name) = &host.program_options.save_as {
         output.set_stdout(program.stdout());
         step.save(name, output.to_save(name)?)?;
     }
@@ -115,12 +115,12 @@ pub(super) fn secrets(record: &RunDir, names: &[String]) -> Result<Vec<(String, 
 
 /// Writes the files for accessing the cluster. Returns the program's environment variables, which point to them.
 async fn environment(step: &CurrentStep<'_>, port: u16) -> Result<Vec<(String, String)>, Failure> {
-    let surroundings = step.steps.surroundings.clone();
+    let host_context = step.steps.host_context.clone();
     // Empty if there is no cluster yet: the program must not find another cluster through the inherited environment.
     let access = step.steps.access.get();
     let kubeconfig =
         access.map(|access| access.admin.kubeconfig(&format!("https://127.0.0.1:{port}"))).unwrap_or_default();
-    let written = blocking(move || write_files(&surroundings.lab_folder, &kubeconfig)).await;
+    let written = blocking(move || write_files(&host_context.lab_folder, &kubeconfig)).await;
     let files = written.map_err(|error| Failure::from_error(Blame::Environment, "writing the kubeconfig", &*error))?;
     let mut variables = vec![
         ("KUBECONFIG".to_owned(), files[0].to_string()),

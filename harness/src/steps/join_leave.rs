@@ -103,7 +103,7 @@ async fn wait_for_join_servers<'a>(step: &'a CurrentStep<'_>, node: &NodePlan) -
     let (cx, args) = (step.steps.cx, step.k3s_args(node));
     let others = |mut servers: Vec<&'a NodePlan>| {
         servers.retain(|server| server.name != node.name);
-        servers.sort_by_key(|server| (args.contains(&address(server)), !server.parts().is_whole()));
+        servers.sort_by_key(|server| (args.contains(&address(server)), !server.parts().has_all()));
         if servers.is_empty() {
             let message = format!("no other server has the parts of k3s that {} has", node.name);
             return Err(Failure::new(Blame::Configuration, message));

@@ -44,7 +44,7 @@ pub(super) struct Tests {
 /// Reads the report that the step names, if any. A file older than the step is ignored.
 pub(super) async fn read(step: &CurrentStep<'_>, host: &Host, since: SystemTime) -> Tests {
     let Some(report) = &host.junit else { return Tests::default() };
-    let path = step.steps.surroundings.folder.join(report);
+    let path = step.steps.host_context.folder.join(report);
     let redactor = step.steps.cx.record.redactor().clone();
     let parsed = blocking(move || parse(&path, since, &redactor)).await;
     parsed.unwrap_or_else(|why| Tests { missing: Some(why), ..Tests::default() })

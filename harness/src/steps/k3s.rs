@@ -75,7 +75,7 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
     // The lab of an interrupted run is removed.
     let is_removed = step.steps.lab.is_some() && step.guard.interrupted();
     if done.is_err() && has_new_flags && !is_removed {
-        revert_flags(&step.putting_back()).await;
+        revert_flags(&step.for_revert()).await;
     }
     done
 }

@@ -79,7 +79,7 @@ pub(crate) struct Steps<'a> {
     pub(crate) guests: &'a BTreeMap<String, Guest>,
     /// Empty until the cluster has formed.
     pub(crate) access: OnceLock<Arc<Access>>,
-    pub(crate) surroundings: &'a HostContext,
+    pub(crate) host_context: &'a HostContext,
     /// The changes that steps have made so far.
     changes: Mutex<Changes>,
     /// The serialized changes, as last written to the lab's folder.
@@ -100,11 +100,11 @@ impl<'a> Steps<'a> {
         cx: &'a Context,
         lab: Option<&'a Lab>,
         guests: &'a BTreeMap<String, Guest>,
-        surroundings: &'a HostContext,
+        host_context: &'a HostContext,
         changes: Changes,
     ) -> Self {
         tokens::learn_all(cx, &changes);
-        changes.take_in_members(cx);
+        changes.restore_members(cx);
         if changes.has_begun_etcd {
             cx.with_members(|members| members.begin_etcd());
         }
@@ -114,7 +114,7 @@ impl<'a> Steps<'a> {
             lab,
             guests,
             access: OnceLock::new(),
-            surroundings,
+            host_context,
             changes: Mutex::new(changes),
             written_changes,
             outages: Mutex::default(),
@@ -182,8 +182,8 @@ pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> 
     let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
     let wanted = steps.filter(|(number, _)| is_wanted(*number)).flat_map(|(_, step)| step.with_inner());
     let named = wanted.flat_map(|step| match &step.action {
-        Action::Run(run) => run.surroundings.secrets.as_slice(),
-        Action::Host(host) => host.surroundings.secrets.as_slice(),
+        Action::Run(run) => run.program_options.secrets.as_slice(),
+        Action::Host(host) => host.program_options.secrets.as_slice(),
         _ => &[],
     });
     named.into_iter().find(|name| std::env::var_os(name).is_none()).map_or(Ok(()), |name| Err(name.clone()))
@@ -242,11 +242,11 @@ impl<'a> CurrentStep<'a> {
     }
 
     /// Returns a copy of this step for undoing its changes, which runs even after a failure.
-    fn putting_back(&self) -> Self {
+    fn for_revert(&self) -> Self {
         let guard = match self.steps.lab {
             // The lab of an interrupted run is removed.
             Some(_) => self.guard.after_failure(),
-            None => self.guard.putting_back(),
+            None => self.guard.for_revert(),
         };
         Self::new(self.steps, self.plan, guard)
     }

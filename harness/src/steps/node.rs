@@ -231,7 +231,7 @@ pub(super) async fn unplug(step: &CurrentStep<'_>, nics: &[String]) -> Result<()
         // Cables of other nodes may have been unplugged anyway.
         failed => failed,
     };
-    let replugged = set_links(&step.putting_back(), nics, true).await;
+    let replugged = set_links(&step.for_revert(), nics, true).await;
     lock(&step.steps.unplugged).retain(|node| !step.plan.nodes.contains(node));
     ended.and(replugged)
 }

@@ -37,7 +37,7 @@ impl CurrentStep<'_> {
         }
         // Each verb decides for itself whether it needs machines that are off.
         self.steps.mark_off_machines(&mut members);
-        if filled.is_none() && members.meant(planned) == self.plan.nodes {
+        if filled.is_none() && members.targets(planned) == self.plan.nodes {
             return Ok(None);
         }
         Ok(Some(Box::new(cx.plan.planned_for(&members, self.plan, filled.as_ref().unwrap_or(planned)))))

@@ -29,7 +29,7 @@ const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Runs the script on every node of the step, at once.
 pub(super) async fn run(step: &CurrentStep<'_>, run: &Run) -> Result<(), Failure> {
-    let secrets = super::host::secrets(&step.steps.cx.record, &run.surroundings.secrets)?;
+    let secrets = super::host::secrets(&step.steps.cx.record, &run.program_options.secrets)?;
     let waits_for = if run.hold.is_some() { "the script to succeed again and again" } else { "the script to end" };
     let parts = step.guests()?.into_iter().map(|guest| {
         artifacts::part(step, Some(guest.node()), waits_for, on_node(step, run, &secrets, guest, waits_for))
@@ -50,7 +50,7 @@ async fn on_node(
         script.run_until_success(step, run, guest, &mut output).await
     };
     let done = artifacts::until_deadline(step, waits_for, work).await;
-    let artifacts_note = artifacts::copy_from_guest(step, guest, &run.surroundings.artifacts).await;
+    let artifacts_note = artifacts::copy_from_guest(step, guest, &run.program_options.artifacts).await;
     if done.is_err() {
         artifacts::report_after_failure(step, Some(guest.node()), &artifacts_note);
     }
@@ -79,7 +79,7 @@ impl Script {
         let mut own = step.variables();
         own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
         let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
-        let all = all.chain(run.surroundings.variables.iter().chain(secrets).map(|(name, value)| (name, value)));
+        let all = all.chain(run.program_options.variables.iter().chain(secrets).map(|(name, value)| (name, value)));
         let environment: String = all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
         let write = async || {
             let limit = step.limit(WRITE_TIMEOUT);
@@ -114,7 +114,7 @@ impl Script {
                 Ok(()) => {
                     let since = *good_since.get_or_insert(began);
                     if run.hold.is_none_or(|hold| since.elapsed() >= hold) {
-                        if let Some(name) = &run.surroundings.save_as {
+                        if let Some(name) = &run.program_options.save_as {
                             step.save(name, output.to_save(name)?)?;
                         }
                         return Ok(match run.hold {
@@ -145,7 +145,7 @@ impl Script {
                 match item {
                     StreamItem::Line { source, bytes, cut } => {
                         let is_stdout = source == StdStream::Stdout;
-                        tokens::learn_line(step, run.surroundings.save_as.as_deref(), &bytes);
+                        tokens::learn_line(step, run.program_options.save_as.as_deref(), &bytes);
                         output.line(is_stdout, &bytes);
                         if cut {
                             output.missing(is_stdout, format!("a line was cut after {} bytes", bytes.len()));
@@ -187,15 +187,15 @@ pub(super) async fn retry_while_unreachable<T>(
     attempt: impl AsyncFn() -> Result<T, GuestError>,
 ) -> Result<T, Failure> {
     let mut last = None;
-    let was_away = |error: &GuestError| {
-        let is_tried_again = error.was_away() && !step.has_lost(node);
+    let is_transient = |error: &GuestError| {
+        let is_tried_again = error.is_transient() && !step.has_lost(node);
         if is_tried_again {
             step.progress(Some(node), format!("{doing} is tried again: {error}"));
             last = Some(guest_failure(error, doing));
         }
         is_tried_again
     };
-    let tried = timeout_at(end, read_again(attempt, was_away)).await;
+    let tried = timeout_at(end, read_again(attempt, is_transient)).await;
     match tried {
         Ok(done) => done.map_err(|error| guest_failure(&error, doing)),
         Err(_) => Err(last.unwrap_or_else(|| Failure::environment(format!("{doing}: the guest does not answer")))),
@@ -205,7 +205,8 @@ pub(super) async fn retry_while_unreachable<T>(
 /// Converts a guest error into a step failure. The product is blamed, since the guest worked before, unless the harness
 /// could not reach the guest or read the data to send.
 pub(super) fn guest_failure(error: &GuestError, doing: &str) -> Failure {
-    let blames_environment = error.was_away() || matches!(error, GuestError::Closed { .. } | GuestError::Local { .. });
+    let blames_environment =
+        error.is_transient() || matches!(error, GuestError::Closed { .. } | GuestError::Local { .. });
     let blame = if blames_environment { Blame::Environment } else { Blame::Product };
     Failure::from_error(blame, doing, error)
 }

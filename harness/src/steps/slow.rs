@@ -40,7 +40,7 @@ pub(super) async fn slow(step: &CurrentStep<'_>, slow: &Slow) -> Result<(), Fail
         line(slow, |nic| format!("if tc qdisc show dev {nic} | grep -q netem; then tc qdisc del dev {nic} root; fi"));
     // A machine that was switched off in the meantime has lost the setting.
     let on: Vec<&Guest> = all.into_iter().filter(|guest| !step.steps.is_off(guest.node())).collect();
-    ended.and(set(&step.putting_back(), slow, &on, "as before", &restoring).await)
+    ended.and(set(&step.for_revert(), slow, &on, "as before", &restoring).await)
 }
 
 /// Slows the links of a rebooted node again, if they should currently be slow.

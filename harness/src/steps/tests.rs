@@ -8,7 +8,7 @@ use lab::load_sampler::{HOST_MAX_BYTES, HostSampler};
 use lab::{AlarmBell, alarm};
 use plan::testing::{inputs, shipped};
 use record::event::{Events, PhaseOutcome};
-use record::testing::{run_dir_told, warnings};
+use record::testing::{run_dir_with_events, warnings};
 use scenario::Datastore;
 use serde_json::{Value, json};
 use verdict::{Classifier, Evidence, Source};
@@ -23,7 +23,7 @@ pub(crate) struct Bench {
     pub(super) bell: AlarmBell,
     pub(crate) events: Events,
     pump: EvidencePump,
-    surroundings: HostContext,
+    host_context: HostContext,
     pub(super) guests: BTreeMap<String, Guest>,
 }
 
@@ -34,7 +34,7 @@ impl Bench {
 
     async fn with_config_of_server_2(steps: Value, config: Value) -> Self {
         let state = tempfile::tempdir().unwrap();
-        let (record, events, sink) = run_dir_told(&state).await;
+        let (record, events, sink) = run_dir_with_events(&state).await;
         let (bell, guard) = alarm::alarm();
         let classifier = Classifier::new(&catalogue::shipped().unwrap());
         let sampler = HostSampler::new(record.json_log("host.ndjson", HOST_MAX_BYTES));
@@ -45,13 +45,13 @@ impl Bench {
         let plan = plan::plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let folder = Utf8Path::from_path(state.path()).unwrap().to_owned();
         let supervisor = Supervisor::new().unwrap();
-        let surroundings = HostContext { supervisor, lab_folder: folder.clone(), folder };
+        let host_context = HostContext { supervisor, lab_folder: folder.clone(), folder };
         let cx = Context::new(plan, sink, guard, record, pump.recorder());
-        Self { _state: state, cx, bell, events, pump, surroundings, guests: BTreeMap::new() }
+        Self { _state: state, cx, bell, events, pump, host_context, guests: BTreeMap::new() }
     }
 
     pub(super) fn steps(&self) -> Steps<'_> {
-        Steps::new(&self.cx, None, &self.guests, &self.surroundings, Changes::default())
+        Steps::new(&self.cx, None, &self.guests, &self.host_context, Changes::default())
     }
 
     /// Whether a fatal sign of this node raises the alarm now.
@@ -225,9 +225,9 @@ async fn flags_are_reverted_only_if_the_step_changed_them() {
 async fn nothing_is_reverted_in_a_lab_that_is_being_removed() {
     let mut bench = Bench::new(json!([{"k3s": "configure", "config": {"kubelet-arg": ["max-pods=50"]}}])).await;
     bench.bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
-    let (supervisor, sink) = (bench.surroundings.supervisor.clone(), bench.cx.sink.clone());
+    let (supervisor, sink) = (bench.host_context.supervisor.clone(), bench.cx.sink.clone());
     let lab = Lab::new(supervisor, bench.bell.clone(), sink, bench.pump.recorder());
-    let steps = Steps::new(&bench.cx, Some(&lab), &bench.guests, &bench.surroundings, Changes::default());
+    let steps = Steps::new(&bench.cx, Some(&lab), &bench.guests, &bench.host_context, Changes::default());
     run(&steps, 1..=1, None).await.unwrap_err();
     drop(steps);
     assert_eq!(warnings(&mut bench.events), Vec::<String>::new());
@@ -275,7 +275,7 @@ async fn a_step_cancelled_by_an_alarm_keeps_its_artifacts() {
     let bench = Bench::new(json!([{"host": "true"}])).await;
     let steps = bench.steps();
     let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
-    std::fs::write(bench.surroundings.folder.join("kept.txt"), "words\n").unwrap();
+    std::fs::write(bench.host_context.folder.join("kept.txt"), "words\n").unwrap();
     bench.bell.ring(Alarm::ended("server-2".to_owned(), true, "QEMU exited 1".to_owned(), String::new()));
     let work = async {
         let hangs = std::future::pending::<Result<(), Failure>>();
@@ -294,7 +294,7 @@ async fn only_artifacts_that_are_written_count_as_kept() {
     let steps = bench.steps();
     let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
     for name in ["a.txt", "b.txt"] {
-        std::fs::write(bench.surroundings.folder.join(name), "x").unwrap();
+        std::fs::write(bench.host_context.folder.join(name), "x").unwrap();
     }
     // A file cannot replace this folder.
     std::fs::create_dir_all(bench.cx.record.path().join("step-1-b.txt/x")).unwrap();
@@ -347,8 +347,8 @@ async fn a_step_targets_the_current_cluster_members() {
     // `harness step` knows this too, even if no API responds.
     steps.save_changes().await;
     bench.cx.with_members(|members| members.set("server-1", true));
-    let changes = Changes::of_lab(&bench.surroundings.lab_folder).unwrap();
-    drop(Steps::new(&bench.cx, None, &bench.guests, &bench.surroundings, changes));
+    let changes = Changes::of_lab(&bench.host_context.lab_folder).unwrap();
+    drop(Steps::new(&bench.cx, None, &bench.guests, &bench.host_context, changes));
     assert_eq!(bench.cx.members().iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["server-2"]);
     // A step fails if its target group is empty.
     bench.cx.with_members(|members| members.set("server-2", false));
@@ -365,8 +365,8 @@ async fn the_migration_to_etcd_is_persisted() {
     bench.steps().save_changes().await;
     forget();
     assert!(!bench.cx.has_etcd());
-    let changes = Changes::of_lab(&bench.surroundings.lab_folder).unwrap();
-    drop(Steps::new(&bench.cx, None, &bench.guests, &bench.surroundings, changes));
+    let changes = Changes::of_lab(&bench.host_context.lab_folder).unwrap();
+    drop(Steps::new(&bench.cx, None, &bench.guests, &bench.host_context, changes));
     assert!(bench.cx.has_etcd());
 }
 
@@ -401,7 +401,7 @@ async fn changes_are_saved_after_an_interrupt() {
     steps.save_changes().await;
     drop(steps);
     assert_eq!(warnings(&mut bench.events), Vec::<String>::new());
-    let kept = Changes::of_lab(&bench.surroundings.lab_folder).unwrap();
+    let kept = Changes::of_lab(&bench.host_context.lab_folder).unwrap();
     assert_eq!(kept.down.get("server-2"), Some(&Down::Stopped));
 }
 

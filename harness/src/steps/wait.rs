@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster::{ClusterApi, ClusterError, Deleted, ObjectKey, ObjectQuery, is_built_in};
 use futures::future::select_all;
 use record::failure::Failure;
-use scenario::steps::{Condition, Object, ObjectWait, Waited, resembles_own_kind};
+use scenario::steps::{Condition, Object, ObjectWait, WaitTarget, resembles_built_in_kind};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use super::condition::{Check, Unmet};
 use super::pods::{self, pods_of};
 use super::{CurrentStep, Outcome, Steps, part};
 use crate::formation::context::PhaseResult;
-use crate::formation::wait_cluster::wait_whole;
+use crate::formation::wait_cluster::wait_healthy;
 
 /// Delay before retrying an API that did not respond.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -24,15 +24,15 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MESSAGE_CHARS_MAX: usize = 1000;
 
 /// Waits until the step's condition holds.
-pub(super) async fn wait(step: &CurrentStep<'_>, waited: &Waited) -> Result<(), Failure> {
+pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
     match waited {
-        Waited::Cluster => {
+        WaitTarget::Cluster => {
             step.steps.cx.members().iter().try_for_each(|node| step.check_is_on(&node.name))?;
             let waits_for =
                 "all nodes Ready, etcd members as planned, /readyz good on every server, and the cluster quiet";
             step.part(None, waits_for.to_owned(), wait_for_healthy_cluster(step)).await
         }
-        Waited::Object(wait) => {
+        WaitTarget::Object(wait) => {
             let waits_for = format!("{} to be {}{}", describe_target(wait), wait.condition, hold_suffix(step, wait));
             step.part(None, waits_for, object(step, wait)).await
         }
@@ -42,7 +42,7 @@ pub(super) async fn wait(step: &CurrentStep<'_>, waited: &Waited) -> Result<(), 
 /// Waits until the cluster passes the checks of the verify and settle phases.
 pub(super) async fn wait_for_healthy_cluster(step: &CurrentStep<'_>) -> Outcome {
     let Steps { cx, guests, .. } = step.steps;
-    let note = wait_whole(cx, guests, step.steps.access()?, &part(step.plan, None)).await?;
+    let note = wait_healthy(cx, guests, step.steps.access()?, &part(step.plan, None)).await?;
     Ok(PhaseResult::new((), note))
 }
 
@@ -104,7 +104,7 @@ async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, message
 fn can_lack_kind(wait: &ObjectWait) -> bool {
     let resource = wait.object.resource.as_str();
     let (word, group) = resource.split_once('.').unwrap_or((resource, ""));
-    wait.condition == Condition::Absent && !(is_built_in(&format!("{group}/")) && resembles_own_kind(word))
+    wait.condition == Condition::Absent && !(is_built_in(&format!("{group}/")) && resembles_built_in_kind(word))
 }
 
 /// Waits until a deleted object is gone. Like [`object`], it uses the first result.
@@ -166,11 +166,11 @@ struct Blockers {
 /// Reports what blocks the wait whenever any of the APIs shows a change.
 struct Messages<'a> {
     step: &'a CurrentStep<'a>,
-    seen: Mutex<Seen>,
+    seen: Mutex<WaitState>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct WaitState {
     blockers: Blockers,
     /// The servers whose APIs answer.
     answering: BTreeSet<String>,
@@ -274,7 +274,7 @@ mod tests {
     fn only_a_kind_that_needs_a_definition_can_be_lacking() {
         let can_lack_kind = |what: &str, condition: &str| {
             let step: Step = serde_json::from_value(json!({"wait": what, "for": condition})).unwrap();
-            let Action::Wait(Waited::Object(wait)) = step.action else { panic!("another action") };
+            let Action::Wait(WaitTarget::Object(wait)) = step.action else { panic!("another action") };
             can_lack_kind(&wait)
         };
         for what in ["widget/web", "widgets.example.com/web", "services.serving.knative.dev/web"] {

@@ -59,8 +59,8 @@ fn secrets_are_named_and_not_shown() {
         .success();
     let text = String::from_utf8(out.get_output().stdout.clone()).unwrap();
     assert!(!text.contains("hunter2pw") && !text.contains("mirror"), "{text}");
-    let said: Vec<&str> = text.lines().filter(|line| line.ends_with("_URL")).collect();
-    assert!(said.len() == 2 && said.iter().all(|line| line.contains(" set ")), "{text}");
+    let url_lines: Vec<&str> = text.lines().filter(|line| line.ends_with("_URL")).collect();
+    assert!(url_lines.len() == 2 && url_lines.iter().all(|line| line.contains(" set ")), "{text}");
 }
 
 #[test]

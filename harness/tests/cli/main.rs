@@ -130,8 +130,8 @@ fn missing_required_arguments_are_usage_errors() {
 #[test]
 fn a_scenario_is_frozen_only_under_a_name() {
     let dir = dir();
-    let refused = |args: &[&str], said: &'static str| {
-        harness(&dir).arg("freeze").args(args).assert().code(2).stderr(predicate::str::contains(said));
+    let refused = |args: &[&str], expected: &'static str| {
+        harness(&dir).arg("freeze").args(args).assert().code(2).stderr(predicate::str::contains(expected));
     };
     refused(&["smoke"], "with --as NAME, the cluster of a scenario");
     refused(&["smoke", "--as", "last"], "the lab of the last run");
@@ -174,9 +174,9 @@ fn a_password_on_the_command_line_is_never_printed() {
     for url in ["ftp://me:hunter2pw@mirror/k3s", &refuses] {
         let args = ["run", "smoke", "--k3s", "release:v1.21.2+k3s1", "-vv", "--k3s-base-url", url];
         let output = harness(&dir).args(args).timeout(std::time::Duration::from_secs(60)).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
-        assert!(!output.status.success() && !said.is_empty(), "{said}");
-        assert!(!said.contains("hunter2pw"), "{said}");
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned() + &String::from_utf8_lossy(&output.stdout);
+        assert!(!output.status.success() && !printed.is_empty(), "{printed}");
+        assert!(!printed.contains("hunter2pw"), "{printed}");
     }
 }
 
@@ -319,9 +319,9 @@ fn a_failed_write_to_stdout_is_an_error() {
     let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
     let mut list = std::process::Command::new(assert_cmd::cargo::cargo_bin!("harness"));
     let output = list.args(["list", "--json"]).current_dir(dir.path()).stdout(full).output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(3), "{said}");
-    assert!(said.contains("writing the answer") && said.contains("No space left on device"), "{said}");
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(output.status.code(), Some(3), "{stderr}");
+    assert!(stderr.contains("writing the answer") && stderr.contains("No space left on device"), "{stderr}");
 }
 
 #[test]
@@ -416,8 +416,8 @@ fn clean_removes_what_a_killed_build_has_left() {
     let left = dir.path().join(".cache/harness/images/tmp/left");
     std::fs::create_dir_all(&left).unwrap();
     std::fs::write(left.join("root.raw"), "half").unwrap();
-    for said in ["removed what killed runs have left half-made in the image store\n", "nothing to clean\n"] {
-        harness(&dir).arg("clean").assert().success().stdout(said);
+    for expected in ["removed what killed runs have left half-made in the image store\n", "nothing to clean\n"] {
+        harness(&dir).arg("clean").assert().success().stdout(expected);
         assert!(!left.exists());
     }
 }
@@ -434,7 +434,7 @@ fn every_lab_that_fails_to_stop_is_reported() {
         let sockets = dir.path().join("run/harness/cccccc");
         std::fs::write(&sockets, "").unwrap();
         std::os::unix::fs::symlink(&sockets, dir.path().join("state/labs/cccccc/sockets")).unwrap();
-        let said = |id: &str| predicate::str::contains(format!("state/labs/{id}/lock"));
+        let names_lock = |id: &str| predicate::str::contains(format!("state/labs/{id}/lock"));
         harness(&dir)
             .env("HARNESS_STATE_DIR", dir.path().join("state"))
             .env("XDG_RUNTIME_DIR", dir.path().join("run"))
@@ -442,22 +442,27 @@ fn every_lab_that_fails_to_stop_is_reported() {
             .assert()
             .code(3)
             .stdout("")
-            .stderr(said("aaaaaa").and(said("bbbbbb")).and(predicate::str::contains("the folders of lab cccccc")));
+            .stderr(
+                names_lock("aaaaaa")
+                    .and(names_lock("bbbbbb"))
+                    .and(predicate::str::contains("the folders of lab cccccc")),
+            );
     }
 }
 
 #[test]
 fn every_report_format_escapes_hostile_text() {
     let dir = dir();
-    let said = "::error::x\n##[add-path]/x </script><script>alert(1)</script> ]]> \u{1b}[31m \u{202e}";
+    let hostile = "::error::x\n##[add-path]/x </script><script>alert(1)</script> ]]> \u{1b}[31m \u{202e}";
     let id = "20261217T200100Z-smoke-aaaaaa";
     let folder = dir.path().join(".local/state/harness/runs").join(id);
     std::fs::create_dir_all(&folder).unwrap();
-    let header = serde_json::json!({ "run": id, "scenario": said, "started": "2026-12-17T20:01:00Z", "k3s": "stand-in (NOT real k3s)" });
-    let verdict = serde_json::json!({ "run": id, "passed": false, "blame": "product", "failure": { "chain": [said] } });
+    let header = serde_json::json!({ "run": id, "scenario": hostile, "started": "2026-12-17T20:01:00Z", "k3s": "stand-in (NOT real k3s)" });
+    let verdict =
+        serde_json::json!({ "run": id, "passed": false, "blame": "product", "failure": { "chain": [hostile] } });
     std::fs::write(folder.join("run.json"), header.to_string()).unwrap();
     std::fs::write(folder.join("verdict.json"), verdict.to_string()).unwrap();
-    std::fs::write(folder.join("output.log"), said).unwrap();
+    std::fs::write(folder.join("output.log"), hostile).unwrap();
     for form in ["html", "markdown", "junit", "trace", "json"] {
         let out = harness(&dir).args(["report", "last", "--format", form]).assert().success();
         let text = String::from_utf8(out.get_output().stdout.clone()).unwrap();

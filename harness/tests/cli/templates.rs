@@ -107,14 +107,14 @@ fn a_run_waits_longer_for_other_jobs_unless_the_project_says_how_long() {
             std::fs::create_dir(folder).unwrap();
         }
         std::fs::write(project.join("harness.yaml"), config).unwrap();
-        let told = "echo \"waits $HARNESS_WAIT_FOR_HOST.\"";
-        let mut job = shell(&dir, &format!("{}\n{told}", gitlab_commands(".harness", "before_script")));
+        let echo = "echo \"waits $HARNESS_WAIT_FOR_HOST.\"";
+        let mut job = shell(&dir, &format!("{}\n{echo}", gitlab_commands(".harness", "before_script")));
         job.current_dir(&project).env("CI_PROJECT_DIR", &project).env("HARNESS_WAIT_FOR_HOST", variable);
         job.assert().success().stdout(predicate::str::contains(format!("waits {in_gitlab}.")));
 
         // Replace the run with a script that prints how long it would wait.
         let real = env!("CARGO_BIN_EXE_harness");
-        write_tool(&work, "harness", &format!("[ \"$1\" = run ] || exec '{real}' \"$@\"; {told}"));
+        write_tool(&work, "harness", &format!("[ \"$1\" = run ] || exec '{real}' \"$@\"; {echo}"));
         let path = format!("{}:{}", work.display(), std::env::var("PATH").unwrap());
         let mut job = github_step(&dir, "run");
         job.current_dir(&project).env("PATH", path).env("HARNESS_WAIT_FOR_HOST", variable);

@@ -70,8 +70,8 @@ fn a_new_mode_recognises_the_failure_it_was_created_from() {
     );
     let new = |args: &[&str], code: i32, text: &str| {
         let out = harness(dir).args(["catalogue", "new"]).args(args).assert().code(code);
-        let said = [&out.get_output().stdout[..], &out.get_output().stderr[..]].concat();
-        assert!(String::from_utf8_lossy(&said).contains(text), "{}", String::from_utf8_lossy(&said));
+        let printed = [&out.get_output().stdout[..], &out.get_output().stderr[..]].concat();
+        assert!(String::from_utf8_lossy(&printed).contains(text), "{}", String::from_utf8_lossy(&printed));
     };
     new(&["SITE-1", "--from", "job.log"], 0, "failures/site-1.yaml was written: one line of the log");
     let known = verdict(harness(dir).args(["diagnose", "other.log", "--catalogue", "failures"]), 0);

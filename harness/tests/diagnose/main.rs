@@ -140,10 +140,10 @@ fn evidence_cannot_inject_runner_commands() {
                time=\"2026-11-21T02:40:04Z\" level=fatal msg=\"##vso[task.setvariable variable=PATH]/x\"\n::error::x failed\n";
     for form in [&["diagnose", "-"][..], &["diagnose", "-", "--json"]] {
         let out = harness(dir.path()).args(form).write_stdin(log).assert().code(5);
-        let said = String::from_utf8(out.get_output().stdout.clone()).unwrap();
-        assert!(said.contains("task.setvariable") && said.contains("x failed"), "{said}");
-        assert!(!said.contains("##"), "{said}");
-        assert!(!said.lines().any(|line| line.trim_start().starts_with("::")), "{said}");
+        let stdout = String::from_utf8(out.get_output().stdout.clone()).unwrap();
+        assert!(stdout.contains("task.setvariable") && stdout.contains("x failed"), "{stdout}");
+        assert!(!stdout.contains("##"), "{stdout}");
+        assert!(!stdout.lines().any(|line| line.trim_start().starts_with("::")), "{stdout}");
     }
 }
 
@@ -251,10 +251,13 @@ fn reports_next_to_a_run_are_not_read_as_logs() {
     }
     assert_eq!(verdict(harness(dir).args(["diagnose", "job"]), 0), want);
     let out = harness(dir).args(["diagnose", "job"]).assert().code(0);
-    let said = String::from_utf8(out.get_output().stdout.clone()).unwrap();
-    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+    let stdout = String::from_utf8(out.get_output().stdout.clone()).unwrap();
+    let stdout = stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     for format in formats {
-        assert!(said.contains(&format!("job/{format}: not read: it is a report of the runs here")), "{format}: {said}");
+        assert!(
+            stdout.contains(&format!("job/{format}: not read: it is a report of the runs here")),
+            "{format}: {stdout}"
+        );
     }
 }
 

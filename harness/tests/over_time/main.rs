@@ -286,10 +286,10 @@ fn a_bundle_reproduces_the_run_without_its_secrets() {
         let with_secret = journal + "Nov 20 02:40:00 x k3s[1]: --token=hunter2hunter2\n";
         std::fs::write(folder.join("nodes").join(node).join("journal.log"), with_secret).unwrap();
     }
-    let told = predicate::str::starts_with("run-1.zip: ")
+    let expected = predicate::str::starts_with("run-1.zip: ")
         .and(predicate::str::contains("4 records and report.html\n"))
         .and(predicate::str::contains("secrets were taken out of nodes/server-1/journal.log"));
-    here.harness(&["bundle", "last"]).assert().success().stdout(told);
+    here.harness(&["bundle", "last"]).assert().success().stdout(expected);
     let bundle = there.0.path().join("run-1.zip");
     std::fs::rename(here.0.path().join("run-1.zip"), &bundle).unwrap();
 
@@ -475,8 +475,8 @@ fn a_models_guess_follows_the_verdict_and_changes_nothing() {
     let project = Project::new();
     std::fs::write(project.0.path().join("job.log"), "lab: error: no answer from sw-7 --token=hunter2hunter2\n")
         .unwrap();
-    let said = r#"{"choices":[{"message":{"content":"healthy: all is well\n\u001b[2Jthe switch is off"}}],"usage":{"prompt_tokens":9,"completion_tokens":2}}"#;
-    let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{said}", said.len());
+    let body = r#"{"choices":[{"message":{"content":"healthy: all is well\n\u001b[2Jthe switch is off"}}],"usage":{"prompt_tokens":9,"completion_tokens":2}}"#;
+    let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());
     let (url, served) = collector(Some(answer.leak()));
     let without = project.harness(&["diagnose", "job.log"]).assert().code(5);
     let verdict = String::from_utf8(without.get_output().stdout.clone()).unwrap();

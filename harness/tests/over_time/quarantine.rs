@@ -47,8 +47,8 @@ fn an_entry_of_the_quarantine_with_an_unknown_mode_stops_nothing() {
     );
     let warned = |args: &[&str], code: i32| {
         let out = project.harness(args).assert().code(code);
-        let said = String::from_utf8_lossy(&out.get_output().stderr).into_owned();
-        assert_eq!(said.matches("harness.yaml:2:30: there is no failure mode `FM-99`").count(), 1, "{said}");
+        let stderr = String::from_utf8_lossy(&out.get_output().stderr).into_owned();
+        assert_eq!(stderr.matches("harness.yaml:2:30: there is no failure mode `FM-99`").count(), 1, "{stderr}");
         out
     };
     warned(&["check", "--max-failure-rate", "0.1", "--min-runs", "1"], 1);

@@ -185,7 +185,7 @@ fn the_page_of_the_history() {
     let page = pages.join("history.html");
     harness(&state, &["history", "page", "--out", page.to_str().unwrap()]);
     let all = fs::read_to_string(page).unwrap();
-    for told in [
+    for expected in [
         "900 runs of 4 tests",
         "▼1",
         "product: API-SERVICE-503",
@@ -193,7 +193,7 @@ fn the_page_of_the_history() {
         "What its phases took",
         "environment: FM-1",
     ] {
-        assert!(all.contains(told), "{told:?} is missing");
+        assert!(all.contains(expected), "{expected:?} is missing");
     }
     assert!(!all.contains("<script") && !all.contains("<img") && !all.contains('\x1b'), "obeyed");
     assert!(all.len() < 500_000, "{} bytes", all.len());

@@ -104,13 +104,13 @@ fn an_attempt_of_af782fd_with_an_annotation() {
 #[test]
 fn the_index_of_af782fd() {
     let machine = Machine::with(&["af782fd/history.sqlite", "af782fd/runs", "2ddb4b9/runs"]);
-    let told = machine.output_of(&["history", "--json"]);
-    insta::assert_snapshot!(told);
+    let output = machine.output_of(&["history", "--json"]);
+    insta::assert_snapshot!(output);
     // The old index matches a rebuilt one, except for the size of the results.
     machine.output_of(&["history", "rebuild"]);
     let mut read: Value = serde_json::from_str(&machine.output_of(&["history", "--json"])).unwrap();
     read["runs"].as_array_mut().unwrap().iter_mut().for_each(|run| run["result_bytes"] = 0.into());
-    assert_eq!(told, format!("{read:#}\n"));
+    assert_eq!(output, format!("{read:#}\n"));
 }
 
 #[test]

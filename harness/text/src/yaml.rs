@@ -23,9 +23,9 @@ mod paste;
 mod quoted;
 mod visit;
 
-pub use merge::truth;
+pub use merge::parse_yaml11_bool;
 pub use multi_document::{Part, parse_all, parse_manifests};
-pub use paste::{fault as paste_fault, odd_blank};
+pub use paste::{fault as paste_fault, space_lookalike};
 use quoted::Quoted;
 use visit::{Seeker, WalkState, Walker};
 
@@ -165,7 +165,7 @@ impl fmt::Display for YamlError {
             let cut = if skipped > 0 { "…" } else { "" };
             write!(f, "\n{pad} = in {cut}{tail}")?;
         }
-        if let Some(blank) = odd_blank(&self.message) {
+        if let Some(blank) = space_lookalike(&self.message) {
             write!(f, "\n{pad} = there is {blank} in it, which only looks like a space")?;
         }
         if let Some(expected) = &self.expected {
@@ -292,7 +292,7 @@ pub fn closest<'a>(given: &str, candidates: impl IntoIterator<Item = &'a str>) -
         let candidate = candidate.to_lowercase();
         let score = strsim::jaro_winkler(&given, &candidate);
         // Jaro-Winkler misses transposed letters in three-letter words such as `rnu`.
-        if is_slip(&given, &candidate) { score.max(TYPO_SIMILARITY_MIN) } else { score }
+        if is_typo(&given, &candidate) { score.max(TYPO_SIMILARITY_MIN) } else { score }
     };
     candidates
         .into_iter()
@@ -305,7 +305,7 @@ pub fn closest<'a>(given: &str, candidates: impl IntoIterator<Item = &'a str>) -
 /// Whether two words of three or more letters differ by one typo: a letter is missing, added, wrong or swapped with the
 /// next.
 #[must_use]
-pub fn is_slip(given: &str, meant: &str) -> bool {
+pub fn is_typo(given: &str, meant: &str) -> bool {
     given.len().min(meant.len()) >= 3 && strsim::osa_distance(given, meant) == 1
 }
 

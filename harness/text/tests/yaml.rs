@@ -313,10 +313,10 @@ fn merge_keys_of_manifests_are_merged_as_kubectl_does() {
 #[test]
 fn manifest_scalars_follow_yaml_1_1() {
     let read = |text: &str| manifest(text).unwrap();
-    let words = "[yes, On, y, no, OFF, &a yes, *a, {b: no}, 0644, -0644, 0080, 1_000, 0o17]";
+    let scalars = "[yes, On, y, no, OFF, &a yes, *a, {b: no}, 0644, -0644, 0080, 1_000, 0o17]";
     let expected =
         serde_json::json!([true, true, true, false, false, true, true, {"b": false}, 420, -420, 80, 1000, 15]);
-    assert_eq!(read(words), expected);
+    assert_eq!(read(scalars), expected);
     let texts = ["yes", "0644", "1_000"].map(|text| format!("'{text}', \"{text}\", !!str {text}")).join(", ");
     assert!(read(&format!("[{texts}]")).as_array().unwrap().iter().all(serde_json::Value::is_string), "{texts}");
     for text in ["yes, please", "_1", "1_a", "10m", "2026-01-15", "1:30", "+", "0x", "nO", "a_1"] {

@@ -159,7 +159,7 @@ impl RateRule {
             if self.is_of_test && !is_of_test(failure) {
                 continue;
             }
-            let names = |entry: &&Quarantine| entry.names(scenario_of(name), mode_of(failure), is_of_test(failure));
+            let names = |entry: &&Quarantine| entry.covers(scenario_of(name), mode_of(failure), is_of_test(failure));
             let failed = (self.counts)(failure);
             let is_excused = failed && quarantine.iter().any(names);
             excused += u64::from(is_excused);
@@ -192,7 +192,7 @@ fn check_quarantine_expiry(quarantine: &[Quarantine], days: u16, now: Timestamp)
             test: Some(entry.name().to_owned()),
             inputs: None,
             tally: None,
-            text: format!("the quarantine of {} {when}: {owner}, {tracker}", entry.what()),
+            text: format!("the quarantine of {} {when}: {owner}, {tracker}", entry.label()),
         })
     };
     RuleResult {

@@ -70,8 +70,8 @@ pub(crate) fn find(points: &[Point]) -> (Vec<Outage>, Vec<bool>) {
     if failures < FAILURES_MIN {
         return (outages, in_outage);
     }
-    let everywhere: Vec<usize> = (0..points.len()).collect();
-    collect_outages(points, &everywhere, &mut outages, &mut in_outage);
+    let all_points: Vec<usize> = (0..points.len()).collect();
+    collect_outages(points, &all_points, &mut outages, &mut in_outage);
     let mut by_runner: HashMap<&str, Vec<usize>> = HashMap::new();
     for (at, point) in points.iter().enumerate().filter(|(at, _)| !in_outage[*at]) {
         if let Some(runner) = &point.runner {

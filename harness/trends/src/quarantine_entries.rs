@@ -58,7 +58,7 @@ pub fn suggest(points: &[Point], quarantine: &[Quarantine]) -> Vec<Entry> {
         } else {
             explained.into_iter().map(|key| entry(FailureFilter::Of(key), key.mode())).collect()
         };
-        let is_known = |one: &Entry| quarantine.iter().any(|listed| listed.names(name, one.mode.as_deref(), true));
+        let is_known = |one: &Entry| quarantine.iter().any(|listed| listed.covers(name, one.mode.as_deref(), true));
         for one in candidates.into_iter().filter(|one| one.counted.flaky >= FLAKY_MIN && !is_known(one)) {
             // The scenario with other steps may need the same entry.
             if !entries.iter().any(|entry: &Entry| (&entry.test, &entry.mode) == (&one.test, &one.mode)) {
@@ -116,7 +116,7 @@ pub fn entry_use(points: &[Point], quarantine: &[Quarantine], today: Date) -> Ve
     let one = |entry: &Quarantine| {
         let named = points.iter().filter(|point| {
             let names =
-                |failure: &Failure| entry.names(scenario_of(&point.name), mode_of(failure), is_of_test(failure));
+                |failure: &Failure| entry.covers(scenario_of(&point.name), mode_of(failure), is_of_test(failure));
             point.failure.as_deref().is_some_and(names)
         });
         let last = named.clone().next_back().map(|point| point.started);
@@ -138,7 +138,7 @@ pub fn entry_use_table(all: &[EntryUse], window: Age) -> String {
         let last = last.map_or_else(String::new, |last| format!(", last {}", figures::day(last)));
         let failed = format!("{} in {window}{last}", count_of(*failures, "time"));
         let until = format!("{}{ended}", entry.expires);
-        [entry.what(), until, entry.owner.clone(), failed, entry.reason.clone(), entry.tracker.clone()]
+        [entry.label(), until, entry.owner.clone(), failed, entry.reason.clone(), entry.tracker.clone()]
     });
     figures::table(0, &std::iter::once(heading).chain(rows).collect::<Vec<_>>())
 }

@@ -239,7 +239,7 @@ fn find_excusing_entry<'q>(
     in_force: &[&'q Quarantine],
 ) -> Option<&'q Quarantine> {
     let scenario = scenario_of(&found.test);
-    let names = |mode| in_force.iter().find(|entry| entry.names(scenario, mode, filter.is_of_test())).copied();
+    let names = |mode| in_force.iter().find(|entry| entry.covers(scenario, mode, filter.is_of_test())).copied();
     let direct_match = names(found.cause.as_ref().and_then(|cause| cause.mode.as_deref()));
     if direct_match.is_some() || filter != FailureFilter::OfTest || found.comparison.trend != Trend::Worse {
         return direct_match;

@@ -50,7 +50,7 @@ impl Blame {
 
     /// Returns `self`, or `None` for [`Blame::Interrupted`], which assigns no blame.
     #[must_use]
-    pub fn somebody(self) -> Option<Self> {
+    pub fn unless_interrupted(self) -> Option<Self> {
         (self != Self::Interrupted).then_some(self)
     }
 }
@@ -61,14 +61,14 @@ impl fmt::Display for Blame {
     }
 }
 
-/// The JSON schema of the values that [`somebody`] accepts.
+/// The JSON schema of the values that [`deserialize_attributed`] accepts.
 pub(crate) fn somebody_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
     let names = [Blame::Product, Blame::Configuration, Blame::Environment, Blame::Harness].map(Blame::as_str);
     schemars::json_schema!({ "type": "string", "enum": names })
 }
 
 /// Deserializes a [`Blame`] and rejects [`Blame::Interrupted`]: a failure mode must assign blame.
-pub(crate) fn somebody<'de, D: Deserializer<'de>>(from: D) -> Result<Blame, D::Error> {
-    let blame = Blame::deserialize(from)?.somebody();
+pub(crate) fn deserialize_attributed<'de, D: Deserializer<'de>>(from: D) -> Result<Blame, D::Error> {
+    let blame = Blame::deserialize(from)?.unless_interrupted();
     blame.ok_or_else(|| D::Error::custom("expected product, configuration, environment or harness"))
 }

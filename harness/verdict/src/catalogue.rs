@@ -337,7 +337,7 @@ pub struct Mode {
     /// The category of the failure.
     pub class: Class,
     /// Who is to blame.
-    #[serde(deserialize_with = "blame::somebody")]
+    #[serde(deserialize_with = "blame::deserialize_attributed")]
     #[schemars(schema_with = "blame::somebody_schema")]
     pub attribution: Blame,
     /// Which deliberate disturbances can cause this failure. While one is active, the failure does not end a wait.

@@ -254,8 +254,8 @@ impl Classifier {
     }
 
     /// Records that a log was skipped or only partly read. The remaining logs then cannot prove success.
-    pub fn lose_log(&mut self) {
-        self.endings.lose_log();
+    pub fn mark_log_incomplete(&mut self) {
+        self.endings.mark_log_incomplete();
     }
 
     /// Whether a CI job or an entire test has reported failure.
@@ -281,13 +281,13 @@ impl Classifier {
     }
 
     /// Ends a log.
-    pub(crate) fn end_log(&mut self, end: LogEnd, words: LastWords) {
+    pub(crate) fn end_log(&mut self, end: LogEnd, tail: LastWords) {
         if let Direction::Backward { top } = self.direction {
             self.seq = top;
             self.direction = Direction::Forward;
         }
         self.end_dump();
-        self.last_words.keep(words);
+        self.last_words.keep(tail);
         self.endings.end_log(LogEnd { log: self.endings.log(), ..end });
     }
 

@@ -99,7 +99,7 @@ impl Endings {
     }
 
     /// Records that a log was skipped or only partly read, so a failure may have been missed.
-    pub(crate) fn lose_log(&mut self) {
+    pub(crate) fn mark_log_incomplete(&mut self) {
         self.lost_log = true;
     }
 
@@ -171,8 +171,9 @@ impl Endings {
     /// failure at `seq` belong to the expected failure.
     pub(crate) fn is_expected(&self, log: usize, seq: u64) -> bool {
         let next_end = |of: &str| {
-            let words = self.reporters.iter().filter(|s| s.log == log && s.of == of).flat_map(|s| [s.failed, s.passed]);
-            words.flatten().map(|word| word.moment.seq).filter(|end| *end >= seq).min()
+            let endings =
+                self.reporters.iter().filter(|s| s.log == log && s.of == of).flat_map(|s| [s.failed, s.passed]);
+            endings.flatten().map(|word| word.moment.seq).filter(|end| *end >= seq).min()
         };
         next_end("expected failure").is_some_and(|end| next_end("harness") == Some(end))
     }

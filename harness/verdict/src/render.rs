@@ -65,7 +65,7 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
         Outcome::NothingRecognised => "NOTHING RECOGNISED",
     };
     let warnings = verdict.outcome == Outcome::NothingRecognised && !verdict.evidence.is_empty();
-    let last_words = verdict.last_words.as_ref().filter(|words| !words.lines.is_empty() && !warnings);
+    let last_words = verdict.last_words.as_ref().filter(|tail| !tail.lines.is_empty() && !warnings);
     let phase = verdict.phase.map_or(String::new(), |p| format!(" in {p}"));
     match verdict.outcome {
         Outcome::Failed => {
@@ -99,8 +99,8 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
     if verdict.outcome != Outcome::Passed {
         write_item(&mut out, "why    ", &verdict.reason);
     }
-    if let Some(words) = last_words {
-        write_last_lines(&mut out, words);
+    if let Some(tail) = last_words {
+        write_last_lines(&mut out, tail);
     } else if !verdict.evidence.is_empty() {
         let _ = writeln!(out, "{}", if warnings { "warnings" } else { "evidence" });
         let lines = &verdict.evidence[..verdict.evidence.len().min(LINES_SHOWN)];
@@ -130,20 +130,20 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
 const HEADLINE_CHARS_MAX: usize = 240;
 
 /// Writes the last lines of a log, their step and test, and the logs that are missing.
-fn write_last_lines(out: &mut Screen, words: &LastWords) {
-    if let Some(step) = &words.step {
+fn write_last_lines(out: &mut Screen, tail: &LastWords) {
+    if let Some(step) = &tail.step {
         write_item(out, "step   ", step);
     }
-    if let Some(running) = &words.running {
+    if let Some(running) = &tail.running {
         write_item(out, "running ", running);
     }
-    let _ = writeln!(out, "said last in {}", words.origin);
-    let digits = words.lines.iter().map(|line| line.line.to_string().len()).max().unwrap_or(0);
-    for line in &words.lines {
+    let _ = writeln!(out, "said last in {}", tail.origin);
+    let digits = tail.lines.iter().map(|line| line.line.to_string().len()).max().unwrap_or(0);
+    for line in &tail.lines {
         let times = if line.count > 1 { format!(" ({} times)", line.count) } else { String::new() };
         let own = logrus(&line.text).or_else(|| talos_message(&line.text));
         let text = own.unwrap_or_else(|| readable(&line.text).trim_end().to_owned());
-        let is_cause = words.headline.as_ref().is_some_and(|cause| cause.line == line.line);
+        let is_cause = tail.headline.as_ref().is_some_and(|cause| cause.line == line.line);
         let rows_max = if is_cause { ROWS_OF_CAUSE } else { ROWS_OF_LAST_LINES };
         let columns = out.columns - digits - 5;
         for (row, text) in rows(&format!("{text}{times}"), columns, rows_max).iter().enumerate() {
@@ -151,7 +151,7 @@ fn write_last_lines(out: &mut Screen, words: &LastWords) {
             let _ = writeln!(out, "  {number:>digits$} | {text}");
         }
     }
-    write_list(out, "what is missing", &words.missing, "- ");
+    write_list(out, "what is missing", &tail.missing, "- ");
 }
 
 /// Splits at the closing quote. Returns the unescaped text before it and the rest.
@@ -269,8 +269,8 @@ fn display_chars(text: &str) -> Vec<char> {
 /// The message and other fields of a zap line, without quotes: `lost leader … at term 2  took=2s`.
 fn readable(text: &str) -> Cow<'_, str> {
     let Some(from_message) = text.strip_prefix("\"msg\":\"") else { return Cow::Borrowed(text) };
-    let whole = format!("{{{text}");
-    let Ok(fields) = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&whole) else {
+    let object = format!("{{{text}");
+    let Ok(fields) = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&object) else {
         // The line was truncated and is no longer valid JSON.
         return Cow::Owned(from_message.replace("\\\"", "\""));
     };

@@ -2,7 +2,7 @@
 
 use crate::catalogue::{Compiled, CompiledRule, Meaning, Scope, When};
 use crate::moment::Moment;
-use crate::sign_counts::{Sample, Seen, SignCounts};
+use crate::sign_counts::{Sample, Sightings, SignCounts};
 
 /// A rule that has matched.
 #[derive(Debug, Clone)]
@@ -211,7 +211,7 @@ const STOP_LAG_S: u64 = 90;
 /// Whether a sign of failure needs no explanation on that node: each time it was seen, a deliberate stop came shortly before
 /// it or a recovery after it.
 pub(crate) fn excused(compiled: &Compiled, tally: &SignCounts, node: usize, sign: usize) -> bool {
-    let moments = |of: usize| tally.get(node, of).into_iter().flat_map(Seen::moments);
+    let moments = |of: usize| tally.get(node, of).into_iter().flat_map(Sightings::moments);
     let failures: Vec<Moment> = moments(sign).collect();
     let of = |r: usize| {
         let is_start = compiled.signs[r].sign.start;
@@ -233,16 +233,18 @@ pub(crate) fn attempts(rule: &CompiledRule, tally: &SignCounts, node: usize) -> 
     if rule.outnumbered_by.is_empty() {
         return None;
     }
-    let count =
-        |signs: &[usize]| -> u64 { signs.iter().filter_map(|&s| tally.get(node, s)).map(|s: &Seen| s.count).sum() };
+    let count = |signs: &[usize]| -> u64 {
+        signs.iter().filter_map(|&s| tally.get(node, s)).map(|s: &Sightings| s.count).sum()
+    };
     let held = count(rule.all.last()?);
     Some((held, held + count(&rule.outnumbered_by)))
 }
 
 /// Whether the signs of `outnumbered_by` were seen, and at least as often as those of the rule's first group.
 pub(crate) fn outnumbered(rule: &CompiledRule, tally: &SignCounts, node: usize) -> bool {
-    let count =
-        |signs: &[usize]| -> u64 { signs.iter().filter_map(|&s| tally.get(node, s)).map(|s: &Seen| s.count).sum() };
+    let count = |signs: &[usize]| -> u64 {
+        signs.iter().filter_map(|&s| tally.get(node, s)).map(|s: &Sightings| s.count).sum()
+    };
     let against = count(&rule.outnumbered_by);
     against > 0 && rule.all.first().is_some_and(|group| against >= count(group))
 }

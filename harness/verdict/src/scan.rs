@@ -74,11 +74,10 @@ fn infer(name: &str) -> (Option<String>, Option<String>, SourceKind) {
     let folder = of_run.or_else(|| parts.iter().rev().find(|p| is_node_name(p)).map(|p| (*p).to_owned()));
     // `server-1-journal.log`, `server-1.log`, `console-server-1.txt`
     let in_file = || {
-        let words: Vec<&str> = stem.split(['-', '_']).collect();
-        words
-            .windows(2)
+        let tail: Vec<&str> = stem.split(['-', '_']).collect();
+        tail.windows(2)
             .find_map(|w| is_node_name(&format!("{}-{}", w[0], w[1])).then(|| format!("{}-{}", w[0], w[1])))
-            .or_else(|| words.iter().find(|w| is_node_name(w)).map(|w| (*w).to_owned()))
+            .or_else(|| tail.iter().find(|w| is_node_name(w)).map(|w| (*w).to_owned()))
     };
     (folder, in_file(), source)
 }
@@ -365,16 +364,16 @@ impl Scanner<'_> {
             ends_in_error: end.ends_in_error,
             ..LogEnd::default()
         };
-        let mut words = match self.failed.take() {
+        let mut tail = match self.failed.take() {
             Some(failed) => {
-                let mut words = last_words::read(self.name, &failed.text, failed.first_line, self.classifier.reader());
-                words.step = words.step.or(failed.step);
-                words
+                let mut tail = last_words::read(self.name, &failed.text, failed.first_line, self.classifier.reader());
+                tail.step = tail.step.or(failed.step);
+                tail
             }
             None => end,
         };
-        words.step = words.step.or(self.step.take());
-        self.classifier.end_log(log_end, words);
+        tail.step = tail.step.or(self.step.take());
+        self.classifier.end_log(log_end, tail);
     }
 
     /// Passes a failed identity check to the classifier for each node whose host name is that of another node.

@@ -36,7 +36,7 @@ pub(crate) struct Sample {
 
 /// One sign on one node.
 #[derive(Debug, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct Sightings {
     /// All sightings, also those that did not count.
     pub(crate) count: u64,
     /// First line that counted, or the first of all until one does.
@@ -61,7 +61,7 @@ pub(crate) struct ReportedDuration {
     pub(crate) seconds: f64,
 }
 
-impl Seen {
+impl Sightings {
     /// The kept line nearest to a moment.
     pub(crate) fn nearest(&self, moment: Moment) -> &Sample {
         let distance = |s: &Sample| s.moment.seq.abs_diff(moment.seq);
@@ -81,7 +81,7 @@ impl Seen {
 pub(crate) struct SignCounts {
     nodes: Vec<String>,
     index: HashMap<String, usize>,
-    seen: Vec<Vec<Option<Box<Seen>>>>,
+    seen: Vec<Vec<Option<Box<Sightings>>>>,
     /// When each node's latest line was logged.
     last_seen: Vec<Option<Moment>>,
     signs: usize,
@@ -149,12 +149,12 @@ impl SignCounts {
         0..self.nodes.len()
     }
 
-    pub(crate) fn get(&self, node: usize, sign: usize) -> Option<&Seen> {
+    pub(crate) fn get(&self, node: usize, sign: usize) -> Option<&Sightings> {
         self.seen.get(node)?.get(sign)?.as_deref()
     }
 
     /// The nodes on which a sign counted, with its sightings.
-    pub(crate) fn everywhere(&self, sign: usize) -> impl Iterator<Item = (usize, &Seen)> + '_ {
+    pub(crate) fn counted_by_node(&self, sign: usize) -> impl Iterator<Item = (usize, &Sightings)> + '_ {
         self.nodes().filter_map(move |n| self.get(n, sign).filter(|s| s.effective).map(|s| (n, s)))
     }
 
@@ -196,7 +196,7 @@ impl SignCounts {
         let seen = slot.get_or_insert_with(|| {
             let first = sample();
             self.kept_bytes += 2 * first.text.len();
-            Box::new(Seen {
+            Box::new(Sightings {
                 count: 0,
                 last: first.clone(),
                 first,

@@ -33,7 +33,7 @@ pub struct Certificates {
     /// Authorities that are trusted besides those of this host.
     pub authorities: Option<PathBuf>,
     /// The client certificate with its chain, and its key.
-    pub own: Option<(PathBuf, PathBuf)>,
+    pub client_identity: Option<(PathBuf, PathBuf)>,
 }
 
 /// Why a client could not be created.
@@ -44,7 +44,7 @@ pub enum ClientError {
     Tls(#[from] rustls::Error),
     /// The client's own certificate or its key cannot be read.
     #[error("the client's certificate or key in {} cannot be read: {reason}", .path.display())]
-    Own {
+    ClientIdentity {
         /// The file.
         path: PathBuf,
         /// What is wrong with it.
@@ -77,10 +77,10 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
     let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots);
-    let tls = match &certificates.own {
+    let tls = match &certificates.client_identity {
         None => tls.with_no_client_auth(),
         Some((chain, key)) => {
-            let unread = |path: &Path, reason| ClientError::Own { path: path.to_owned(), reason };
+            let unread = |path: &Path, reason| ClientError::ClientIdentity { path: path.to_owned(), reason };
             let chain = read_certificates(chain).map_err(|reason| unread(chain, reason))?;
             tls.with_client_auth_cert(chain, PrivateKeyDer::from_pem_file(key).map_err(|reason| unread(key, reason))?)?
         }

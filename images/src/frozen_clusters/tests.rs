@@ -73,7 +73,7 @@ async fn leftovers_of_a_killed_process_are_removed_and_a_live_one_is_awaited() {
     std::fs::write(half.join("a.memory"), "half").unwrap();
     let first = store.new_cluster(1).unwrap().unwrap();
     assert!(!half.exists());
-    let mut second = std::pin::pin!(store.new_cluster_in_turn(1));
+    let mut second = std::pin::pin!(store.wait_new_cluster(1));
     assert!(tokio::time::timeout(Duration::from_millis(50), &mut second).await.is_err(), "one at a time");
     drop(first);
     drop(second.await.unwrap());
@@ -158,10 +158,10 @@ async fn replacing_a_cluster_is_atomic() {
 /// Simulates a kill after each file of a frozen cluster, in the order in which they are written.
 #[test]
 fn a_process_that_is_killed_while_it_freezes_leaves_nothing_that_is_used() {
-    let whole = tempfile::tempdir().unwrap();
-    let whole = Store::open(Utf8Path::from_path(whole.path()).unwrap()).unwrap();
-    freeze(&whole);
-    let frozen = whole.dir().join(CLUSTERS).join(name().id);
+    let source = tempfile::tempdir().unwrap();
+    let source = Store::open(Utf8Path::from_path(source.path()).unwrap()).unwrap();
+    freeze(&source);
+    let frozen = source.dir().join(CLUSTERS).join(name().id);
     let files = ["a.memory", LEASE, MANIFEST].map(|file| (file, std::fs::read(frozen.join(file)).unwrap()));
     for written in 0..files.len() {
         for half in [false, true] {
@@ -213,8 +213,8 @@ fn a_damaged_byte_is_found_wherever_it_is() {
             let Ok(Some(cluster)) = store.cluster(&name().id) else { continue };
             if cluster.check().is_ok() {
                 let Manifest { name, k3s, made_from, created, .. } = cluster.manifest.clone();
-                let told = Manifest { name, k3s, made_from, created, ..intact.clone() };
-                assert_eq!((file, cluster.manifest), (MANIFEST, told), "byte {at}");
+                let expected = Manifest { name, k3s, made_from, created, ..intact.clone() };
+                assert_eq!((file, cluster.manifest), (MANIFEST, expected), "byte {at}");
             }
         }
         write(&content);

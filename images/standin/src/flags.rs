@@ -179,8 +179,8 @@ pub(crate) fn parse(args: &[String], server: bool, env: impl Fn(&str) -> Option<
 mod tests {
     use super::*;
 
-    fn args(words: &str) -> Vec<String> {
-        words.split_whitespace().map(str::to_owned).collect()
+    fn args(line: &str) -> Vec<String> {
+        line.split_whitespace().map(str::to_owned).collect()
     }
 
     #[test]

@@ -158,8 +158,8 @@ mod tests {
     use super::*;
     use crate::flags::parse;
 
-    fn timing(words: &str) -> Result<(Timing, Vec<String>), CliError> {
-        let args: Vec<String> = words.split_whitespace().map(str::to_owned).collect();
+    fn timing(line: &str) -> Result<(Timing, Vec<String>), CliError> {
+        let args: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         Timing::of(&parse(&args, true, |_| None).unwrap())
     }
 

@@ -64,15 +64,15 @@ impl Reply {
         Self::new("200 OK", &[("ETag", "\"one\"")], body)
     }
 
-    /// The rest of `whole` from `start`.
-    pub(crate) fn rest(whole: &[u8], start: usize, etag: &str) -> Self {
-        let range = format!("bytes {start}-{}/{}", whole.len() - 1, whole.len());
-        Self::new("206 Partial Content", &[("ETag", etag), ("Content-Range", &range)], &whole[start..])
+    /// The rest of `content` from `start`.
+    pub(crate) fn rest(content: &[u8], start: usize, etag: &str) -> Self {
+        let range = format!("bytes {start}-{}/{}", content.len() - 1, content.len());
+        Self::new("206 Partial Content", &[("ETag", etag), ("Content-Range", &range)], &content[start..])
     }
 
-    /// The same reply with only `keep` bytes of its body; `whole` is the body's length.
-    pub(crate) fn cut(mut self, whole: usize, keep: usize) -> Self {
-        self.bytes.truncate(self.bytes.len() - (whole - keep));
+    /// The same reply with only `keep` bytes of its body; `body_len` is the body's length.
+    pub(crate) fn cut(mut self, body_len: usize, keep: usize) -> Self {
+        self.bytes.truncate(self.bytes.len() - (body_len - keep));
         self
     }
 

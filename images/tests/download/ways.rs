@@ -171,7 +171,7 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     std::fs::create_dir(&other).unwrap();
     std::fs::write(other.join("own.tar"), b"other").unwrap();
     let both = format!("file:{0}/own.tar,file:{0}/other/own.tar,release", bench.cache());
-    let both = AirgapImages::listed(&both).unwrap();
+    let both = AirgapImages::parse_list(&both).unwrap();
     let binary = source.resolve_with(&both, bench.cache(), &options, &|_| {}).await.unwrap();
     let copied: Vec<(&str, &str)> = (binary.airgap_images.iter())
         .map(|file| (file.guest_path.rsplit('/').next().unwrap(), file.sha256.as_str()))
@@ -182,11 +182,11 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     let new = source.resolve_with(&both.for_upgrade(&source), bench.cache(), &options, &|_| {}).await.unwrap();
     assert_eq!(new.airgap_images.len(), 1);
     assert_eq!(both.in_place(new.airgap_images[0].clone()), binary.airgap_images[2]);
-    let second = AirgapImages::listed("file:a.tar,release:v9.9.8+k3s1,release").unwrap();
+    let second = AirgapImages::parse_list("file:a.tar,release:v9.9.8+k3s1,release").unwrap();
     let path = second.in_place(new.airgap_images[0].clone()).guest_path;
     assert_eq!(path, format!("/var/lib/rancher/k3s/agent/images/2-{tarball}"));
     for without in ["none", "release:v9.9.8+k3s1", "file:a.tar"] {
-        assert!(AirgapImages::listed(without).unwrap().for_upgrade(&source).is_none(), "{without}");
+        assert!(AirgapImages::parse_list(without).unwrap().for_upgrade(&source).is_none(), "{without}");
     }
     assert!(both.for_upgrade(&K3sSource::File("k3s".into())).is_none());
     assert!(binary.label.contains(&format!("own.tar (sha256 {}) and {tarball}", &expected[1].1[..12])), "{binary:?}");

@@ -185,15 +185,15 @@ mod tests {
 
     /// Judges a guest with this many iterations a second. The host delays the tries with these numbers by 20 ms each.
     fn judged(per_second: f64, delayed: &[u32]) -> (KvmProbe, Duration) {
-        let (mut tries, mut whole) = (0, Duration::ZERO);
+        let (mut tries, mut total) = (0, Duration::ZERO);
         let probe = judge(API_VERSION, |iterations| {
             tries += 1;
             let delay = if delayed.contains(&tries) { Duration::from_millis(20) } else { Duration::ZERO };
             let elapsed = Duration::from_secs_f64(iterations as f64 / per_second) + delay;
-            whole += elapsed;
+            total += elapsed;
             Ok(elapsed)
         });
-        (probe, whole)
+        (probe, total)
     }
 
     #[test]
@@ -206,8 +206,8 @@ mod tests {
 
     #[test]
     fn a_kvm_that_emulates_each_instruction_is_soon_recognised() {
-        let (probe, whole) = judged(1.2e6, &[]);
-        assert!(!probe.usable && whole < Duration::from_millis(30), "{probe:?} after {whole:?}");
+        let (probe, total) = judged(1.2e6, &[]);
+        assert!(!probe.usable && total < Duration::from_millis(30), "{probe:?} after {total:?}");
         assert_eq!(
             probe.reason,
             "a guest loop of 10000 iterations took 8.33 ms (1.2 million a second; at least 10 are needed)"

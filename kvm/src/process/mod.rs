@@ -159,7 +159,7 @@ impl Survivor {
     /// Whether one of its threads is in uninterruptible sleep, for example on an unresponsive disk. The process exits
     /// once that system call returns.
     #[must_use]
-    pub fn is_held_up(&self) -> bool {
+    pub fn is_uninterruptible(&self) -> bool {
         let threads =
             std::fs::read_dir(format!("/proc/{}/task", self.pid)).into_iter().flatten().filter_map(Result::ok);
         threads

@@ -114,7 +114,7 @@ impl ChildAccess {
     /// # Errors
     /// [`Error::NotConfined`].
     pub(crate) fn rules(&self, program: &Path, handed: &[OwnedFd]) -> Result<Rules, Error> {
-        let refused = |what: String| Error::NotConfined { what, mend: "a Linux on x86-64 or ARM64" };
+        let refused = |what: String| Error::NotConfined { what, remedy: "a Linux on x86-64 or ARM64" };
         let landlock = self.landlock(program, handed).map_err(|error| refused(error.to_string()))?;
         let seccomp = self.seccomp().map_err(|error| refused(error.to_string()))?;
         Ok(Rules { landlock, seccomp })

@@ -73,7 +73,7 @@ impl OwnUser {
     fn take_from(locks: &Utf8Path, ids: impl Iterator<Item = u32>) -> Result<Self, Error> {
         let failed = |what: String| Error::NotConfined {
             what,
-            mend: "the harness as root locks a user id of its own for each lab there",
+            remedy: "the harness as root locks a user id of its own for each lab there",
         };
         let lock = fs::OpenOptions::new()
             .read(true)
@@ -241,7 +241,7 @@ pub(crate) fn kvm_groups() -> Result<Vec<Gid>, Error> {
             meta.mode() & 0o777,
             meta.gid()
         ),
-        mend: "chgrp kvm /dev/kvm && chmod 0660 /dev/kvm (as udev does), or --accel tcg",
+        remedy: "chgrp kvm /dev/kvm && chmod 0660 /dev/kvm (as udev does), or --accel tcg",
     })
 }
 
@@ -323,9 +323,9 @@ mod tests {
 
     #[test]
     fn namespaces_have_the_ids_their_map_says() {
-        let whole = "         0          0 4294967295\n";
+        let full_map = "         0          0 4294967295\n";
         let rootless = "         0       1000          1\n         1     100000      65536\n";
-        assert!(is_mapped(whole, *IDS.start()) && is_mapped(whole, *IDS.end()));
+        assert!(is_mapped(full_map, *IDS.start()) && is_mapped(full_map, *IDS.end()));
         assert!(is_mapped(rootless, *IDS.end()) && !is_mapped(rootless, 65_537));
         assert!(!is_mapped("0 1000 1\n", *IDS.start()) && !is_mapped("", 0));
     }
@@ -347,11 +347,11 @@ mod tests {
     /// As under `podman run --device /dev/kvm --group-add keep-groups` by a user other than root.
     #[test]
     fn a_group_of_kvm_that_the_namespace_lacks_cannot_be_given_away() {
-        let (whole, rootless) = ("0 0 4294967295\n", "0 1000 1\n1 100000 65536\n");
+        let (full_map, rootless) = ("0 0 4294967295\n", "0 1000 1\n1 100000 65536\n");
         assert!(needs_unmapped_group(0o20_660, 65_534, rootless));
         assert!(!needs_unmapped_group(0o20_666, 65_534, rootless), "everybody may open it");
         assert!(!needs_unmapped_group(0o20_660, 104, rootless));
-        assert!(!needs_unmapped_group(0o20_660, 65_534, whole), "it is the group nogroup");
+        assert!(!needs_unmapped_group(0o20_660, 65_534, full_map), "it is the group nogroup");
     }
 
     #[test]

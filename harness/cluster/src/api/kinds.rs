@@ -1,7 +1,7 @@
 //! Discovery of object kinds: finds a kind by any of its names, and checks whether anything in the cluster defines it.
 
 use guest_answers::kinds::{
-    NamedKind, ResourceKind, groups, has_definition, has_definition_named, has_own_server, kinds,
+    NamedKind, ResourceKind, groups, has_definition, has_definition_named, is_aggregated, kinds,
 };
 
 use super::objects::{ANSWER_MAX_BYTES, LIST_MAX_BYTES, encoded};
@@ -136,7 +136,7 @@ impl ClusterApi {
         let service = encoded(&format!("{version}.{group}"));
         let service = format!("/apis/apiregistration.k8s.io/v1/apiservices/{service}");
         match self.request_ok(&RequestSpec::get(&service), ANSWER_MAX_BYTES).await {
-            Ok(service) => has_own_server(&service).map_err(|refused| self.refused(&refused)),
+            Ok(service) => is_aggregated(&service).map_err(|refused| self.refused(&refused)),
             Err(ClusterError::Answered { code: 404, .. }) => Ok(false),
             Err(error) => Err(error),
         }

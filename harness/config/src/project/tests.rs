@@ -31,7 +31,10 @@ fn parses_given_values_and_defaults_the_rest() {
     assert_eq!(config.detect.severity, stats::SeverityLimits::new(0.2, 0.5, 0.9).unwrap());
     assert_eq!((config.check.window, config.check.min_runs), (crate::Age::days(14), 5));
     assert_eq!(config.check.max_failure_rate.map(crate::Rate::get), Some(0.3));
-    assert_eq!(config.quarantine.iter().map(Quarantine::what).collect::<Vec<_>>(), ["bonding-vlans (FM-1)", "go-test"]);
+    assert_eq!(
+        config.quarantine.iter().map(Quarantine::label).collect::<Vec<_>>(),
+        ["bonding-vlans (FM-1)", "go-test"]
+    );
     for nothing in ["", "# quarantine: []\n\n", "---\n# run:\n", "\u{feff}# run:\n--- # ours\n...\n"] {
         assert_eq!(parsed(nothing).unwrap().config(), &Config::default(), "{nothing:?}");
     }
@@ -95,13 +98,13 @@ fn catalogue_must_be_inside_the_project_folder() {
 fn quarantine_entry_matches_only_its_test_and_mode() {
     let entries = parsed(FULL).unwrap().config().quarantine.clone();
     let [one_mode, all] = &entries[..] else { panic!("{entries:?}") };
-    assert!(one_mode.names("bonding-vlans", Some("fm-1"), true));
-    assert!(!one_mode.names("bonding-vlans", Some("FM-2"), true));
-    assert!(!one_mode.names("bonding-vlans", None, true));
-    assert!(!one_mode.names("bonding-vlans-3", Some("FM-1"), true));
-    assert!(all.names("go-test", None, true) && all.names("go-test", Some("FM-2"), true));
-    assert!(!all.names("go-test", None, false), "the environment is not in quarantine");
-    assert!(one_mode.names("bonding-vlans", Some("FM-1"), false), "unless it is named");
+    assert!(one_mode.covers("bonding-vlans", Some("fm-1"), true));
+    assert!(!one_mode.covers("bonding-vlans", Some("FM-2"), true));
+    assert!(!one_mode.covers("bonding-vlans", None, true));
+    assert!(!one_mode.covers("bonding-vlans-3", Some("FM-1"), true));
+    assert!(all.covers("go-test", None, true) && all.covers("go-test", Some("FM-2"), true));
+    assert!(!all.covers("go-test", None, false), "the environment is not in quarantine");
+    assert!(one_mode.covers("bonding-vlans", Some("FM-1"), false), "unless it is named");
 }
 
 #[test]
@@ -141,8 +144,8 @@ fn what_is_wrong_has_its_place() {
         entry.replace("scenario: a, ", ""),
         entry.replace(", tracker: d", ""),
     ];
-    let said: Vec<String> = cases.iter().map(|text| parsed(text).unwrap_err()).collect();
-    insta::assert_snapshot!(said.join("\n\n"));
+    let errors: Vec<String> = cases.iter().map(|text| parsed(text).unwrap_err()).collect();
+    insta::assert_snapshot!(errors.join("\n\n"));
 }
 
 #[test]

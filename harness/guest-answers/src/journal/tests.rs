@@ -86,7 +86,7 @@ fn an_unlogged_exit_is_detected_by_the_restart() {
         let systemds = serde_json::json!({
             "_TRANSPORT": "journal", "_PID": "1", "_UID": "0", "_COMM": "systemd", "MESSAGE_ID": id,
         });
-        exits.take(&with_exit(systemds), unit)
+        exits.observe(&with_exit(systemds), unit)
     };
     let (exit, restart, started) =
         (message_id::UNIT_PROCESS_EXIT, message_id::UNIT_RESTART_SCHEDULED, message_id::UNIT_STARTED);
@@ -148,11 +148,15 @@ fn only_native_messages_of_pid_1_count_as_systemd() {
                 entry.restart_scheduled(unit),
             ];
             assert_eq!(counts, [false; 4], "{how}");
-            assert!(!["systemd", "kernel"].contains(&entry.who().as_str()), "{how}: shown as {}", entry.who());
+            assert!(
+                !["systemd", "kernel"].contains(&entry.display_name().as_str()),
+                "{how}: shown as {}",
+                entry.display_name()
+            );
         }
     }
     let kernel = entry_of(json!({"_TRANSPORT": "kernel", "SYSLOG_IDENTIFIER": "kernel", "SYSLOG_FACILITY": "0"}));
-    assert_eq!((kernel.origin(), kernel.who().as_str()), (&Origin::Kernel, "kernel"));
+    assert_eq!((kernel.origin(), kernel.display_name().as_str()), (&Origin::Kernel, "kernel"));
 }
 
 #[test]
@@ -185,10 +189,10 @@ fn display_names_cannot_be_spoofed() {
         ("systemd-networkd", "systemd-networkd.service", "systemd-networkd"),
     ] {
         let entry = entry_of(serde_json::json!({"SYSLOG_IDENTIFIER": identifier, "_SYSTEMD_UNIT": unit}));
-        assert_eq!(entry.who(), shown, "{identifier:?}");
+        assert_eq!(entry.display_name(), shown, "{identifier:?}");
     }
     let long = entry_of(serde_json::json!({"SYSLOG_IDENTIFIER": "\u{e4}".repeat(500)}));
-    assert_eq!(long.who().chars().count(), DISPLAY_NAME_MAX_CHARS);
+    assert_eq!(long.display_name().chars().count(), DISPLAY_NAME_MAX_CHARS);
 }
 
 #[test]

@@ -260,7 +260,7 @@ fn excessive_duration_is_rejected_and_other_runs_are_imported() {
     assert_eq!((imported.added, imported.refused_count), (1, 1));
     let id = endless.id();
     assert!(imported.refused[0].contains(id) && imported.refused[0].contains("more than a year"), "{imported:?}");
-    assert_eq!(store.lost(&Filter::default()).unwrap()[0].failures, 1);
+    assert_eq!(store.lost_time(&Filter::default()).unwrap()[0].failures, 1);
     assert_eq!(store.totals().unwrap()[0].runs, 1);
 }
 

@@ -50,7 +50,7 @@ fn failing_step_takes_precedence_over_the_mode() {
             let run = record.run();
             let state = State::new();
             let store = state.index(std::slice::from_ref(&run));
-            let lost = store.lost(&Filter::default()).unwrap();
+            let lost = store.lost_time(&Filter::default()).unwrap();
             assert_eq!(lost[0].step.as_deref(), run.step_at_fault(), "{blame} {step:?}");
             assert_eq!(lost[0].mode.is_none(), run.step_at_fault().is_some(), "{blame} {step:?}");
             assert_eq!(store.totals().unwrap()[0].mode, lost[0].mode, "{blame} {step:?}");

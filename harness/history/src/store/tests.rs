@@ -330,13 +330,13 @@ fn sync_removes_rows_with_excessive_durations() {
         *record.verdict.as_mut().unwrap().pointer_mut(place).unwrap() = u64::MAX.into();
         state.add(&record);
     }
-    assert!(store.lost(&Filter::default()).is_err(), "two such times are more than SQLite adds up");
+    assert!(store.lost_time(&Filter::default()).is_err(), "two such times are more than SQLite adds up");
     // Simulate an index written by an older version.
     store.connection().execute("DELETE FROM seen WHERE what = 'bounds'", []).unwrap();
     let synced = store.sync().unwrap();
     assert_eq!((synced.unreadable_count, all(&store).len()), (2, 1), "{synced:?}");
     assert!(synced.unreadable.iter().all(|why| why.contains("more than a year")), "{synced:?}");
-    assert_eq!(store.lost(&Filter::default()).unwrap()[0].failures, 1);
+    assert_eq!(store.lost_time(&Filter::default()).unwrap()[0].failures, 1);
     assert_eq!(store.sync().unwrap().removed, 0);
 }
 

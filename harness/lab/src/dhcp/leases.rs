@@ -33,7 +33,7 @@ pub(crate) struct LeaseWriter {
 struct LeaseTable {
     clients: BTreeMap<Mac, Client>,
     /// Clients without a reservation, with their host name and number of requests.
-    strangers: BTreeMap<Mac, (Option<String>, u32)>,
+    unknown_clients: BTreeMap<Mac, (Option<String>, u32)>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -60,8 +60,10 @@ impl LeaseWriter {
         self.table.send_modify(|table| {
             if exchange.node.is_some() {
                 table.clients.entry(exchange.mac).or_default().record(exchange);
-            } else if table.strangers.len() < UNKNOWN_CLIENTS_MAX || table.strangers.contains_key(&exchange.mac) {
-                let (name, times) = table.strangers.entry(exchange.mac).or_default();
+            } else if table.unknown_clients.len() < UNKNOWN_CLIENTS_MAX
+                || table.unknown_clients.contains_key(&exchange.mac)
+            {
+                let (name, times) = table.unknown_clients.entry(exchange.mac).or_default();
                 *times = times.saturating_add(1);
                 if exchange.host_name.is_some() {
                     name.clone_from(&exchange.host_name);
@@ -142,11 +144,11 @@ impl Leases {
 
     /// One message for each client that sent a request but has no reservation.
     #[must_use]
-    pub fn strangers(&self) -> Vec<String> {
+    pub fn unknown_clients(&self) -> Vec<String> {
         let named = |(mac, (name, times)): (&Mac, &(Option<String>, u32))| {
             let name = name.as_ref().map(|name| format!(", which calls itself {name},")).unwrap_or_default();
             format!("{mac}{name} has no reservation on network {} and asked {times} times", self.network)
         };
-        self.table.borrow().strangers.iter().map(named).collect()
+        self.table.borrow().unknown_clients.iter().map(named).collect()
     }
 }

@@ -275,7 +275,7 @@ fn each_state_of_a_client_gets_its_answer() {
 #[test]
 fn unanswered_messages_are_recorded_with_the_reason() {
     let elsewhere = Ipv4Addr::new(192, 168, 1, 77);
-    for (client, words) in [
+    for (client, expected) in [
         (discover().from(STRANGER), "52:54:00:00:00:09: DISCOVER: not answered, its MAC has no reservation"),
         (
             request().from(STRANGER).option(12, b"evil\x1b[31m\n").requested(FIRST).chosen(SERVER),
@@ -303,8 +303,8 @@ fn unanswered_messages_are_recorded_with_the_reason() {
         ),
     ] {
         let outcome = respond(&client);
-        assert_eq!(outcome.reply, None, "{words}");
-        assert_eq!(exchange(&outcome).to_string(), words);
+        assert_eq!(outcome.reply, None, "{expected}");
+        assert_eq!(exchange(&outcome).to_string(), expected);
     }
 }
 
@@ -334,7 +334,7 @@ fn malformed_messages_are_recorded_and_never_answered() {
         frame
     };
     let (ip, dhcp) = (14, 14 + 28);
-    for (frame, words) in [
+    for (frame, expected) in [
         (with(ip + 10, 0x12), "ignored an IPv4 header with a wrong checksum, or a fragment"),
         (with(ip + 20 + 7, 0x12), "ignored a UDP datagram with a wrong checksum"),
         (with(ip + 20 + 5, 0xff), "ignored a UDP datagram that is cut short"),
@@ -344,8 +344,8 @@ fn malformed_messages_are_recorded_and_never_answered() {
         (with(dhcp + 242, 99), "ignored a DHCP message with a wrong type, hardware type or magic number"),
     ] {
         let outcome = responder.respond(&frame);
-        assert_eq!(outcome.reply, None, "{words}");
-        assert_eq!(outcome.record.unwrap().to_string(), words);
+        assert_eq!(outcome.reply, None, "{expected}");
+        assert_eq!(outcome.record.unwrap().to_string(), expected);
     }
     // Truncating the frame anywhere or inverting any byte must not cause a panic.
     for length in 0..good.len() {
@@ -397,18 +397,18 @@ fn missing_lease_is_explained_by_the_observed_exchanges() {
     assert_eq!(leases.why_not(CLIENT), "its REQUEST of 192.168.1.2 was refused: another address is reserved for it");
     receive(&Client::of_type(4).requested(FIRST).chosen(SERVER));
     assert_eq!(leases.why_not(CLIENT), "it declined its address: somebody else has it");
-    assert_eq!(leases.strangers(), Vec::<String>::new());
+    assert_eq!(leases.unknown_clients(), Vec::<String>::new());
     receive(&discover().from(STRANGER).option(12, b"server-2"));
     receive(&discover().from(STRANGER));
     assert_eq!(
-        leases.strangers(),
+        leases.unknown_clients(),
         ["52:54:00:00:00:09, which calls itself server-2, has no reservation on network cluster and asked 2 times"]
     );
     // The number of tracked unknown clients is bounded.
     for last in 0..=255 {
         receive(&discover().from(Mac::new([2, 0, 0, 0, 0, last])));
     }
-    assert_eq!(leases.strangers().len(), 16);
+    assert_eq!(leases.unknown_clients().len(), 16);
 }
 
 /// Runs the server and its clients on a real switch.
@@ -464,7 +464,7 @@ async fn a_lease_comes_over_a_real_switch_and_a_stranger_gets_none() {
             "network cluster: server-1 (52:54:00:00:00:01): REQUEST to renew 192.168.1.1: ACK of 192.168.1.1 for 8000 s",
         ]
     );
-    assert_eq!(leases.strangers().len(), 1);
+    assert_eq!(leases.unknown_clients().len(), 1);
     assert_eq!(
         leases.why_not(Mac::new([0x52, 0x54, 0, 0, 0, 2])),
         "its DISCOVER was never seen on switch access port 3"

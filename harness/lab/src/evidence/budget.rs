@@ -110,7 +110,7 @@ impl Budget {
     }
 
     /// A message about the lines that were lost, or `None` if there are none.
-    pub(super) fn lost(&self) -> Option<String> {
+    pub(super) fn loss_message(&self) -> Option<String> {
         let mut lossy: Vec<_> = self.usage.iter().filter(|(_, usage)| usage.lost > 0).collect();
         lossy.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.lost));
         let all: u64 = lossy.iter().map(|(_, usage)| usage.lost).sum();
@@ -151,7 +151,7 @@ mod tests {
         for origin in [unit("k3s"), Origin::Systemd, Origin::Kernel] {
             assert_eq!(budget.take(&origin, "said".to_owned()), Keep::Now("said".to_owned()), "{origin}");
         }
-        assert_eq!(budget.lost().unwrap(), "1 lines of its journal are not in journal.log (liar 1)");
+        assert_eq!(budget.loss_message().unwrap(), "1 lines of its journal are not in journal.log (liar 1)");
         assert_eq!(budget.take_held(), ["last"]);
     }
 
@@ -168,7 +168,7 @@ mod tests {
         assert!((33_000..34_000).contains(&kept_now) && (4_000..4_300).contains(&held.len()), "{kept_now}");
         assert_eq!(held[held.len() - 3..], [line(99_999), "systemd's word".to_owned(), "the last word".to_owned()]);
         let lost = 100_002 - kept_now - held.len();
-        assert!(budget.lost().unwrap().starts_with(&format!("{lost} lines ")), "{:?}", budget.lost());
+        assert!(budget.loss_message().unwrap().starts_with(&format!("{lost} lines ")), "{:?}", budget.loss_message());
     }
 
     #[test]
@@ -180,15 +180,15 @@ mod tests {
         for origin in [Origin::Systemd, unit("k3s-server.service")] {
             assert!(matches!(budget.take(&origin, mib(1)), Keep::Now(_)), "what counts has a share of its own");
         }
-        assert!(budget.lost().unwrap().ends_with("(others 936)"), "{:?}", budget.lost());
+        assert!(budget.loss_message().unwrap().ends_with("(others 936)"), "{:?}", budget.loss_message());
     }
 
     #[test]
     fn loss_is_only_reported_if_there_is_any() {
         let mut budget = Budget::default();
         budget.take(&unit("k3s"), "said".to_owned());
-        assert_eq!(budget.lost(), None);
+        assert_eq!(budget.loss_message(), None);
         budget.malformed = 3;
-        assert_eq!(budget.lost().unwrap(), "3 lines of journalctl were no entries");
+        assert_eq!(budget.loss_message().unwrap(), "3 lines of journalctl were no entries");
     }
 }

@@ -129,7 +129,7 @@ impl ClockTracker {
         if !is_set {
             return;
         }
-        self.shared.record.keep_json(&format!("nodes/{node}/clock.json"), &clock);
+        self.shared.record.write_json_detached(&format!("nodes/{node}/clock.json"), &clock);
         let GuestClock { offset_us, uncertainty_us, booted_at, .. } = clock;
         self.shared.sink.emit(EventKind::ClockMeasured { node: node.clone(), offset_us, uncertainty_us, booted_at });
         self.warn_if_off(&node, &clock);
@@ -137,7 +137,7 @@ impl ClockTracker {
 
     fn warn_if_off(&mut self, node: &str, clock: &GuestClock) {
         let changed = (clock.offset_us - self.warned_us).unsigned_abs() >= clock.limit_us();
-        let Some(text) = clock.off(node).filter(|_| changed) else { return };
+        let Some(text) = clock.offset_warning(node).filter(|_| changed) else { return };
         self.warned_us = clock.offset_us;
         self.shared.observe(&Evidence::new(Some(node), Source::harness(), Some(clock.measured_at), text.as_str()));
         self.shared.sink.warn(format!("{text}; its lines are shown on the host's clock"));
@@ -145,7 +145,7 @@ impl ClockTracker {
 
     /// Returns the host time at which an entry was written, and whether the guest's clock must be measured again
     /// because it was just set or the guest has rebooted.
-    pub(super) fn place(&mut self, realtime_us: u64, monotonic_us: u64) -> (Option<Timestamp>, bool) {
+    pub(super) fn host_time(&mut self, realtime_us: u64, monotonic_us: u64) -> (Option<Timestamp>, bool) {
         let before_us = std::mem::replace(&mut self.since_boot_us, monotonic_us);
         let has_rebooted = before_us.saturating_sub(monotonic_us) > STEP_US;
         if has_rebooted {
@@ -157,7 +157,7 @@ impl ClockTracker {
         let difference = own.zip(i64::try_from(monotonic_us).ok()).map(|(own, since_boot)| own - since_boot);
         let before = std::mem::replace(&mut self.difference_us, difference);
         let set = before.zip(difference).is_some_and(|(before, now)| now.abs_diff(before) > STEP_US);
-        let placed = self.clock.and_then(|clock| clock.place(monotonic_us));
+        let placed = self.clock.and_then(|clock| clock.host_time(monotonic_us));
         (placed.or_else(|| own.and_then(|us| Timestamp::from_microsecond(us).ok())), set || has_rebooted)
     }
 }
@@ -179,7 +179,7 @@ mod tests {
         tracker.clock = Some(clock);
         // Places an entry, given its seconds since the guest's first boot and since the current boot.
         let mut place = |after_first_s: u64, since_boot_s: u64| {
-            let (at, again) = tracker.place((1_800_000_000 + after_first_s) * 1_000_000, since_boot_s * 1_000_000);
+            let (at, again) = tracker.host_time((1_800_000_000 + after_first_s) * 1_000_000, since_boot_s * 1_000_000);
             (at.unwrap().duration_since(booted_at).as_secs(), again)
         };
         assert_eq!(place(600, 600), (600, false));
@@ -201,17 +201,21 @@ mod tests {
         };
         let clock = clock_of(&reading);
         assert_eq!(clock.offset_us, -3_600_000_000);
-        assert_eq!(clock.place(12_000_000).unwrap(), at + Duration::from_secs(2));
-        let off = clock.off("server-2").unwrap();
+        assert_eq!(clock.host_time(12_000_000).unwrap(), at + Duration::from_secs(2));
+        let off = clock.offset_warning("server-2").unwrap();
         assert!(
             off.starts_with("clock: server-2: the guest's clock is 3600.0 s behind the host's (to within 4 ms)"),
             "{off}"
         );
         assert_eq!(
-            GuestClock { offset_us: -1_900_000, ..clock }.off("server-2"),
+            GuestClock { offset_us: -1_900_000, ..clock }.offset_warning("server-2"),
             None,
             "as any guest that was slow to boot"
         );
-        assert_eq!(GuestClock { uncertainty_us: 4_000_000_000, ..clock }.off("server-2"), None, "nobody can tell");
+        assert_eq!(
+            GuestClock { uncertainty_us: 4_000_000_000, ..clock }.offset_warning("server-2"),
+            None,
+            "nobody can tell"
+        );
     }
 }

@@ -154,7 +154,7 @@ impl Starts {
         let mut others = self.others(node);
         others.relied_on |= disturbed;
         let own = self.nodes.get_mut(node)?;
-        if own.exits.take(entry, &own.unit) {
+        if own.exits.observe(entry, &own.unit) {
             own.exited(entry);
         }
         match entry.origin() {
@@ -446,8 +446,8 @@ mod tests {
         assert!(ends[..5].iter().all(Option::is_none), "{ends:?}");
         assert_eq!(ends[5], Some(StuckK3s { ends: 6, same: false, fatal_message: String::new() }));
         let mut journals = Journals::of(&["server-1"]);
-        let words = ["a", "b", "c", "d", "e", "f"].map(|word| format!("level=fatal msg={word}"));
-        let given_up = words.iter().position(|word| journals.start("server-1", 1, 1, word).is_some());
+        let messages = ["a", "b", "c", "d", "e", "f"].map(|word| format!("level=fatal msg={word}"));
+        let given_up = messages.iter().position(|word| journals.start("server-1", 1, 1, word).is_some());
         assert_eq!(given_up, Some(5));
     }
 

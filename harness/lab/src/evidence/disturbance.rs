@@ -140,11 +140,12 @@ mod tests {
             let bench = Bench::new().await;
             let outage = bench.pump.recorder().announce_disturbance_of(off, role);
             let stuck = StuckK3s { ends: 3, same: true, fatal_message: "level=fatal msg=no".to_owned() };
-            let give_up = || bench.pump.shared.give_up("server-1", "k3s-server.service", run_clock::now(), &stuck);
-            give_up();
+            let mark_stuck =
+                || bench.pump.shared.mark_stuck("server-1", "k3s-server.service", run_clock::now(), &stuck);
+            mark_stuck();
             assert_eq!(alarmed_node(&bench).is_some(), alarms, "{off} is off");
             drop(outage);
-            give_up();
+            mark_stuck();
             assert_eq!(alarmed_node(&bench).as_deref(), Some("server-1"), "{off} is on again");
         }
     }

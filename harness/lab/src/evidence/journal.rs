@@ -85,10 +85,10 @@ fn handle_entry(
     clock: &mut ClockTracker,
     shared: &Shared,
 ) -> bool {
-    let (at, again) = clock.place(entry.realtime_us, entry.monotonic_us);
+    let (at, again) = clock.host_time(entry.realtime_us, entry.monotonic_us);
     let pid = entry.pid.map_or_else(String::new, |pid| format!("[{pid}]"));
     let redactor = shared.record.redactor();
-    let who = format!("{}{pid}", redactor.clean(&entry.who()));
+    let who = format!("{}{pid}", redactor.clean(&entry.display_name()));
     let kind = match entry.origin() {
         Origin::Systemd => SourceKind::Systemd,
         Origin::Kernel => SourceKind::Kernel,
@@ -113,7 +113,7 @@ fn handle_entry(
     let disturbed = shared.is_disturbed(node);
     let hopeless = lock(&shared.starts).take(node, &entry, disturbed);
     if let (Some(hopeless), Some(unit)) = (hopeless, &entry.unit) {
-        shared.give_up(node, unit, stamp, &hopeless);
+        shared.mark_stuck(node, unit, stamp, &hopeless);
     }
     // Waiters only need entries from systemd and from a kubelet that gave up. Other entries could push these out of the
     // queue.

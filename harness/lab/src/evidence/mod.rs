@@ -48,7 +48,7 @@ use tokio::task::JoinSet;
 use verdict::{Classifier, Evidence, Fatal, Source, UnitRestarts};
 
 use crate::alarm::{Alarm, AlarmBell};
-use crate::load_sampler::{HostSampler, HostSeen, VcpuThreads};
+use crate::load_sampler::{HostSampler, HostSummary, VcpuThreads};
 pub use awaited_messages::AwaitedMessage;
 pub use disturbance::Disturbance;
 use disturbance::Disturbed;
@@ -167,7 +167,7 @@ pub struct EvidenceSoFar {
     /// Restarts of units.
     pub restarts: Vec<UnitRestarts>,
     /// The results of sampling the host.
-    pub host: HostSeen,
+    pub host: HostSummary,
 }
 
 impl Recorder {
@@ -310,7 +310,7 @@ impl EvidencePump {
     fn follow_file(&mut self, node: &str, raw: Utf8PathBuf, source: Source, seed_failed_mark: Option<&'static str>) {
         let stream = Stream { node: Some(node.to_owned()), source };
         // Create the file right away, so that an empty file shows that nothing was written.
-        self.shared.record.keep(&stream.file(), "");
+        self.shared.record.write_detached(&stream.file(), "");
         let log = self.shared.record.log(&stream.file(), QEMU_FILE_MAX_BYTES);
         let followed = tail::Followed { node: node.to_owned(), raw, source: stream.source, seed_failed_mark };
         self.files.spawn(tail::follow(followed, log, Arc::clone(&self.shared)));
@@ -384,7 +384,7 @@ impl Shared {
     /// At the end of the run, warns about journal lines that were not recorded.
     fn warn_about_lost_lines(&self) {
         for (node, budget) in &*lock(&self.budgets) {
-            if let Some(lost) = budget.lost() {
+            if let Some(lost) = budget.loss_message() {
                 self.sink.warn(format!("{node}: {lost}; the classifier has seen all that was read"));
             }
         }

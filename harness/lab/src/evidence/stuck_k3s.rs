@@ -35,7 +35,7 @@ impl Recorder {
 
 impl Shared {
     /// Marks a k3s as stuck, and raises the alarm unless a disturbance may be the cause.
-    pub(super) fn give_up(&self, node: &str, unit: &str, at: Timestamp, hopeless: &StuckK3s) {
+    pub(super) fn mark_stuck(&self, node: &str, unit: &str, at: Timestamp, hopeless: &StuckK3s) {
         let StuckK3s { ends, same, fatal_message } = hopeless;
         let how = if *same { "with the same error" } else { "" };
         let name = format!("{} exited {ends} times in a row {how}", quoted(unit));

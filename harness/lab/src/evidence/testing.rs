@@ -7,7 +7,7 @@ use crate::alarm::{Guard, alarm};
 use crate::load_sampler::{HOST_MAX_BYTES, HostSampler};
 use record::RunDir;
 use record::event::Events;
-use record::testing::{read, run_dir_told, warnings};
+use record::testing::{read, run_dir_with_events, warnings};
 
 pub(crate) struct Bench {
     _state: tempfile::TempDir,
@@ -20,7 +20,7 @@ pub(crate) struct Bench {
 impl Bench {
     pub(crate) async fn new() -> Self {
         let state = tempfile::tempdir().unwrap();
-        let (record, events, sink) = run_dir_told(&state).await;
+        let (record, events, sink) = run_dir_with_events(&state).await;
         let (bell, guard) = alarm();
         let classifier = Classifier::new(&catalogue::shipped().unwrap());
         let sampler = HostSampler::new(record.json_log("host.ndjson", HOST_MAX_BYTES));

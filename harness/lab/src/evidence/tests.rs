@@ -4,7 +4,7 @@ use camino::Utf8Path;
 
 use super::testing::Bench;
 use super::*;
-use guest::testing::{Door, Sshd};
+use guest::testing::{ConnectionMode, Sshd};
 use guest::{Guest, generate_ed25519};
 use record::testing::{read, warnings};
 
@@ -31,14 +31,14 @@ async fn a_burst_of_events_is_bounded_in_the_folder_and_counted() {
 #[tokio::test]
 async fn refused_lost_and_reestablished_connections_are_logged_with_counts() {
     let bench = Bench::new().await;
-    let sshd = Sshd::start_with(generate_ed25519("host").unwrap(), Door::Refusing);
+    let sshd = Sshd::start_with(generate_ed25519("host").unwrap(), ConnectionMode::Refusing);
     let mut target = sshd.target();
     target.events = bench.pump.recorder().ssh_events("server-1");
     let connecting = tokio::spawn(Guest::connect(target, Duration::from_secs(30)));
     while sshd.accepted() < 20 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    sshd.set(Door::Open);
+    sshd.set(ConnectionMode::Open);
     let guest = connecting.await.unwrap().unwrap();
     let first = bench.read("nodes/server-1/ssh.log").await;
     assert_eq!(first.lines().count(), 2, "{first}");
@@ -69,12 +69,12 @@ async fn unreadable_console_warns_once_and_last_qemu_output_is_read() {
     let stderr = console.join("server-1.stderr");
     bench.pump.follow_console("server-1", console, "mark");
     bench.pump.follow_qemu("server-1", stderr.clone());
-    let mut told = bench.warnings();
-    while told.is_empty() {
+    let mut reported = bench.warnings();
+    while reported.is_empty() {
         tokio::time::sleep(Duration::from_millis(10)).await;
-        told = bench.warnings();
+        reported = bench.warnings();
     }
-    assert!(told.len() == 1 && told[0].contains("the console log cannot be read"), "{told:?}");
+    assert!(reported.len() == 1 && reported[0].contains("the console log cannot be read"), "{reported:?}");
     std::fs::write(&stderr, "qemu-system-x86_64: failed to initialize kvm: Permission denied\n").unwrap();
     // This polls the console once more.
     let classifier = bench.pump.finish().await.classifier;
@@ -119,8 +119,8 @@ async fn files_not_read_in_time_cause_a_warning() {
     bench.pump.follow_qemu("server-1", console.with_extension("stderr"));
     let _ = bench.pump.finish().await;
     drop(std::fs::OpenOptions::new().write(true).open(console).unwrap());
-    let told = warnings(&mut bench.events);
-    assert_eq!(told, ["not read to the last line in time: 1 of the files that QEMU writes"]);
+    let reported = warnings(&mut bench.events);
+    assert_eq!(reported, ["not read to the last line in time: 1 of the files that QEMU writes"]);
 }
 
 #[tokio::test]

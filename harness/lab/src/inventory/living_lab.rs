@@ -118,8 +118,8 @@ impl LivingLab {
 
     /// Whether its owner still runs.
     #[must_use]
-    pub fn lives(&self) -> bool {
-        self.record.owner.lives(&self.dir)
+    pub fn is_running(&self) -> bool {
+        self.record.owner.is_running(&self.dir)
     }
 
     /// Whether the lab is kept and its expiry time has passed.
@@ -163,7 +163,7 @@ impl LivingLab {
         // The process is opened first and its identity checked after that, so that the signal reaches the process that
         // was checked.
         let Some(process) = PidFd::open(owner.pid).map_err(failed)? else { return Ok(false) };
-        if !self.lives() {
+        if !self.is_running() {
             return Ok(false);
         }
         Ok(process.send(signal).map_err(failed)? && process.send(Signal::SIGCONT).map_err(failed)?)
@@ -171,7 +171,7 @@ impl LivingLab {
 
     /// Waits until the lab has ended: its record is gone, or its owner is. Cancel-safe.
     pub async fn ended(&self) {
-        while self.lives() && self.dir.join(RECORD).exists() {
+        while self.is_running() && self.dir.join(RECORD).exists() {
             tokio::time::sleep(LIVENESS_POLL_INTERVAL).await;
         }
     }
@@ -222,7 +222,7 @@ pub fn living(folders: &Folders) -> Vec<LivingLab> {
         .filter_map(|entry| {
             // A lab without a record is being created. A lab with an unreadable record is being removed.
             let record = read_record(entry.path()).ok()?;
-            record.owner.lives(entry.path()).then(|| LivingLab { dir: entry.path().to_owned(), record })
+            record.owner.is_running(entry.path()).then(|| LivingLab { dir: entry.path().to_owned(), record })
         })
         .collect();
     labs.sort_by(|a, b| (a.record.started, &a.record.lab).cmp(&(b.record.started, &b.record.lab)));

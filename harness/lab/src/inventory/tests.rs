@@ -59,8 +59,8 @@ fn start_time_is_parsed_after_any_program_name() {
 fn an_owner_is_known_by_id_and_start() {
     let this = Owner::this_process().unwrap();
     let nowhere = Utf8Path::new("/nonexistent");
-    assert!(this.lives(nowhere));
-    assert!(!Owner { start_ticks: this.start_ticks + 1, ..this }.lives(nowhere));
+    assert!(this.is_running(nowhere));
+    assert!(!Owner { start_ticks: this.start_ticks + 1, ..this }.is_running(nowhere));
 }
 
 /// This is needed when `/proc` is mounted with `hidepid`.

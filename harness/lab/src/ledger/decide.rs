@@ -25,7 +25,7 @@ pub enum Obstacle {
         /// The memory requested.
         asked_mib: u64,
         /// The memory that would be available if all labs ended.
-        to_be_had_mib: u64,
+        obtainable_mib: u64,
     },
     /// Other labs have been promised the memory.
     MemoryPromised {
@@ -78,8 +78,8 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |labs: &[Entry]| labs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match self {
-            Self::TooLittleMemory { asked_mib, to_be_had_mib } => {
-                write!(f, "the nodes ask for {asked_mib} MiB of memory, {to_be_had_mib} MiB are to be had")
+            Self::TooLittleMemory { asked_mib, obtainable_mib } => {
+                write!(f, "the nodes ask for {asked_mib} MiB of memory, {obtainable_mib} MiB are to be had")
             }
             Self::MemoryPromised { asked_mib, left_mib, labs, .. } => {
                 write!(f, "the nodes ask for {asked_mib} MiB of memory, {left_mib} MiB are left beside {}", list(labs))
@@ -166,9 +166,9 @@ fn check_memory(claim: &Claim, living: &[&Entry], available_mib: u64, in_group: 
     // waits instead of being refused.
     let freed =
         |entry: &&Entry| entry.memory_used_mib.unwrap_or(if entry.admitted { entry.claim.memory_mib } else { 0 });
-    let to_be_had_mib = available_mib + living.iter().map(freed).sum::<u64>();
-    if asked_mib > to_be_had_mib {
-        return Some(Decision::Refuse(Obstacle::TooLittleMemory { asked_mib, to_be_had_mib }));
+    let obtainable_mib = available_mib + living.iter().map(freed).sum::<u64>();
+    if asked_mib > obtainable_mib {
+        return Some(Decision::Refuse(Obstacle::TooLittleMemory { asked_mib, obtainable_mib }));
     }
     let used = |entry: &Entry| entry.memory_used_mib.unwrap_or(0);
     let promised: u64 = living.iter().map(|entry| entry.claim.memory_mib.saturating_sub(used(entry))).sum();

@@ -185,7 +185,7 @@ pub enum LedgerError {
     Refused(Obstacle),
     /// Other labs did not end in time.
     #[error("{obstacle}, and no room was made within {}", human_ms(millis(*waited)))]
-    InTheWay {
+    TimedOut {
         /// The most recent obstacle.
         obstacle: Obstacle,
         /// How long the claim has waited.
@@ -205,7 +205,7 @@ impl LedgerError {
             Self::Refused(_) => {
                 ("this machine has no room for the lab", "end what else runs, or lower memory_mib in the scenario")
             }
-            Self::InTheWay { .. } => (
+            Self::TimedOut { .. } => (
                 "other labs are in the way",
                 "wait for them, end those that are yours (`harness doctor` lists labs, users and pids), or give --wait-for-host more time",
             ),

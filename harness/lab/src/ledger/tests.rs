@@ -94,7 +94,7 @@ fn lab_in_another_control_group_only_counts_against_machine_memory() {
     assert_eq!(decided(10_000, &other, 61_000), Decision::Admit);
     assert!(matches!(
         decided(17_000, &other, 61_000),
-        Decision::Refuse(Obstacle::TooLittleMemory { to_be_had_mib: 16_000, .. })
+        Decision::Refuse(Obstacle::TooLittleMemory { obtainable_mib: 16_000, .. })
     ));
     assert!(matches!(
         decided(10_000, &other, 16_000),
@@ -257,7 +257,7 @@ async fn of_two_claims_made_at_once_one_is_admitted() {
         let (a, b) = tokio::join!(fixture.admit("a", 3, Duration::ZERO), fixture.admit("b", 3, Duration::ZERO));
         assert_eq!(u8::from(a.is_ok()) + u8::from(b.is_ok()), 1, "{a:?} {b:?}");
         let error = a.as_ref().err().or(b.as_ref().err()).unwrap();
-        assert!(matches!(error, LedgerError::InTheWay { .. }), "{error}");
+        assert!(matches!(error, LedgerError::TimedOut { .. }), "{error}");
         assert_eq!(fixture.labs().len(), 1, "who gave up has no claim");
     }
 }

@@ -97,7 +97,7 @@ async fn admit_without_ledger(
             }
             Decision::Refuse(_) => sleep(POLL_INTERVAL).await,
             // There is no other lab to wait for.
-            Decision::Wait(obstacle) => return Err(LedgerError::InTheWay { obstacle, waited: Duration::ZERO }),
+            Decision::Wait(obstacle) => return Err(LedgerError::TimedOut { obstacle, waited: Duration::ZERO }),
         }
     }
 }
@@ -139,7 +139,7 @@ async fn queue(
         }
         if Instant::now() >= until {
             if matches!(scope, Scope::Own) || obstacle.labs().iter().all(|entry| entry.user.is_none()) {
-                return Err(LedgerError::InTheWay { obstacle, waited: began.elapsed() });
+                return Err(LedgerError::TimedOut { obstacle, waited: began.elapsed() });
             }
             // Other users' claims cannot be checked, so they must not make this run fail.
             on_progress(ClaimProgress::Warning(&format!(

@@ -2,20 +2,20 @@
 
 use std::time::{Duration, Instant};
 
-use notify::{Collector, Patience, SendError};
+use notify::{Collector, RetryConfig, SendError};
 
-use crate::patience;
+use crate::retry_config;
 use crate::server::{BAD, BROKEN, MOVED, OK, Reply, SLOW, private_tls, site, site_with};
 
 /// Sends a trace to a collector with these replies. Returns the result, and the requests that the collector got.
-async fn send_trace(replies: &[Reply], patience: &Patience) -> (Result<(), SendError>, Vec<String>) {
+async fn send_trace(replies: &[Reply], retry_config: &RetryConfig) -> (Result<(), SendError>, Vec<String>) {
     let (base, served) = site(replies).await;
     let variable = |name: &str| match name {
         "OTEL_EXPORTER_OTLP_ENDPOINT" => Some(format!("{base}/otel/")),
         "OTEL_EXPORTER_OTLP_HEADERS" => Some("authorization=Bearer%20SECRET,x-team=edge".to_owned()),
         _ => None,
     };
-    let result = Collector::find(variable).unwrap().unwrap().send("{}", patience).await;
+    let result = Collector::find(variable).unwrap().unwrap().send("{}", retry_config).await;
     let requests = served.await.unwrap();
     for request in &requests {
         assert!(
@@ -36,10 +36,12 @@ async fn send_trace(replies: &[Reply], patience: &Patience) -> (Result<(), SendE
 async fn retries_follow_the_otlp_rules() {
     const SOON: Reply = Reply::Raw("HTTP/1.1 503 Service Unavailable\r\nRetry-After: 1\r\nContent-Length: 0\r\n\r\n");
     let began = Instant::now();
-    assert!(matches!(send_trace(&[SOON, OK], &patience()).await, (Ok(()), requests) if requests.len() == 2));
+    assert!(matches!(send_trace(&[SOON, OK], &retry_config()).await, (Ok(()), requests) if requests.len() == 2));
     assert!(began.elapsed() >= Duration::from_secs(1), "it asked to wait");
-    assert!(matches!(send_trace(&[SLOW], &patience()).await, (Ok(()), _)));
-    assert!(matches!(send_trace(&[Reply::HangsUp, OK], &patience()).await, (Ok(()), requests) if requests.len() == 2));
+    assert!(matches!(send_trace(&[SLOW], &retry_config()).await, (Ok(()), _)));
+    assert!(
+        matches!(send_trace(&[Reply::HangsUp, OK], &retry_config()).await, (Ok(()), requests) if requests.len() == 2)
+    );
     for (reply, expected) in [
         (BAD, "answered 400 Bad Request: invalid blocks"),
         (BROKEN, "answered 500 Internal Server Error"),
@@ -49,12 +51,12 @@ async fn retries_follow_the_otlp_rules() {
             "of no use: 3 spans were not taken: too old",
         ),
     ] {
-        let (result, requests) = send_trace(&[reply], &patience()).await;
+        let (result, requests) = send_trace(&[reply], &retry_config()).await;
         let error = result.unwrap_err().to_string();
         assert!(error.ends_with(expected) && requests.len() == 1, "{error}");
     }
-    let patience = Patience { answer_timeout: Duration::from_secs(1), ..patience() };
-    assert!(matches!(send_trace(&[Reply::Never], &patience).await, (Err(SendError::Silent { .. }), _)));
+    let retry_config = RetryConfig { answer_timeout: Duration::from_secs(1), ..retry_config() };
+    assert!(matches!(send_trace(&[Reply::Never], &retry_config).await, (Err(SendError::Silent { .. }), _)));
 }
 
 /// A trace as JSON, and the same as protobuf.
@@ -69,7 +71,7 @@ async fn send_with_protocol(protocol: &'static str, replies: &[Reply]) -> (Resul
         "OTEL_EXPORTER_OTLP_PROTOCOL" => Some(protocol.to_owned()),
         _ => None,
     };
-    let result = Collector::find(variable).unwrap().unwrap().send(TRACE.0, &patience()).await;
+    let result = Collector::find(variable).unwrap().unwrap().send(TRACE.0, &retry_config()).await;
     let body = |request: String| {
         let (head, body) = request.split_once("\r\n\r\n").unwrap();
         (head.contains("content-type: application/x-protobuf"), body.to_owned())
@@ -123,11 +125,11 @@ async fn collector_supports_mutual_tls() {
         };
         Some(folder.path().join(file).to_str().unwrap().to_owned())
     };
-    Collector::find(variable).unwrap().unwrap().send("{}", &patience()).await.unwrap();
+    Collector::find(variable).unwrap().unwrap().send("{}", &retry_config()).await.unwrap();
     assert_eq!(served.await.unwrap().len(), 1);
 
     let other = |name: &str| variable(name).filter(|_| name != "OTEL_EXPORTER_OTLP_TRACES_CLIENT_CERTIFICATE");
-    let error = Collector::find(other).unwrap().unwrap().send("{}", &patience()).await.unwrap_err().to_string();
+    let error = Collector::find(other).unwrap().unwrap().send("{}", &retry_config()).await.unwrap_err().to_string();
     assert!(error.contains("none.pem cannot be read: "), "{error}");
 }
 

@@ -3,7 +3,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use super::*;
 use crate::event::Events;
-use crate::testing::{header, read, run_dir, run_dir_told, warnings};
+use crate::testing::{header, read, run_dir, run_dir_with_events, warnings};
 
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
@@ -76,7 +76,7 @@ async fn folder_is_removed_if_its_header_cannot_be_written() {
 #[tokio::test]
 async fn a_failed_write_leaves_no_part_behind_and_is_counted() {
     let state = tempfile::tempdir().unwrap();
-    let (run, mut events, _sink) = run_dir_told(&state).await;
+    let (run, mut events, _sink) = run_dir_with_events(&state).await;
     fs::create_dir(run.path().join("plan.json")).unwrap();
     fs::write(run.path().join("plan.json/x"), "").unwrap();
     assert!(run.write_json("plan.json", &1).await.is_err());
@@ -96,8 +96,8 @@ async fn records_are_redacted_printable_and_in_order() {
     }
     log.line("k3s --token s3cret \u{1b}[2J");
     json.line("{\"said\":\"K3S_TOKEN=s3cret \u{9b}2J\"}");
-    run.keep("nodes/a/k3s.txt", "--token=s3cret\n\u{7}");
-    run.keep_json("a.json", &"K3S_TOKEN=s3cret");
+    run.write_detached("nodes/a/k3s.txt", "--token=s3cret\n\u{7}");
+    run.write_json_detached("a.json", &"K3S_TOKEN=s3cret");
     run.write_verdict(false, |lost| lost.map_or("--token s3cret", |_| "lost")).await.unwrap();
     let text = read(&run, "nodes/a/x.log").await;
     let expected: String = (0..1000).map(|n| format!("{n}\n")).collect();
@@ -112,7 +112,7 @@ async fn records_are_redacted_printable_and_in_order() {
 #[tokio::test]
 async fn stalled_write_neither_blocks_callers_nor_loses_records() {
     let state = tempfile::tempdir().unwrap();
-    let (run, mut events, _sink) = run_dir_told(&state).await;
+    let (run, mut events, _sink) = run_dir_with_events(&state).await;
     let path = fifo(&run, "blocked.log");
     let (blocked, other) = (run.log("blocked.log", LOG_BYTES_MAX), run.log("other.log", LOG_BYTES_MAX));
     let began = Instant::now();
@@ -141,7 +141,7 @@ async fn stalled_write_neither_blocks_callers_nor_loses_records() {
 /// Fills the queue of a stuck writer with records of `bytes` bytes, ten times over.
 async fn flood(bytes: usize) -> (RunDir, Events, Utf8PathBuf, u64, tempfile::TempDir) {
     let state = tempfile::tempdir().unwrap();
-    let (run, events, _sink) = run_dir_told(&state).await;
+    let (run, events, _sink) = run_dir_with_events(&state).await;
     let path = fifo(&run, "blocked.log");
     run.log("blocked.log", LOG_BYTES_MAX).line("x");
     wait_until_busy(&run).await;
@@ -163,7 +163,7 @@ async fn full_queue_counts_drops_and_still_accepts_events_and_documents() {
         let first = messages.iter().filter(|message| message.starts_with("flood.log is not complete: ")).count();
         assert_eq!(first, 1, "{messages:?}");
         run.events().line("{}");
-        run.keep_json("plan.json", &1);
+        run.write_json_detached("plan.json", &1);
         let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
         let lost = run.write_verdict(false, |lost| lost).await.unwrap().unwrap();
         let flood = lost.files["flood.log"];
@@ -198,7 +198,7 @@ async fn large_text_does_not_use_the_capacity_of_other_records() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     run.log("journal.log", LOG_BYTES_MAX).line("one");
-    run.keep_json("plan.json", &1);
+    run.write_json_detached("plan.json", &1);
     assert_eq!((run.waiting(), run.lost()), (4, None), "the second text is not in the queue yet");
     let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
     for written in written {
@@ -214,7 +214,7 @@ async fn large_text_does_not_use_the_capacity_of_other_records() {
 #[tokio::test]
 async fn full_disk_warns_once_per_file_and_later_writes_are_still_tried() {
     let state = tempfile::tempdir().unwrap();
-    let (run, mut events, _sink) = run_dir_told(&state).await;
+    let (run, mut events, _sink) = run_dir_with_events(&state).await;
     symlink("/dev/full", run.path().join("full.log")).unwrap();
     symlink("/dev/full", run.path().join(".verdict.json.part")).unwrap();
     let log = run.log("full.log", LOG_BYTES_MAX);
@@ -235,7 +235,7 @@ async fn full_disk_warns_once_per_file_and_later_writes_are_still_tried() {
 #[tokio::test]
 async fn deleted_log_is_recreated_and_its_lines_count_as_lost() {
     let state = tempfile::tempdir().unwrap();
-    let (run, mut events, _sink) = run_dir_told(&state).await;
+    let (run, mut events, _sink) = run_dir_with_events(&state).await;
     let log = run.log("nodes/a/x.log", LOG_BYTES_MAX);
     log.line("one");
     log.line("two");
@@ -250,7 +250,7 @@ async fn deleted_log_is_recreated_and_its_lines_count_as_lost() {
 #[tokio::test]
 async fn log_at_its_size_limit_keeps_earlier_lines() {
     let state = tempfile::tempdir().unwrap();
-    let (run, mut events, _sink) = run_dir_told(&state).await;
+    let (run, mut events, _sink) = run_dir_with_events(&state).await;
     let log = run.log("x.log", 8);
     for line in ["one", "two", "three", "four"] {
         log.line(line);

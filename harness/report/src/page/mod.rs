@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 use text::human_ms;
 
 use crate::printable::{defuse_ci_commands, one_line};
-use crate::run::{Outcome, Run, TestTook};
+use crate::run::{Outcome, Run, TestDuration};
 
 const CSS: &str = include_str!("page.css");
 const JS: &str = include_str!("page.js");
@@ -122,7 +122,7 @@ fn render_run(run: &Run, number: usize) -> Markup {
 
 fn verdict(run: &Run) -> Markup {
     let found = &run.verdict.found;
-    let (why, failed_of) = (run.why(), run.failed_of());
+    let (why, failure_message) = (run.why(), run.failure_message());
     let (later, may_explain) = (run.later_failures(), run.may_explain());
     let confidence = html! {
         @if run.mode().is_some() && !found.confidence.is_empty() { " (" (found.confidence) " confidence: " (found.reason) ")" }
@@ -137,7 +137,7 @@ fn verdict(run: &Run) -> Markup {
         @if let Some(finding) = &may_explain { p { "What may explain it: " (finding) (confidence) } }
         @if run.outcome != Outcome::Passed && !found.summary.is_empty() { p { (found.summary) } }
         dl {
-            @if !failed_of.is_empty() && failed_of != why { dt { "the run says" } dd { (failed_of) } }
+            @if !failure_message.is_empty() && failure_message != why { dt { "the run says" } dd { (failure_message) } }
             @for cause in &found.contributing { dt { (run.contributing_word()) } dd { (cause.text) } }
             @for what in &found.consequences { dt { "what followed" } dd { (what) } }
             @for step in &found.remedy { dt { "to do" } dd { (step) } }
@@ -172,9 +172,9 @@ fn evidence(run: &Run, number: usize, places: &[Option<logs::Place>]) -> Markup 
                 }
             }
         }
-        @if let Some(words) = found.last_words.as_ref().filter(|words| !words.lines.is_empty()) {
+        @if let Some(tail) = found.last_words.as_ref().filter(|tail| !tail.lines.is_empty()) {
             h3 { "What the log says last" }
-            pre .context { "\n" @for line in &words.lines { (line.text) "\n" } }
+            pre .context { "\n" @for line in &tail.lines { (line.text) "\n" } }
         }
     }
 }
@@ -211,7 +211,7 @@ fn phases(run: &Run) -> Markup {
 }
 
 /// The table rows for a step's test cases: the failed ones, then the totals.
-fn tests(failed: &[&TestTook], all: &str) -> Markup {
+fn tests(failed: &[&TestDuration], all: &str) -> Markup {
     html! {
         @for test in failed {
             tr {

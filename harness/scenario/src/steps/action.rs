@@ -12,7 +12,7 @@ use serde_json_path::JsonPath;
 
 use super::saved::saved;
 use super::slow::Slow;
-use super::syntax::Words;
+use super::syntax::StringOrList;
 use crate::{K3sConfig, NodeFile, Role, ScenarioNode};
 
 /// The target nodes of a step.
@@ -36,8 +36,8 @@ pub enum OnNodes {
 }
 
 impl OnNodes {
-    pub(super) fn read(words: &Words) -> Result<Self, String> {
-        Ok(match words.0.as_slice() {
+    pub(super) fn read(items: &StringOrList) -> Result<Self, String> {
+        Ok(match items.0.as_slice() {
             [one] if one == "all" => Self::All,
             [one] if one == "servers" => Self::Servers,
             [one] if one == "agents" => Self::Agents,
@@ -72,7 +72,7 @@ impl OnNodes {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Waits until a condition holds.
-    Wait(Waited),
+    Wait(WaitTarget),
     /// Runs a script on nodes.
     Run(Run),
     /// Applies the manifests of these files and folders.
@@ -99,7 +99,7 @@ pub enum Action {
 
 /// What a step waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Waited {
+pub enum WaitTarget {
     /// The whole cluster, as the `verify` and `settle` phases check it.
     Cluster,
     /// Objects of the API.
@@ -133,7 +133,7 @@ impl ObjectWait {
     /// Whether it waits for nodes to be Ready. A dead node stays Ready for a grace period.
     #[must_use]
     pub fn is_for_ready_nodes(&self) -> bool {
-        self.condition.is_of_ready_nodes() && self.object.is_node()
+        self.condition.implies_ready_node() && self.object.is_node()
     }
 
     /// Whether it waits for the API to show that nodes are gone, which takes a grace period.
@@ -215,7 +215,7 @@ pub fn standard_path(path: &str) -> String {
 impl Condition {
     /// Whether a node meets this only while the API shows it as Ready.
     #[must_use]
-    pub fn is_of_ready_nodes(&self) -> bool {
+    pub fn implies_ready_node(&self) -> bool {
         self.matches_node("True") && !self.matches_node("Unknown")
     }
 
@@ -257,7 +257,7 @@ pub struct Run {
     /// How long repeated runs must keep succeeding.
     pub hold: Option<Duration>,
     /// Variables, and files to keep.
-    pub surroundings: Surroundings,
+    pub program_options: ProgramOptions,
 }
 
 /// A program to run on the host.
@@ -270,12 +270,12 @@ pub struct Host {
     /// The JUnit report that it writes, in the scenario's folder or below it.
     pub junit: Option<Utf8PathBuf>,
     /// Variables, and files to keep.
-    pub surroundings: Surroundings,
+    pub program_options: ProgramOptions,
 }
 
 /// A program's environment, and which of its outputs are kept.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Surroundings {
+pub struct ProgramOptions {
     /// Environment variables with their values.
     pub variables: Vec<(String, String)>,
     /// Environment variables passed through from the harness's environment. Their values are secrets.
@@ -413,7 +413,7 @@ impl Action {
     /// The target object, if the action has one.
     pub(super) fn object(&self) -> Option<&Object> {
         match self {
-            Self::Wait(Waited::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
+            Self::Wait(WaitTarget::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
                 Some(object)
             }
             _ => None,
@@ -423,7 +423,7 @@ impl Action {
     /// The target object, mutably.
     pub(super) fn object_mut(&mut self) -> Option<&mut Object> {
         match self {
-            Self::Wait(Waited::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
+            Self::Wait(WaitTarget::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
                 Some(object)
             }
             _ => None,

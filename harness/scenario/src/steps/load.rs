@@ -6,7 +6,7 @@ use serde::Deserialize;
 use text::yaml::{self, Segment, YamlError};
 
 use super::Step;
-use super::action::{Action, K3sAction, Removal, STAYS_READY, Waited};
+use super::action::{Action, K3sAction, Removal, STAYS_READY, WaitTarget};
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
 use super::removal;
@@ -253,7 +253,7 @@ fn read(
     check_use(&step, so_far, doc, place)?;
     so_far.saved.extend(step.text().save_as.clone());
     let roles = so_far.members.roles(&step);
-    so_far.members.follow(&step);
+    so_far.members.apply_step(&step);
     step.folder = origin.folder.unwrap_or(Utf8Path::new("")).to_owned();
     match &mut step.action {
         Action::Host(_) => so_far.runs_program = true,
@@ -317,7 +317,7 @@ fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[
         let error = at(step.verb(), format!("no node has a NIC `{nic}` on the lab's switches"));
         return Err(error.did_you_mean(nic, nics.iter().copied()).expected(one_of(&nics)));
     }
-    if let Action::Wait(Waited::Object(wait)) = &step.action
+    if let Action::Wait(WaitTarget::Object(wait)) = &step.action
         && wait.proves_nothing()
     {
         let longest = STAYS_READY.as_secs();

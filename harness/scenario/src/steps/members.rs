@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Step, Waited};
+use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Step, WaitTarget};
 use crate::{Datastore, Joins, Parts, Role, Scenario};
 
 /// The flag that makes a server initialize embedded etcd.
@@ -127,7 +127,7 @@ impl Members {
 
     /// Returns a step's target machines; empty if a variable selects them.
     #[must_use]
-    pub fn meant(&self, step: &Step) -> Vec<&str> {
+    pub fn targets(&self, step: &Step) -> Vec<&str> {
         let joins = matches!(&step.action, Action::K3s(k3s) if k3s.action == K3sAction::Join);
         let is_meant = |machine: &&Machine| match &step.on {
             OnNodes::FirstServer => self.first_server_for(&step.action) == Some(&machine.name),
@@ -146,7 +146,7 @@ impl Members {
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
             Node(NodeAction::Reboot | NodeAction::On) => match step.on {
                 OnNodes::Saved(_) => self.first_server().is_some(),
-                _ => self.meant(step).into_iter().any(|name| self.is_in(name)),
+                _ => self.targets(step).into_iter().any(|name| self.is_in(name)),
             },
             _ => false,
         }
@@ -154,14 +154,14 @@ impl Members {
 
     /// The roles of the cluster nodes that a step targets.
     pub(super) fn roles(&self, step: &Step) -> Vec<Role> {
-        let meant = self.meant(step);
+        let meant = self.targets(step);
         let has = |role: &Role| self.machines.iter().any(|one| one.role == *role && meant.contains(&one.name.as_str()));
         [Role::Server, Role::Agent].into_iter().filter(has).collect()
     }
 
     /// Applies a step's effect to the members. Steps under `during` are not considered.
-    pub fn follow(&mut self, step: &Step) {
-        let meant: Vec<String> = self.meant(step).into_iter().map(str::to_owned).collect();
+    pub fn apply_step(&mut self, step: &Step) {
+        let meant: Vec<String> = self.targets(step).into_iter().map(str::to_owned).collect();
         let k3s = match &step.action {
             Action::K3s(k3s) => k3s,
             Action::Node(NodeAction::Off) => return self.off.extend(meant),
@@ -190,12 +190,12 @@ impl Members {
 
     /// The number of machines that a step works on. A restore on one server starts k3s on all nodes of the cluster.
     #[must_use]
-    pub fn worked_on(&self, step: &Step) -> usize {
+    pub fn affected_count(&self, step: &Step) -> usize {
         match &step.action {
             Action::K3s(k3s) if k3s.action == K3sAction::Restore => {
                 self.machines.iter().filter(|one| one.is_in).count()
             }
-            _ => self.meant(step).len(),
+            _ => self.targets(step).len(),
         }
     }
 
@@ -228,7 +228,7 @@ impl Members {
             let message = format!("`{}` is for a cluster, and this scenario has none", step.verb());
             return refused(step.verb(), message, "a scenario with a server, or `run`, `files`, `host` and `node`");
         }
-        let meant: Vec<&Machine> = self.meant(step).into_iter().filter_map(|name| self.machine(name)).collect();
+        let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
         if meant.is_empty() && !matches!((&step.action, &step.on), (Action::Host(_), _) | (_, OnNodes::Saved(_))) {
             return refused(
                 "on",
@@ -337,7 +337,7 @@ impl Members {
             K3sAction::Snapshot | K3sAction::Restore if all > 0 && !machines.iter().any(|one| one.parts.etcd) => {
                 refused("no node of this step has an etcd to save or restore", "`on` with a server that has etcd")
             }
-            K3sAction::Restore if machines.iter().any(|one| !one.is_in && !one.parts.is_whole()) => refused(
+            K3sAction::Restore if machines.iter().any(|one| !one.is_in && !one.parts.has_all()) => refused(
                 "a snapshot can only begin a new cluster on a server with etcd and the control plane",
                 "`on` with such a server",
             ),
@@ -389,7 +389,7 @@ fn needs_machines(action: &Action) -> bool {
 /// Whether an action needs all machines of the cluster to be on.
 fn needs_all_members(action: &Action, meant: &[&Machine]) -> bool {
     match action {
-        Action::Wait(Waited::Cluster) => true,
+        Action::Wait(WaitTarget::Cluster) => true,
         // On a machine outside the cluster, a restore starts a new cluster. Without a snapshot, the cluster continues
         // without the machines that are off.
         Action::K3s(k3s) => {

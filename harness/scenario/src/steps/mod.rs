@@ -20,16 +20,16 @@ use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use action::{
-    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, Removal, Run,
-    STAYS_READY, Surroundings, Waited, standard_path,
+    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
+    ProgramOptions, Removal, Run, STAYS_READY, WaitTarget, standard_path,
 };
 pub use load::STEPS_MAX;
 pub(super) use load::{check, load};
 pub use manifests::{Manifest, ManifestError};
 pub use members::{Machine, Members, Refusal, starts_etcd};
-pub use removal::resembles_own_kind;
+pub use removal::resembles_built_in_kind;
 pub use slow::Slow;
-pub use syntax::{StepText, Words};
+pub use syntax::{StepText, StringOrList};
 
 use crate::Wait;
 use syntax::{VERBS, Verb};

@@ -3,12 +3,12 @@
 use camino::Utf8PathBuf;
 
 use super::action::{
-    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, Object, ObjectWait, Removal, Run, Surroundings,
-    Waited, standard_path,
+    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, Object, ObjectWait, ProgramOptions, Removal, Run,
+    WaitTarget, standard_path,
 };
 use super::saved::saved;
 use super::slow::{Slow, number_and_unit};
-use super::syntax::{StepText, Words};
+use super::syntax::{StepText, StringOrList};
 use crate::{Wait, is_name};
 
 /// Maximum size of a script.
@@ -76,7 +76,7 @@ impl Action {
 }
 
 impl Slow {
-    fn read(nics: &Words, text: &StepText) -> Result<Self, String> {
+    fn read(nics: &StringOrList, text: &StepText) -> Result<Self, String> {
         let (delay, loss, rate) = (text.delay.map(Wait::get), text.loss.clone(), text.rate.clone());
         if nics.0.is_empty() || (delay.is_none() && loss.is_none() && rate.is_none()) {
             return Err("`slow` needs a NIC, and `delay`, `loss` or `rate` beside it".to_owned());
@@ -97,14 +97,14 @@ impl Slow {
     }
 }
 
-fn paths(verb: &str, words: &Words) -> Result<Vec<Utf8PathBuf>, String> {
-    if words.0.is_empty() || words.0.iter().any(String::is_empty) {
+fn paths(verb: &str, list: &StringOrList) -> Result<Vec<Utf8PathBuf>, String> {
+    if list.0.is_empty() || list.0.iter().any(String::is_empty) {
         return Err(format!("`{verb}` names no file"));
     }
-    Ok(words.0.iter().map(Utf8PathBuf::from).collect())
+    Ok(list.0.iter().map(Utf8PathBuf::from).collect())
 }
 
-fn read_wait(what: &str, text: &StepText) -> Result<Waited, String> {
+fn read_wait(what: &str, text: &StepText) -> Result<WaitTarget, String> {
     let hold = text.hold.map(Wait::get);
     if what == "cluster" {
         let stray = [
@@ -115,7 +115,7 @@ fn read_wait(what: &str, text: &StepText) -> Result<Waited, String> {
         ];
         return match stray.iter().find(|(_, is_set)| *is_set) {
             Some((option, _)) => Err(format!("`{option}` does not go with `wait: cluster`, which looks at all of it")),
-            None => Ok(Waited::Cluster),
+            None => Ok(WaitTarget::Cluster),
         };
     }
     let object = Object::read(what, text.namespace.clone())?;
@@ -131,16 +131,17 @@ fn read_wait(what: &str, text: &StepText) -> Result<Waited, String> {
         None => return Err("`wait` needs `for` beside it: Present, Absent, Ready, Available, Complete …".to_owned()),
     };
     check_possible(&object.resource, &condition)?;
-    Ok(Waited::Object(ObjectWait { object, selector, condition, hold }))
+    Ok(WaitTarget::Object(ObjectWait { object, selector, condition, hold }))
 }
 
 /// Rejects a condition that objects of this kind never have: the step would wait until its deadline.
 fn check_possible(resource: &str, condition: &Condition) -> Result<(), String> {
     let Condition::Status { kind, .. } = condition else { return Ok(()) };
     let word = resource.strip_suffix(".apps").unwrap_or(resource);
-    let is_meant =
-        |words: &str, never: &str| words.split(' ').any(|one| one == word) && never.eq_ignore_ascii_case(kind);
-    match IMPOSSIBLE_CONDITIONS.iter().find(|(words, never, _)| is_meant(words, never)) {
+    let is_meant = |conditions: &str, never: &str| {
+        conditions.split(' ').any(|one| one == word) && never.eq_ignore_ascii_case(kind)
+    };
+    match IMPOSSIBLE_CONDITIONS.iter().find(|(conditions, never, _)| is_meant(conditions, never)) {
         Some((_, never, meant)) => {
             Err(format!("`{resource}` never has the condition {never}, expected `for: {meant}`"))
         }
@@ -261,13 +262,13 @@ fn run(text: &str, step: &StepText) -> Result<Run, String> {
         expect,
         timeout: step.timeout.map(Wait::get),
         hold: step.hold.map(Wait::get),
-        surroundings: surroundings(step)?,
+        program_options: program_options(step)?,
     })
 }
 
 fn host(command: &str, step: &StepText) -> Result<Host, String> {
     let command = script("host", command)?;
-    Ok(Host { command, expect: expected(step)?, junit: step.junit.clone(), surroundings: surroundings(step)? })
+    Ok(Host { command, expect: expected(step)?, junit: step.junit.clone(), program_options: program_options(step)? })
 }
 
 fn expected(step: &StepText) -> Result<ExpectedOutput, String> {
@@ -280,20 +281,20 @@ fn expected(step: &StepText) -> Result<ExpectedOutput, String> {
     }
 }
 
-fn surroundings(step: &StepText) -> Result<Surroundings, String> {
-    let mut surroundings = Surroundings { save_as: step.save_as.clone(), ..Surroundings::default() };
-    for word in step.environment.iter().flat_map(|words| &words.0) {
+fn program_options(step: &StepText) -> Result<ProgramOptions, String> {
+    let mut program_options = ProgramOptions { save_as: step.save_as.clone(), ..ProgramOptions::default() };
+    for word in step.environment.iter().flat_map(|list| &list.0) {
         match word.split_once('=') {
-            Some((name, value)) => surroundings.variables.push((name.to_owned(), value.to_owned())),
-            None => surroundings.secrets.push(word.clone()),
+            Some((name, value)) => program_options.variables.push((name.to_owned(), value.to_owned())),
+            None => program_options.secrets.push(word.clone()),
         }
     }
-    for name in surroundings.variables.iter().map(|(name, _)| name).chain(&surroundings.secrets) {
+    for name in program_options.variables.iter().map(|(name, _)| name).chain(&program_options.secrets) {
         variable(name)?;
     }
-    surroundings.save_as.as_deref().map_or(Ok(()), check_save_as)?;
-    surroundings.artifacts = step.artifacts.clone().unwrap_or_default().0;
-    Ok(surroundings)
+    program_options.save_as.as_deref().map_or(Ok(()), check_save_as)?;
+    program_options.artifacts = step.artifacts.clone().unwrap_or_default().0;
+    Ok(program_options)
 }
 
 pub(super) fn variable(name: &str) -> Result<(), String> {
@@ -361,7 +362,7 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
     })
 }
 
-fn removal(what: &Words, text: &StepText) -> Result<Removal, String> {
+fn removal(what: &StringOrList, text: &StepText) -> Result<Removal, String> {
     let is_file =
         |word: &String| [".yaml", ".yml", ".json"].iter().any(|end| word.ends_with(end)) || word.ends_with('/');
     match what.0.as_slice() {

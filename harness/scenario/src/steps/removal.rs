@@ -1,7 +1,7 @@
 //! Resolves a `delete` argument that could be either an object or a folder of manifests: `deploy/app`.
 
 use camino::{Utf8Path, Utf8PathBuf};
-use text::yaml::is_slip;
+use text::yaml::is_typo;
 
 use super::Step;
 use super::action::{Action, Removal};
@@ -23,7 +23,7 @@ const KINDS: &str = "apiservice certificatesigningrequest cj clusterrole cluster
 /// Returns a message if the argument is neither an object nor a manifest.
 pub(super) fn disambiguate(step: &mut Step, applied: &[Utf8PathBuf], folder: Option<&Utf8Path>) -> Result<(), String> {
     let (Action::Delete(removal), Some([word]), Some(folder)) =
-        (&step.action, step.text.delete.as_ref().map(|words| words.0.as_slice()), folder)
+        (&step.action, step.text.delete.as_ref().map(|items| items.0.as_slice()), folder)
     else {
         return Ok(());
     };
@@ -52,8 +52,8 @@ fn is_built_in_kind(resource: &str) -> bool {
 
 /// Whether a name without a group is a built-in kind, possibly with a typo: `deploymnt`.
 #[must_use]
-pub fn resembles_own_kind(word: &str) -> bool {
-    let is_like = |word: &str| KINDS.split(' ').any(|kind| word == kind || is_slip(word, kind));
+pub fn resembles_built_in_kind(word: &str) -> bool {
+    let is_like = |word: &str| KINDS.split(' ').any(|kind| word == kind || is_typo(word, kind));
     is_like(word) || word.strip_suffix('s').is_some_and(is_like)
 }
 
@@ -64,10 +64,10 @@ mod tests {
     #[test]
     fn typos_in_built_in_kinds_are_recognized() {
         for word in ["deployment", "deployments", "deploymnt", "deplyoments", "po"] {
-            assert!(resembles_own_kind(word), "{word}");
+            assert!(resembles_built_in_kind(word), "{word}");
         }
         for word in ["certificate", "certificates", "widget", "issuers"] {
-            assert!(!resembles_own_kind(word), "{word}");
+            assert!(!resembles_built_in_kind(word), "{word}");
         }
     }
 }

@@ -59,7 +59,7 @@ impl Step {
             rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_'))
         };
         let is_set = [format!("{name}="), format!("for {name} in"), format!("read {name}"), format!("read -r {name}")];
-        let needs_saved = !is_set.iter().any(|words| script.contains(words.as_str()));
+        let needs_saved = !is_set.iter().any(|pattern| script.contains(pattern.as_str()));
         self.variables().any(|used| used == name) || (needs_saved && script.split('$').skip(1).any(is_name))
     }
 
@@ -114,7 +114,7 @@ mod tests {
             let mut step: Step = serde_json::from_str(step).unwrap();
             assert_eq!(step.variable(), Some("A"));
             let checked = step.fill_in(value, &members);
-            checked.map(|()| (members.meant(&step).join(" "), step.action.object().map(ToString::to_string)))
+            checked.map(|()| (members.targets(&step).join(" "), step.action.object().map(ToString::to_string)))
         };
         let on = |names: &str| Ok((names.to_owned(), None));
         let (run, restart) = (r#"{"run": "true", "on": "$A"}"#, r#"{"k3s": "restart", "on": "$A"}"#);

@@ -29,10 +29,10 @@ pub struct StepText {
     pub run: Option<String>,
     /// Apply manifests: files or folders, in the scenario's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub apply: Option<Words>,
+    pub apply: Option<StringOrList>,
     /// Delete the objects in manifests, or one object (`pod/web`), and wait until they are gone.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub delete: Option<Words>,
+    pub delete: Option<StringOrList>,
     /// Run a program on the host, with `KUBECONFIG` and access to the nodes in its environment.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<String>,
@@ -44,16 +44,16 @@ pub struct StepText {
     pub files: Option<Vec<NodeFile>>,
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub images: Option<Words>,
+    pub images: Option<StringOrList>,
     /// Reboot a node, or switch it off and on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeAction>,
     /// Unplug a NIC while the steps under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub unplug: Option<Words>,
+    pub unplug: Option<StringOrList>,
     /// Add delay, packet loss or a rate limit to what a node sends on a NIC, while the steps under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub slow: Option<Words>,
+    pub slow: Option<StringOrList>,
     /// Run the steps of another file.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
@@ -62,7 +62,7 @@ pub struct StepText {
     /// The target nodes: names, `all` of the cluster, `servers`, `agents`, `helpers`, or `$NAME` for names that a step
     /// has saved.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub on: Option<Words>,
+    pub on: Option<StringOrList>,
     /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value
     /// of a field (`{.status.phase}=Running`).
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
@@ -90,14 +90,14 @@ pub struct StepText {
     pub save_as: Option<String>,
     /// Environment variables: `NAME=value`, or just `NAME` to pass through the host's value, which is never shown.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub environment: Option<Words>,
+    pub environment: Option<StringOrList>,
     /// The JUnit report that the program writes. Its test cases appear in every report of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub junit: Option<Utf8PathBuf>,
     /// Files to keep in the run's folder; `*` matches any part of a name.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub artifacts: Option<Words>,
+    pub artifacts: Option<StringOrList>,
     /// Flags of k3s, as in its `config.yaml`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config: Option<K3sConfig>,
@@ -246,9 +246,9 @@ impl StepText {
 
 /// A string, or a list of strings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Words(pub Vec<String>);
+pub struct StringOrList(pub Vec<String>);
 
-impl Serialize for Words {
+impl Serialize for StringOrList {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0.as_slice() {
             [one] => serializer.serialize_str(one),
@@ -257,27 +257,27 @@ impl Serialize for Words {
     }
 }
 
-impl<'de> Deserialize<'de> for Words {
+impl<'de> Deserialize<'de> for StringOrList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct OneOrMany;
 
         impl<'de> Visitor<'de> for OneOrMany {
-            type Value = Words;
+            type Value = StringOrList;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
                 f.write_str("a text or a list of them")
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Words, E> {
-                Ok(Words(vec![text.to_owned()]))
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<StringOrList, E> {
+                Ok(StringOrList(vec![text.to_owned()]))
             }
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Words, A::Error> {
-                let mut words = Vec::new();
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<StringOrList, A::Error> {
+                let mut items = Vec::new();
                 while let Some(word) = list.next_element()? {
-                    words.push(word);
+                    items.push(word);
                 }
-                Ok(Words(words))
+                Ok(StringOrList(items))
             }
         }
 
@@ -285,8 +285,9 @@ impl<'de> Deserialize<'de> for Words {
     }
 }
 
-impl schemars::JsonSchema for Words {
+impl schemars::JsonSchema for StringOrList {
     fn schema_name() -> std::borrow::Cow<'static, str> {
+        // The name in the published schemas.
         "Words".into()
     }
 

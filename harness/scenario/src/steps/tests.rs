@@ -168,14 +168,14 @@ fn steps_round_trip_through_serde() {
     let written = serde_json::to_string(&read).unwrap();
     assert_eq!(serde_json::from_str::<Vec<Step>>(&written).unwrap(), read);
     let Action::Run(run) = &read[0].action else { panic!("another action") };
-    assert_eq!(run.surroundings.secrets, ["SECRET"]);
-    assert_eq!(run.surroundings.variables, [("C".to_owned(), "d".to_owned())]);
+    assert_eq!(run.program_options.secrets, ["SECRET"]);
+    assert_eq!(run.program_options.variables, [("C".to_owned(), "d".to_owned())]);
     assert_eq!(read[0].on, OnNodes::Agents);
 }
 
 fn condition(text: &str) -> Condition {
     let steps = steps(&format!("- {{wait: pod/a, for: {text:?}}}")).unwrap();
-    let Action::Wait(Waited::Object(wait)) = &steps[0].action else { panic!("another action") };
+    let Action::Wait(WaitTarget::Object(wait)) = &steps[0].action else { panic!("another action") };
     wait.condition.clone()
 }
 
@@ -189,7 +189,7 @@ fn conditions_are_read_as_kubectl_writes_them() {
 
 #[test]
 fn equivalent_node_ready_conditions_are_recognized() {
-    let is_of_ready_nodes = |text: &str| condition(text).is_of_ready_nodes();
+    let implies_ready_node = |text: &str| condition(text).implies_ready_node();
     for ready in [
         "Ready",
         "Ready=True",
@@ -197,7 +197,7 @@ fn equivalent_node_ready_conditions_are_recognized() {
         "{.status.conditions[?(@.type=='Ready' && @.status=='True')]}",
         "{.status.conditions[-1:].status}=True",
     ] {
-        assert!(is_of_ready_nodes(ready), "{ready}");
+        assert!(implies_ready_node(ready), "{ready}");
     }
     for other in [
         "Ready=False",
@@ -208,6 +208,6 @@ fn equivalent_node_ready_conditions_are_recognized() {
         "{.status.conditions[*].status}=True",
         "{.metadata.labels.zone}=a",
     ] {
-        assert!(!is_of_ready_nodes(other), "{other}");
+        assert!(!implies_ready_node(other), "{other}");
     }
 }

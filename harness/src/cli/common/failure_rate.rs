@@ -130,13 +130,13 @@ mod tests {
 
     #[test]
     fn a_step_at_fault_is_reported_with_its_own_message() {
-        let told = |blame: &str| {
-            let told = try_of(&run(blame)).unwrap();
-            assert_eq!(told.k3s.as_deref(), Some("k"));
-            (told.mode, told.words)
+        let mode_and_message = |blame: &str| {
+            let one_try = try_of(&run(blame)).unwrap();
+            assert_eq!(one_try.k3s.as_deref(), Some("k"));
+            (one_try.mode, one_try.words)
         };
-        assert_eq!(told("product"), (None, "the app said no".to_owned()));
-        assert_eq!(told("environment"), (Some("FM-1".to_owned()), "FM-1 etcd loses quorum".to_owned()));
+        assert_eq!(mode_and_message("product"), (None, "the app said no".to_owned()));
+        assert_eq!(mode_and_message("environment"), (Some("FM-1".to_owned()), "FM-1 etcd loses quorum".to_owned()));
     }
 
     #[test]
@@ -152,8 +152,8 @@ mod tests {
         let of =
             |ends: &[End]| conclude_from_tries("smoke", ends.iter().map(|end| one(*end)), SeverityLimits::default());
         assert!(of(&[End::Failed]).is_none());
-        let told = of(&[End::Failed, End::Passed, End::Failed, End::SetAside]).unwrap();
-        insta::assert_snapshot!(told.render(), @r"
+        let rate = of(&[End::Failed, End::Passed, End::Failed, End::SetAside]).unwrap();
+        insta::assert_snapshot!(rate.render(), @r"
         smoke: flaky: 2 of 3 runs failed; the true rate is 9.4 to 99 %, with a confidence of 95 %
           k3s: k3s v1
           severity: high

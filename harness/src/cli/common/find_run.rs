@@ -56,7 +56,7 @@ impl NamedRun {
     }
 
     /// Returns the run's entry in the history, or reads the run folder if the history has no such run.
-    pub(in crate::cli) fn listed(&self, global: &Global) -> Result<(Listed, Option<Episode>), CommandError> {
+    pub(in crate::cli) fn history_entry(&self, global: &Global) -> Result<(Listed, Option<Episode>), CommandError> {
         let run = history::read_run(&self.folder).map_err(|error| failed("reading the run", &error))?;
         let runs = global.folders()?.state.join("runs");
         if !runs.join(&run.id).is_dir() {

@@ -62,7 +62,7 @@ pub(in crate::cli) struct RunEnd {
 impl LiveRun {
     /// Starts reporting events and handling signals. From here on, an interrupted run gets a verdict. Also returns the
     /// lab's folders.
-    pub(in crate::cli) fn set(
+    pub(in crate::cli) fn start(
         args: &Args,
         run_setup: RunSetup,
         supervisor: Supervisor,
@@ -132,7 +132,7 @@ impl LiveRun {
 
     /// Executes the plan and judges the result.
     pub(in crate::cli) async fn form(&self, args: &Args, plan: Plan, job: Job, dirs: LabDirs) -> RunEnd {
-        let policy = AdmissionPolicy { wait_max: args.patience.wait_for_host, ..AdmissionPolicy::default() };
+        let policy = AdmissionPolicy { wait_max: args.host_wait.wait_for_host, ..AdmissionPolicy::default() };
         let lab = LabSetup {
             classifier: self.classifier.clone().with_slowdown(plan.host.slowdown),
             plan,
@@ -158,16 +158,16 @@ impl LiveRun {
             let report = self.judge(ended);
             if self.guard.interrupted() {
                 // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
-                self.record.keep_json("verdict.json", &report);
+                self.record.write_json_detached("verdict.json", &report);
             }
-            args.keep().afterwards(report.passed, self.guard.interrupted())
+            args.keep().lab_fate(report.passed, self.guard.interrupted())
         };
         let (ended, kept_lab) = formation::run(inputs, wanted).await;
         RunEnd { report: self.judge(&ended), error: None, kept_lab, is_frozen: ended.is_frozen }
     }
 
     /// Ends a run that has no plan.
-    pub(in crate::cli) async fn give_up(&self, error: CommandError, dirs: LabDirs) -> RunEnd {
+    pub(in crate::cli) async fn abort(&self, error: CommandError, dirs: LabDirs) -> RunEnd {
         self.supervisor.shutdown(Duration::from_secs(1)).await;
         let abandoned: Vec<String> = formation::remove(dirs).await.err().into_iter().collect();
         for folder in &abandoned {

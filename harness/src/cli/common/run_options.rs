@@ -38,7 +38,7 @@ pub(in crate::cli) struct Subject {
 
 /// How long a run waits for other labs.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub(in crate::cli) struct Patience {
+pub(in crate::cli) struct HostWait {
     /// How long to wait for other labs to end if this machine lacks the capacity for another: 10m, 90s, 0s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::duration, env = "HARNESS_WAIT_FOR_HOST")]
     pub(in crate::cli) wait_for_host: Duration,
@@ -84,7 +84,7 @@ impl Subject {
 
     /// Applies these options to the scenario. Returns the k3s source, and warnings about settings that this k3s may not
     /// use.
-    pub(in crate::cli) fn lay_over(&self, loaded: &mut Loaded) -> Result<(K3sSource, Vec<String>), CommandError> {
+    pub(in crate::cli) fn apply_to(&self, loaded: &mut Loaded) -> Result<(K3sSource, Vec<String>), CommandError> {
         let scenario = &mut loaded.scenario;
         learn_scenario(scenario);
         let source = self.k3s.clone().unwrap_or_else(|| scenario.k3s.clone());

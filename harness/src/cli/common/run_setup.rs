@@ -102,7 +102,7 @@ impl RunSetup {
     }
 
     /// Like [`RunSetup::prepare`], but aborts on a signal or if the state folder does not respond in time.
-    pub(in crate::cli) async fn lay_unless_stopped(
+    pub(in crate::cli) async fn prepare_unless_stopped(
         subject: RunSubject,
         supervisor: &Supervisor,
         folders: &Folders,

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use camino::Utf8Path;
-use notify::{Collector, Patience};
+use notify::{Collector, RetryConfig};
 use record::blocking::blocking;
 use record::error::chain_of;
 use report::{TraceContext, otlp};
@@ -60,7 +60,7 @@ async fn export_trace(run_dir: &Utf8Path) -> Result<(), String> {
     let folder = run_dir.to_owned();
     let run = blocking(move || report::read(&folder, 0, redactor())).await;
     let traces = otlp(&[run.map_err(|error| chain_of(&error).join(": "))?], &context);
-    let patience = Patience {
+    let retry_config = RetryConfig {
         answer_timeout: Duration::from_secs(3),
         retry_after_max: Duration::from_secs(2),
         policy: Policy::Exponential {
@@ -70,5 +70,5 @@ async fn export_trace(run_dir: &Utf8Path) -> Result<(), String> {
             max_attempts: 3,
         },
     };
-    collector.send(&traces, &patience).await.map_err(|error| chain_of(&error).join(": "))
+    collector.send(&traces, &retry_config).await.map_err(|error| chain_of(&error).join(": "))
 }

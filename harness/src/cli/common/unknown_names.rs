@@ -110,7 +110,8 @@ pub(in crate::cli) fn check_quarantine(project: &config::Project) {
             continue;
         };
         let place: [Segment; 3] = ["quarantine".into(), index.into(), "mode".into()];
-        let error = project.wrong(&place, format!("there is no failure mode `{mode}`, so this entry excuses nothing"));
+        let error =
+            project.error_at(&place, format!("there is no failure mode `{mode}`, so this entry excuses nothing"));
         tracing::warn!("{}", error.did_you_mean(mode, mode_ids.iter().map(String::as_str)));
     }
 }

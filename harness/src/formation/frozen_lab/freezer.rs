@@ -9,7 +9,7 @@ use images::store::Image;
 use images::{ClusterName, NewCluster, Store};
 use lab::{Lab, OwnedTools};
 use plan::{Phase, Plan};
-use record::blocking::{aside, blocking};
+use record::blocking::{blocking, run_cancellable};
 use record::error::chain_of;
 use record::failure::Failure;
 use text::{human_ms, millis};
@@ -153,7 +153,7 @@ impl Freezer {
             k3s: self.plan.k3s.clone(),
             image: self.image.id.clone(),
         };
-        let replaced = aside(move || async move { place.replace(&name, &files).await });
+        let replaced = run_cancellable(move || async move { place.replace(&name, &files).await });
         match timeout(limit, replaced).await {
             Ok(replaced) => replaced.map_err(|error| chain_of(&error).join(": ")),
             Err(_) => Err(format!("{}, or another process still reads what was frozen before", frozen_files::TOO_SLOW)),

@@ -48,7 +48,7 @@ pub(in crate::formation) async fn prepare(cx: &Context, guest: &Guest) -> Result
         return Err(failure.because(format!("{MARK_PATH} is not as it was frozen")).on(node));
     }
     if !output.success() {
-        let how = output.how();
+        let how = output.describe_exit();
         cx.sink.warn(format!("{node} may draw the random numbers of other runs with this cluster: reseeding {how}"));
     }
     // The clock is set only now: it cannot be measured well in a busy guest.

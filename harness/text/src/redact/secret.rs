@@ -159,8 +159,8 @@ pub(super) fn public_forms() -> impl Iterator<Item = Vec<u8>> {
 fn base64_within(value: &[u8], lead: usize, encode: impl Fn(&[u8]) -> String) -> [Vec<u8>; 2] {
     let padded = [&[0; 2][..lead.min(2)], value].concat();
     let encoded = encode(&padded).into_bytes();
-    let (first, whole) = ([0, 2, 3][lead.min(2)], padded.len() * 8 / 6);
-    [encoded[first.min(whole)..whole].to_vec(), encoded[first.min(whole)..].to_vec()]
+    let (first, complete) = ([0, 2, 3][lead.min(2)], padded.len() * 8 / 6);
+    [encoded[first.min(complete)..complete].to_vec(), encoded[first.min(complete)..].to_vec()]
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl Merged<'_> {
 
 /// Parses a word that is a boolean in YAML 1.1, which Kubernetes and k3s use, but a string in YAML 1.2.
 #[must_use]
-pub fn truth(word: &str) -> Option<bool> {
+pub fn parse_yaml11_bool(word: &str) -> Option<bool> {
     match word {
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),
         "n" | "N" | "no" | "No" | "NO" | "off" | "Off" | "OFF" => Some(false),
@@ -89,7 +89,10 @@ impl<'de> Visitor<'de> for Merged<'_> {
             return self.visit_str(text);
         }
         self.consume_budget(text.len())?;
-        Ok(truth(text).map(Value::from).or_else(|| number(text).map(Value::from)).unwrap_or_else(|| text.into()))
+        Ok(parse_yaml11_bool(text)
+            .map(Value::from)
+            .or_else(|| number(text).map(Value::from))
+            .unwrap_or_else(|| text.into()))
     }
 
     fn visit_unit<E: Error>(self) -> Result<Value, E> {

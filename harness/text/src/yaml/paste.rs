@@ -26,7 +26,7 @@ pub fn fault(text: &str, file: &str) -> Option<YamlError> {
 
 /// Names a character in `text` that only looks like a space, whether it is raw or escaped.
 #[must_use]
-pub fn odd_blank(text: &str) -> Option<String> {
+pub fn space_lookalike(text: &str) -> Option<String> {
     let is_there = |blank: char| text.contains(blank) || text.contains(&blank.escape_unicode().to_string());
     BLANKS.iter().find(|(blank, _)| is_there(*blank)).map(|(blank, name)| named(*blank, name))
 }

@@ -29,7 +29,7 @@ fn what_fails_now_and_then_of_its_own_is_suggested_as_yaml_that_reads() {
     "##);
     let project = Project::parse(yaml, "harness.yaml".into()).unwrap();
     let entries = &project.config().quarantine;
-    assert_eq!((entries[0].what().as_str(), entries[0].owner.as_str()), ("smoke (FM-1)", "anna: the first"));
+    assert_eq!((entries[0].label().as_str(), entries[0].owner.as_str()), ("smoke (FM-1)", "anna: the first"));
     assert_eq!(suggest(&points(), entries), [], "what is in quarantine is not suggested again");
     let unowned = Project::parse(suggestions_yaml(&found, None, None, day), "harness.yaml".into()).unwrap_err();
     assert!(unowned.to_string().contains("`owner` is empty"), "{unowned}");

@@ -56,11 +56,11 @@ pub(crate) fn without_margin<'a>(mut text: impl Read + 'a) -> Box<dyn Read + 'a>
     if !is_plain {
         start.drain(..mark_bytes);
     }
-    let whole = Cursor::new(start).chain(DeferredError(failed)).chain(text);
+    let rejoined = Cursor::new(start).chain(DeferredError(failed)).chain(text);
     if is_plain {
-        return Box::new(whole);
+        return Box::new(rejoined);
     }
-    let text = BufReader::new(whole);
+    let text = BufReader::new(rejoined);
     Box::new(WithoutMargin {
         text,
         margin,

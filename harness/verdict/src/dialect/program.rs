@@ -8,7 +8,7 @@ use crate::line::Level;
 
 /// The metadata in a program's own line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Own {
+pub struct LineMetadata {
     /// The program, if the format of the line identifies it.
     pub kind: Option<SourceKind>,
     /// The level.
@@ -23,7 +23,7 @@ pub struct Own {
 
 /// Reads a program's line.
 #[must_use]
-pub fn read(message: &[u8], year: i16) -> Own {
+pub fn read(message: &[u8], year: i16) -> LineMetadata {
     match message.first() {
         Some(b'{') => zap(message),
         Some(b't' | b'l') => logrus(message).unwrap_or_else(|| named(message)),
@@ -69,16 +69,22 @@ fn json_value<'a>(line: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
     Some(&value[..end])
 }
 
-fn zap(message: &[u8]) -> Own {
-    let Some(level) = json_value(message, b"\"level\":\"") else { return Own::default() };
+fn zap(message: &[u8]) -> LineMetadata {
+    let Some(level) = json_value(message, b"\"level\":\"") else { return LineMetadata::default() };
     let stamp = json_value(message, b"\"ts\":\"").and_then(time::full);
     let at = stamp.and_then(|s| s.at);
     // RKE2 and others print zap too; etcd's lines carry the caller.
     let kind = message.windows(10).take(512).any(|w| w == b"\"caller\":\"").then_some(SourceKind::Etcd);
-    Own { kind, level: Level::from_word(level), at, has_year: at.is_some(), zone_s: stamp.and_then(|s| s.zone_s) }
+    LineMetadata {
+        kind,
+        level: Level::from_word(level),
+        at,
+        has_year: at.is_some(),
+        zone_s: stamp.and_then(|s| s.zone_s),
+    }
 }
 
-fn logrus(message: &[u8]) -> Option<Own> {
+fn logrus(message: &[u8]) -> Option<LineMetadata> {
     let (stamp, rest) = if let Some(rest) = message.strip_prefix(b"time=") {
         let rest = rest.strip_prefix(b"\"").unwrap_or(rest);
         let stamp = time::full(rest)?;
@@ -91,7 +97,7 @@ fn logrus(message: &[u8]) -> Option<Own> {
     let end = level.iter().position(|b| !b.is_ascii_alphabetic()).unwrap_or(level.len());
     let at = stamp.and_then(|s| s.at);
     let zone_s = stamp.and_then(|s| s.zone_s);
-    Some(Own {
+    Some(LineMetadata {
         kind: Some(SourceKind::K3s),
         level: Level::from_word(&level[..end]),
         at,
@@ -101,17 +107,17 @@ fn logrus(message: &[u8]) -> Option<Own> {
 }
 
 /// `FATA[0000] …`, logrus on a terminal.
-fn terminal(message: &[u8]) -> Option<Own> {
+fn terminal(message: &[u8]) -> Option<LineMetadata> {
     let word = message.get(..4)?;
     let level = Level::from_word(word)?;
-    (message.get(4) == Some(&b'[') && word.iter().all(u8::is_ascii_uppercase)).then_some(Own {
+    (message.get(4) == Some(&b'[') && word.iter().all(u8::is_ascii_uppercase)).then_some(LineMetadata {
         kind: Some(SourceKind::K3s),
         level: Some(level),
-        ..Own::default()
+        ..LineMetadata::default()
     })
 }
 
-fn klog(message: &[u8], year: i16) -> Option<Own> {
+fn klog(message: &[u8], year: i16) -> Option<LineMetadata> {
     let level = match message.first()? {
         b'I' => Level::Info,
         b'W' => Level::Warning,
@@ -120,11 +126,11 @@ fn klog(message: &[u8], year: i16) -> Option<Own> {
         _ => return None,
     };
     let stamp = time::klog(&message[1..], year)?;
-    Some(Own { kind: Some(SourceKind::Klog), level: Some(level), at: stamp.at, ..Own::default() })
+    Some(LineMetadata { kind: Some(SourceKind::Klog), level: Some(level), at: stamp.at, ..LineMetadata::default() })
 }
 
 /// `2026-11-21 02:10:46.665123 W | raft: …`
-fn etcd_plain(message: &[u8]) -> Option<Own> {
+fn etcd_plain(message: &[u8]) -> Option<LineMetadata> {
     let stamp = time::full(message)?;
     let level = match stamp.rest.get(..5)? {
         b" D | " => Level::Debug,
@@ -132,17 +138,30 @@ fn etcd_plain(message: &[u8]) -> Option<Own> {
         b" W | " => Level::Warning,
         b" E | " => Level::Error,
         b" C | " => Level::Fatal,
-        _ => return Some(Own { at: stamp.at, has_year: true, zone_s: stamp.zone_s, ..Own::default() }),
+        _ => {
+            return Some(LineMetadata {
+                at: stamp.at,
+                has_year: true,
+                zone_s: stamp.zone_s,
+                ..LineMetadata::default()
+            });
+        }
     };
-    Some(Own { kind: Some(SourceKind::Etcd), level: Some(level), at: stamp.at, has_year: true, zone_s: stamp.zone_s })
+    Some(LineMetadata {
+        kind: Some(SourceKind::Etcd),
+        level: Some(level),
+        at: stamp.at,
+        has_year: true,
+        zone_s: stamp.zone_s,
+    })
 }
 
 /// `raft2026/11/21 02:10:47 INFO: …`
-fn etcd_raft(message: &[u8]) -> Option<Own> {
+fn etcd_raft(message: &[u8]) -> Option<LineMetadata> {
     let stamp = time::full(message.strip_prefix(b"raft")?)?;
     let word = stamp.rest.trim_ascii_start();
     let end = word.iter().position(|&b| b == b':')?;
-    Some(Own {
+    Some(LineMetadata {
         kind: Some(SourceKind::Etcd),
         level: Level::from_word(&word[..end]),
         at: stamp.at,
@@ -152,7 +171,7 @@ fn etcd_raft(message: &[u8]) -> Option<Own> {
 }
 
 /// Lines that begin with the program's name.
-fn named(message: &[u8]) -> Own {
+fn named(message: &[u8]) -> LineMetadata {
     let kind = if message.starts_with(b"qemu-system-") || message.starts_with(b"qemu-kvm") {
         Some(SourceKind::Qemu)
     } else if message.starts_with(b"curl: (") {
@@ -164,7 +183,7 @@ fn named(message: &[u8]) -> Own {
         let end = message.iter().take(80).position(|&b| b == b' ').unwrap_or(0);
         message[..end].ends_with(b".service:").then_some(SourceKind::Systemd)
     };
-    Own { kind, ..Own::default() }
+    LineMetadata { kind, ..LineMetadata::default() }
 }
 
 #[cfg(test)]

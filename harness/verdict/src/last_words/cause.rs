@@ -59,7 +59,7 @@ const ADVICE: [&str; 10] = [
 
 /// How likely a line is to name the cause; 0 for one that cannot.
 fn score(line: &LoggedLine) -> u32 {
-    let has = |words: &[&str]| words.iter().any(|word| line.text.contains(word));
+    let has = |phrases: &[&str]| phrases.iter().any(|word| line.text.contains(word));
     let base: u32 = match line.weight {
         Weight::Fatal => 40,
         // The errors of a cluster's components are many, and most are temporary.
@@ -115,7 +115,7 @@ const GENERIC_TIMEOUTS: [&str; 3] =
 /// Whether an error names a specific cause. Messages such as `timed out waiting for the condition` end many different
 /// failures.
 pub(super) fn explains(text: &str) -> bool {
-    !is_bare_wait(text) && !CONSEQUENCES.iter().chain(&GENERIC_TIMEOUTS).any(|words| text.contains(words))
+    !is_bare_wait(text) && !CONSEQUENCES.iter().chain(&GENERIC_TIMEOUTS).any(|phrase| text.contains(phrase))
 }
 
 fn is_bare_wait(text: &str) -> bool {

@@ -97,7 +97,7 @@ impl LogOrigins {
 /// The origins that a line reveals.
 pub(super) fn of(line: &Line<'_>, text: &str) -> LogOrigins {
     let unit = line.unit.as_deref().unwrap_or_default();
-    let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
+    let has = |phrases: &[&str]| phrases.iter().any(|word| text.contains(word));
     let agent = unit.contains("k3s-agent")
         || unit.contains("rke2-agent")
         || has(&["agent configuration", "k3s agent", "failed to get CA certs"]);

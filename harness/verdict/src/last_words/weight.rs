@@ -203,7 +203,7 @@ pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
         return Weight::Plain;
     }
     let generic = trimmed == "FAIL"
-        || GENERIC.iter().any(|words| trimmed.contains(words)) && trimmed.len() < 200
+        || GENERIC.iter().any(|phrase| trimmed.contains(phrase)) && trimmed.len() < 200
         || COUNTS.iter().any(|start| trimmed.starts_with(start))
         || counts_failures(trimmed)
         // The final line of a failed harness run.
@@ -220,7 +220,7 @@ pub(super) fn weigh(line: &Line<'_>, text: &str) -> Weight {
         || trimmed.contains("' panicked at ")
         || trimmed.contains("core dumped")
         || trimmed.contains("Kernel panic");
-    if generic || (REPORTS.iter().any(|words| trimmed.contains(words)) && trimmed.len() < 200) {
+    if generic || (REPORTS.iter().any(|phrase| trimmed.contains(phrase)) && trimmed.len() < 200) {
         return Weight::Generic;
     }
     if fatal {
@@ -286,7 +286,7 @@ fn counts_failures(text: &str) -> bool {
 
 /// Whether a line ends with `exit status 1` or similar, with no reason after it.
 fn is_status(text: &str) -> bool {
-    let of = |words: &str| text.rfind(words).map(|at| &text[at + words.len()..]);
+    let of = |phrase: &str| text.rfind(phrase).map(|at| &text[at + phrase.len()..]);
     let rest = of("exit status ").or_else(|| of("exit code "));
     rest.is_some_and(|rest| rest.len() < 8 && !rest.contains(": ") && text.len() < 200)
 }
@@ -311,8 +311,8 @@ fn ansible_recap(text: &str) -> Option<bool> {
 /// `RuntimeError: no lease`, the last line of what Python and others print.
 fn is_exception(text: &str) -> bool {
     let name = text.split(':').next().unwrap_or_default();
-    let of_words = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '$'));
-    of_words && name.len() < text.len() && (name.ends_with("Error") || name.ends_with("Exception"))
+    let is_identifier = name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '$'));
+    is_identifier && name.len() < text.len() && (name.ends_with("Error") || name.ends_with("Exception"))
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub(super) fn is_outweighed_by_own_result(all: &Classifier, context: &Context, f
     };
     let supports_mode = |error: &String| {
         let text = error.to_ascii_lowercase();
-        TIMEOUT_PHRASES.iter().any(|words| text.contains(words)) || is_sign(error)
+        TIMEOUT_PHRASES.iter().any(|phrase| text.contains(phrase)) || is_sign(error)
     };
     context.answered
         && is_caused_by_starved_host(mode)

@@ -142,7 +142,7 @@ fn is_excused_by_job(all: &Classifier, log: usize, (first, last): (Moment, Momen
 /// Whether a shared sign of failure was seen that neither a deliberate stop nor a later recovery or success excuses.
 pub(super) fn has_unexplained_failure(all: &Classifier) -> bool {
     failure_signs(all).any(|sign| {
-        all.tally.everywhere(sign).any(|(node, seen)| {
+        all.tally.counted_by_node(sign).any(|(node, seen)| {
             let (first, last) = (&seen.first, &seen.last);
             let is_overridden = first.log == last.log && is_excused_by_job(all, last.log, (first.moment, last.moment));
             !is_overridden && !rules::excused(&all.compiled, &all.tally, node, sign)
@@ -156,7 +156,7 @@ pub(super) fn failure_signs(all: &Classifier) -> impl Iterator<Item = usize> + '
         let sign = &all.compiled.signs[s];
         all.compiled.modes[sign.mode].kind == Kind::Shared
             && matches!(sign.sign.meaning, Meaning::Fatal | Meaning::FatalUnlessRecovered)
-            && all.tally.everywhere(s).next().is_some()
+            && all.tally.counted_by_node(s).next().is_some()
     })
 }
 
@@ -320,7 +320,7 @@ fn evidence(all: &Classifier, candidate: &Candidate<'_>, best: &RuleMatch) -> Ve
             let is_listed = |on: usize, lines: &Lines<'_>| {
                 lines.entries.iter().any(|(_, node, sample)| *node == on && pattern.is_match(sample.text.as_bytes()))
             };
-            for (node, seen) in all.tally.everywhere(sign) {
+            for (node, seen) in all.tally.counted_by_node(sign) {
                 if !is_listed(node, &lines) {
                     lines.add(sign, node, &seen.first);
                 }
@@ -348,7 +348,7 @@ fn consequences(
     }
     for sign in failure_signs(all) {
         let name = &all.compiled.signs[sign].sign.name;
-        for (node, seen) in all.tally.everywhere(sign) {
+        for (node, seen) in all.tally.counted_by_node(sign) {
             let on = all.tally.node_name(node);
             let is_in_evidence = evidence.iter().any(|l| {
                 l.node.as_deref() == on
@@ -383,7 +383,7 @@ fn sentence(text: &str) -> String {
 fn remedy(all: &Classifier, context: &Context, mode: &Mode, host_was_idle: bool) -> Vec<String> {
     let seen = |name: &str| {
         let sign = all.compiled.signs.iter().position(|sign| sign.sign.name == name);
-        sign.is_some_and(|sign| all.tally.everywhere(sign).next().is_some())
+        sign.is_some_and(|sign| all.tally.counted_by_node(sign).next().is_some())
     };
     let other = Some(&mode.remedy_host_idle).filter(|idle| host_was_idle && !idle.is_empty());
     let other = other.or_else(|| mode.remedy_if.iter().find(|one| seen(&one.sign)).map(|one| &one.remedy));

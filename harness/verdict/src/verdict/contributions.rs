@@ -37,7 +37,8 @@ fn expired_timeouts(all: &Classifier, context: &Context) -> Option<Contribution>
     let lengthened = context.host.as_ref().and_then(|host| host.timeouts_factor).is_some_and(|factor| factor > 1);
     let mut hit: Vec<String> = Vec::new();
     for (index, sign) in all.compiled.signs.iter().enumerate() {
-        let Some(one) = sign.sign.time_out.as_ref().filter(|_| all.tally.everywhere(index).next().is_some()) else {
+        let Some(one) = sign.sign.time_out.as_ref().filter(|_| all.tally.counted_by_node(index).next().is_some())
+        else {
             continue;
         };
         let note = match (one.fixed, lengthened) {
@@ -73,9 +74,9 @@ fn contributing_sign(
 ) -> Option<Contribution> {
     let compiled = &all.compiled.signs[sign];
     let mode = &all.compiled.modes[compiled.mode];
-    let (_, seen) = all.tally.everywhere(sign).next()?;
-    let count: u64 = all.tally.everywhere(sign).map(|(_, s)| s.count).sum();
-    let times = all.tally.everywhere(sign).filter_map(|(_, s)| s.longest.as_ref());
+    let (_, seen) = all.tally.counted_by_node(sign).next()?;
+    let count: u64 = all.tally.counted_by_node(sign).map(|(_, s)| s.count).sum();
+    let times = all.tally.counted_by_node(sign).filter_map(|(_, s)| s.longest.as_ref());
     let longest = times.map(|took| took.seconds).reduce(f64::max);
     let figure = |name: &str| -> Option<f64> {
         let captures = compiled.pattern.captures(seen.first.text.as_bytes())?;

@@ -7,7 +7,7 @@ use crate::last_words;
 use crate::log_outcome::{EndingLine, Summary};
 use crate::moment::Moment;
 use crate::rules;
-use crate::sign_counts::{Sample, Seen};
+use crate::sign_counts::{Sample, Sightings};
 use crate::verdict::build::{empty, failure_signs, has_unexplained_failure};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{
@@ -82,10 +82,10 @@ fn pass_holds(all: &Classifier, word: EndingLine) -> bool {
     }
     let bad =
         |sign: &usize| matches!(all.compiled.signs[*sign].sign.meaning, Meaning::Fatal | Meaning::FatalUnlessRecovered);
-    let later = |seen: &Seen| seen.moments().any(|m| m.is_later_than(word.moment));
+    let later = |seen: &Sightings| seen.moments().any(|m| m.is_later_than(word.moment));
     !(0..all.compiled.signs.len()).filter(bad).any(|sign| {
         all.tally
-            .everywhere(sign)
+            .counted_by_node(sign)
             .any(|(node, seen)| later(seen) && !rules::excused(&all.compiled, &all.tally, node, sign))
     })
 }
@@ -93,8 +93,8 @@ fn pass_holds(all: &Classifier, word: EndingLine) -> bool {
 fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
     let first = ends.failed.iter().max_by_key(|word| rank(all, **word));
     let origin = first.and_then(|word| sample_of(all, *word)).map(|sample| sample.origin.clone());
-    let words = last_words(all, origin.as_deref());
-    let plain_message = all.last_words.of(origin.as_deref()).and_then(|words| words.headline.as_ref());
+    let tail = last_words(all, origin.as_deref());
+    let plain_message = all.last_words.of(origin.as_deref()).and_then(|tail| tail.headline.as_ref());
     let sampled = || first.and_then(|word| sample_of(all, *word)).map(|sample| &sample.text);
     let plain_message =
         plain_message.map(|line| &line.text).or_else(sampled).map(|text| crate::render::plain_message(text));
@@ -116,8 +116,8 @@ fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
         reason: reason(all, ends),
         evidence: evidence(all, &ends.failed, true),
         contributing: contributions(all, context, None),
-        remedy: remedy(all, ends, words.as_ref()),
-        last_words: words,
+        remedy: remedy(all, ends, tail.as_ref()),
+        last_words: tail,
         ..empty(context)
     }
 }
@@ -142,24 +142,24 @@ const TRANSIENT_PHRASES: [&str; 13] = [
 const REPEATS_MIN: u64 = 3;
 
 /// The remedies for an unexplained failure. A rerun is only suggested if the failure may be transient.
-fn remedy(all: &Classifier, ends: &Summary, words: Option<&LastWords>) -> Vec<String> {
+fn remedy(all: &Classifier, ends: &Summary, tail: Option<&LastWords>) -> Vec<String> {
     let scope = |word: &EndingLine| all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
-    let cause = words.and_then(|words| Some((words, words.headline.as_ref()?)));
+    let cause = tail.and_then(|tail| Some((tail, tail.headline.as_ref()?)));
     let is_persistent =
         ends.failed.iter().any(|word| matches!(scope(word), Some(EndingScope::Unit | EndingScope::State)))
             || cause.is_some_and(|(_, cause)| cause.count >= REPEATS_MIN);
     let is_transient = cause.is_none_or(|(_, cause)| TRANSIENT_PHRASES.iter().any(|word| cause.text.contains(word)));
-    let of_test = words.is_some_and(|words| words.running.is_some());
+    let of_test = tail.is_some_and(|tail| tail.running.is_some());
     let mut remedy = Vec::new();
     match cause {
         _ if !is_persistent && (is_transient || of_test) => remedy.push(RUN_AGAIN.to_owned()),
-        Some((words, cause)) => {
+        Some((tail, cause)) => {
             let why = if is_persistent {
                 "what it names does not pass by itself, another start ends the same way"
             } else {
                 "it is the best clue to the cause"
             };
-            remedy.push(format!("begin with line {} of {}: {why}", cause.line, words.origin));
+            remedy.push(format!("begin with line {} of {}: {why}", cause.line, tail.origin));
         }
         None => {}
     }
@@ -257,9 +257,9 @@ fn nothing_recognised(all: &Classifier, context: &Context) -> Verdict {
 
 /// The lines of the endings, the signs of failure and the symptoms, in that order and each line once. With `fatal`, endings
 /// and signs of failure are mixed in the order of reading.
-fn evidence(all: &Classifier, words: &[EndingLine], fatal: bool) -> Vec<EvidenceLine> {
+fn evidence(all: &Classifier, endings: &[EndingLine], fatal: bool) -> Vec<EvidenceLine> {
     let mut found: Vec<(u8, Moment, EvidenceLine)> = Vec::new();
-    for word in words {
+    for word in endings {
         if let Some(sample) = sample_of(all, *word) {
             found.push((0, sample.moment, all.evidence_line(word.sign, word.node, sample)));
         }
@@ -270,7 +270,7 @@ fn evidence(all: &Classifier, words: &[EndingLine], fatal: bool) -> Vec<Evidence
             Meaning::Symptom => 2,
             _ => continue,
         };
-        for (node, seen) in all.tally.everywhere(sign) {
+        for (node, seen) in all.tally.counted_by_node(sign) {
             found.push((rank, seen.first.moment, all.evidence_line(sign, node, &seen.first)));
         }
     }
@@ -287,7 +287,7 @@ fn evidence(all: &Classifier, words: &[EndingLine], fatal: bool) -> Vec<Evidence
 }
 
 fn last_words(all: &Classifier, origin: Option<&str>) -> Option<LastWords> {
-    let words = all.last_words.of(origin)?;
+    let tail = all.last_words.of(origin)?;
     let line = |logged: &last_words::LoggedLine| LastLine {
         line: logged.line,
         node: logged.node.clone(),
@@ -295,11 +295,11 @@ fn last_words(all: &Classifier, origin: Option<&str>) -> Option<LastWords> {
         count: logged.count,
     };
     Some(LastWords {
-        origin: words.origin.clone(),
-        step: words.step.clone(),
-        running: words.running.clone(),
-        headline: words.headline.as_ref().map(line),
-        lines: words.lines.iter().map(line).collect(),
+        origin: tail.origin.clone(),
+        step: tail.step.clone(),
+        running: tail.running.clone(),
+        headline: tail.headline.as_ref().map(line),
+        lines: tail.lines.iter().map(line).collect(),
         missing: all.last_words.origins.missing(),
     })
 }

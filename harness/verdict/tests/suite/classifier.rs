@@ -91,14 +91,14 @@ fn program_cannot_impersonate_systemd() {
     let verdict = run.failed();
     assert_eq!((id(&verdict), &verdict.look_alike), (None, &None), "{verdict:#?}");
     assert!(verdict.evidence.is_empty(), "{verdict:#?}");
-    let mut said = Run::new();
-    said.classifier.observe(&Evidence::new(
+    let mut reported = Run::new();
+    reported.classifier.observe(&Evidence::new(
         Some("server-1"),
         Source::journal_of(SourceKind::Systemd),
-        Some(said.at(0)),
+        Some(reported.at(0)),
         format!("systemd[1]: {}", lies[1]),
     ));
-    let restarted = said.failed();
+    let restarted = reported.failed();
     assert!(restarted != verdict, "what systemd says itself counts: {restarted:#?}");
     let mut reader = verdict::line::LineReader::new();
     let mut kind = |line: String| reader.read(line.as_bytes()).kind;
@@ -226,7 +226,7 @@ fn much_earlier_failure_is_not_a_consequence() {
 /// A kernel that restarts detaches its disks first, and logs an error for each program that still reads them.
 #[test]
 fn a_disk_is_failing_unless_all_its_errors_came_with_the_restart() {
-    let said = |seconds: &[i64]| {
+    let mode_for = |seconds: &[i64]| {
         let mut run = Run::new();
         for &second in seconds {
             run.log(
@@ -238,8 +238,8 @@ fn a_disk_is_failing_unless_all_its_errors_came_with_the_restart() {
         run.log(300, "server-1", "reboot: Restarting system");
         run.failed().look_alike.map(|known| known.id)
     };
-    assert_eq!(said(&[299, 300]), None);
-    assert_eq!(said(&[20, 299, 300]).as_deref(), Some("DISK-FAILING"));
+    assert_eq!(mode_for(&[299, 300]), None);
+    assert_eq!(mode_for(&[20, 299, 300]).as_deref(), Some("DISK-FAILING"));
 }
 
 #[test]

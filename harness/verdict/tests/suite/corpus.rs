@@ -19,9 +19,13 @@ fn every_log_gets_its_answer_and_shows_the_cause() {
     for log in logs {
         let verdict = log.diagnose(&catalogue);
         let got = answer(&verdict);
-        if !log.answers.contains(&got) || log.words.as_ref().is_some_and(|words| !logs::read(&verdict).contains(words))
+        if !log.answers.contains(&got)
+            || log.expected_text.as_ref().is_some_and(|expected| !logs::read(&verdict).contains(expected))
         {
-            wrong.push(format!("{}: want {:?} and {:?}, got {got}\n{verdict}", log.name, log.answers, log.words));
+            wrong.push(format!(
+                "{}: want {:?} and {:?}, got {got}\n{verdict}",
+                log.name, log.answers, log.expected_text
+            ));
         }
     }
     assert!(wrong.is_empty(), "{} are wrong\n{}", wrong.len(), wrong.join("\n"));

@@ -225,10 +225,10 @@ fn failed_step_is_shown_although_the_log_continues() {
         log.push_str(&format!("2026-11-21T02:41:00.0000003Z copying file number {n} of the logs of the nodes\n"));
     }
     let verdict = diagnose(&catalogue, "job.txt", log.as_bytes());
-    let words = verdict.last_words.clone().unwrap();
-    assert_eq!(words.step.as_deref(), Some("./lab.sh up"), "{verdict}");
+    let tail = verdict.last_words.clone().unwrap();
+    assert_eq!(tail.step.as_deref(), Some("./lab.sh up"), "{verdict}");
     assert!(verdict.headline().contains("no answer from the switch"), "{verdict}");
-    assert_eq!(words.lines.last().unwrap().line, 3);
+    assert_eq!(tail.lines.last().unwrap().line, 3);
 }
 
 #[test]

@@ -32,8 +32,8 @@ fn every_fixture_gets_its_id_and_its_text() {
 fn a_log_through_grep_gets_the_same_verdict() {
     let catalogue = logs::catalogue();
     // Wrapped lines are not rejoined if they have a grep prefix.
-    let is_whole = |path: &PathBuf| path.is_file() && !path.to_string_lossy().contains("wrapped-by");
-    let logs = fs::read_dir(folder("fixtures")).unwrap().map(|e| e.unwrap().path()).filter(is_whole);
+    let is_unwrapped = |path: &PathBuf| path.is_file() && !path.to_string_lossy().contains("wrapped-by");
+    let logs = fs::read_dir(folder("fixtures")).unwrap().map(|e| e.unwrap().path()).filter(is_unwrapped);
     let mut wrong = Vec::new();
     for log in logs {
         let text = fs::read(&log).unwrap();

@@ -30,7 +30,7 @@ pub(crate) struct Log {
     /// Ids, `unknown` (failed, and not in the catalogue), `healthy` or `nothing`.
     pub(crate) answers: Vec<String>,
     /// Words that the output has to show.
-    pub(crate) words: Option<String>,
+    pub(crate) expected_text: Option<String>,
     /// Its files, with their names: one for most.
     pub(crate) files: Vec<(String, Vec<u8>)>,
 }
@@ -78,7 +78,7 @@ pub(crate) fn read(verdict: &Verdict) -> String {
     rows.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
-fn words(field: &str) -> Option<String> {
+fn expected_text(field: &str) -> Option<String> {
     (field != "-").then(|| field.to_owned())
 }
 
@@ -95,7 +95,12 @@ pub(crate) fn in_files() -> Vec<Log> {
         .map(|row| {
             let fields: Vec<&str> = row.splitn(3, " | ").collect();
             let [path, wanted, shown] = fields[..] else { panic!("{row}") };
-            Log { name: path.to_owned(), answers: answers(wanted), words: words(shown), files: file(path) }
+            Log {
+                name: path.to_owned(),
+                answers: answers(wanted),
+                expected_text: expected_text(shown),
+                files: file(path),
+            }
         })
         .collect();
     for path in entries(&folder("kinds")).iter().flat_map(|kind| entries(kind)) {
@@ -105,7 +110,7 @@ pub(crate) fn in_files() -> Vec<Log> {
         }
         assert!(name.contains("/healthy"), "answers.txt does not name {name}");
         let files = file(&name);
-        logs.push(Log { name, answers: answers("healthy, nothing"), words: None, files });
+        logs.push(Log { name, answers: answers("healthy, nothing"), expected_text: None, files });
     }
     logs
 }
@@ -143,7 +148,7 @@ pub(crate) fn strangers() -> Vec<Log> {
             logs.push(Log {
                 name: name.to_owned(),
                 answers: answers(wanted),
-                words: words(shown),
+                expected_text: expected_text(shown),
                 files: vec![("job.log".to_owned(), text.into_bytes())],
             });
         }
@@ -167,7 +172,7 @@ pub(crate) fn fixtures() -> Vec<Log> {
                 "look" | "unknown" => String::new(),
                 mode => format!("FM-{}", mode.trim_start_matches("fm")),
             };
-            Log { name, answers: answers(&wanted), words: None, files }
+            Log { name, answers: answers(&wanted), expected_text: None, files }
         })
         .collect()
 }

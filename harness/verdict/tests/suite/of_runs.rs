@@ -60,7 +60,7 @@ fn slow_host_is_reported_before_its_effects() {
     assert!(starved.summary.starts_with("This host is too slow for 2 k3s servers: "), "{}", starved.summary);
     assert!(starved.reason.contains("CPU pressure 97 %"), "{}", starved.reason);
     assert!(starved.remedy[0].contains("a faster host") && starved.remedy[1].contains("timing: scaled"), "{starved}");
-    let hit = |verdict: &Verdict, words: &str| verdict.contributing.iter().any(|c| c.text.contains(words));
+    let hit = |verdict: &Verdict, phrase: &str| verdict.contributing.iter().any(|c| c.text.contains(phrase));
     assert!(hit(&starved, "time-outs of its own: 5 s without a word from etcd's leader, 10 s for"), "{starved}");
     // Longer timeouts are not suggested if the run already had them, and a host with spare CPU is not blamed.
     let scaled = run.classifier.conclude(&context(97.0, 8));

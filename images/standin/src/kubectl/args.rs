@@ -40,7 +40,7 @@ pub(crate) struct Request {
     pub(crate) field_selector: Option<String>,
     pub(crate) files: Vec<String>,
     /// Kinds and names, as given.
-    pub(crate) words: Vec<String>,
+    pub(crate) operands: Vec<String>,
     pub(crate) all: bool,
     pub(crate) ignore_not_found: bool,
     pub(crate) wait: bool,
@@ -64,7 +64,7 @@ pub(crate) fn parse(args: &[String]) -> Result<Request, KubectlError> {
         selector: None,
         field_selector: None,
         files: Vec::new(),
-        words: Vec::new(),
+        operands: Vec::new(),
         all: false,
         ignore_not_found: false,
         wait: true,
@@ -98,19 +98,19 @@ pub(crate) fn parse(args: &[String]) -> Result<Request, KubectlError> {
             "--timeout" => request.timeout = Some(go_duration(&value()?).ok_or(KubectlError::Usage)?),
             "--for" => condition = Some(read_condition(&value()?).ok_or(KubectlError::Usage)?),
             _ if name.starts_with('-') && name != "-" => return Err(KubectlError::Usage),
-            _ => request.words.push(arg.clone()),
+            _ => request.operands.push(arg.clone()),
         }
     }
-    if request.words.is_empty() {
+    if request.operands.is_empty() {
         return Err(KubectlError::Usage);
     }
-    let verb = request.words.remove(0);
+    let verb = request.operands.remove(0);
     request.verb = match (verb.as_str(), raw, condition) {
-        ("get", Some(path), None) if path.starts_with('/') && request.words.is_empty() => Verb::Raw(path),
-        ("get", None, None) if !request.words.is_empty() => Verb::Get,
-        ("apply", None, None) if !request.files.is_empty() && request.words.is_empty() => Verb::Apply,
-        ("delete", None, None) if request.files.is_empty() != request.words.is_empty() => Verb::Delete,
-        ("wait", None, Some(condition)) if !request.words.is_empty() => Verb::Wait(condition),
+        ("get", Some(path), None) if path.starts_with('/') && request.operands.is_empty() => Verb::Raw(path),
+        ("get", None, None) if !request.operands.is_empty() => Verb::Get,
+        ("apply", None, None) if !request.files.is_empty() && request.operands.is_empty() => Verb::Apply,
+        ("delete", None, None) if request.files.is_empty() != request.operands.is_empty() => Verb::Delete,
+        ("wait", None, Some(condition)) if !request.operands.is_empty() => Verb::Wait(condition),
         _ => return Err(KubectlError::Usage),
     };
     let output = request.output.as_str();
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(parsed("get --raw=/version").unwrap().verb, Verb::Raw("/version".into()));
         let get = parsed("-n demo get deploy/app -l a=b -o jsonpath={.spec.replicas}").unwrap();
         assert_eq!(
-            (get.namespace.as_deref(), get.words.as_slice()),
+            (get.namespace.as_deref(), get.operands.as_slice()),
             (Some("demo"), ["deploy/app".to_owned()].as_slice())
         );
         assert_eq!(parsed("apply -f - --server-side").unwrap().files, ["-"]);

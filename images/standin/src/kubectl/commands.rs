@@ -23,16 +23,16 @@ struct Selection {
 }
 
 /// Reads `TYPE[,TYPE] NAME...` or `TYPE/NAME...`.
-async fn wanted(server: &Server, words: &[String]) -> Result<Vec<Selection>, KubectlError> {
+async fn wanted(server: &Server, operands: &[String]) -> Result<Vec<Selection>, KubectlError> {
     let mut wanted: Vec<Selection> = Vec::new();
-    if words.iter().any(|word| word.contains('/')) {
-        for word in words {
+    if operands.iter().any(|word| word.contains('/')) {
+        for word in operands {
             let (kind, name) = word.split_once('/').ok_or(KubectlError::Usage)?;
             wanted.push(Selection { kind: server.kind(kind).await?, names: vec![name.to_owned()] });
         }
         return Ok(wanted);
     }
-    let (kinds, names) = words.split_first().ok_or(KubectlError::Usage)?;
+    let (kinds, names) = operands.split_first().ok_or(KubectlError::Usage)?;
     for kind in kinds.split(',') {
         wanted.push(Selection { kind: server.kind(kind).await?, names: names.to_vec() });
     }
@@ -78,31 +78,31 @@ async fn find(server: &Server, request: &Request, wanted: &Selection) -> Result<
 
 /// Prints the objects of a kind as a table.
 async fn print_table(server: &Server, request: &Request, wanted: &Selection) -> Result<(), KubectlError> {
-    let mut whole: Option<Value> = None;
+    let mut merged: Option<Value> = None;
     for path in paths(server, request, wanted) {
         let mut table = match server.table(&path).await {
             Err(error) if error.is_not_found() && request.ignore_not_found => continue,
             table => table?,
         };
-        match whole.as_mut().and_then(|whole| whole["rows"].as_array_mut()) {
+        match merged.as_mut().and_then(|merged| merged["rows"].as_array_mut()) {
             Some(rows) => rows.append(table["rows"].as_array_mut().unwrap_or(&mut Vec::new())),
-            None => whole = Some(table),
+            None => merged = Some(table),
         }
     }
-    let Some(whole) = whole else { return Ok(()) };
+    let Some(merged) = merged else { return Ok(()) };
     let namespaced = wanted.kind.namespaced;
-    if whole["rows"].as_array().is_none_or(Vec::is_empty) {
+    if merged["rows"].as_array().is_none_or(Vec::is_empty) {
         let all = request.all_namespaces || !namespaced;
         let place = if all { String::new() } else { format!(" in {} namespace", server.namespace) };
         logfmt::raw_line(&format!("No resources found{place}."));
     } else {
-        crate::print(&print::table(&whole, request.output == "wide", request.all_namespaces && namespaced));
+        crate::print(&print::table(&merged, request.output == "wide", request.all_namespaces && namespaced));
     }
     Ok(())
 }
 
 pub(super) async fn get(server: &Server, request: &Request) -> Result<(), KubectlError> {
-    let all = wanted(server, &request.words).await?;
+    let all = wanted(server, &request.operands).await?;
     let single = matches!(all.as_slice(), [one] if one.names.len() == 1);
     let mut objects = Vec::new();
     for one in &all {
@@ -116,18 +116,18 @@ pub(super) async fn get(server: &Server, request: &Request) -> Result<(), Kubect
         }
         objects.extend(found);
     }
-    let whole = match objects.as_slice() {
+    let document = match objects.as_slice() {
         [one] if single => one.clone(),
         // A single missing object with `--ignore-not-found` gives no output, not an empty list.
         [] if single => return Ok(()),
         _ => json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": objects}),
     };
     match request.output.as_str() {
-        "json" => crate::print(&format!("{whole:#}\n")),
-        "yaml" => crate::print(&crate::yaml::text(&whole)),
+        "json" => crate::print(&format!("{document:#}\n")),
+        "yaml" => crate::print(&crate::yaml::text(&document)),
         output => {
             if let Some(template) = output.strip_prefix("jsonpath=") {
-                let text = jsonpath::render(template, &whole);
+                let text = jsonpath::render(template, &document);
                 crate::print(&text.ok_or_else(|| KubectlError::Template(template.to_owned()))?);
             }
         }
@@ -205,8 +205,8 @@ pub(super) async fn delete(server: &Server, request: &Request) -> Result<(), Kub
             targets.push((kind, object_fields::name(&object).to_owned(), path));
         }
     }
-    if !request.words.is_empty() {
-        for one in wanted(server, &request.words).await? {
+    if !request.operands.is_empty() {
+        for one in wanted(server, &request.operands).await? {
             if one.names.is_empty() && !request.all && request.selector.is_none() {
                 return Err(KubectlError::Usage);
             }
@@ -300,7 +300,7 @@ pub(super) async fn wait(server: &Server, request: &Request, condition: &Conditi
         jsonpath::render(path, &Value::Null).ok_or_else(|| KubectlError::Template(path.clone()))?;
     }
     let deadline = Some(Instant::now() + request.timeout.unwrap_or(WAIT_TIMEOUT));
-    for one in wanted(server, &request.words).await? {
+    for one in wanted(server, &request.operands).await? {
         let mut names = one.names.clone();
         if names.is_empty() {
             names = find(server, request, &one).await?.iter().map(|o| object_fields::name(o).to_owned()).collect();

@@ -88,13 +88,13 @@ async fn snapshot_restores_the_data_and_servers_join_again() {
     let map = |name: &str| json!({"metadata": {"name": name}, "data": {"from": "before"}});
     assert_eq!(second.api().post(CONFIG_MAPS, &map("kept")).await.0, 201);
 
-    let (code, said) = first.run(&["etcd-snapshot", "save", "--name", "mine"]);
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = first.run(&["etcd-snapshot", "save", "--name", "mine"]);
+    assert_eq!(code, 0, "{output}");
     let snapshots: Vec<_> = fs::read_dir(first.server("db/snapshots")).unwrap().map(|e| e.unwrap().path()).collect();
     let [snapshot] = snapshots.as_slice() else { panic!("{snapshots:?}") };
     let name = snapshot.file_name().unwrap().to_str().unwrap().to_owned();
     let time = name.strip_prefix("mine-node-1-").unwrap();
-    assert!(time.parse::<u64>().is_ok() && said.contains(&format!("Snapshot {name} saved.")), "{said}");
+    assert!(time.parse::<u64>().is_ok() && output.contains(&format!("Snapshot {name} saved.")), "{output}");
     assert!(first.run(&["etcd-snapshot", "ls"]).1.contains(&name));
 
     assert_eq!(first.api().post(CONFIG_MAPS, &map("lost")).await.0, 201);
@@ -159,8 +159,8 @@ async fn rotated_certificates_are_new_and_their_authority_is_not() {
     let files = ["client-admin.crt", "etcd/server-client.crt", "server-ca.crt", "client-ca.key"];
     let read = |node: &Node| files.map(|file| fs::read_to_string(node.server("tls").join(file)).unwrap_or_default());
     let before = read(&node);
-    let (code, said) = node.run(&["certificate", "rotate"]);
-    assert!(code == 0 && said.contains("Successfully backed up certificates to "), "{said}");
+    let (code, output) = node.run(&["certificate", "rotate"]);
+    assert!(code == 0 && output.contains("Successfully backed up certificates to "), "{output}");
     node.start("server", &["--cluster-init"]);
     node.wait_ready();
     let after = read(&node);
@@ -200,6 +200,6 @@ async fn a_node_shows_the_version_of_the_program_that_runs() {
     let wrong = node.path("wrong");
     copy_of_version("v1.30.0+k3s1", &wrong);
     node.program = wrong;
-    let (code, said) = node.run(&["--version"]);
-    assert!(code == 1 && said.contains("expected vN.N.N-standin"), "{said}");
+    let (code, output) = node.run(&["--version"]);
+    assert!(code == 1 && output.contains("expected vN.N.N-standin"), "{output}");
 }

@@ -12,9 +12,9 @@ fn agents_join_with_bootstrap_tokens_until_they_expire() {
     first.start("server", &["--cluster-init"]);
     first.wait_ready();
     let create = |ttl: &str| {
-        let (code, said) = first.run(&["token", "create", "--ttl", ttl, "--description", "for a test"]);
-        assert_eq!(code, 0, "{said}");
-        said.trim().to_owned()
+        let (code, output) = first.run(&["token", "create", "--ttl", ttl, "--description", "for a test"]);
+        assert_eq!(code, 0, "{output}");
+        output.trim().to_owned()
     };
     let (for_ever, short) = (create("0"), create("1s"));
     let url = first.url();
@@ -43,8 +43,8 @@ fn server_restarts_with_a_rotated_token() {
     let mut first = Node::new(17, 1);
     first.start("server", &["--cluster-init"]);
     first.wait_ready();
-    let (code, said) = first.run(&["token", "rotate", "--new-token", "another"]);
-    assert_eq!(code, 0, "{said}");
+    let (code, output) = first.run(&["token", "rotate", "--new-token", "another"]);
+    assert_eq!(code, 0, "{output}");
     assert_eq!(first.stop().code(), Some(0));
     first.start("server", &["--cluster-init", "--token", "another"]);
     first.wait_ready();

@@ -44,7 +44,7 @@ async fn another_user_makes_a_lab_wait_and_never_fail() {
     assert!(matches!(&warnings[..], [one] if one.contains("taken by lab theirs of user")), "{warnings:?}");
     // This user's own labs do make the run fail.
     let error = mine.admit(claim("another", 4, 100), policy, || HOST, |_| ()).await.unwrap_err();
-    assert!(matches!(error, LedgerError::InTheWay { .. }), "{error}");
+    assert!(matches!(error, LedgerError::TimedOut { .. }), "{error}");
 }
 
 #[tokio::test]
