@@ -425,9 +425,8 @@ fn remove(path: &Utf8Path) -> Result<(), LedgerError> {
     }
 }
 
-/// The memory used by the children of each process: the sum of their `VmRSS` (proc_pid_status(5)), by parent. QEMU is a
-/// direct child of its harness and shares a guest's memory with no other process, so this is how much of its claimed
-/// memory a lab uses.
+/// The memory used by the children of each process: the sum of their [`private_kib`], by parent. QEMU is a direct child
+/// of its harness, so this is how much of its claimed memory a lab uses.
 fn rss_mib_by_parent() -> BTreeMap<u32, u64> {
     let mut kib_by_parent: BTreeMap<u32, u64> = BTreeMap::new();
     let processes = fs::read_dir("/proc").into_iter().flatten().filter_map(Result::ok);
@@ -437,13 +436,20 @@ fn rss_mib_by_parent() -> BTreeMap<u32, u64> {
         }
         // The process may have exited meanwhile.
         let Ok(status) = fs::read_to_string(process.path().join("status")) else { continue };
-        let field = |name: &str| -> Option<u64> {
-            status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
-        };
-        let parent = field("PPid:").and_then(|pid| u32::try_from(pid).ok());
-        if let (Some(parent), Some(kib)) = (parent, field("VmRSS:")) {
+        let parent = status_field(&status, "PPid:").and_then(|pid| u32::try_from(pid).ok());
+        if let (Some(parent), Some(kib)) = (parent, private_kib(&status)) {
             *kib_by_parent.entry(parent).or_default() += kib;
         }
     }
     kib_by_parent.into_iter().map(|(parent, kib)| (parent, kib / 1024)).collect()
+}
+
+/// The resident memory of a process without the pages of files (proc_pid_status(5)). Those count as available memory,
+/// and a clone that writes to a page of its frozen RAM needs a new one.
+pub(super) fn private_kib(status: &str) -> Option<u64> {
+    Some(status_field(status, "RssAnon:")? + status_field(status, "RssShmem:")?)
+}
+
+fn status_field(status: &str, name: &str) -> Option<u64> {
+    status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
 }

@@ -490,3 +490,9 @@ async fn memory_use_of_a_lab_is_measured_from_its_children() {
     child.wait().unwrap();
     assert!(used >= 48, "{used}");
 }
+
+#[test]
+fn ram_that_a_clone_shares_is_not_counted_as_used() {
+    let status = "VmRSS:\t 900 kB\nRssAnon:\t 100 kB\nRssFile:\t 780 kB\nRssShmem:\t 20 kB\n";
+    assert_eq!(super::claims::private_kib(status), Some(120));
+}
