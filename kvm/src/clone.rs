@@ -8,11 +8,13 @@
 //! of all others.
 
 use std::fs::{File, OpenOptions};
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::fd::AsRawFd as _;
+use std::sync::Arc;
 
 use camino::Utf8Path;
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use crate::error::Error;
 use crate::process::Supervisor;
@@ -23,10 +25,24 @@ use crate::vm::Vm;
 /// The arguments with which QEMU prints the text for [`supports_clones`].
 pub const CLONES_PROBE: [&str; 2] = ["-object", "memory-backend-file,help"];
 
-/// Whether a QEMU can map a read-only file as RAM, by what it prints for [`CLONES_PROBE`].
+/// Whether guests can be saved for clones here. `help` is what QEMU prints for [`CLONES_PROBE`].
 #[must_use]
 pub fn supports_clones(help: &str) -> bool {
+    // `ulimit -f` also applies to memory files, and SIGXFSZ would kill this process.
+    let files_have_no_limit = getrlimit(Resource::RLIMIT_FSIZE).is_ok_and(|(soft, _)| soft == RLIM_INFINITY);
+    files_have_no_limit && maps_read_only_ram(help)
+}
+
+fn maps_read_only_ram(help: &str) -> bool {
     help.lines().any(|line| line.trim_start().starts_with("rom="))
+}
+
+/// The file that holds a guest's RAM.
+pub(crate) struct RamFile {
+    /// The descriptor that QEMU inherits.
+    pub(crate) handed: File,
+    /// A descriptor for this process, if it is to copy the file later.
+    pub(crate) own: Option<File>,
 }
 
 impl Vm {
@@ -39,16 +55,14 @@ impl Vm {
         let (handed, ram) = files
             .map_err(|error| Error::Memory { vm: spec.name.clone(), what: format!("gets no memory file: {error}") })?;
         let options = ram_options(&spec, &handed, "share=on");
-        let mut vm = Self::launch(spec, sup, options, Some(OwnedFd::from(handed))).await?;
-        vm.ram_file = Some(ram);
-        Ok(vm)
+        Self::launch(spec, sup, options, Some(RamFile { handed, own: Some(ram) })).await
     }
 
-    /// The file that holds the guest's RAM, if the VM was started by [`Vm::start_cloneable`]. Clones need a copy of it from the
-    /// pause in which the devices were saved. Pages that the guest has never touched are holes.
+    /// The file that holds the guest's RAM, if the VM was started by [`Vm::start_cloneable`] and has not exited. Clones need a
+    /// copy of it from the pause in which the devices were saved. Pages that the guest has never touched are holes.
     #[must_use]
-    pub fn ram_file(&self) -> Option<&File> {
-        self.ram_file.as_ref()
+    pub fn ram_file(&self) -> Option<Arc<File>> {
+        self.ram_file.upgrade()
     }
 
     /// As [`Vm::save_memory`], but leaves out the content of [`Vm::ram_file`].
@@ -74,7 +88,10 @@ impl Vm {
         let ram = open_file(ram, OpenOptions::new().read(true)).await?;
         let mut options = ram_options(&spec, &ram, "share=off,readonly=on,rom=off");
         options.extend(INCOMING.map(String::from));
-        Self::launch(spec, sup, options, Some(ram.into())).await?.load(devices, Ram::InOwnFile).await
+        Self::launch(spec, sup, options, Some(RamFile { handed: ram, own: None }))
+            .await?
+            .load(devices, Ram::InOwnFile)
+            .await
     }
 }
 
@@ -101,7 +118,9 @@ mod tests {
     #[test]
     fn a_qemu_supports_clones_if_it_can_map_a_read_only_file_as_ram() {
         let of_7_2 = "memory-backend-file options:\n  readonly=<bool>\n  share=<bool>  - Mark the memory as private\n";
-        assert!(!supports_clones(of_7_2));
-        assert!(supports_clones(&format!("{of_7_2}  rom=<OnOffAuto>  - Whether to create Read Only Memory (ROM)\n")));
+        assert!(!maps_read_only_ram(of_7_2));
+        assert!(maps_read_only_ram(&format!(
+            "{of_7_2}  rom=<OnOffAuto>  - Whether to create Read Only Memory (ROM)\n"
+        )));
     }
 }

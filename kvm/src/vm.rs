@@ -2,8 +2,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::os::fd::OwnedFd;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,6 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::accel::Accel;
+use crate::clone::RamFile;
 use crate::error::Error;
 use crate::process::{CommandSpec, DEFAULT_TAIL_BYTES, ExitInfo, Handed, Process, Sink, Supervisor};
 use crate::qemu_files::{HeldPort, QemuFiles};
@@ -102,8 +102,8 @@ pub struct Vm {
     pub(crate) events: broadcast::Sender<VmEvent>,
     first_events: Mutex<Option<broadcast::Receiver<VmEvent>>>,
     forwarder: JoinHandle<()>,
-    /// See [`Vm::ram_file`].
-    pub(crate) ram_file: Option<File>,
+    /// See [`Vm::ram_file`]. The forwarder owns it, so that its memory is freed when QEMU exits.
+    pub(crate) ram_file: Weak<File>,
 }
 
 impl Vm {
@@ -116,17 +116,20 @@ impl Vm {
         Self::launch(spec, sup, Vec::new(), None).await
     }
 
-    /// As [`Vm::start`], with further options for QEMU. QEMU inherits `ram`, a file that these options may name.
+    /// As [`Vm::start`], with further options for QEMU. `ram` is the file of the guest's RAM, if it is in one.
     pub(crate) async fn launch(
         spec: VmSpec,
         sup: &Supervisor,
         options: Vec<String>,
-        ram: Option<OwnedFd>,
+        ram: Option<RamFile>,
     ) -> Result<Self, Error> {
         spec.validate()?;
         unix::claim(&spec.qmp_socket).await?;
         let QemuFiles { numbers, mut fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?).await?;
-        fds.extend(ram);
+        let (handed_ram, own_ram) = ram.map(|ram| (ram.handed, ram.own)).unzip();
+        fds.extend(handed_ram.map(Into::into));
+        let own_ram = own_ram.flatten().map(Arc::new);
+        let ram_file = own_ram.as_ref().map(Arc::downgrade).unwrap_or_default();
         let mut argv = argv_handed_over(&spec, &numbers).into_iter();
         let program = argv.next().unwrap_or_default();
         let argv = argv.chain(options);
@@ -155,9 +158,10 @@ impl Vm {
             }
         };
         let (events, first_events) = broadcast::channel(EVENT_QUEUE);
-        let forwarder = tokio::spawn(forward(spec.name.clone(), qmp.clone(), process.clone(), events.clone(), ports));
+        let held = (ports, own_ram);
+        let forwarder = tokio::spawn(forward(spec.name.clone(), qmp.clone(), process.clone(), events.clone(), held));
         let first_events = Mutex::new(Some(first_events));
-        let vm = Self { spec, process, qmp, events, first_events, forwarder, ram_file: None };
+        let vm = Self { spec, process, qmp, events, first_events, forwarder, ram_file };
         // The guest's firmware only probes the NICs long after this.
         for nic in vm.spec.nics.iter().filter(|nic| nic.unplugged) {
             vm.execute("set_link", json!({ "name": nic.id, "up": false })).await?;
@@ -311,13 +315,13 @@ async fn died(name: &str, process: &Process) -> VmExit {
     VmExit { name: name.to_owned(), exit, stderr_tail: process.stderr_tail() }
 }
 
-/// Forwards QEMU's events and holds its switch ports until it exits.
+/// Forwards QEMU's events and holds its switch ports and its RAM file until it exits.
 async fn forward(
     name: String,
     qmp: Qmp,
     process: Arc<Process>,
     events: broadcast::Sender<VmEvent>,
-    ports: Vec<HeldPort>,
+    held: (Vec<HeldPort>, Option<Arc<File>>),
 ) {
     let mut from = qmp.events();
     let pass = |received: Result<QmpEvent, broadcast::error::RecvError>| match received {
@@ -356,7 +360,7 @@ async fn forward(
             died(&name, &process).await
         }
     };
-    drop(ports);
+    drop(held);
     let _ = events.send(VmEvent::Exited(exit));
 }
 

@@ -313,3 +313,15 @@ async fn guest_resumes_from_saved_memory_in_another_qemu() {
     let error = Vm::start_with_memory(other, &memory, &sup).await.unwrap_err().to_string();
     assert!(error.contains("Not a migration stream"), "{error}");
 }
+
+#[tokio::test]
+async fn the_ram_file_of_a_cloneable_guest_is_freed_when_qemu_exits() {
+    let (_dir, dir) = temp();
+    let sup = Supervisor::new().unwrap();
+    let vm = Vm::start_cloneable(spec(&dir, &[PRINT_OK, FLOOD]), &sup).await.unwrap();
+    let mut events = vm.events();
+    assert_eq!(vm.ram_file().unwrap().metadata().unwrap().len(), 64 << 20);
+    vm.stop(GRACE).await.unwrap();
+    while !matches!(events.recv().await.unwrap(), VmEvent::Exited(_)) {}
+    assert!(vm.ram_file().is_none());
+}

@@ -153,8 +153,8 @@ async fn save_memory(vm: &Vm, into: &Utf8Path, ram: SavedRam) -> Result<Vec<Stri
     };
     // Devices may write to the RAM until they are saved.
     vm.save_devices(&into.join(devices_of(node))).await.map_err(describe)?;
-    let (from, to) = (file.try_clone(), into.join(ram_of(node)));
-    let copied = blocking(move || images::sparse::copy(&from?, &to)).await;
+    let to = into.join(ram_of(node));
+    let copied = blocking(move || images::sparse::copy(&file, &to)).await;
     copied.map_err(|error| format!("copying the RAM of {node}: {error}"))?;
     Ok(vec![devices_of(node), ram_of(node)])
 }
