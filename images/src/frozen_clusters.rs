@@ -190,20 +190,20 @@ impl NewCluster {
         &self.work.dir
     }
 
-    /// Moves the files into the store under `name`. If the store has that cluster already and it is intact, it is kept instead.
+    /// Moves the files into the store under `name`, in place of a cluster that is there.
     ///
     /// # Errors
-    /// Fails if the files cannot be read or registered.
+    /// Fails if that cluster is in use, or the files cannot be read or registered.
     pub fn register(self, name: &ClusterName, files: &[String]) -> Result<(), Error> {
-        if self.store.cluster(&name.id).is_ok_and(|there| there.is_some()) {
-            return Ok(());
-        }
+        let lease = self.store.dir().join(CLUSTERS).join(&name.id).join(LEASE);
+        let in_use = || Error::io("replace the cluster of", &lease)(std::io::ErrorKind::ResourceBusy.into());
+        let _alone = if lease.exists() { Some(lock::try_exclusive(&lease)?.ok_or_else(in_use)?) } else { None };
         let manifest = self.sealed(name, files)?;
         self.store.replace(CLUSTERS, self.work, &manifest)
     }
 
-    /// As [`NewCluster::register`], but replaces an existing cluster. Waits until that is no longer in use, because
-    /// runs that start from it open its files by name.
+    /// As [`NewCluster::register`], but waits until an existing cluster is no longer in use: runs that start from
+    /// it open its files by name.
     ///
     /// # Errors
     /// As [`NewCluster::register`].

@@ -227,7 +227,7 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
     drop(pump.finish().await);
     // If this lab is frozen again, it keeps its name.
     let freezer = Freezer::new(name, &cx, Some(&(image, store)), tools);
-    let lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer };
+    let lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer, shared_ram: None };
     match started {
         Ok(()) => Ok(lab),
         Err(failure) => {

@@ -167,7 +167,9 @@ pub async fn run(inputs: RunInputs, afterwards: impl FnOnce(&EndedRun) -> LabFat
     );
     let name = frozen_as.unwrap_or_else(|| cx.record.name().to_owned());
     let freezer = Freezer::new(name, &cx, prepared.as_ref().ok(), tools);
-    let started_lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer };
+    let resumed = cx.warm.as_ref().and_then(Warm::frozen);
+    let shared_ram = resumed.filter(|frozen| frozen_files::has_shared_ram(frozen, &cx.plan)).cloned();
+    let started_lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer, shared_ram };
     cx.plan.caveats.extend(cx.warm.as_ref().and_then(Warm::caveat));
     let mut ended = EndedRun {
         failure,

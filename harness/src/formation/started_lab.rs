@@ -7,6 +7,7 @@ use camino::Utf8Path;
 use kvm::Supervisor;
 
 use guest::Guest;
+use images::FrozenCluster;
 use lab::ledger::Ticket;
 use lab::{Lab, LabDirs};
 
@@ -22,6 +23,9 @@ pub struct StartedLab {
     pub(super) ticket: Option<Ticket>,
     /// Can freeze the lab; `None` if the run never got as far as starting VMs.
     pub(super) freezer: Option<Freezer>,
+    /// The frozen cluster whose RAM the VMs share. It stays in the store for as long as this value lives.
+    #[expect(dead_code, reason = "held for its lease")]
+    pub(super) shared_ram: Option<FrozenCluster>,
 }
 
 impl StartedLab {

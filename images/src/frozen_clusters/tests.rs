@@ -40,6 +40,24 @@ async fn freezing_again_stores_the_current_state() {
     assert!(!cluster.path("a.memory").exists());
 }
 
+#[test]
+fn a_cluster_is_replaced_unless_it_is_in_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
+    freeze(&store);
+    let register = || {
+        let place = store.new_cluster(1).unwrap().unwrap();
+        std::fs::write(place.dir().join("a.memory"), "newer").unwrap();
+        place.register(&name(), &["a.memory".to_owned()])
+    };
+    let in_use = store.cluster(&name().id).unwrap().unwrap();
+    assert!(register().is_err());
+    in_use.check().unwrap();
+    drop(in_use);
+    register().unwrap();
+    assert_eq!(store.cluster(&name().id).unwrap().unwrap().text("a.memory").unwrap(), "newer");
+}
+
 fn left_in_tmp(store: &Store) -> usize {
     store.dir().join(TMP).read_dir().unwrap().count()
 }

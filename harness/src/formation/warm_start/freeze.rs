@@ -16,7 +16,9 @@ use text::{human_ms, millis};
 use tokio::time::timeout;
 
 use super::clocks::set_clocks;
-use super::{FIT, Machines, NewMachines, Warm, api, attempt, certificates, resumed_guest, wait_until_due};
+use super::{
+    FIT, Machines, NewMachines, Opened, Warm, api, attempt, certificates, open_checked, resumed_guest, wait_until_due,
+};
 use crate::formation::cluster_access::Access;
 use crate::formation::context::{Context, PhaseResult};
 use crate::formation::frozen_files::{self, SavedRam};
@@ -110,7 +112,8 @@ impl Freeze<'_> {
     async fn reserve(&self, mib_max: u64) -> Result<Option<NewCluster>, String> {
         let is_frozen = || {
             let (store, id) = (self.warm.store.clone(), self.new.name.id.clone());
-            blocking(move || store.cluster(&id).is_ok_and(|there| there.is_some()))
+            // Unusable ones may still be there: they are not removed while another process uses the store.
+            blocking(move || matches!(open_checked(&store, &id), Ok(Some(Opened { outdated: None, .. }))))
         };
         if is_frozen().await {
             return Ok(None);
