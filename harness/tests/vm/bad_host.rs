@@ -142,7 +142,7 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
 #[test]
 #[ignore = "takes a minute: `ci/soak` runs it"]
 fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
-    let bench = Bench::new().with_own_cache();
+    let bench = Bench::with_newest_qemu().with_own_cache();
     bench.write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nsteps: [{{run: k3s kubectl get nodes}}]\n"));
     let small = "mkdir small; mount -t tmpfs -o size=8g tmpfs small; cp -a \"$HARNESS_CACHE_DIR/images\" small; \
                  export HARNESS_CACHE_DIR=$PWD/small";

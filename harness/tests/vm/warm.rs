@@ -22,6 +22,13 @@ fn with_one_server(bench: Bench, steps: &str) -> Bench {
     bench.with_own_cache()
 }
 
+/// Starts a warm run with a ledger of this number. Runs with different ledgers do not wait for each other on a small host.
+fn start_beside(bench: &Bench, ledger: usize) -> Started {
+    let mut command = bench.harness(&WARM);
+    command.env(::lab::ledger::LEDGER_ENV, bench.path().join(format!("ledger-{ledger}")));
+    Started::new(command)
+}
+
 /// The events of a run that has passed.
 struct Passed(Vec<Value>);
 
@@ -119,9 +126,12 @@ fn a_frozen_cluster_is_shared_and_used_only_while_it_is_good() {
     assert!(!Passed::of(Started::new(bench.harness(&WARM))).has_resumed());
     let frozen = bench.frozen("one").unwrap();
     two_runs_share_the_ram(&bench, &frozen);
+    a_clone_is_frozen_as_a_lab(&bench);
 
     let later = Passed::of(ahead(&bench, "+1h"));
     later.assert_resumed_well();
+    let journal = later.record("nodes/server-1/journal.log");
+    assert!(!journal.contains("Starting k3s"), "it has lines from before the freezing: {journal}");
     let leap_s: f64 = later.notes_after("which was ")[0].strip_suffix(" s behind").unwrap().parse().unwrap();
     assert!((3600.0..7200.0).contains(&leap_s), "{leap_s}");
 
@@ -153,7 +163,7 @@ fn a_frozen_cluster_is_shared_and_used_only_while_it_is_good() {
 /// Resumes the cluster twice at once. If QEMU can start clones, both runs have the same pages of the frozen RAM.
 fn two_runs_share_the_ram(bench: &Bench, frozen: &Path) {
     std::fs::remove_file(bench.path().join("go")).unwrap();
-    let mut runs = [(); 2].map(|()| Started::new(bench.harness(&WARM)));
+    let mut runs = [1, 2].map(|ledger| start_beside(bench, ledger));
     runs.iter_mut().for_each(|run| run.wait_for_phase("steps"));
     let qemus = bench.found().into_iter().filter(|(_, line)| line.contains(" -incoming "));
     let shared_kib: Vec<u64> = qemus.map(|(pid, _)| shared_kib(pid, "server-1.ram")).collect();
@@ -163,6 +173,18 @@ fn two_runs_share_the_ram(bench: &Bench, frozen: &Path) {
     assert!(shared_kib.len() == 2 && shared_kib.iter().all(|kib| (*kib > 10_000) == has_clones), "{shared_kib:?}");
     bench.write("go", "");
     runs.into_iter().for_each(|run| drop(Passed::of(run)));
+}
+
+/// A lab is saved with all of its RAM, also if its guest is a clone.
+fn a_clone_is_frozen_as_a_lab(bench: &Bench) {
+    let mut freezing = bench.harness(&WARM);
+    freezing.arg("--keep=frozen");
+    assert!(Passed::of(Started::new(freezing)).has_resumed());
+    let thawed = bench.harness(&["thaw", "--format", "plain"]).output().unwrap();
+    let printed = String::from_utf8_lossy(&thawed.stdout);
+    assert!(thawed.status.success() && !printed.contains("not as planned"), "{thawed:?}");
+    assert!(bench.exec("test -s /run/harness-frozen").status.success());
+    assert!(bench.harness(&["stop"]).status().unwrap().success());
 }
 
 /// How many KiB of a mapped file a process shares with others: see proc_pid_smaps(5).
@@ -198,15 +220,10 @@ steps:
 #[test]
 #[ignore = "takes four minutes: `ci/soak` runs it"]
 fn a_cluster_on_bonds_resumes_twenty_times_in_a_row_and_four_times_at_once() {
-    let bench = Bench::new().with_own_cache();
+    let bench = Bench::with_newest_qemu().with_own_cache();
     bench.write("warm.yaml", &format!("{}{OWN_STATE}", include_str!("../../../scenarios/bonding-vlans.yaml")));
     bench.write("before.yaml", crate::steps::BEFORE);
-    let start = |ledger: usize| {
-        let mut command = bench.harness(&WARM);
-        // With a ledger each, the runs do not wait for each other on a small host.
-        command.env(::lab::ledger::LEDGER_ENV, bench.path().join(format!("ledger-{ledger}")));
-        Started::new(command)
-    };
+    let start = |ledger| start_beside(&bench, ledger);
     assert!(!Passed::of(start(0)).has_resumed());
     let mut runs: Vec<Passed> = (0..20).map(|_| Passed::of(start(0))).collect();
     let offsets = runs
@@ -218,6 +235,10 @@ fn a_cluster_on_bonds_resumes_twenty_times_in_a_row_and_four_times_at_once() {
     runs.iter().for_each(Passed::assert_resumed_well);
     let drawn: BTreeSet<String> = runs.iter().map(|run| run.record("nodes/server-2/step-3.log")).collect();
     assert_eq!(drawn.len(), 24, "{drawn:#?}");
+    let reboots =
+        "steps: [{node: reboot, on: server-1}, {node: off, on: server-2}, {node: on, on: server-2}, {wait: cluster}]";
+    bench.write("warm.yaml", &format!("{}{reboots}", include_str!("../../../scenarios/bonding-vlans.yaml")));
+    assert!(Passed::of(start(0)).has_resumed());
     bench.assert_clean();
 }
 
@@ -236,7 +257,7 @@ fn kill_after(bench: &Bench, event: &str, delay_ms: u64) {
 #[test]
 #[ignore = "takes five minutes: `ci/soak` runs it"]
 fn sigkill_at_ten_moments_of_freezing_and_resuming_leaves_no_partial_cluster() {
-    let bench = with_one_server(Bench::new(), "steps: [{run: sleep 1}]\n");
+    let bench = with_one_server(Bench::with_newest_qemu(), "steps: [{run: sleep 1}]\n");
     for (freezing_ms, resuming_ms) in [(0, 0), (60, 100), (200, 400), (500, 900), (1500, 1600)] {
         kill_after(&bench, "STOP: its vCPUs are stopped", freezing_ms);
         // The cluster is complete or missing, and the next run passes either way.
