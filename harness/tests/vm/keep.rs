@@ -192,6 +192,7 @@ fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
         bench.assert_clean();
     }
     goes_on_elsewhere(&bench, "again");
+    std::fs::remove_dir_all(bench.frozen(id).unwrap()).unwrap();
     bench.assert_clean();
     let none = harness(&bench, &["thaw"]);
     stdout(&none, 2);
