@@ -12,7 +12,7 @@ const SOON: Duration = Duration::from_secs(20);
 const SHORT_SETTLE: &str = "settle_ms: 3000\n";
 /// A settle period that outlasts a test.
 const LONG_SETTLE: &str = "settle_ms: 120000\n";
-/// Keeps a run in its settle phase until [`let_settle`] is called: etcd's health cannot be asked for.
+/// Keeps a run in its settle phase until [`let_settle`] is called, by making etcd's health check unavailable.
 const HELD_SETTLE: &str =
     "settle_ms: 3000\nbefore_k3s: [{run: iptables -I INPUT -p tcp --dport 2381 -j REJECT --reject-with tcp-reset}]\n";
 
@@ -28,8 +28,8 @@ fn does(bench: &Bench, deed: &str) -> (Option<i32>, Duration, String) {
     run.wait_for_phase("primary");
     let began = Instant::now();
     // The result may be lost with the guest, so it is not checked.
-    let said = bench.exec(deed);
-    println!("{deed}: {said:?}");
+    let output = bench.exec(deed);
+    println!("{deed}: {output:?}");
     let (code, _) = run.finish();
     let elapsed = began.elapsed();
     bench.assert_clean();
@@ -77,7 +77,7 @@ fn a_guest_that_fills_its_disk_is_named() {
 }
 
 #[test]
-fn a_seed_that_does_not_unpack_is_told_by_the_guests_first_program() {
+fn a_corrupt_seed_is_reported_by_the_guests_first_program() {
     let spoiled = (0..3).any(|_| with_a_spoiled_seed());
     assert!(spoiled, "each guest had read its seed before it was spoiled");
 }
@@ -121,7 +121,7 @@ fn hanging_kernel() -> Vec<u8> {
 }
 
 #[test]
-fn a_kernel_that_hangs_before_its_first_word_is_named_early() {
+fn a_kernel_that_hangs_before_any_output_is_reported_early() {
     // If the harness runs as root, QEMU runs as another user, who has to be able to read these files.
     let all = std::fs::Permissions::from_mode(0o755);
     let folder = tempfile::Builder::new().permissions(all.clone()).tempdir().unwrap();
@@ -173,7 +173,7 @@ fn a_leg_without_a_carrier_is_named_with_its_node() {
 /// The guest prints control characters and random bytes everywhere it can, and ends sshd under the run's connection. The run
 /// passes, and none of this reaches a terminal or a readable record unescaped.
 #[test]
-fn a_guest_that_lies_and_drops_its_sshd_is_borne() {
+fn a_guest_that_prints_garbage_and_kills_sshd_is_tolerated() {
     let bench = Bench::booted();
     bench.write("calm.yaml", &format!("{ONE_SERVER}{HELD_SETTLE}"));
     let mut run =
@@ -188,8 +188,8 @@ fn a_guest_that_lies_and_drops_its_sshd_is_borne() {
     // `harness exec` has lost its connection, too, because sshd's sessions were killed.
     assert_eq!(exec.status.code(), Some(255), "{exec:?}");
     assert!(exec.stdout.windows(4).any(|bytes| bytes == b"\x1b[2J"), "a pipe gets every byte: {exec:?}");
-    let said = String::from_utf8_lossy(&exec.stderr);
-    assert!(said.contains("ssh connection lost under"), "{said}");
+    let stderr = String::from_utf8_lossy(&exec.stderr);
+    assert!(stderr.contains("ssh connection lost under"), "{stderr}");
     let_settle(&bench);
     run.wait_for("the end of the run", |event| event["run-finished"].is_object());
     shown_on_a_terminal(&bench);
@@ -209,8 +209,8 @@ fn a_guest_that_lies_and_drops_its_sshd_is_borne() {
     assert!(journal.contains("liar"), "the journal was lost with sshd");
 }
 
-/// Root in the guest tells journald, by its native protocol and in all other ways, what systemd says of k3s when that starts,
-/// exits, fails and is restarted, thousands of times: nothing of it is taken for systemd's.
+/// Root in the guest forges systemd's messages about k3s starting, exiting, failing and restarting, thousands of times,
+/// by journald's native protocol and all other routes. None is accepted as coming from systemd.
 #[test]
 fn forged_messages_of_systemd_change_nothing() {
     let bench = Bench::booted();
@@ -228,8 +228,8 @@ fn forged_messages_of_systemd_change_nothing() {
         export EXITED="$(exited)" RESTART="$(restart)"
         exec perl -MSocket -e 'socket(S, AF_UNIX, SOCK_DGRAM, 0) or die; connect(S, sockaddr_un("/run/systemd/journal/socket")) or die;
             for (1..1500) { send(S, "$ENV{EXITED}\n", 0) or die; send(S, "$ENV{RESTART}\n", 0) or die }'"#;
-    let said = bench.exec(forge);
-    assert!(said.status.success(), "nothing was forged: {said:?}");
+    let forged = bench.exec(forge);
+    assert!(forged.status.success(), "nothing was forged: {forged:?}");
     let_settle(&bench);
     let (code, events) = run.finish();
     assert_eq!(code, Some(0), "{events:#?}");

@@ -1,6 +1,6 @@
 //! A host that lacks something: disk space in each phase, a writable folder, memory; and outputs nobody reads.
 //!
-//! Small and read-only file systems are mounted in a mount namespace of the harness's own (`unshare`), which goes with it.
+//! Small and read-only file systems are mounted in a private mount namespace (`unshare`) that ends with the harness.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ fn text(output: &Output) -> String {
 const RUN: [&str; 6] = ["run", "smoke", "--k3s", "standin", "--format", "plain"];
 
 #[test]
-fn a_state_folder_that_takes_nothing_is_refused_with_its_name_and_a_way_out() {
+fn an_unwritable_state_folder_is_rejected_with_its_path_and_a_remedy() {
     let bench = Bench::new();
     let state = bench.path().join("state").display().to_string();
     for (mount, cause) in [
@@ -41,10 +41,10 @@ fn a_state_folder_that_takes_nothing_is_refused_with_its_name_and_a_way_out() {
         ("-t tmpfs -o ro tmpfs", "Read-only file system"),
     ] {
         let output = harness_on(&bench, mount, &RUN).output().unwrap();
-        let said = text(&output);
-        assert_eq!(output.status.code(), Some(3), "{said}");
-        assert!(said.contains(cause) && said.contains(&state) && said.contains("--state-dir"), "{said}");
-        assert!(!said.contains("panicked"), "{said}");
+        let printed = text(&output);
+        assert_eq!(output.status.code(), Some(3), "{printed}");
+        assert!(printed.contains(cause) && printed.contains(&state) && printed.contains("--state-dir"), "{printed}");
+        assert!(!printed.contains("panicked"), "{printed}");
     }
 }
 
@@ -52,14 +52,14 @@ fn a_state_folder_that_takes_nothing_is_refused_with_its_name_and_a_way_out() {
 fn a_disk_with_too_little_space_is_refused_before_anything_starts() {
     let bench = Bench::new();
     let output = harness_on(&bench, "-t tmpfs -o size=900m tmpfs", &RUN).output().unwrap();
-    let said = text(&output);
-    assert_eq!(output.status.code(), Some(3), "{said}");
+    let printed = text(&output);
+    assert_eq!(output.status.code(), Some(3), "{printed}");
     assert!(
-        said.contains("no space left for the lab: 899 MiB are free in ") || said.contains("900 MiB are free in "),
-        "{said}"
+        printed.contains("no space left for the lab: 899 MiB are free in ") || printed.contains("900 MiB are free in "),
+        "{printed}"
     );
-    assert!(said.contains("a node may need 1024 MiB") && said.contains("make room"), "{said}");
-    assert!(!said.contains("boot "), "{said}");
+    assert!(printed.contains("a node may need 1024 MiB") && printed.contains("make room"), "{printed}");
+    assert!(!printed.contains("boot "), "{printed}");
 
     // The image store: nothing is built in a folder that is too small for it.
     let cache = bench.path().join("cache");
@@ -67,9 +67,9 @@ fn a_disk_with_too_little_space_is_refused_before_anything_starts() {
     let mut command = harness_on(&bench, "-t tmpfs -o size=100m tmpfs", &["image", "build", "--k3s", "standin"]);
     command.env("HARNESS_CACHE_DIR", bench.path().join("state"));
     let output = command.output().unwrap();
-    let said = text(&output);
-    assert_eq!(output.status.code(), Some(3), "{said}");
-    assert!(said.contains("no space left for it: ") && said.contains("MiB are needed"), "{said}");
+    let printed = text(&output);
+    assert_eq!(output.status.code(), Some(3), "{printed}");
+    assert!(printed.contains("no space left for it: ") && printed.contains("MiB are needed"), "{printed}");
 }
 
 /// A folder in the mount namespace of a running harness. It can be read until this is dropped, even after the run has ended.
@@ -88,7 +88,7 @@ impl Inside {
         Self { _dir: dir, path }
     }
 
-    /// Takes all the space there is, in ever smaller pieces, because other processes write meanwhile.
+    /// Fills the disk with ever smaller writes, because other processes write at the same time.
     fn fill(&self) {
         let file = std::fs::File::create(self.path.join("filler")).unwrap();
         let (mut taken, mut piece) = (0, 1 << 30);
@@ -107,7 +107,7 @@ impl Inside {
 
 #[test]
 fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
-    // Before the disks are laid, while QEMU writes its first records, and while a guest writes to its disk.
+    // Before the disks are created, while QEMU writes its first records, and while a guest writes to its disk.
     for (phase, later) in [("image", false), ("boot", false), ("primary", true)] {
         let bench = Bench::new();
         let args = ["run", "smoke", "--k3s", "standin", "--format", "json"];
@@ -138,7 +138,7 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
     }
 }
 
-/// The cache fills up when the run has found enough space there, and waits for the moment to pause its machine.
+/// The cache fills up after the run's free space check, while the run waits to pause its VM.
 #[test]
 #[ignore = "takes a minute: `ci/soak` runs it"]
 fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
@@ -164,7 +164,7 @@ fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
 }
 
 #[test]
-fn no_memory_for_the_second_vm_is_told_by_qemus_words() {
+fn no_memory_for_the_second_vm_is_reported_with_qemus_message() {
     let bench = Bench::new();
     bench.write(
         "large.yaml",
@@ -180,16 +180,16 @@ fn no_memory_for_the_second_vm_is_told_by_qemus_words() {
         command.env(name, value.unwrap());
     }
     let output = command.stdin(Stdio::null()).output().unwrap();
-    let said = text(&output);
-    assert_eq!(output.status.code(), Some(3), "{said}");
+    let printed = text(&output);
+    assert_eq!(output.status.code(), Some(3), "{printed}");
     // Either the failed start or QEMU's own error is reported, whichever is read first.
-    assert!(said.contains("failed in boot on server-2: "), "{said}");
-    assert!(said.contains("Cannot allocate memory"), "{said}");
+    assert!(printed.contains("failed in boot on server-2: "), "{printed}");
+    assert!(printed.contains("Cannot allocate memory"), "{printed}");
     bench.assert_clean();
     assert_eq!(bench.verdict()["exit_code"], 3);
 }
 
-/// `harness run … | head -1`, a pipe nobody reads, and no standard error: the run goes on to its own end.
+/// `harness run … | head -1`, an unread pipe, and no standard error: the run still completes.
 #[test]
 fn outputs_nobody_reads_change_neither_the_end_nor_the_exit_code() {
     for (name, stdout_open, stderr_open) in
@@ -224,7 +224,7 @@ fn outputs_nobody_reads_change_neither_the_end_nor_the_exit_code() {
     }
 }
 
-/// A pipe that is full and never read: the run ends all the same, and within the time it gives its readers.
+/// With a full pipe that is never read, the run still ends, within the time it allows its readers.
 #[test]
 fn a_blocked_pipe_holds_up_neither_the_run_nor_its_end() {
     let bench = Bench::new();

@@ -1,4 +1,4 @@
-//! Checks what a guest that has taken over its QEMU or a switch could use on the host, by what the kernel says in a real run.
+//! Checks which host resources a compromised QEMU or switch could use, as reported by the kernel in a real run.
 
 use crate::lab::Bench;
 

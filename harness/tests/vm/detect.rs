@@ -46,33 +46,36 @@ fn a_seeded_failure_has_its_rate() {
     // From seed 0, the attempts get seeds that are odd, even, even and even.
     let (code, report) = finish(start(&bench, &["--runs", "4", "--parallel", "2", "--seed", "0"]));
     assert_eq!(code, Some(1), "{report:#}");
-    let told = &report["conclusion"];
-    assert_eq!(told["tally"], serde_json::json!({ "runs": 4, "failures": 1 }), "{report:#}");
-    assert_eq!((&told["severity"], &told["failures"][0]["mode"]), (&"medium".into(), &"GUEST-PANIC".into()));
-    assert_eq!(told["failures"][0]["attempts"], serde_json::json!([1]));
-    assert!(told["k3s"].as_str().unwrap().contains("NOT real k3s"), "{report:#}");
+    let conclusion = &report["conclusion"];
+    assert_eq!(conclusion["tally"], serde_json::json!({ "runs": 4, "failures": 1 }), "{report:#}");
+    assert_eq!(
+        (&conclusion["severity"], &conclusion["failures"][0]["mode"]),
+        (&"medium".into(), &"GUEST-PANIC".into())
+    );
+    assert_eq!(conclusion["failures"][0]["attempts"], serde_json::json!([1]));
+    assert!(conclusion["k3s"].as_str().unwrap().contains("NOT real k3s"), "{report:#}");
     bench.assert_clean();
 }
 
 #[test]
-fn an_environments_failure_is_run_again_and_an_interruption_keeps_what_there_is() {
+fn an_environment_failure_is_retried_and_an_interruption_keeps_results() {
     let bench = Bench::new();
     let mut child = start(&bench, &["--runs", "4", "--seed", "21"]);
     // The command prints a line for each attempt that has ended.
-    let mut told = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
     let began = Instant::now();
     while bench.pids_of("qemu-system-x86_64").is_empty() {
         assert!(began.elapsed() < Duration::from_secs(300), "no VM has started");
         std::thread::sleep(Duration::from_millis(20));
     }
     bench.kill_one("qemu-system-x86_64");
-    let set_aside = told.by_ref().find(|line| line.contains("attempt   1")).unwrap();
+    let set_aside = progress.by_ref().find(|line| line.contains("attempt   1")).unwrap();
     assert!(set_aside.contains("set aside, to be run again"), "{set_aside}");
-    let passed = told.by_ref().find(|line| line.contains("attempt   1")).unwrap();
+    let passed = progress.by_ref().find(|line| line.contains("attempt   1")).unwrap();
     assert!(passed.contains("passed"), "{passed}");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGINT).unwrap();
     // The rest of standard error is read, so that a full pipe does not block the command.
-    let rest = std::thread::spawn(move || told.collect::<Vec<_>>());
+    let rest = std::thread::spawn(move || progress.collect::<Vec<_>>());
     let (code, report) = finish(child);
     assert_eq!(code, Some(130), "{report:#} {:#?}", rest.join());
     let tries = report["attempts"][0]["tries"].as_array().unwrap();

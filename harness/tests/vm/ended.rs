@@ -12,8 +12,8 @@ use serde_json::Value;
 use crate::confined::assert_confined;
 use crate::lab::{Bench, ONE_SERVER, Started, is_within};
 
-/// From the death of a QEMU to the end of the run: evidence is looked for, for three seconds at most, and the rest of the lab
-/// taken down. The goal is 5 s.
+/// Time limit from the death of a QEMU to the end of the run. It covers collecting evidence (three seconds at most) and
+/// tearing down the rest of the lab. The goal is 5 s.
 const SOON: Duration = Duration::from_secs(10);
 /// The time in which all processes have to be gone after a second signal.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
@@ -94,7 +94,7 @@ fn a_qemu_killed_in_the_other_phases_ends_the_wait_and_is_named() {
 
 const RUN: [&str; 6] = ["run", "simple", "--k3s", "standin", "--format", "json"];
 
-/// Asserts that a run which was asked once to end has taken down its lab in order, and that its records are whole.
+/// Asserts that a run that got one signal has torn down its lab cleanly, and that its records are complete.
 #[track_caller]
 fn assert_ended_in_order(bench: &Bench, events: &[Value], signal: Signal) {
     bench.assert_clean();
@@ -187,7 +187,7 @@ fn cancel(run: &mut Started, patience: Duration) {
     }
 }
 
-/// Asserts that there is a verdict, however the run has ended, and that no record is cut.
+/// Asserts that there is a verdict, however the run ended, and that no record is truncated.
 #[track_caller]
 fn assert_judged(bench: &Bench) {
     let verdict = bench.verdict();
@@ -239,17 +239,17 @@ fn an_interrupted_run_says_what_it_knew() {
     let args = ["run", "./long.yaml", "--k3s", "standin", "--format", "plain"];
     let mut run = bench.harness_under("timeout", &["1200"], &args).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(run.stdout.take().unwrap()).lines().map(Result::unwrap);
-    let mut wait_for = |words: &str| lines.find(|line| line.contains(words)).expect(words);
+    let mut wait_for = |needle: &str| lines.find(|line| line.contains(needle)).expect(needle);
     wait_for("settle     server-1   … ");
     assert!(bench.exec("pkill -STOP -x etcd").status.success());
     wait_for("is started again by systemd: the first restart");
     kill(Pid::from_raw(run.id().try_into().unwrap()), Signal::SIGALRM).unwrap();
-    let said = lines.collect::<Vec<_>>().join("\n");
-    assert_eq!(run.wait().unwrap().code(), Some(124), "{said}");
+    let printed = lines.collect::<Vec<_>>().join("\n");
+    assert_eq!(run.wait().unwrap().code(), Some(124), "{printed}");
     bench.assert_clean();
-    println!("{said}");
-    for words in ["INTERRUPTED one after ", "until then: FM-1 ", "k3s-server.service on server-1 once", "  host: "] {
-        assert!(said.contains(words), "not said: {words}");
+    println!("{printed}");
+    for needle in ["INTERRUPTED one after ", "until then: FM-1 ", "k3s-server.service on server-1 once", "  host: "] {
+        assert!(printed.contains(needle), "not said: {needle}");
     }
     let verdict = bench.verdict();
     assert_eq!(verdict["verdict"]["id"], "FM-1", "{verdict:#}");
@@ -262,13 +262,13 @@ fn an_interrupted_run_says_what_it_knew() {
     // One line for each change, and not one a second.
     let progress = events.lines().filter(|line| line.contains("phase-progress")).count();
     assert!(progress < 20, "{events}");
-    // The run's folder alone says the same.
+    // Diagnosing the run's folder alone gives the same result.
     let diagnosed = bench.harness(&["diagnose", "--json", bench.newest_run().to_str().unwrap()]).output().unwrap();
     let diagnosed: Value = serde_json::from_slice(&diagnosed.stdout).unwrap();
     assert_eq!((&diagnosed["id"], &diagnosed["outcome"]), (&"FM-1".into(), &"interrupted".into()), "{diagnosed:#}");
 }
 
-/// k3s finds a file where its folder has to be, at every start.
+/// At every start, k3s finds a file in place of its folder.
 const STUCK_RECIPE: &str = r#"name: stuck
 extends: debian-k3s
 files:
@@ -279,7 +279,7 @@ files:
 "#;
 
 #[test]
-fn a_k3s_that_gets_no_further_is_given_up_before_the_deadline() {
+fn a_k3s_without_progress_fails_before_the_deadline() {
     let bench = Bench::new();
     bench.write("images/recipes/stuck.yaml", STUCK_RECIPE);
     bench.write("stuck.yaml", &format!("{ONE_SERVER}{ONE}image: stuck\n"));

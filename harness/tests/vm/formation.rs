@@ -43,7 +43,7 @@ fn assert_no_token(path: &Path) {
     assert!(!text.contains("::server:"), "{} holds a token", path.display());
 }
 
-/// The phases that were carried out, in the order of their end. Those that each node goes through by itself are sorted by name.
+/// The completed phases, in the order they ended. Per-node phases are sorted by name.
 fn phases(run: &Run) -> Vec<String> {
     let mut seen: Vec<String> = Vec::new();
     for record in run.json("verdict.json")["phases"].as_array().unwrap() {
@@ -97,8 +97,8 @@ fn vlans_forms_and_is_resumed() {
     let joined = bench.run("vlans", &["--warm"]);
     joined.assert_exit(0);
     assert_eq!(joined.json("verdict.json")["failure"]["step"], "12 nothing crosses from one VLAN to another");
-    // What the scenario expects is of its steps, which this goes without.
-    crate::keep::goes_on_by_name(&bench, "vlans");
+    // The scenario's expectation applies to its steps, which this run omits.
+    crate::keep::freeze_and_thaw_by_name(&bench, "vlans");
     bench.assert_clean();
     let outcome = |phase: &str| {
         let verdict = warm.json("verdict.json");
@@ -118,8 +118,8 @@ fn vlans_forms_and_is_resumed() {
     assert!(warm.elapsed < run.elapsed / 2, "{:?} after {:?}", warm.elapsed, run.elapsed);
 }
 
-/// The second run resumes machines that have booted, and forms a new cluster on them, with other flags of k3s. The step in
-/// `before_k3s` would fail on machines that have carried it out already. At the end, that cluster goes over from SQLite to etcd.
+/// The second run resumes booted VMs and forms a new cluster on them, with different k3s flags. The `before_k3s` step
+/// would fail on VMs that have already run it. Finally, the cluster migrates from SQLite to etcd.
 #[test]
 fn machines_that_have_booted_are_resumed() {
     let bench = Bench::new().with_own_cache();
@@ -179,15 +179,15 @@ fn dhcp_simple_forms_on_reserved_addresses_that_are_renewed() {
     assert!(run.stdout().contains("eth1 192.168.1.2 by DHCP in "), "the network phase does not tell of the lease");
     let log = std::fs::read_to_string(run.dir.join("dhcp.log")).unwrap();
     for (node, address) in [("server-1", "192.168.1.1"), ("server-2", "192.168.1.2")] {
-        for said in [
+        for entry in [
             "DISCOVER: OFFER of ADDRESS",
             "REQUEST of ADDRESS: ACK of ADDRESS for 30 s",
             "REQUEST to renew ADDRESS: ACK of ADDRESS for 30 s",
         ] {
-            let said = said.replace("ADDRESS", address);
+            let entry = entry.replace("ADDRESS", address);
             let seen =
-                log.lines().any(|line| line.contains(&format!(" network cluster: {node} (")) && line.ends_with(&said));
-            assert!(seen, "{node}: no {said} in\n{log}");
+                log.lines().any(|line| line.contains(&format!(" network cluster: {node} (")) && line.ends_with(&entry));
+            assert!(seen, "{node}: no {entry} in\n{log}");
         }
     }
     assert!(!log.contains("NAK") && !log.contains("not answered"), "{log}");
@@ -196,7 +196,7 @@ fn dhcp_simple_forms_on_reserved_addresses_that_are_renewed() {
 /// The first server has etcd only, and an agent is started before it. etcd and the control plane are on different servers once the one that
 /// has both has left. A snapshot is restored there.
 #[test]
-fn servers_with_a_part_of_k3s_each_form_and_go_on_without_a_whole_one() {
+fn split_role_servers_form_and_survive_losing_the_full_server() {
     let bench = Bench::new();
     bench.write("scenarios/split.yaml", steps::SPLIT);
     let run = bench.run("split", &[]);
@@ -208,9 +208,9 @@ fn servers_with_a_part_of_k3s_each_form_and_go_on_without_a_whole_one() {
     assert_verified(&run, "2 etcd members");
 }
 
-/// The token of the scenario is in none of the records, though nodes print it. The authority of the scenario signs what the API shows.
+/// The scenario's token is in no record, although nodes print it. The scenario's CA signs the API's certificate.
 #[test]
-fn servers_form_on_a_datastore_of_a_machine_outside() {
+fn servers_form_on_an_external_datastore() {
     let bench = Bench::new();
     bench.write("scenarios/outside.yaml", steps::OUTSIDE);
     let key = rcgen::KeyPair::generate().unwrap();
@@ -302,7 +302,7 @@ fn copy_as_a_layer(from: &Path, to: &Path) {
     assert!(copied.success());
 }
 
-/// Then it goes through steps as a team would write them: on bonds, cables are pulled.
+/// Then runs steps as a team would write them, which pull cables of the bonds.
 #[test]
 fn bonding_vlans_forms_phase_by_phase_and_goes_through_steps() {
     let bench = Bench::new();
@@ -329,7 +329,7 @@ fn bonding_vlans_forms_phase_by_phase_and_goes_through_steps() {
         ]
     );
     assert_verified(&run, "2 etcd members");
-    steps::assert_went_through(&run);
+    steps::assert_steps_recorded(&run);
     println!("bonding-vlans took {:.1} s", run.elapsed.as_secs_f64());
 }
 
@@ -346,7 +346,7 @@ fn bonding_vlans_3_forms_one_joiner_after_the_other() {
     let formed = phases.iter().filter(|p| matches!(p["phase"].as_str(), Some("join" | "settle")));
     let order = formed.map(|p| format!("{} {}", p["phase"], p["node"]).replace('"', "")).collect::<Vec<_>>();
     assert_eq!(order, ["settle server-1", "join server-2", "settle server-2", "join server-3", "settle server-3"]);
-    crate::keep::goes_on_without(&bench, "server-1");
+    crate::keep::thaw_with_machine_off(&bench, "server-1");
 }
 
 #[track_caller]

@@ -76,7 +76,7 @@ impl Host {
         let mut run: Started = self.bench.start("./hostile.yaml");
         let status = format!("/proc/{}/status", run.child.id());
         let own = move || std::fs::read_to_string(&status).ok().as_deref().and_then(own_kib);
-        // Sampled while the run goes on, because a process that has ended has no memory any more.
+        // Sampled during the run, because an exited process has no memory to measure.
         let sampled = std::thread::spawn({
             let own = own.clone();
             move || {
@@ -131,9 +131,9 @@ fn assert_readable(records: &Path) -> u64 {
 #[track_caller]
 fn assert_diagnosed(bench: &Bench, records: &Path, verdict: &Value) {
     let output: Output = bench.harness(&["diagnose", records.to_str().unwrap()]).output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
-    println!("{said}{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(said.chars().find(|c| c.is_control() && !matches!(c, '\n' | '\t')), None);
+    let printed = String::from_utf8(output.stdout).unwrap();
+    println!("{printed}{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(printed.chars().find(|c| c.is_control() && !matches!(c, '\n' | '\t')), None);
     println!("exit {:?}: {verdict:#}", output.status.code());
 }
 

@@ -1,4 +1,4 @@
-//! A lab that is kept: looked into, ended by command, by its expiry, and by the death of its owner.
+//! Kept labs: inspecting them, and ending them by command, by expiry and by the death of their owner.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -47,7 +47,7 @@ fn kill(pid: u64, signal: Signal) {
 fn a_kept_lab_is_looked_into_and_stopped() {
     let bench = Bench::new();
     bench.write("own images.tar", "what a registry would give");
-    // The run is a command that `harness detect` has started, say, whose guard ends what is left of it. It leaves the kept lab.
+    // Simulates a run started by `harness detect`, whose guard kills leftover processes but spares the kept lab.
     let guarded = ["-c", r#"mkfifo held && exec "$0" guard -- "$0" "$@" <>held"#];
     let args = "run smoke --k3s standin --format plain --keep --keep-for 10m --airgap-images".split(' ');
     let args = args.chain(["file:own images.tar"]).collect::<Vec<_>>();
@@ -66,7 +66,7 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     let lab = labs[0]["lab"].as_str().unwrap();
     assert_eq!((&labs[0]["state"], &labs[0]["nodes"][0]["name"]), (&"kept".into(), &"server-1".into()));
     assert!(labs[0]["expires_in_ms"].as_u64().unwrap() > 500_000, "{}", labs[0]);
-    // By this name, a guard knows the owner also where neither of them is root.
+    // This name lets a guard recognize the owner even if neither runs as root.
     let name = std::fs::read_to_string(format!("/proc/{}/comm", labs[0]["owner"]["pid"]));
     assert_eq!(name.unwrap(), "harness-owner\n");
     let table = stdout(&harness(&bench, &["ps"]), 0);
@@ -75,8 +75,8 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     let exec = harness(&bench, &["exec", "server-1", "--", "hostname; echo said >&2; exit 7"]);
     assert_eq!(stdout(&exec, 7), "server-1\n");
     assert_eq!(exec.stderr, b"said\n");
-    let words = harness(&bench, &["exec", "server-1", "--lab", lab, "--", "printf", "%s|", "a b", "$HOME"]);
-    assert_eq!(stdout(&words, 0), "a b|$HOME|");
+    let quoted = harness(&bench, &["exec", "server-1", "--lab", lab, "--", "printf", "%s|", "a b", "$HOME"]);
+    assert_eq!(stdout(&quoted, 0), "a b|$HOME|");
     let fed = with_input(bench.harness(&["exec", "server-1", "-i", "--", "wc", "-c"]), "12345");
     assert_eq!(stdout(&fed, 0).trim(), "5");
     let unknown = harness(&bench, &["exec", "server-9", "--", "true"]);
@@ -89,8 +89,11 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     let mut without_ssh = bench.harness(&["shell", "server-1"]);
     let without_ssh = without_ssh.env("PATH", "/nonexistent").output().unwrap();
     stdout(&without_ssh, 3);
-    let said = String::from_utf8_lossy(&without_ssh.stderr);
-    assert!(said.contains("ssh") && said.contains("openssh-client") && said.contains("`harness exec`"), "{said}");
+    let stderr = String::from_utf8_lossy(&without_ssh.stderr);
+    assert!(
+        stderr.contains("ssh") && stderr.contains("openssh-client") && stderr.contains("`harness exec`"),
+        "{stderr}"
+    );
 
     // The tarball was lost neither when the image was built nor when the node was cleaned.
     let images = "cat '/var/lib/rancher/k3s/agent/images/own images.tar'";
@@ -125,7 +128,7 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     kill(ended_by_hand.child.id().into(), Signal::SIGINT);
     assert_eq!(ended_by_hand.end(), Some(0));
 
-    crate::steps::go_on_one_by_one(&bench);
+    crate::steps::run_steps_one_by_one(&bench);
     reach_the_api(&bench);
 
     assert_eq!(stdout(&harness(&bench, &["stop"]), 0), format!("lab {lab} is gone\n"));
@@ -159,9 +162,10 @@ fn reach_the_api(bench: &Bench) {
     assert_eq!((stdout(&asked, 0).as_str(), open.wait().unwrap().code()), ("pong", Some(0)));
 }
 
-/// Each time, the file is there that only the guest's memory has. The guest is emulated: only then its clock depends on the machine.
+/// After each thaw, a file that exists only in guest memory is still there. The guest is emulated, because only then
+/// does its clock depend on the host.
 #[test]
-fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
+fn a_failed_lab_is_frozen_and_can_be_thawed_repeatedly() {
     let bench = Bench::new().with_own_cache();
     bench.write(
         "fails.yaml",
@@ -173,7 +177,7 @@ fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
     let id = run.dir.file_name().unwrap().to_str().unwrap();
     assert!(run.stdout().contains(&format!("the lab is frozen: `harness thaw {id}` resumes it")), "{}", run.stdout());
     bench.assert_clean();
-    // A lab that is frozen under a name leaves that of its run as it was, and is replaced when it is frozen again.
+    // Freezing under a name leaves the run's frozen lab unchanged. Freezing again under that name replaces it.
     let named =
         |end: &str| end.split_once("`harness thaw ").map(|(_, rest)| rest.split('`').next().unwrap().to_owned());
     for (name, more, end) in
@@ -191,7 +195,7 @@ fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
         assert_eq!(named(&ended), (end[0] == "freeze").then(|| "again".to_owned()), "{ended}");
         bench.assert_clean();
     }
-    goes_on_elsewhere(&bench, "again");
+    thaw_on_another_host(&bench, "again");
     std::fs::remove_dir_all(bench.frozen(id).unwrap()).unwrap();
     bench.assert_clean();
     let none = harness(&bench, &["thaw"]);
@@ -199,8 +203,8 @@ fn a_failed_lab_is_frozen_and_goes_on_as_often_as_wanted() {
     assert!(String::from_utf8_lossy(&none.stderr).contains("has left no frozen lab"), "{none:?}");
 }
 
-/// Forms the cluster of a scenario and freezes it under a name, and has it go on.
-pub(crate) fn goes_on_by_name(bench: &Bench, scenario: &str) {
+/// Forms a scenario's cluster, freezes it under a name, and thaws it.
+pub(crate) fn freeze_and_thaw_by_name(bench: &Bench, scenario: &str) {
     let frozen = stdout(&harness(bench, &["freeze", scenario, "--as", "formed", "--k3s", "standin", "--warm"]), 0);
     assert!(frozen.contains("the lab is frozen: `harness thaw formed` resumes it"), "{frozen}");
     // They follow soon when it goes on.
@@ -212,8 +216,8 @@ pub(crate) fn goes_on_by_name(bench: &Bench, scenario: &str) {
     stdout(&harness(bench, &["stop"]), 0);
 }
 
-/// Has the frozen lab of the last run go on, in which a step has switched this machine off.
-pub(crate) fn goes_on_without(bench: &Bench, off: &str) {
+/// Thaws the frozen lab of the last run, in which a step powered off the machine `off`.
+pub(crate) fn thaw_with_machine_off(bench: &Bench, off: &str) {
     let thawed = stdout(&harness(bench, &["thaw", "--format", "plain"]), 0);
     assert!(thawed.contains(&format!("{off} stays off")) && thawed.contains("  kept: lab "), "{thawed}");
     assert_eq!(stdout(&harness(bench, &["console", off]), 0), "", "it has booted");
@@ -221,7 +225,7 @@ pub(crate) fn goes_on_without(bench: &Bench, off: &str) {
     bench.assert_clean();
 }
 
-/// Changes what a frozen lab says of the machine that has frozen it: its time stamp counter was slower.
+/// Edits a frozen lab's metadata to claim that it was frozen on a host with a slower time stamp counter.
 fn from_a_slower_machine(bench: &Bench, name: &str) {
     let folder = bench.frozen(name).unwrap();
     let (lab, manifest) = (folder.join("lab.json"), folder.join("manifest.json"));
@@ -243,8 +247,8 @@ fn from_a_slower_machine(bench: &Bench, name: &str) {
     std::fs::File::options().write(true).open(&lab).unwrap().set_modified(modified).unwrap();
 }
 
-/// Has a frozen lab go on where neither its run nor its image is known, and the time stamp counter is faster.
-fn goes_on_elsewhere(bench: &Bench, name: &str) {
+/// Thaws a lab on a host that has neither its run nor its image, and has a faster time stamp counter.
+fn thaw_on_another_host(bench: &Bench, name: &str) {
     from_a_slower_machine(bench, name);
     let with_lab = format!("--with-lab={name}");
     let bundled = stdout(&harness(bench, &["bundle", "last", "--out", "failure.zip", &with_lab]), 0);
@@ -306,7 +310,7 @@ fn a_lab_that_is_still_prepared_is_listed_and_stopped() {
     std::fs::write(&builder, "#!/bin/sh\nexec sleep 600\n").unwrap();
     std::fs::set_permissions(&builder, std::fs::Permissions::from_mode(0o755)).unwrap();
     let bench = Bench::with_programs(programs.path());
-    // No image is there yet, and there is room for one.
+    // No image exists yet, and there is enough disk space for one.
     std::fs::create_dir_all(bench.cache()).unwrap();
     let cache = tempfile::tempdir_in(bench.cache()).unwrap();
     let mut command = bench.harness(&["run", "smoke", "--k3s", "standin", "--format", "json"]);
@@ -320,8 +324,8 @@ fn a_lab_that_is_still_prepared_is_listed_and_stopped() {
     let exec = harness(&bench, &["exec", "server-1", "--", "true"]);
     stdout(&exec, 255);
     let lab = listed["lab"].as_str().unwrap();
-    let said = format!("no machine of lab {lab} has been started yet");
-    assert!(String::from_utf8_lossy(&exec.stderr).contains(&said), "{exec:?}");
+    let message = format!("no machine of lab {lab} has been started yet");
+    assert!(String::from_utf8_lossy(&exec.stderr).contains(&message), "{exec:?}");
     assert_eq!(stdout(&harness(&bench, &["stop"]), 0), format!("lab {lab} is gone\n"));
     assert_eq!(run.finish().0, Some(130));
     bench.assert_clean();
@@ -333,7 +337,7 @@ fn sigkill_of_the_owner_leaves_no_process() {
     let (lab, _) = failed_early(&bench, "10m");
     kill(lab["owner"]["pid"].as_u64().unwrap(), Signal::SIGKILL);
     bench.assert_gone_within(GONE_WITHIN);
-    // What the owner has started is killed with its first thread. The owner itself is there until its last thread has ended.
+    // The owner's children are killed when its first thread exits. The owner exists until its last thread exits.
     until("it is listed no more", SOON, || labs(&bench).is_empty());
     let id = lab["lab"].as_str().unwrap();
     assert_eq!(stdout(&harness(&bench, &["clean"]), 0), format!("removed the folders of lab {id}\n"));
@@ -366,7 +370,7 @@ fn booting(bench: &Bench, keep_for: &str) -> (Child, Value) {
         line.clear();
         assert!(events.read_line(&mut line).unwrap() > 0, "it ended before its boot");
     }
-    // The output has to be read on, as by a terminal, so that the command does not block.
+    // Keep draining the output, as a terminal would, so that the command does not block.
     std::thread::spawn(move || std::io::copy(&mut events, &mut std::io::sink()));
     let mut listed = Vec::new();
     until("it is listed", SOON, || {

@@ -1,4 +1,4 @@
-//! Runs the harness in folders of its own, and finds what it leaves behind.
+//! Runs the harness in dedicated folders, and detects what it leaves behind.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use serde_json::Value;
 /// The folders of one test, and the harness that uses them.
 pub(crate) struct Bench {
     state: tempfile::TempDir,
-    /// Where programs are looked for before `PATH`.
+    /// A folder that is searched for programs before `PATH`.
     programs: Option<PathBuf>,
     /// A cache that no other test uses.
     own_cache: Option<tempfile::TempDir>,
@@ -39,13 +39,13 @@ impl Bench {
         Self { state: tempfile::tempdir().unwrap(), programs: None, own_cache: None, resumes: false }
     }
 
-    /// One for a test that is not about booting. Its runs resume frozen guests, as with `--warm=booted`. The first test that needs such
-    /// guests freezes them in the shared cache, where later runs of the suite find them, too.
+    /// A bench for tests that are not about booting. Its runs resume frozen guests, as with `--warm=booted`. The first
+    /// test that needs such guests freezes them in the shared cache, where later runs of the suite find them.
     pub(crate) fn booted() -> Self {
         Self { resumes: true, ..Self::new() }
     }
 
-    /// One for a test of what happens in this phase: its guests boot only if the phase is part of starting them.
+    /// A bench for testing this phase. Its guests boot only if the phase is part of starting them.
     pub(crate) fn for_phase(phase: &str) -> Self {
         let is_early = ["image", "network", "boot", "identify", "sanitize"].contains(&phase);
         if is_early { Self::new() } else { Self::booted() }
@@ -61,12 +61,12 @@ impl Bench {
         Self { own_cache: Some(own), ..self }
     }
 
-    /// One with the newest QEMU that Debian has, where `ci/test` has fetched it.
+    /// A bench with Debian's newest QEMU, if `ci/test` has fetched it.
     pub(crate) fn with_newest_qemu() -> Self {
         Self { programs: std::env::var_os("HARNESS_TEST_NEWEST_QEMU").map(PathBuf::from), ..Self::new() }
     }
 
-    /// One whose harness finds the programs of this folder first.
+    /// A bench whose harness searches this folder for programs first.
     pub(crate) fn with_programs(folder: &Path) -> Self {
         Self { programs: Some(folder.to_owned()), ..Self::new() }
     }
@@ -94,7 +94,7 @@ impl Bench {
             .env("HARNESS_STATE_DIR", self.state.path().join("state"))
             .env("HARNESS_CACHE_DIR", self.cache())
             .env("HARNESS_STANDIN", standin())
-            // Its labs wait for no room beside those of other tests: nextest says how many tests go on at once.
+            // Labs do not wait for capacity used by other tests: nextest limits how many tests run at once.
             .env(LEDGER_ENV, self.state.path().join("ledger"))
             .env("XDG_RUNTIME_DIR", self.state.path().join("none"))
             .stdin(Stdio::null());
@@ -109,7 +109,7 @@ impl Bench {
         command
     }
 
-    /// The same as the child of another program: `timeout 600 harness …`.
+    /// The harness command as the child of another program: `timeout 600 harness …`.
     pub(crate) fn harness_under(&self, program: &str, its_args: &[&str], args: &[&str]) -> Command {
         let harness = self.harness(args);
         let mut command = Command::new(program);
@@ -140,7 +140,7 @@ impl Bench {
         std::fs::write(path, text).unwrap();
     }
 
-    /// Starts a run whose events can be read, its errors going to the test's own.
+    /// Starts a run whose events can be read. It inherits the test's standard error.
     pub(crate) fn start(&self, scenario: &str) -> Started {
         Started::new(self.harness(&["run", scenario, "--k3s", "standin", "--format", "json"]))
     }
@@ -202,7 +202,7 @@ impl Bench {
         self.found().into_iter().filter(|(_, line)| is_it(line)).map(|(pid, _)| pid).collect()
     }
 
-    /// Command lines of living processes that name this bench's folder, the harness's own left out.
+    /// Command lines of live processes that mention this bench's folder, excluding the harness itself.
     pub(crate) fn processes(&self) -> Vec<String> {
         self.found().into_iter().map(|(_, line)| line).collect()
     }
@@ -225,7 +225,7 @@ impl Bench {
     /// What command lines of this bench's processes contain: its folder, and the names of its labs' socket folders.
     fn marks(&self) -> Vec<String> {
         let mut marks = vec![self.state.path().to_str().unwrap().to_owned()];
-        // A state folder that may stall is read by the folder behind it, which does not.
+        // If the state folder may stall, read its backing folder, which does not.
         let behind = self.state.path().join("behind/runs");
         let runs = if behind.exists() { behind } else { self.state.path().join("state/runs") };
         let runs = std::fs::read_dir(runs).into_iter().flatten().filter_map(Result::ok);
@@ -238,7 +238,7 @@ impl Bench {
         marks
     }
 
-    /// Waits until no process is left, at most as long as promised.
+    /// Waits until no process is left, for at most the promised time.
     #[track_caller]
     pub(crate) fn assert_gone_within(&self, limit: Duration) {
         let began = Instant::now();
@@ -259,7 +259,7 @@ pub(crate) fn is_within(took: Duration, limit: Duration) -> bool {
     took < limit || took < limit.mul_f64(busyness())
 }
 
-/// How many times longer than alone a thread on every core takes now.
+/// The current slowdown of one thread per core, relative to a thread that runs alone.
 fn busyness() -> f64 {
     const WORK: Duration = Duration::from_millis(100);
     let ran = || {
@@ -303,7 +303,7 @@ impl Run {
     }
 }
 
-/// A run that is going on.
+/// A run in progress.
 pub(crate) struct Started {
     pub(crate) child: Child,
     events: BufReader<std::process::ChildStdout>,
@@ -317,7 +317,7 @@ impl Started {
         Self { child, events }
     }
 
-    /// Reads events until a phase starts; `boot` until the first guest boots, after its disks were laid.
+    /// Reads events until a phase starts. For `boot`, until the first guest boots, after its disks were created.
     #[track_caller]
     pub(crate) fn wait_for_phase(&mut self, phase: &str) {
         self.wait_for(phase, |event| {
@@ -357,7 +357,7 @@ impl Started {
         true
     }
 
-    /// The rest of the events, and the exit code.
+    /// Returns the remaining events and the exit code.
     pub(crate) fn finish(mut self) -> (Option<i32>, Vec<Value>) {
         let rest = self.events.by_ref().lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
         (self.child.wait().unwrap().code(), rest)

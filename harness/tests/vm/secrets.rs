@@ -1,4 +1,4 @@
-//! A guest that prints the cluster's secrets in every disguise: nothing the run leaves or says holds them.
+//! A guest prints the cluster's secrets in many encodings. No record or output of the run may contain them.
 //!
 //! The search has code of its own, not the redactor's. Every text is read as it is, without colours and line breaks, decoded from
 //! percent- and backslash-escapes, from base64 and from hex, and no sixteen characters in a row of a secret may be in it.
@@ -123,7 +123,7 @@ fn unescaped(text: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The stretches of bytes for which `of` holds, as far as they are long enough to have a piece in them.
+/// The runs of bytes that satisfy `of` and are long enough to contain a piece of a secret.
 fn runs(text: &[u8], of: impl Fn(u8) -> bool) -> Vec<Vec<u8>> {
     text.split(|&byte| !of(byte)).filter(|run| run.len() > PIECE_BYTES).map(<[u8]>::to_vec).collect()
 }
@@ -162,7 +162,7 @@ fn hex(run: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_search_finds_what_is_there() {
+fn the_search_finds_planted_secrets() {
     let secret = b"53c9e67a622ef81491bd70196aafc222";
     let secrets = Secrets::new(&[secret]);
     for (text, reading) in [
@@ -211,23 +211,23 @@ fn every_disguise_the_guest_uses_is_seen_through() {
     let path = format!("{}/bin:{}", dir.path().display(), std::env::var("PATH").unwrap());
     let script = TELL.replace("DIGEST", DIGEST);
     let output = Command::new("sh").args(["-c", &script]).env("R", dir.path()).env("PATH", path).output().unwrap();
-    let mut told = output.stdout;
+    let mut leaked = output.stdout;
     for file in ["dev/ttyS0", "dev/kmsg", "etc/rancher/k3s/config.yaml.d/leak.yaml"] {
-        told.extend(std::fs::read(dir.path().join(file)).unwrap());
+        leaked.extend(std::fs::read(dir.path().join(file)).unwrap());
     }
-    let told = String::from_utf8(told).unwrap();
+    let leaked = String::from_utf8(leaked).unwrap();
     let secrets = of_cluster(&token, &key);
-    assert!(secrets.in_text(told.as_bytes()).len() >= 5, "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(secrets.in_text(leaked.as_bytes()).len() >= 5, "{}", String::from_utf8_lossy(&output.stderr));
     let redactor = Redactor::new();
     redactor.learn(Secret::join_token(&token)).unwrap();
     redactor.learn(Secret::private_key(&base64(key.trim_end_matches('=').as_bytes()))).unwrap();
-    let before: String = told.lines().map(|line| printable(&redactor.clean(line)).into_owned() + "\n").collect();
-    let after: String = told.lines().map(|line| redactor.clean(&printable(line)).into_owned() + "\n").collect();
-    for clean in [redactor.clean(&told).into_owned(), before, after] {
+    let before: String = leaked.lines().map(|line| printable(&redactor.clean(line)).into_owned() + "\n").collect();
+    let after: String = leaked.lines().map(|line| redactor.clean(&printable(line)).into_owned() + "\n").collect();
+    for clean in [redactor.clean(&leaked).into_owned(), before, after] {
         let left: Vec<&str> = clean.lines().filter(|line| !secrets.in_text(line.as_bytes()).is_empty()).collect();
         assert_eq!(left, Vec::<&str>::new());
         assert_eq!(secrets.in_text(clean.as_bytes()), Vec::<&str>::new(), "{clean}");
-        assert_eq!(clean.matches(DIGEST).count(), told.matches(DIGEST).count());
+        assert_eq!(clean.matches(DIGEST).count(), leaked.matches(DIGEST).count());
     }
 }
 
@@ -250,7 +250,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_guest_that_tells_its_secrets_leaves_none_anywhere() {
+fn secrets_printed_by_a_guest_are_redacted_everywhere() {
     let bench = Bench::booted();
     bench.write("leak.yaml", &format!("{ONE_SERVER}settle_ms: 120000\n"));
     let base_url = format!("https://mirror:{MIRROR_PASSWORD}@mirror.invalid/k3s");
@@ -274,9 +274,9 @@ fn a_guest_that_tells_its_secrets_leaves_none_anywhere() {
     let token = read("cat /var/lib/rancher/k3s/server/token");
     let key = read("sed -n 's/ *client-key-data: //p' /etc/rancher/k3s/k3s.yaml");
     let secrets = of_cluster(&token, &key);
-    let told = bench.exec(&TELL.replace("DIGEST", DIGEST));
-    let said = String::from_utf8_lossy(&told.stderr);
-    assert!(told.status.success() || said.contains("connection"), "the guest did not tell: {said}");
+    let leak = bench.exec(&TELL.replace("DIGEST", DIGEST));
+    let leak_stderr = String::from_utf8_lossy(&leak.stderr);
+    assert!(leak.status.success() || leak_stderr.contains("connection"), "the guest did not tell: {leak_stderr}");
     let (code, events) = run.finish();
     bench.assert_clean();
     // The last line is the sign of a node that was not clean, for which the harness is to blame.

@@ -54,11 +54,11 @@ struct Campaign {
     kills: u64,
     /// The number of the one kill to repeat.
     only: Option<u64>,
-    /// The time over which kills are spread. None stands for the time that a run takes to pass.
+    /// The period over which kills are spread. `None` means the duration of a passing run.
     span: Option<Duration>,
-    /// After this many kills, a run goes on to its end.
+    /// After this many kills, one run is allowed to complete.
     check_every: u64,
-    /// How many labs run at the same time: one number after the other is tried.
+    /// The numbers of concurrent labs to try, in order.
     labs: Vec<usize>,
 }
 
@@ -181,7 +181,7 @@ impl Campaign {
     }
 }
 
-/// Folders of a campaign's own, and the runs in them.
+/// A campaign's dedicated folders, and the runs in them.
 struct Workplace {
     bench: Bench,
     runtime: tempfile::TempDir,
@@ -297,7 +297,7 @@ impl Workplace {
         entries(&self.bench.path().join("state/runs"))
     }
 
-    /// Processes of this campaign that run, whoever started them and however they are named.
+    /// Running processes of this campaign, regardless of their parent and name.
     fn survivors(&self) -> Vec<String> {
         let marks = [self.bench.path(), self.runtime.path()].map(|path| path.to_str().unwrap().to_owned());
         let me = std::process::id().to_string();
@@ -340,7 +340,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).map(|dir| dir.filter_map(|entry| Some(entry.ok()?.path())).collect()).unwrap_or_default()
 }
 
-/// The phase that a run was in when it was interrupted, by its records, and what of these cannot be read.
+/// Returns the phase in which the records show the run was interrupted, and the records that are unreadable.
 fn read_records(dir: &Path) -> (String, Vec<String>) {
     let (mut phase, mut hit, mut trouble) = ("start".to_owned(), false, Vec::new());
     for file in entries(dir).into_iter().filter(|path| path.extension().is_some_and(|ext| ext == "json")) {
@@ -384,7 +384,7 @@ fn wrong_end(interruption: &Interruption, status: ExitStatus, dir: Option<&Path>
         (Some(130), _) if interruption.ends_at_once() || verdict => None,
         (Some(130), _) => Some("exit 130 without a verdict".to_owned()),
         (Some(0), _) if over && verdict => None,
-        // Before the harness handles signals, they end it as they end any program.
+        // Until the harness installs its handlers, signals terminate it like any other program.
         (None, Some(_)) if !listening => None,
         // After the last event it closes its records, and a signal may cut that short.
         (None, Some(_)) if over && verdict => None,

@@ -1,4 +1,4 @@
-//! A disk that does not answer any more under a run: the state folder is a file system that can be told to stall.
+//! A disk that stops responding during a run: the state folder is on a file system that can be stalled.
 //!
 //! Records may be lost, but Ctrl-C, the alarm and deadlines still work, and the process ends with the right exit code while one
 //! of its threads still hangs in a write.
@@ -14,7 +14,7 @@ use crate::stallfs::{StallFs, Stalled, available};
 
 /// The longest time promised from a signal, or the death of a VM, to its event on standard output.
 const PROMISED: Duration = Duration::from_millis(500);
-/// The same, with what a busy machine may add. Only this limit fails a test.
+/// The promised time plus a margin for a busy machine. Only this limit fails a test.
 const SLACK: Duration = Duration::from_secs(5);
 /// The longest time to the end of the process. Until then, the harness ends the lab, and waits a while for the disk.
 const END: Duration = Duration::from_secs(30);
@@ -46,10 +46,10 @@ impl Scene {
 
     /// Measures how long after `since` an event of this kind is on standard output.
     #[track_caller]
-    fn assert_shown_in_time(&mut self, since: Instant, kind: &str, words: &str) {
-        self.run.wait_for(kind, |event| event[kind].is_object() && event.to_string().contains(words));
+    fn assert_shown_in_time(&mut self, since: Instant, kind: &str, needle: &str) {
+        self.run.wait_for(kind, |event| event[kind].is_object() && event.to_string().contains(needle));
         let took = since.elapsed();
-        println!("{kind} {words}: told after {:.3} s; promised: {:.1} s", took.as_secs_f64(), PROMISED.as_secs_f64());
+        println!("{kind} {needle}: told after {:.3} s; promised: {:.1} s", took.as_secs_f64(), PROMISED.as_secs_f64());
         assert!(took < SLACK, "{took:?}");
     }
 
@@ -63,8 +63,8 @@ impl Scene {
         assert!(since.elapsed() < END, "{:?}", since.elapsed());
         assert_eq!(self.bench.processes(), Vec::<String>::new());
         assert!(events.last().unwrap()["event"]["run-finished"].is_object(), "{events:#?}");
-        let said = events.iter().any(|event| event.to_string().contains("the verdict is not kept: the disk of "));
-        assert!(said, "{events:#?}");
+        let reported = events.iter().any(|event| event.to_string().contains("the verdict is not kept: the disk of "));
+        assert!(reported, "{events:#?}");
         (events, self.fs, self.bench)
     }
 }
@@ -73,7 +73,7 @@ fn stalling(bench: &Bench) -> StallFs {
     StallFs::mount(&bench.path().join("behind"), &bench.path().join("state"))
 }
 
-/// The run folder, seen behind the file system.
+/// The run folder within the backing folder.
 fn run_dir(fs: &StallFs) -> PathBuf {
     std::fs::read_dir(fs.behind.join("runs")).unwrap().map(|entry| entry.unwrap().path()).next().unwrap()
 }
@@ -94,7 +94,7 @@ fn an_interruption_acts_while_the_records_stall() {
 }
 
 #[test]
-fn a_machine_that_dies_is_told_while_the_records_stall() {
+fn a_vm_death_is_reported_while_the_records_stall() {
     if !available() {
         return;
     }
@@ -110,7 +110,7 @@ fn a_machine_that_dies_is_told_while_the_records_stall() {
 }
 
 #[test]
-fn an_interruption_acts_while_everything_stalls_and_what_is_left_is_told() {
+fn an_interruption_acts_while_everything_stalls_and_leftovers_are_reported() {
     if !available() {
         return;
     }
@@ -152,7 +152,7 @@ fn a_deadline_acts_while_everything_stalls() {
 }
 
 #[test]
-fn a_run_goes_on_over_a_stall_and_its_records_are_whole_or_counted() {
+fn a_run_survives_a_stall_and_lost_records_are_counted() {
     if !available() {
         return;
     }

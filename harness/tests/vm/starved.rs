@@ -14,10 +14,10 @@ use crate::lab::{Bench, Started};
 /// The length of one cycle, in which a VM runs and is then stopped.
 const PERIOD: Duration = Duration::from_millis(500);
 
-/// Limits each VM to a share of one CPU's time, until this is dropped or the time is over.
+/// Limits each VM to a share of one CPU, until this is dropped or the time is up.
 ///
-/// What is measured out is the CPU time that QEMU has used, as a cgroup's `cpu.max` does it, and not time by the clock: on a
-/// busy host a guest would get even less of that. Stopping and continuing the process needs no rights and no cgroup.
+/// Like a cgroup's `cpu.max`, this limits the CPU time that QEMU uses, not wall-clock time, of which a guest on a busy
+/// host could use even less. Stopping and continuing the process needs no privileges and no cgroup.
 pub(crate) struct Starver {
     vms: Vec<(Sender<()>, JoinHandle<()>)>,
 }
@@ -39,7 +39,7 @@ impl Drop for Starver {
     fn drop(&mut self) {
         for (stop, thread) in self.vms.drain(..) {
             drop(stop);
-            // A thread that has failed has printed why. The test goes on to its own assertions.
+            // A failed thread has already printed why. The test continues with its own assertions.
             let _ = thread.join();
         }
     }
@@ -146,11 +146,11 @@ fn a_starved_server_loses_its_leases_and_that_is_fm_1() {
     // The journal alone leads to the same verdict.
     let journal = bench.newest_run().join("nodes/server-1/journal.log");
     let output = bench.harness(&["diagnose", journal.to_str().unwrap()]).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(said.starts_with("FAILED: FM-1 "), "{said}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(printed.starts_with("FAILED: FM-1 "), "{printed}");
 }
 
-/// Two servers, the second of which joins while the CPU is taken away: with k3s's own time-outs, and with longer ones.
+/// Two servers, the second of which joins while starved of CPU: with k3s's default timeouts, and with longer ones.
 #[test]
 #[ignore = "takes half an hour: ci/bench starved runs it"]
 fn both_arms() {

@@ -75,8 +75,8 @@ steps:
   - include: rejoin
 "#;
 
-/// Steps for two servers, of which one is lost: the other one goes on as the cluster. Then the lost one is back with its disk, and a
-/// snapshot on that begins a cluster of its own.
+/// Steps for two servers. One is lost, and the other continues as the cluster. Then the lost one returns with its disk,
+/// and starts a separate cluster from a snapshot on that disk.
 pub(crate) const ON_A_LOST_SERVER: &str = r#"
 steps:
   - name: server-1 has renewed its address
@@ -244,7 +244,7 @@ steps:
 "#
 );
 
-/// Steps for two servers on a VLAN trunk, whose networks are kept apart until a node hands on ARP from one to the other.
+/// Steps for two servers on a VLAN trunk, whose networks are isolated until a node forwards ARP between them.
 pub(crate) const ON_VLANS: &str = r#"
 expect: {outcome: failure, phase: steps, message: "192.168.100.2 answers on eth1.200, too"}
 steps:
@@ -358,16 +358,16 @@ steps:
   - delete: configmap/nowhere
 "#;
 
-/// Carries out steps on a kept lab. Each command knows what those before it have saved and changed.
-pub(crate) fn go_on_one_by_one(bench: &Bench) {
+/// Runs steps on a kept lab. Each command sees what earlier commands saved and changed.
+pub(crate) fn run_steps_one_by_one(bench: &Bench) {
     bench.write("scenarios/later.yaml", ONE_BY_ONE);
     for number in ["1", "2", "3", "4", "5", "6"] {
         let done = bench.harness(&["step", "later", number, "--format", "plain"]).output().unwrap();
         assert!(done.status.success(), "step {number}: {done:#?}");
     }
     let failed = bench.harness(&["step", "later", "7", "--format", "plain"]).output().unwrap();
-    let told = String::from_utf8_lossy(&failed.stderr);
-    assert!(told.contains("there is no configmap/nowhere in namespace default"), "{failed:#?}");
+    let stderr = String::from_utf8_lossy(&failed.stderr);
+    assert!(stderr.contains("there is no configmap/nowhere in namespace default"), "{failed:#?}");
     assert_eq!(failed.status.code(), Some(1));
 }
 
@@ -379,19 +379,19 @@ fn part<'a>(run: &'a Value, step: &str) -> &'a Value {
 
 /// Asserts that every step of [`ON_BONDS`] is in the records.
 #[track_caller]
-pub(crate) fn assert_went_through(run: &Run) {
+pub(crate) fn assert_steps_recorded(run: &Run) {
     let verdict = run.json("verdict.json");
     for step in ["1 every node", "2 run ip", "3 the other leg", "4 a program", "5 k3s restart", "6 wait cluster"] {
         assert_eq!(part(&verdict, step)["outcome"], "ok", "{step}");
     }
     assert_eq!(part(&verdict, "a program")["tests"][0]["name"], "good");
-    let said = |file: &str| std::fs::read_to_string(run.dir.join(file)).unwrap();
-    assert_eq!(said("nodes/server-2/step-1.log"), "server-2\n");
-    assert!(said("step-4.log").contains("pong"), "{}", said("step-4.log"));
+    let read_log = |file: &str| std::fs::read_to_string(run.dir.join(file)).unwrap();
+    assert_eq!(read_log("nodes/server-2/step-1.log"), "server-2\n");
+    assert!(read_log("step-4.log").contains("pong"), "{}", read_log("step-4.log"));
     assert_eq!(run.json("plan.json")["steps"].as_array().unwrap().len(), 6);
 }
 
-/// Steps that fail, each in a way of its own, and some that only look like it.
+/// Steps that fail in different ways, and some that only appear to fail.
 const MISBEHAVING: &str = r#"
 name: misbehaving
 profile: simple
@@ -431,7 +431,7 @@ steps:
 /// Scripts that never end, print without end or kill sshd, and a node that reboots. Each is reported as what it was, later steps
 /// with `always` are carried out, and nothing is left.
 #[test]
-fn steps_that_misbehave_are_ended_and_told() {
+fn steps_that_misbehave_are_terminated_and_reported() {
     let bench = Bench::booted();
     bench.write("scenarios/misbehaving.yaml", MISBEHAVING);
     bench.write("scenarios/stuck.yaml", STUCK);

@@ -1,4 +1,4 @@
-//! Known failure modes, brought about in real VMs and named by the verdict.
+//! Known failure modes, provoked in real VMs and identified by the verdict.
 
 use std::time::Duration;
 
@@ -55,14 +55,14 @@ fn assert_ended_soon_after_the_panic(run: &crate::lab::Run) {
     assert_ended_soon(lag_ms);
 }
 
-/// Asserts that a phase has ended within 2 s of what was printed in a guest. When that was is known to some milliseconds only.
+/// Asserts that a phase ended within 2 s of a guest's output, whose time is only known to a few milliseconds.
 #[track_caller]
 fn assert_ended_soon(lag_ms: f64) {
     let lag = Duration::from_secs_f64(lag_ms.max(0.0) / 1000.0);
     assert!(lag_ms > -50.0 && is_within(lag, Duration::from_secs(2)), "{lag_ms} ms");
 }
 
-/// Asserts that the evidence a person would look at next was collected, is readable, and has no tokens in it.
+/// Asserts that the evidence a user would check next was collected, is readable, and contains no tokens.
 #[track_caller]
 fn assert_collected(run: &crate::lab::Run) {
     for (file, has) in [
@@ -182,7 +182,7 @@ fn flawed(bench: &Bench, node: &str) -> crate::lab::Run {
 }
 
 #[test]
-fn a_binary_of_another_machine_that_got_in_all_the_same_is_fm_7_at_once() {
+fn a_binary_for_another_architecture_in_the_guest_is_fm_7_at_once() {
     let bench = Bench::new();
     let run = flawed(&bench, "foreign");
     bench.assert_clean();
@@ -194,7 +194,7 @@ fn a_binary_of_another_machine_that_got_in_all_the_same_is_fm_7_at_once() {
     let diagnosed = bench.harness(&["diagnose", "--json", run.dir.to_str().unwrap()]).output().unwrap();
     let diagnosed: serde_json::Value = serde_json::from_slice(&diagnosed.stdout).unwrap();
     assert_eq!(diagnosed["id"], "FM-7", "{diagnosed:#}");
-    // The phase does not wait until systemd's restarts are used up: no restart mends a binary.
+    // The phase does not wait for systemd's restart limit: no restart can fix a binary.
     let lag_ms = ended_after_ms(&events(&run));
     println!("from the refused exec to the end of the phase: {lag_ms:.0} ms");
     assert_ended_soon(lag_ms);
@@ -215,9 +215,9 @@ fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
     // A starved guest's clock is some seconds late by itself: 3599.4 s is as good.
     let stdout = run.stdout();
     assert!(stdout.contains("an auto-start race prevented"), "k3s's start at boot was yet to come, and was not seen");
-    let told = stdout.split_once("the guest's clock is ").and_then(|(_, rest)| rest.split_once(" s behind"));
-    let told_s: f64 = told.expect("no warning").0.parse().unwrap();
-    assert!((told_s - 3600.0).abs() < 5.0, "{told_s} s");
+    let warning = stdout.split_once("the guest's clock is ").and_then(|(_, rest)| rest.split_once(" s behind"));
+    let reported_s: f64 = warning.expect("no warning").0.parse().unwrap();
+    assert!((reported_s - 3600.0).abs() < 5.0, "{reported_s} s");
     let contributing = run.json("verdict.json")["verdict"]["contributing"].to_string();
     assert!(contributing.contains("clock was off"), "{contributing}");
     let journal = std::fs::read_to_string(run.dir.join("nodes/late/journal.log")).unwrap();
@@ -228,7 +228,7 @@ fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
         lines += 1;
     }
     assert!(lines > 50, "{lines} lines");
-    // Nothing is lost and nothing comes twice across the death of sshd.
+    // No line is lost or duplicated when sshd dies.
     let numbers: Vec<u32> = journal
         .lines()
         .filter_map(|line| line.split_once(": numbered ").map(|(_, number)| number.parse().unwrap()))

@@ -1,5 +1,6 @@
-//! Frozen clusters on bad days: after a long time, with damaged files, with another QEMU, and when the harness is killed while it
-//! freezes or resumes them. `formation.rs` has the ordinary warm starts, and `bad_host.rs` a full disk.
+//! Frozen clusters under adverse conditions: after a long time, with damaged files, with another QEMU, and when the
+//! harness is killed while freezing or resuming. See `formation.rs` for ordinary warm starts and `bad_host.rs` for a
+//! full disk.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
@@ -16,7 +17,7 @@ const WARM: [&str; 7] = ["run", "./warm.yaml", "--k3s", "standin", "--format", "
 /// The time in which all processes have to be gone after a SIGKILL of the harness.
 const GONE_WITHIN: Duration = Duration::from_secs(2);
 
-/// A bench with a cache of its own and a scenario of one server. These steps follow.
+/// Gives a bench its own cache and a one-server scenario with these steps.
 fn with_one_server(bench: Bench, steps: &str) -> Bench {
     bench.write("warm.yaml", &format!("{ONE_SERVER}settle_ms: 0\n{steps}"));
     bench.with_own_cache()

@@ -17,7 +17,7 @@ use fuser::{
 
 use super::{Gate, Kind};
 
-/// The kernel caches nothing, so that each look at a file is a request.
+/// The kernel caches nothing, so that every file access is a request.
 const TTL: Duration = Duration::ZERO;
 
 /// The paths and inode numbers of the files that were looked up.

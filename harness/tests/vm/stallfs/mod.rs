@@ -1,7 +1,7 @@
-//! A file system that can be told to stop answering, and to go on: a folder passed through FUSE.
+//! A FUSE passthrough file system that can be stalled and resumed.
 //!
-//! A request that hangs blocks its thread until that is killed, as on NFS. The file system is mounted in a mount namespace of the
-//! test's own, so that nothing of it is left, whatever becomes of the test.
+//! As on NFS, a stalled request blocks its thread until the thread is killed. The file system is mounted in the test's
+//! private mount namespace, so nothing is left behind, however the test ends.
 
 mod files;
 
@@ -18,7 +18,7 @@ use files::Files;
 /// How many requests may hang at once. More are not read, but their threads can be killed, too.
 const THREADS: usize = 24;
 
-/// Whether this machine can have such a file system, else it says why not. Root with `/dev/fuse` always can.
+/// Whether this host can mount the file system. If not, prints why. Root with `/dev/fuse` always can.
 pub(crate) fn available() -> bool {
     let (root, device) = (nix::unistd::geteuid().is_root(), Path::new("/dev/fuse").exists());
     if !(root && device) {
@@ -27,15 +27,15 @@ pub(crate) fn available() -> bool {
     root && device
 }
 
-/// The requests that are not answered.
+/// Which requests stall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stalled {
     Nothing,
-    /// Those that change something below `runs/`.
+    /// Requests that change something below `runs/`.
     RecordWrites,
-    /// All.
+    /// All requests.
     All,
-    /// All, from the first one that asks for the free space.
+    /// All requests, starting with the first query for free space.
     AllFromStatfs,
 }
 
@@ -91,7 +91,7 @@ fn is_killed(tid: u32) -> bool {
 /// A mounted file system.
 pub(crate) struct StallFs {
     gate: Arc<Gate>,
-    /// The folder with the files, which can be read whatever hangs.
+    /// The backing folder, which stays readable during a stall.
     pub(crate) behind: PathBuf,
     session: Option<BackgroundSession>,
 }
