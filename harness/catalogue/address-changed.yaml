@@ -2,7 +2,7 @@ id: ADDRESS-CHANGED
 kind: look-alike
 name: a node's address changed
 summary: >-
-  etcd knows this member by another address than the node has now: its lease changed, another NIC was taken (vagrant's 10.0.2.15), or
+  etcd knows this member by an address that the node no longer has: its lease changed, another NIC was chosen (vagrant's 10.0.2.15), or
   the machine moved. A server's address cannot be changed behind etcd's back.
 class: state
 attribution: configuration
@@ -18,7 +18,7 @@ signs:
       - 'INFO[0103] Failed to test data store connection: this server is a not a member of the etcd cluster. Found [focal-95aeb14b=https://10.0.0.100:2380], expect: focal-95aeb14b=10.0.0.101'
   - name: address-not-here
     meaning: fatal_unless_recovered
-    says: the address that was to be listened on is not on this machine
+    says: the listen address is not on this machine
     anchors: ["annot assign requested address", "nitial-advertise-peer-urls", "nitial-cluster must include", "network interfaces"]
     pattern: '(listen|bind).*cannot assign requested address|--?initial-cluster (has|must include) .*initial-advertise-peer-urls|to match --initial-cluster=|node IP: \S+ not found in the host.s network interfaces'
     unless: 'grep|echo |connect: cannot'
@@ -49,12 +49,12 @@ rules:
     all: [[address-not-here]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the kernel does not know the address the program was told to listen on, so it was this machine's once or another's
+    because: the kernel does not know the address the program was told to listen on, so it is an old address or another machine's
 explains: [NOT-READY-YET, FM-1, ETCD-MEMBERSHIP, TLS-TRUST, API-SERVICE-503]
 looks_like: [FM-1, FM-3]
 remedy:
   - "compare the address after `expect:` with those in `Found [...]` and with `ip -br addr`: give the node its old address back, or name the right one with node-ip in /etc/rancher/k3s/config.yaml or /etc/rancher/rke2/config.yaml"
-  - "for good: a single server with `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`) under the new address; one of several: delete the node from the cluster, remove its server/db below /var/lib/rancher/k3s or /var/lib/rancher/rke2, and let it join again"
+  - "permanent fix: a single server with `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`) under the new address; one of several: delete the node from the cluster, remove its server/db below /var/lib/rancher/k3s or /var/lib/rancher/rke2, and let it join again"
   - "so that it does not happen again: a reservation by MAC in the DHCP server, or a fixed address"
 prevention:
   - addresses come from the plan, by a fixed setting or a lease reserved by MAC, and each is compared with the plan after the boot

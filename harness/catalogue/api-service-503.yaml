@@ -2,8 +2,8 @@ id: API-SERVICE-503
 kind: look-alike
 name: an aggregated API answers 503
 summary: >-
-  An API that a pod serves for the API server (metrics.k8s.io mostly) is not there, and whoever needs the complete list of APIs waits or
-  fails: a namespace that is deleted, helm, kubectl. Why the pod does not serve is the question.
+  An API that a pod serves for the API server (metrics.k8s.io mostly) is unavailable, and whatever needs the complete list of APIs waits or
+  fails: a namespace that is deleted, helm, kubectl. Find out why the pod does not serve it.
 class: timing
 attribution: product
 phases: [settle, verify]
@@ -48,7 +48,7 @@ rules:
     unless_recovered_by: [aggregated-api-back, pods-run, k3s-says-up, node-ready, vm-test-passed]
     last_resort: true
     confidence: low
-    because: an API that a pod serves stayed away, and something failed after it; every cluster prints these lines in its first minutes
+    because: an API that a pod serves stayed unavailable, and something failed after it; every cluster prints these lines in its first minutes
 explains: []
 looks_like: [FM-1]
 remedy:

@@ -22,7 +22,7 @@ signs:
       - 'time="2026-11-21T02:44:00Z" level=warning msg="certificate CN=system:admin will expire within 90 days"'
   - name: cert-not-yet-valid
     meaning: fatal_unless_recovered
-    says: a certificate, token or package list lies in this machine's future
+    says: a certificate, token or package list is dated later than this machine's clock
     anchors: ["is not yet valid", "is not valid yet", "used before issued", "not valid before"]
     pattern: 'is not yet valid: current time \S+ is before|certificate is not yet valid|Release file for .* is not valid yet|[Tt]oken used before issued'
     unless: '\bis after\b|grep|echo '
@@ -46,7 +46,7 @@ rules:
     all: [[cert-not-yet-valid]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: something was made later than this machine's clock says it is, so the clock is behind
+    because: something is dated later than this machine's clock, so the clock is behind
 explains: [TLS-TRUST, NOT-READY-YET, IMAGE-PULL, DOWNLOAD-FAILED, API-SERVICE-503, FM-1]
 looks_like: [FM-1, FM-4]
 remedy_if:
@@ -56,12 +56,12 @@ remedy_if:
       - "an NTP server has to answer on the network that the board boots with; `timedatectl timesync-status`"
       - "certificates that were made in 1970 stay wrong: `k3s certificate rotate`, or on a new cluster remove server/tls and start again"
 remedy:
-  - "compare `date -u` on the machine with the dates in the line; where the clock is wrong, mend it first (`timedatectl`, `chronyc makestep`, a snapshot restored: set the time before the services start)"
-  - "k3s and RKE2 renew certificates that end within 120 days (older versions: 90) when they are started: `systemctl restart k3s` or rke2-server on every server, then the agents; otherwise `k3s certificate rotate`, `rke2 certificate rotate`; kubeadm: `kubeadm certs renew all`"
+  - "compare `date -u` on the machine with the dates in the line; where the clock is wrong, fix it first (`timedatectl`, `chronyc makestep`, a snapshot restored: set the time before the services start)"
+  - "k3s and RKE2 renew certificates that expire within 120 days (older versions: 90) when they are started: `systemctl restart k3s` or rke2-server on every server, then the agents; otherwise `k3s certificate rotate`, `rke2 certificate rotate`; kubeadm: `kubeadm certs renew all`"
   - "take the new /etc/rancher/k3s/k3s.yaml or /etc/rancher/rke2/rke2.yaml wherever an old copy of it is used"
 prevention:
-  - every guest's clock is compared with the host's, and what is found is shown beside a certificate error
+  - every guest's clock is compared with the host's, and the result is shown beside a certificate error
   - "`harness doctor` and a run's preflight look at this machine's own clock"
-  - clusters of a lab are made anew, so their certificates are minutes old
+  - clusters of a lab are created from scratch, so their certificates are minutes old
 references:
   - https://docs.k3s.io/cli/certificate

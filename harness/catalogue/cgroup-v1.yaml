@@ -3,7 +3,7 @@ kind: look-alike
 name: the kubelet refuses cgroup v1
 summary: >-
   Kubernetes 1.35 and later does not run on a machine that still boots with cgroup v1, as RHEL 8 and older systems do. k3s starts,
-  its kubelet ends, and k3s with it, at every start.
+  its kubelet exits, and k3s with it, at every start.
 class: configuration
 attribution: configuration
 signs:
@@ -21,10 +21,10 @@ signs:
 rules:
   - name: refused
     all: [[cgroup-v1-refused]]
-    # k3s says that it is up before its kubelet ends.
+    # k3s reports that it is up before its kubelet exits.
     unless_recovered_by: [node-ready, node-registered]
     confidence: high
-    because: the kubelet names what it does not accept, and ends
+    because: the kubelet names what it does not accept, and exits
 explains: [NO-MEMORY-CGROUP, NOT-READY-YET, START-TOO-SLOW]
 looks_like: [NO-MEMORY-CGROUP]
 remedy:

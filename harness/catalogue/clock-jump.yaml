@@ -55,6 +55,6 @@ remedy:
   - "set the clock before the services start: `chronyc makestep` (chrony: makestep 1 -1), for a restored VM let the guest agent set it (`virsh domtime NAME --sync`), QEMU with kvm-clock as clocksource"
   - "then restart k3s or rke2-server on the machines that jumped; leases and tokens are renewed with the right time"
 prevention:
-  - the harness compares every guest's clock with the host's, and again after a guest was held or restored
+  - the harness compares every guest's clock with the host's, and again after a guest was paused or restored
 references:
   - https://github.com/etcd-io/etcd/issues/9768

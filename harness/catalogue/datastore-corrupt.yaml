@@ -44,7 +44,7 @@ looks_like: [FM-1, FM-2]
 remedy_if:
   - sign: sqlite-damaged
     remedy:
-      - "stop k3s and copy /var/lib/rancher/k3s/server/db away first; then put a backup of state.db in its place, or what can be saved: `sqlite3 state.db .recover | sqlite3 new.db`"
-      - "after a power cut: a disk that keeps its promises (no cheap SD card), or etcd with snapshots (`--cluster-init`)"
+      - "stop k3s and copy /var/lib/rancher/k3s/server/db elsewhere first; then put a backup of state.db in its place, or what can be saved: `sqlite3 state.db .recover | sqlite3 new.db`"
+      - "after a power cut: a disk that honours fsync (no cheap SD card), or etcd with snapshots (`--cluster-init`)"
 remedy:
   - remove the member from the cluster and the node's server/db, and let it join again; a single server is restored from a snapshot (`k3s server --cluster-reset --cluster-reset-restore-path=…`)

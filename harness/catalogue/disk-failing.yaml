@@ -42,7 +42,7 @@ signs:
     examples:
       - 'level=fatal msg="starting kubernetes: preparing server: read /var/lib/rancher/k3s/server/db/etcd/member/snap/db: input/output error"'
       - 'level=error msg="error while range on /registry/health: disk I/O error"'
-  # A kernel that restarts takes its virtio disks away first, and what still reads them is told of errors.
+  # A kernel that restarts removes its virtio disks first, so remaining readers get I/O errors.
   - name: kernel-restarts
     meaning: neutral
     says: the kernel restarted or halted the machine
@@ -70,6 +70,6 @@ explains: [FM-1, FM-2, FM-4, NOT-READY-YET, HUNG-IO, DATASTORE-CORRUPT, SLOW-DAT
 looks_like: [FM-1, DATASTORE-CORRUPT]
 remedy:
   - "`dmesg -T | grep -i -e 'I/O error' -e ata -e nvme` and `smartctl -a` on the machine; for a VM look at its host's disk, and whether the host is full (a sparse image)"
-  - "copy what is worth keeping, replace the disk, and let the member join anew; a cluster of three goes on meanwhile"
+  - "copy what is worth keeping, replace the disk, and let the member rejoin; a cluster of three keeps running meanwhile"
 prevention:
-  - a guest's disk that fails is told by QEMU (BLOCK_IO_ERROR) and ends the wait
+  - QEMU reports a failing guest disk (BLOCK_IO_ERROR), which ends the wait

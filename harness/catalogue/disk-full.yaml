@@ -55,5 +55,5 @@ rules:
 explains: [FM-1, NOT-READY-YET, IMAGE-PULL, API-SERVICE-503, SLOW-DATASTORE, START-TOO-SLOW]
 looks_like: [FM-1]
 remedy:
-  - make room (`df -h` and `df -i`; for a VM on its host, too), or give the root disk more
-  - "on a node: `crictl rmi --prune`, old logs below /var/log/pods, old snapshots below /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner remove what the image brings along and nobody uses"
+  - make room (`df -h` and `df -i`; for a VM on its host, too), or enlarge the root disk
+  - "on a node: `crictl rmi --prune`, old logs below /var/log/pods, old snapshots below /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner remove unused preinstalled software"

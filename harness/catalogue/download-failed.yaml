@@ -2,8 +2,8 @@ id: DOWNLOAD-FAILED
 kind: look-alike
 name: k3s (RKE2) could not be downloaded
 summary: >-
-  The installer did not get k3s or RKE2: the release's server does not answer or limits the rate, there is no such version, or what came
-  is not what the checksum says (often a proxy's web page).
+  The installer did not get k3s or RKE2: the release's server does not answer or limits the rate, there is no such version, or the download
+  does not match its checksum (often a proxy's web page).
 class: artifact
 attribution: environment
 signs:
@@ -42,7 +42,7 @@ signs:
     examples: ['/usr/local/bin/k3s: line 1: syntax error near unexpected token `<''', '/usr/local/bin/k3s: 1: Not: not found']
   - name: install-done
     meaning: recovery
-    says: the installer went on
+    says: the installer continued
     anchors: ["[INFO]  Installing k3s to", "[INFO]  systemd: ", "erifying binary download", "unpacking tarball file", "nstallation complete"]
     pattern: '\[INFO\] +(Installing k3s to|Verifying binary download|systemd: |unpacking tarball file|Skipping binary downloaded)'
     examples: ['[INFO]  Installing k3s to /usr/local/bin/k3s']
@@ -63,7 +63,7 @@ rules:
     all: [[download-differs]]
     unless_recovered_by: *installed
     confidence: high
-    because: the installer compared what came with the release's checksum
+    because: the installer compared the download with the release's checksum
   - name: a page instead of a binary
     all: [[page-for-binary]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
@@ -73,9 +73,9 @@ explains: [NOT-READY-YET, EXEC-MISSING]
 looks_like: [FM-7]
 remedy:
   - "fetch the URL by hand on the same machine (`curl -vL URL`): a name, a proxy, 403 or 429 (rate limit), or 404 (no such version or channel)"
-  - "name the version instead of a channel (INSTALL_K3S_VERSION, INSTALL_RKE2_VERSION), so that one request less is made, and keep the file in the CI's cache under its version, architecture and checksum"
-  - "without a way out: put the binary there and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack RKE2's tarball and set INSTALL_RKE2_ARTIFACT_PATH"
+  - "name the version instead of a channel (INSTALL_K3S_VERSION, INSTALL_RKE2_VERSION), which saves a request, and keep the file in the CI's cache under its version, architecture and checksum"
+  - "without internet access: put the binary there and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack RKE2's tarball and set INSTALL_RKE2_ARTIFACT_PATH"
 prevention:
-  - downloads are tried again, checked by sha256 and kept in a store by content, version and architecture; guests download nothing
+  - downloads are retried, checked by sha256 and kept in a store by content, version and architecture; guests download nothing
 references:
   - https://github.com/k3s-io/k3s/issues/9585

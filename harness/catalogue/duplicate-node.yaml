@@ -23,4 +23,4 @@ rules:
 explains: [NOT-READY-YET]
 looks_like: [FM-3, FM-2]
 remedy:
-  - see that every node has its own hostname; for a node that was installed again delete its secret (NAME.node-password.k3s in kube-system)
+  - check that every node has its own hostname; for a node that was installed again delete its secret (NAME.node-password.k3s in kube-system)

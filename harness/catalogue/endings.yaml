@@ -333,7 +333,7 @@ signs:
     examples: ['srv-1                      : ok=12   changed=3    unreachable=0    failed=0    skipped=2    rescued=0    ignored=0']
   - name: command-error
     meaning: ending
-    # Not what a service says in its journal: that may be started again.
+    # Excludes a service's journal: the service may be restarted.
     sources: [build, curl, ssh, qemu, harness, program]
     ending: {of: command, scope: command, word: failed}
     says: a command ended with an error
@@ -351,7 +351,7 @@ signs:
   - name: make-failed
     meaning: ending
     ending: {of: make, scope: tool, word: failed}
-    says: make gave up
+    says: make failed
     anchors: ["*** ", "ninja: build stopped"]
     pattern: '^(g?make(\[[0-9]+\])?: )?\*\*\* .*(Error -?[0-9]+|Stop\b|Killed|Terminated|Interrupt|Segmentation fault)|^ninja: build stopped'
     unless: '\(ignored\)$'
@@ -374,21 +374,21 @@ signs:
   - name: vm-not-made
     meaning: ending
     ending: {of: VM tool, scope: tool, word: failed}
-    says: the VM was not made or did not answer
+    says: the VM was not created or did not answer
     anchors: ["launch failed", "rror while creating domain", "An error occurred in the underlying", "Timed out while waiting for the machine", "rror: Failed to start domain", "following SSH command responded", "cluster creation FAILED", "luster creation FAILED", "ERROR: failed to create cluster"]
     pattern: '^launch failed|^Error while creating domain|^Timed out while waiting for the machine to boot|^error: Failed to start domain|^The following SSH command responded with a non-zero|[Cc]luster creation FAILED|^ERROR: failed to create cluster'
     examples: ['launch failed: The following errors occurred:', 'Error while creating domain: Error saving the server', 'FATA[0052] Cluster creation FAILED, all changes have been rolled back!']
   - name: cluster-made
     meaning: ending
     ending: {of: VM tool, scope: tool, word: passed}
-    says: the cluster was made
+    says: the cluster was created
     anchors: ["created successfully!", "kubectl context to ", "kubectl is now configured"]
     pattern: "Cluster '[^']+' created successfully!|^Set kubectl context to |kubectl is now configured to use"
     examples: ["INFO[0019] Cluster 'lab' created successfully!", 'Set kubectl context to "kind-lab"']
   - name: health-check-failed
     meaning: ending
     ending: {of: health check, scope: command, word: failed}
-    says: a health check was not passed in its time
+    says: a health check did not pass in time
     anchors: ["healthcheck error: ", "context deadline exceeded"]
     pattern: '^healthcheck error: |^([Ee]rror: )?(rpc error: code = DeadlineExceeded desc = )?context deadline exceeded$'
     examples: ['healthcheck error: rpc error: code = DeadlineExceeded desc = context deadline exceeded', 'context deadline exceeded']
@@ -428,7 +428,7 @@ signs:
     ending: {of: pod, scope: state, word: failed}
     says: a pod does not start
     anchors: [CrashLoopBackOff, ImagePullBackOff, ErrImagePull, FailedScheduling, CreateContainerConfigError, CreateContainerError, RunContainerError, OOMKilled, Evicted, FailedCreatePodSandBox, CreatePodSandboxError, "Back-off restarting failed container"]
-    # Once or twice is how a pod waits for another one at its start.
+    # Once or twice is normal for a starting pod that waits for another.
     pattern: 'BackOff +\S+ \(x([3-9]|[1-9][0-9]+) over .*Back-off restarting failed container|\b(CrashLoopBackOff|ImagePullBackOff|ErrImagePull|FailedScheduling|CreateContainer(Config)?Error|RunContainerError|OOMKilled|Evicted|FailedCreatePodSandBox|CreatePodSandboxError)\b'
     examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   0/1     CrashLoopBackOff   7   31m']
   - name: pod-in-error
@@ -492,7 +492,7 @@ signs:
   - name: job-done
     meaning: ending
     ending: {of: job of the cluster, scope: state, word: recovered}
-    says: a Job or a Deployment of the cluster that was not there yet is complete
+    says: a Job or a Deployment of the cluster that was pending is complete
     anchors: [" 1/1 ", " 2/2 ", " 3/3 "]
     pattern: '^(\S+ +)?(?P<who>[a-z0-9][a-z0-9.-]*) +(Complete +)?(1/1|2/2|3/3) +([0-9]+ +[0-9]+ +)?[0-9]+[smhd]'
     examples:
@@ -502,7 +502,7 @@ signs:
   - name: job-out-of-time
     meaning: ending
     ending: {of: job of the cluster, scope: state, word: failed}
-    says: a Job of the cluster did not end in its time, or failed too often
+    says: a Job of the cluster did not finish in time, or failed too often
     anchors: ["longer than specified deadline", "specified backoff limit", "BackoffLimitExceeded"]
     pattern: 'Job was active longer than specified deadline|Job has reached the specified backoff limit|\bBackoffLimitExceeded\b'
     examples: ['  Warning  DeadlineExceeded  3m23s  job-controller  Job was active longer than specified deadline']
@@ -525,21 +525,21 @@ signs:
   - name: exit-124
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 124: timeout(1) ended it, its time was up"
+    says: "exit code 124: timeout(1) stopped it at its time limit"
     anchors: ["xit code 124", "xit status 124", "with code 124", "exitCode", "xit Code:", "status=124", "returned 124"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?124\b|exitCode\W{1,3}124\b|Exit Code: +124\b'
     examples: ['command exited with exit code 124']
   - name: exit-126
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 126: what was to be run was found and could not be executed"
+    says: "exit code 126: the command was found but could not be executed"
     anchors: ["xit code 126", "xit status 126", "with code 126", "exitCode", "xit Code:", "status=126", "returned 126"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?126\b|exitCode\W{1,3}126\b|Exit Code: +126\b'
     examples: ['##[error]Process completed with exit code 126.']
   - name: exit-127
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 127: what was to be run was not found"
+    says: "exit code 127: the command was not found"
     anchors: ["xit code 127", "xit status 127", "with code 127", "exitCode", "xit Code:", "status=127", "returned 127"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?127\b|exitCode\W{1,3}127\b|Exit Code: +127\b'
     # A unit may be started again.
@@ -548,14 +548,14 @@ signs:
   - name: exit-137
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 137: it was killed (SIGKILL), which the kernel does for memory and a runner does at its time limit"
+    says: "exit code 137: it was killed (SIGKILL), which the kernel does when out of memory and a runner does at its time limit"
     anchors: ["xit code 137", "xit status 137", "with code 137", "exitCode", "xit Code:", "status=137", "returned 137"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?137\b|exitCode\W{1,3}137\b|Exit Code: +137\b'
     examples: ['{"terminated":{"exitCode":137,"reason":"OOMKilled"}}', 'command terminated with exit code 137']
   - name: exit-139
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 139: it ended over a memory fault (SIGSEGV)"
+    says: "exit code 139: it crashed with a memory fault (SIGSEGV)"
     anchors: ["xit code 139", "xit status 139", "with code 139", "exitCode", "xit Code:", "status=139", "returned 139"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?139\b|exitCode\W{1,3}139\b|Exit Code: +139\b'
     examples: ['exit status 139']
@@ -592,7 +592,7 @@ signs:
     not_examples: ['PASS [   0.011s] lab join::two_servers']
   - name: harness-failed-as-expected
     meaning: ending
-    # The classifier knows this reporter by its name: what the log has told of that run's failure is none of its job.
+    # The classifier knows this reporter by name: that run's logged failure does not count against the job.
     ending: {of: expected failure, scope: tool, word: passed}
     says: its failure is the one that its scenario expects
     anchors: ["it failed as the scenario expects"]

@@ -2,8 +2,8 @@ id: ETCD-HALF-MADE
 kind: look-alike
 name: etcd was ended before it had written its first entry
 summary: >-
-  etcd's log on disk is there and empty: it was ended in the moment after it was made and before the first entry was written. A
-  member that starts from it takes itself for an old one, knows no member to elect, not even itself, and waits for ever.
+  etcd's log on disk exists but is empty: etcd was stopped after it created the log and before the first entry was written. A
+  member that starts from it assumes it is an existing member, knows no member to elect, not even itself, and waits for ever.
 class: state
 attribution: harness
 deliberate_cause: any-node
@@ -21,7 +21,7 @@ signs:
       - '2026-11-21 13:22:02.266007 I | etcdserver: restarting member 628170c800dbcee in cluster babc9795b64f03e3 at commit index 01'
   - name: publish-timeout
     meaning: fatal_unless_recovered
-    says: etcd could not tell its cluster about itself, for want of a leader
+    says: etcd could not announce itself to its cluster without a leader
     anchors: ["failed to publish local member to cluster", "publish error: etcdserver"]
     pattern: '(failed to publish local member to cluster.*|publish error: )etcdserver: request timed out'
     examples:
@@ -42,7 +42,7 @@ rules:
     ordered: true
     within_s: 120
     # A joiner's log is empty until its leader has written to it: one that restarts before that waits for the leader, and
-    # whatever keeps that away is the cause.
+    # whatever keeps the leader away is the cause.
     none: [{sign: joins-a-cluster, when: before}]
     unless_recovered_by: [leader-elected, k3s-up, node-ready, vm-test-passed]
     ends_wait: after-allowance
@@ -53,7 +53,7 @@ explains: [NOT-READY-YET]
 looks_like: [FM-1, FM-2]
 remedy:
   - "stop k3s on the node named above, remove server/db, server/tls, server/cred and server/token below /var/lib/rancher/k3s, and start it again: nothing is in there yet"
-  - "look for who ended k3s within its first seconds: a unit that starts at boot and is configured and restarted right after, a reboot, the kernel's OOM killer"
+  - "find what stopped k3s within its first seconds: a unit that starts at boot and is configured and restarted right after, a reboot, the kernel's OOM killer"
 remedy_in_run:
   - where the image enables k3s at boot, leave the sanitize phase on; it removes what such a start left behind
 references:

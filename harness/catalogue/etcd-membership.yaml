@@ -3,7 +3,7 @@ kind: look-alike
 name: etcd membership contradicts the node's state
 summary: >-
   etcd refuses the member: it was removed before, its name is taken, it belongs to another cluster, or another member is
-  still joining. Or the cluster lacks members that it still counts, and takes in nobody. That is left-over or contradictory state, not pressure.
+  still joining. Or the cluster lacks members that it still counts, and admits no new ones. That is left-over or contradictory state, not pressure.
 class: state
 attribution: harness
 signs:
@@ -12,7 +12,7 @@ signs:
     says: etcd refuses the member
     anchors: ["has already been bootstrapped", "permanently removed from the cluster", "duplicate node name found", "cluster ID mismatch", "member count is unequal", "etcd cluster join failed", "unhealthy cluster", "not enough started members"]
     pattern: 'permanently removed from the cluster|duplicate node name found|cluster ID mismatch|member \S+ has already been bootstrapped|member count is unequal|(level=(fatal|panic)|Shutdown request received: ).*(etcd cluster join failed|unhealthy cluster|not enough started members)|^(FATA\[.*|panic: )(etcd cluster join failed|.*unhealthy cluster)'
-    # That is said where no member answered, so that none refused it.
+    # Logged if no member answered, so this is not a refusal.
     unless: 'cannot fetch cluster info from peer urls'
     examples:
       - 'level=fatal msg="starting kubernetes: preparing server: start managed database: joining etcd cluster: etcd cluster join failed: duplicate node name found, please use a unique name for this node"'
@@ -21,14 +21,14 @@ signs:
       - '{"level":"warn","ts":"2026-11-21T02:44:00.1Z","caller":"etcdserver/server.go:1","msg":"server error","error":"the member has been permanently removed from the cluster"}'
   - name: learner-busy
     meaning: fatal_unless_recovered
-    says: etcd takes in one new member at a time, and another one is still joining
+    says: etcd admits one new member at a time, and another one is still joining
     anchors: ["too many learner members"]
     pattern: 'too many learner members in cluster'
     unless: 'grep|echo '
     examples: ['level=fatal msg="ETCD join failed: etcdserver: too many learner members in cluster"']
   - name: members-unhealthy
     meaning: fatal_unless_recovered
-    says: etcd takes in no new member, because too many of those it counts do not answer
+    says: etcd admits no new member, because too many of its members do not answer
     anchors: ["unhealthy cluster"]
     pattern: 'etcdserver: unhealthy cluster'
     unless: 'grep|echo '
@@ -38,7 +38,7 @@ rules:
     all: [[members-unhealthy]]
     unless_recovered_by: [k3s-up, node-ready]
     confidence: medium
-    because: the joiner was told so for minutes, and did not get in
+    because: the joiner got this error for minutes, and did not get in
   - name: another member is joining
     all: [[learner-busy]]
     unless_recovered_by: [k3s-up, node-ready]
@@ -57,5 +57,5 @@ remedy_if:
       - "`etcdctl member list` on a server that is up: remove members whose machines are gone (`etcdctl member remove ID`), then start the joiner again"
       - "etcd 3.6 (k3s and RKE2 from 1.34 on) counts members again that 3.5 had removed: go through the latest 1.33 first, where servers were replaced and not upgraded"
 remedy:
-  - where another member is still joining, let servers join one at a time; systemd's restart mends it by itself
+  - where another member is still joining, let servers join one at a time; systemd's restart fixes it by itself
   - otherwise remove the node's server/db (and the member, where the list still has it) and let it join again

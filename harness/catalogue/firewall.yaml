@@ -20,7 +20,7 @@ signs:
       - 'refused connection: IN=eth1 OUT= SRC=192.168.1.1 DST=192.168.1.4 LEN=60 PROTO=TCP SPT=40112 DPT=8080 WINDOW=64240'
   - name: api-asked
     meaning: neutral
-    says: a server's port 6443 was asked
+    says: a server's port 6443 was contacted
     anchors: [":6443/", ":9345/"]
     pattern: '(curl|wget|http)\b.*https://(?P<address>[\w.-]+|\[[0-9a-fA-F:]+\]):(6443|9345)/'
     examples: ['root@srv-b:~# curl -ks https://10.1.0.2:6443/ping']
@@ -30,7 +30,7 @@ signs:
     anchors: ["port [tcp", "(6443) open", "(9345) open"]
     pattern: '(?P<address>[\w.:-]+) (port )?(6443|9345) (port \[tcp\S* succeeded|\(\S+\) open)'
     examples: ['Connection to 10.1.0.2 6443 port [tcp/*] succeeded!']
-  # With several members in the list nobody knows which of them has answered.
+  # With several members in the list it is unknown which one answered.
   - name: joined-through-api
     meaning: neutral
     says: the joiner talked to the server's API
@@ -49,7 +49,7 @@ signs:
   # A server that is only slow accepts the connection.
   - name: cacerts-dropped-many
     meaning: symptom
-    says: connections for the CA certificates were not answered, time and again
+    says: connections for the CA certificates were not answered, repeatedly
     anchors: ["i/o timeout", "connection timed out"]
     pattern: '(failed to get CA certs|CA cert validation failed|/cacerts).*dial tcp \S+ (i/o timeout|connect: connection timed out)'
     counts: {at_least: 8, within_s: 900}
@@ -68,7 +68,7 @@ rules:
     within_s: 900
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: the same server answers on 6443 and not on etcd's ports, so there is a way to it, and something rejects or drops the rest
+    because: the same server answers on 6443 and not on etcd's ports, so it is reachable, and something rejects or drops the rest
   - name: one port answers when asked, another does not
     all: [[api-asked], [server-answers], [etcd-port-no-route]]
     same_address: true
@@ -76,7 +76,7 @@ rules:
     within_s: 900
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: the same server answers on 6443 and not on etcd's ports, so there is a way to it, and something rejects or drops the rest
+    because: the same server answers on 6443 and not on etcd's ports, so it is reachable, and something rejects or drops the rest
   - name: dropped, then timed out
     all: [[firewall-drop], [cacerts-timeout, cacerts-timeout-fatal]]
     scope: lab

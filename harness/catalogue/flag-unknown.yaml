@@ -2,7 +2,7 @@ id: FLAG-UNKNOWN
 kind: look-alike
 name: a flag or feature gate of another version
 summary: >-
-  A program was given a flag, a feature gate or a field that its version does not know: removed since, not there yet, or misspelt.
+  A program was given a flag, a feature gate or a field that its version does not know: removed since, not added yet, or misspelt.
 class: configuration
 attribution: configuration
 signs:
@@ -25,11 +25,11 @@ rules:
     all: [[flag-not-known]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the program names the flag, gate or field that it does not know, and ends
+    because: the program names the flag, gate or field that it does not know, and exits
 explains: [NOT-READY-YET, API-SERVICE-503]
 looks_like: [CONFIG-MISMATCH]
 remedy:
-  - "look in `k3s server --help`, `rke2 server --help` or the component's own of this very version; removed ones are in the release notes under urgent upgrade notes"
+  - "look in `k3s server --help`, `rke2 server --help` or the component's help for this exact version; removed ones are in the release notes under urgent upgrade notes"
   - "take it out of /etc/rancher/k3s/config.yaml, /etc/rancher/rke2/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart and /var/lib/kubelet/kubeadm-flags.env, or name the version it is for (INSTALL_K3S_VERSION)"
 prevention:
   - the plan gives k3s only flags that every supported version knows, and `harness plan` shows them

@@ -2,7 +2,7 @@ id: FM-1
 kind: failure
 name: etcd quorum loss under resource pressure
 summary: >-
-  etcd (or a lease kept in it) missed its deadlines, the cluster lost its leader, and k3s ended itself or its API went away.
+  etcd (or a lease kept in it) missed its deadlines, the cluster lost its leader, and k3s exited or its API went away.
   A cluster of two members needs both: one member that is starved of CPU for a few seconds takes the other one with it.
 class: timing
 attribution: environment
@@ -21,20 +21,20 @@ signs:
       - '{"level":"info","ts":"2026-11-21T02:44:00.123456Z","logger":"raft","caller":"etcdserver/zap_raft.go:77","msg":"raft.node: 8e9e05c52164694d lost leader 91bc3c398fb3c146 at term 4"}'
   - name: quorum-inactive
     meaning: fatal_unless_recovered
-    says: the etcd leader stepped down, its quorum being gone
+    says: the etcd leader stepped down after losing quorum
     time_out: *election
     anchors: ["since quorum is not active"]
     pattern: 'stepped down to follower since quorum is not active'
     examples: ['{"level":"warn","ts":"2026-11-21T02:44:00.1Z","caller":"raft/raft.go:950","msg":"8e9e05c52164694d stepped down to follower since quorum is not active"}']
   - name: quorum-inactive-often
     meaning: fatal_unless_recovered
-    says: the etcd leader stepped down several times in a row, its quorum being gone
+    says: the etcd leader stepped down several times in a row after losing quorum
     anchors: ["since quorum is not active"]
     pattern: 'stepped down to follower since quorum is not active'
     counts: {at_least: 3, within_s: 600}
   - name: leader-changed
     meaning: symptom
-    says: etcd's leader changed under a request
+    says: etcd's leader changed during a request
     anchors: ["etcdserver: leader changed", "etcdserver: no leader"]
     pattern: 'etcdserver: (leader changed|no leader)'
     examples: ['E1121 02:43:50.000000     532 leaderelection.go:330] error retrieving resource lock kube-system/kube-scheduler: etcdserver: leader changed']
@@ -82,7 +82,7 @@ signs:
     counts: {at_least: 4, within_s: 120}
   - name: elections-at-high-term
     meaning: symptom
-    says: etcd's term is high, and elections go on
+    says: etcd's term is high, and elections continue
     anchors: ["is starting a new election at term"]
     pattern: '[0-9a-f]+ is starting a new election at term (2[0-9]|[3-9][0-9]|[1-9][0-9]{2,})\b'
     counts: {at_least: 2, within_s: 120}
@@ -95,7 +95,7 @@ signs:
     counts: {at_least: 3, within_s: 600}
   - name: read-index-late
     meaning: symptom
-    says: an etcd read waited for a leader in vain
+    says: an etcd read timed out waiting for a leader
     anchors: ["waiting for ReadIndex response took too long", "timed out waiting for read index response", "no leader at term"]
     pattern: 'waiting for ReadIndex response took too long|timed out waiting for read index response|no leader at term [0-9]+; dropping'
   - name: leader-lost-twice
@@ -133,7 +133,7 @@ signs:
       - '{"level":"warn","ts":"2026-11-21T02:34:02.930Z","caller":"wal/wal.go:802","msg":"slow fdatasync","took":"1.2s","expected-duration":"1s"}'
   - name: apply-very-slow
     meaning: contributing
-    says: etcd took a second and more for a request
+    says: etcd took a second or more for a request
     anchors: ["took too long"]
     pattern: '(apply request took too long\W{1,6}took\W{1,6}|request .*took too long \()(?P<took>([0-9]+m)?[1-9][0-9.]*s)\b'
     examples:
@@ -204,7 +204,7 @@ signs:
     meaning: neutral
     says: the datastore is SQL, so there is no quorum to lose
     anchors: ["sqlite3.Error", "database is locked", "SQL Commit", "SQL query", "building kine", "Kine "]
-    # "database is locked" is said by many a program: only behind these words it is about k3s.
+    # "database is locked" is logged by many programs: it is about k3s only after this prefix.
     pattern: 'sqlite3\.Error\{|(/registry/|Compact failed|node lease|apiserver received an error|error in txn|kine|level=fatal|Shutdown request|leaderelection|rpc error: ).*database is locked|"SQL (Commit|query)"|building kine|Kine (available|listening)'
     unless: 'grafana|logger='
     examples:
@@ -229,7 +229,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: high
-    because: etcd lost its leader or its deadlines, and a control-plane component ended k3s over it
+    because: etcd lost its leader or its deadlines, and a control-plane component made k3s exit as a result
   - name: lease lost, then the leader election
     all:
       - [lease-lost, lock-timeout]
@@ -241,7 +241,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: a lease was lost, and a control-plane component ended k3s over it; what made the datastore slow is not in the evidence
+    because: a lease was lost, and a control-plane component made k3s exit as a result; what made the datastore slow is not in the evidence
   - name: etcd lost, then k3s left
     all:
       - [leader-lost, quorum-inactive, etcd-timeout, leader-changed, lease-lost]
@@ -272,7 +272,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: k3s exited over a lost leader election; the lines before it that would show why are not there
+    because: k3s exited after a lost leader election; the lines before it that would show why are not there
   - name: leader lost for good
     all:
       - [leader-lost, quorum-inactive]
@@ -333,7 +333,7 @@ rules:
     none: *on_purpose
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: heartbeats or the disk were late, the leader was lost several times within minutes, and requests failed over it; a healthy cluster keeps its leader for days
+    because: heartbeats or the disk were late, the leader was lost several times within minutes, and requests failed as a result; a healthy cluster keeps its leader for days
   - name: no leader, no peer
     all:
       - [elections-many]
@@ -361,7 +361,7 @@ rules:
     unless_recovered_by: [leader-elected, k3s-up, vm-test-passed]
     last_resort: true
     confidence: low
-    because: an election, a peer out of reach and requests that timed out stand side by side, and no leader was elected afterwards
+    because: an election, a peer out of reach and request timeouts occur together, and no leader was elected afterwards
   - name: etcd lost, then the API
     all:
       - [leader-lost, quorum-inactive, lease-lost, etcd-timeouts]
@@ -379,7 +379,7 @@ rules:
     none: *on_purpose
     unless_recovered_by: [leader-elected, k3s-up, node-ready, node-registered, vm-test-passed]
     confidence: low
-    because: etcd requests kept timing out and nothing says that it came back; what made it so is not in the evidence
+    because: etcd requests kept timing out and nothing shows that it recovered; the cause is not in the evidence
   - name: leader election lost, nothing else known
     all: [[leaderelection-lost]]
     last_resort: true
@@ -391,13 +391,13 @@ rules:
       - *fault
       - {sign: pod-lease-lost, when: before, within_s: 10}
     confidence: low
-    because: a control-plane component ended over a lost leader election; nothing else of the chain is in the evidence
+    because: a control-plane component exited after a lost leader election; nothing else of the chain is in the evidence
 explains: [FM-4, NOT-READY-YET, START-TOO-SLOW]
 contributing: [FM-5]
 remedy:
-  - "give the VMs less to fight over: fewer vCPUs in total than the host has CPUs, one cluster at a time"
+  - "reduce CPU contention: fewer vCPUs in total than the host has CPUs, one cluster at a time"
   - "where the disk is named as contributing: a disk that syncs within 10 ms for /var/lib/rancher (`fio --fdatasync=1`), not shared with image pulls; it is the commonest reason"
-  - run it again on a quieter or larger host; it is not the change under test as long as it wanders between tests
+  - run it again on a quieter or larger host; it is not the change under test as long as it hits different tests
   - for a cluster that has to survive it use three servers; two members need both
 remedy_host_idle:
   - "look for what held etcd up in the guest, as the host had CPU to spare: a slow disk under /var/lib/rancher (`fio --fdatasync=1`), too little memory, an etcd that was stopped or traced, a firewall between the servers"
@@ -409,7 +409,7 @@ remedy_in_run:
 prevention:
   - informational commands never decide a run
   - Restart=always, RestartSec=5 for k3s on every node and profile
-  - "a cluster has to settle before it is joined, and after: etcd, its leases, and the storm of a first start over"
+  - "a cluster has to settle before it is joined, and after: etcd, its leases, and the load of its first start"
   - "`timing: auto`: k3s's own time-outs are lengthened where guests are slow"
   - a warning before anything starts where a host is too slow for the servers asked for
   - a host-wide ledger admits, queues or refuses labs by vCPU and memory

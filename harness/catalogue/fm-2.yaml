@@ -40,12 +40,12 @@ explains: [FM-1, FM-4, NOT-READY-YET, TOKEN-REJECTED, ETCD-MEMBERSHIP]
 remedy:
   - "on the node named above: stop k3s, then remove server/db, server/tls, server/cred and server/token below /var/lib/rancher/k3s and start it again"
   - "stopping k3s alone is never enough; better: build the image with its k3s units disabled and without a baked token"
-  - "on a cluster with data worth keeping: start it with the token the data was made with instead"
+  - "on a cluster with data worth keeping: start it with the token the data was created with instead"
 remedy_if:
   - sign: sql-datastore
     remedy:
-      - "the state is in the SQL datastore, and it is encrypted with the token it was made with: start every server with that token (`--token`, or server/token of the first server)"
-      - "only where the database holds nothing worth keeping: make an empty one, and remove server/tls, server/cred and server/token below /var/lib/rancher/k3s"
+      - "the state is in the SQL datastore, and it is encrypted with the token it was created with: start every server with that token (`--token`, or server/token of the first server)"
+      - "only where the database holds nothing worth keeping: create an empty one, and remove server/tls, server/cred and server/token below /var/lib/rancher/k3s"
 remedy_in_run:
   - do not switch the sanitize phase off for an image that enables k3s
 prevention:

@@ -30,7 +30,7 @@ signs:
       - 'curl: (60) SSL: hostname does not match, expected server-1'
   - name: machine-of-another
     meaning: fatal
-    says: a machine is another one than the one that was expected
+    says: a machine is not the expected one
     anchors: ["xpected ", "wanted "]
     pattern: '\b([Ee]xpected|wanted) (machine|model|board|device|variant|image|node|host)\W{1,3}[\w.-]+\W{1,3}(but )?((the )?(machine|board|device|node|host|image|it|guest) )?(reports?|got|found|is|has|says|booted)\W{1,3}\w'
     unless: 'certificate|x509|TLS|tls|SSL|ssl'
@@ -57,7 +57,7 @@ signs:
       - 'Download sha256 does not match 11aa, got 22bb'
   - name: address-of-another
     meaning: fatal_unless_recovered
-    says: a node has another address than the expected one
+    says: a node does not have the expected address
     anchors: ["xpected"]
     pattern: '\b[Ee]xpected (IP |address )?([0-9]{1,3}\.){3}[0-9]{1,3}(/[0-9]+)? on \w[\w.]*,? (but )?(got|found|has):? .{0,60}?([0-9]{1,3}\.){3}[0-9]{1,3}'
     examples: ['WARNING: Expected 192.168.200.1/24 on eth1, got: 192.168.200.2/24']
@@ -81,7 +81,7 @@ rules:
   - name: another image
     all: [[artifact-hash-mismatch]]
     confidence: medium
-    because: an image has another content than the one that was registered under its name
+    because: an image differs from the one that was registered under its name
   - name: another node's address
     all: [[address-of-another]]
     unless_recovered_by: [vm-test-passed]
@@ -97,7 +97,7 @@ rules:
     because: a node carries the hostname of another one
 explains: [FM-1, FM-2, FM-4, NET-VLAN, NOT-READY-YET, TOKEN-REJECTED, ETCD-MEMBERSHIP, DUPLICATE-NODE]
 remedy:
-  - look at the two values above; the file that belongs to the name the node has was registered under the name it should have
+  - look at the two values above; the file for the node's actual name was registered under its expected name
   - "own images: give every variant an output name of its own, or register each artifact before the next one is built"
 remedy_in_run:
   - "`harness image verify`, then run again; images and seeds are addressed by their content"

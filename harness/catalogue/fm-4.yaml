@@ -61,7 +61,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: the fetch of /cacerts timed out, it was neither refused nor without a route
+    because: the fetch of /cacerts timed out; it was not refused, and there was a route
   - name: cacerts timed out over a bond
     all: [[bond-changes], [cacerts-timeout-fatal, cacerts-timeout]]
     none:
@@ -72,7 +72,7 @@ rules:
     ordered: true
     within_s: 120
     confidence: high
-    because: a bond had just changed when the fetch of /cacerts timed out, and it was neither refused nor without a route
+    because: a bond had just changed when the fetch of /cacerts timed out; it was not refused, and there was a route
   - name: cacerts timed out
     all: [[cacerts-timeout]]
     none:
@@ -83,7 +83,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 120
     confidence: medium
-    because: the fetch of /cacerts timed out, it was neither refused nor without a route; should it never succeed, look for a firewall or an MTU instead
+    because: the fetch of /cacerts timed out; it was not refused, and there was a route; if it never succeeds, look for a firewall or an MTU instead
   - name: pre-warm timed out
     all: [[prewarm-timeout]]
     none:

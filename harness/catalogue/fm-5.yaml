@@ -3,7 +3,7 @@ kind: failure
 name: vCPU oversubscription
 summary: >-
   The VMs ask for more vCPUs than the host has CPUs. Everything in them slows down and deadlines are missed; seldom the
-  failure itself, often what made it.
+  failure itself, often its cause.
 class: resource
 attribution: environment
 signs:

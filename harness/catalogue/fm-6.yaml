@@ -104,7 +104,7 @@ rules:
   - name: waits in 9p
     all: [[p9-blocked]]
     confidence: medium
-    because: the kernel stack of a task that does not get on is in the 9p file system
+    because: the kernel stack of a task that makes no progress is in the 9p file system
   - name: sgdisk asleep, 9p mounted
     all: [[p9-mounted], [sgdisk-in-d-state]]
     scope: lab
@@ -119,7 +119,7 @@ rules:
     all: [[refused-9p]]
     ends_wait: at-once
     confidence: high
-    because: the harness looked at the folder's file system before it used it
+    because: the harness checked the folder's file system before it used it
 explains: [HUNG-IO]
 remedy:
   - move the work, cache and image folders to a Linux file system (in WSL2 below /home, not below /mnt/c)

@@ -10,7 +10,7 @@ phases: [image, boot, identify, sanitize, primary, join, settle, verify]
 signs:
   - name: unit-exec-format
     meaning: fatal
-    says: systemd cannot execute the unit's binary, its format being wrong
+    says: systemd cannot execute the unit's binary because its format is wrong
     anchors: ["Exec format error"]
     pattern: '(Failed to execute( command)?|Failed at step EXEC spawning|Unable to locate executable) ?[''"]?(?P<thing>/[^\s:'']+)?.*: Exec format error'
     unless_thing: '\.(sh|py|pl|rb)$'
@@ -24,7 +24,7 @@ signs:
     meaning: fatal_unless_recovered
     says: a binary's format is wrong for this machine
     anchors: ["xec format error", "Invalid ELF image for this architecture"]
-    # The thing is what stands last before the reason; what the script is called that ran it does not matter.
+    # The file is the last name before the reason; the name of the calling script does not matter.
     pattern: '(?P<thing>[^\s:"'']+)[''"]?: (cannot execute( binary file)?: )?([Ee]xec format error|Invalid ELF image for this architecture)'
     unless: 'could not insert|^(grep|echo) |[Mm]ount'
     unless_thing: '\.(sh|py|pl|rb|ko|ko\.[xg]z)$|^(modprobe|insmod|kmod)$'
@@ -59,7 +59,7 @@ signs:
     not_examples: ["OSError: [Errno 8] Exec format error: './run.sh'"]
   - name: script-exec-format
     meaning: symptom
-    says: a script could not be executed, its own format or its interpreter's being wrong
+    says: a script could not be executed because it or its interpreter has the wrong format
     anchors: ["xec format error"]
     pattern: '[Ee]xec \S+\.(sh|py|pl|rb)\b.*exec format error'
     examples: ['exec /entrypoint.sh: exec format error']

@@ -2,8 +2,8 @@ id: GUEST-HUNG-EARLY
 kind: look-alike
 name: the guest's kernel hung before it had a console
 summary: >-
-  QEMU runs the guest, and the guest does nothing: it reads no disk and says nothing. Its kernel and the CPU that QEMU gives it do
-  not get along.
+  QEMU runs the guest, and the guest does nothing: it reads no disk and prints nothing. Its kernel and the CPU that QEMU gives it are
+  incompatible.
 class: configuration
 attribution: environment
 signs:
@@ -19,11 +19,11 @@ rules:
   - name: no sign of life
     all: [[no-sign-of-life]]
     confidence: high
-    because: a living guest reads its disks long before, however slow it is here
+    because: a working guest reads its disks much earlier, however slow it is here
 explains: [NOT-READY-YET]
 looks_like: [VM-NO-ANSWER, GUEST-PANIC]
 remedy:
-  - "compare the version of QEMU in that line with one where the same image boots; another version, or another kernel in the image, mends it"
-  - "the address of a vCPU that runs is in the kernel's System.map: it names the function that never ends"
+  - "compare the version of QEMU in that line with one where the same image boots; another version, or another kernel in the image, fixes it"
+  - "the address of a vCPU that runs is in the kernel's System.map: it names the function that never returns"
 prevention:
-  - the emulated CPU promises no string instructions that a kernel takes on trust
+  - the emulated CPU advertises no string instructions that a kernel uses unchecked

@@ -1,7 +1,7 @@
 id: GUEST-PANIC
 kind: look-alike
 name: the guest's kernel panicked
-summary: A guest's kernel gave up; nothing that needs this node can go on.
+summary: A guest's kernel panicked; nothing that needs this node can continue.
 class: state
 attribution: product
 deliberate_cause: never
@@ -14,7 +14,7 @@ signs:
     examples: ['Kernel panic - not syncing: VFS: Unable to mount root fs on unknown-block(0,0)']
   - name: qmp-guest-panicked
     meaning: fatal
-    says: QEMU was told by the guest that its kernel panicked
+    says: the guest reported to QEMU that its kernel panicked
     sources: [qemu]
     anchors: ["QMP GUEST_PANICKED"]
     pattern: '^QMP GUEST_PANICKED\b'

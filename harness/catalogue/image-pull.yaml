@@ -2,7 +2,7 @@ id: IMAGE-PULL
 kind: look-alike
 name: images cannot be pulled
 summary: >-
-  A container image did not get onto the node: the registry limits the rate, its name does not resolve, nothing is reached from here
+  A container image did not get onto the node: the registry limits the rate, its name does not resolve, nothing is reachable from here
   (an air-gapped lab), or there is no such image. Without the pause image no pod starts at all.
 class: configuration
 attribution: environment
@@ -28,7 +28,7 @@ signs:
       - 'time="2026-11-21T02:44:00Z" level=fatal msg="failed to pull runtime image index.docker.io/rancher/rke2-runtime:v1.31.4-rke2r1: dial tcp 34.226.69.105:443: connect: no route to host"'
   - name: pull-refused
     meaning: fatal_unless_recovered
-    says: the registry has no such image, or does not give it to us
+    says: the registry has no such image, or denies access to it
     anchors: ["pull access denied", "anifest unknown", ": not found", "epository does not exist", "unauthorized: ", "no basic auth credentials", "403 Forbidden", "o match for platform in manifest", "no matching manifest"]
     pattern: 'pull access denied|(pull|[Ii]mage|manifest|reference|source docker).*(manifest unknown|MANIFEST_UNKNOWN|repository does not exist|unauthorized: |no basic auth credentials|403 Forbidden|no match for platform in manifest|no matching manifest)|([Ff]ailed to (pull|resolve)|rror response from daemon: manifest).*: not found'
     unless: 'grep|echo '
@@ -75,21 +75,21 @@ rules:
     all: [[pull-refused]]
     unless_recovered_by: *pulled
     confidence: medium
-    because: the registry answered and did not give the image
+    because: the registry answered and did not serve the image
   - name: not pulled
     all: [[pull-failing]]
     unless_recovered_by: *pulled
     last_resort: true
     confidence: medium
-    because: an image could not be pulled and nothing says that it was later
+    because: an image could not be pulled and nothing shows that a later pull succeeded
 explains: [NOT-READY-YET, API-SERVICE-503, RUNNER-LOST]
 looks_like: [FM-1]
 remedy:
   - "try it on the node: `crictl pull IMAGE` (k3s: `k3s crictl`, RKE2: /var/lib/rancher/rke2/bin/crictl); the answer tells rate limit, name, route and credentials apart"
-  - "without a way out put the images there beforehand: the release's airgap tarball into /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"
+  - "without internet access put the images there beforehand: the release's airgap tarball into /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"
   - "for a rate limit log in or use a mirror: /etc/rancher/k3s/registries.yaml, /etc/rancher/rke2/registries.yaml; in GitLab the dependency proxy"
 prevention:
-  - guests have no way out; where a scenario runs real k3s, the release's airgap images are checked by sha256 and put into the image at build time
+  - guests have no internet access; where a scenario runs real k3s, the release's airgap images are checked by sha256 and put into the image at build time
 references:
   - https://docs.k3s.io/installation/airgap
   - https://docs.docker.com/docker-hub/usage/

@@ -2,8 +2,8 @@ id: KVM-BROKEN
 kind: look-alike
 name: KVM gave up on a guest
 summary: >-
-  The machine has KVM, and KVM could not go on with a guest: the processor, or the hypervisor around this machine, refused the guest's
-  state. Nothing in the guest did that.
+  The machine has KVM, and KVM could not keep running a guest: the processor, or the hypervisor around this machine, refused the guest's
+  state. The guest is not the cause.
 class: resource
 attribution: environment
 signs:
@@ -28,9 +28,9 @@ rules:
 explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST, FM-1]
 looks_like: [NO-KVM]
 remedy:
-  - "run it on another host: where this one is a VM itself, its nested virtualisation is at fault, and often only now and then"
-  - "the kernel's log of the machine that runs QEMU, and of the one around it, says more (`dmesg | grep -i kvm`); a newer kernel there, or a plainer `-cpu` than host, mends most of these"
-  - "`-accel tcg` does without KVM, ten times as slowly"
+  - "run it on another host: where this one is a VM itself, its nested virtualisation is at fault, and often only intermittently"
+  - "the kernel's log of the machine that runs QEMU, and of its host, says more (`dmesg | grep -i kvm`); a newer kernel there, or a plainer `-cpu` than host, fixes most of these"
+  - "`-accel tcg` runs without KVM, ten times slower"
 prevention:
   - "KVM is tried with a small guest before a run; a KVM that fails later ends the run at once and is blamed on the environment"
 references:

@@ -2,14 +2,14 @@ id: LEFTOVERS
 kind: look-alike
 name: left-over processes of an earlier RKE2 (k3s) run
 summary: >-
-  Stopping rke2-server or k3s leaves its containers running, and sometimes its kubelet. One of the time before still holds a port, a
+  Stopping rke2-server or k3s leaves its containers running, and sometimes its kubelet. One from the previous start still holds a port, a
   name or a bridge, and the new one cannot start.
 class: state
 attribution: configuration
 signs:
   - name: name-reserved
     meaning: fatal_unless_recovered
-    says: a container of the time before still has this name
+    says: a container from the previous start still has this name
     anchors: [" is reserved for ", "is already in use by container"]
     pattern: 'failed to reserve (sandbox|container) name .*is reserved for|[Cc]onflict\. The container name .*is already in use by container'
     examples:
@@ -36,7 +36,7 @@ signs:
   # containerd's shims are left over whenever k3s restarts, and do no harm.
   - name: left-over-process
     meaning: neutral
-    says: systemd found a process of the time before
+    says: systemd found a process from the previous start
     sources: [systemd]
     anchors: ["ound left-over process"]
     pattern: 'ound left-over process [0-9]+ \((kubelet|etcd|kube-[\w-]+|containerd|k3s[\w-]*|rke2[\w-]*)\)'
@@ -53,14 +53,14 @@ rules:
     all: [[name-reserved]]
     unless_recovered_by: [pods-run, node-ready, vm-test-passed]
     confidence: medium
-    because: containerd still has the container of the time before under this name
+    because: containerd still has the container from the previous start under this name
   - name: port of the time before
     all: [[rke2-here], [static-pod-port-taken]]
     scope: lab
     within_s: 7200
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: on a node of RKE2 the port of a static pod is taken, which is what a container of the time before does that nobody stopped
+    because: on a node of RKE2 the port of a static pod is taken, which points to a leftover container from the previous start
   - name: bridge of the time before
     all: [[bridge-of-before]]
     unless_recovered_by: [pods-run, vm-test-passed]
@@ -69,7 +69,7 @@ rules:
 explains: [PORT-IN-USE, NOT-READY-YET, FM-1, API-SERVICE-503]
 looks_like: [PORT-IN-USE, FM-2]
 remedy:
-  - "`rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start: stopping the unit alone leaves the containers; `crictl ps -a` shows two of a kind where this happened"
+  - "`rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start: stopping the unit alone leaves the containers; `crictl ps -a` shows duplicates if this happened"
   - "after a cluster reset or a change of the pod range: reboot the node, or `ip link delete cni0; ip link delete flannel.1`"
 prevention:
   - before a node is configured, k3s is stopped and it is verified that no k3s or containerd process is left

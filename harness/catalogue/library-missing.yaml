@@ -28,7 +28,7 @@ rules:
 explains: [EXEC-MISSING, NOT-READY-YET, FM-1]
 looks_like: [EXEC-MISSING, FM-7]
 remedy:
-  - "`ldd PROGRAM` on the machine lists what is not found; install the packages that have it, or take a program that is linked statically, as k3s's own releases are"
+  - "`ldd PROGRAM` on the machine lists what is not found; install the packages that have it, or use a statically linked program, as k3s's own releases are"
   - "a version that is not found means that the program was built on a newer system than it runs on: build it on the older one"
 remedy_in_run:
   - "a recipe of your own adds the packages to the image: `extends:` and `packages:`; `harness run --image NAME` takes it"

@@ -9,10 +9,10 @@ attribution: environment
 signs:
   - name: inotify-limit
     meaning: fatal_unless_recovered
-    says: no further inotify instance or watch is to be had
+    says: no further inotify instance or watch is available
     anchors: ["notify_init", "notify_add_watch", "notify watcher", "notify resources exhausted", "file watchers reached", "directory watch: ", "create inotify", "inotify watch", "inotify instance"]
     pattern: 'inotify_init1?\W.{0,40}[Tt]oo many open files|inotify_add_watch .*(no space left on device|No space left on device)|(fs|i)notify watcher\W.{0,60}too many open files|inotify resources exhausted|limit for number of file watchers reached|[Ff]ailed to allocate directory watch: Too many open files|[Ff]ailed to create inotify|inotify (watch|instance)(es|s)?\b.{0,40}(limit|exhausted|reached)'
-    # cAdvisor's warnings; kubelet goes on without.
+    # cAdvisor's warnings; they do not stop kubelet.
     unless: '^W[0-9]{4} |grep|echo '
     examples:
       - 'F0812 16:26:52.166979  111106 server.go:269] failed to run Kubelet: inotify_init: too many open files'
@@ -44,17 +44,17 @@ rules:
     all: [[inotify-limit]]
     unless_recovered_by: &up_again [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the kernel refused an inotify instance or watch; its limit is fs.inotify.max_user_instances or max_user_watches, whatever the words say of files or space
+    because: the kernel refused an inotify instance or watch; its limit is fs.inotify.max_user_instances or max_user_watches, even if the message mentions files or space
   - name: processes
     all: [[process-limit]]
     unless_recovered_by: *up_again
     confidence: high
-    because: the kernel refused a process or thread for its limit
+    because: the kernel refused a process or thread because of its limit
   - name: open files
     all: [[open-files-limit]]
     unless_recovered_by: *up_again
     confidence: medium
-    because: the kernel refused another open file for its limit; inotify instances count among them in some programs' words
+    because: the kernel refused another open file because of its limit; some programs report the inotify instance limit this way
 explains: [DISK-FULL, NOT-READY-YET, FM-1, API-SERVICE-503, VM-NO-ANSWER, START-TOO-SLOW]
 looks_like: [DISK-FULL]
 remedy:
@@ -63,6 +63,6 @@ remedy:
   - "processes: TasksMax of the unit or slice, pids limit of the container or pod (`--pids-limit`), kernel.pid_max, `ulimit -u`"
 prevention:
   - the guest image raises fs.inotify.max_user_instances and max_user_watches, and its k3s units have no limit of files and tasks
-  - "`harness doctor` looks at the host's inotify, file and process limits"
+  - "`harness doctor` checks the host's inotify, file and process limits"
 references:
   - https://kind.sigs.k8s.io/docs/user/known-issues/#pod-errors-due-to-too-many-open-files

@@ -2,7 +2,7 @@ id: LINK-DOWN
 kind: look-alike
 name: a bond or link is down
 summary: >-
-  A node's link does not carry: the bond has no active leg, its LACP partner does not answer, nobody watches its legs (miimon 0), or the
+  A node's link does not carry: the bond has no active leg, its LACP partner does not answer, its legs are not monitored (miimon 0), or the
   NIC has no carrier.
 class: configuration
 attribution: configuration
@@ -23,7 +23,7 @@ signs:
       - '	Partner Mac Address: 00:00:00:00:00:00'
   - name: bond-unwatched
     meaning: fatal_unless_recovered
-    says: nobody watches a bond's legs
+    says: a bond's legs are not monitored
     anchors: ["miimon", "MII Polling Interval (ms): 0", "will not detect link failures"]
     pattern: 'bonding will not detect link failures|MII Polling Interval \(ms\): 0\b|\bmiimon[= ]0\b'
     examples:
@@ -44,7 +44,7 @@ signs:
       - '4: docker0: <NO-CARRIER,BROADCAST,MULTICAST,UP> mtu 1500 qdisc noqueue state DOWN'
   - name: link-carries
     meaning: recovery
-    says: a link carries, or a bond has an active leg
+    says: a link is up, or a bond has an active leg
     anchors: ["ink status definitely up", "ew active one", "active interface up", "bond0: link becomes", "eth0: link becomes", "eth1: link becomes", "eth2: link becomes", "ained carrier", "ink is Up", "ink is up"]
     pattern: 'link status definitely up|the new active one|active interface up|(bond|eth)[0-9]\S*: link becomes ready|Gained carrier|[Ll]ink is [Uu]p'
     examples:
@@ -58,12 +58,12 @@ rules:
     within_s: 600
     unless_recovered_by: [link-carries, k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: a NIC had no carrier, and after that there was no way to the server
+    because: a NIC had no carrier, and after that there was no path to the server
   - name: bond without a leg
     all: [[bond-without-leg]]
     unless_recovered_by: &link_up [link-carries, k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the bonding driver says that no leg of the bond carries, and none did afterwards
+    because: the bonding driver reports that no leg of the bond is up, and none came up afterwards
   - name: no LACP partner
     all: [[lacp-without-partner]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
@@ -74,7 +74,7 @@ rules:
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: the bond's monitoring is off (miimon 0), so that it goes on sending over a leg that is dead
+    because: the bond's monitoring is off (miimon 0), so it keeps sending over a dead leg
   - name: no carrier
     all: [[link-without-carrier]]
     unless_recovered_by: *link_up
@@ -88,6 +88,6 @@ remedy:
   - "802.3ad needs a switch that speaks LACP on these very ports; Linux bridges, VDE and most virtual switches do not: use active-backup there"
   - "no carrier: `ip -br link`, the other end of the cable, or the VM's NIC (`virsh domif-getlink`, QMP set_link)"
 prevention:
-  - a scenario's bonds are active-backup with their legs watched, and the network phase compares /proc/net/bonding with the plan
+  - a scenario's bonds are active-backup with their legs monitored, and the network phase compares /proc/net/bonding with the plan
 references:
   - https://docs.kernel.org/networking/bonding.html

@@ -3,7 +3,7 @@ kind: look-alike
 name: MTU or checksum offload on virtio
 summary: >-
   Small packets pass and large ones do not: the MTU of the overlay, VPN, VLAN or bond is larger than what the path carries, or a virtual
-  NIC hands over packets whose checksum or segmentation nobody finished.
+  NIC hands over packets whose checksum or segmentation was never completed.
 class: configuration
 attribution: configuration
 signs:
@@ -19,7 +19,7 @@ signs:
       - 'IP 10.81.0.1 > 10.81.0.12: ICMP 10.81.0.10 unreachable - need to frag (mtu 1420), length 556'
   - name: offload-broken
     meaning: fatal_unless_recovered
-    says: the kernel met packets whose checksum or segmentation nobody finished
+    says: the kernel received packets whose checksum or segmentation was never completed
     anchors: ["hw csum failure", "bad gso", "skb_warn_bad_offload", "bad offload", "tx-checksumming", "incorrect checksum"]
     pattern: 'hw csum failure|bad gso: type|skb_warn_bad_offload'
     examples:
@@ -31,7 +31,7 @@ rules:
     unless_recovered_by: [vm-test-passed]
     last_resort: true
     confidence: medium
-    because: the kernel names the NIC whose offload it could not believe
+    because: the kernel names the NIC whose offload data was invalid
   - name: packets too large
     all: [[packet-too-large]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, pods-run, vm-test-passed]

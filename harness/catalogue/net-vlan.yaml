@@ -2,7 +2,7 @@ id: NET-VLAN
 kind: look-alike
 name: network configuration (a VLAN or bond does not carry the traffic)
 summary: >-
-  There is no way from the joiner to the server. Mostly nobody on the link answers for its address: the VLAN is not carried by
+  There is no path from the joiner to the server. Usually no host on the link answers for its address: the VLAN is not carried by
   the switch ports in between, or the two ends of a bond use different legs. A firewall that rejects looks the same.
 class: configuration
 attribution: configuration
@@ -14,7 +14,7 @@ signs:
     says: there is no route to the server
     anchors: ["o route to host", "etwork is unreachable"]
     pattern: '(failed to get CA certs|CA cert validation failed|/cacerts|prewarm|pre-warm|(:|port )(6443|9345|2379|2380)\b).*([Nn]o route to host|[Nn]etwork is unreachable)'
-    # etcd goes on looking for a member that is switched off.
+    # etcd keeps looking for a member that is switched off.
     unless: '10\.4[23]\.[0-9]+\.[0-9]+:|prober detected|health check for peer'
     examples:
       - 'time="2026-11-21T02:44:00Z" level=fatal msg="starting kubernetes: preparing server: failed to get CA certs: Get \"https://192.168.200.1:6443/cacerts\": dial tcp 192.168.200.1:6443: connect: no route to host"'
@@ -38,13 +38,13 @@ signs:
     examples: ['From 192.168.200.2 icmp_seq=1 Destination Host Unreachable']
   - name: neighbour-failed
     meaning: symptom
-    says: nobody answers for an address on the link
+    says: no host answers for an address on the link
     anchors: [" FAILED", " INCOMPLETE"]
     pattern: '^([0-9]{1,3}\.){3}[0-9]{1,3} dev \S+ .*(FAILED|INCOMPLETE)$'
     examples: ['192.168.200.1 dev bond0.200 FAILED', '192.168.200.1 dev eth1 INCOMPLETE']
   - name: prewarm-unreachable
     meaning: fatal
-    says: the harness found no way from the joiner to the server
+    says: the harness found no path from the joiner to the server
     anchors: ["prewarm: ", "pre-warm"]
     pattern: '(prewarm|pre-warm)\b.*([Nn]o route|[Uu]nreachable|no answer to ARP|neighbour .*FAILED)'
     examples: ['prewarm: server-2 to 192.168.200.1:6443: no route to host']
@@ -67,26 +67,26 @@ rules:
     all: [[path-not-carried]]
     ends_wait: at-once
     confidence: high
-    because: both ends have their addresses and yet no TCP connection comes about, before any k3s is started
+    because: both ends have their addresses and yet no TCP connection is established, before any k3s is started
   - name: joiner without a route
     all: [[join-no-route-fatal]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     ends_wait: after-allowance
     allowance_s: 20
     confidence: medium
-    because: there was no route to the server; nobody answered for its address, or a firewall rejected the connection
+    because: there was no route to the server; no host answered for its address, or a firewall rejected the connection
   - name: joiner without a neighbour
     all: [[join-no-route, join-no-route-fatal], [host-unreachable, neighbour-failed]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     within_s: 600
     confidence: high
-    because: there was no route to the server, and nobody on the link answers for its address
+    because: there was no route to the server, and no host on the link answers for its address
   - name: no route to a server
     all: [[join-no-route]]
     none: [{sign: members-unhealthy, when: any, scope: lab}]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: there was no route to a server; nobody answered for its address, or a firewall rejected the connection
+    because: there was no route to a server; no host answered for its address, or a firewall rejected the connection
   - name: no leader and no route to a peer
     all: [[elections-many], [peer-no-route]]
     within_s: 300

@@ -2,8 +2,8 @@ id: NO-DEFAULT-ROUTE
 kind: look-alike
 name: no default route, or no interface for flannel
 summary: >-
-  k3s, RKE2 or the CNI plugin takes the interface of the default route for the node's own, and this node has none, or the interface
-  that was named is not there or has no address. Isolated labs meet it first.
+  k3s, RKE2 or the CNI plugin takes the interface of the default route as the node's interface, and this node has none, or the interface
+  that was named is not there or has no address. Isolated labs hit this first.
 class: configuration
 attribution: configuration
 phases: [primary, join, settle, verify]
@@ -46,7 +46,7 @@ looks_like: [NET-VLAN]
 remedy:
   - "give the node a default route; where it must not lead anywhere: `ip link add dummy0 type dummy && ip addr add 203.0.113.254/31 dev dummy0 && ip link set dummy0 up && ip route add default via 203.0.113.255 dev dummy0 metric 1000`"
   - "or name what it looks for: --node-ip and --flannel-iface (k3s, RKE2 with canal: /etc/rancher/rke2/config.yaml), --iface of a stand-alone flannel"
-  - "where an interface is named, see that it is up with its address before the unit starts (`ip -br addr`; After=network-online.target)"
+  - "where an interface is named, check that it is up with its address before the unit starts (`ip -br addr`; After=network-online.target)"
 prevention:
   - every guest has a default route into the cluster's network, and k3s is given --node-ip and --flannel-iface of the cluster's network
   - "before k3s starts, the network phase waits until every planned address is there"

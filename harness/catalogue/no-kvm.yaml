@@ -52,7 +52,7 @@ rules:
     none: [{sign: emulation-instead, when: any}]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, vm-test-passed]
     confidence: high
-    because: the program asked for KVM and was told that there is none it may use
+    because: the program asked for KVM and found it missing or inaccessible
 explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST]
 looks_like: [FM-5]
 remedy_if:
@@ -62,9 +62,9 @@ remedy_if:
 remedy:
   - "`ls -l /dev/kvm` and `kvm-ok`, where the VMs are started: missing in a VM means that its hypervisor has to pass it on (`cat /sys/module/kvm_intel/parameters/nested` there, GCE --enable-nested-virtualization, libvirt host-passthrough)"
   - "in a container: `--device /dev/kvm` (Docker), devices in the runner's configuration (GitLab: devices = [\"/dev/kvm\"]); permission denied: the group kvm, on hosted runners a udev rule for it"
-  - "without KVM the guests can be emulated, ten times as slowly: QEMU `-accel tcg`, libvirt `type='qemu'`, KubeVirt `useEmulation: true`"
+  - "without KVM the guests can be emulated, ten times slower: QEMU `-accel tcg`, libvirt `type='qemu'`, KubeVirt `useEmulation: true`"
 prevention:
-  - "KVM is tried, not looked for: a small guest has to run within its deadline, otherwise guests are emulated and every deadline is lengthened; `harness doctor` says which"
+  - "KVM is tested, not just detected: a small guest has to run within its deadline, otherwise guests are emulated and every deadline is lengthened; `harness doctor` says which"
 references:
   - https://github.com/kubevirt/kubevirt/issues/10851
   - https://docs.kernel.org/virt/kvm/x86/running-nested-guests.html

@@ -2,8 +2,8 @@ id: NO-MEMORY-CGROUP
 kind: look-alike
 name: the kernel lacks the memory cgroup
 summary: >-
-  The kernel was built or booted without the memory cgroup (or the container was given none), and kubelet cannot live without it.
-  k3s and RKE2 end at once, after every restart.
+  The kernel was built or booted without the memory cgroup (or the container was given none), and kubelet cannot run without it.
+  k3s and RKE2 exit at once, after every restart.
 class: configuration
 attribution: configuration
 signs:
@@ -22,7 +22,7 @@ signs:
       - 'crun: the requested cgroup controller `memory` is not available'
     not_examples:
       - 'CGROUPS_MEMORY: enabled'
-  # What k3s says itself: the words alone also stand in the lines of tools that wait for them.
+  # Only k3s's own line: the bare phrase also appears in the output of tools that wait for it.
   - name: k3s-says-up
     meaning: recovery
     start: true

@@ -9,7 +9,7 @@ attribution: configuration
 signs:
   - name: netfilter-missing
     meaning: fatal_unless_recovered
-    says: the kernel has not the netfilter table, match or set that was asked for
+    says: the kernel lacks the netfilter table, match or set that was asked for
     anchors: ["initialize iptables table", "initialize ip6tables table", "unable to initialize table", "Failed to initialize nft", "etch rule set generation id", "nf_conntrack_max: no such file", "missing kernel module?", "Cannot open session to kernel", "failed to create NAT chain", "bridge-nf-call-iptables does not exist", "load match ", "load target ", "nf_tables): RULE_APPEND failed", "nf_tables): CHAIN_ADD failed"]
     pattern: 'can.t initialize ip6?tables table .*(does not exist|No such file|insmod)|unable to initialize table|Failed to initialize nft: Protocol not supported|[Ff]etch rule set generation id|nf_conntrack_max: no such file|(match|target|[Ee]xtension) .*missing kernel module\?|ipset.*Cannot open session to kernel|failed to create NAT chain|bridge-nf-call-iptables does not exist|Couldn.t load (match|target) .*No such file|nf_tables\): (RULE_APPEND|CHAIN_ADD) failed \((No such file|Operation not supported)'
     unless: 'grep|echo |[Pp]ermission denied|\(ignored\)'

@@ -1,13 +1,13 @@
 id: NO-VXLAN
 kind: look-alike
 name: the kernel lacks vxlan (or wireguard)
-summary: flannel (or another CNI plugin) could not make its interface, because the kernel has no module for it.
+summary: flannel (or another CNI plugin) could not create its interface, because the kernel has no module for it.
 class: configuration
 attribution: configuration
 signs:
   - name: overlay-not-supported
     meaning: fatal_unless_recovered
-    says: the kernel cannot make the overlay's interface
+    says: the kernel cannot create the overlay's interface
     anchors: ["eration not supported", "Module vxlan not found", "Module wireguard not found", "Module geneve not found"]
     pattern: '([Ff]lannel|[Vv][Xx][Ll][Aa][Nn]|[Gg]eneve|[Ww]ire[Gg]uard|[Rr]egistering network|setup network)\b.*[Oo]peration not supported|Module (vxlan|wireguard|geneve) not found'
     unless: 'grep|echo |ethtool|offload|[Uu]nmount'
@@ -22,7 +22,7 @@ rules:
     all: [[overlay-not-supported]]
     unless_recovered_by: [node-ready, vm-test-passed]
     confidence: high
-    because: the kernel refused to make the overlay's interface for want of the module
+    because: the kernel refused to create the overlay's interface because the module is missing
 explains: [NOT-READY-YET, OVERLAY-DEAD, API-SERVICE-503, FM-1]
 looks_like: [FM-4]
 remedy:

@@ -29,7 +29,7 @@ signs:
       - 'oom-kill:constraint=CONSTRAINT_MEMCG,nodemask=(null),cpuset=a.scope,mems_allowed=0,oom_memcg=/kubepods.slice/a.scope,task_memcg=/kubepods.slice/a.scope,task=etcd,pid=4712,uid=0'
   - name: oom-invoked
     meaning: symptom
-    says: a virtual machine monitor or the node's own programs hit the end of the memory
+    says: a virtual machine monitor or the node's own programs ran out of memory
     anchors: ["invoked oom-killer", "emory cgroup out of memory"]
     pattern: '(k3s|rke2|containerd|qemu|kubelet|kube-apiserver|kube-controller|kube-scheduler|kube-proxy|firecracker|cloud-hyperviso|CPU [0-9]+/KVM)[\w./-]* invoked oom-killer|emory cgroup out of memory: Kill(ed)? process [0-9]+ \((k3s|rke2|kubelet)'
     examples:
@@ -40,10 +40,10 @@ signs:
       - 'kubectl invoked oom-killer: gfp_mask=0xcc0(GFP_KERNEL), order=0, oom_score_adj=872'
   - name: oom-reported
     meaning: fatal_unless_recovered
-    says: something was ended for lack of memory
+    says: something was killed for lack of memory
     anchors: ["OOMKilled", "OOM encountered", "ow on resource: memory", "NodeHasInsufficientMemory", "emory used", "emory pressure", "ystemd-oomd"]
     pattern: '\bOOMKilled\b|[Ss]ystem OOM encountered|low on resource: memory|NodeHasInsufficientMemory|[Kk]illed \S+ due to memory (used|pressure)'
-    # A step of the harness names a container that was killed at its own limit. That is no matter of the node, either.
+    # A step of the harness names a container that was killed at its own limit. That is not a node problem either.
     unless: '"?OOMKilled"?: ?(false|null)|grep|echo |pod \S+( on \S+)?: container \S+ (waits|exited) '
     examples:
       - '{"terminated":{"exitCode":137,"reason":"OOMKilled","startedAt":"2026-11-21T02:40:00Z"}}'
@@ -55,7 +55,7 @@ signs:
       - 'last seen: pod web-1 on agent-1: container web waits (it exited 137 before: OOMKilled): CrashLoopBackOff'
   - name: memory-refused
     meaning: fatal_unless_recovered
-    says: the kernel gave a program no memory
+    says: the kernel could not allocate memory for a program
     anchors: ["annot allocate memory", "untime: out of memory", "untime: cannot allocate memory", "atal error: out of memory", "not set up guest memory"]
     pattern: 'cannot set up guest memory|runtime: (out of memory|cannot allocate memory)|fatal error: out of memory|(fork/exec \S+|fork|clone|mmap)[^"]{0,60}: [Cc]annot allocate memory'
     examples:
@@ -64,7 +64,7 @@ signs:
       - 'fork/exec /usr/local/bin/k3s: cannot allocate memory'
   - name: killed-by-nobody
     meaning: fatal_unless_recovered
-    says: a process was killed, and nobody says by whom
+    says: a process was killed, and nothing shows by what
     anchors: ["code 137", "xitCode", "xit status 137", "status=137", "ignal: killed", "Killed   ", "xit Code:    137", "awaiting completion: process killed", "xited with status 137"]
     pattern: '[Ee]xit(ed)? (with )?(code|status):?:? ?\(?137\b|[Ee]xit ?[Cc]ode\W{1,6}137\b|status=137\b|qemu.{0,80}signal: killed|line [0-9]+: +[0-9]+ Killed  |QEMU unexpectedly exited .*process killed'
     unless: 'docker (kill|stop)|grep|echo '
@@ -88,7 +88,7 @@ rules:
     unless_recovered_by: [node-ready, pods-run, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: the limit's keeper says that memory ran out, and nothing else in the evidence failed before
+    because: whatever enforces the limit reports that memory ran out, and nothing else in the evidence failed before
   - name: status 137
     all: [[killed-by-nobody]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
@@ -98,7 +98,7 @@ rules:
 explains: [FM-1, FM-4, NOT-READY-YET, GUEST-PANIC, VM-NO-ANSWER, RUNNER-LOST, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
 remedy:
-  - "see who was killed: `dmesg -T | grep -i -e oom -e 'killed process'` on the machine (for a VM on its host, too), `kubectl describe pod` for a container, the job's memory limit in the CI"
+  - "see what was killed: `dmesg -T | grep -i -e oom -e 'killed process'` on the machine (for a VM on its host, too), `kubectl describe pod` for a container, the job's memory limit in the CI"
   - give the VM more memory, or run fewer at a time; a k3s server with etcd wants 2 GiB, an RKE2 server 4 GiB
   - "a VM in a container or cgroup needs its own memory and some hundred MiB for QEMU or Firecracker itself within that limit"
 prevention:

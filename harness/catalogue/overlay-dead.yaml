@@ -3,7 +3,7 @@ kind: look-alike
 name: the overlay between the nodes carries nothing
 summary: >-
   Pods do not reach pods or services on other nodes, although the nodes reach each other: VXLAN's UDP port is closed, its checksums are
-  damaged by an offload, flannel took the wrong interface or too large an MTU, or its own interface is gone.
+  damaged by an offload, flannel chose the wrong interface or too large an MTU, or its own interface is gone.
 class: configuration
 attribution: configuration
 signs:
@@ -58,13 +58,13 @@ rules:
     all: [[flannel-gone]]
     unless_recovered_by: [k3s-up, vm-test-passed]
     confidence: high
-    because: "device flannel.1 does not exist any more; flannel makes it when k3s starts, and only then"
+    because: "device flannel.1 does not exist any more; flannel creates it when k3s starts, and only then"
   - name: checksums damaged
     all: [[vxlan-checksum-bad]]
     unless_recovered_by: [vm-test-passed]
     scope: lab
     confidence: high
-    because: the overlay's packets came with a wrong checksum and were dropped; an offload of the NIC or of the VXLAN device made it so
+    because: the overlay's packets came with a wrong checksum and were dropped; an offload of the NIC or of the VXLAN device caused it
   - name: pods do not answer
     all: [[pod-address-timeouts]]
     unless_recovered_by: [pods-run, vm-test-passed]
@@ -83,12 +83,12 @@ looks_like: [NET-VLAN, FM-4]
 remedy_if:
   - sign: flannel-gone
     remedy:
-      - "start k3s again on that node (`systemctl restart k3s`, on agents k3s-agent): flannel makes its interface only then"
-      - "see what took it away: a restart of the network (ifdown, `systemctl restart networking`, netplan apply), or a NetworkManager that manages flannel.1 and cni0; tell it to leave them alone, or restart k3s after it"
+      - "start k3s again on that node (`systemctl restart k3s`, on agents k3s-agent): flannel creates its interface only then"
+      - "see what removed it: a restart of the network (ifdown, `systemctl restart networking`, netplan apply), or a NetworkManager that manages flannel.1 and cni0; tell it to leave them alone, or restart k3s after it"
 remedy:
   - "on two nodes: ping the other's flannel.1 address, and watch `tcpdump -ni any udp port 8472` on both: sent and not received is a firewall (open UDP 8472; RKE2 with cilium or calico: 8472 or 4789) or a hypervisor that keeps that port to itself"
-  - "received and dropped is a checksum: `ethtool -K flannel.1 tx-checksum-ip-generic off`, and where that helps make it last with a udev rule, or take a newer kernel"
-  - "see which address flannel took: `kubectl get node -o yaml | grep flannel.alpha`; name the right interface with --flannel-iface; on one node only, firewalld or a reset of iptables is the usual reason"
+  - "received and dropped is a checksum: `ethtool -K flannel.1 tx-checksum-ip-generic off`, and where that helps persist it with a udev rule, or use a newer kernel"
+  - "see which address flannel chose: `kubectl get node -o yaml | grep flannel.alpha`; name the right interface with --flannel-iface; on one node only, firewalld or a reset of iptables is the usual reason"
 prevention:
   - k3s is given the cluster network's interface for flannel and its address as node-ip
 references:

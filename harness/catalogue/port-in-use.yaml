@@ -22,4 +22,4 @@ rules:
     because: the kernel refused to bind the port
 explains: [NOT-READY-YET]
 remedy:
-  - "`ss -ltnp` on the node; stop what holds the port and see that no k3s or containerd process is left (`docker ps` for a cluster in containers)"
+  - "`ss -ltnp` on the node; stop what holds the port and check that no k3s or containerd process is left (`docker ps` for a cluster in containers)"

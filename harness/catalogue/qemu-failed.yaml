@@ -1,7 +1,7 @@
 id: QEMU-FAILED
 kind: look-alike
 name: QEMU did not run the VM
-summary: QEMU ended by itself or could not use what it was given.
+summary: QEMU exited unexpectedly or could not use what it was given.
 class: configuration
 attribution: environment
 deliberate_cause: never
@@ -22,7 +22,7 @@ signs:
       - 'qemu-system-x86_64: warning: failed to register local NMI handler'
   - name: qemu-fell-back
     meaning: neutral
-    says: QEMU took its second choice of accelerator
+    says: QEMU fell back to another accelerator
     anchors: ["alling back to "]
     pattern: '[Ff]alling back to (tcg|TCG)'
     examples: ['qemu-system-x86_64: falling back to tcg']
@@ -47,11 +47,11 @@ rules:
   - name: crashed
     all: [[qemu-crashed]]
     confidence: high
-    because: nobody sends these signals, a program gets them for an error of its own
+    because: these signals come from an error in the program itself, not from another process
 explains: [NOT-READY-YET, FM-4]
 remedy:
-  - "read QEMU's line; where it is about KVM, see `ls -l /dev/kvm` and `kvm-ok`, and `-accel tcg` does without it, ten times as slowly"
-  - "a QEMU that has crashed says nothing of what was tested: run it again, as `harness run --reruns 1` does by itself; where it crashes often, take a newer QEMU"
+  - "read QEMU's line; where it is about KVM, see `ls -l /dev/kvm` and `kvm-ok`, and `-accel tcg` runs without it, ten times slower"
+  - "a QEMU that has crashed says nothing about what was tested: run it again, as `harness run --reruns 1` does by itself; where it crashes often, use a newer QEMU"
 remedy_in_run:
   - "`harness doctor` tells whether KVM is usable, and `--accel tcg` does without it"
   - "where QEMU has crashed, the run says nothing of what was tested: `--reruns 1` makes such a run again, and a newer QEMU may not crash"

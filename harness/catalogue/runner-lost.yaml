@@ -2,8 +2,8 @@ id: RUNNER-LOST
 kind: look-alike
 name: the runner was taken away, or the job's time ran out
 summary: >-
-  The CI ended the job from outside: its time limit passed, the runner was shut down, or it was lost. What the job was waiting for then
-  is the question, where it was a time limit.
+  The CI ended the job from outside: its time limit passed, the runner was shut down, or it was lost. If it was a time limit, find out
+  what the job was waiting for.
 class: resource
 attribution: environment
 signs:
@@ -49,10 +49,10 @@ rules:
     because: the CI ended the job for its time limit, and nothing else in the evidence says why it took so long
 looks_like: [FM-5]
 remedy:
-  - "a lost or shut-down runner: look at the host for its time (memory, disk, a spot instance taken back, an autoscaler, a kubelet that evicted the runner's pod), then run the job again"
+  - "a lost or shut-down runner: check the host at that time (memory, disk, a spot instance taken back, an autoscaler, a kubelet that evicted the runner's pod), then run the job again"
   - "a time limit: see what the last step waited for and give that wait a deadline of its own that is shorter than the job's, so that it can still collect its logs"
   - "a job whose VMs are emulated (no KVM on the runner) takes ten times as long: see `ls -l /dev/kvm`"
 prevention:
-  - every phase has a deadline of its own, and at SIGTERM a run collects what it can, ends its VMs and says so
+  - every phase has a deadline of its own, and at SIGTERM a run collects what it can, stops its VMs and reports it
 references:
   - https://docs.github.com/en/actions/reference/limits

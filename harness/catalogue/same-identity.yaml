@@ -2,7 +2,7 @@ id: SAME-IDENTITY
 kind: look-alike
 name: one identity on two machines
 summary: >-
-  Two machines go by one identity: the same IP address, MAC, machine-id or DHCP client id, mostly because one is a clone of the other's
+  Two machines share one identity: the same IP address, MAC, machine-id or DHCP client id, mostly because one is a clone of the other's
   disk. They take each other's leases and connections away.
 class: state
 attribution: configuration
@@ -51,7 +51,7 @@ rules:
     all: [[machine-id-twice]]
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: the line says that two machines share what tells them apart
+    because: the line says that two machines share an identifier that should be unique
 explains: [NOT-READY-YET, FM-4, FM-1, DUPLICATE-NODE, NET-VLAN, NO-LEASE, TLS-TRUST, VM-NO-ANSWER, ETCD-MEMBERSHIP]
 looks_like: [FM-3, DUPLICATE-NODE, NET-VLAN]
 remedy:

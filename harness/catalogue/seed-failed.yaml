@@ -20,4 +20,4 @@ rules:
     because: the guest's first program says so and halts
 looks_like: [FM-3]
 remedy:
-  - read the reason after FAILED; the seed disk of the node is in its folder of the run
+  - read the reason after FAILED; the seed disk of the node is in its folder in the run

@@ -53,7 +53,7 @@ signs:
     examples: ['k3s.service: Main process exited, code=exited, status=203/EXEC']
   - name: download-differs
     meaning: fatal_unless_recovered
-    says: a download is not what its checksum says
+    says: a download does not match its checksum
     anchors: ["sha256 does not match", ": FAILED"]
     pattern: '\[ERROR\] +Download sha256 does not match|^\S*(k3s|rke2)\S*: FAILED( open or read)?$'
     recovered_by: [k3s-up]
@@ -80,7 +80,7 @@ signs:
   - name: k3s-ends-itself
     meaning: fatal_unless_recovered
     says: k3s ended itself, saying why
-    # From 1.32.10 and 1.34.2 on, k3s says so where one of its parts has failed. It then ends with status 0, of which systemd logs nothing.
+    # From 1.32.10 and 1.34.2 on, k3s logs this if one of its components fails. It then exits with status 0, of which systemd logs nothing.
     anchors: ["hutdown request received: "]
     pattern: 'Shutdown request received: \W*\w'
     # `k3s server --cluster-reset` ends like this when it has done its work.
@@ -96,7 +96,7 @@ signs:
     says: the program ended itself, saying why
     anchors: ["level=fatal", "FATA[", "level=panic", "hutdown request received: "]
     pattern: '(^|[ \]])level=(fatal|panic)\b|(^|\s)FATA\[[0-9T:.Z-]+\]|Shutdown request received: \W*\w'
-    # k3d shows what a node said before it tries again.
+    # k3d shows a node's output before it retries.
     unless: 'cluster membership has been reset|encountered fatal log|[Ll]eader ?election lost|etcdserver:|context (canceled|deadline exceeded)|[Tt]imeout|timed out|grep|echo '
     recovered_by: [k3s-up, node-ready]
     examples:
@@ -121,7 +121,7 @@ signs:
     recovered_by: [k3s-up, node-ready]
   - name: sandboxes-fail
     meaning: fatal_unless_recovered
-    says: no pod could be made on a node for minutes
+    says: no pod could be created on a node for minutes
     anchors: ["CreatePodSandbox for pod failed"]
     pattern: 'CreatePodSandbox for pod failed'
     counts: {at_least: 2, within_s: 1200, lasting_s: 300}
@@ -189,7 +189,7 @@ signs:
       - 'time="2026-11-21T02:50:00Z" level=debug msg="Signal received: terminated"'
     not_examples:
       - 'time="2026-11-21T02:50:00Z" level=error msg="Shutdown request received: \"kubelet exited: no such flag\""'
-      # k3s says so before its last words, too.
+      # k3s also logs this before its final error.
       - 'time="2026-11-21T02:50:00Z" level=info msg="Shutdown request received"'
   - name: system-going-down
     meaning: deliberate

@@ -57,7 +57,7 @@ rules:
     none:
       - {sign: deliberate-stop, when: before, within_s: 90}
     confidence: medium
-    because: k3s ended over lost leases and its datastore is SQL
+    because: k3s exited after losing its leases, and its datastore is SQL
   - name: database locked
     all:
       - [sql-locked]
@@ -68,7 +68,7 @@ rules:
       - {sign: deliberate-stop, when: before, within_s: 90}
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: SQLite's database was locked, and k3s lost its leases or ended right after
+    because: SQLite's database was locked, and k3s lost its leases or exited right after
   - name: database locked again and again
     all: [[sql-locked-often]]
     unless_recovered_by: [k3s-says-up, node-ready, pods-run, vm-test-passed]
@@ -84,5 +84,5 @@ explains: [FM-1, NOT-READY-YET, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
 remedy:
   - look at the database's or the disk's latency; on a small machine keep /var/lib/rancher off SD cards and network disks
-  - "SQLite locked: see that one k3s only uses server/db/state.db (`fuser -v`), that the disk keeps up (`iostat -x 1`), and how large the file is; a busy cluster wants etcd (`--cluster-init` moves it there)"
+  - "SQLite locked: check that only one k3s uses server/db/state.db (`fuser -v`), that the disk keeps up (`iostat -x 1`), and how large the file is; a busy cluster wants etcd (`--cluster-init` moves it there)"
   - "an external database: its address and credentials in --datastore-endpoint, its max_connections, and --datastore-max-open-connections of k3s"

@@ -2,8 +2,8 @@ id: START-TOO-SLOW
 kind: look-alike
 name: k3s gave up a start that was too slow
 summary: >-
-  A step of k3s's own start took longer than k3s allows, so k3s ended itself, or went on without its kubelet. On a starved machine that happens
-  at every start, and no flag lengthens these time-outs.
+  A step of k3s's own start took longer than k3s allows, so k3s exited, or continued without its kubelet. On a starved machine that happens
+  at every start, and no flag lengthens these timeouts.
 class: timing
 attribution: environment
 phases: [primary, join, settle]
@@ -53,7 +53,7 @@ signs:
       - 'F1221 15:43:16.544124     171 hooks.go:202] PostStartHook "priority-and-fairness-config-producer" failed: unable to initialize APF bootstrap configuration'
   - name: kubelet-gave-up
     meaning: fatal_unless_recovered
-    says: the kubelet gave up on its node, which then never gets Ready
+    says: the kubelet gave up on its node, which then never becomes Ready
     time_out: {says: 25 s for the kubelet's node to be registered, fixed: true}
     anchors: ["initialize CSINode after retrying"]
     pattern: 'Failed to initialize CSINode after retrying: timed out waiting for the condition'
@@ -77,7 +77,7 @@ rules:
       - {sign: machine-fault, when: before, within_s: 900, scope: lab}
     unless_recovered_by: [node-ready, vm-test-passed]
     confidence: medium
-    because: the kubelet gave up on a node that the API server was not ready to register, and k3s went on without a kubelet
+    because: the kubelet gave up on a node that the API server was not ready to register, and k3s continued without a kubelet
   - name: a step of the start took too long
     all: [[spec-timed-out, overlay-lease-timed-out, start-hook-timed-out, fair-queues-timed-out]]
     none:
@@ -85,7 +85,7 @@ rules:
       - {sign: machine-fault, when: before, within_s: 900, scope: lab}
     unless_recovered_by: [k3s-up, node-ready, vm-test-passed]
     confidence: medium
-    because: k3s named a time-out of its own start as the reason why it ended
+    because: k3s named a startup timeout as the reason why it exited
 explains: [NOT-READY-YET]
 contributing: [FM-5]
 looks_like: [FM-1]

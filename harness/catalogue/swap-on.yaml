@@ -21,7 +21,7 @@ rules:
     all: [[swap-refused]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: kubelet says so and ends, after every restart
+    because: kubelet reports this and exits, after every restart
 explains: [NOT-READY-YET]
 remedy:
   - "`swapoff -a`, and take the line out of /etc/fstab (systemd: mask the .swap unit; zram: remove zram-generator), so that it stays off after a reboot"

@@ -23,4 +23,4 @@ rules:
 explains: [NOT-READY-YET]
 looks_like: [FM-4]
 remedy:
-  - look at the reason after `x509:`; a missing address needs `--tls-san`, "not yet valid" needs a clock, "unknown authority" a token of this cluster
+  - look at the reason after `x509:`; a missing address needs `--tls-san`, "not yet valid" needs a correct clock, "unknown authority" a token of this cluster

@@ -3,13 +3,13 @@ kind: look-alike
 name: a VM never answered
 summary: >-
   A VM was started and was not reached in time: it did not boot, got no address, its SSH did not answer, or its cloud-init did not
-  finish. Why is in the VM's own console log.
+  finish. The reason is in the VM's own console log.
 class: timing
 attribution: environment
 signs:
   - name: vm-wait-timed-out
     meaning: fatal_unless_recovered
-    says: the tool that started the VM waited for it in vain
+    says: the tool that started the VM timed out waiting for it
     anchors: ["waiting for the machine to boot", "invalid state while waiting", "wait_for timeout", "waiting for initialization to complete", "timed out waiting for response", "waiting for instance launch", "Timeout connecting to", "did not receive an event with the", "Cluster failed starting machines", "failed to bring up machines", "failed to start: ssh", "imed out waiting for SSH", "imeout waiting for SSH", "retries waiting for SSH", "retrieve IP address of domain", "return IP after", "Login timeout expired", "timeout - last error", "uest agent is not responding", "waiting for cloud-init", "ssh: rejected: connect failed", "waiting for the VM", "waiting for VM", "ogin timed out waiting for"]
     pattern: 'Timed out while waiting for the machine to boot|entered an invalid state while waiting for it|The specified wait_for timeout \([0-9]+ seconds\) was exceeded|timed out waiting for (initialization to complete|response)|Timed out waiting for instance launch|ssh connection failed: .Timeout connecting to|did not receive an event with the .{1,3}running|Cluster failed starting machines|failed to bring up machines|failed to start: ssh .*(timeout|timed out|limit exceeded|refused|no route|handshake failed)|[Tt]imed? ?out waiting for (SSH|cloud-init)\b|retries waiting for SSH|retrieve IP address of domain|didn.t return IP after|Login timeout expired|timeout - last error: (dial tcp|SSH|ssh)|[Gg]uest agent is not responding|[Tt]imed out (while )?waiting for (the )?VM\b.{0,60}(boot|start|SSH|ssh|network|IP|come up|ready|connect|answer|respond)|waiting for cloud-init.*(timed out|timeout)'
     unless: 'retryable|[Rr]etrying in|grep|echo '
@@ -34,14 +34,14 @@ signs:
       - 'fatal: [k3s-2]: FAILED! => {"changed": false, "elapsed": 301, "msg": "Timeout when waiting for 10.91.4.12:22"}'
   - name: ssh-no-answer
     meaning: symptom
-    says: SSH to a machine did not come about, again and again
+    says: SSH to a machine failed repeatedly
     anchors: ["ssh: connect to host"]
     pattern: 'ssh: connect to host \S+ port [0-9]+: ([Cc]onnection timed out|[Nn]o route to host|[Cc]onnection refused|Operation timed out)'
     counts: {at_least: 3, within_s: 3600}
     examples: ['ssh: connect to host 192.168.122.14 port 22: No route to host']
   - name: ci-job-failed
     meaning: neutral
-    says: the CI calls the job failed
+    says: the CI reports the job as failed
     anchors: ["ERROR: Job failed", "inished: FAILURE", "cript returned exit code", "rocess completed with exit code"]
     pattern: 'ERROR: Job failed|Finished: FAILURE|script returned exit code [1-9]|Process completed with exit code [1-9]'
     examples: ['ERROR: Job failed: exit code 1', 'Finished: FAILURE']
@@ -57,7 +57,7 @@ signs:
       - 'Timed out waiting for device dev-disk-by\x2dlabel-data.device - /dev/disk/by-label/data.'
   - name: cloud-init-failed
     meaning: fatal_unless_recovered
-    says: cloud-init did not get through
+    says: cloud-init did not complete
     anchors: ["No instance datasource found", "no datasource found", "iving up on md after", "cloud-final.service", "cloud-init.service", "cloud-config.service", "status: error"]
     pattern: 'No instance datasource found|no datasource found|[Gg]iving up on md after|cloud-(final|init|config)\.service: (Failed with result|[Ss]tart operation timed out|Main process exited, code=(exited|killed), status=[1-9])|^status: error$'
     examples:
@@ -86,7 +86,7 @@ rules:
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: cloud-init, which sets the VM up, did not get through
+    because: cloud-init, which sets the VM up, did not complete
   - name: SSH never came about
     all: [[ssh-no-answer], [ci-job-failed]]
     ordered: true
@@ -99,7 +99,7 @@ rules:
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: no SSH connection to the machine came about, and nothing else in the evidence failed before
+    because: no SSH connection to the machine was established, and nothing else in the evidence failed before
 explains: [NOT-READY-YET]
 looks_like: [FM-4, FM-5]
 remedy:
@@ -107,7 +107,7 @@ remedy:
   - "see whether it is only slow: without hardware KVM a boot takes ten times as long, so raise the tool's timeout (vagrant: config.vm.boot_timeout, multipass: --timeout)"
   - "no address: look at the bridge's DHCP server (`virsh net-dhcp-leases default`); cloud-init: `cloud-init status --long` and /var/log/cloud-init-output.log; package mirrors that do not answer are the commonest cause"
 prevention:
-  - every wait for a guest races the death of its QEMU and its console's fatal lines, and its deadline grows with the measured speed of the machine
+  - every wait for a guest ends if its QEMU dies or its console prints a fatal line, and its deadline grows with the measured speed of the machine
   - guests need neither cloud-init nor a package mirror; their seed is a disk
 references:
   - https://github.com/canonical/multipass/issues/1039
