@@ -21,15 +21,15 @@ fn let_settle(bench: &Bench) {
     assert!(let_go.status.success(), "{let_go:?}");
 }
 
-/// Starts a run, and has the guest run `deed` while its k3s starts. Returns the exit code, the time until the run's end, and
-/// the verdict.
-fn does(bench: &Bench, deed: &str) -> (Option<i32>, Duration, String) {
+/// Starts a run, and executes `command` in the guest while k3s starts. Returns the exit code, the time until the run
+/// ended, and the verdict.
+fn exec_during_run(bench: &Bench, command: &str) -> (Option<i32>, Duration, String) {
     let mut run = bench.start_one_server(LONG_SETTLE);
     run.wait_for_phase("primary");
     let began = Instant::now();
     // The result may be lost with the guest, so it is not checked.
-    let output = bench.exec(deed);
-    println!("{deed}: {output:?}");
+    let output = bench.exec(command);
+    println!("{command}: {output:?}");
     let (code, _) = run.finish();
     let elapsed = began.elapsed();
     bench.assert_clean();
@@ -39,7 +39,7 @@ fn does(bench: &Bench, deed: &str) -> (Option<i32>, Duration, String) {
 #[test]
 fn a_guest_that_panics_is_seen_by_qmp_and_ends_the_run() {
     let bench = Bench::booted();
-    let (code, elapsed, verdict) = does(&bench, "echo c > /proc/sysrq-trigger");
+    let (code, elapsed, verdict) = exec_during_run(&bench, "echo c > /proc/sysrq-trigger");
     assert_eq!(code, Some(1), "{verdict}");
     // The console or pvpanic reports it, whichever is read first. The other one is in the events.
     assert!(verdict.contains("the guest's kernel panicked"), "{verdict}");
@@ -53,7 +53,7 @@ fn a_guest_that_panics_is_seen_by_qmp_and_ends_the_run() {
 #[test]
 fn a_guest_that_reboots_by_itself_ends_the_run() {
     let bench = Bench::booted();
-    let (code, elapsed, verdict) = does(&bench, "reboot -f");
+    let (code, elapsed, verdict) = exec_during_run(&bench, "reboot -f");
     assert_eq!(code, Some(1), "{verdict}");
     assert!(verdict.contains("server-1: the guest reset itself (RESET)"), "{verdict}");
     assert!(verdict.contains("its guest has reset itself and boots again"), "collect waited for it: {verdict}");

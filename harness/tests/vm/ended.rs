@@ -156,8 +156,8 @@ fn a_group_that_is_signalled_twice_at_once_is_interrupted_once() {
     assert_ended_in_order(&bench, &events, Signal::SIGINT);
 }
 
-/// systemd stops a service by a signal to each of its processes: the machines may be gone before the harness hears of it.
-/// Until then, they are confined.
+/// systemd stops a service by signalling each of its processes, so the VMs may exit before the harness gets its signal.
+/// The test first checks that they are confined.
 #[test]
 fn a_service_that_is_stopped_is_interrupted_and_did_not_fail() {
     let bench = Bench::booted();
@@ -211,7 +211,8 @@ fn a_job_that_is_cancelled_has_its_verdict_before_it_is_killed() {
     bench.assert_gone_within(GONE_WITHIN);
 }
 
-/// The VMs are stopped, so that the lab takes long to end. The second signal ends it at once, and the verdict has what was known by then.
+/// The VMs are stopped, so that teardown is slow. The second signal ends the run at once, and the verdict contains what
+/// was known by then.
 #[test]
 fn a_second_signal_ends_a_run_at_once_with_what_it_knew() {
     let bench = Bench::new();

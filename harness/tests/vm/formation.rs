@@ -193,8 +193,8 @@ fn dhcp_simple_forms_on_reserved_addresses_that_are_renewed() {
     assert!(!log.contains("NAK") && !log.contains("not answered"), "{log}");
 }
 
-/// The first server has etcd only, and an agent is started before it. etcd and the control plane are on different servers once the one that
-/// has both has left. A snapshot is restored there.
+/// The first server runs only etcd, and an agent starts before it. Once the server that runs both has left, etcd and
+/// the control plane are on different servers. A snapshot is then restored.
 #[test]
 fn split_role_servers_form_and_survive_losing_the_full_server() {
     let bench = Bench::new();

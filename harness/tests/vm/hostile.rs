@@ -1,7 +1,7 @@
 //! A guest whose k3s is a hostile program. It floods the logs, forges messages, and leaves things that the harness must not run,
 //! read or pass on. Nothing on the host obeys it, and the run blames the product, within bounds.
 //!
-//! An API server that lies, and one whose answers never end, are tested without a VM: see `cluster/hostile_tests.rs`.
+//! API servers with false or endless responses are tested without a VM: see `cluster/hostile_tests.rs`.
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};

@@ -207,7 +207,7 @@ fn a_failed_lab_is_frozen_and_can_be_thawed_repeatedly() {
 pub(crate) fn freeze_and_thaw_by_name(bench: &Bench, scenario: &str) {
     let frozen = stdout(&harness(bench, &["freeze", scenario, "--as", "formed", "--k3s", "standin", "--warm"]), 0);
     assert!(frozen.contains("the lab is frozen: `harness thaw formed` resumes it"), "{frozen}");
-    // They follow soon when it goes on.
+    // They follow soon after the thaw.
     let waits = |line: &str| line.contains("] teardown ") && line.contains("just before the next heartbeats");
     assert!(frozen.lines().any(waits), "{frozen}");
     bench.assert_clean();

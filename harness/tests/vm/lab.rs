@@ -259,7 +259,7 @@ pub(crate) fn is_within(took: Duration, limit: Duration) -> bool {
     took < limit || took < limit.mul_f64(busyness())
 }
 
-/// The current slowdown of one thread per core, relative to a thread that runs alone.
+/// The host's load factor: the worst ratio of wall-clock time to CPU time, with one busy thread per core.
 fn busyness() -> f64 {
     const WORK: Duration = Duration::from_millis(100);
     let ran = || {

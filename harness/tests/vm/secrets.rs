@@ -20,7 +20,7 @@ const DIGEST: &str = "sha256:9b8d3f0e6a5c4b7a8190f2e3d4c5b6a70123456789abcdeffed
 
 /// A script for the guest. It reads the secrets, and prints each in ten disguises on the console, in the kernel's log and in the
 /// journal. It leaves them where evidence is collected, and ends with a line that ends the run and is quoted in the verdict.
-const TELL: &str = r#"
+const LEAK_SCRIPT: &str = r#"
 T=$(cat $R/var/lib/rancher/k3s/server/token); H=${T%%::*}; H=${H#K10}; P=${T##*:}
 K=$(sed -n 's/ *client-key-data: //p' $R/etc/rancher/k3s/k3s.yaml)
 say() { printf '%s\n' "$1" >>$R/dev/ttyS0; printf '<5>leak: %.900s\n' "$1" >>$R/dev/kmsg; printf '%s\n' "$1" | systemd-cat -t leak; logger -t leak -- "$1"; }
@@ -209,7 +209,7 @@ fn every_disguise_the_guest_uses_is_seen_through() {
     }
     std::fs::create_dir(dir.path().join("dev")).unwrap();
     let path = format!("{}/bin:{}", dir.path().display(), std::env::var("PATH").unwrap());
-    let script = TELL.replace("DIGEST", DIGEST);
+    let script = LEAK_SCRIPT.replace("DIGEST", DIGEST);
     let output = Command::new("sh").args(["-c", &script]).env("R", dir.path()).env("PATH", path).output().unwrap();
     let mut leaked = output.stdout;
     for file in ["dev/ttyS0", "dev/kmsg", "etc/rancher/k3s/config.yaml.d/leak.yaml"] {
@@ -274,7 +274,7 @@ fn secrets_printed_by_a_guest_are_redacted_everywhere() {
     let token = read("cat /var/lib/rancher/k3s/server/token");
     let key = read("sed -n 's/ *client-key-data: //p' /etc/rancher/k3s/k3s.yaml");
     let secrets = of_cluster(&token, &key);
-    let leak = bench.exec(&TELL.replace("DIGEST", DIGEST));
+    let leak = bench.exec(&LEAK_SCRIPT.replace("DIGEST", DIGEST));
     let leak_stderr = String::from_utf8_lossy(&leak.stderr);
     assert!(leak.status.success() || leak_stderr.contains("connection"), "the guest did not tell: {leak_stderr}");
     let (code, events) = run.finish();

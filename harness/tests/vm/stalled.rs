@@ -156,7 +156,7 @@ fn a_run_survives_a_stall_and_lost_records_are_counted() {
     if !available() {
         return;
     }
-    // The journal of a boot gives the records more to hold back.
+    // A cold boot's journal gives the recorder more data to buffer.
     let mut scene = Scene::new(Bench::new());
     scene.stall_in("primary", Stalled::RecordWrites);
     let mut seen = Vec::new();

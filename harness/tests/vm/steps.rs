@@ -122,8 +122,8 @@ steps:
 "#
 );
 
-/// Steps for a server and an agent, with a newer k3s beside the scenario. The agent leaves while it is off. The snapshot still has its
-/// node. The first step is to be left out.
+/// Steps for a server and an agent, with a newer k3s next to the scenario. The agent leaves while it is powered off,
+/// but the snapshot still contains its node. The first step is meant to be skipped.
 pub(crate) const UPGRADE_AND_LEAVE: &str = r#"
 steps:
   - run: exit 1
@@ -168,7 +168,7 @@ steps:
   - run: test "$HARNESS_NODES" = "server-1 agent-1"
 "#;
 
-/// Two servers that share an etcd on a machine outside the cluster, with a token and an authority of the scenario's own.
+/// Two servers that share an external etcd, with a token and a CA supplied by the scenario.
 pub(crate) const OUTSIDE: &str = r#"
 name: outside
 description: a datastore outside the cluster
@@ -205,8 +205,9 @@ steps:
   - wait: cluster
 "#;
 
-/// A cluster that begins with an agent that finds no server, and a server that has etcd only. Of the others, one has both etcd and the
-/// control plane, and leaves, and one has the control plane only. Nodes join by a port of its own.
+/// A cluster that starts with an agent that finds no server, and an etcd-only server. Of the other servers, one runs
+/// both etcd and the control plane and later leaves, and one runs only the control plane. Nodes join through a
+/// dedicated port.
 pub(crate) const SPLIT: &str = concat!(
     r#"
 name: split
@@ -428,8 +429,8 @@ steps:
   - {k3s: restart, always: true}
 "#;
 
-/// Scripts that never end, print without end or kill sshd, and a node that reboots. Each is reported as what it was, later steps
-/// with `always` are carried out, and nothing is left.
+/// Scripts that hang, print endlessly or kill sshd, and a node that reboots. Each is reported correctly, later steps
+/// with `always` still run, and nothing is left behind.
 #[test]
 fn steps_that_misbehave_are_terminated_and_reported() {
     let bench = Bench::booted();

@@ -99,7 +99,7 @@ fn events(run: &crate::lab::Run) -> Vec<serde_json::Value> {
     events.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// From the moment the fatal line was printed in the guest, on the host's clock, to the end of the phase it ended.
+/// Milliseconds, on the host's clock, from the guest printing the fatal line to the end of the failed phase.
 #[track_caller]
 fn ended_after_ms(events: &[serde_json::Value]) -> f64 {
     let at = |value: &serde_json::Value| value.as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
@@ -109,10 +109,10 @@ fn ended_after_ms(events: &[serde_json::Value]) -> f64 {
     (at(&ended["at"]) - at(&sign["event"]["fatal-sign"]["printed_at"])).total(jiff::Unit::Millisecond).unwrap()
 }
 
-/// An image whose nodes go wrong by their names: on `foreign`, the machine in the ELF header of k3s becomes that of aarch64
-/// once the guest runs; on `late`, the clock is an hour behind before sshd starts, and sshd with all its sessions is killed while
-/// k3s starts, in the middle of lines that are numbered, with a line of 9,000 bytes at their end. `late` also starts k3s at boot,
-/// but so late that the harness is there first.
+/// An image whose faults depend on the node's name. On `foreign`, the ELF header of k3s is changed to aarch64 once the
+/// guest runs. On `late`, the clock is set back an hour before sshd starts. While k3s starts, sshd and its sessions are
+/// killed in the middle of a series of numbered lines that ends with a 9,000-byte line. `late` also starts k3s at boot,
+/// but so late that the harness gets there first.
 const FLAWED_RECIPE: &str = r#"name: flawed
 extends: debian-k3s
 files:

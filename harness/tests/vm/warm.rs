@@ -45,7 +45,7 @@ impl Passed {
         self.0.iter().filter_map(move |event| event.get(kind))
     }
 
-    /// The rest of each note of a phase that has this text.
+    /// The remainder of each phase note that contains this text.
     fn notes_after(&self, text: &str) -> Vec<&str> {
         self.events("phase-finished").filter_map(|phase| Some(phase["note"].as_str()?.split_once(text)?.1)).collect()
     }
@@ -111,7 +111,8 @@ fn flip_a_byte(path: &Path) {
     file.set_permissions(meta.permissions()).unwrap();
 }
 
-/// The step ends when the test lets it, and when the journal has the run's own login: that precedes the start of journalctl.
+/// A step that ends once the test allows it and the journal contains the run's own login, which precedes the start of
+/// journalctl.
 const HELD: &str = r#"
 steps:
   - host: |
