@@ -120,7 +120,7 @@ class Api:
         text = lambda name: base64.b64decode(re.search(name + r":\s*(\S+)", kubeconfig).group(1))
         file.write_bytes(text("client-certificate-data") + text("client-key-data"))
         self.context = ssl.create_default_context(cadata=text("certificate-authority-data").decode())
-        # The certificate's names are the guest's; it is its authority that counts here.
+        # The certificate names the guest, so only its CA is checked.
         self.context.check_hostname = False
         self.context.load_cert_chain(file)
 

@@ -11,7 +11,7 @@ from playwright.sync_api import Browser, Page, sync_playwright
 
 PHONE = {"width": 390, "height": 844}
 DESK = {"width": 1280, "height": 900}
-# The best of some tries counts: a busy machine makes any one of them slow. 200 ms is what is aimed at, and printed; a page that
+# The best of several tries counts: a busy machine can slow down any one. The printed target is 200 ms; a page that
 # goes through all its lines again takes seconds.
 TRIES = 7
 ANSWER_MS_MAX = 1000
