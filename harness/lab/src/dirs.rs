@@ -16,12 +16,15 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use files::folder::Folder;
-use nix::fcntl::{Flock, FlockArg, OFlag};
+use nix::fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate};
 
 use record::{Folders, RecordError, is_own_folder, make_private_dir};
 
 /// The lock's name in a lab's folder.
 const LOCK: &str = "lock";
+/// Disk space that the lock file reserves. It is freed with the lab, just before the verdict and the last events are
+/// written, so these fit on a disk that has filled up meanwhile.
+const RESERVE_BYTES: i64 = 512 * 1024;
 /// The name of the link in a lab's folder that shows where its sockets are.
 const SOCKETS: &str = "sockets";
 /// The characters of ids: letters and digits that are not easily confused.
@@ -108,6 +111,8 @@ impl LabDirs {
         if !labs.folder(&id).is_ok_and(|lab| is_lock_of(&lock, &lab)) {
             return Ok(None);
         }
+        // Some file systems reserve nothing. A disk that is full already is reported by whatever is written next.
+        let _ = fallocate(&*lock, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, RESERVE_BYTES);
         match make_sockets_folder(&id, &disks, folders) {
             Ok((path, sockets)) => {
                 let locks = Some(OwnerLocks { labs, sockets, lock });

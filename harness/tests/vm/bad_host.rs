@@ -89,7 +89,9 @@ impl Inside {
     }
 
     /// Fills the disk with ever smaller writes, because other processes write at the same time.
-    fn fill(&self) {
+    /// The harness is stopped meanwhile, so that none of the space that it frees afterwards is taken.
+    fn fill(&self, run: &Started) {
+        run.signal(nix::sys::signal::Signal::SIGSTOP);
         let file = std::fs::File::create(self.path.join("filler")).unwrap();
         let (mut taken, mut piece) = (0, 1 << 30);
         while piece >= 4096 {
@@ -98,6 +100,7 @@ impl Inside {
                 Err(_) => piece /= 2,
             }
         }
+        run.signal(nix::sys::signal::Signal::SIGCONT);
     }
 
     fn run_dir(&self) -> PathBuf {
@@ -114,7 +117,7 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
         let mut run = Started::new(harness_on(&bench, "-t tmpfs -o size=1200m tmpfs", &args));
         run.wait_for_phase(phase);
         let inside = Inside::of(&run, &bench.path().join("state"));
-        inside.fill();
+        inside.fill(&run);
         let began = Instant::now();
         let (code, events) = run.finish();
         assert_eq!(code, Some(3), "{phase}: {events:#?}");
@@ -150,9 +153,7 @@ fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
     let mut run = Started::new(harness_after(&bench, small, &args));
     run.wait_for("the freezing", |event| event.to_string().contains("just before the next heartbeats"));
     let inside = Inside::of(&run, &bench.path().join("small"));
-    run.signal(nix::sys::signal::Signal::SIGSTOP);
-    inside.fill();
-    run.signal(nix::sys::signal::Signal::SIGCONT);
+    inside.fill(&run);
     let (code, events) = run.finish();
     assert_eq!(code, Some(0), "{events:#?}");
     let warned =
