@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use futures::future::{join_all, try_join_all};
-use images::file_system::{require_free, shares_blocks};
+use images::file_system::{free_mib, require_free, shares_blocks};
 use images::{FrozenCluster, NewCluster, Store};
 use kvm::Vm;
 use lab::{Lab, Start};
@@ -103,8 +103,18 @@ pub(super) async fn write_within(
     limit: Duration,
     write: impl Future<Output = Result<Vec<String>, String>>,
 ) -> Result<(NewCluster, Vec<String>), String> {
+    let folder = place.dir().to_owned();
     let mut unfinished = Unfinished(Some(place));
-    let written = timeout(limit, write).await.unwrap_or_else(|_| Err(TOO_SLOW.to_owned()));
+    let explained = async {
+        let why = match write.await {
+            Ok(files) => return Ok(files),
+            Err(why) => why,
+        };
+        // Newer versions of QEMU report a full disk as "Input/output error".
+        let is_full = blocking(move || free_mib(&folder)).await.is_ok_and(|mib| mib == 0);
+        Err(if is_full { format!("no space is left on the disk of the image store: {why}") } else { why })
+    };
+    let written = timeout(limit, explained).await.unwrap_or_else(|_| Err(TOO_SLOW.to_owned()));
     let place = written.map(|files| unfinished.0.take().map(|place| (place, files)))?;
     place.ok_or_else(|| "its folder is gone".to_owned())
 }
@@ -227,7 +237,6 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use images::ClusterName;
-    use images::file_system::free_mib;
     use plan::testing::plan_of;
 
     use super::*;

@@ -157,7 +157,7 @@ fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
     let (code, events) = run.finish();
     assert_eq!(code, Some(0), "{events:#?}");
     let warned =
-        |text: String| text.contains("the machines are not frozen: ") && text.contains("No space left on device");
+        |text: String| text.contains("the machines are not frozen: no space is left on the disk of the image store");
     assert!(events.iter().map(Value::to_string).any(warned), "{events:#?}");
     let left = Command::new("find").arg(".").args(["-name", "server-1.*"]).current_dir(&inside.path).output().unwrap();
     assert_eq!(text(&left), "");
