@@ -201,9 +201,9 @@ ELECTION = re.compile(r'"ts":"([^"]+)".*"msg":"(serving peer traffic|[0-9a-f]+ i
 
 
 def election_wait(journal):
-    """Seconds for which a new etcd does nothing but wait until it elects itself. etcd draws them by lot (raft's election
-    timeout, for k3s 0.5 to 5 s): whoever starts it has no part in them. What else a guest does meanwhile costs less the longer
-    they are: the comparison is good to some tenths of a second."""
+    """Seconds for which a new etcd does nothing but wait until it elects itself. The time is random (raft's election
+    timeout, for k3s 0.5 to 5 s) and does not depend on what starts etcd. A guest does other work meanwhile, so the comparison
+    is accurate to some tenths of a second."""
     moments = {}
     for line in journal.splitlines():
         if found := ELECTION.search(line):
