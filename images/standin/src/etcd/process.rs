@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -24,6 +25,18 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 /// How often etcd commits its log to its database. The default is ten times a second, which loads an emulated guest
 /// even if there is nothing to write.
 const BATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Settings of Go's runtime that save an emulated guest work.
+const GO_SETTINGS: [(&str, &str); 3] = [
+    // etcd has little parallel work. With several CPUs, Go wakes another one on every event to search for work.
+    ("GOMAXPROCS", "1"),
+    // etcd's heap is a few MiB, so the default collects garbage very often.
+    ("GOGC", "400"),
+    // Go sends a signal to code that has run for 10 ms, as most emulated code has.
+    ("GODEBUG", "asyncpreemptoff=1"),
+];
+/// How late etcd's timers may fire, in nanoseconds. After every event, Go's monitor thread sleeps dozens of times for
+/// 20 µs. With the kernel's default, an idle etcd wakes up 500 times a second; with this, 80 times.
+const TIMER_SLACK_NS: u64 = 20_000_000;
 
 /// Why etcd did not start.
 #[derive(Debug, thiserror::Error)]
@@ -137,18 +150,17 @@ impl EtcdProcess {
     pub(crate) fn start(spec: &EtcdSpec<'_>) -> Result<Self, EtcdStartError> {
         let config = spec.layout.etcd("config");
         layout::write(&config, 0o600, config_text(spec).as_bytes())?;
-        let mut child = Command::new("setpriv")
+        let mut command = Command::new("setpriv");
+        command
             .args(["--pdeathsig", "KILL", "--", "etcd", "--config-file"])
             .arg(&config)
             .env_remove("NOTIFY_SOCKET")
-            // etcd has little parallel work. With several CPUs, Go wakes another one on every event to search for work,
-            // which costs an emulated guest more than the work itself.
-            .env("GOMAXPROCS", "1")
+            .envs(GO_SETTINGS)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
+            .kill_on_drop(true);
+        let mut child = spawn_with_timer_slack(&mut command)?;
         let (sender, ready) = watch::channel(false);
         if let Some(stderr) = child.stderr.take() {
             tokio::spawn(copy_lines(stderr, sender));
@@ -192,6 +204,15 @@ impl EtcdProcess {
             let _ = self.child.kill().await;
         }
     }
+}
+
+/// Starts a process with [`TIMER_SLACK_NS`], which it inherits from the thread that starts it.
+fn spawn_with_timer_slack(command: &mut Command) -> std::io::Result<Child> {
+    prctl::set_timerslack(TIMER_SLACK_NS)?;
+    let child = command.spawn();
+    // Zero restores the thread's default.
+    prctl::set_timerslack(0)?;
+    child
 }
 
 fn describe(status: std::io::Result<ExitStatus>) -> String {
