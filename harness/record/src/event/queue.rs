@@ -31,6 +31,8 @@ struct State {
     minor_bytes: usize,
     dropped: u64,
     closed: bool,
+    /// The `at` and `elapsed_ms` of the newest event, whether it was queued or dropped.
+    newest: (jiff::Timestamp, u64),
 }
 
 #[derive(Debug, Default)]
@@ -155,6 +157,7 @@ impl Events {
 
 impl State {
     fn push(&mut self, event: Event) {
+        self.newest = (event.at, event.elapsed_ms);
         let bytes = json_size(&event);
         let minor = event.event.is_minor();
         if minor && (self.minor >= MINOR_MAX || self.minor_bytes + bytes > MINOR_BYTES_MAX) {
@@ -202,8 +205,7 @@ impl State {
         if self.dropped > 0 && (last || self.waiting.len() < MINOR_MAX / 2) {
             let message = format!("{} events came faster than they were read here and are left out", self.dropped);
             self.dropped = 0;
-            let (at, elapsed_ms) =
-                self.waiting.front().map_or_else(|| (run_clock::now(), 0), |(event, _)| (event.at, event.elapsed_ms));
+            let (at, elapsed_ms) = self.waiting.front().map_or(self.newest, |(event, _)| (event.at, event.elapsed_ms));
             let notice = Event { at, elapsed_ms, event: EventKind::Warning { message } };
             return Next::Event(Box::new(notice));
         }
@@ -320,6 +322,16 @@ mod tests {
         assert_eq!(seen.len(), MINOR_MAX + 1, "the last one tells of what was left out");
         assert!(before <= seen[0].at && seen.is_sorted_by_key(|event| event.at), "{:?}", seen[0]);
         assert!(seen.iter().all(|event| event.at <= after));
+    }
+
+    #[test]
+    fn drop_notice_in_an_empty_queue_has_the_time_of_the_dropped_event() {
+        let (sink, mut events) = EventSink::new();
+        let event = EventKind::Warning { message: "x".repeat(MINOR_BYTES_MAX) };
+        sink.pass(Event { at: run_clock::now(), elapsed_ms: 7000, event });
+        let Next::Event(notice) = events.try_next() else { panic!("there is no notice") };
+        assert!(matches!(&notice.event, EventKind::Warning { message } if message.ends_with("left out")));
+        assert_eq!(notice.elapsed_ms, 7000);
     }
 
     #[test]
