@@ -167,8 +167,7 @@ pub async fn run(inputs: RunInputs, afterwards: impl FnOnce(&EndedRun) -> LabFat
     );
     let name = frozen_as.unwrap_or_else(|| cx.record.name().to_owned());
     let freezer = Freezer::new(name, &cx, prepared.as_ref().ok(), tools);
-    let resumed = cx.warm.as_ref().and_then(Warm::frozen);
-    let shared_ram = resumed.filter(|frozen| frozen_files::has_shared_ram(frozen, &cx.plan)).cloned();
+    let shared_ram = cx.warm.as_ref().and_then(|warm| warm.shared_ram(&cx.plan)).cloned();
     let started_lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer, shared_ram };
     cx.plan.caveats.extend(cx.warm.as_ref().and_then(Warm::caveat));
     let mut ended = EndedRun {
@@ -261,7 +260,9 @@ async fn start_machines(
     // Each node is prepared as soon as it has booted. While others still boot, that costs no time.
     let prepare = |guest, vm| prepare_node(cx, guest, vm, &seeds, &image.id, &leases);
     boot::boot(cx, lab, pump, &seeds, guests, prepare).await?;
-    cx.skip_if_left_out(Phase::Sanitize);
+    if !cx.skip_if_left_out(Phase::Sanitize) && cx.resumed_from() == WarmStart::Booted {
+        cx.skip(Phase::Sanitize, "the machines were cleaned before they were frozen");
+    }
     network::check_paths(cx, guests).await?;
     warm_start::freeze_at(None, cx, lab, guests).await
 }
@@ -325,9 +326,8 @@ async fn prepare_node(
         identify::identify(cx, &who, node, &expected).await
     };
     let clean = async {
-        let is_left_alone = !node.role.in_cluster()
-            || cx.resumed_from() == WarmStart::Formed
-            || cx.plan.without.contains(&Phase::Sanitize);
+        let is_left_alone =
+            !node.role.in_cluster() || cx.resumed_from() != WarmStart::No || cx.plan.without.contains(&Phase::Sanitize);
         if is_left_alone { Ok(()) } else { sanitize::sanitize(cx, &guest).await }
     };
     tokio::try_join!(check, clean).map(drop)

@@ -22,7 +22,7 @@ use guest::{Guest, Since};
 use images::{ClusterName, FrozenCluster, Image, Store};
 use jiff::Timestamp;
 use lab::{OwnedTools, Start};
-use plan::Phase;
+use plan::{Phase, Plan};
 use record::blocking::blocking;
 use record::error::chain_of;
 use record::event::Part;
@@ -152,6 +152,11 @@ impl Warm {
             Machines::Frozen(frozen) => Some(frozen),
             Machines::New(_) => None,
         }
+    }
+
+    /// The frozen VMs that the run resumes, if its own VMs share their RAM.
+    pub(super) fn shared_ram(&self, plan: &Plan) -> Option<&FrozenCluster> {
+        self.frozen().filter(|frozen| frozen_files::has_shared_ram(frozen, plan))
     }
 
     /// The SSH keys that the guests accept and show.
