@@ -96,7 +96,7 @@ fn is_address(url: &str) -> bool {
 pub struct EtcdHealth {
     /// Whether it is healthy: it has a leader, no alarm is raised, and a read went through.
     pub healthy: bool,
-    /// The reason that etcd gives when it is not.
+    /// Why it is not healthy. This is never empty then, even if etcd gives no reason.
     pub reason: String,
 }
 
@@ -114,7 +114,8 @@ impl EtcdHealth {
     /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<EtcdHealth, Refused> {
         let Health { health, reason } = json::read(body)?;
-        Ok(EtcdHealth { healthy: health.0, reason: excerpt(&reason) })
+        let reason = if reason.is_empty() && !health.0 { "it gives no reason".to_owned() } else { excerpt(&reason) };
+        Ok(EtcdHealth { healthy: health.0, reason })
     }
 }
 
@@ -191,6 +192,7 @@ mod tests {
         assert!(read(r#"{"health":true}"#).unwrap().healthy);
         let no = read(r#"{"health":"false","reason":"RAFT NO LEADER"}"#).unwrap();
         assert_eq!((no.healthy, no.reason.as_str()), (false, "RAFT NO LEADER"));
+        assert_eq!(read(r#"{"health":"false"}"#).unwrap().reason, "it gives no reason");
         assert!(read("starting").is_err());
         assert!(read("{}").unwrap_err().to_string().contains("`health`"));
         assert!(read(r#"{"health":1}"#).unwrap_err().to_string().starts_with("health: "));
