@@ -18,7 +18,7 @@ pub mod qmp;
 mod save_restore;
 pub mod spec;
 mod sys;
-mod unix;
+mod unix_socket;
 pub mod vde;
 pub mod vm;
 

@@ -22,7 +22,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::unix::connect_when_listening;
+use crate::unix_socket::connect_when_listening;
 
 /// The longest line that is read; QEMU's longest answers (`query-qmp-schema`) are some 200 KiB.
 pub const LINE_MAX_BYTES: usize = 4 * 1024 * 1024;

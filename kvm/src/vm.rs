@@ -18,7 +18,7 @@ use crate::process::{CommandSpec, DEFAULT_TAIL_BYTES, ExitInfo, Handed, Process,
 use crate::qemu_files::{HeldPort, QemuFiles};
 use crate::qmp::{Qmp, QmpError, QmpEvent};
 use crate::spec::{VmSpec, argv_handed_over};
-use crate::unix;
+use crate::unix_socket;
 
 /// How long QEMU may take from its start to its QMP answer. A busy host needs seconds; a QEMU that fails exits, which is noticed at once.
 const QMP_START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -124,7 +124,7 @@ impl Vm {
         ram: Option<RamFile>,
     ) -> Result<Self, Error> {
         spec.validate()?;
-        unix::claim(&spec.qmp_socket).await?;
+        unix_socket::claim(&spec.qmp_socket).await?;
         let QemuFiles { numbers, mut fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?).await?;
         let (handed_ram, own_ram) = ram.map(|ram| (ram.handed, ram.own)).unzip();
         fds.extend(handed_ram.map(Into::into));

@@ -4,29 +4,29 @@
 //! |---|---|
 //! | `project` | finds and parses the file, and reports errors by line and column |
 //! | `quarantine` | known failures, which do not block until a certain day |
-//! | `check` | when `harness check` raises an alert |
+//! | `alert_rules` | when `harness check` raises an alert |
 //! | `run` | run options that apply unless the command line or the environment sets them |
 //! | `notify` | which runs trigger a notification |
-//! | `value` | human-readable durations and rates |
+//! | `durations_and_rates` | human-readable durations and rates |
 
-mod check;
+mod alert_rules;
+mod durations_and_rates;
 mod notify;
 mod project;
 mod quarantine;
 mod run;
-mod value;
 
 use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
 use stats::SeverityLimits;
 
-pub use check::Check;
+pub use alert_rules::Check;
+pub use durations_and_rates::{Age, Rate};
 pub use notify::{Notify, When};
 pub use project::{Error, FILE_NAME, Project};
 pub use quarantine::Quarantine;
 pub use run::{DECIDED_BY_CHECKOUT, Run};
 pub use scenario::Wait;
-pub use value::{Age, Rate};
 
 /// A project's test settings. Omitted values have the harness's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]

@@ -9,8 +9,8 @@
 
 mod archive;
 mod conclude;
-mod copies;
 mod draft;
+mod duplicate_files;
 mod file_type;
 mod github_step_logs;
 mod input_names;
@@ -34,8 +34,8 @@ pub use draft::{DraftError, DraftInput, lines_of, write_draft};
 pub use input_names::names_of;
 pub use limits::Limits;
 
-use copies::SeenFiles;
 use draft::Wanted;
+use duplicate_files::SeenFiles;
 use file_type::{FileType, HEAD_BYTES, head_of_file};
 use limits::{Bound, LenientReader};
 use notes::Notes;

@@ -47,7 +47,7 @@ pub mod token;
 pub mod units;
 
 #[cfg(test)]
-mod hostile;
+mod property_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 

@@ -20,8 +20,8 @@
 //! | `compare` | what differs first between two runs |
 //! | `query` | queries of the index |
 //! | `totals` | all runs, counted |
-//! | `phases` | how long the phases of many runs took |
-//! | `k3s` | which k3s builds count as the same when runs are compared |
+//! | `phase_durations` | how long the phases of many runs took |
+//! | `k3s_builds` | which k3s builds count as the same when runs are compared |
 
 mod annotate;
 pub mod bundle;
@@ -31,9 +31,9 @@ mod files;
 mod find_runs;
 mod gc;
 mod import;
-mod k3s;
+mod k3s_builds;
 pub mod pack;
-mod phases;
+mod phase_durations;
 mod query;
 mod run;
 mod run_folder;
@@ -45,7 +45,7 @@ mod totals;
 pub use error::Error;
 pub use gc::{Bounds, Collected, RemovedRun};
 pub use import::Imported;
-pub use k3s::{is_own_build, k3s_of};
+pub use k3s_builds::{is_own_build, k3s_of};
 pub use query::{Count, Episode, Failure, Filter, FilterValues, Listed, LostTime, Point, Series};
 pub use run::{Annotation, Details, EvidenceLine, Host, Outcome, PhaseDuration, RecordDigest, Relation, Run};
 pub use run_folder::{is_run_id, read_run};

@@ -11,9 +11,9 @@ pub mod host_limits;
 pub mod inventory;
 pub mod ledger;
 pub mod load_sampler;
+mod process_watch;
 mod switch_output;
 mod tools;
-mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,16 +26,16 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
 use crate::dhcp::{DhcpServer, Leases};
-use crate::watch::{Resets, Watch, WatchedVm};
+use crate::process_watch::{Resets, Watch, WatchedVm};
 pub use alarm::{Alarm, AlarmBell, Guard};
 pub use dirs::LabDirs;
 pub use evidence::{Recorder, Stream};
 use plan::DhcpPlan;
+pub use process_watch::AnnouncedReboot;
 use record::event::EventSink;
 use record::exit::Blame;
 use record::failure::Failure;
 pub use tools::OwnedTools;
-pub use watch::AnnouncedReboot;
 
 /// How long QEMU and the switches may take to end when asked to.
 const GRACE: Duration = Duration::from_secs(3);

@@ -7,7 +7,7 @@ use report::Outcome;
 use serde_json::{Value, json};
 
 use crate::Message;
-use crate::fit::{escape_mentions, truncate_escaped};
+use crate::text_limits::{escape_mentions, truncate_escaped};
 
 const TITLE_MAX: usize = 256;
 /// Lower than Discord's limit, so that all parts together stay within the total limit.

@@ -3,7 +3,7 @@
 //! | file | concern |
 //! |---|---|
 //! | `message` | the service-independent message about a run |
-//! | `fit` | truncates texts to a service's limits, and defuses mentions |
+//! | `text_limits` | truncates texts to a service's limits, and defuses mentions |
 //! | `slack`, `discord`, `mail` | the message in each service's format |
 //! | `send` | sends it over HTTP, retrying when that is safe |
 //! | `review_comment` | finds and writes the harness's comment on a GitHub pull request or GitLab merge request |
@@ -17,7 +17,6 @@
 
 mod collector;
 mod discord;
-mod fit;
 mod language_model;
 mod mail;
 mod message;
@@ -27,6 +26,7 @@ mod send;
 mod slack;
 #[cfg(test)]
 mod tests;
+mod text_limits;
 
 pub use collector::{Collector, CollectorError};
 pub use discord::discord;

@@ -3,7 +3,7 @@
 use text::wrap;
 
 use crate::Message;
-use crate::fit::truncate_escaped;
+use crate::text_limits::truncate_escaped;
 
 /// Maximum subject length in characters. A line of an email is limited to 998 bytes (RFC 5322, 2.1.1).
 const SUBJECT_MAX: usize = 200;

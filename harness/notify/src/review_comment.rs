@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::Message;
-use crate::fit::truncate_escaped;
 use crate::send::{Client, RetryConfig, SendError, Target, rate_limit_pause};
+use crate::text_limits::truncate_escaped;
 
 /// The invisible first line of the comment, used to find it again.
 const MARKER: &str = "<!-- harness: results of runs -->";

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use crate::Message;
-use crate::fit::{escape_mentions, truncate_escaped};
+use crate::text_limits::{escape_mentions, truncate_escaped};
 
 const HEADER_MAX: usize = 150;
 const SECTION_MAX: usize = 3000;

@@ -12,17 +12,17 @@
 //! | `run_result` | `verdict.json`: how a run went and ended |
 //! | `folders` | where records, downloads and sockets are kept |
 //! | `run_dir` | the run folder, and the one thread that writes it |
-//! | `clock` | `clock.json`: the offset of a guest's clock from the host's |
+//! | `guest_clock` | `clock.json`: the offset of a guest's clock from the host's |
 //! | `run_clock` | the clock of a run's events and evidence |
 //! | `blocking` | runs work that may block on a disk, on threads that can be abandoned |
 
 pub mod blocking;
-mod clock;
 pub mod error;
 pub mod event;
 pub mod exit;
 pub mod failure;
 mod folders;
+mod guest_clock;
 pub mod origin;
 pub mod outcome;
 pub mod read_back;
@@ -32,6 +32,6 @@ pub mod run_result;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
-pub use clock::GuestClock;
 pub use folders::{Folders, is_own_folder, make_private_dir, private_file};
+pub use guest_clock::GuestClock;
 pub use run_dir::{FileLost, RecordError, RecordLog, RecordsLost, RunDir, RunHeader};

@@ -19,8 +19,8 @@ pub mod steps;
 mod subnet;
 #[cfg(test)]
 mod tests;
-mod time;
 mod token;
+mod wait_duration;
 mod warm;
 
 pub use check::{NAME, is_name};
@@ -33,9 +33,9 @@ pub use scenario::{DEFAULT_K3S, Expect, ExpectedOutcome, Joins, Role, Scenario, 
 pub use server_components::Parts;
 pub use steps::Step;
 pub use subnet::{Subnet, Subnets};
-pub use time::Wait;
 pub use token::Token;
 pub use verdict::Phase;
+pub use wait_duration::Wait;
 pub use warm::WarmStart;
 
 /// Maximum number of nodes in a scenario.

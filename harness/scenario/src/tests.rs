@@ -9,7 +9,7 @@ mod files;
 mod k3s_release;
 mod manifests;
 mod members;
-mod parts;
+mod server_components;
 
 /// A working folder with `scenarios/lab.yaml` and, optionally, `scenarios/profiles/net.yaml`.
 struct Folder(tempfile::TempDir);

@@ -9,7 +9,7 @@ use kvm::{CommandSpec, ExitInfo, Sink, Stdin, Supervisor};
 use record::RunDir;
 use record::blocking::blocking;
 use record::error::CommandError;
-use record::event::{EventKind, EventSink};
+use record::event::{EventKind, EventSink, PhaseOutcome};
 use record::exit::Blame;
 use record::failure::Failure;
 use record::origin::{TestKind, Tested};
@@ -27,6 +27,7 @@ use crate::formation;
 use crate::formation::judge::health;
 use crate::origin::{self, variable};
 use crate::reporter::{self, Format, RecordReporter, Reporter};
+use crate::steps::junit_report::{Case, cases};
 
 /// Time allowed for a command to exit after it is asked to terminate.
 const GRACE: Duration = Duration::from_secs(10);
@@ -42,8 +43,9 @@ const REASON_CHARS_MAX: usize = 200;
 const OUTPUT: &str = "output.log";
 /// The name of the file in which the guard reports why it could not start the command.
 const START_ERROR: &str = "start-error";
+/// How many failed tests are named.
+const NAMED_MAX: usize = 5;
 
-mod junit;
 mod start_error;
 
 /// `harness attempt`
@@ -211,7 +213,7 @@ fn failure(end: Result<End, kvm::Error>, args: &Args) -> Option<Failure> {
 /// cause, else the last line.
 fn failure_reasons(report: Option<&Utf8Path>, since: SystemTime, output: &Utf8Path) -> Vec<String> {
     let mut reasons = Vec::new();
-    match report.map(|report| junit::failed_tests(report, since)) {
+    match report.map(|report| failed_tests(report, since)) {
         Some(Ok(Some(failed))) => return vec![failed],
         Some(Err(why)) => reasons.push(why),
         _ => {}
@@ -298,4 +300,43 @@ fn read_line_batch(from: &mut impl BufRead) -> Vec<String> {
         lines.push(String::from_utf8_lossy(&line).trim_end_matches(['\n', '\r']).to_owned());
     }
     lines
+}
+
+/// Lists the failed tests of a JUnit report in one line, or returns `None` if none failed.
+///
+/// # Errors
+/// Returns a message if the report cannot be read, or predates `since` and so belongs to an earlier attempt.
+fn failed_tests(path: &Utf8Path, since: SystemTime) -> Result<Option<String>, String> {
+    cases(path, since, "command").map(list_failed)
+}
+
+fn list_failed(cases: Vec<Case>) -> Option<String> {
+    let failed = cases.into_iter().filter(|case| case.outcome == PhaseOutcome::Failed);
+    let mut names: Vec<String> = failed.map(|case| case.name).collect();
+    names.sort();
+    let more = names.len().saturating_sub(NAMED_MAX);
+    names.truncate(NAMED_MAX);
+    let rest = if more > 0 { format!(" and {more} more") } else { String::new() };
+    (!names.is_empty()).then(|| format!("failed: {}{rest}", names.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failed_tests_of_a_command_are_named() {
+        let report = |names: &[&str]| {
+            let failed: String =
+                names.iter().map(|name| format!("<testcase name='{name}'><failure/></testcase>")).collect();
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let text =
+                format!("<testsuite timestamp='2026-12-17T19:10:14'><testcase name='good'/>{failed}</testsuite>");
+            std::fs::write(file.path(), text).unwrap();
+            failed_tests(Utf8Path::from_path(file.path()).unwrap(), SystemTime::UNIX_EPOCH).unwrap()
+        };
+        assert_eq!(report(&[]), None);
+        assert_eq!(report(&["b", "a &#34;x&#34;"]).as_deref(), Some("failed: a \"x\", b"));
+        assert_eq!(report(&["a"; 7]).as_deref(), Some("failed: a, a, a, a, a and 2 more"));
+    }
 }

@@ -19,7 +19,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::formation::context::{Context, PhaseResult};
 use crate::formation::frozen_files;
-use crate::formation::keys::Keys;
+use crate::formation::ssh_keys::Keys;
 use crate::formation::warm_start::{self, Warm};
 use guest::{BootSignals, Guest, GuestError, KeyPair, Since, SshEventSink, SshTarget, fingerprint as fingerprint_of};
 use lab::early_hang::{EarlyHang, hangs_early};

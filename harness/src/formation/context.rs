@@ -21,9 +21,9 @@ use scenario::steps::Members;
 use text::millis;
 use verdict::UnitRestarts;
 
-use crate::formation::keys::Keys;
 use crate::formation::preflight::DISK_MIB_PER_NODE;
 use crate::formation::progress::Progress;
+use crate::formation::ssh_keys::Keys;
 use crate::formation::warm_start::Warm;
 
 /// Timeout for querying the free space of a full disk.

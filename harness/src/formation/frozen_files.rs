@@ -17,7 +17,7 @@ use text::{human_ms, millis};
 use tokio::time::timeout;
 
 use crate::formation::boot::disk_of;
-use crate::formation::keys::Keys;
+use crate::formation::ssh_keys::Keys;
 
 /// The file with the keys.
 const KEYS: &str = "keys.json";

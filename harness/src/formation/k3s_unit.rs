@@ -17,7 +17,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::formation::context::{Context, guest_failure};
-use crate::formation::kubelet::Kubelet;
+use crate::formation::kubelet_restart::Kubelet;
 
 /// How often systemd is asked for the unit's state while the journal is silent.
 const ASK_EVERY: Duration = Duration::from_secs(15);

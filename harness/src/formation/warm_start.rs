@@ -8,20 +8,21 @@
 mod attempt;
 mod certificates;
 mod clocks;
-mod discard;
 mod freeze;
 mod heartbeats;
 mod resumed_guest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster::ClusterApi;
 use futures::future::try_join_all;
 use guest::{Guest, Since};
 use images::{ClusterName, FrozenCluster, Image, Store};
 use jiff::Timestamp;
-use lab::{OwnedTools, Start};
+use kvm::Vm;
+use lab::{Alarm, OwnedTools, Start};
 use plan::{Phase, Plan};
 use record::blocking::blocking;
 use record::error::chain_of;
@@ -33,11 +34,9 @@ use scenario::{Role, WarmStart};
 use crate::formation::cluster_access::{Access, Cluster, Server, read_access};
 use crate::formation::context::{Context, PhaseResult};
 use crate::formation::frozen_compatibility::{Fit, qemu_supports_clones};
-use crate::formation::keys::Keys;
+use crate::formation::ssh_keys::Keys;
 use crate::formation::{frozen_files, verify};
 use clocks::Clocks;
-pub(super) use discard::discard_frozen;
-use discard::discard_unusable;
 pub(super) use freeze::freeze_at;
 pub(super) use heartbeats::{wait_renewed, wait_until_due};
 pub(super) use resumed_guest::prepare as prepare_resumed_guest;
@@ -46,6 +45,8 @@ pub(super) use resumed_guest::prepare as prepare_resumed_guest;
 const FIT: &str = "fit.json";
 /// Digits of a frozen cluster's identifier, as those of images.
 pub(super) const ID_DIGITS: usize = 32;
+/// How long the removal of frozen machines may take: some large files.
+const DISCARD_MAX: Duration = Duration::from_secs(30);
 
 /// The warm start of a run: the frozen VMs that it resumes, or the name under which it freezes its own for later runs.
 pub(super) struct Warm {
@@ -294,6 +295,44 @@ pub(super) fn api(cx: &Context, guests: &BTreeMap<String, Guest>, access: &Acces
     access.api(guest)
 }
 
+/// Removes the frozen machines if they are why a run has failed, so that the next run starts new ones. The failure is then blamed on
+/// the environment: the product is not at fault for having been frozen.
+pub(super) async fn discard_frozen(cx: &Context, failure: Failure) -> Failure {
+    let Some(warm @ Warm { store, machines: Machines::Frozen(frozen), .. }) = &cx.warm else { return failure };
+    if !may_be_caused_by_freezing(&failure, warm.has_resumed(), cx.guard.alarm().as_ref()) {
+        return failure;
+    }
+    let (store, own) = (store.clone(), frozen.clone());
+    let removed = async {
+        let removed = blocking(move || store.discard_cluster(own.id(), Some(&own))).await;
+        removed.map_err(|error| Failure::from_error(Blame::Environment, "removing the frozen machines", &error))
+    };
+    // The alarm may be why the run failed. It must not abort the removal.
+    let guard = cx.guard.after_failure();
+    let hint = match guard.race("the frozen machines to be removed", DISCARD_MAX, removed).await {
+        Ok(true) => "what was frozen is removed: run it again, and it starts new machines".to_owned(),
+        Ok(false) => "run it without --warm: what was frozen stays, as other runs use the image store".to_owned(),
+        Err(failure) => format!("run it without --warm: {}", failure.one_line()),
+    };
+    Failure { blame: Blame::Environment, ..failure }.hint(hint)
+}
+
+/// Whether the frozen VMs may have caused a failure: QEMU rejected their memory, or something failed after they
+/// resumed. They are ruled out if the run was interrupted, or the host is at fault.
+fn may_be_caused_by_freezing(failure: &Failure, resumed: bool, alarm: Option<&Alarm>) -> bool {
+    let by_host = matches!(alarm, Some(Alarm::Machine { blame: Blame::Environment, .. })) || failure.is_no_space();
+    let refused = failure.chain.iter().any(|part| part.contains(Vm::MEMORY_REFUSED));
+    failure.blame != Blame::Interrupted && (refused || resumed && !by_host)
+}
+
+/// Removes damaged or outdated VMs, unless another run uses them. A failure only warns: this run boots its own VMs anyway.
+async fn discard_unusable(cx: &Context, store: &Store, id: &str) {
+    let (store, id) = (store.clone(), id.to_owned());
+    if let Err(error) = blocking(move || store.discard_cluster(&id, None)).await {
+        cx.sink.warn(format!("the unusable frozen machines are not removed: {}", chain_of(&error).join(": ")));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use record::testing::warnings;
@@ -313,5 +352,24 @@ mod tests {
             warnings(&mut bench.events),
             ["nothing is frozen: the scenario has no cluster (`--warm=booted` is possible)"]
         );
+    }
+
+    #[test]
+    fn frozen_vms_are_only_blamed_for_failures_they_can_cause() {
+        let silent = Failure::environment("the guest did not answer over SSH");
+        let refused = Failure::environment("starting the VM of a").because(format!("QEMU {}", Vm::MEMORY_REFUSED));
+        assert!(may_be_caused_by_freezing(&refused, false, None));
+        assert!(
+            !may_be_caused_by_freezing(&Failure::environment("starting switch a"), false, None),
+            "they did not run yet"
+        );
+        assert!(may_be_caused_by_freezing(&silent, true, None));
+        assert!(!may_be_caused_by_freezing(&Failure::environment("write: No space left on device"), true, None));
+        assert!(!may_be_caused_by_freezing(&Failure::new(Blame::Interrupted, "interrupted by SIGINT"), true, None));
+        let killed = Alarm::ended("a".to_owned(), true, "QEMU killed by signal 9".to_owned(), String::new());
+        assert!(!may_be_caused_by_freezing(&killed.to_failure(), true, Some(&killed)));
+        let (machine, what) = ("a".to_owned(), "the guest's kernel panicked".to_owned());
+        let panicked = Alarm::Machine { machine, is_node: true, what, tail: String::new(), blame: Blame::Product };
+        assert!(may_be_caused_by_freezing(&panicked.to_failure(), true, Some(&panicked)));
     }
 }

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::k3s::{command, names, start, stop, write_unit_env};
 use super::manifests::{delete_and_wait, with_any_api};
-use super::refusal::{Refusal, expect_start_refused};
+use super::refused_start::{Refusal, expect_start_refused};
 use super::{CurrentStep, Outcome, Steps, part, tokens};
 use crate::formation::abandoned_leases;
 use crate::formation::cluster_access::etcd_peer;

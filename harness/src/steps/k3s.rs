@@ -27,7 +27,7 @@ use scenario::{K3sConfig, Role};
 use super::changes::Down;
 use super::files::{IMPORT, import, upload};
 use super::join_leave::{expect_join_refused, join, leave, rejoin, wait_for_etcd_leader};
-use super::refusal::{Refusal, expect_start_refused};
+use super::refused_start::{Refusal, expect_start_refused};
 use super::script::guest_failure;
 use super::snapshots::{restore, snapshot};
 use super::{CurrentStep, Outcome, part, tokens};

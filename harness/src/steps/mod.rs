@@ -7,12 +7,12 @@
 //! | `manifests` | `apply` and `delete` |
 //! | `host` | `host`: programs on the host, and their access to the cluster |
 //! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
-//! | `refusal` | `k3s` that must not start |
+//! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
 //! | `node` | `node` and `unplug`: machines and their cables |
 //! | `slow` | `slow`: link delay, packet loss and rate limits |
-//! | `saved` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
+//! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
 //! | `changes` | state changed by steps, for later steps and for `harness step` |
 //!
 //! A failed step is a product failure, with the step's own reason first. Later steps are skipped, except those marked
@@ -31,11 +31,11 @@ mod manifests;
 mod node;
 mod output;
 mod pods;
-mod refusal;
-mod saved;
+mod refused_start;
 mod script;
 mod slow;
 mod snapshots;
+mod target_nodes;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tokens;

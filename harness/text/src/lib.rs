@@ -3,13 +3,13 @@
 //!
 //! Architecture invariant: pure, and depends on no other crate of this workspace.
 
-mod duration;
 pub mod encoding;
+mod human_units;
 pub mod printable;
 pub mod redact;
 pub mod yaml;
 
-pub use duration::{count_of, human_ms, millis, percent};
+pub use human_units::{count_of, human_ms, millis, percent};
 
 /// An error and what caused it, outermost first.
 pub fn causes<'a>(

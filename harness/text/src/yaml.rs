@@ -16,7 +16,7 @@ use std::fmt;
 use serde::Deserialize as _;
 use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny};
 
-mod flow;
+mod bracket_cost;
 mod merge;
 mod multi_document;
 mod paste;
@@ -331,7 +331,7 @@ fn scan(text: &str, file: &str) -> Result<(), YamlError> {
     if text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#') || line.trim() == "---") {
         return whole_file("the file is empty".to_owned(), "one YAML document".to_owned());
     }
-    if flow::steps(text) > MAX_FLOW_STEPS {
+    if bracket_cost::steps(text) > MAX_FLOW_STEPS {
         let message = "too many `[` and `{` in one file".to_owned();
         return whole_file(message, "lists and mappings written in lines".to_owned());
     }

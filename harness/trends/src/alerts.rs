@@ -10,7 +10,7 @@ use stats::Tally;
 use text::{count_of, percent};
 
 use crate::cause::{is_of_test, mode_of};
-use crate::figures;
+use crate::number_format;
 use crate::outage::Outage;
 use crate::regress::day_of;
 use crate::runs::{ComparableRuns, Inputs, Runs};
@@ -129,11 +129,13 @@ impl RateRule {
             if !is_over(tally) {
                 let all = Tally { failures: tally.failures + excused, ..tally };
                 if is_over(all) {
-                    judged.notes.push(format!("{title} is over it, but for its quarantine: {}", figures::of(all)));
+                    judged
+                        .notes
+                        .push(format!("{title} is over it, but for its quarantine: {}", number_format::of(all)));
                 }
                 continue;
             }
-            let (of, rate) = (figures::of(tally), figures::rate(tally));
+            let (of, rate) = (number_format::of(tally), number_format::rate(tally));
             if tally.runs < u64::from(min_runs) {
                 judged.notes.push(format!("{title} is over it, with too few runs to say: {of}"));
                 continue;
@@ -170,7 +172,7 @@ impl RateRule {
 }
 
 fn check_outages(found: &[Outage], max: u32) -> RuleResult {
-    let text = |outage: &Outage| figures::outages(std::slice::from_ref(outage)).trim_end().to_owned();
+    let text = |outage: &Outage| number_format::outages(std::slice::from_ref(outage)).trim_end().to_owned();
     let alert = |outage: &Outage| Alert { test: None, inputs: None, tally: None, text: text(outage) };
     let is_broken = found.len() as u64 > u64::from(max);
     RuleResult {
@@ -232,7 +234,7 @@ impl Checked {
             }
         }
         if self.rules.max_outages.is_none() {
-            out.push_str(&figures::outages(&self.outages));
+            out.push_str(&number_format::outages(&self.outages));
         }
         if !self.is_known() {
             out.push_str("nothing can be said: there is no run\n");

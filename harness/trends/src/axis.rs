@@ -50,7 +50,7 @@ impl Axis {
     /// The label of a part: its day, plus the time if parts are shorter than a day.
     pub(crate) fn name_of(&self, part: usize) -> String {
         let start = self.start_of(part);
-        if self.length < DAY { crate::figures::minute(start) } else { crate::figures::day(start) }
+        if self.length < DAY { crate::number_format::minute(start) } else { crate::number_format::day(start) }
     }
 
     /// Describes the length of a part: `an hour`, `2 days`.

@@ -11,10 +11,10 @@ use stats::{Interval, Tally, Threshold, Trend, compare};
 use text::count_of;
 
 use crate::cause::{Cause, FailureFilter, is_of_test};
+use crate::failure_pattern::{self, Pattern};
 use crate::outage::Outage;
-use crate::pattern::{self, Pattern};
 use crate::runs::{ComparableRuns, Inputs, RunSeries, Runs, Test, titled};
-use crate::{CONFIDENCE, figures};
+use crate::{CONFIDENCE, number_format};
 
 /// Maximum number of failure modes listed for the failures of a step.
 const MODES_MAX: usize = 5;
@@ -119,7 +119,7 @@ fn own_in_outages(test: &Test<'_>) -> u64 {
 
 pub(crate) fn flake(comparable_runs: &ComparableRuns<'_>) -> Flake {
     let ComparableRuns { name, inputs, test } = comparable_runs;
-    let (pattern, reason) = pattern::judge(&test.runs);
+    let (pattern, reason) = failure_pattern::judge(&test.runs);
     let causes = test.causes().into_iter().map(|key| counted(FailureFilter::Of(key), &test.runs));
     Flake {
         test: (*name).to_owned(),
@@ -175,10 +175,11 @@ impl Flakes {
     pub fn render(&self) -> String {
         let names: HashSet<&str> = self.tests.iter().map(|test| test.test.as_str()).collect();
         let tests = self.never_failed + names.len() as u64;
-        let (runs, of, since) = (count_of(self.runs, "run"), count_of(tests, "test"), figures::minute(self.since));
+        let (runs, of, since) =
+            (count_of(self.runs, "run"), count_of(tests, "test"), number_format::minute(self.since));
         let good = if self.never_failed > 0 { format!("; {} never failed", self.never_failed) } else { String::new() };
         let mut out = format!("since {since} UTC: {runs} of {of}{good}\n");
-        out.push_str(&figures::outages(&self.outages));
+        out.push_str(&number_format::outages(&self.outages));
         for test in &self.tests {
             out.push('\n');
             out.push_str(&test.render());
@@ -203,7 +204,12 @@ impl Flake {
                 format!("{test}: none of {} failed of the product, a rate under {high}", count_of(runs, "run"))
             }
             tally => {
-                format!("{test}: {} runs failed, {}; {} flaky", figures::of(tally), figures::rate(tally), own.flaky)
+                format!(
+                    "{test}: {} runs failed, {}; {} flaky",
+                    number_format::of(tally),
+                    number_format::rate(tally),
+                    own.flaky
+                )
             }
         };
         out.push('\n');
@@ -215,7 +221,7 @@ impl Flake {
         let heading = ["FAILED OF", "RUNS", "RATE", "FLAKY", "EPISODES", "SEEN", "LOST", ""].map(str::to_owned);
         let rows: Vec<_> = std::iter::once(heading).chain(self.causes.iter().flat_map(Counted::rows)).collect();
         if rows.len() > 1 {
-            out.push_str(&figures::table(2, &rows));
+            out.push_str(&number_format::table(2, &rows));
         }
         out
     }
@@ -233,20 +239,20 @@ impl Counted {
     }
 
     fn row(&self) -> [String; 8] {
-        let seen = match (self.first.map(figures::day), self.last.map(figures::day)) {
+        let seen = match (self.first.map(number_format::day), self.last.map(number_format::day)) {
             (Some(first), Some(last)) if first == last => first,
             (Some(first), Some(last)) => format!("{first} to {last}"),
             _ => String::new(),
         };
         [
             self.cause.as_ref().map(ToString::to_string).unwrap_or_default(),
-            figures::of(self.tally),
-            figures::rate(self.tally),
+            number_format::of(self.tally),
+            number_format::rate(self.tally),
             self.flaky.to_string(),
             self.episodes.to_string(),
             seen,
-            figures::minutes(self.lost_ms),
-            figures::trend(self.trend).to_owned(),
+            number_format::minutes(self.lost_ms),
+            number_format::trend(self.trend).to_owned(),
         ]
     }
 }

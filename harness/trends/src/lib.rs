@@ -10,7 +10,7 @@
 //! | `outage` | outages: periods in which nearly everything failed, and the product is not to blame |
 //! | `runs` | groups runs by test, k3s and image, and separates those in outages |
 //! | `flakes` | how often each test fails, and for which causes |
-//! | `pattern` | what the order of the failures suggests: chance, the code or a machine |
+//! | `failure_pattern` | what the order of the failures suggests: chance, the code or a machine |
 //! | `regress` | regressions, and when they began |
 //! | `rate_changes` | lasting changes of failure rates, and when they happened |
 //! | `alerts` | the alert rules of `harness.yaml`, and which alerts to report right after a run of a test |
@@ -27,11 +27,11 @@ mod alerts;
 mod axis;
 mod cause;
 mod durations;
-mod figures;
+mod failure_pattern;
 mod flakes;
+mod number_format;
 mod outage;
 mod page;
-mod pattern;
 mod prometheus;
 mod quarantine_entries;
 mod rate_changes;
@@ -44,10 +44,10 @@ mod testing;
 pub use alerts::{Alert, Checked, LatestRun, RuleResult, check, new_alerts};
 pub use cause::Cause;
 pub use durations::Durations;
+pub use failure_pattern::Pattern;
 pub use flakes::{Counted, Flake, Flakes, flakes};
 pub use outage::{Outage, OutageFailures};
 pub use page::page;
-pub use pattern::Pattern;
 pub use prometheus::metrics;
 pub use quarantine_entries::{Entry, EntryUse, entry_use, entry_use_table, suggest, suggestions_yaml};
 pub use rate_changes::{Place, RateChange};

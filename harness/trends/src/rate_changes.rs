@@ -6,7 +6,7 @@ use serde::Serialize;
 use stats::{Change, Tally, changes};
 
 use crate::cause::FailureFilter;
-use crate::figures;
+use crate::number_format;
 use crate::runs::image_of;
 
 /// A run as a point in time, with its commit.
@@ -24,8 +24,8 @@ impl Place {
     }
 
     fn describe(&self) -> String {
-        let commit = self.commit.as_ref().map_or_else(|| "a run".to_owned(), |commit| figures::commit(commit));
-        format!("{commit} ({})", figures::day(self.at))
+        let commit = self.commit.as_ref().map_or_else(|| "a run".to_owned(), |commit| number_format::commit(commit));
+        format!("{commit} ({})", number_format::day(self.at))
     }
 }
 
@@ -83,10 +83,14 @@ impl RateChange {
     /// Describes the change. `is_code` is false for environment failures, for which times are given instead of commits.
     pub(crate) fn describe(&self, is_code: bool) -> String {
         let image = if self.new_image { ", with another guest image" } else { "" };
-        let rates = format!("{} runs failed before, {} since{image}", figures::of(self.before), figures::of(self.now));
-        let (from, to) = (figures::minute(self.after.at), figures::minute(self.until.at));
+        let rates = format!(
+            "{} runs failed before, {} since{image}",
+            number_format::of(self.before),
+            number_format::of(self.now)
+        );
+        let (from, to) = (number_format::minute(self.after.at), number_format::minute(self.until.at));
         if !is_code {
-            return format!("since {}: {rates}; surely between {from} and {to}", figures::minute(self.likely.at));
+            return format!("since {}: {rates}; surely between {from} and {to}", number_format::minute(self.likely.at));
         }
         let (likely, after, until) = (self.likely.describe(), self.after.describe(), self.until.describe());
         if self.is_on_one_commit() {

@@ -5,7 +5,7 @@ use record::read_back::blames_test;
 use report::{Recent, RecentRun};
 use stats::Tally;
 
-use crate::figures;
+use crate::number_format;
 
 /// Summarises the latest runs of a test. They must be ordered as by [`history::Store::runs`], with the reported run
 /// first. `branch` is the branch they were selected by, if any. Returns `None` for a single run, which has no history
@@ -27,7 +27,7 @@ pub fn recent(runs: &[Listed], branch: Option<&str>) -> Option<Recent> {
     let on = branch.map_or_else(String::new, |branch| format!(" on {branch}"));
     let passed = match passes.runs {
         0 => "none tells anything of the test".to_owned(),
-        _ => format!("{} passed, {}", figures::of(passes), figures::rate(passes)),
+        _ => format!("{} passed, {}", number_format::of(passes), number_format::rate(passes)),
     };
     let more = match others {
         0 => String::new(),

@@ -10,7 +10,7 @@ use stats::{Comparison, Tally, Threshold, Trend, compare};
 use text::{count_of, percent};
 
 use crate::cause::{Cause, FailureFilter, is_of_test, mode_of};
-use crate::figures;
+use crate::number_format;
 use crate::outage::Outage;
 use crate::rate_changes::RateChange;
 use crate::runs::{ComparableRuns, Inputs, RunSeries, Runs, Test, branches, titled};
@@ -284,7 +284,7 @@ impl Regress {
         if !self.is_known() {
             out.push_str("nothing can be said: there is nothing to compare\n");
         }
-        out.push_str(&figures::outages(&self.outages));
+        out.push_str(&number_format::outages(&self.outages));
         let with = |trend| compared.iter().filter(move |one| one.comparison.trend == trend);
         for one in with(Trend::Worse).chain(with(Trend::Better)) {
             out.push('\n');
@@ -293,13 +293,14 @@ impl Regress {
         let unsettled: Vec<_> = with(Trend::NoEvidence).map(Compared::row).collect();
         if !unsettled.is_empty() {
             out.push_str("\nno evidence of a change:\n");
-            out.push_str(&figures::table(2, &unsettled[..unsettled.len().min(UNSETTLED_SHOWN)]));
+            out.push_str(&number_format::table(2, &unsettled[..unsettled.len().min(UNSETTLED_SHOWN)]));
         }
         if unsettled.len() > UNSETTLED_SHOWN {
             out.push_str(&format!("  and {} more; --json has all\n", unsettled.len() - UNSETTLED_SHOWN));
         }
-        let new =
-            |new: &NewTest| format!("{} ({} failed)", titled(&new.test, new.inputs.as_ref()), figures::of(new.sample));
+        let new = |new: &NewTest| {
+            format!("{} ({} failed)", titled(&new.test, new.inputs.as_ref()), number_format::of(new.sample))
+        };
         let new: Vec<String> = self.new_tests.iter().map(new).collect();
         for (tests, what) in [(&new, "new, nothing to compare with"), (&self.not_run, "did not run lately")] {
             if !tests.is_empty() {
@@ -335,7 +336,7 @@ impl Compared {
 
     fn rates(&self) -> String {
         let side =
-            |tally: Tally| format!("{} ({})", tally.rate().map_or_else(String::new, percent), figures::of(tally));
+            |tally: Tally| format!("{} ({})", tally.rate().map_or_else(String::new, percent), number_format::of(tally));
         format!("{}, before {}", side(self.sample), side(self.baseline))
     }
 
@@ -364,8 +365,9 @@ impl Compared {
             .since
             .as_ref()
             .map_or_else(String::new, |since| format!("; changed {}", since.describe(self.is_of_test())));
-        let side =
-            |tally: Tally| format!("{} ({})", figures::of(tally), tally.rate().map_or_else(|| "?".to_owned(), percent));
+        let side = |tally: Tally| {
+            format!("{} ({})", number_format::of(tally), tally.rate().map_or_else(|| "?".to_owned(), percent))
+        };
         [self.title(), side(self.sample), format!("before {}", side(self.baseline)), format!("{settled}{since}")]
     }
 }

@@ -15,9 +15,9 @@ use crate::dialect::journal_export::{ExportEntry, export_entry};
 use crate::dialect::line_prefix::without_margin;
 use crate::dialect::text_wrapper::github_columns;
 use crate::evidence::SourceKind;
+use crate::go_panic;
 use crate::last_words;
 use crate::log_outcome::LogEnd;
-use crate::panicked;
 
 /// Bytes searched at a time.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -251,7 +251,7 @@ impl Scanner<'_> {
                     end
                 }
             };
-            for line in block[at..].split(|&b| b == b'\n').skip(1).take(panicked::LINES_MAX) {
+            for line in block[at..].split(|&b| b == b'\n').skip(1).take(go_panic::LINES_MAX) {
                 if !self.classifier.expects_dump() {
                     break;
                 }

@@ -7,7 +7,7 @@
 
 mod client;
 mod error;
-mod part;
+mod partial_file;
 mod proxy;
 mod sums;
 
@@ -20,7 +20,7 @@ use retry::Policy;
 
 pub(crate) use client::{Client, public_url};
 pub use error::DownloadError;
-pub(crate) use part::{DownloadTarget, fetch};
+pub(crate) use partial_file::{DownloadTarget, fetch};
 pub use proxy::ProxyVars;
 pub(crate) use sums::Sums;
 

@@ -8,16 +8,16 @@ use tokio::sync::oneshot;
 
 use crate::address_families::joined;
 use crate::cli::Settings;
-use crate::client_access::{self, Access, AccessError};
 use crate::credentials::{self, CertsError};
 use crate::exit::{Exit, Stop};
 use crate::http_client::{Client, NetError};
 use crate::kubelet::{Kubelet, NodeApi};
 use crate::layout::{self, FileError};
+use crate::server_trust::{self, Access, AccessError};
 use crate::tls::{self, TlsError};
 use crate::token::Token;
 use crate::version::version_line;
-use crate::{host, logfmt, notify, server};
+use crate::{host, logfmt, sd_notify, server};
 
 const RETRY: Duration = Duration::from_secs(2);
 const CONFIG_RETRY: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ enum AgentError {
     #[error(transparent)]
     Access(#[from] AccessError),
     #[error(transparent)]
-    Get(#[from] client_access::GetError),
+    Get(#[from] server_trust::GetError),
     #[error(transparent)]
     Certs(#[from] CertsError),
     #[error(transparent)]
@@ -43,7 +43,7 @@ pub(crate) async fn run(settings: Arc<Settings>, stop: &mut Stop) -> Exit {
     tokio::select! {
         exit = work(settings) => exit,
         () = stop.wait() => {
-            notify::notify("STOPPING=1");
+            sd_notify::notify("STOPPING=1");
             Exit::Clean
         }
     }
@@ -68,7 +68,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
         host::prepare(settings.has_ipv6()).await;
     }
     let access = loop {
-        match client_access::open(&url, &token).await {
+        match server_trust::open(&url, &token).await {
             Ok(access) => break access,
             Err(error) => logfmt::error(error.to_string()),
         }
@@ -91,7 +91,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
     let ready = async {
         if registered.await.is_ok() {
             logfmt::info("k3s agent is up and running");
-            notify::notify("READY=1");
+            sd_notify::notify("READY=1");
         }
         std::future::pending::<()>().await;
     };
@@ -108,15 +108,15 @@ async fn configure(settings: &Settings, access: &Access, token: &Token) -> Resul
     layout::make_dir(&layout.agent(""), 0o755)?;
     let node_password = credentials::node_password(layout)?;
     let client = Client::new(access.endpoint.clone(), tls::client(&access.ca_pem, None)?);
-    let client = client_access::with_token(client, token)?
+    let client = server_trust::with_token(client, token)?
         .header("k3s-node-name", &settings.node_name)?
         .header("k3s-node-password", &node_password)?
         .header("k3s-node-ip", &joined(&settings.node_ips, ","))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    client_access::get(&client, "/v1-k3s/config").await?;
-    let serving = text(&client_access::get(&client, "/v1-k3s/serving-kubelet.crt").await?);
-    let client_pair = text(&client_access::get(&client, "/v1-k3s/client-kubelet.crt").await?);
-    let client_ca = client_access::get(&client, "/v1-k3s/client-ca.crt").await?;
+    server_trust::get(&client, "/v1-k3s/config").await?;
+    let serving = text(&server_trust::get(&client, "/v1-k3s/serving-kubelet.crt").await?);
+    let client_pair = text(&server_trust::get(&client, "/v1-k3s/client-kubelet.crt").await?);
+    let client_ca = server_trust::get(&client, "/v1-k3s/client-ca.crt").await?;
     layout::write(&layout.agent("server-ca.crt"), 0o644, &access.ca_pem)?;
     layout::write(&layout.agent("client-ca.crt"), 0o644, &client_ca)?;
     let (crt, key) = credentials::split_pair(&client_pair);

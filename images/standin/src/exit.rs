@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::election::Component;
+use crate::leader_election::Component;
 use crate::logfmt::{self, Level};
 
 /// Why the program exits, which determines its exit status.

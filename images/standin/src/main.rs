@@ -3,40 +3,40 @@
 //! measured on k3s 1.21, so code that watches a cluster form need not know which of the two it sees.
 //!
 //! Flow: `cli` → (`server` | `agent` | `kubectl`). `server`: bootstrap data and certificates on
-//! disk → etcd child → datastore check → API on 6443 → `kubelet` and `election` loops.
+//! disk → etcd child → datastore check → API on 6443 → `kubelet` and `leader_election` loops.
 
 mod address_families;
 mod agent;
 mod api;
 mod bootstrap;
+mod certificate_rotate;
 mod cli;
-mod client_access;
+mod cluster_reset;
 mod config_file;
 mod credentials;
 mod ctr;
-mod election;
 mod etcd;
 mod exit;
 mod flags;
 mod host;
 mod http_client;
 mod join_tokens;
+mod json_lines;
 mod k3s_flags;
 mod kubectl;
 mod kubelet;
 mod kubelet_flags;
 mod layout;
-mod lines;
+mod leader_election;
 mod logfmt;
 mod node_controller;
 mod node_removal;
-mod notify;
 mod object_fields;
 mod objects;
 mod pki;
-mod reset;
-mod rotate;
+mod sd_notify;
 mod server;
+mod server_trust;
 mod snapshots;
 mod timing;
 mod tls;
@@ -120,7 +120,7 @@ async fn dispatch(command: Command) -> u8 {
         }
         Command::Snapshot(command, local) => return snapshots::run(&command, &local).await.report(),
         Command::Token(command, local) => return join_tokens::run(&command, &local).await.report(),
-        Command::Rotate(local) => return rotate::run(&local).report(),
+        Command::Rotate(local) => return certificate_rotate::run(&local).report(),
         Command::Server(settings) => (settings, true),
         Command::Agent(settings) => (settings, false),
     };

@@ -10,9 +10,7 @@ use crate::address_families::{self, url_host};
 use crate::api::{self, App, NodePassword, Paths};
 use crate::bootstrap::{self, BootstrapError};
 use crate::cli::Settings;
-use crate::client_access::{self, Access, AccessError};
 use crate::credentials::{self, Authorities, CertsError};
-use crate::election::{self, Component};
 use crate::etcd::client::EtcdClient;
 use crate::etcd::join::{self, JoinError};
 use crate::etcd::process::{EtcdProcess, EtcdSpec, EtcdStartError, Purpose, peer_url};
@@ -21,13 +19,15 @@ use crate::exit::{Exit, Stop};
 use crate::http_client::Endpoint;
 use crate::kubelet::{Kubelet, NodeApi};
 use crate::layout::{self, FileError, Layout};
+use crate::leader_election::{self, Component};
 use crate::node_controller::NodeController;
 use crate::objects::controllers::{self, ObjectController};
 use crate::objects::error::ApiError;
+use crate::server_trust::{self, Access, AccessError};
 use crate::tls::{self, TlsError};
 use crate::token::{self, Token, TokenError};
 use crate::version::version_line;
-use crate::{host, logfmt, notify, reset};
+use crate::{cluster_reset, host, logfmt, sd_notify};
 
 const WAIT_REPORT: Duration = Duration::from_secs(10);
 const SAVE_RETRY: Duration = Duration::from_secs(2);
@@ -63,8 +63,8 @@ pub(crate) enum ServerError {
     Objects(#[from] ApiError),
 }
 
-impl From<client_access::GetError> for ServerError {
-    fn from(error: client_access::GetError) -> Self {
+impl From<server_trust::GetError> for ServerError {
+    fn from(error: server_trust::GetError) -> Self {
         Self::Access(error.into())
     }
 }
@@ -83,7 +83,7 @@ struct Prepared {
 /// Runs a server until it is stopped or fails.
 pub(crate) async fn run(settings: Arc<Settings>, stop: &mut Stop) -> Exit {
     if let Some(reset) = &settings.reset {
-        return reset::run(&settings, reset, stop).await;
+        return cluster_reset::run(&settings, reset, stop).await;
     }
     logfmt::info(format!("Starting k3s {}", version_line()));
     for flag in &settings.without_effect {
@@ -116,7 +116,7 @@ pub(crate) async fn run(settings: Arc<Settings>, stop: &mut Stop) -> Exit {
         () = stop.wait() => Exit::Clean,
     };
     if matches!(exit, Exit::Clean) {
-        notify::notify("STOPPING=1");
+        sd_notify::notify("STOPPING=1");
     }
     match etcd {
         None => {}
@@ -160,9 +160,9 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
         (_, true) => logfmt::info("Managed etcd cluster bootstrap already complete and initialized"),
         (Some(url), false) => {
             let text = settings.token.as_ref().ok_or(ServerError::TokenRequired)?;
-            let access = client_access::open(url, &Token::parse(text, "server")?).await?;
+            let access = server_trust::open(url, &Token::parse(text, "server")?).await?;
             logfmt::info("Managed etcd cluster not yet initialized");
-            let data = client_access::get(&access.client, "/v1-k3s/server-bootstrap").await?;
+            let data = server_trust::get(&access.client, "/v1-k3s/server-bootstrap").await?;
             ca_replaced = bootstrap::write(layout, &data)?;
             joined = Some(access);
         }
@@ -193,8 +193,8 @@ async fn prepare_without_etcd(settings: &Arc<Settings>) -> Result<Prepared, Serv
     layout.make_server_dirs()?;
     let url = settings.server_url.as_ref().ok_or(ServerError::NoDatastore)?;
     let text = settings.token.as_ref().ok_or(ServerError::TokenRequired)?;
-    let access = client_access::open(url, &Token::parse(text, "server")?).await?;
-    let ca_replaced = bootstrap::write(layout, &client_access::get(&access.client, "/v1-k3s/server-bootstrap").await?)?;
+    let access = server_trust::open(url, &Token::parse(text, "server")?).await?;
+    let ca_replaced = bootstrap::write(layout, &server_trust::get(&access.client, "/v1-k3s/server-bootstrap").await?)?;
     let password = password(settings)?;
     let authorities = credentials::ensure(settings, ca_replaced)?;
     credentials::write_secrets(layout, &password, false)?;
@@ -258,7 +258,7 @@ async fn serve(settings: &Arc<Settings>, prepared: Prepared, etcd: &mut Option<E
             let notify_ready = async {
                 if registered.await.is_ok() {
                     logfmt::info("k3s is up and running");
-                    notify::notify("READY=1");
+                    sd_notify::notify("READY=1");
                 }
                 std::future::pending::<()>().await;
             };
@@ -344,7 +344,7 @@ async fn bring_up(
             }
             let (cidrs, grace) = (settings.cluster_cidrs.clone(), settings.timing.node_grace);
             let controllers = NodeController::new(Arc::clone(&etcd), cidrs, grace).run(objects);
-            election::run(&etcd, &identity, &settings.timing, controllers, settings.cloud_controller).await
+            leader_election::run(&etcd, &identity, &settings.timing, controllers, settings.cloud_controller).await
         }
     });
     let (registered_sender, registered) = oneshot::channel();
@@ -384,7 +384,7 @@ async fn save_bootstrap(settings: &Settings, app: &App, mut joined: Option<Acces
                 if joined.is_none() {
                     let url = settings.server_url.as_ref().ok_or(ServerError::NoDatastore)?;
                     let text = settings.token.clone().unwrap_or_else(|| app.password.clone());
-                    joined = Some(client_access::open(url, &Token::parse(&text, "server")?).await?);
+                    joined = Some(server_trust::open(url, &Token::parse(&text, "server")?).await?);
                 }
                 if let Some(access) = &joined {
                     join::promote(&access.client, &etcd_tls(&settings.layout)?, &peer_url(settings.node_ip)).await?;

@@ -13,7 +13,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use super::SwitchSpec;
 use crate::error::Error;
 use crate::process::OwnUser;
-use crate::unix;
+use crate::unix_socket;
 
 /// The longest name, in bytes, of a switch's folder inside its user's folder: short enough that the path of every socket in it fits.
 const NAME_MAX_BYTES: usize = 48;
@@ -94,6 +94,6 @@ impl Drop for SocketFolder {
 
 /// Makes sure that no other process listens on the sockets of this specification, and removes stale ones.
 pub(super) async fn claim(spec: &SwitchSpec) -> Result<(), Error> {
-    unix::claim(&spec.mgmt_socket).await?;
-    unix::claim(&spec.socket_dir.join("ctl")).await
+    unix_socket::claim(&spec.mgmt_socket).await?;
+    unix_socket::claim(&spec.socket_dir.join("ctl")).await
 }

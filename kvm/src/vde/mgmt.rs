@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{Instant, timeout_at};
 
-use crate::unix::connect_when_listening;
+use crate::unix_socket::connect_when_listening;
 
 const PROMPT: &[u8] = b"vde$ ";
 

@@ -7,7 +7,6 @@
 //! | `leases` | the leases of k3s's components and of nodes |
 //! | `nodes` | list and watch of nodes, until they are Ready |
 //! | `objects` | applying, deleting and watching objects of any kind, including those of manifests |
-//! | `readyz` | the API server's own checks |
 //!
 //! The harness has its own client, so that no API response or kubeconfig can make it run a command or contact another
 //! server.
@@ -27,12 +26,12 @@ use guest::Guest;
 use guest_answers::Refused;
 use guest_answers::kubeconfig::AdminIdentity;
 use guest_answers::nodes::ApiStatus;
+use guest_answers::readyz::Readyz;
 
 mod kinds;
 mod leases;
 mod nodes;
 mod objects;
-mod readyz;
 mod transport;
 
 pub use kinds::is_built_in;
@@ -40,6 +39,9 @@ pub use nodes::{ExpectedNode, WatchNote};
 pub use objects::{Deleted, ObjectQuery};
 use transport::{ADDRESS, RawResponse, Transport};
 pub(super) use transport::{Dial, Stream};
+
+/// Maximum size of the response of `/readyz`. A healthy server's takes about 1 KiB.
+const READYZ_MAX_BYTES: usize = 256 * 1024;
 
 /// Timeout on hardware for a read request that is not a watch.
 const READ_LIMIT: Duration = Duration::from_secs(15);
@@ -194,5 +196,16 @@ impl ClusterApi {
 
     fn answered(&self, status: ApiStatus) -> ClusterError {
         ClusterError::Answered { node: self.node.clone(), code: status.code, message: status.message }
+    }
+
+    /// Sends `GET /readyz?verbose`. A "not ready" response is returned as `Ok`.
+    pub async fn readyz(&self) -> Result<Readyz, ClusterError> {
+        let answer = self.answer(&RequestSpec::get("/readyz?verbose"), READYZ_MAX_BYTES).await?;
+        let readyz = Readyz::parse(answer.code == 200, &String::from_utf8_lossy(&answer.body));
+        // 401, 403 and the like are not a statement about readiness; a check list with 500 is.
+        if readyz.ok || !readyz.failing.is_empty() {
+            return Ok(readyz);
+        }
+        Err(self.answered(ApiStatus::parse(answer.code, &answer.body)))
     }
 }

@@ -8,8 +8,8 @@ use jiff::Timestamp;
 use verdict::dialect::ansi;
 use verdict::{Evidence, Source, SourceKind};
 
-use super::budget::{Keep, ORIGIN_MAX_BYTES};
 use super::clock::ClockTracker;
+use super::journal_budget::{Keep, ORIGIN_MAX_BYTES};
 use super::restarts::RestartNote;
 use super::{NodeJournalEntry, Shared, lock};
 use guest::{Guest, Journal, Since};

@@ -17,12 +17,12 @@
 //! | `host.ndjson` | the host, each second |
 
 mod awaited_messages;
-mod budget;
 mod bursts;
 mod clock;
 mod crash_loop;
 mod disturbance;
 mod journal;
+mod journal_budget;
 mod restarts;
 mod stuck_k3s;
 mod tail;
@@ -33,13 +33,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use awaited_messages::Listeners;
-use budget::Budget;
 use bursts::Bursts;
 use camino::Utf8PathBuf;
 pub use clock::ClocksBeingSet;
 use crash_loop::Starts;
 use guest::{Guest, Since, SshEventSink};
 use guest_answers::journal::JournalEntry;
+use journal_budget::Budget;
 use record::event::{EventKind, EventSink};
 use record::{RecordLog, RunDir};
 use restarts::Restarts;

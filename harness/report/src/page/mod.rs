@@ -3,10 +3,10 @@
 //! It uses maud rather than askama, so pictures and texts are plain functions of the run's types like everything else
 //! here, and every value is escaped by default.
 
-pub mod drawing;
 mod logs;
 mod network;
 mod recent;
+pub mod svg;
 mod time;
 
 use base64::Engine as _;

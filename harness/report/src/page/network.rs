@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use text::count_of;
 
-use super::drawing::{WIDTH, f, fitting, label, picture, px};
+use super::svg::{WIDTH, f, fitting, label, picture, px};
 use crate::plan::{Node, Plan};
 
 /// Where a node's box ends and its wires begin.

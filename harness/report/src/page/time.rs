@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use text::human_ms;
 
-use super::drawing::{LETTER, WIDTH, f, fitting, label, picture, px};
+use super::svg::{LETTER, WIDTH, f, fitting, label, picture, px};
 use crate::run::Run;
 use crate::timeline::{Mark, MarkKind, Share, Span, Timeline, as_f64};
 

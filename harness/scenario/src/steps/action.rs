@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_json_path::JsonPath;
 
-use super::saved::saved;
+use super::saved_targets::saved;
 use super::slow::Slow;
 use super::syntax::StringOrList;
 use crate::{K3sConfig, NodeFile, Role, ScenarioNode};

@@ -8,7 +8,7 @@ use text::yaml::{self, Part, Segment, YamlError};
 
 use super::Step;
 use super::action::{Action, Removal};
-use super::load::Origin;
+use super::step_files::Origin;
 
 /// An object of a manifest.
 #[derive(Debug, Clone, PartialEq)]

@@ -7,13 +7,13 @@
 //! ARCHITECTURE.md says how to add a verb.
 
 mod action;
-mod load;
+mod delete_target;
 mod manifests;
 mod members;
 mod read;
-mod removal;
-mod saved;
+mod saved_targets;
 mod slow;
+mod step_files;
 mod syntax;
 
 use camino::Utf8PathBuf;
@@ -23,12 +23,12 @@ pub use action::{
     Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
     ProgramOptions, Removal, Run, STAYS_READY, WaitTarget, standard_path,
 };
-pub use load::STEPS_MAX;
-pub(super) use load::{check, load};
+pub use delete_target::resembles_built_in_kind;
 pub use manifests::{Manifest, ManifestError};
 pub use members::{Machine, Members, Refusal, starts_etcd};
-pub use removal::resembles_built_in_kind;
 pub use slow::Slow;
+pub use step_files::STEPS_MAX;
+pub(super) use step_files::{check, load};
 pub use syntax::{StepText, StringOrList};
 
 use crate::Wait;
@@ -104,7 +104,7 @@ impl TryFrom<StepText> for Step {
         let action = Action::read(&text)?;
         let during = read_during(verb, &text)?;
         let on = text.on.as_ref().map_or_else(|| Ok(action.default_nodes()), OnNodes::read)?;
-        saved::check(&action, &on)?;
+        saved_targets::check(&action, &on)?;
         Ok(Self {
             name: text.name.clone().unwrap_or_else(|| text.title(verb)),
             always: text.always,

@@ -6,7 +6,7 @@ use super::action::{
     Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, Object, ObjectWait, ProgramOptions, Removal, Run,
     WaitTarget, standard_path,
 };
-use super::saved::saved;
+use super::saved_targets::saved;
 use super::slow::{Slow, number_and_unit};
 use super::syntax::{StepText, StringOrList};
 use crate::{Wait, is_name};

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared};
 use kvm::Supervisor;
 use lab::ledger::{Admission, AdmissionPolicy, Ledger};
 use lab::{AlarmBell, Guard, LabDirs, alarm};
@@ -10,13 +11,13 @@ use plan::Plan;
 use record::error::{CommandError, chain_of};
 use record::event::{EventKind, EventSink, Events};
 use record::exit::Blame;
+use record::failure::Failure;
 use record::run_result::RunReport;
 use record::{RunDir, RunHeader};
 use text::millis;
 use tokio::task::JoinHandle;
 use verdict::Classifier;
 
-use crate::cli::common::emergency_report::{EmergencyReport, EventsDelivered};
 use crate::cli::common::run_setup::RunSetup;
 use crate::cli::common::signals::{self, Signals};
 use crate::cli::common::telemetry;
@@ -27,7 +28,7 @@ use crate::cli::run::{Args, Job};
 use crate::cli::{print_from_thread, quarantine, redactor};
 use crate::formation::judge::{self, EndedRun};
 use crate::formation::{self, LabSetup, PartialResult, RunInputs, StartedLab};
-use crate::reporter::{self, Format, RecordReporter, Reporter};
+use crate::reporter::{self, Format, RecordReporter, Reporter, summary};
 
 /// Time allowed for printing the summary after a signal.
 const SUMMARY_TIMEOUT: Duration = Duration::from_millis(200);
@@ -274,6 +275,51 @@ async fn print_unless_stopped(text: String, mut signals: Signals) {
             // A terminal that is not blocked accepts the text immediately.
             let _ = tokio::time::timeout(SUMMARY_TIMEOUT, printing).await;
         }
+    }
+}
+
+/// Completes when the reporters have received the last event.
+type EventsDelivered = Shared<BoxFuture<'static, ()>>;
+
+/// Reports what is known about a run when a second signal aborts it.
+struct EmergencyReport {
+    header: RunHeader,
+    record: RunDir,
+    /// Used if the run has no evidence yet.
+    classifier: Classifier,
+    partial_result: PartialResult,
+    sink: EventSink,
+    driven: EventsDelivered,
+    format: Format,
+    began: Instant,
+}
+
+impl EmergencyReport {
+    /// Writes the verdict, emits the last event and prints the summary.
+    async fn publish(self, first: String, second: String) {
+        let failure = Failure::new(Blame::Interrupted, format!("interrupted by {first}"))
+            .because(format!("and again by {second}: ended at once"));
+        let elapsed_ms = text::millis(self.began.elapsed());
+        let report = match self.partial_result.ended(failure.clone()) {
+            Some(ended) => judge::judge(&ended, &self.header.run, elapsed_ms),
+            None => {
+                let error = failure.into();
+                let dir = self.record.path().as_str();
+                judge::before_plan(&self.header, &error, dir, &self.classifier, elapsed_ms)
+            }
+        };
+        let written = report.clone();
+        // An existing verdict is not overwritten. Errors are ignored because the process is about to exit.
+        let verdict = self.record.write_verdict(true, move |records_lost| RunReport { records_lost, ..written });
+        let last_output = async {
+            self.sink.emit(report.finished());
+            self.driven.await;
+            if self.format != Format::Json {
+                print_from_thread(summary(&report)).await;
+            }
+        };
+        let _ = tokio::join!(verdict, last_output);
+        let _ = self.record.flush().await;
     }
 }
 

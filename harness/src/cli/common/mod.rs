@@ -1,6 +1,5 @@
 //! Code shared by the commands: options, run setup, signals, tables, and redaction of all output.
 
-pub(in crate::cli) mod emergency_report;
 pub(in crate::cli) mod failure_rate;
 pub(in crate::cli) mod find_run;
 pub(in crate::cli) mod in_lab;

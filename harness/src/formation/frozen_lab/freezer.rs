@@ -20,7 +20,7 @@ use crate::formation::cluster_access::read_access;
 use crate::formation::context::Context;
 use crate::formation::frozen_compatibility::FrozenOn;
 use crate::formation::frozen_files::SavedRam;
-use crate::formation::keys::Keys;
+use crate::formation::ssh_keys::Keys;
 use crate::formation::started_lab::StartedLab;
 use crate::formation::{boot, frozen_files, warm_start};
 use crate::steps::CHANGES;

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 use super::merge::Merged;
 use super::visit::Seeker;
 use super::{
-    MAX_FLOW_STEPS, YamlError, flow, parser, paste, plain_type, position, syntax_error, without_bom, without_positions,
+    MAX_FLOW_STEPS, YamlError, bracket_cost, parser, paste, plain_type, position, syntax_error, without_bom,
+    without_positions,
 };
 
 /// Maximum size of a small file's manifests after alias expansion, in bytes. Larger files may expand to twice their
@@ -83,7 +84,7 @@ where
 {
     let text = without_bom(text);
     // Valid JSON is always quick to parse, because `serde_json` rejects deep nesting.
-    if flow::steps(text) > MAX_FLOW_STEPS && serde_json::from_str::<Value>(text).is_err() {
+    if bracket_cost::steps(text) > MAX_FLOW_STEPS && serde_json::from_str::<Value>(text).is_err() {
         return Ok(None);
     }
     let mut parts = Vec::new();

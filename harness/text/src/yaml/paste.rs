@@ -1,7 +1,7 @@
 //! Detects damage in YAML pasted from a web page or chat: Markdown fences, and characters that only look like spaces.
 
 use super::YamlError;
-use super::flow::BlockScalars;
+use super::bracket_cost::BlockScalars;
 
 /// Characters that look like a space or are invisible, but are not whitespace in YAML.
 const BLANKS: [(char, &str); 7] = [

@@ -1,7 +1,7 @@
 //! The charts of the history page. All share one time axis, and each also shows its data as a table, for accessibility.
 
 use maud::{Markup, html};
-use report::page::drawing::{self, LETTER, WIDTH, f, fitting, label, px};
+use report::page::svg::{self, LETTER, WIDTH, f, fitting, label, px};
 use stats::Tally;
 use text::human_ms;
 use verdict::Phase;
@@ -10,7 +10,7 @@ use crate::axis::Axis;
 use crate::durations::Percentiles;
 use crate::outage::Outage;
 use crate::rate_changes::RateChange;
-use crate::{CONFIDENCE, figures};
+use crate::{CONFIDENCE, number_format};
 
 /// Where the time axis begins, to the right of the names.
 const LEFT: f64 = 100.0;
@@ -73,7 +73,7 @@ fn figures_below(axis: &Axis, y: f64, name: &str, of: impl Fn(usize) -> u64) -> 
 
 /// A chart. If it is wider than the screen, the latest part is visible first.
 fn picture(height: f64, description: &str, inside: &Markup) -> Markup {
-    html! { div .latest { (drawing::picture(height, description, inside)) } }
+    html! { div .latest { (svg::picture(height, description, inside)) } }
 }
 
 /// A chart's data as a collapsed table, with a row for each part of the axis that has data.
@@ -112,8 +112,8 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
         format!(
             "{}: {} passed, {}{more}",
             axis.name_of(part),
-            figures::of(passes(&parts[part])),
-            figures::rate(passes(&parts[part]))
+            number_format::of(passes(&parts[part])),
+            number_format::rate(passes(&parts[part]))
         )
     };
     let bottom = y(0.0) + 18.0;
@@ -146,7 +146,7 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
         (table(axis, "How often it passed", &heads, |part| {
             let Part { own, others } = parts[part];
             let passes = passes(&parts[part]);
-            (own.runs + others > 0).then(|| vec![figures::of(passes), figures::rate(passes), others.to_string()])
+            (own.runs + others > 0).then(|| vec![number_format::of(passes), number_format::rate(passes), others.to_string()])
         }))
     }
 }

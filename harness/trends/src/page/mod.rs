@@ -15,8 +15,8 @@ use self::charts::{LAYERS_MAX, Layer, Part};
 use crate::axis::Axis;
 use crate::cause::FailureFilter;
 use crate::durations::Durations;
-use crate::figures;
 use crate::flakes::{Flake, flake};
+use crate::number_format;
 use crate::outage::Outage;
 use crate::rate_changes::RateChange;
 use crate::runs::{ComparableRuns, Runs, Test, branches};
@@ -48,11 +48,11 @@ pub fn page(points: &[Point], durations: &Durations, of: &Series, now: Timestamp
         (Some(name), Some(branch)) => format!("History of {name} on {branch}"),
     };
     let runs = count_of(points.len(), "run");
-    let since = of.since.map_or_else(String::new, |since| format!(" since {}", figures::day(since)));
+    let since = of.since.map_or_else(String::new, |since| format!(" since {}", number_format::day(since)));
     let inside = html! {
         h1 { (title) }
         p {
-            (runs) " of " (of_tests) (since) ", until " (now.strftime("%-d %b %Y %H:%M UTC")) ". Failures took " (figures::minutes(lost)) " in all."
+            (runs) " of " (of_tests) (since) ", until " (now.strftime("%-d %b %Y %H:%M UTC")) ". Failures took " (number_format::minutes(lost)) " in all."
             @if branches(points) > 1 { " The runs are of " (branches(points)) " branches; --branch draws one." }
         }
         @if !tests.is_empty() {
@@ -73,11 +73,11 @@ pub fn page(points: &[Point], durations: &Durations, of: &Series, now: Timestamp
         }
         @if lost > 0 {
             h2 { "Time that failures took" }
-            (charts::stack(&durations.axis, "Time that failures took", &lost_by_blame(&durations.axis, points), figures::minutes))
+            (charts::stack(&durations.axis, "Time that failures took", &lost_by_blame(&durations.axis, points), number_format::minutes))
         }
         @if !outages.is_empty() {
             h2 { "Outages" }
-            pre .context { "\n" (figures::outages(&outages)) }
+            pre .context { "\n" (number_format::outages(&outages)) }
         }
         p .soft { "Made by harness " (env!("CARGO_PKG_VERSION")) " from the history of this machine; each point covers " (durations.axis.describe_length()) "." }
     };
@@ -97,11 +97,11 @@ fn overview(tests: &[(Flake, Test<'_>)]) -> Markup {
                         @let lost: u64 = causes.iter().map(|cause| cause.lost_ms).sum();
                         tr {
                             td { @if number < TESTS_DRAWN { a href=(format!("#test-{number}")) { (test) } } @else { (test) } }
-                            td .time { (figures::of(own.tally)) }
-                            td { (figures::rate(own.tally)) }
+                            td .time { (number_format::of(own.tally)) }
+                            td { (number_format::rate(own.tally)) }
                             td .time { (own.flaky) }
                             td .time { (others) }
-                            td .time { (figures::minutes(lost)) }
+                            td .time { (number_format::minutes(lost)) }
                         }
                     }
                 }

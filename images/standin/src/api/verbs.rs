@@ -17,7 +17,7 @@ use crate::objects::error::{ApiError, Cause};
 use crate::objects::kinds::{self, Kind};
 use crate::objects::paths::Schema;
 use crate::objects::server_side_apply::{self, Writer};
-use crate::objects::{known_fields, merge, prepare, store, validate};
+use crate::objects::{known_fields, patches, prepare, store, validate};
 
 /// Maximum number of attempts for a write that conflicts with concurrent writes.
 const ATTEMPTS: u32 = 10;
@@ -313,10 +313,10 @@ pub(super) async fn patch(
         let old = read(app, target).await?;
         let mut new = requested_form(target, old.clone());
         match content_type {
-            "application/merge-patch+json" => merge::merge_patch(&mut new, &patch),
-            "application/json-patch+json" => merge::json_patch(&mut new, &patch)?,
+            "application/merge-patch+json" => patches::merge_patch(&mut new, &patch),
+            "application/json-patch+json" => patches::json_patch(&mut new, &patch)?,
             "application/strategic-merge-patch+json" if !target.kind.custom => {
-                merge::strategic_patch(schema(&target.kind), &mut new, &patch);
+                patches::strategic_patch(schema(&target.kind), &mut new, &patch);
             }
             _ => return Err(request::unsupported(PATCH_TYPES)),
         }

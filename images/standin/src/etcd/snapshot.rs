@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::etcd::bolt::{self, BoltError};
 use crate::etcd::client::{EtcdClient, EtcdError};
 use crate::http_client::NetError;
-use crate::lines::Lines;
+use crate::json_lines::Lines;
 
 /// How long etcd may send nothing.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);

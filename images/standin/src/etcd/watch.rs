@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::etcd::client::{EtcdClient, EtcdError, KeyValue, encode, key_value, number, prefix_end};
 use crate::http_client::NetError;
-use crate::lines::Lines;
+use crate::json_lines::Lines;
 
 /// One change.
 #[derive(Debug)]

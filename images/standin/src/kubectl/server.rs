@@ -10,8 +10,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::http_client::{Answer, Client, Endpoint};
+use crate::json_lines::Lines;
 use crate::kubectl::KubectlError;
-use crate::lines::Lines;
 use crate::objects::kinds::{self, Kind};
 use crate::tls;
 

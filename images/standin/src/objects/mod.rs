@@ -1,5 +1,5 @@
 //! Kubernetes objects of any kind. One file for each job: `kinds` has the list of kinds, `store` keeps objects in etcd,
-//! `merge` applies patches, `server_side_apply` does server-side apply and records who set which field, `prepare` fills in
+//! `patches` applies patches, `server_side_apply` does server-side apply and records who set which field, `prepare` fills in
 //! defaults and identity, `validate` and `known_fields` refuse invalid objects, `deletion` deletes objects or marks them, and
 //! `controllers` acts on new and deleted objects.
 
@@ -8,7 +8,7 @@ pub(crate) mod deletion;
 pub(crate) mod error;
 pub(crate) mod kinds;
 pub(crate) mod known_fields;
-pub(crate) mod merge;
+pub(crate) mod patches;
 pub(crate) mod paths;
 pub(crate) mod prepare;
 pub(crate) mod server_side_apply;

@@ -9,7 +9,7 @@ use stats::{Tally, Threshold, Trend, compare};
 use text::count_of;
 
 use crate::cause::{Key, is_of_test};
-use crate::figures::{self, minute};
+use crate::number_format::{self, minute};
 use crate::runs::RunSeries;
 
 /// Minimum number of failures needed to infer a pattern.
@@ -99,7 +99,7 @@ impl Observations<'_> {
         }
         let first = self.runs[streak.start];
         let before = streak.start.checked_sub(1).map(|at| self.runs[at]);
-        let commit = first.commit.as_deref().map(figures::commit);
+        let commit = first.commit.as_deref().map(number_format::commit);
         let began = match (before, &commit) {
             (None, _) => String::new(),
             (Some(_), Some(commit)) => format!(" since {} at commit {commit}", minute(first.started)),
@@ -135,7 +135,11 @@ impl Observations<'_> {
         let elsewhere = Tally { runs: self.runs.len() as u64 - here.runs, failures: 0 };
         let differs = compare(elsewhere, here, &Threshold::default()).trend == Trend::Worse;
         let why = || {
-            format!("{} runs failed on {runner}, {} elsewhere: that machine", figures::of(here), figures::of(elsewhere))
+            format!(
+                "{} runs failed on {runner}, {} elsewhere: that machine",
+                number_format::of(here),
+                number_format::of(elsewhere)
+            )
         };
         differs.then(|| (Pattern::OneMachine, why()))
     }

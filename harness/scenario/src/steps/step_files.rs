@@ -7,9 +7,9 @@ use text::yaml::{self, Segment, YamlError};
 
 use super::Step;
 use super::action::{Action, K3sAction, Removal, STAYS_READY, WaitTarget};
+use super::delete_target;
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
-use super::removal;
 use crate::check::{Document, one_of};
 use crate::k3s::K3sFlags;
 use crate::k3s_support::{StepSettings, is_read_by_k3s};
@@ -247,7 +247,7 @@ fn read(
         let message = format!("`{}` is for a cluster that has formed, and this is before k3s starts", step.verb());
         return Err(doc.at(&at(step.verb()), message).expected("`run`, `files` or `host`; the others under `steps`"));
     }
-    removal::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
+    delete_target::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
     let refused = |refusal: Refusal| doc.at(&at(refusal.option), refusal.message).expected(refusal.expected);
     so_far.members.check(&step).map_err(refused)?;
     check_use(&step, so_far, doc, place)?;

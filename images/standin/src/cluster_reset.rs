@@ -18,7 +18,7 @@ use crate::layout::{self, FileError};
 use crate::server::{self, ServerError};
 use crate::tls::TlsError;
 use crate::token::{self, TokenError};
-use crate::{logfmt, notify};
+use crate::{logfmt, sd_notify};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(200);
@@ -70,7 +70,7 @@ pub(crate) async fn run(settings: &Arc<Settings>, reset: &Reset, stop: &mut Stop
         result = work(settings, reset, &mut etcd) => result,
         () = stop.wait() => Ok(()),
     };
-    notify::notify("STOPPING=1");
+    sd_notify::notify("STOPPING=1");
     if let Some(etcd) = etcd {
         etcd.stop().await;
     }
