@@ -260,9 +260,7 @@ async fn start_machines(
     // Each node is prepared as soon as it has booted. While others still boot, that costs no time.
     let prepare = |guest, vm| prepare_node(cx, guest, vm, &seeds, &image.id, &leases);
     boot::boot(cx, lab, pump, &seeds, guests, prepare).await?;
-    if !cx.skip_if_left_out(Phase::Sanitize) && cx.resumed_from() == WarmStart::Booted {
-        cx.skip(Phase::Sanitize, "the machines were cleaned before they were frozen");
-    }
+    cx.skip_if_left_out(Phase::Sanitize);
     network::check_paths(cx, guests).await?;
     warm_start::freeze_at(None, cx, lab, guests).await
 }
@@ -326,8 +324,10 @@ async fn prepare_node(
         identify::identify(cx, &who, node, &expected).await
     };
     let clean = async {
-        let is_left_alone =
-            !node.role.in_cluster() || cx.resumed_from() != WarmStart::No || cx.plan.without.contains(&Phase::Sanitize);
+        // Booted machines are cleaned again: their image may have started k3s just before they were frozen.
+        let is_left_alone = !node.role.in_cluster()
+            || cx.resumed_from() == WarmStart::Formed
+            || cx.plan.without.contains(&Phase::Sanitize);
         if is_left_alone { Ok(()) } else { sanitize::sanitize(cx, &guest).await }
     };
     tokio::try_join!(check, clean).map(drop)

@@ -141,10 +141,8 @@ fn machines_that_have_booted_are_resumed() {
     let note = "note: the boot of the machines is not tested: they were frozen at ";
     assert_eq!([&booted, &warm].map(|run| run.stdout().contains(note)), [false, true]);
     let verdict = warm.json("verdict.json");
-    let parts = verdict["phases"].as_array().unwrap();
-    let outcome = |phase: &str| parts.iter().find(|part| part["phase"] == phase).unwrap()["outcome"].clone();
-    assert_eq!(["sanitize", "primary"].map(outcome), ["skipped", "ok"]);
-    assert!(phases(&booted).contains(&"sanitize".to_owned()), "the machines were frozen without being cleaned");
+    let primary = verdict["phases"].as_array().unwrap().iter().find(|part| part["phase"] == "primary");
+    assert_eq!(primary.unwrap()["outcome"], "ok");
     assert_verified(&warm, "datastore sqlite");
 }
 
