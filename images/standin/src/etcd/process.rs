@@ -100,6 +100,9 @@ pub(crate) fn peer_url(node_ip: IpAddr) -> String {
 }
 
 /// `server/db/etcd/config`: etcd reads the keys of its flags from it.
+///
+/// `pre-vote` is the default of etcd 3.5, which k3s embeds, but not of Debian's 3.4. Without it, a member with an older
+/// log restarts the others' election timers with every election that it loses, and the cluster stays without a leader.
 fn config_text(spec: &EtcdSpec<'_>) -> String {
     let (tls, ip) = (spec.layout.tls("etcd"), spec.node_ip);
     let tls = tls.display();
@@ -118,7 +121,8 @@ fn config_text(spec: &EtcdSpec<'_>) -> String {
          log-outputs:\n- stderr\n\
          logger: zap\n\
          name: {name}\n\
-         peer-transport-security:\n  cert-file: {tls}/peer-server-client.crt\n  client-cert-auth: true\n  key-file: {tls}/peer-server-client.key\n  trusted-ca-file: {tls}/peer-ca.crt\n",
+         peer-transport-security:\n  cert-file: {tls}/peer-server-client.crt\n  client-cert-auth: true\n  key-file: {tls}/peer-server-client.key\n  trusted-ca-file: {tls}/peer-ca.crt\n\
+         pre-vote: true\n",
         batch_ns = BATCH_INTERVAL.as_nanos(),
         client = url(ip, 2379),
         local = url(spec.loopback, 2379),

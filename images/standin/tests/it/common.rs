@@ -74,6 +74,12 @@ impl Node {
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.path("log")).unwrap_or_default()
     }
+    /// The last lines of the log, for the message of a failed test. The first lines are the same in every start.
+    pub(crate) fn log_tail(&self) -> String {
+        let log = self.log();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(40)..].join("\n")
+    }
     pub(crate) fn mode(&self, rest: &str) -> u32 {
         fs::metadata(self.path(rest)).unwrap().permissions().mode() & 0o777
     }
@@ -118,10 +124,10 @@ impl Node {
                 return;
             }
             if let Some(status) = self.child.as_mut().unwrap().try_wait().unwrap() {
-                panic!("{} ended ({status}) before it was ready:\n{}", self.name, self.log());
+                panic!("{} ended ({status}) before it was ready:\n{}", self.name, self.log_tail());
             }
         }
-        panic!("{} was not ready in time:\n{}", self.name, self.log());
+        panic!("{} was not ready in time:\n{}", self.name, self.log_tail());
     }
 
     /// The pid of the etcd child.
@@ -142,7 +148,7 @@ impl Node {
             if Instant::now() > deadline {
                 let _ = child.kill();
                 let _ = child.wait();
-                panic!("{} did not end in {timeout:?}:\n{}", self.name, self.log());
+                panic!("{} did not end in {timeout:?}:\n{}", self.name, self.log_tail());
             }
             std::thread::sleep(Duration::from_millis(20));
         }

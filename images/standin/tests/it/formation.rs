@@ -295,9 +295,15 @@ async fn a_cluster_forms_and_lives() {
     assert!(gone(etcd));
     assert_lost_election(&first.log(), status);
 
-    // systemd restarts both: the cluster is back with its nodes.
-    first.start("server", &["--cluster-init"]);
+    // systemd restarts both. The killed server has the older log, so it cannot win an election. It must not raise the
+    // term, since each higher term would restart the election timer of the one that can.
+    let before = second.log().len();
     second.start("server", &["--server", &url, "--token", &token]);
+    wait_until("node-2 asks for votes", START_TIMEOUT, || second.log()[before..].contains("candidate at term"));
+    assert!(!second.log()[before..].contains("became candidate"), "{}", second.log_tail());
+
+    // The cluster is back with its nodes.
+    first.start("server", &["--cluster-init"]);
     first.wait_ready();
     second.wait_ready();
     assert_eq!(first.token(), token);
