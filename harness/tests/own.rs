@@ -113,7 +113,11 @@ fn a_guard_does_not_kill_the_owner_of_a_kept_lab() {
     let owner = dir.path().join("harness-owner");
     fs::copy("/bin/sleep", &owner).unwrap();
     fs::set_permissions(&owner, fs::Permissions::from_mode(0o111)).unwrap();
-    let script = "\"$0\" 100 > /dev/null 2>&1 & echo $!; HARNESS_LAB_OWNER=1 sleep 1000 &";
+    // The child is named `sh` until it has started the program. The script waits for the new name, as a run waits for
+    // its owner.
+    let script = r#""$0" 100 > /dev/null 2>&1 & echo $!
+        while grep -qx sh /proc/$!/comm; do sleep 0.01; done
+        HARNESS_LAB_OWNER=1 sleep 1000 &"#;
     let mut command = harness(&program, &dir.path().join("home"));
     if is_root() {
         std::os::unix::process::CommandExt::uid(&mut command, NOBODY);
