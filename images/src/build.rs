@@ -115,11 +115,13 @@ impl Plan {
             recipe.place(binaries)?.into_iter().map(|(path, binary)| (path, binary.clone())).collect();
         let more = binaries.iter().flat_map(|(_, binary)| binary.extra_packages.iter().cloned());
         let rootfs = RootfsSpec::of(recipe, more);
+        let mut recipe = recipe.clone();
+        recipe.units.mask.extend(binaries.iter().flat_map(|(_, binary)| binary.masked_units.iter().cloned()));
         let rootfs_key = rootfs.key();
         let mut hash = Sha256::new();
         hash.update(format!("image {BUILD_VERSION} {rootfs_key}\n{IMAGE_SCRIPT}\n{}\n", initrd::script(&[])));
         // The recipe's fields have a fixed order and its maps are sorted, so equal recipes serialize identically.
-        let text = serde_json::to_vec(recipe)
+        let text = serde_json::to_vec(&recipe)
             .map_err(|error| Error::Corrupt { path: recipe.name.clone().into(), reason: error.to_string() })?;
         hash.update((text.len() as u64).to_le_bytes());
         hash.update(text);
@@ -131,7 +133,7 @@ impl Plan {
         }
         let mut id = hex(&hash.finalize());
         id.truncate(ID_LEN);
-        Ok(Self { id, rootfs, rootfs_key, recipe: recipe.clone(), binaries })
+        Ok(Self { id, rootfs, rootfs_key, recipe, binaries })
     }
 
     /// The label of the image's k3s binary, or `none` if it has no such binary.

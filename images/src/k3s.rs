@@ -13,10 +13,14 @@ use crate::k3s_properties::K3sProperties;
 use crate::payload::{GuestBinary, GuestFile};
 use crate::release::{Arch, Release, is_version};
 use crate::release_cache::Lease;
+use crate::standin;
 use crate::string_types::{scalar, version_pattern};
 
 /// Environment variable that names the stand-in's binary.
 pub const STANDIN_ENV: &str = "HARNESS_STANDIN";
+
+/// Environment variable that names a folder with Kubernetes's programs, which the stand-in then starts in the guests.
+pub const STANDIN_KUBERNETES_ENV: &str = "HARNESS_STANDIN_KUBERNETES";
 
 /// File name of the stand-in's binary beside the harness.
 pub const STANDIN_NAME: &str = "k3s-standin";
@@ -50,6 +54,8 @@ pub struct K3sBinary {
     pub properties: K3sProperties,
     /// Debian packages it needs in the image besides the recipe's.
     pub extra_packages: Vec<String>,
+    /// Kubernetes's own programs, if it is the stand-in and is to start them.
+    pub kubernetes: Vec<GuestFile>,
     /// The image tarballs that are copied into the guests with it.
     pub airgap_images: Vec<GuestFile>,
     /// The leases that keep the binary and the images in the download cache, if they are from there.
@@ -65,7 +71,8 @@ impl K3sBinary {
             sha256: self.sha256.clone(),
             label: self.label.clone(),
             extra_packages: self.extra_packages.clone(),
-            files: self.airgap_images.clone(),
+            masked_units: self.kubernetes.first().map(|_| standin::CONTAINERD_UNIT.to_owned()).into_iter().collect(),
+            files: [&self.kubernetes[..], &self.airgap_images].concat(),
         }
     }
 }
@@ -105,6 +112,17 @@ pub enum K3sError {
     StandinMissing {
         /// Where it was looked for.
         looked: String,
+    },
+    /// The folder with Kubernetes's programs lacks one.
+    #[error(
+        "{STANDIN_KUBERNETES_ENV} names {folder}, which has no {program}: `ci/tools kubernetes` installs the programs and \
+         prints their folder"
+    )]
+    KubernetesMissing {
+        /// The folder.
+        folder: Utf8PathBuf,
+        /// The first program that is missing.
+        program: &'static str,
     },
     /// The stand-in that is embedded in this program could not be written into the cache.
     #[error("{0}")]
@@ -275,10 +293,12 @@ impl K3sSource {
                 Ok(self.to_binary(path.clone(), sha256, label))
             }
             Self::Standin => {
-                let path = crate::standin::file(cache)?;
+                let path = standin::file(cache)?;
                 let sha256 = check_and_hash(&path)?;
-                let label = format!("stand-in {STANDIN_VERSION} (NOT real k3s)");
-                Ok(self.to_binary(path, sha256, label))
+                let kubernetes = standin::kubernetes_programs()?;
+                let with = if kubernetes.is_empty() { "" } else { " on upstream Kubernetes" };
+                let label = format!("stand-in {STANDIN_VERSION}{with} (NOT real k3s)");
+                Ok(K3sBinary { kubernetes, ..self.to_binary(path, sha256, label) })
             }
             Self::Release(version) => Err(K3sError::NotLocal { version: version.clone() }),
         }
@@ -291,9 +311,9 @@ impl K3sSource {
     pub fn check(&self) -> Result<(), K3sError> {
         match self {
             Self::File(path) => Ok(elf::check_for_guest(path)?),
-            Self::Standin => match crate::standin::find()? {
-                crate::standin::StandinPlace::File(path) => Ok(elf::check_for_guest(&path)?),
-                crate::standin::StandinPlace::Embedded => Ok(()),
+            Self::Standin => match standin::find()? {
+                standin::StandinPlace::File(path) => Ok(elf::check_for_guest(&path)?),
+                standin::StandinPlace::Embedded => Ok(()),
             },
             Self::Release(_) => Ok(()),
         }
@@ -323,7 +343,8 @@ impl K3sSource {
                     (file.path.file_name().unwrap_or_default(), file.sha256.get(..12).unwrap_or_default());
                 format!("{name} (sha256 {digest})")
             };
-            let but = if binary.real { "" } else { ", which it does not import" };
+            let imports = binary.real || !binary.kubernetes.is_empty();
+            let but = if imports { "" } else { ", which it does not import" };
             let names = images.iter().map(describe).collect::<Vec<_>>().join(" and ");
             binary.label = format!("{} with {names}{but}", binary.label);
             binary.airgap_images = images;
@@ -360,6 +381,7 @@ impl K3sSource {
             real: !matches!(self, Self::Standin),
             properties: self.properties(),
             extra_packages: self.packages(),
+            kubernetes: Vec::new(),
             airgap_images: Vec::new(),
             leases: Vec::new(),
         }
@@ -369,7 +391,7 @@ impl K3sSource {
     #[must_use]
     pub fn packages(&self) -> Vec<String> {
         match self {
-            Self::Standin => vec!["etcd-server".to_owned()],
+            Self::Standin => standin::packages(),
             Self::File(_) | Self::Release(_) => Vec::new(),
         }
     }
@@ -391,7 +413,7 @@ pub(crate) fn host_release(version: &str) -> Result<Release, K3sError> {
     Release::new(version, arch).ok_or_else(|| K3sError::Version { version: version.to_owned() })
 }
 
-fn check_and_hash(path: &Utf8Path) -> Result<String, K3sError> {
+pub(crate) fn check_and_hash(path: &Utf8Path) -> Result<String, K3sError> {
     elf::check_for_guest(path)?;
     files::sha256_file(path).map_err(|source| K3sError::Read { path: path.to_owned(), source })
 }

@@ -15,6 +15,8 @@ pub struct GuestBinary {
     pub label: String,
     /// Debian packages it needs besides the recipe's.
     pub extra_packages: Vec<String>,
+    /// Units of those packages that must not start.
+    pub masked_units: Vec<String>,
     /// Files that are copied into the image with it.
     pub files: Vec<GuestFile>,
 }

@@ -228,6 +228,7 @@ fn binaries_are_matched_with_their_guest_paths() {
         sha256: String::new(),
         label: String::new(),
         extra_packages: Vec::new(),
+        masked_units: Vec::new(),
         files: Vec::new(),
     };
     let k3s = [binary("k3s")];

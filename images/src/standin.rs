@@ -1,4 +1,5 @@
-//! Finds the binary of the k3s stand-in: from the environment, next to the harness, or embedded in it.
+//! Finds the binary of the k3s stand-in: from the environment, next to the harness, or embedded in it. Also finds
+//! what it needs in a guest's image.
 
 use std::fs;
 use std::io::Write as _;
@@ -11,7 +12,8 @@ use files::folder::remove_tree;
 use sha2::Digest as _;
 
 use crate::error::Error;
-use crate::k3s::{K3sError, STANDIN_ENV, STANDIN_NAME};
+use crate::k3s::{K3sError, STANDIN_ENV, STANDIN_KUBERNETES_ENV, STANDIN_NAME, check_and_hash};
+use crate::payload::GuestFile;
 use crate::store::GcReport;
 
 /// The cache's folder for stand-ins that were embedded in a harness. The modification time of each is when it was last
@@ -25,6 +27,40 @@ const NEEDED_FOR: Duration = Duration::from_secs(3600);
 const EMBEDDED: Option<&[u8]> = Some(include_bytes!(env!("HARNESS_EMBEDDED_STANDIN")));
 #[cfg(not(feature = "embedded-standin"))]
 const EMBEDDED: Option<&[u8]> = None;
+
+/// Where the stand-in looks for Kubernetes's programs in a guest.
+const KUBERNETES_FOLDER: &str = "/usr/local/libexec/kubernetes";
+const KUBERNETES_PROGRAMS: [&str; 6] =
+    ["kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "kubectl", "kubelet"];
+/// The unit of Debian's containerd. Like k3s, the stand-in starts a containerd of its own.
+pub(crate) const CONTAINERD_UNIT: &str = "containerd.service";
+
+fn kubernetes_folder() -> Option<Utf8PathBuf> {
+    std::env::var(STANDIN_KUBERNETES_ENV).ok().filter(|folder| !folder.is_empty()).map(Utf8PathBuf::from)
+}
+
+/// The Debian packages that the stand-in needs in the image.
+pub(crate) fn packages() -> Vec<String> {
+    let for_pods = kubernetes_folder().map(|_| ["containerd", "containernetworking-plugins", "runc", "zstd"]);
+    ["etcd-server"].into_iter().chain(for_pods.into_iter().flatten()).map(str::to_owned).collect()
+}
+
+/// The programs in the folder that [`STANDIN_KUBERNETES_ENV`] names; none if it is not set.
+///
+/// # Errors
+/// Fails if one is missing, or is not a program for the guests.
+pub(crate) fn kubernetes_programs() -> Result<Vec<GuestFile>, K3sError> {
+    let Some(folder) = kubernetes_folder() else { return Ok(Vec::new()) };
+    let file = |program| {
+        let path = folder.join(program);
+        if !path.exists() {
+            return Err(K3sError::KubernetesMissing { folder: folder.clone(), program });
+        }
+        let (sha256, guest_path) = (check_and_hash(&path)?, format!("{KUBERNETES_FOLDER}/{program}"));
+        Ok(GuestFile { path, sha256, guest_path, mode: 0o755 })
+    };
+    KUBERNETES_PROGRAMS.into_iter().map(file).collect()
+}
 
 /// Where the stand-in was found.
 #[derive(Debug, Clone, PartialEq, Eq)]

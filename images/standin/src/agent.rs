@@ -74,7 +74,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
         }
         tokio::time::sleep(RETRY).await;
     };
-    let (client, serving) = loop {
+    let client = loop {
         match configure(&settings, &access, &token).await {
             Ok(configured) => break configured,
             Err(error) => {
@@ -83,15 +83,18 @@ async fn work(settings: Arc<Settings>) -> Exit {
         }
         tokio::time::sleep(CONFIG_RETRY).await;
     };
-    if let Err(error) = server::start_kubelet_port(&settings, &serving).await {
+    if let Some(upstream) = &settings.upstream {
+        announce_up();
+        return Exit::Fatal(upstream.run_agent(&settings, &access.endpoint).await.to_string());
+    }
+    if let Err(error) = server::start_kubelet_port(&settings).await {
         return Exit::Fatal(error.to_string());
     }
     let (registered_sender, registered) = oneshot::channel();
     let kubelet = Kubelet::new(settings, false, None, NodeApi::Remote(client));
     let ready = async {
         if registered.await.is_ok() {
-            logfmt::info("k3s agent is up and running");
-            sd_notify::notify("READY=1");
+            announce_up();
         }
         std::future::pending::<()>().await;
     };
@@ -101,9 +104,13 @@ async fn work(settings: Arc<Settings>) -> Exit {
     }
 }
 
-/// Fetches the certificates and returns a client of the API with the node's identity, and the
-/// kubelet's serving certificate and key.
-async fn configure(settings: &Settings, access: &Access, token: &Token) -> Result<(Client, String), AgentError> {
+fn announce_up() {
+    logfmt::info("k3s agent is up and running");
+    sd_notify::notify("READY=1");
+}
+
+/// Fetches the node's certificates into `agent/`, and returns a client of the API with the node's identity.
+async fn configure(settings: &Settings, access: &Access, token: &Token) -> Result<Client, AgentError> {
     let layout = &settings.layout;
     layout::make_dir(&layout.agent(""), 0o755)?;
     let node_password = credentials::node_password(layout)?;
@@ -112,17 +119,15 @@ async fn configure(settings: &Settings, access: &Access, token: &Token) -> Resul
         .header("k3s-node-name", &settings.node_name)?
         .header("k3s-node-password", &node_password)?
         .header("k3s-node-ip", &joined(&settings.node_ips, ","))?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     server_trust::get(&client, "/v1-k3s/config").await?;
-    let serving = text(&server_trust::get(&client, "/v1-k3s/serving-kubelet.crt").await?);
-    let client_pair = text(&server_trust::get(&client, "/v1-k3s/client-kubelet.crt").await?);
+    let for_proxy = settings.upstream.as_ref().map(|_| "client-kube-proxy");
+    for name in ["serving-kubelet", "client-kubelet"].into_iter().chain(for_proxy) {
+        let pem = server_trust::get(&client, &format!("/v1-k3s/{name}.crt")).await?;
+        credentials::store_agent_pair(layout, name, &String::from_utf8_lossy(&pem))?;
+    }
     let client_ca = server_trust::get(&client, "/v1-k3s/client-ca.crt").await?;
     layout::write(&layout.agent("server-ca.crt"), 0o644, &access.ca_pem)?;
     layout::write(&layout.agent("client-ca.crt"), 0o644, &client_ca)?;
-    let (crt, key) = credentials::split_pair(&client_pair);
-    layout::write(&layout.agent("client-kubelet.crt"), 0o644, crt.as_bytes())?;
-    layout::write(&layout.agent("client-kubelet.key"), 0o600, key.as_bytes())?;
-    let identity = tls::identity_pem(crt.as_bytes(), key.as_bytes())?;
-    let api = Client::new(access.endpoint.clone(), tls::client(&access.ca_pem, Some(identity))?);
-    Ok((api, serving))
+    let identity = tls::identity(&layout.agent("client-kubelet.crt"), &layout.agent("client-kubelet.key"))?;
+    Ok(Client::new(access.endpoint.clone(), tls::client(&access.ca_pem, Some(identity))?))
 }

@@ -16,6 +16,7 @@ use crate::join_tokens::TokenCommand;
 use crate::kubelet_flags;
 use crate::layout::Layout;
 use crate::timing::Timing;
+use crate::upstream::Upstream;
 use crate::version::version;
 
 /// The command that was given.
@@ -87,6 +88,8 @@ pub(crate) enum CliError {
     NoSnapshots,
     #[error("the stand-in takes one etcd at http://HOST:PORT as an external datastore, and no other")]
     Datastore,
+    #[error("the stand-in does not support --disable-apiserver with Kubernetes's own programs")]
+    UpstreamWithoutApi,
     #[error("kubelet exited: {0}")]
     Kubelet(String),
     #[error("no address for this node: set --node-ip")]
@@ -136,6 +139,8 @@ pub(crate) struct Settings {
     pub(crate) args: Vec<String>,
     pub(crate) timing: Timing,
     pub(crate) without_effect: Vec<String>,
+    /// `None` if the stand-in's own API and kubelet are used.
+    pub(crate) upstream: Option<Upstream>,
 }
 
 impl Settings {
@@ -266,18 +271,28 @@ fn cidrs(values: &Values, flag: &'static str, node_ip: IpAddr, [ipv4, ipv6]: [&s
     given.into_iter().map(|value| Cidr::parse(&value).ok_or(CliError::Value { flag, value })).collect()
 }
 
+fn token(values: &Values) -> Result<Option<String>, CliError> {
+    let (None, Some(path)) = (values.last("token"), values.last("token-file")) else {
+        return Ok(values.last("token").map(str::to_owned));
+    };
+    let text = fs::read_to_string(path).map_err(|source| CliError::Open { path: path.to_owned(), source })?;
+    Ok(Some(text.trim().to_owned()))
+}
+
+/// The flags and the components' arguments that were given and have no effect.
+fn without_effect(values: &Values, mut ignored: Vec<String>, has_upstream: bool) -> Vec<String> {
+    // Without an API server, these have nothing to do in any case.
+    let is_irrelevant = |flag: &str| {
+        values.is_set("disable-apiserver") && matches!(flag, "disable-controller-manager" | "disable-scheduler")
+    };
+    ignored.extend(values.without_effect().into_iter().filter(|flag| !is_irrelevant(flag)).map(str::to_owned));
+    ignored.retain(|flag| !(has_upstream && Upstream::uses(flag)));
+    ignored
+}
+
 fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, CliError> {
     let layout = layout(values);
-    let token = match (values.last("token"), values.last("token-file")) {
-        (Some(token), _) => Some(token.to_owned()),
-        (None, Some(path)) => Some(
-            fs::read_to_string(path)
-                .map_err(|source| CliError::Open { path: path.to_owned(), source })?
-                .trim()
-                .to_owned(),
-        ),
-        (None, None) => None,
-    };
+    let token = token(values)?;
     let node_ips = node_ips(values)?;
     let node_ip = *node_ips.first().ok_or(CliError::NoAddress)?;
     let cluster_cidrs = cidrs(values, "cluster-cidr", node_ip, ["10.42.0.0/16", "fd00:42::/56"])?;
@@ -289,12 +304,13 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
     let mode = values.last("write-kubeconfig-mode").unwrap_or("600");
     let kubeconfig_mode = u32::from_str_radix(mode, 8)
         .map_err(|_| CliError::Value { flag: "write-kubeconfig-mode", value: mode.to_owned() })?;
-    let (timing, mut without_effect) = Timing::of(values)?;
+    let (timing, ignored_arguments) = Timing::of(values)?;
     let (etcd, control_plane) = (!values.is_set("disable-etcd"), !values.is_set("disable-apiserver"));
-    // Without an API server, these have nothing to do in any case.
-    let is_irrelevant =
-        |flag: &str| !control_plane && matches!(flag, "disable-controller-manager" | "disable-scheduler");
-    without_effect.extend(values.without_effect().into_iter().filter(|flag| !is_irrelevant(flag)).map(str::to_owned));
+    let upstream = Upstream::of(values);
+    if upstream.is_some() && !control_plane {
+        return Err(CliError::UpstreamWithoutApi);
+    }
+    let without_effect = without_effect(values, ignored_arguments, upstream.is_some());
     if !etcd && values.last("server").is_none() {
         return Err(CliError::NoEtcdToJoin);
     }
@@ -343,6 +359,7 @@ fn build(values: &Values, args: &[String], server: bool) -> Result<Settings, Cli
         args: std::iter::once(if server { "server" } else { "agent" }.to_owned()).chain(redact(args)).collect(),
         timing,
         without_effect,
+        upstream,
         layout,
     })
 }

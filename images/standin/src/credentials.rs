@@ -2,6 +2,7 @@
 //! (kubeconfigs, passwd, node password).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,6 +11,7 @@ use serde_json::json;
 use crate::address_families::url_host;
 use crate::cli::Settings;
 use crate::host;
+use crate::http_client::Endpoint;
 use crate::layout::{self, FileError, Layout};
 use crate::pki::{Ca, Leaf, PkiError, load_or_create_key};
 use crate::token::{TokenError, random_hex};
@@ -46,7 +48,7 @@ const CLIENTS: &[(&str, &str, Option<&str>, &str)] = &[
 
 /// Files that an agent has received from a server. Servers have them, too, for their own agent.
 pub(crate) const AGENT_FILES: &[&str] =
-    &["client-kubelet.crt", "client-kubelet.key", "serving-kubelet.crt", "serving-kubelet.key"];
+    &["client-kube-proxy.crt", "client-kube-proxy.key", "client-kubelet.crt", "client-kubelet.key", "serving-kubelet.crt", "serving-kubelet.key"];
 
 /// Every certificate in `tls` that an authority signed, with its key.
 pub(crate) fn signed() -> Vec<(String, String)> {
@@ -73,7 +75,8 @@ pub(crate) fn ensure(settings: &Settings, reissue_all: bool) -> Result<Authoriti
         let (crt, key) = pair(file);
         client.ensure(&crt, &key, &Leaf { cn, org: *org, sans: &[], server: false, client: true })?;
         if !kubeconfig.is_empty() {
-            let text = file_kubeconfig(layout, settings, file);
+            let server = Endpoint::of(settings.bind.unwrap_or(settings.loopback), settings.https_port);
+            let text = self::kubeconfig(&server, &layout.tls("server-ca.crt"), &layout.tls(file));
             layout::write(&layout.cred(kubeconfig), 0o644, text.as_bytes())?;
         }
     }
@@ -169,7 +172,7 @@ pub(crate) fn kubelet_pair(
 }
 
 /// Splits what [`kubelet_pair`] returned into certificates and key.
-pub(crate) fn split_pair(pem: &str) -> (&str, &str) {
+fn split_pair(pem: &str) -> (&str, &str) {
     const END: &str = "-----END CERTIFICATE-----\n";
     pem.split_at(pem.rfind(END).map_or(0, |at| at + END.len()))
 }
@@ -197,18 +200,39 @@ fn is_dns_name(name: &str) -> bool {
         })
 }
 
-/// A kubeconfig that refers to its certificates by path, like those below `server/cred`.
-fn file_kubeconfig(layout: &Layout, settings: &Settings, client: &str) -> String {
+/// A kubeconfig that refers to its certificates by path, like those below `server/cred`. `client` is the path of the
+/// client's certificate and key, without the suffix.
+pub(crate) fn kubeconfig(server: &Endpoint, authority: &Path, client: &Path) -> String {
     format!(
-        "apiVersion: v1\nclusters:\n- cluster:\n    server: https://{host}:{port}\n    certificate-authority: {ca}\n  name: local\n\
+        "apiVersion: v1\nclusters:\n- cluster:\n    server: https://{server}\n    certificate-authority: {authority}\n  name: local\n\
          contexts:\n- context:\n    cluster: local\n    namespace: default\n    user: user\n  name: Default\n\
-         current-context: Default\nkind: Config\npreferences: {{}}\nusers:\n- name: user\n  user:\n    client-certificate: {crt}\n    client-key: {key}\n",
-        host = url_host(settings.bind.unwrap_or(settings.loopback)),
-        port = settings.https_port,
-        ca = layout.tls("server-ca.crt").display(),
-        crt = layout.tls(&format!("{client}.crt")).display(),
-        key = layout.tls(&format!("{client}.key")).display(),
+         current-context: Default\nkind: Config\npreferences: {{}}\nusers:\n- name: user\n  user:\n    client-certificate: {client}.crt\n    client-key: {client}.key\n",
+        authority = authority.display(),
+        client = client.display(),
     )
+}
+
+/// The certificate and key of kube-proxy, as PEM. All nodes use the same.
+pub(crate) fn kube_proxy_pair(layout: &Layout) -> Result<String, FileError> {
+    Ok(layout::read(&layout.tls("client-kube-proxy.crt"))? + &layout::read(&layout.tls("client-kube-proxy.key"))?)
+}
+
+/// Stores a certificate and its key, given as one PEM text, as `agent/NAME.crt` and `agent/NAME.key`.
+pub(crate) fn store_agent_pair(layout: &Layout, name: &str, pem: &str) -> Result<(), FileError> {
+    let (crt, key) = split_pair(pem);
+    layout::write(&layout.agent(&format!("{name}.crt")), 0o644, crt.as_bytes())?;
+    layout::write(&layout.agent(&format!("{name}.key")), 0o600, key.as_bytes())
+}
+
+/// Gives a server's own node the certificates that an agent fetches from a server.
+pub(crate) fn issue_to_own_node(settings: &Settings, authorities: &Authorities) -> Result<(), CertsError> {
+    let (layout, name) = (&settings.layout, &settings.node_name);
+    let ips: Vec<String> = settings.node_ips.iter().map(ToString::to_string).collect();
+    store_agent_pair(layout, "serving-kubelet", &kubelet_pair(layout, &authorities.server, true, name, &ips)?)?;
+    store_agent_pair(layout, "client-kubelet", &kubelet_pair(layout, &authorities.client, false, name, &ips)?)?;
+    store_agent_pair(layout, "client-kube-proxy", &kube_proxy_pair(layout)?)?;
+    layout::write(&layout.agent("server-ca.crt"), 0o644, authorities.server.pem.as_bytes())?;
+    Ok(layout::write(&layout.agent("client-ca.crt"), 0o644, authorities.client.pem.as_bytes())?)
 }
 
 /// `/etc/rancher/k3s/k3s.yaml`: the administrator's kubeconfig, everything embedded.

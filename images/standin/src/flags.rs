@@ -104,15 +104,19 @@ pub(crate) enum FlagError {
 }
 
 /// Flags as given: scalars keep the last value, lists all of them (comma lists split).
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Values(BTreeMap<&'static str, Vec<String>>);
 
 impl Values {
     pub(crate) fn last(&self, name: &str) -> Option<&str> {
         self.0.get(name).and_then(|v| v.last()).map(String::as_str)
     }
+    /// The values as they were given, with their commas.
+    pub(crate) fn all(&self, name: &str) -> &[String] {
+        self.0.get(name).map(Vec::as_slice).unwrap_or_default()
+    }
     pub(crate) fn list(&self, name: &str) -> Vec<String> {
-        let given = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
+        let given = self.all(name);
         given.iter().flat_map(|v| v.split(',')).map(str::trim).filter(|v| !v.is_empty()).map(str::to_owned).collect()
     }
     pub(crate) fn is_set(&self, name: &str) -> bool {

@@ -126,7 +126,7 @@ pub(crate) struct Client {
     tls: Option<Arc<ClientConfig>>,
     headers: Vec<(HeaderName, HeaderValue)>,
     content_type: &'static str,
-    idle: Mutex<VecDeque<Sender>>,
+    idle: Arc<Mutex<VecDeque<Sender>>>,
 }
 
 impl std::fmt::Debug for Client {
@@ -154,7 +154,7 @@ impl Client {
             tls: None,
             headers: Vec::new(),
             content_type: "application/json",
-            idle: Mutex::new(VecDeque::new()),
+            idle: Arc::default(),
         }
     }
 
@@ -213,7 +213,7 @@ impl Client {
     }
 
     async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<Answer, NetError> {
-        let (response, sender) = self.send(&method, path, &body).await?;
+        let (response, sender) = self.send(self.build(&method, path, &body)?).await?;
         let status = response.status();
         let body = Limited::new(response.into_body(), MAX_BODY_BYTES)
             .collect()
@@ -223,10 +223,7 @@ impl Client {
                 Err(_) => NetError::TooLarge,
             })?
             .to_bytes();
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
-        if !sender.is_closed() && idle.len() < MAX_IDLE {
-            idle.push_back(sender);
-        }
+        keep(&self.idle, sender);
         Ok(Answer { status, body })
     }
 
@@ -244,7 +241,19 @@ impl Client {
         Ok((response, sender))
     }
 
-    async fn send(&self, method: &Method, path: &str, body: &Bytes) -> Result<(Response<Incoming>, Sender), NetError> {
+    /// Sends another client's request as it is, for a streamed response. The connection is reused once that has ended.
+    pub(crate) async fn forward(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, NetError> {
+        let (response, mut sender) = self.send(request).await?;
+        let idle = Arc::clone(&self.idle);
+        tokio::spawn(async move {
+            if sender.ready().await.is_ok() {
+                keep(&idle, sender);
+            }
+        });
+        Ok(response)
+    }
+
+    async fn send(&self, request: Request<Full<Bytes>>) -> Result<(Response<Incoming>, Sender), NetError> {
         // The server may have closed a kept connection. The request is then repeated on another
         // one, but only if it was not sent or if it is a GET.
         for _ in 0..=MAX_IDLE {
@@ -253,14 +262,14 @@ impl Client {
             if sender.is_closed() || sender.ready().await.is_err() {
                 continue;
             }
-            match sender.send_request(self.build(method, path, body)?).await {
+            match sender.send_request(request.clone()).await {
                 Ok(response) => return Ok((response, sender)),
-                Err(e) if e.is_canceled() || (method == Method::GET && e.is_incomplete_message()) => {}
+                Err(e) if e.is_canceled() || (request.method() == Method::GET && e.is_incomplete_message()) => {}
                 Err(e) => return Err(self.hyper_error(&e)),
             }
         }
         let mut sender = self.connect().await?;
-        let response = sender.send_request(self.build(method, path, body)?).await.map_err(|e| self.hyper_error(&e))?;
+        let response = sender.send_request(request).await.map_err(|e| self.hyper_error(&e))?;
         Ok((response, sender))
     }
 
@@ -313,7 +322,7 @@ impl Client {
         let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|e| self.hyper_error(&e))?;
         tokio::spawn(async move {
             // The request that waits for an answer gets the error.
-            let _ = connection.await;
+            let _ = connection.with_upgrades().await;
         });
         Ok(sender)
     }
@@ -327,6 +336,14 @@ impl Client {
             (Some(io), Ok(addr)) => tls_error(addr, io),
             _ => NetError::Tls(error.to_string()),
         }
+    }
+}
+
+/// Keeps a connection for a later request.
+fn keep(idle: &Mutex<VecDeque<Sender>>, sender: Sender) {
+    let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+    if !sender.is_closed() && idle.len() < MAX_IDLE {
+        idle.push_back(sender);
     }
 }
 

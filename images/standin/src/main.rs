@@ -1,9 +1,11 @@
 //! A stand-in for k3s in guests that have no k3s binary. It does what real k3s does while a cluster
-//! forms, on real etcd, but runs no containers. Paths, ports, token, statuses and log lines are those
+//! forms, on real etcd. Paths, ports, token, statuses and log lines are those
 //! measured on k3s 1.21, so code that watches a cluster form need not know which of the two it sees.
 //!
 //! Flow: `cli` → (`server` | `agent` | `kubectl`). `server`: bootstrap data and certificates on
 //! disk → etcd child → datastore check → API on 6443 → `kubelet` and `leader_election` loops.
+//!
+//! Its own API and kubelet run no containers. If the guest has Kubernetes's programs, `upstream` starts those instead.
 
 mod address_families;
 mod agent;
@@ -41,6 +43,7 @@ mod snapshots;
 mod timing;
 mod tls;
 mod token;
+mod upstream;
 mod version;
 mod x509;
 mod yaml;
@@ -64,6 +67,9 @@ fn main() -> ExitCode {
         return ExitCode::from(Exit::Fatal(error.to_string()).report());
     }
     let args: Vec<String> = std::env::args_os().skip(1).map(|a| a.to_string_lossy().into_owned()).collect();
+    if let Some(error) = upstream::exec_tool(&args) {
+        return ExitCode::from(Exit::Fatal(error.to_string()).report());
+    }
     let command = match cli::parse(&args) {
         Ok(command) => command,
         Err(error) => {

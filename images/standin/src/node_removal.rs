@@ -19,8 +19,8 @@ const FINALIZERS: [&str; 2] = ["wrangler.cattle.io/managed-etcd-controller", "wr
 /// Annotation that asks for a server to leave etcd while its node stays.
 const REMOVE: &str = "etcd.k3s.cattle.io/remove";
 const REMOVED: &str = "etcd.k3s.cattle.io/removed-node-name";
-const NAME: &str = "etcd.k3s.cattle.io/node-name";
-const ADDRESS: &str = "etcd.k3s.cattle.io/node-address";
+pub(crate) const NAME: &str = "etcd.k3s.cattle.io/node-name";
+pub(crate) const ADDRESS: &str = "etcd.k3s.cattle.io/node-address";
 
 /// Sets the finalizers of a new node.
 pub(crate) fn add_finalizers(node: &mut Value) {
@@ -63,7 +63,7 @@ pub(crate) async fn leave(etcd: &EtcdClient, node: &mut Value) -> Result<bool, A
 }
 
 /// Removes the etcd member of a node's server, if it has one.
-async fn remove_member(etcd: &EtcdClient, node: &Value) -> Result<(), ApiError> {
+pub(crate) async fn remove_member(etcd: &EtcdClient, node: &Value) -> Result<(), ApiError> {
     let annotations = &node["metadata"]["annotations"];
     let (Some(name), Some(address)) = (annotations[NAME].as_str(), annotations[ADDRESS].as_str()) else {
         return Ok(());

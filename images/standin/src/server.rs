@@ -19,13 +19,15 @@ use crate::exit::{Exit, Stop};
 use crate::http_client::Endpoint;
 use crate::kubelet::{Kubelet, NodeApi};
 use crate::layout::{self, FileError, Layout};
-use crate::leader_election::{self, Component};
+use crate::leader_election;
 use crate::node_controller::NodeController;
 use crate::objects::controllers::{self, ObjectController};
 use crate::objects::error::ApiError;
 use crate::server_trust::{self, Access, AccessError};
 use crate::tls::{self, TlsError};
 use crate::token::{self, Token, TokenError};
+use crate::upstream::proxy::Proxy;
+use crate::upstream::{self, UpstreamError};
 use crate::version::version_line;
 use crate::{cluster_reset, host, logfmt, sd_notify};
 
@@ -61,6 +63,8 @@ pub(crate) enum ServerError {
     Etcd(#[from] EtcdStartError),
     #[error("storing the first objects: {0}")]
     Objects(#[from] ApiError),
+    #[error(transparent)]
+    Upstream(#[from] UpstreamError),
 }
 
 impl From<server_trust::GetError> for ServerError {
@@ -184,7 +188,7 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
         }
     };
     let etcd = EtcdClient::new(Endpoint::of(settings.loopback, 2379), etcd_tls(layout)?);
-    Ok(Prepared { app: app(settings, authorities, password, etcd), etcd_name: Some(etcd_name), initial, joined })
+    Ok(Prepared { app: app(settings, authorities, password, etcd)?, etcd_name: Some(etcd_name), initial, joined })
 }
 
 /// Prepares a server that uses the etcd of the servers that it joins.
@@ -200,7 +204,7 @@ async fn prepare_without_etcd(settings: &Arc<Settings>) -> Result<Prepared, Serv
     credentials::write_secrets(layout, &password, false)?;
     credentials::serving(settings, &authorities)?;
     let etcd = remote::open(&access.client, etcd_tls(layout)?).await?;
-    Ok(Prepared { app: app(settings, authorities, password, etcd), etcd_name: None, initial: None, joined: None })
+    Ok(Prepared { app: app(settings, authorities, password, etcd)?, etcd_name: None, initial: None, joined: None })
 }
 
 /// Prepares a server whose datastore is outside of the cluster. The first server stores its authorities there, and the
@@ -218,7 +222,7 @@ async fn prepare_external(settings: &Arc<Settings>, endpoint: &Endpoint) -> Resu
     let authorities = credentials::ensure(settings, ca_replaced)?;
     credentials::write_secrets(layout, &password, false)?;
     credentials::serving(settings, &authorities)?;
-    Ok(Prepared { app: app(settings, authorities, password, etcd), etcd_name: None, initial: None, joined: None })
+    Ok(Prepared { app: app(settings, authorities, password, etcd)?, etcd_name: None, initial: None, joined: None })
 }
 
 /// The name of this server's etcd member, `NODE-<8 hex>`, kept in `db/etcd/name`.
@@ -238,9 +242,15 @@ pub(crate) fn etcd_tls(layout: &Layout) -> Result<Arc<rustls::ClientConfig>, Tls
     tls::client(layout::read(&layout.tls("etcd/server-ca.crt"))?.as_bytes(), Some(identity))
 }
 
-fn app(settings: &Arc<Settings>, authorities: Authorities, password: String, etcd: EtcdClient) -> Arc<App> {
+fn app(
+    settings: &Arc<Settings>,
+    authorities: Authorities,
+    password: String,
+    etcd: EtcdClient,
+) -> Result<Arc<App>, ServerError> {
+    let proxy = settings.upstream.as_ref().map(|_| Proxy::new(settings)).transpose()?;
     let (settings, up) = (Arc::clone(settings), AtomicBool::new(false));
-    Arc::new(App { settings, authorities, password, etcd: Arc::new(etcd), up })
+    Ok(Arc::new(App { settings, authorities, password, etcd: Arc::new(etcd), up, proxy }))
 }
 
 /// Completes when the server's embedded etcd exits, if it has one.
@@ -253,52 +263,40 @@ async fn etcd_exited(etcd: &mut Option<EtcdProcess>) -> String {
 
 /// Everything after etcd's start. Its future may be dropped at any time.
 async fn serve(settings: &Arc<Settings>, prepared: Prepared, etcd: &mut Option<EtcdProcess>) -> Exit {
-    match bring_up(settings, prepared, etcd).await {
-        Ok(Up { leader, registered }) => {
-            let notify_ready = async {
-                if registered.await.is_ok() {
-                    logfmt::info("k3s is up and running");
-                    sd_notify::notify("READY=1");
-                }
-                std::future::pending::<()>().await;
-            };
-            tokio::select! {
-                lost = leader => match lost {
-                    Ok(component) => Exit::ElectionLost(component),
-                    Err(error) => Exit::Fatal(format!("controllers exited: {error}")),
-                },
-                status = etcd_exited(etcd) => Exit::Fatal(format!("etcd exited: {status}")),
-                () = notify_ready => Exit::Clean,
-            }
-        }
-        Err(ServerError::Bootstrap(error @ BootstrapError::DifferentToken)) => Exit::Panic(error.to_string()),
-        Err(error) => Exit::Fatal(format!("starting kubernetes: preparing server: {error}")),
-    }
-}
-
-struct Up {
-    leader: tokio::task::JoinHandle<Component>,
-    registered: oneshot::Receiver<()>,
-}
-
-async fn bring_up(
-    settings: &Arc<Settings>,
-    prepared: Prepared,
-    etcd: &mut Option<EtcdProcess>,
-) -> Result<Up, ServerError> {
     let Prepared { app, etcd_name, joined, .. } = prepared;
-    let layout = &settings.layout;
+    let ended = async {
+        bring_up(&app, joined, etcd).await?;
+        let etcd_name = etcd_name.filter(|_| !settings.layout.sqlite().exists());
+        tokio::select! {
+            exit = run_kubernetes(&app, etcd_name) => exit,
+            status = etcd_exited(etcd) => Ok(Exit::Fatal(format!("etcd exited: {status}"))),
+        }
+    };
+    ended.await.unwrap_or_else(|error| match error {
+        ServerError::Bootstrap(error @ BootstrapError::DifferentToken) => Exit::Panic(error.to_string()),
+        error => Exit::Fatal(format!("starting kubernetes: preparing server: {error}")),
+    })
+}
+
+/// Opens the server's ports, waits for the datastore, and writes the token and the kubeconfig.
+async fn bring_up(
+    app: &Arc<App>,
+    joined: Option<Access>,
+    etcd: &mut Option<EtcdProcess>,
+) -> Result<(), ServerError> {
+    let (settings, layout) = (&app.settings, &app.settings.layout);
     let (port, join_port) = (settings.https_port, settings.supervisor_port);
     let listener = api::listen(settings.bind, join_port).await;
     let listener = listener.map_err(|source| ServerError::Listen { port: join_port, source })?;
     let identity = tls::identity(&layout.tls("serving-kube-apiserver.crt"), &layout.tls("serving-kube-apiserver.key"))?;
     let server_tls = tls::server(identity, Some(app.authorities.client.pem.as_bytes()))?;
-    tokio::spawn(api::serve(listener, Arc::clone(&server_tls), Arc::clone(&app), Paths::All));
-    if let Some(address) = settings.own_api.filter(|_| settings.control_plane) {
+    tokio::spawn(api::serve(listener, Arc::clone(&server_tls), Arc::clone(app), Paths::All));
+    let is_taken = |port| app.proxy.is_some() && port == upstream::API_PORT;
+    if let Some(address) = settings.own_api.filter(|address| settings.control_plane && !is_taken(address.port())) {
         let port = address.port();
         let listener = api::listen(Some(address.ip()), port).await;
         let listener = listener.map_err(|source| ServerError::Listen { port, source })?;
-        tokio::spawn(api::serve(listener, server_tls, Arc::clone(&app), Paths::ApiOnly));
+        tokio::spawn(api::serve(listener, server_tls, Arc::clone(app), Paths::ApiOnly));
     }
 
     if let Some(etcd) = etcd {
@@ -307,17 +305,19 @@ async fn bring_up(
     if !settings.etcd {
         tokio::spawn(remote::follow_members(Arc::clone(&app.etcd)));
     }
-    save_bootstrap(settings, &app, joined).await?;
-    // The API's own service has the first family only.
-    let service_ip = settings.service_cidrs.first().map(|services| services.address(1).to_string());
-    create_initial_objects(&app.etcd, service_ip, port).await?;
+    save_bootstrap(settings, app, joined).await?;
+    if settings.upstream.is_none() {
+        // The API's own service has the first family only.
+        let service_ip = settings.service_cidrs.first().map(|services| services.address(1).to_string());
+        create_initial_objects(&app.etcd, service_ip, port).await?;
+    }
     clean_up_after_reset(settings, &app.etcd).await?;
 
     let token = format!("{}\n", token::format(app.authorities.server.pem.as_bytes(), "server", &app.password));
     layout::write(&layout.server("token"), 0o600, token.as_bytes())?;
     layout::symlink(&layout.server("token"), &layout.server("node-token"))?;
     credentials::write_admin_kubeconfig(settings)?;
-    if settings.control_plane {
+    if settings.control_plane && settings.upstream.is_none() {
         logfmt::info(format!(
             "Running kube-apiserver --advertise-address={} --anonymous-auth=false --etcd-servers=https://{}:2379 --secure-port={port}",
             settings.advertise,
@@ -332,35 +332,43 @@ async fn bring_up(
     ));
     logfmt::info(format!("Wrote kubeconfig {}", settings.kubeconfig.display()));
     logfmt::info(format!("Run: k3s kubectl --kubeconfig {}", settings.kubeconfig.display()));
+    Ok(credentials::issue_to_own_node(settings, &app.authorities)?)
+}
 
-    kubelet_port(settings, &app).await?;
-    let identity = format!("{}_{}", settings.node_name, token::random_hex(16)?);
-    let leader = tokio::spawn({
-        let (etcd, settings) = (Arc::clone(&app.etcd), Arc::clone(settings));
-        let objects = ObjectController::new(Arc::clone(&etcd), app.authorities.server.pem.clone());
-        async move {
-            if !settings.control_plane {
-                return std::future::pending().await;
-            }
-            let (cidrs, grace) = (settings.cluster_cidrs.clone(), settings.timing.node_grace);
-            let controllers = NodeController::new(Arc::clone(&etcd), cidrs, grace).run(objects);
-            leader_election::run(&etcd, &identity, &settings.timing, controllers, settings.cloud_controller).await
-        }
-    });
-    let (registered_sender, registered) = oneshot::channel();
-    let etcd_name = etcd_name.filter(|_| !layout.sqlite().exists());
-    let api = NodeApi::Local(Arc::clone(&app.etcd));
-    let kubelet = Kubelet::new(Arc::clone(settings), settings.control_plane, etcd_name, api);
-    let (settings, etcd) = (Arc::clone(settings), Arc::clone(&app.etcd));
+/// Runs the controllers and this server's node until one of them fails: upstream's programs if the guest has them,
+/// otherwise the stand-in's own.
+async fn run_kubernetes(app: &Arc<App>, etcd_name: Option<String>) -> Result<Exit, ServerError> {
+    let (settings, etcd) = (&app.settings, &app.etcd);
     let node_password = credentials::node_password(&settings.layout)?;
-    tokio::spawn(async move {
+    if let Some(upstream) = &settings.upstream {
+        authenticate_node(etcd, &settings.node_name, &node_password).await;
+        return Ok(Exit::Fatal(upstream.run_server(app, etcd_name, announce_up).await.to_string()));
+    }
+    start_kubelet_port(settings).await?;
+    let identity = format!("{}_{}", settings.node_name, token::random_hex(16)?);
+    let objects = ObjectController::new(Arc::clone(etcd), app.authorities.server.pem.clone());
+    let (cidrs, grace) = (settings.cluster_cidrs.clone(), settings.timing.node_grace);
+    let controllers = NodeController::new(Arc::clone(etcd), cidrs, grace).run(objects);
+    let leader = leader_election::run(etcd, &identity, &settings.timing, controllers, settings.cloud_controller);
+
+    let (registered_sender, registered) = oneshot::channel();
+    let kubelet = Kubelet::new(Arc::clone(settings), settings.control_plane, etcd_name, NodeApi::Local(Arc::clone(etcd)));
+    let node = async {
         if !settings.keep_host {
             host::prepare(settings.has_ipv6()).await;
         }
-        authenticate_node(&etcd, &settings.node_name, &node_password).await;
-        kubelet.run(registered_sender).await;
-    });
-    Ok(Up { leader, registered })
+        authenticate_node(etcd, &settings.node_name, &node_password).await;
+        tokio::join!(kubelet.run(registered_sender), async { registered.await.map(|()| announce_up()) })
+    };
+    tokio::select! {
+        lost = leader, if settings.control_plane => Ok(Exit::ElectionLost(lost)),
+        _ = node => Ok(Exit::Fatal("kubelet exited".to_owned())),
+    }
+}
+
+fn announce_up() {
+    logfmt::info("k3s is up and running");
+    sd_notify::notify("READY=1");
 }
 
 pub(crate) async fn wait_for_etcd(etcd: &mut EtcdProcess) -> Result<(), ServerError> {
@@ -427,21 +435,11 @@ async fn create_initial_objects(etcd: &EtcdClient, service_ip: Option<String>, p
     Ok(controllers::create_initial_objects(etcd, service_ip, port).await?)
 }
 
-/// Serves a server's kubelet port, with a certificate of the cluster.
-async fn kubelet_port(settings: &Settings, app: &App) -> Result<(), ServerError> {
+/// Serves a kubelet's port 10250 with the node's certificate from `agent/`.
+pub(crate) async fn start_kubelet_port(settings: &Settings) -> Result<(), ServerError> {
     let layout = &settings.layout;
-    let ips: Vec<String> = settings.node_ips.iter().map(ToString::to_string).collect();
-    let pem = credentials::kubelet_pair(layout, &app.authorities.server, true, &settings.node_name, &ips)?;
-    start_kubelet_port(settings, &pem).await
-}
-
-/// Serves a kubelet's port 10250 with the certificate and key in `pem`, and keeps them in `agent/`.
-pub(crate) async fn start_kubelet_port(settings: &Settings, pem: &str) -> Result<(), ServerError> {
-    let layout = &settings.layout;
-    let (crt, key) = credentials::split_pair(pem);
-    layout::write(&layout.agent("serving-kubelet.crt"), 0o644, crt.as_bytes())?;
-    layout::write(&layout.agent("serving-kubelet.key"), 0o600, key.as_bytes())?;
-    let tls = tls::server(tls::identity_pem(crt.as_bytes(), key.as_bytes())?, None)?;
+    let identity = tls::identity(&layout.agent("serving-kubelet.crt"), &layout.agent("serving-kubelet.key"))?;
+    let tls = tls::server(identity, None)?;
     let port = 10250;
     let is_test = settings.loopback != address_families::loopback(&settings.service_cidrs);
     let bind = settings.bind.or(is_test.then_some(settings.node_ip));

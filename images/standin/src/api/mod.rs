@@ -5,7 +5,7 @@ mod discovery;
 mod health;
 mod kube;
 mod request;
-mod respond;
+pub(crate) mod respond;
 pub(crate) mod scale;
 mod selector;
 mod supervisor;
@@ -32,6 +32,7 @@ use crate::credentials::Authorities;
 use crate::etcd::client::EtcdClient;
 use crate::logfmt;
 use crate::objects::error::ApiError;
+use crate::upstream::proxy::Proxy;
 use crate::x509;
 
 pub(crate) use respond::Body;
@@ -50,6 +51,8 @@ pub(crate) struct App {
     pub(crate) etcd: Arc<EtcdClient>,
     /// Whether the datastore is up. Until then, every request is answered with `starting`.
     pub(crate) up: AtomicBool,
+    /// The way to a real kube-apiserver, which then replaces the stand-in's own object API.
+    pub(crate) proxy: Option<Proxy>,
 }
 
 /// Listens on `bind`, or on all addresses (IPv6 sockets also accept IPv4).
@@ -132,6 +135,7 @@ where
                 .timer(TokioTimer::new())
                 .header_read_timeout(IDLE_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), service)
+                .with_upgrades()
                 .await;
         });
     }
@@ -156,8 +160,12 @@ async fn route(
         "/cacerts" if get => return respond::text(200, &app.authorities.server.pem),
         _ => {}
     }
+    let is_for_supervisor = paths == Paths::All && (path.starts_with("/v1-k3s/") || path.starts_with("/db/"));
+    if let Some(proxy) = app.proxy.as_ref().filter(|_| !is_for_supervisor) {
+        return proxy.forward(Request::from_parts(parts, body), subject).await;
+    }
     let identity = auth::identify(app, &parts.headers, subject).await;
-    if paths == Paths::All && (path.starts_with("/v1-k3s/") || path.starts_with("/db/")) {
+    if is_for_supervisor {
         return supervisor::route(app, &identity, &path, &parts.headers).await;
     }
     if !app.settings.control_plane {

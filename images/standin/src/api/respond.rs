@@ -1,10 +1,9 @@
 //! Responses: bodies, JSON, Kubernetes' Status objects.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use hyper::body::{Bytes, Frame};
+use hyper::body::{Bytes, Frame, Incoming};
 use hyper::header::CONTENT_TYPE;
 use hyper::{Response, StatusCode};
 use serde_json::Value;
@@ -12,20 +11,22 @@ use tokio::sync::mpsc;
 
 use crate::objects::error::ApiError;
 
-/// A response body: complete, or a stream of chunks.
+/// A response body: complete, a stream of chunks, or another server's.
 pub(crate) enum Body {
     Whole(Option<Bytes>),
     Stream(mpsc::Receiver<Bytes>),
+    Forwarded(Incoming),
 }
 
 impl hyper::body::Body for Body {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = hyper::Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         match self.get_mut() {
             Self::Whole(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
             Self::Stream(receiver) => receiver.poll_recv(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
+            Self::Forwarded(body) => Pin::new(body).poll_frame(cx),
         }
     }
 
@@ -36,6 +37,7 @@ impl hyper::body::Body for Body {
                 hyper::body::SizeHint::with_exact(u64::try_from(len).unwrap_or(u64::MAX))
             }
             Self::Stream(_) => hyper::body::SizeHint::default(),
+            Self::Forwarded(body) => body.size_hint(),
         }
     }
 }
@@ -67,7 +69,7 @@ pub(super) fn stream(receiver: mpsc::Receiver<Bytes>) -> Response<Body> {
     build_response(200, "application/json", Body::Stream(receiver))
 }
 
-pub(super) fn refusal(error: &ApiError) -> Response<Body> {
+pub(crate) fn refusal(error: &ApiError) -> Response<Body> {
     json(error.code, &error.status())
 }
 

@@ -43,6 +43,10 @@ pub(super) async fn route(app: &App, identity: &Identity, path: &str, headers: &
         "/v1-k3s/config" => respond::json(200, &config(app)),
         "/v1-k3s/client-ca.crt" => respond::text(200, &app.authorities.client.pem),
         "/v1-k3s/server-ca.crt" => respond::text(200, &app.authorities.server.pem),
+        "/v1-k3s/client-kube-proxy.crt" => match credentials::kube_proxy_pair(&app.settings.layout) {
+            Ok(pem) => respond::text(200, &pem),
+            Err(error) => respond::text(500, &error.to_string()),
+        },
         "/v1-k3s/client-kubelet.crt" | "/v1-k3s/serving-kubelet.crt" => kubelet(app, path, headers).await,
         _ => respond::text(404, "404 page not found\n"),
     }
