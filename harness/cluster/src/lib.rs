@@ -30,7 +30,7 @@ mod manifest_tests;
 #[cfg(test)]
 mod testing;
 
-pub use api::{ClusterApi, ClusterError, Deleted, ExpectedNode, ObjectQuery, WatchNote, is_built_in};
+pub use api::{ClusterApi, ClusterError, Deleted, ExpectedNode, LogQuery, ObjectQuery, WatchNote, is_built_in};
 pub use etcd::{EtcdError, EtcdPeer, health};
 pub use guest_answers::etcd::{EtcdHealth, EtcdMember};
 pub use guest_answers::kinds::ResourceKind;

@@ -36,6 +36,13 @@ pub(crate) struct Access {
 }
 
 impl Access {
+    /// Credentials with these clients, for APIs that k3s has not started.
+    #[cfg(test)]
+    pub(crate) fn with_apis(admin: AdminIdentity, apis: impl Iterator<Item = ClusterApi>) -> Self {
+        let token = JoinToken::parse_any("unused").unwrap();
+        Self { token, admin, apis: Mutex::new(apis.map(|api| (api.node().to_owned(), api)).collect()) }
+    }
+
     /// The API client for a server. Callers share one client, which keeps its connection open: a new connection costs
     /// an emulated guest tens of milliseconds.
     ///

@@ -227,8 +227,10 @@ impl Context {
 
     /// Like [`Context::progress`], for any part of a run.
     pub(crate) fn part_progress(&self, part: &Part, message: impl Into<String>) {
+        // Redact before truncating: the redactor would not recognize a partial secret.
+        let message = self.record.redactor().clean(&message.into()).into_owned();
         let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = progress.note_message(part.clone(), &message.into(), tokio::time::Instant::now()) {
+        if let Some(line) = progress.note_message(part.clone(), &message, tokio::time::Instant::now()) {
             self.sink.progress(part.clone(), line);
         }
     }

@@ -15,6 +15,8 @@ use record::event::Part;
 const AGAIN: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(240));
 /// Maximum number of distinct messages tracked per phase. All further ones count as one.
 const DIFFERENT_MAX: usize = 64;
+/// How much of a step's message is shown. A timeout quotes all of the last one.
+const STEP_CHARS_MAX: usize = 160;
 
 /// The progress messages of phases. The same message is shown again after a pause only, with its count.
 #[derive(Debug, Default)]
@@ -49,8 +51,12 @@ impl RepeatedMessage {
 impl Progress {
     /// Counts a phase's message, and returns it if it should be shown now.
     pub(super) fn note_message(&mut self, place: Part, message: &str, now: Instant) -> Option<String> {
+        let shown = match message.char_indices().nth(STEP_CHARS_MAX) {
+            Some((end, _)) if place.step.is_some() => format!("{}…", &message[..end]),
+            _ => message.to_owned(),
+        };
         let seen = self.places.entry(place).or_default();
-        let mut same = without_measures(message);
+        let mut same = without_measures(&shown);
         if seen.messages.len() >= DIFFERENT_MAX && !seen.messages.contains_key(&same) {
             same = String::new();
         }
@@ -63,7 +69,7 @@ impl Progress {
         }
         repeated.due = now + repeated.pause;
         repeated.pause = (repeated.pause * 2).min(AGAIN.1);
-        Some(format!("{message}{}", repeated.count(now)))
+        Some(format!("{shown}{}", repeated.count(now)))
     }
 
     /// The last message of a phase, and how often it was repeated.
@@ -98,6 +104,14 @@ mod tests {
 
     fn place() -> Part {
         Part::of(Phase::Settle, Some("server-2"))
+    }
+
+    #[test]
+    fn a_long_message_of_a_step_is_shortened_but_kept_whole_for_the_failure() {
+        let (mut progress, now, long) = (Progress::default(), Instant::now(), "ä".repeat(400));
+        let step = Part { step: Some("1 wait".to_owned()), ..place() };
+        assert_eq!(progress.note_message(step.clone(), &long, now), Some("ä".repeat(160) + "…"));
+        assert_eq!(progress.last(&step, now), Some(long));
     }
 
     #[test]

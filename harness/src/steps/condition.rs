@@ -32,7 +32,7 @@ impl Check {
     pub(super) fn new(condition: &Condition) -> Result<Self, Failure> {
         let path = match condition {
             Condition::Field { path, .. } => Some(JsonPath::parse(&standard_path(path)).map_err(|error| {
-                let wrong = format!("`{{{path}}}` is no JSONPath");
+                let wrong = format!("`{{{path}}}` is not a valid JSONPath");
                 Failure::from_error(record::exit::Blame::Configuration, wrong, &error)
             })?),
             _ => None,
@@ -50,11 +50,11 @@ impl Check {
         if self.condition == Condition::Absent {
             let counts = |one: &&Value| self.uid.as_ref().is_none_or(|uid| one["metadata"]["uid"] == **uid);
             let left: Vec<String> = objects.filter(counts).take(NAMED_MAX).map(still_there).collect();
-            let reason = format!("still there: {}", left.join(", "));
+            let reason = format!("still present: {}", left.join(", "));
             return (!left.is_empty()).then_some(Unmet { object: None, reason });
         }
         if objects.len() == 0 {
-            return Some(Unmet { object: None, reason: "it is not there".to_owned() });
+            return Some(Unmet { object: None, reason: "not found".to_owned() });
         }
         let mut is_one_left = self.condition != Condition::Ready || !self.has_selector;
         for object in objects {
@@ -68,24 +68,26 @@ impl Check {
         (!is_one_left).then(all_completed)
     }
 
-    /// Describes the first failed Job, if the condition is `Complete`. Kubernetes does not retry a failed Job.
-    pub(super) fn failed_job<'a>(&self, mut jobs: impl Iterator<Item = &'a Value>) -> Option<String> {
-        if self.condition != (Condition::Status { kind: "Complete".to_owned(), value: "True".to_owned() }) {
+    /// Returns the first failed Job with its reason, if the condition is `Complete`. Kubernetes does not retry a failed
+    /// Job.
+    pub(super) fn failed_job<'a>(&self, mut jobs: impl Iterator<Item = &'a Value>) -> Option<(&'a Value, String)> {
+        if !self.awaits("Complete") {
             return None;
         }
         jobs.find_map(|job| {
             let failed = condition(job, "Failed").filter(|failed| failed["status"] == "True")?;
-            Some(format!("{} has failed: {}", name(job), reason_and_message(failed)))
+            Some((job, format!("job {} failed: {}", name(job), reason_and_message(failed))))
         })
+    }
+
+    /// Whether the step waits for this status condition to be true. Like kubectl, ignores case.
+    fn awaits(&self, wanted: &str) -> bool {
+        matches!(&self.condition, Condition::Status { kind, value } if kind.eq_ignore_ascii_case(wanted) && value == "True")
     }
 
     /// Whether the condition is about pod readiness.
     fn is_about_pod_readiness(&self) -> bool {
-        match &self.condition {
-            Condition::Ready => true,
-            Condition::Status { kind, value } => kind == "Available" && value == "True",
-            _ => false,
-        }
+        self.condition == Condition::Ready || self.awaits("Available")
     }
 
     fn unmet_reason(&self, object: &Value) -> Option<String> {
@@ -122,7 +124,7 @@ fn still_there(object: &Value) -> String {
         one["status"] == "True" && one["type"].as_str().is_some_and(|kind| kind.starts_with("Namespace"))
     });
     let messages = about_content.filter_map(|one| one["message"].as_str()).map(str::to_owned);
-    let why: Vec<String> = finalizers.map(|one| format!("it has the finalizer {one}")).chain(messages).collect();
+    let why: Vec<String> = finalizers.map(|one| format!("waiting for finalizer {one}")).chain(messages).collect();
     if why.is_empty() { name(object).to_owned() } else { format!("{} ({})", name(object), why.join("; ")) }
 }
 
@@ -136,7 +138,7 @@ fn has_completed(object: &Value) -> bool {
 fn outdated(object: &Value, condition: &Value) -> Option<String> {
     let generation = |value: &Value| value["observedGeneration"].as_u64();
     let seen = generation(condition).or_else(|| generation(&object["status"]))?;
-    (seen < object["metadata"]["generation"].as_u64()?).then(|| "its status is from before its last change".to_owned())
+    (seen < object["metadata"]["generation"].as_u64()?).then(|| "its status is out of date".to_owned())
 }
 
 /// Finds the condition of this type, ignoring case like kubectl.
@@ -149,7 +151,7 @@ fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
 
 /// Explains, with the API's reason and message, why a status condition does not have this value. `None` if it does.
 fn status_mismatch(object: &Value, kind: &str, wanted: &str) -> Option<String> {
-    let Some(found) = condition(object, kind) else { return Some(format!("it has no condition {kind} yet")) };
+    let Some(found) = condition(object, kind) else { return Some(format!("condition {kind} is not set yet")) };
     let value = found["status"].as_str().unwrap_or_default();
     if value != wanted {
         return Some(format!("{kind} is {value}: {}", reason_and_message(found)).trim_end_matches(": ").to_owned());
@@ -175,7 +177,7 @@ fn pending_rollout(object: &Value) -> Option<String> {
         }
         // A paused Deployment keeps its pods.
         return (old > 0 && spec["paused"] != true)
-            .then(|| format!("{} left from before its update", count_of(old, "pod")));
+            .then(|| format!("waiting for {} to terminate", count_of(old, "old pod")));
     }
     // With `OnDelete`, old pods stay until they are deleted manually.
     let strategy = &spec["updateStrategy"];
@@ -202,7 +204,7 @@ fn unready_pods(object: &Value) -> Option<String> {
     } else if spec["replicas"].is_u64() {
         (number(&spec["replicas"]), number(&status["readyReplicas"]))
     } else {
-        return Some("it has no condition Ready and no pods to be counted".to_owned());
+        return Some("it has no Ready condition and no replica count".to_owned());
     };
     let was_seen =
         status["observedGeneration"].is_u64() && status["observedGeneration"] == object["metadata"]["generation"];
@@ -211,10 +213,10 @@ fn unready_pods(object: &Value) -> Option<String> {
         // An object also has no pods before its controller has observed it.
         0 if !was_seen => Some("0 of 0 pods are ready".to_owned()),
         // Usually its selector is wrong, or a node is not labelled yet.
-        0 if is_daemon => Some("no node fits it".to_owned()),
+        0 if is_daemon => Some("no node matches it".to_owned()),
         0 => {
             let left = number(&status["replicas"]);
-            (left > 0).then(|| format!("{} left, and there are to be none", count_of(left, "pod")))
+            (left > 0).then(|| format!("expected no pods, found {left}"))
         }
     }
 }
@@ -227,7 +229,7 @@ fn field_mismatch(object: &Value, parsed: &JsonPath, path: &str, wanted: Option<
     let found = nodes.iter().map(|node| text(node.node()));
     let others: Vec<String> = found.filter(|value| wanted.is_some_and(|wanted| value != wanted)).collect();
     if nodes.is_empty() {
-        return Some(format!("it has no {path}"));
+        return Some(format!("{path} is not set"));
     }
     if !others.is_empty() {
         return Some(format!("{path} is {}", others.join(" ")));
@@ -279,22 +281,19 @@ mod tests {
         assert_eq!(unmet_reason(available(), &[deployment(1, "True")]), None);
         let described = "web: Available is False: MinimumReplicasUnavailable: no pods";
         assert_eq!(unmet_reason(available(), &[deployment(1, "False")]).unwrap(), described);
-        assert_eq!(
-            unmet_reason(available(), &[deployment(2, "True")]).unwrap(),
-            "web: its status is from before its last change"
-        );
-        assert_eq!(unmet_reason(available(), &[]).unwrap(), "it is not there");
+        assert_eq!(unmet_reason(available(), &[deployment(2, "True")]).unwrap(), "web: its status is out of date");
+        assert_eq!(unmet_reason(available(), &[]).unwrap(), "not found");
         assert_eq!(unmet_reason(Condition::Absent, &[]), None);
-        assert_eq!(unmet_reason(Condition::Absent, &[deployment(1, "True")]).unwrap(), "still there: web");
+        assert_eq!(unmet_reason(Condition::Absent, &[deployment(1, "True")]).unwrap(), "still present: web");
     }
 
     #[test]
     fn deletion_blockers_are_reported() {
         let left = |object: &Value| unmet_reason(Condition::Absent, std::slice::from_ref(object)).unwrap();
         let mut shop = json!({"metadata": {"name": "shop", "finalizers": ["example.org/keep"]}});
-        assert_eq!(left(&shop), "still there: shop", "nobody has deleted it");
+        assert_eq!(left(&shop), "still present: shop", "nobody has deleted it");
         shop["metadata"]["deletionTimestamp"] = json!("2026-12-01T00:00:00Z");
-        assert_eq!(left(&shop), "still there: shop (it has the finalizer example.org/keep)");
+        assert_eq!(left(&shop), "still present: shop (waiting for finalizer example.org/keep)");
         let condition =
             |kind: &str, status: &str| json!({"type": kind, "status": status, "message": format!("{kind}!")});
         let namespace = json!({
@@ -302,7 +301,7 @@ mod tests {
             "status": {"conditions": [condition("NamespaceDeletionContentFailure", "False"),
                 condition("NamespaceContentRemaining", "True"), condition("Ready", "True")]},
         });
-        assert_eq!(left(&namespace), "still there: shop (NamespaceContentRemaining!)");
+        assert_eq!(left(&namespace), "still present: shop (NamespaceContentRemaining!)");
     }
 
     #[test]
@@ -312,9 +311,9 @@ mod tests {
                 json!([{"type": "Failed", "status": failed, "reason": "DeadlineExceeded", "message": "too long"}]);
             let job = json!({"metadata": {"name": "migrate"}, "status": {"conditions": conditions}});
             let condition = Condition::Status { kind: awaited.to_owned(), value: "True".to_owned() };
-            Check::new(&condition).unwrap().failed_job(std::iter::once(&job))
+            Check::new(&condition).unwrap().failed_job(std::iter::once(&job)).map(|(_, why)| why)
         };
-        assert_eq!(described("Complete", "True").unwrap(), "migrate has failed: DeadlineExceeded: too long");
+        assert_eq!(described("complete", "True").unwrap(), "job migrate failed: DeadlineExceeded: too long");
         assert_eq!((described("Complete", "False"), described("Failed", "True")), (None, None));
     }
 
@@ -325,9 +324,9 @@ mod tests {
             let check = Check::is_gone(uid.map(str::to_owned));
             check.first_unmet([there].into_iter()).map(|unmet| unmet.reason)
         };
-        assert_eq!(left(Some("a-1"), &account("a-1")).unwrap(), "still there: default");
+        assert_eq!(left(Some("a-1"), &account("a-1")).unwrap(), "still present: default");
         assert_eq!(left(Some("a-1"), &account("b-2")), None);
-        assert_eq!(left(None, &account("b-2")).unwrap(), "still there: default");
+        assert_eq!(left(None, &account("b-2")).unwrap(), "still present: default");
     }
 
     #[test]
@@ -346,10 +345,7 @@ mod tests {
             field_is(r#".status.conditions[?(@.type=="Programmed")].status"#, Some("True")),
             field_is(r#".status.parents[*].conditions[?(@.type=="Programmed")].status"#, Some("True")),
         ] {
-            assert_eq!(
-                unmet_reason(condition.clone(), &[gateway(1)]).unwrap(),
-                "web: its status is from before its last change"
-            );
+            assert_eq!(unmet_reason(condition.clone(), &[gateway(1)]).unwrap(), "web: its status is out of date");
             assert_eq!(unmet_reason(condition, &[gateway(2)]), None);
         }
         let mut half_done = gateway(2);
@@ -376,7 +372,7 @@ mod tests {
             described(json!({"replicas": 0}), json!({"observedGeneration": seen, "replicas": left}))
         };
         assert_eq!(scaled(2, 0), None);
-        assert_eq!(scaled(2, 1).unwrap(), "db: 1 pod left, and there are to be none");
+        assert_eq!(scaled(2, 1).unwrap(), "db: expected no pods, found 1");
         assert_eq!(scaled(1, 0).unwrap(), "db: 0 of 0 pods are ready");
         assert_eq!(
             described(json!({"replicas": 0}), json!({"replicas": 0})).unwrap(),
@@ -385,7 +381,7 @@ mod tests {
         );
         let daemons =
             described(json!({}), json!({"observedGeneration": 2, "desiredNumberScheduled": 0, "numberReady": 0}));
-        assert_eq!(daemons.unwrap(), "db: no node fits it");
+        assert_eq!(daemons.unwrap(), "db: no node matches it");
     }
 
     #[test]
@@ -416,7 +412,7 @@ mod tests {
             ready(json!({"replicas": 1, "paused": paused, "strategy": {"type": "RollingUpdate"}}), status)
         };
         let old = json!({"replicas": 2, "updatedReplicas": 1, "availableReplicas": 1});
-        assert_eq!(deployment(old.clone(), false).unwrap(), "web: 1 pod left from before its update");
+        assert_eq!(deployment(old.clone(), false).unwrap(), "web: waiting for 1 old pod to terminate");
         assert_eq!(deployment(old, true), None);
         let new = |available: u64| json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": available});
         assert_eq!(deployment(new(0), false).unwrap(), "web: none of its pods is available");
@@ -432,7 +428,7 @@ mod tests {
             unmet_reason(field_is(".status.phase", Some("Failed")), pods).unwrap(),
             "web: .status.phase is Running"
         );
-        assert_eq!(unmet_reason(field_is(".status.podIP", None), pods).unwrap(), "web: it has no .status.podIP");
+        assert_eq!(unmet_reason(field_is(".status.podIP", None), pods).unwrap(), "web: .status.podIP is not set");
         assert_eq!(
             unmet_reason(field_is(r#".status.conditions[?(@.type=="Ready")].status"#, Some("True")), pods),
             None
@@ -471,6 +467,6 @@ mod tests {
         let described = |ready: &[bool]| unmet_reason(field_is(path, Some("true")), &[pod(ready)]);
         assert_eq!(described(&[true, true]), None);
         assert_eq!(described(&[false, true]).unwrap(), format!("web: {path} is false"));
-        assert_eq!(described(&[]).unwrap(), format!("web: it has no {path}"));
+        assert_eq!(described(&[]).unwrap(), format!("web: {path} is not set"));
     }
 }

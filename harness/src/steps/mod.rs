@@ -2,7 +2,7 @@
 //!
 //! | file | steps |
 //! |---|---|
-//! | `wait`, `condition`, `pods` | `wait`: conditions on objects or the cluster; why pods are not running |
+//! | `wait`, `condition`, `pods`, `pod_log` | `wait`: conditions on objects or the cluster; why pods are not running |
 //! | `script` | `run`: scripts on nodes |
 //! | `manifests` | `apply` and `delete` |
 //! | `host` | `host`: programs on the host, and their access to the cluster |
@@ -30,7 +30,10 @@ mod k3s;
 mod manifests;
 mod node;
 mod output;
+mod pod_log;
 mod pods;
+#[cfg(test)]
+mod real_api;
 mod refused_start;
 mod script;
 mod slow;

@@ -170,15 +170,22 @@ impl Output {
 
     /// Adds the program's last lines of output, if any.
     pub(super) fn with_last_lines(&self, failure: Failure) -> Failure {
-        // The last line usually gives the reason. It comes first, because summaries show one line per cause.
-        let quoted = |line: &String| self.redactor.clean(line).chars().take(LAST_LINE_CHARS).collect::<String>();
-        let lines: Vec<String> = self.last.iter().map(quoted).collect();
-        match lines.split_last() {
+        let lines: Vec<_> = self.last.iter().map(|line| self.redactor.clean(line)).collect();
+        match quote_last_lines(lines.iter().map(AsRef::as_ref)) {
+            Some(quote) => failure.because(quote),
             None => failure,
-            Some((last, [])) => failure.because(last.as_str()),
-            Some((last, before)) => failure.because(format!("{last}\nthe lines before that:\n{}", before.join("\n"))),
         }
     }
+}
+
+/// Quotes the last of these redacted lines as a cause of a failure. `None` if all are blank.
+pub(super) fn quote_last_lines<'a>(lines: impl DoubleEndedIterator<Item = &'a str>) -> Option<String> {
+    let newest_first = lines.rev().filter(|line| !line.trim().is_empty()).take(LAST_LINES);
+    let mut lines: Vec<String> = newest_first.map(|line| line.chars().take(LAST_LINE_CHARS).collect()).collect();
+    lines.reverse();
+    // The last line usually gives the reason. It comes first, because summaries show one line per cause.
+    let last = lines.pop()?;
+    Some(if lines.is_empty() { last } else { format!("{last}\nthe lines before that:\n{}", lines.join("\n")) })
 }
 
 #[cfg(test)]

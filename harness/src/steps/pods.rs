@@ -1,6 +1,7 @@
 //! Explains why an object's pods are not running. The object's status at best counts them; the reason is in the pods'
 //! status and in the API's events.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,44 +26,64 @@ pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery
     Some(ObjectQuery { kind, namespace, name: None, fields: None, selector })
 }
 
-/// A pod that is not running.
+/// A pod that is not running, or not ready.
 #[derive(Debug, Clone, PartialEq)]
-struct StuckPod {
-    namespace: String,
-    name: String,
-    uid: String,
+pub(super) struct StuckPod {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
     /// The node that it is scheduled on; empty if there is none yet.
-    node: String,
+    pub(super) node: String,
+    /// Why it is stuck, according to its status.
     reason: String,
+    /// The container that blocks it, if that is waiting to start.
+    pub(super) waiting: Option<Waiting>,
+    /// The container that blocks it, if that has run and exited.
+    pub(super) crash: Option<Crash>,
+    /// The newest warning event that is related to the reason, as `REASON: MESSAGE`.
+    pub(super) warning: Option<String>,
 }
 
-/// Watches the pods that `which` selects. Calls `on_change` with the reason why the first stuck pod is not running, or
-/// with `None`. Runs until dropped.
+/// A container that is waiting to start.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Waiting {
+    /// Its image, as the pod's spec names it.
+    pub(super) image: String,
+    /// The kubelet's reason: `ErrImagePull`.
+    pub(super) reason: String,
+}
+
+/// A run of a container that ended when it should not have.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Crash {
+    pub(super) container: String,
+    /// When the run started; empty if the status does not say.
+    pub(super) started_at: String,
+    /// Whether the container has been restarted since, or is waiting for that.
+    pub(super) is_previous: bool,
+}
+
+/// Watches the pods that `which` selects, and keeps the first stuck one in `stuck`. Runs until dropped.
 pub(super) async fn follow(
     api: &ClusterApi,
     which: watch::Receiver<Option<ObjectQuery>>,
-    on_change: impl Fn(Option<String>) + Sync,
+    stuck: &watch::Sender<Option<StuckPod>>,
 ) -> Infallible {
-    let (stuck_sender, stuck) = watch::channel(None);
+    let (by_status, to_explain) = watch::channel(None);
     let watch_pods = with_latest(which, async |pods: Option<ObjectQuery>| {
-        let Some(pods) = pods else {
-            stuck_sender.send_replace(None);
-            return;
-        };
+        let Some(pods) = pods else { return send_if_changed(&by_status, None) };
         let mut on_update = |pods: &Objects| {
-            let now = stuck_pod_or_previous(pods, stuck_sender.borrow().as_ref());
-            if *stuck_sender.borrow() != now {
-                stuck_sender.send_replace(now);
-            }
+            let now = stuck_pod_or_previous(pods, by_status.borrow().as_ref());
+            send_if_changed(&by_status, now);
             false
         };
         watch_on(api, &pods, &mut on_update).await;
     });
-    let watch_warnings = with_latest(stuck, async |pod: Option<StuckPod>| {
-        on_change(pod.as_ref().map(|pod| pod.summary_text(None)));
+    let watch_warnings = with_latest(to_explain, async |pod: Option<StuckPod>| {
+        send_if_changed(stuck, pod.clone());
         let Some(pod) = pod else { return };
         let mut on_update = |events: &Objects| {
-            on_change(Some(pod.summary_text(newest(events, &pod.uid))));
+            send_if_changed(stuck, Some(pod.with_warning(events)));
             false
         };
         watch_on(api, &pod.warnings(), &mut on_update).await;
@@ -70,6 +91,19 @@ pub(super) async fn follow(
     tokio::select! {
         never = watch_pods => never,
         never = watch_warnings => never,
+    }
+}
+
+/// Lists the pods once, and returns the first stuck one.
+pub(super) async fn find_stuck(api: &ClusterApi, pods: &ObjectQuery) -> Result<Option<StuckPod>, ClusterError> {
+    let Some(pod) = first_stuck_pod(&api.list_objects(pods).await?) else { return Ok(None) };
+    Ok(Some(pod.with_warning(&api.list_objects(&pod.warnings()).await?)))
+}
+
+/// Sends a value, unless it equals the current one.
+pub(super) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    if *sender.borrow() != value {
+        sender.send_replace(value);
     }
 }
 
@@ -94,12 +128,33 @@ async fn watch_on(api: &ClusterApi, query: &ObjectQuery, on_update: &mut (dyn Fn
 }
 
 impl StuckPod {
-    fn summary_text(&self, warning: Option<String>) -> String {
-        let Self { name, node, reason, .. } = self;
+    /// Names the pod, and says why it is stuck.
+    pub(super) fn summary_text(&self) -> String {
+        let Self { name, node, reason, warning, .. } = self;
         let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
-        let warning = warning.filter(|warning| !reason.contains(warning.as_str()));
+        let warning = warning.as_ref().filter(|warning| !reason.contains(warning.as_str()));
         let warning = warning.map_or_else(String::new, |warning| format!("; {warning}"));
         format!("pod {name}{place}: {reason}{warning}")
+    }
+
+    /// Adds the newest of these warnings that is related to the pod's reason.
+    fn with_warning(&self, warnings: &Objects) -> Self {
+        let newest = warnings.values().filter(|event| self.is_explained_by(event)).max_by_key(|event| time_of(event));
+        Self { warning: newest.map(reason_and_message), ..self.clone() }
+    }
+
+    /// Whether a warning may explain the pod's state. Warnings outlive the problems that they report.
+    fn is_explained_by(&self, event: &Value) -> bool {
+        let about = &event["involvedObject"];
+        if about["uid"].as_str().is_some_and(|uid| uid != self.uid) {
+            return false;
+        }
+        let Some(crash) = &self.crash else { return self.node.is_empty() || event["reason"] != "FailedScheduling" };
+        // A liveness probe or a hook may have ended the run. Back-off and failed readiness probes only follow from it.
+        text(&about["fieldPath"]).ends_with(&format!("{{{}}}", crash.container))
+            && time_of(event) >= crash.started_at.as_str()
+            && event["reason"] != "BackOff"
+            && !text(&event["message"]).starts_with("Readiness probe")
     }
 
     /// Selects the API's warnings about this pod, and about earlier ones with its name.
@@ -117,63 +172,103 @@ fn stuck_pod_or_previous(pods: &Objects, before: Option<&StuckPod>) -> Option<St
     first_stuck_pod(pods).or_else(|| before.filter(|_| all_terminating).cloned())
 }
 
-/// Returns the first stuck pod. Failed pods only count if there are no others; otherwise they have been replaced.
+/// Returns the first stuck pod. Failed pods have been replaced, so only the newest counts, and only if there are no
+/// others.
 fn first_stuck_pod(pods: &Objects) -> Option<StuckPod> {
-    let (failed, others): (Vec<_>, Vec<_>) = pods.values().partition(|pod| pod["status"]["phase"] == "Failed");
-    let present = if others.is_empty() { failed } else { others };
-    present.into_iter().find_map(|pod| {
-        let metadata = |field: &str| text(&pod["metadata"][field]).to_owned();
-        let (namespace, name, uid) = (metadata("namespace"), metadata("name"), metadata("uid"));
-        Some(StuckPod { namespace, name, uid, node: text(&pod["spec"]["nodeName"]).to_owned(), reason: reason(pod)? })
-    })
+    let (mut failed, others): (Vec<_>, Vec<_>) = pods.values().partition(|pod| pod["status"]["phase"] == "Failed");
+    failed.sort_by_key(|pod| Reverse(text(&pod["metadata"]["creationTimestamp"])));
+    if others.is_empty() { failed } else { others }.into_iter().find_map(stuck_pod)
 }
 
 /// Explains why a pod is not running or not ready. `None` if it is ready, completed or being deleted.
-fn reason(pod: &Value) -> Option<String> {
+fn stuck_pod(pod: &Value) -> Option<StuckPod> {
     let status = &pod["status"];
     if pod["metadata"]["deletionTimestamp"].is_string() || status["phase"] == "Succeeded" {
         return None;
     }
-    let condition = |kind: &str| status["conditions"].as_array()?.iter().find(|one| one["type"] == kind);
+    let condition = |kind: &str| items(&status["conditions"]).find(|one| one["type"] == kind);
     if condition("Ready").is_some_and(|ready| ready["status"] == "True") {
         return None;
     }
-    let containers =
-        ["initContainerStatuses", "containerStatuses"].into_iter().filter_map(|kind| status[kind].as_array());
-    // While an init container runs, the others wait for it.
-    let stuck =
-        containers.flatten().find_map(|one| container_reason(one).filter(|why| !why.ends_with("PodInitializing")));
     let unmet = |kind: &str| {
         condition(kind).filter(|one| one["status"] == "False").map(reason_and_message).filter(|why| !why.is_empty())
     };
-    let evicted = || status["reason"].is_string().then(|| reason_and_message(status));
+    let evicted = status["reason"].is_string().then(|| reason_and_message(status));
     let unmet = || ["PodScheduled", "Initialized", "Ready"].into_iter().find_map(unmet);
-    let unknown = || if status["conditions"].is_array() { "it is not ready" } else { "it has no status yet" };
-    stuck.or_else(evicted).or_else(unmet).or_else(|| Some(unknown().to_owned()))
+    let unknown = if status["conditions"].is_array() { "it is not ready" } else { "it has no status yet" };
+    let metadata = |field: &str| text(&pod["metadata"][field]).to_owned();
+    let stuck = StuckPod {
+        namespace: metadata("namespace"),
+        name: metadata("name"),
+        uid: metadata("uid"),
+        node: text(&pod["spec"]["nodeName"]).to_owned(),
+        reason: evicted.or_else(unmet).unwrap_or_else(|| unknown.to_owned()),
+        waiting: None,
+        crash: None,
+        warning: None,
+    };
+    let always_restarts = pod["spec"]["restartPolicy"] == "Always";
+    let init = items(&status["initContainerStatuses"]).map(|one| (one, false));
+    let mut containers = init.chain(items(&status["containerStatuses"]).map(|one| (one, always_restarts)));
+    Some(match containers.find_map(|(one, must_run)| stuck_container(&pod["spec"], one, must_run)) {
+        Some((reason, waiting, crash)) => StuckPod { reason, waiting, crash, ..stuck },
+        None => stuck,
+    })
 }
 
-/// Explains why a container is not running.
-fn container_reason(status: &Value) -> Option<String> {
-    let (name, state) = (text(&status["name"]), &status["state"]);
-    let exit = |ended: &Value| ended["exitCode"].as_i64().filter(|code| *code != 0);
+/// Explains why a container blocks its pod. If it `must_run`, exiting with code 0 is a crash, too.
+fn stuck_container(spec: &Value, status: &Value, must_run: bool) -> Option<(String, Option<Waiting>, Option<Crash>)> {
+    let (name, state, last) = (text(&status["name"]), &status["state"], &status["lastState"]["terminated"]);
+    let crash = |run: &Value, is_previous| {
+        run.is_object().then(|| Crash {
+            container: name.to_owned(),
+            started_at: text(&run["startedAt"]).to_owned(),
+            is_previous,
+        })
+    };
     if state["waiting"].is_object() {
-        let last = &status["lastState"]["terminated"];
-        let before = exit(last).map_or_else(String::new, |code| match reason_and_message(last) {
-            cause if cause.is_empty() => format!(" (it exited {code} before)"),
-            cause => format!(" (it exited {code} before: {cause})"),
-        });
-        return Some(format!("container {name} waits{before}: {}", reason_and_message(&state["waiting"])));
+        let reason = text(&state["waiting"]["reason"]).to_owned();
+        // While an init container runs, the others wait for it.
+        if reason == "PodInitializing" {
+            return None;
+        }
+        let crash = crash(last, true).filter(|_| reason == "CrashLoopBackOff");
+        let why = match crash {
+            // The kubelet's message only repeats the names of the pod and the container.
+            Some(_) => format!("container {name} is in CrashLoopBackOff: it {}", describe_exit(last)),
+            None => format!("container {name} is waiting: {}", reason_and_message(&state["waiting"])),
+        };
+        let declared = items(&spec["initContainers"]).chain(items(&spec["containers"])).find(|one| one["name"] == name);
+        let image = text(&declared.unwrap_or(status)["image"]).to_owned();
+        return Some((why, Some(Waiting { image, reason }), crash));
     }
-    exit(&state["terminated"])
-        .map(|code| format!("container {name} exited {code}: {}", reason_and_message(&state["terminated"])))
+    let ended = &state["terminated"];
+    if ended.is_object() {
+        let why = format!("container {name} {}", describe_exit(ended));
+        return (must_run || ended["exitCode"] != 0).then(|| (why, None, crash(ended, false)));
+    }
+    (last.is_object() && status["ready"] == false)
+        .then(|| (format!("container {name} was restarted: it {}", describe_exit(last)), None, crash(last, true)))
 }
 
-/// The newest of these warnings about the pod with this uid.
-fn newest(warnings: &Objects, uid: &str) -> Option<String> {
-    let about =
-        warnings.values().filter(|event| event["involvedObject"]["uid"].as_str().is_none_or(|about| about == uid));
-    // The API's timestamps sort as text. A repeated event has `lastTimestamp`; others only have `eventTime`.
-    about.max_by_key(|event| text(&event["lastTimestamp"]).max(text(&event["eventTime"]))).map(reason_and_message)
+/// Formats how a run of a container ended: `exited 137 (OOMKilled)`.
+fn describe_exit(run: &Value) -> String {
+    let code = run["exitCode"].as_i64().unwrap_or_default();
+    match reason_and_message(run).as_str() {
+        // These only repeat the exit code.
+        "" | "Error" | "Completed" => format!("exited {code}"),
+        cause => format!("exited {code} ({cause})"),
+    }
+}
+
+/// When an event last happened. The API's timestamps sort as text.
+fn time_of(event: &Value) -> &str {
+    // A repeated event has `lastTimestamp`; others only have `eventTime`.
+    text(&event["lastTimestamp"]).max(text(&event["eventTime"]))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 /// Formats `REASON: MESSAGE`, omitting missing parts.
@@ -203,7 +298,7 @@ mod tests {
 
     fn reason_of_pod(pod: &Value, warnings: &Objects) -> Option<String> {
         let pod = first_stuck_pod(&objects(std::slice::from_ref(pod)))?;
-        Some(pod.summary_text(newest(warnings, &pod.uid)))
+        Some(pod.with_warning(warnings).summary_text())
     }
 
     fn reason(status: &Value) -> Option<String> {
@@ -214,25 +309,24 @@ mod tests {
     fn the_reason_of_a_pod_is_that_of_its_container() {
         let waiting = json!({"phase": "Pending", "containerStatuses": [{"name": "web", "state":
             {"waiting": {"reason": "ErrImageNeverPull", "message": "Container image \"web:1\" is not present"}}}]});
-        let expected =
-            "pod web-1 on agent-1: container web waits: ErrImageNeverPull: Container image \"web:1\" is not present";
+        let expected = "pod web-1 on agent-1: container web is waiting: ErrImageNeverPull: Container image \"web:1\" is not present";
         assert_eq!(reason(&waiting).unwrap(), expected);
         let crashing = json!({"phase": "Running", "containerStatuses": [{"name": "web",
             "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 3}}}]});
         assert_eq!(
             reason(&crashing).unwrap(),
-            "pod web-1 on agent-1: container web waits (it exited 3 before): CrashLoopBackOff"
+            "pod web-1 on agent-1: container web is in CrashLoopBackOff: it exited 3"
         );
         let mut killed = crashing;
         killed["containerStatuses"][0]["lastState"]["terminated"] =
             json!({"exitCode": 137, "reason": "OOMKilled", "message": "no room\n"});
         assert_eq!(
             reason(&killed).unwrap(),
-            "pod web-1 on agent-1: container web waits (it exited 137 before: OOMKilled: no room): CrashLoopBackOff"
+            "pod web-1 on agent-1: container web is in CrashLoopBackOff: it exited 137 (OOMKilled: no room)"
         );
         let init = json!({"initContainerStatuses": [{"name": "init", "state": {"terminated": {"exitCode": 1, "reason": "Error"}}}],
             "containerStatuses": [{"name": "web", "state": {"waiting": {"reason": "PodInitializing"}}}]});
-        assert_eq!(reason(&init).unwrap(), "pod web-1 on agent-1: container init exited 1: Error");
+        assert_eq!(reason(&init).unwrap(), "pod web-1 on agent-1: container init exited 1");
     }
 
     #[test]
@@ -262,7 +356,7 @@ mod tests {
             {"name": "web", "state": {"waiting": {"reason": "PodInitializing"}}}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "ContainersNotReady"},
                 {"type": "Initialized", "status": "False", "reason": "ContainersNotInitialized", "message": "[init]"}]});
-        let of = |pods: &[Value]| first_stuck_pod(&objects(pods)).unwrap().summary_text(None);
+        let of = |pods: &[Value]| first_stuck_pod(&objects(pods)).unwrap().summary_text();
         assert_eq!(of(&[failed.clone(), named("b", initializing)]), "pod b: ContainersNotInitialized: [init]");
         assert_eq!(of(&[failed]), "pod a: Evicted: no memory");
     }
@@ -291,8 +385,50 @@ mod tests {
             &json!({"containerStatuses": [{"name": "web", "state": {"waiting": {"reason": "ContainerCreating"}}}]}),
         );
         let expected =
-            "pod web-1 on agent-1: container web waits: ContainerCreating; FailedCreatePodSandBox: no network";
+            "pod web-1 on agent-1: container web is waiting: ContainerCreating; FailedCreatePodSandBox: no network";
         assert_eq!(reason_of_pod(&creating, &warnings).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_waiting_container_has_the_image_of_the_spec() {
+        let mut pod = pod(&json!({"containerStatuses": [
+            {"name": "web", "image": "docker.io/library/web:1", "state": {"waiting": {"reason": "ErrImagePull"}}}]}));
+        pod["spec"]["containers"] = json!([{"name": "proxy", "image": "proxy:1"}, {"name": "web", "image": "web:2"}]);
+        let expected = Waiting { image: "web:2".to_owned(), reason: "ErrImagePull".to_owned() };
+        assert_eq!(stuck_pod(&pod).unwrap().waiting, Some(expected));
+    }
+
+    #[test]
+    fn a_crash_is_found_at_every_point_of_its_loop() {
+        let is_previous = |state: Value, policy: &str| {
+            let last = json!({"terminated": {"exitCode": 0}});
+            let mut pod = pod(&json!({"containerStatuses": [{"ready": false, "state": state, "lastState": last}]}));
+            pod["spec"]["restartPolicy"] = policy.into();
+            stuck_pod(&pod).unwrap().crash.map(|crash| crash.is_previous)
+        };
+        assert_eq!(is_previous(json!({"waiting": {"reason": "CrashLoopBackOff"}}), "Always"), Some(true));
+        assert_eq!(is_previous(json!({"running": {}}), "Always"), Some(true));
+        assert_eq!(is_previous(json!({"terminated": {"exitCode": 0}}), "Always"), Some(false));
+        assert_eq!(is_previous(json!({"terminated": {"exitCode": 0}}), "OnFailure"), None);
+        assert_eq!(is_previous(json!({"waiting": {"reason": "ErrImagePull"}}), "Always"), None);
+    }
+
+    #[test]
+    fn a_crash_is_only_explained_by_warnings_about_that_run() {
+        let ended = json!({"terminated": {"exitCode": 137, "startedAt": "2026-12-01T00:00:05Z"}});
+        let crashed = stuck_pod(&pod(&json!({"containerStatuses": [{"name": "web", "state": ended}]}))).unwrap();
+        for (path, second, reason, message, explains) in [
+            ("spec.containers{web}", 9, "Unhealthy", "Liveness probe failed", true),
+            ("spec.containers{web}", 9, "Unhealthy", "Readiness probe failed", false),
+            ("spec.containers{web}", 9, "BackOff", "Back-off restarting failed container", false),
+            ("spec.containers{web}", 1, "Failed", "Failed to pull image", false),
+            ("spec.containers{proxy}", 9, "Unhealthy", "Liveness probe failed", false),
+            ("", 9, "MissingClusterDNS", "kubelet does not have ClusterDNS IP configured", false),
+        ] {
+            let event = json!({"involvedObject": {"fieldPath": path}, "reason": reason, "message": message,
+                "lastTimestamp": format!("2026-12-01T00:00:0{second}Z")});
+            assert_eq!(crashed.is_explained_by(&event), explains, "{event}");
+        }
     }
 
     #[test]

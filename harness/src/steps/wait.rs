@@ -1,7 +1,7 @@
 //! `wait`: waits until a condition holds for objects in the Kubernetes API, or until the whole cluster is as planned.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use cluster::{ClusterApi, ClusterError, Deleted, ObjectKey, ObjectQuery, is_built_in};
@@ -9,19 +9,21 @@ use futures::future::select_all;
 use record::failure::Failure;
 use scenario::steps::{Condition, Object, ObjectWait, WaitTarget, resembles_built_in_kind};
 use serde_json::Value;
+use text::printable::printable;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::condition::{Check, Unmet};
-use super::pods::{self, pods_of};
-use super::{CurrentStep, Outcome, Steps, part};
+use super::pod_log::CrashLog;
+use super::pods::{self, StuckPod, pods_of, send_if_changed};
+use super::{CurrentStep, Outcome, Steps, artifacts, lock, part};
 use crate::formation::context::PhaseResult;
 use crate::formation::wait_cluster::wait_healthy;
 
 /// Delay before retrying an API that did not respond.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum length of a message about what blocks the wait.
-const MESSAGE_CHARS_MAX: usize = 1000;
+const MESSAGE_CHARS_MAX: usize = 2000;
 
 /// Waits until the step's condition holds.
 pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
@@ -34,7 +36,7 @@ pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<
         }
         WaitTarget::Object(wait) => {
             let waits_for = format!("{} to be {}{}", describe_target(wait), wait.condition, hold_suffix(step, wait));
-            step.part(None, waits_for, object(step, wait)).await
+            artifacts::part(step, None, &waits_for, object(step, wait, &waits_for)).await
         }
     }
 }
@@ -65,14 +67,16 @@ fn hold_suffix(step: &CurrentStep<'_>, wait: &ObjectWait) -> String {
 }
 
 /// Queries the APIs of all servers, and uses the first result: an earlier step may have switched a server off.
-async fn object(step: &CurrentStep<'_>, wait: &ObjectWait) -> Outcome {
+async fn object(step: &CurrentStep<'_>, wait: &ObjectWait, waits_for: &str) -> Outcome {
     let mut check = Check::new(&wait.condition)?;
     check.has_selector = wait.selector.is_some();
     let apis = step.apis()?;
     let messages = Messages::new(step);
     let each = apis.iter().map(|api| Box::pin(wait_on_api(wait, &check, api, &messages)));
-    let (done, _, _) = select_all(each).await;
-    done
+    match artifacts::until_deadline(step, waits_for, async { select_all(each).await.0 }).await {
+        Err(failure) if failure.timed_out => Err(messages.with_crash_log(failure, &apis).await),
+        done => done,
+    }
 }
 
 async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, messages: &Messages<'_>) -> Outcome {
@@ -122,7 +126,7 @@ pub(super) async fn wait_until_gone(
 /// Waits until the condition has held for `hold` according to one API, and reports what blocks it.
 ///
 /// # Errors
-/// Fails if a Job that should complete has failed.
+/// Fails if a Job that should complete has failed, or if [`on_stuck_pod`] does.
 async fn until_met(
     query: &ObjectQuery,
     hold: Duration,
@@ -130,28 +134,53 @@ async fn until_met(
     api: &ClusterApi,
     messages: &Messages<'_>,
 ) -> Result<(), Failure> {
-    let (stuck, pods) = watch::channel(None);
+    let (which_pods, pods) = watch::channel(None);
     let is_job_query = query.kind.kind == "Job" && query.kind.version.starts_with("batch/");
     let mut failed_job = None;
     let mut is_done = |objects: &BTreeMap<ObjectKey, Value>| {
-        let unmet = check.first_unmet(objects.values());
-        let of = unmet.as_ref().and_then(|unmet| pods_of(query, unmet.object?));
-        if *stuck.borrow() != of {
-            stuck.send_replace(of);
+        let failed = if is_job_query { check.failed_job(objects.values()) } else { None };
+        if let Some((job, why)) = failed {
+            failed_job = Some((why, pods_of(query, job)));
+            return true;
         }
-        failed_job = if is_job_query { check.failed_job(objects.values()) } else { None };
-        let done = unmet.is_none() || failed_job.is_some();
+        failed_job = None;
+        let unmet = check.first_unmet(objects.values());
+        send_if_changed(&which_pods, unmet.as_ref().and_then(|unmet| pods_of(query, unmet.object?)));
+        let done = unmet.is_none();
         // A forgotten `namespace` only matters if nothing is found.
         let place = if objects.is_empty() { in_namespace(query) } else { String::new() };
         messages.answered(api.node(), |now| now.object = unmet.map(|Unmet { reason, .. }| reason + &place));
         done
     };
     let mut on_error = |error: &ClusterError| messages.silent(api.node(), retry_message(error));
+    let (stuck, mut changes) = watch::channel(None);
+    let on_changes = async {
+        while changes.changed().await.is_ok() {
+            let pod: Option<StuckPod> = changes.borrow_and_update().clone();
+            messages.answered(api.node(), |now| now.pod.clone_from(&pod));
+            if let Some(pod) = pod {
+                on_stuck_pod(api, &pod, messages).await?;
+            }
+        }
+        Ok::<(), Failure>(())
+    };
     tokio::select! {
         () = api.wait_objects(query, hold, &mut is_done, &mut on_error) => {}
-        never = pods::follow(api, pods, |reason| messages.answered(api.node(), |now| now.pods = reason)) => match never {},
+        never = pods::follow(api, pods, &stuck) => match never {},
+        Err(failure) = on_changes => return Err(failure),
     }
-    failed_job.map_or(Ok(()), |why| Err(messages.job_failure(why)))
+    match failed_job {
+        Some((why, pods)) => Err(messages.job_failure(api, &why, pods.as_ref()).await),
+        None => Ok(()),
+    }
+}
+
+/// Runs whenever the stuck pod changes. An error ends the wait at once. Changes that arrive meanwhile are merged into
+/// one.
+async fn on_stuck_pod(api: &ClusterApi, pod: &StuckPod, messages: &Messages<'_>) -> Result<(), Failure> {
+    // The log may be gone by the time the step fails: a Job deletes a pod that keeps restarting.
+    messages.read_crash_log(api, pod).await;
+    Ok(())
 }
 
 /// What keeps the condition from holding.
@@ -159,8 +188,8 @@ async fn until_met(
 struct Blockers {
     /// The problem with the object itself; `None` if the condition holds.
     object: Option<String>,
-    /// Why one of its pods does not run.
-    pods: Option<String>,
+    /// One of its pods that does not run.
+    pod: Option<StuckPod>,
 }
 
 /// Reports what blocks the wait whenever any of the APIs shows a change.
@@ -174,6 +203,8 @@ struct WaitState {
     blockers: Blockers,
     /// The servers whose APIs answer.
     answering: BTreeSet<String>,
+    /// The log of the latest crash among the object's pods.
+    crash_log: Option<CrashLog>,
 }
 
 impl<'a> Messages<'a> {
@@ -183,7 +214,7 @@ impl<'a> Messages<'a> {
 
     /// Records a response from a server's API.
     fn answered(&self, server: &str, change: impl FnOnce(&mut Blockers)) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.seen);
         // If so, the last report was that no API responds.
         let was_silent = seen.answering.is_empty();
         seen.answering.insert(server.to_owned());
@@ -192,9 +223,9 @@ impl<'a> Messages<'a> {
         if seen.blockers == before && !was_silent {
             return;
         }
-        let Blockers { object: Some(object), pods } = &seen.blockers else { return };
+        let Blockers { object: Some(object), pod } = &seen.blockers else { return };
         // Why a pod is not running is more useful than the pod count.
-        let all: Vec<&str> = pods.iter().chain([object]).map(String::as_str).collect();
+        let all: Vec<String> = pod.iter().map(StuckPod::summary_text).chain([object.clone()]).collect();
         self.step.progress(None, self.format_line(&all.join("; ")));
     }
 
@@ -203,23 +234,69 @@ impl<'a> Messages<'a> {
         // Redact before truncating: the redactor would not recognize a partial secret.
         let clean = self.step.steps.cx.record.redactor().clean(text).into_owned();
         let one_line = clean.split_whitespace().collect::<Vec<_>>().join(" ");
-        one_line.chars().take(MESSAGE_CHARS_MAX).collect()
+        printable(&one_line).chars().take(MESSAGE_CHARS_MAX).collect()
     }
 
-    /// Builds the failure of a Job, with its pod's problem if one was seen. The Job's own reason only counts the
+    /// Reads the log of the pod's crashed container, if it has one and that has not been read yet.
+    async fn read_crash_log(&self, api: &ClusterApi, pod: &StuckPod) {
+        let Some(crash) = &pod.crash else { return };
+        if lock(&self.seen).crash_log.as_ref().is_some_and(|log| log.is_current(pod)) {
+            return;
+        }
+        let log = CrashLog::read(self.step, api, pod, crash).await;
+        let mut seen = lock(&self.seen);
+        if seen.crash_log.as_ref().is_none_or(|earlier| log.replaces(earlier)) {
+            seen.crash_log = Some(log);
+        }
+    }
+
+    /// Adds what this pod printed before its latest crash, if it has crashed.
+    fn add_log_of(&self, pod: &StuckPod, failure: Failure) -> Failure {
+        match &lock(&self.seen).crash_log {
+            Some(log) if log.pod.uid == pod.uid => failure.because(log.cause()),
+            _ => failure,
+        }
+    }
+
+    /// Adds the stuck pod's last lines to a timeout.
+    async fn with_crash_log(&self, failure: Failure, apis: &[ClusterApi]) -> Failure {
+        let Some(pod) = lock(&self.seen).blockers.pod.clone() else { return failure };
+        let answering = apis.iter().find(|api| lock(&self.seen).answering.contains(api.node()));
+        if let Some(api) = answering {
+            self.read_crash_log(api, &pod).await;
+        }
+        self.add_log_of(&pod, failure)
+    }
+
+    /// Builds the failure of a Job, with its pod's problem and last lines. The Job's own reason only counts the
     /// attempts.
-    fn job_failure(&self, why: String) -> Failure {
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        let failure = Failure::product(why);
-        match &seen.blockers.pods {
-            Some(pod) => failure.because(self.format_line(pod)),
+    async fn job_failure(&self, api: &ClusterApi, why: &str, pods: Option<&ObjectQuery>) -> Failure {
+        let mut failure = Failure::product(self.format_line(why));
+        // The watch of the pods may lag behind that of the Job, or may not have begun.
+        let listed = match pods {
+            Some(pods) => pods::find_stuck(api, pods).await,
+            None => Ok(None),
+        };
+        let listed = listed.unwrap_or_else(|error| {
+            failure.chain.push(self.format_line(&format!("failed to look up its pods: {error}")));
+            None
+        });
+        if let Some(pod) = &listed {
+            self.read_crash_log(api, pod).await;
+        }
+        let seen_before = || {
+            let seen = lock(&self.seen);
+            seen.blockers.pod.clone().or_else(|| seen.crash_log.as_ref().map(|log| log.pod.clone()))
+        };
+        match listed.or_else(seen_before) {
+            Some(pod) => self.add_log_of(&pod, failure.because(self.format_line(&pod.summary_text()))),
             None => failure,
         }
     }
 
     /// Reports why a server's API does not respond, unless another server's does.
     fn silent(&self, server: &str, why: String) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.seen);
         seen.answering.remove(server);
         if seen.answering.is_empty() {
             self.step.progress(None, why);
@@ -245,7 +322,7 @@ pub(super) fn in_namespace(query: &ObjectQuery) -> String {
 
 /// Returns the progress message for a transient API error.
 pub(super) fn retry_message(error: &ClusterError) -> String {
-    format!("the API is asked again: {error}")
+    format!("retrying: {error}")
 }
 
 #[cfg(test)]
@@ -255,20 +332,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::steps::tests::Bench;
-
-    #[tokio::test]
-    async fn a_failed_job_is_reported_with_its_pods_reason() {
-        let bench = Bench::new(json!([{"wait": "job/migrate", "for": "Complete"}])).await;
-        let steps = bench.steps();
-        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
-        let messages = Messages::new(&step);
-        let chain_now = || messages.job_failure("migrate has failed".to_owned()).chain;
-        assert_eq!(chain_now(), ["migrate has failed"]);
-        messages
-            .answered("server-1", |now| now.pods = Some("container main exited 3: Error:\n no database".to_owned()));
-        assert_eq!(chain_now(), ["migrate has failed", "container main exited 3: Error: no database"]);
-    }
 
     #[test]
     fn only_a_kind_that_needs_a_definition_can_be_lacking() {

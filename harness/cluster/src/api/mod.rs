@@ -6,7 +6,7 @@
 //! | `kinds` | discovery of object kinds |
 //! | `leases` | the leases of k3s's components and of nodes |
 //! | `nodes` | list and watch of nodes, until they are Ready |
-//! | `objects` | applying, deleting and watching objects of any kind, including those of manifests |
+//! | `objects` | applying, deleting and watching objects of any kind, including those of manifests; logs of pods |
 //!
 //! The harness has its own client, so that no API response or kubeconfig can make it run a command or contact another
 //! server.
@@ -36,7 +36,7 @@ mod transport;
 
 pub use kinds::is_built_in;
 pub use nodes::{ExpectedNode, WatchNote};
-pub use objects::{Deleted, ObjectQuery};
+pub use objects::{Deleted, LogQuery, ObjectQuery};
 use transport::{ADDRESS, RawResponse, Transport};
 pub(super) use transport::{Dial, Stream};
 
@@ -127,11 +127,19 @@ impl ClusterApi {
     /// # Errors
     /// [`ClusterError::Kubeconfig`] if the certificate and the key do not match.
     pub fn new(guest: &Guest, admin: &AdminIdentity) -> Result<ClusterApi, ClusterError> {
+        ClusterApi::on_port(guest, admin, ADDRESS.1)
+    }
+
+    /// Like [`ClusterApi::new`], for an API on another loopback port of the guest.
+    ///
+    /// # Errors
+    /// As [`ClusterApi::new`].
+    pub fn on_port(guest: &Guest, admin: &AdminIdentity, port: u16) -> Result<ClusterApi, ClusterError> {
         let to = guest.clone();
         let dial: Dial = Box::new(move || {
             let to = to.clone();
             Box::pin(async move {
-                let stream = to.direct_tcpip(&ADDRESS.0.to_string(), ADDRESS.1).await;
+                let stream = to.direct_tcpip(&ADDRESS.0.to_string(), port).await;
                 stream.map(|stream| Box::new(stream) as Box<dyn Stream>).map_err(|error| error.to_string())
             })
         });

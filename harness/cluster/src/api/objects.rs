@@ -15,11 +15,12 @@ use crate::http::RequestSpec;
 use guest_answers::kinds::ResourceKind;
 use guest_answers::nodes::ApiStatus;
 use guest_answers::objects::{ObjectEvent, ObjectKey, ObjectList, deleted_uid};
+use guest_answers::output::GuestOutput;
 
 /// Maximum size of a list response, and of the watch events read before listing again. This bounds memory use
 /// regardless of object size.
 pub(super) const LIST_MAX_BYTES: usize = 32 * 1024 * 1024;
-/// Maximum size of a discovery response, or of the response to a write.
+/// Maximum size of a discovery response, a log, or the response to a write.
 pub(super) const ANSWER_MAX_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum size of an error response to a watch request.
 const REFUSAL_MAX_BYTES: usize = 64 * 1024;
@@ -52,6 +53,21 @@ pub struct Deleted {
     pub query: ObjectQuery,
     /// Distinguishes it from a new object with the same name, if the API returned it.
     pub uid: Option<String>,
+}
+
+/// Selects the end of a container's log.
+#[derive(Debug, Clone, Copy)]
+pub struct LogQuery<'a> {
+    /// The pod's namespace.
+    pub namespace: &'a str,
+    /// The pod's name.
+    pub pod: &'a str,
+    /// The container's name.
+    pub container: &'a str,
+    /// Selects the container's previous run instead of its current one.
+    pub previous: bool,
+    /// The number of lines.
+    pub tail_lines: u32,
 }
 
 impl ObjectQuery {
@@ -112,6 +128,33 @@ impl ClusterApi {
             Err(ClusterError::Answered { code: 404, .. }) => Ok(None),
             Err(error) => Err(error),
         }
+    }
+
+    /// Lists objects once.
+    ///
+    /// # Errors
+    /// The API failed or refused the request.
+    pub async fn list_objects(&self, query: &ObjectQuery) -> Result<BTreeMap<ObjectKey, Value>, ClusterError> {
+        self.list_with_version(query).await.map(|list| list.objects)
+    }
+
+    async fn list_with_version(&self, query: &ObjectQuery) -> Result<ObjectList, ClusterError> {
+        let path = format!("{}?limit=0{}", query.path(), query.filter());
+        let body = self.request_ok(&RequestSpec::get(&path), LIST_MAX_BYTES).await?;
+        ObjectList::parse(&body).map_err(|refused| self.refused(&refused))
+    }
+
+    /// Reads the end of a container's log, which the API fetches from the pod's kubelet.
+    ///
+    /// # Errors
+    /// The API or the kubelet failed or refused the request, or the lines are too long.
+    pub async fn pod_log(&self, query: &LogQuery<'_>) -> Result<GuestOutput, ClusterError> {
+        let LogQuery { previous, tail_lines, .. } = query;
+        let [namespace, pod, container] = [query.namespace, query.pod, query.container].map(encoded);
+        let path = format!(
+            "/api/v1/namespaces/{namespace}/pods/{pod}/log?container={container}&previous={previous}&tailLines={tail_lines}"
+        );
+        self.request_ok(&RequestSpec::get(&path), ANSWER_MAX_BYTES).await.map(GuestOutput::from)
     }
 
     /// Builds the query for a manifest's object from its kind, namespace and name.
@@ -229,14 +272,14 @@ impl ClusterApi {
         is_met: &mut (dyn FnMut(&BTreeMap<ObjectKey, Value>) -> bool + Send),
     ) -> Result<bool, ClusterError> {
         let (path, filter) = (query.path(), query.filter());
-        let listed = self.request_ok(&RequestSpec::get(&format!("{path}?limit=0{filter}")), LIST_MAX_BYTES).await;
+        let listed = self.list_with_version(query).await;
         let is_unknown = matches!(listed, Err(ClusterError::Answered { code: 404, .. }));
         let ObjectList { mut objects, version } =
             if is_unknown && !self.is_defined(&query.kind.version, &query.kind.kind).await? {
                 // A kind that is gone has no objects left.
                 ObjectList::default()
             } else {
-                ObjectList::parse(&listed?).map_err(|refused| self.refused(&refused))?
+                listed?
             };
         let (mut events, mut read_bytes) = (None, 0);
         let end = Instant::now() + Duration::from_secs(u64::from(WATCH_SECONDS)) + WATCH_GRACE;
