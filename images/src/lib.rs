@@ -3,6 +3,8 @@
 //! A [`recipe`] says what an image is made of, the [`store`] builds each image once and keeps it by digest, and a
 //! [`seed`] holds what differs from node to node. [`contract`] has the names and paths on which images and the code
 //! that boots them rely. This crate starts no process itself: its caller's [`tool::ToolRunner`] runs the tools.
+//!
+//! Container images for pods come through the mirror in [`registry`].
 
 pub mod airgap;
 mod build;
@@ -24,6 +26,7 @@ pub mod namespaces;
 pub mod overlay;
 pub mod payload;
 pub mod recipe;
+pub mod registry;
 pub mod release;
 pub mod release_cache;
 mod rootfs;

@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::build::blocking;
 use crate::error::Error;
 use crate::lock::{self, Held};
+use crate::registry::cache::ImageCache;
 use crate::release::{Arch, FOLDER, LOCK, read_record, record_path};
 use crate::standin;
 use crate::store::{GcReport, rfc3339};
@@ -116,7 +117,8 @@ pub(crate) fn find(cache: &Utf8Path, version: &str, arch: Arch, names: &[String]
 }
 
 /// Removes release files that are not in use and have been unused for at least `unused_for`, partial downloads of the
-/// same age, and files without a record, which are unusable. Failures to remove something are listed in the report and
+/// same age, and files without a record, which are unusable. Does the same for stand-ins and container images.
+/// Failures to remove something are listed in the report and
 /// do not abort the collection.
 ///
 /// # Errors
@@ -137,6 +139,7 @@ pub async fn gc(cache: &Utf8Path, unused_for: Duration) -> Result<GcReport, Erro
             }
         }
         standin::gc(&cache, unused_for, &mut report)?;
+        ImageCache::new(&cache).gc(unused_for, &mut report)?;
         Ok(report)
     })
     .await

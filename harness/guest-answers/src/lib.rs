@@ -23,6 +23,7 @@
 //! | `path` | whether a path is a file or a folder |
 //! | `readyz` | the readiness checks of an API server |
 //! | `refused` | the error of these parsers, and how it quotes a guest |
+//! | `registries` | k3s's `registries.yaml` |
 //! | `token` | the token nodes join with |
 //! | `units` | the state of a systemd unit, and when it started |
 
@@ -42,6 +43,7 @@ pub mod path;
 pub mod pem;
 pub mod readyz;
 pub mod refused;
+pub mod registries;
 pub mod sanitize;
 pub mod token;
 pub mod units;

@@ -251,7 +251,7 @@ impl Guest {
     }
 
     /// Waits until the machine is off.
-    async fn until_off(&self) {
+    pub(super) async fn until_off(&self) {
         let _ = self.inner.off.subscribe().wait_for(|off| *off).await;
     }
 
@@ -307,7 +307,7 @@ impl Guest {
     }
 
     /// The live connection, or a new one made before `end`.
-    async fn connection(&self, end: Instant) -> Result<Arc<Connection>, GuestError> {
+    pub(super) async fn connection(&self, end: Instant) -> Result<Arc<Connection>, GuestError> {
         let began = Instant::now();
         let is_off = || GuestError::Unreachable {
             node: self.node().to_owned(),

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::error::GuestError;
-use super::guest::SshTarget;
+use super::guest::{GuestStream, SshTarget};
 use super::keys::fingerprint;
 use super::session::Connection;
 use super::ssh_event::AttemptClass;
@@ -26,7 +26,11 @@ pub(super) struct SshHandler {
     key: PublicKey,
     ended: Arc<OnceLock<String>>,
     refusals: mpsc::Sender<String>,
+    forwarded: Forwarded,
 }
+
+/// Where the connections to a port that the harness has opened in the guest go; empty if it has opened none.
+pub(super) type Forwarded = Arc<OnceLock<mpsc::Sender<GuestStream>>>;
 
 /// Maximum number of queued refusal reasons. Each is read by the task that opened the channel.
 const REFUSALS_MAX: usize = 16;
@@ -77,11 +81,30 @@ impl client::Handler for SshHandler {
         Ok(())
     }
 
-    // Nothing is forwarded to the harness, so a guest has no reason to open a channel. By default, the library would accept
+    async fn server_channel_open_forwarded_tcpip(
+        &mut self,
+        channel: Channel<Msg>,
+        _address: &str,
+        _port: u32,
+        _from_address: &str,
+        _from_port: u32,
+        reply: ChannelOpenHandle,
+        _session: &mut Session,
+    ) -> Result<(), Self::Error> {
+        match self.forwarded.get().ok_or(HandshakeError::Channel)?.try_reserve() {
+            Ok(place) => {
+                reply.accept().await;
+                place.send(channel.into_stream());
+            }
+            Err(_) => reply.reject(ChannelOpenFailure::ResourceShortage).await,
+        }
+        Ok(())
+    }
+
+    // Nothing else is forwarded to the harness, so a guest has no reason to open a channel. By default, the library would accept
     // any and keep it.
     refuse_channels! {
         server_channel_open_session(Channel<Msg>, ChannelOpenHandle, &mut Session);
-        server_channel_open_forwarded_tcpip(Channel<Msg>, &str, u32, &str, u32, ChannelOpenHandle, &mut Session);
         server_channel_open_forwarded_streamlocal(Channel<Msg>, &str, ChannelOpenHandle, &mut Session);
         server_channel_open_direct_tcpip(Channel<Msg>, &str, u32, &str, u32, ChannelOpenHandle, &mut Session);
         server_channel_open_direct_streamlocal(Channel<Msg>, &str, ChannelOpenHandle, &mut Session);
@@ -189,7 +212,13 @@ pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<C
     };
     let ended = Arc::new(OnceLock::new());
     let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
-    let handler = SshHandler { key: target.host_key.clone(), ended: Arc::clone(&ended), refusals };
+    let forwarded = Forwarded::default();
+    let handler = SshHandler {
+        key: target.host_key.clone(),
+        ended: Arc::clone(&ended),
+        refusals,
+        forwarded: Arc::clone(&forwarded),
+    };
     let mut handle =
         client::connect_stream(Arc::new(client_config(target)), stream, handler).await.map_err(|e| match e {
             HandshakeError::HostKey { offered } => mismatch(offered),
@@ -202,7 +231,7 @@ pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<C
     let key = PrivateKeyWithHashAlg::new(Arc::clone(&target.identity), None);
     let answer = handle.authenticate_publickey(&target.user, key).await.map_err(|e| lost(e.to_string()))?;
     match answer {
-        AuthResult::Success => Ok(Connection::new(handle, ended, refused)),
+        AuthResult::Success => Ok(Connection::new(handle, forwarded, ended, refused)),
         // The library reports a connection that broke during the login as a failure without alternatives.
         AuthResult::Failure { remaining_methods, .. } if remaining_methods.is_empty() && handle.is_closed() => {
             Err(lost(ended.get().cloned().unwrap_or_else(|| "closed during the login".into())))

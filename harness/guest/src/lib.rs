@@ -10,6 +10,7 @@
 //! | `exec` | one command: output, status, deadline; files over it |
 //! | `line_stream` | a long-running command, line by line |
 //! | `pipe` | a command whose standard streams are connected to the caller's |
+//! | `listen` | a port in the guest that leads to the harness |
 //! | `journal` | the journal, followed without loss or repetition |
 //! | `clock` | the guest's clock against the host's |
 //! | `ssh_event` | events of the connection, for a run's evidence |
@@ -26,6 +27,7 @@ mod handshake;
 mod journal;
 mod keys;
 mod line_stream;
+mod listen;
 mod pipe;
 mod quote;
 mod session;

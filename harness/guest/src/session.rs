@@ -12,7 +12,7 @@ use russh::{Channel, ChannelMsg, ChannelOpenFailure, ChannelReadHalf, ChannelWri
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
-use super::handshake::SshHandler;
+use super::handshake::{Forwarded, SshHandler};
 use super::line_stream::{StdStream, StreamEnd};
 use guest_answers::output::quoted;
 
@@ -27,6 +27,7 @@ const LINGERS_MAX: u32 = 10;
 /// One authenticated connection.
 pub(super) struct Connection {
     pub(super) handle: Handle<SshHandler>,
+    pub(super) forwarded: Forwarded,
     ended: Arc<OnceLock<String>>,
     /// The server's reasons for TCP connections that it could not make, in their order: the library's error has only a number.
     refused: tokio::sync::Mutex<mpsc::Receiver<String>>,
@@ -41,11 +42,13 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn new(
         handle: Handle<SshHandler>,
+        forwarded: Forwarded,
         ended: Arc<OnceLock<String>>,
         refused: mpsc::Receiver<String>,
     ) -> Self {
         Connection {
             handle,
+            forwarded,
             ended,
             refused: tokio::sync::Mutex::new(refused),
             reserve: Mutex::new(None),

@@ -33,7 +33,7 @@ pub struct Comparison {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Difference {
     /// The name of the fact.
-    pub what: &'static str,
+    pub what: String,
     /// The first run's value; `unknown` if it is not known.
     pub first: String,
     /// The second run's value.
@@ -93,7 +93,7 @@ pub fn compare(first: &Run, second: &Run) -> Comparison {
         says.dedup();
         says
     };
-    let mut inputs = differences(&INPUTS, first, second);
+    let mut inputs = [differences(&INPUTS, first, second), changed_images(first, second)].concat();
     let conditions = [inputs.clone(), differences(&CONDITIONS, first, second)].concat();
     // A value that is unknown in one run is not a difference, such as the image of a run that ended early.
     inputs.retain(|one| one.first != UNKNOWN && one.second != UNKNOWN);
@@ -211,6 +211,16 @@ const CONDITIONS: [(&str, Fact); 9] = [
     ("caveats", |run| Some(run.details.caveats.join("; ")).filter(|caveats| !caveats.is_empty())),
 ];
 
+/// The container images that both runs pulled under one name, with different digests.
+fn changed_images(first: &Run, second: &Run) -> Vec<Difference> {
+    let short = |digest: &str| short_digest(digest.trim_start_matches("sha256:")).unwrap_or_default();
+    let changed = first.details.pulled_images.iter().filter_map(|(name, digest)| {
+        let other = second.details.pulled_images.get(name).filter(|other| *other != digest)?;
+        Some(Difference { what: name.clone(), first: short(digest), second: short(other) })
+    });
+    changed.collect()
+}
+
 fn differences(facts: &[(&'static str, Fact)], first: &Run, second: &Run) -> Vec<Difference> {
     let unknown = || UNKNOWN.to_owned();
     facts
@@ -218,7 +228,7 @@ fn differences(facts: &[(&'static str, Fact)], first: &Run, second: &Run) -> Vec
         .map(|(what, fact)| (*what, fact(first), fact(second)))
         .filter(|(_, first, second)| first != second)
         .map(|(what, first, second)| Difference {
-            what,
+            what: what.to_owned(),
             first: first.unwrap_or_else(unknown),
             second: second.unwrap_or_else(unknown),
         })
@@ -274,7 +284,7 @@ mod tests {
         assert_eq!(differs, [false, false, true, true]);
         assert_eq!(
             comparison.conditions,
-            [Difference { what: "runner", first: "r".to_owned(), second: "other".to_owned() }]
+            [Difference { what: "runner".to_owned(), first: "r".to_owned(), second: "other".to_owned() }]
         );
         assert_eq!(
             (comparison.only_first.len(), &comparison.only_second[..]),
@@ -324,7 +334,7 @@ mod tests {
         standin.details.phases = vec![took("image", "ok", 84_600)];
         good.details.phases = vec![took("image", "ok", 0)];
         let other = compare(&good, &standin);
-        assert_eq!((other.first, other.inputs.len(), other.inputs[0].what), (None, 1, "k3s"));
+        assert_eq!((other.first, other.inputs.len(), other.inputs[0].what.as_str()), (None, 1, "k3s"));
         let same = compare(&good, &good);
         assert_eq!((same.first, same.conditions), (None, Vec::new()));
     }

@@ -1,5 +1,7 @@
 //! What the history knows of a run.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
@@ -90,6 +92,9 @@ pub struct Details {
     pub host: Host,
     /// What was different from k3s's defaults or left out, such as longer timeouts.
     pub caveats: Vec<String>,
+    /// The digests of the container images that its nodes pulled, by their names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub pulled_images: BTreeMap<String, String>,
     /// The command line.
     pub command: Vec<String>,
     /// Version of the harness.

@@ -157,6 +157,9 @@ fn parse<T: DeserializeOwned>(bytes: &[u8], place: &str, name: &str) -> Result<T
     serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))
 }
 
+/// How many of a run's container images the history keeps.
+const PULLED_IMAGES_MAX: usize = 256;
+
 /// The parts of `verdict.json` that are needed.
 #[derive(Deserialize)]
 struct Report {
@@ -182,6 +185,8 @@ struct Report {
     elapsed_ms: u64,
     #[serde(default)]
     image: Option<String>,
+    #[serde(default)]
+    pulled_images: Vec<record::run_result::PulledImage>,
     #[serde(default)]
     slowdown: Option<f64>,
 }
@@ -345,6 +350,7 @@ fn add_report(run: &mut Run, report: Report) {
         outcome: bounded_name(&took.outcome),
         ..took
     });
+    let pulled = report.pulled_images.iter().take(PULLED_IMAGES_MAX);
     run.details = Details {
         headline: bounded_line(&headline),
         finding,
@@ -354,6 +360,7 @@ fn add_report(run: &mut Run, report: Report) {
         evidence: evidence.collect(),
         host: seen.host,
         caveats: report.caveats.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect(),
+        pulled_images: pulled.map(|image| (bounded_line(&image.name), bounded_name(&image.digest))).collect(),
         ..std::mem::take(&mut run.details)
     };
 }

@@ -34,8 +34,10 @@ impl Plan {
         let mut nodes: Vec<NodePlan> = self.nodes.iter().map(without_lab_paths).collect();
         // The nodes' arguments have only placeholders for the datastore's endpoint and the token.
         let mut secrets = (self.datastore.endpoint(), self.token.as_ref().map(Token::expose));
+        let mut registries = &self.registries[..];
         if frozen == WarmStart::Booted {
-            // k3s has not been started yet: it gets its arguments and secrets when it is.
+            // k3s has not been started yet: it gets its arguments, secrets and mirrors when it is.
+            registries = &[];
             nodes.iter_mut().for_each(|node| node.k3s_args.clear());
             secrets = (None, None);
         }
@@ -48,7 +50,7 @@ impl Plan {
         });
         let seeds: Vec<String> = seeds.collect();
         // Plain data can always be serialized.
-        let text = serde_json::to_vec(&(nodes, seeds, &self.without, secrets)).unwrap_or_default();
+        let text = serde_json::to_vec(&(nodes, seeds, &self.without, secrets, registries)).unwrap_or_default();
         text::hex(&Sha256::digest(&text))
     }
 

@@ -20,6 +20,9 @@ pub const API_PORT: u16 = 6443;
 /// The port on which the members of embedded etcd reach each other.
 pub const ETCD_PEER_PORT: u16 = 2380;
 
+/// The port of the registry mirror on every node's loopback interface. It is below the node ports and the ephemeral ones.
+pub const MIRROR_PORT: u16 = 25_000;
+
 /// Flags that may be repeated: a scenario's values are added to the plan's.
 const ADDED: [&str; 4] = ["tls-san", "node-label", "node-taint", "node-external-ip"];
 

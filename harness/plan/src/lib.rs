@@ -29,7 +29,9 @@ use camino::Utf8PathBuf;
 use images::K3sProperties;
 use kvm::{Calibration, HostFacts, SpecError, SwitchSpecError};
 
-pub use k3s_args::{API_PORT, DATASTORE_PLACEHOLDER, ETCD_PEER_PORT, TOKEN_PLACEHOLDER, is_given, last_value};
+pub use k3s_args::{
+    API_PORT, DATASTORE_PLACEHOLDER, ETCD_PEER_PORT, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value,
+};
 pub use model::{
     AddressPlan, BondPlan, DhcpPlan, FilePlan, GuestCheck, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
     Oversubscription, PhasePlan, PhaseScope, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
@@ -259,6 +261,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         description: scenario.description.clone(),
         profile: profile.name.clone(),
         k3s: inputs.k3s.clone(),
+        registries: scenario.registries.clone(),
         airgap_images: scenario.airgap_images.clone(),
         image: scenario.image.clone(),
         datastore: scenario.datastore.clone(),

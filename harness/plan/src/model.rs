@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use images::airgap::{AirgapImages, OneOrSeveral};
+use images::registry::Registry;
 use kvm::{Accel, Mac, SwitchSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,9 @@ pub struct Plan {
     pub profile: String,
     /// Which k3s, as every output names it.
     pub k3s: String,
+    /// The container registries that nodes may pull from, through the harness's mirror.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub registries: Vec<Registry>,
     /// The image tarballs copied into every node for k3s to import.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,

@@ -160,6 +160,7 @@ fn labs() -> impl Strategy<Value = (Scenario, Profile)> {
                 description: "d".into(),
                 profile: "net".into(),
                 k3s: "standin".parse().unwrap(),
+                registries: Vec::new(),
                 airgap_images: images::airgap::AirgapImages::None,
                 image: "debian-k3s".into(),
                 nodes,

@@ -34,6 +34,13 @@ impl Plan {
         page.blank();
         page.field("profile", &self.profile);
         page.field("k3s", &self.k3s);
+        if !self.registries.is_empty() {
+            let names: Vec<String> = self.registries.iter().map(ToString::to_string).collect();
+            page.field(
+                "registries",
+                &format!("{} through 127.0.0.1:{} on every node", names.join(", "), crate::MIRROR_PORT),
+            );
+        }
         if !self.airgap_images.is_none() {
             let sources: Vec<String> = self.airgap_images.each().iter().map(ToString::to_string).collect();
             page.field("air-gap images", &format!("{} in {GUEST_IMAGES_DIR}", sources.join(", ")));

@@ -102,6 +102,9 @@ pub struct RunReport {
     /// The guest image its nodes had; none if it did not get that far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The container images that its nodes pulled through the harness's mirror.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pulled_images: Vec<PulledImage>,
     /// How many times slower than the reference guests ran; none if that was not measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slowdown: Option<f64>,
@@ -126,6 +129,24 @@ pub fn without_primary_failure<'a, T>(
         parts.remove(own);
     }
     parts
+}
+
+/// A container image that a node has pulled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct PulledImage {
+    /// Its full name: `docker.io/library/busybox:1.37`.
+    pub name: String,
+    /// The digest of its index or manifest.
+    pub digest: String,
+}
+
+/// `images.json`: what the nodes have pulled. Unlike the verdict, it is updated while a lab is kept.
+#[derive(Debug, Clone, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct PulledImages {
+    /// The images, by name.
+    pub images: Vec<PulledImage>,
+    /// The size of the blobs that were not in the cache.
+    pub downloaded_bytes: u64,
 }
 
 impl RunReport {

@@ -22,6 +22,8 @@ const MAX_SETTLE_MS: u64 = 600_000;
 /// Allowed DHCP lease times: from long enough to renew on a busy host, to a week.
 const LEASE_S: RangeInclusive<u32> = 10..=604_800;
 
+/// Maximum number of registries.
+const MAX_REGISTRIES: usize = 32;
 /// Maximum number of disabled components. k3s has far fewer.
 const MAX_DISABLED: usize = 32;
 /// The highest VLAN of IEEE 802.1Q; 0 means "priority only", 4095 is reserved. A guest can use every one of them.
@@ -63,6 +65,10 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
             let expected = "`release:VERSION`, `file:images.tar.zst` beside the scenario, or `none`";
             return Err(doc.at(&airgap_path(&scenario.airgap_images, index), error.to_string()).expected(expected));
         }
+    }
+    if scenario.registries.len() > MAX_REGISTRIES {
+        let message = format!("{} registries", scenario.registries.len());
+        return Err(doc.at(&path!["registries"], message).expected(format!("at most {MAX_REGISTRIES}")));
     }
     if !(1..=MAX_NODES).contains(&scenario.nodes.len()) {
         let message = format!("{} nodes", scenario.nodes.len());

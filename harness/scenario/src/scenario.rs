@@ -5,6 +5,7 @@ use std::fmt;
 
 use images::airgap::{AirgapImages, OneOrSeveral};
 use images::k3s::K3sSource;
+use images::registry::Registry;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -32,6 +33,10 @@ pub struct Scenario {
     /// Where k3s comes from, unless `--k3s` overrides it. A `file:` must be in the scenario's folder or below it.
     #[serde(default = "default_k3s")]
     pub k3s: K3sSource,
+    /// The container registries that nodes may pull from, through a mirror on the host: `[docker.io, ghcr.io]`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32))]
+    pub registries: Vec<Registry>,
     /// An image tarball, or a list of them, copied to every node for k3s to import when nodes have no registry to pull
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]

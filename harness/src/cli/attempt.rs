@@ -148,6 +148,7 @@ async fn attempt(args: Args, folders: record::Folders) -> Result<u8, CommandErro
         phases: Vec::new(),
         elapsed_ms,
         image: None,
+        pulled_images: Vec::new(),
         slowdown: None,
         run_dir: record.path().to_string(),
     };

@@ -51,7 +51,7 @@ fn render_comparison((first, second): (&Listed, &Listed), comparison: &Compariso
     let of_phases = if comparison.inputs.is_empty() {
         "what differs first"
     } else {
-        let inputs: Vec<&str> = comparison.inputs.iter().map(|one| one.what).collect();
+        let inputs: Vec<&str> = comparison.inputs.iter().map(|one| one.what.as_str()).collect();
         let _ = writeln!(out, "what differs first is what was tested: {}", inputs.join(", "));
         match &comparison.first {
             Some(pair) if !pair.ends_differ() => "the first phase that took much longer in one of them",
@@ -70,7 +70,7 @@ fn render_comparison((first, second): (&Listed, &Listed), comparison: &Compariso
     if !comparison.conditions.is_empty() {
         let mut table = Table::new(["NOT THE SAME", "A", "B"]);
         for one in &comparison.conditions {
-            table.row([one.what.to_owned(), one.first.clone(), one.second.clone()]);
+            table.row([one.what.clone(), one.first.clone(), one.second.clone()]);
         }
         let _ = write!(out, "\n{}", table.render());
     }

@@ -135,7 +135,7 @@ fn folders(global: &Global, matches: &ArgMatches) -> Result<Vec<Setting>, Comman
 /// The setting for an option, with the value that clap resolved.
 fn option_setting(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project) -> Setting {
     let id = arg.get_id().as_str();
-    let value = matches.get_raw(id).and_then(|mut values| values.next()).map(|value| value.to_string_lossy());
+    let value = matches.get_raw(id).map(|values| values.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(","));
     let file_line = project.line_of(&["run".into(), id.into()]);
     let (line, ignored) = if DECIDED_BY_CHECKOUT.contains(&id) { (file_line, None) } else { (None, file_line) };
     let (from, place) = match matches.value_source(id) {
@@ -230,7 +230,9 @@ mod tests {
         let properties = schema["$defs"]["Run"]["properties"].as_object().unwrap();
         let in_file: BTreeSet<&str> = properties.keys().map(String::as_str).collect();
         let command = RunOptions::augment_args(clap::Command::new("run"));
-        let options: BTreeSet<&str> = command.get_arguments().map(|arg| arg.get_id().as_str()).collect();
+        let mut options: BTreeSet<&str> = command.get_arguments().map(|arg| arg.get_id().as_str()).collect();
+        // A checkout must not choose where this machine gets container images.
+        assert!(options.remove("registry_mirror"));
         assert_eq!(in_file, options);
         for arg in command.get_arguments() {
             let name = arg.get_id().as_str();

@@ -8,6 +8,7 @@ use images::BuildEvent;
 use images::airgap::AirgapImages;
 use images::k3s::K3sSource;
 use images::recipe::{Recipe, Recipes};
+use images::registry::cache::{CachedImage, ImageCache};
 use images::release_cache;
 use images::store::{GcReport, ImageInfo, Store};
 use kvm::Supervisor;
@@ -52,14 +53,14 @@ enum ImageCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List the images and the frozen clusters in the store, and the files of k3s releases that were downloaded
+    /// List the images and the frozen clusters in the store, and the k3s releases and container images that were downloaded
     #[command(after_help = "Example:\n    harness image list")]
     List {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Read every byte of every image and frozen cluster, and compare it with what was registered
+    /// Read every byte of every image, frozen cluster and container image, and compare it with what was registered
     #[command(after_help = "Example:\n    harness image verify")]
     Verify,
     /// Remove leftovers of earlier builds, and images, frozen clusters and downloads that have not been used for a
@@ -88,7 +89,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
             build(&folders, &store, &recipe, &wanted, json)
         }
         ImageCommand::List { json } => list(&folders, &store, json),
-        ImageCommand::Verify => verify(&store),
+        ImageCommand::Verify => verify(&folders, &store),
         ImageCommand::Gc { unused_days, max_gib } => gc(&folders, &store, unused_days, max_gib),
     }
 }
@@ -172,8 +173,12 @@ fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError
     let images = store.list().map_err(|error| store_error("listing images", &error))?;
     let clusters = store.clusters().map_err(|error| store_error("listing frozen clusters", &error))?;
     let downloads = release_cache::list(&folders.cache).map_err(|error| store_error("listing downloads", &error))?;
+    let pulled =
+        ImageCache::new(&folders.cache).list().map_err(|error| store_error("listing container images", &error))?;
     if json {
-        print_value(&serde_json::json!({ "images": images, "clusters": clusters, "downloads": downloads }))?;
+        print_value(&serde_json::json!({
+            "images": images, "clusters": clusters, "downloads": downloads, "container_images": pulled,
+        }))?;
         return Ok(0);
     }
     let mut out = String::new();
@@ -200,23 +205,38 @@ fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError
             found.url
         );
     }
+    for image in &pulled {
+        let (mib, CachedImage { name, source, last_used, .. }) = (image.disk_bytes.div_ceil(1024 * 1024), image);
+        let _ = writeln!(
+            out,
+            "{}  container image {name}  {mib} MiB on disk  used {last_used}  from {source}",
+            short_digest(image)
+        );
+    }
     print(&out);
     Ok(0)
 }
 
-fn verify(store: &Store) -> Result<u8, CommandError> {
-    let results = runtime()?.block_on(store.verify()).map_err(|error| store_error("verifying images", &error))?;
+fn short_digest(image: &CachedImage) -> String {
+    image.digest.trim_start_matches("sha256:").chars().take(12).collect()
+}
+
+fn verify(folders: &Folders, store: &Store) -> Result<u8, CommandError> {
+    let stored = runtime()?.block_on(store.verify()).map_err(|error| store_error("verifying images", &error))?;
+    let pulled =
+        ImageCache::new(&folders.cache).verify().map_err(|error| store_error("verifying container images", &error))?;
+    let stored = stored.into_iter().map(|result| (result.id, result.name, result.faults));
+    let pulled = pulled.into_iter().map(|(image, damaged)| {
+        let faults = damaged.iter().map(|blob| format!("blob {blob} does not match its digest")).collect();
+        (short_digest(&image), format!("container image {}", image.name), faults)
+    });
+    let results: Vec<(String, String, Vec<String>)> = stored.chain(pulled).collect();
     let mut out = String::new();
-    let mut bad = 0;
-    for result in &results {
-        let id = result.id.get(..12).unwrap_or(&result.id);
-        if result.faults.is_empty() {
-            let _ = writeln!(out, "{id}  {}  whole", result.name);
-        } else {
-            bad += 1;
-            let _ = writeln!(out, "{id}  {}  {}", result.name, result.faults.join("; "));
-        }
+    for (id, name, faults) in &results {
+        let state = if faults.is_empty() { "whole".to_owned() } else { faults.join("; ") };
+        let _ = writeln!(out, "{}  {name}  {state}", id.get(..12).unwrap_or(id));
     }
+    let bad = results.iter().filter(|(_, _, faults)| !faults.is_empty()).count();
     let _ = writeln!(out, "{} checked, {bad} damaged", results.len());
     print(&out);
     if bad == 0 {

@@ -57,7 +57,7 @@ pub(super) struct Args {
     #[command(flatten)]
     part: Part,
     #[command(flatten)]
-    subject: Subject,
+    pub(super) subject: Subject,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     pub(super) format: Format,

@@ -17,7 +17,7 @@ use verdict::Classifier;
 
 use crate::cli::common::find_run::NamedRun;
 use crate::cli::common::in_lab;
-use crate::cli::common::run_options::HostWait;
+use crate::cli::common::run_options::{HostWait, RegistryMirrors};
 use crate::cli::common::signals::{self, Signals};
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::keep::{self, FinalReport, RelayLink};
@@ -50,6 +50,8 @@ pub(super) struct Args {
     keep_for: Duration,
     #[command(flatten)]
     host_wait: HostWait,
+    #[command(flatten)]
+    mirrors: RegistryMirrors,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -128,6 +130,7 @@ async fn resume(args: &Args, folders: &Folders, mut frozen: FrozenLab) -> Result
         sink: sink.clone(),
         classifier: Classifier::new(&catalogue).with_slowdown(plan.host.slowdown),
         admission: Admission { ledger: Ledger::host_wide(), policy },
+        mirrors: args.mirrors.registry_mirror.clone(),
         plan,
     };
     // Install the signal handlers only now: nothing would act on a signal earlier. The next run removes what an earlier

@@ -23,6 +23,7 @@ use verdict::UnitRestarts;
 
 use crate::formation::preflight::DISK_MIB_PER_NODE;
 use crate::formation::progress::Progress;
+use crate::formation::registries::LabMirror;
 use crate::formation::ssh_keys::Keys;
 use crate::formation::warm_start::Warm;
 
@@ -78,6 +79,8 @@ pub struct Context {
     pub(super) keys: Option<Arc<Keys>>,
     /// The frozen VMs that the run resumes or saves for later runs; `None` if it does neither.
     pub(super) warm: Option<Warm>,
+    /// The registry mirror; `None` if the plan lists no registry, or another process owns the lab.
+    pub(super) mirror: Option<LabMirror>,
     /// Which nodes are in the cluster.
     pub(super) members: Mutex<Members>,
     records: Records,
@@ -122,6 +125,7 @@ impl Context {
             ticket: None,
             keys: None,
             warm: None,
+            mirror: None,
             members,
             records: Records::default(),
             progress: Mutex::default(),

@@ -6,7 +6,6 @@ mod differences;
 mod freezer;
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::io::{Read, Write};
 use std::sync::Arc;
 
@@ -27,6 +26,7 @@ use crate::formation::boot::{self, Seeds};
 use crate::formation::context::{Context, PhaseResult};
 use crate::formation::frozen_compatibility::FrozenOn;
 use crate::formation::lab_setup::{LabSetup, NewLab};
+use crate::formation::registries::{self, LabMirror};
 use crate::formation::ssh_keys::Keys;
 use crate::formation::started_lab::StartedLab;
 use crate::formation::warm_start::{ID_DIGITS, Warm};
@@ -178,7 +178,7 @@ fn identifier(name: &str) -> String {
 /// # Errors
 /// An environment failure. The lab has been torn down by then.
 pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Failure> {
-    let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission } = setup.begin();
+    let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission, mirrors } = setup.begin();
     let mut guests = BTreeMap::new();
     let FrozenLab { name, store, image, cluster, tsc_differs, frozen_on, .. } = frozen;
     // Release the frozen lab: no process can replace it while it is in use.
@@ -217,7 +217,8 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
         cx.keys = Some(Arc::clone(&keys));
         cx.warm = Some(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
         seeds.list(&cx, dirs.disks()).await?;
-        boot::boot(&cx, &mut lab, &mut pump, &seeds, &mut guests, |_, _| ready(Ok(()))).await
+        cx.mirror = LabMirror::start(&cx, mirrors, &folders.cache, &tools)?;
+        boot::boot(&cx, &mut lab, &mut pump, &seeds, &mut guests, |guest, _| registries::serve(&cx, guest)).await
     };
     let started = started.await;
     let mut started = tolerate_silent_guests(&cx, started);
@@ -227,7 +228,8 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
     drop(pump.finish().await);
     // If this lab is frozen again, it keeps its name.
     let freezer = Freezer::new(name, &cx, Some(&(image, store)), tools);
-    let lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer, shared_ram: None };
+    let (ticket, mirror) = (cx.ticket.take(), cx.mirror.take());
+    let lab = StartedLab { lab, guests, supervisor, dirs, ticket, freezer, shared_ram: None, mirror };
     match started {
         Ok(()) => Ok(lab),
         Err(failure) => {

@@ -32,6 +32,8 @@ pub struct EndedRun {
     pub plan: Plan,
     /// The guest image, if the run got that far.
     pub image: Option<String>,
+    /// The container images that the nodes have pulled.
+    pub pulled_images: Vec<record::run_result::PulledImage>,
     /// The run folder.
     pub record: RunDir,
     /// Whether the lab is frozen and can be thawed.
@@ -68,6 +70,7 @@ pub fn judge(ended: &EndedRun, run: &str, elapsed_ms: u64) -> RunReport {
         phases: ended.phases.clone(),
         elapsed_ms,
         image: ended.image.clone(),
+        pulled_images: ended.pulled_images.clone(),
         slowdown: Some(plan.host.slowdown),
         run_dir: ended.record.path().to_string(),
     }
@@ -116,6 +119,7 @@ pub fn before_plan(
         phases: Vec::new(),
         elapsed_ms,
         image: None,
+        pulled_images: Vec::new(),
         slowdown: None,
         run_dir: run_dir.to_owned(),
     }

@@ -77,7 +77,8 @@ pub(crate) async fn configure(
     write_environment(cx, guest, node, token, ("true", WRITE_MAX)).await.map(drop)
 }
 
-/// Writes the unit's environment file, then runs a command. The timeout covers both.
+/// Adds the registry mirror to k3s's configuration. Then writes the unit's environment file and runs a command; the
+/// timeout covers both.
 ///
 /// # Errors
 /// Fails if the file cannot be written, or the command fails.
@@ -100,6 +101,7 @@ async fn write_environment(
             format!("the argument {arg:?} of {} cannot be passed to its unit", node.k3s_unit),
         )
     })?;
+    super::registries::configure(cx, guest, node).await?;
     let limit = cx.limit(within);
     // The file contains the token, so only root can read it, and its content is never on a command line.
     guest.write_file_then(environment_path(node.role), 0o600, env.as_bytes(), then, limit).await.map_err(|error| {

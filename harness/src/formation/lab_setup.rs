@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use images::registry::RegistryMirror;
 use kvm::Supervisor;
 use lab::evidence::EvidencePump;
 use lab::ledger::Admission;
@@ -40,6 +41,8 @@ pub struct LabSetup {
     pub classifier: Classifier,
     /// Admits the lab to this machine.
     pub admission: Admission,
+    /// The user's own mirrors of container registries.
+    pub mirrors: Vec<RegistryMirror>,
 }
 
 /// A lab of which nothing is started yet.
@@ -52,6 +55,7 @@ pub(super) struct NewLab {
     pub(super) dirs: LabDirs,
     pub(super) supervisor: Supervisor,
     pub(super) admission: Admission,
+    pub(super) mirrors: Vec<RegistryMirror>,
 }
 
 impl LabSetup {
@@ -65,11 +69,21 @@ impl LabSetup {
 
     /// Starts to record the lab's evidence.
     pub(super) fn begin(self) -> NewLab {
-        let Self { plan, folders, dirs, record, supervisor, bell, guard, sink, classifier, admission } = self;
+        let Self { plan, folders, dirs, record, supervisor, bell, guard, sink, classifier, admission, mirrors } = self;
         let sampler = HostSampler::new(record.json_log("host.ndjson", HOST_MAX_BYTES));
         let pump = EvidencePump::new(classifier, sampler, bell.clone(), sink.clone(), record.clone());
         let cx = Context::new(plan, sink.clone(), guard, record, pump.recorder());
         let lab = Lab::new(supervisor.clone(), bell, sink, pump.recorder());
-        NewLab { cx, lab, pump, tools: OwnedTools::new(supervisor.clone()), folders, dirs, supervisor, admission }
+        NewLab {
+            cx,
+            lab,
+            pump,
+            tools: OwnedTools::new(supervisor.clone()),
+            folders,
+            dirs,
+            supervisor,
+            admission,
+            mirrors,
+        }
     }
 }

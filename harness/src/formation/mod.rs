@@ -25,6 +25,7 @@ pub(crate) mod prewarm;
 mod primary;
 mod progress;
 mod ready_nodes;
+pub(crate) mod registries;
 mod sanitize;
 mod settle;
 mod ssh_keys;
@@ -57,6 +58,7 @@ use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
 use record::{Folders, RecordError};
+use registries::LabMirror;
 use scenario::WarmStart;
 use ssh_keys::Keys;
 use warm_start::Warm;
@@ -111,27 +113,22 @@ pub enum LabFate {
 pub async fn run(inputs: RunInputs, afterwards: impl FnOnce(&EndedRun) -> LabFate) -> (EndedRun, Option<StartedLab>) {
     let RunInputs { lab, recipe, k3s, partial_result, steps_folder, warm, frozen_as } = inputs;
     lab.announce().await;
-    let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission } = lab.begin();
+    let NewLab { mut cx, mut lab, mut pump, tools, folders, dirs, supervisor, admission, mirrors } = lab.begin();
     partial_result.begin(&cx);
     let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
     let mut guests = BTreeMap::new();
 
     let disks = Disks { folder: dirs.disks(), tools: &tools };
-    let mut prepared = prepare(&mut cx, disks, &recipe, &k3s, &folders, &admission).await;
-    if let Ok((image, store)) = &prepared
-        && warm_start::is_possible(&cx, warm)
-    {
-        match Warm::find(&cx, warm, store.clone(), &tools, image).await {
-            Ok(warm) => cx.warm = Some(warm),
-            Err(failure) => prepared = Err(failure),
+    let prepared = async {
+        let (image, store) = prepare(&mut cx, disks, &recipe, &k3s, &folders, &admission).await?;
+        if warm_start::is_possible(&cx, warm) {
+            cx.warm = Some(Warm::find(&cx, warm, store.clone(), &tools, &image).await?);
         }
-    }
-    if prepared.is_ok() {
-        match cx.warm.as_ref().map_or_else(|| Keys::new(&cx.plan).map(Arc::new), |warm| Ok(warm.keys())) {
-            Ok(keys) => cx.keys = Some(keys),
-            Err(failure) => prepared = Err(failure),
-        }
-    }
+        cx.keys = Some(cx.warm.as_ref().map_or_else(|| Keys::new(&cx.plan).map(Arc::new), |warm| Ok(warm.keys()))?);
+        cx.mirror = LabMirror::start(&cx, mirrors, &folders.cache, &tools)?;
+        Ok::<_, Failure>((image, store))
+    };
+    let prepared = prepared.await;
     let lab_folder = dirs.disks().to_owned();
     let host_context = HostContext { supervisor: supervisor.clone(), lab_folder, folder: steps_folder };
     let mut failure = match &prepared {
@@ -168,7 +165,9 @@ pub async fn run(inputs: RunInputs, afterwards: impl FnOnce(&EndedRun) -> LabFat
     let name = frozen_as.unwrap_or_else(|| cx.record.name().to_owned());
     let freezer = Freezer::new(name, &cx, prepared.as_ref().ok(), tools);
     let shared_ram = cx.warm.as_ref().and_then(|warm| warm.shared_ram(&cx.plan)).cloned();
-    let started_lab = StartedLab { lab, guests, supervisor, dirs, ticket: cx.ticket.take(), freezer, shared_ram };
+    let (ticket, mirror) = (cx.ticket.take(), cx.mirror.take());
+    let pulled_images = mirror.as_ref().map(LabMirror::images).unwrap_or_default();
+    let started_lab = StartedLab { lab, guests, supervisor, dirs, ticket, freezer, shared_ram, mirror };
     cx.plan.caveats.extend(cx.warm.as_ref().and_then(Warm::caveat));
     let mut ended = EndedRun {
         failure,
@@ -181,6 +180,7 @@ pub async fn run(inputs: RunInputs, afterwards: impl FnOnce(&EndedRun) -> LabFat
         phases: cx.records(),
         plan: cx.plan.clone(),
         image: prepared.as_ref().ok().map(|(image, _)| image.id.clone()),
+        pulled_images,
         record: cx.record.clone(),
         is_frozen: false,
     };
@@ -330,7 +330,7 @@ async fn prepare_node(
             || cx.plan.without.contains(&Phase::Sanitize);
         if is_left_alone { Ok(()) } else { sanitize::sanitize(cx, &guest).await }
     };
-    tokio::try_join!(check, clean).map(drop)
+    tokio::try_join!(check, clean, registries::serve(cx, guest.clone())).map(drop)
 }
 
 /// Completes when the guest has brought up all of its plugged-in NICs.

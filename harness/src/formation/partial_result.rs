@@ -52,6 +52,7 @@ impl PartialResult {
             phases,
             plan: plan.clone(),
             image: None,
+            pulled_images: Vec::new(),
             record: record.clone(),
             is_frozen: false,
         })

@@ -12,6 +12,7 @@ use lab::ledger::Ticket;
 use lab::{Lab, LabDirs};
 
 use crate::formation::frozen_lab::Freezer;
+use crate::formation::registries::LabMirror;
 
 /// Everything a run has started and not yet ended.
 pub struct StartedLab {
@@ -26,6 +27,8 @@ pub struct StartedLab {
     /// The frozen cluster whose RAM the VMs share. It stays in the store for as long as this value lives.
     #[expect(dead_code, reason = "held for its lease")]
     pub(super) shared_ram: Option<FrozenCluster>,
+    /// The registry mirror, if the plan lists registries.
+    pub(super) mirror: Option<LabMirror>,
 }
 
 impl StartedLab {

@@ -64,6 +64,7 @@ pub(super) fn record_kept<'a>(cx: &Context, nodes: impl Iterator<Item = &'a Stri
 impl StartedLab {
     /// Takes everything down. Returns what could not be removed.
     pub async fn teardown(mut self) -> Leftovers {
+        drop(self.mirror.take());
         self.disconnect().await;
         let mut remains = Leftovers { leftovers: self.lab.teardown().await, abandoned: Vec::new() };
         for survivor in self.supervisor.shutdown(GRACE).await {

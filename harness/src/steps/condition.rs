@@ -85,6 +85,13 @@ impl Check {
         matches!(&self.condition, Condition::Status { kind, value } if kind.eq_ignore_ascii_case(wanted) && value == "True")
     }
 
+    /// Whether the condition can hold only after the object's containers have started.
+    pub(super) fn needs_containers(&self) -> bool {
+        let is_run_phase = matches!(&self.condition,
+            Condition::Field { path, value: Some(phase) } if path == ".status.phase" && ["Running", "Succeeded"].contains(&phase.as_str()));
+        is_run_phase || self.is_about_pod_readiness() || self.awaits("Complete") || self.awaits("ContainersReady")
+    }
+
     /// Whether the condition is about pod readiness.
     fn is_about_pod_readiness(&self) -> bool {
         self.condition == Condition::Ready || self.awaits("Available")

@@ -24,6 +24,7 @@ mod changes;
 mod condition;
 mod files;
 mod host;
+mod image_pull;
 mod join_leave;
 pub(crate) mod junit_report;
 mod k3s;

@@ -181,7 +181,7 @@ fn first_stuck_pod(pods: &Objects) -> Option<StuckPod> {
 }
 
 /// Explains why a pod is not running or not ready. `None` if it is ready, completed or being deleted.
-fn stuck_pod(pod: &Value) -> Option<StuckPod> {
+pub(super) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
     let status = &pod["status"];
     if pod["metadata"]["deletionTimestamp"].is_string() || status["phase"] == "Succeeded" {
         return None;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::condition::{Check, Unmet};
 use super::pod_log::CrashLog;
 use super::pods::{self, StuckPod, pods_of, send_if_changed};
-use super::{CurrentStep, Outcome, Steps, artifacts, lock, part};
+use super::{CurrentStep, Outcome, Steps, artifacts, image_pull, lock, part};
 use crate::formation::context::PhaseResult;
 use crate::formation::wait_cluster::wait_healthy;
 
@@ -126,7 +126,7 @@ pub(super) async fn wait_until_gone(
 /// Waits until the condition has held for `hold` according to one API, and reports what blocks it.
 ///
 /// # Errors
-/// Fails if a Job that should complete has failed, or if [`on_stuck_pod`] does.
+/// Fails if a Job that should complete has failed, or if a pod's image cannot be pulled.
 async fn until_met(
     query: &ObjectQuery,
     hold: Duration,
@@ -149,6 +149,8 @@ async fn until_met(
         let done = unmet.is_none();
         // A forgotten `namespace` only matters if nothing is found.
         let place = if objects.is_empty() { in_namespace(query) } else { String::new() };
+        let object = unmet.as_ref().and_then(|unmet| unmet.object).filter(|_| check.needs_containers());
+        lock(&messages.seen).images = object.map(image_pull::images_of).unwrap_or_default();
         messages.answered(api.node(), |now| now.object = unmet.map(|Unmet { reason, .. }| reason + &place));
         done
     };
@@ -158,8 +160,13 @@ async fn until_met(
         while changes.changed().await.is_ok() {
             let pod: Option<StuckPod> = changes.borrow_and_update().clone();
             messages.answered(api.node(), |now| now.pod.clone_from(&pod));
-            if let Some(pod) = pod {
-                on_stuck_pod(api, &pod, messages).await?;
+            let Some(pod) = pod else { continue };
+            // The log may be gone by the time the step fails: a Job deletes a pod that keeps restarting.
+            messages.read_crash_log(api, &pod).await;
+            let images = lock(&messages.seen).images.clone();
+            tokio::select! {
+                failure = image_pull::failure(messages.step, &pod, &images) => return Err(failure),
+                _ = changes.changed() => changes.mark_changed(),
             }
         }
         Ok::<(), Failure>(())
@@ -173,14 +180,6 @@ async fn until_met(
         Some((why, pods)) => Err(messages.job_failure(api, &why, pods.as_ref()).await),
         None => Ok(()),
     }
-}
-
-/// Runs whenever the stuck pod changes. An error ends the wait at once. Changes that arrive meanwhile are merged into
-/// one.
-async fn on_stuck_pod(api: &ClusterApi, pod: &StuckPod, messages: &Messages<'_>) -> Result<(), Failure> {
-    // The log may be gone by the time the step fails: a Job deletes a pod that keeps restarting.
-    messages.read_crash_log(api, pod).await;
-    Ok(())
 }
 
 /// What keeps the condition from holding.
@@ -203,6 +202,8 @@ struct WaitState {
     blockers: Blockers,
     /// The servers whose APIs answer.
     answering: BTreeSet<String>,
+    /// The images that the object needs to meet the condition.
+    images: Vec<String>,
     /// The log of the latest crash among the object's pods.
     crash_log: Option<CrashLog>,
 }
@@ -258,14 +259,16 @@ impl<'a> Messages<'a> {
         }
     }
 
-    /// Adds the stuck pod's last lines to a timeout.
+    /// Adds the stuck pod's last lines to a timeout, or the registry that it needs.
     async fn with_crash_log(&self, failure: Failure, apis: &[ClusterApi]) -> Failure {
         let Some(pod) = lock(&self.seen).blockers.pod.clone() else { return failure };
         let answering = apis.iter().find(|api| lock(&self.seen).answering.contains(api.node()));
         if let Some(api) = answering {
             self.read_crash_log(api, &pod).await;
         }
-        self.add_log_of(&pod, failure)
+        let unlisted = image_pull::unlisted(&pod, &lock(&self.seen).images, &self.step.steps.cx.plan.registries);
+        let hint = failure.hint.clone().or(unlisted.and_then(|unlisted| unlisted.hint));
+        self.add_log_of(&pod, Failure { hint, ..failure })
     }
 
     /// Builds the failure of a Job, with its pod's problem and last lines. The Job's own reason only counts the

@@ -3,8 +3,8 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use reqwest::header::{self, HeaderMap};
-use reqwest::{Response, Url};
+use reqwest::header::{self, HeaderMap, HeaderValue};
+use reqwest::{Method, Response, Url};
 use tokio::time::Instant;
 
 use super::error::classify;
@@ -20,6 +20,18 @@ pub(crate) struct Client {
     http: reqwest::Client,
     has_authorities: bool,
     pub(super) options: Options,
+    request: Request,
+}
+
+/// What a client sends besides the URL. The default is a plain `GET`.
+#[derive(Clone, Default)]
+pub(crate) struct Request {
+    pub(crate) method: Method,
+    pub(crate) headers: HeaderMap,
+    /// The `Authorization` header. It is not sent to another server that a redirect names.
+    pub(crate) authorization: Option<HeaderValue>,
+    /// A URL-encoded body, which is kept from other servers in the same way.
+    pub(crate) form: Option<String>,
 }
 
 /// Where to continue a partial download.
@@ -49,7 +61,25 @@ impl Client {
             builder = builder.proxy(proxy);
         }
         let http = builder.build().map_err(|error| fail(error.without_url().to_string()))?;
-        Ok(Self { http, has_authorities, options })
+        Ok(Self { http, has_authorities, options, request: Request::default() })
+    }
+
+    /// The same client for another kind of request.
+    pub(crate) fn sending(&self, request: Request) -> Self {
+        Self { http: self.http.clone(), has_authorities: self.has_authorities, options: self.options.clone(), request }
+    }
+
+    /// How the server of `url` wants clients to authenticate: the values of `WWW-Authenticate`. No redirect is followed.
+    pub(crate) async fn challenges(&self, url: &Url) -> Result<Vec<String>, DownloadError> {
+        let response = self.retried(url, &drop, || self.send(url, None, false)).await?;
+        let values = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
+        Ok(values.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect())
+    }
+
+    /// A header of the response for `url`.
+    pub(crate) async fn header(&self, url: &Url, name: &'static str) -> Result<Option<String>, DownloadError> {
+        let answer = self.retried(url, &drop, || self.open(url, None)).await?;
+        Ok(answer.header_text(header::HeaderName::from_static(name)).map(str::to_owned))
     }
 
     /// Requests `url` and follows redirects until a response has status 200, 206 or 416.
@@ -57,7 +87,7 @@ impl Client {
         let asked = public_url(url);
         let mut target = url.clone();
         for _ in 0..=self.options.max_redirects {
-            let response = self.send(&target, resume).await?;
+            let response = self.send(&target, resume, target.origin() == url.origin()).await?;
             let status = response.status();
             match status.as_u16() {
                 200 | 206 | 416 => {
@@ -83,13 +113,21 @@ impl Client {
         Err(DownloadError::Redirect { url: asked, reason })
     }
 
-    async fn send(&self, url: &Url, resume: Option<&Resume>) -> Result<Response, DownloadError> {
+    async fn send(&self, url: &Url, resume: Option<&Resume>, with_secrets: bool) -> Result<Response, DownloadError> {
         if url.scheme() == "https" && !self.has_authorities {
             return Err(DownloadError::NoAuthorities { url: public_url(url) });
         }
         self.options.proxies.check(url)?;
         // The published digest is that of the file itself, not of a compressed form of it.
-        let mut request = self.http.get(url.clone()).header(header::ACCEPT_ENCODING, "identity");
+        let Request { method, headers, authorization, form } = self.request.clone();
+        let mut request =
+            self.http.request(method, url.clone()).headers(headers).header(header::ACCEPT_ENCODING, "identity");
+        if let Some(authorization) = authorization.filter(|_| with_secrets) {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        if let Some(form) = form.filter(|_| with_secrets) {
+            request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
+        }
         if let Some(resume) = resume {
             request = request.header(header::RANGE, format!("bytes={}-", resume.offset));
             if let Some(validator) = &resume.validator {
@@ -144,6 +182,17 @@ impl Client {
 
     /// Downloads a text of at most `max_bytes` into memory.
     pub(super) async fn text(&self, url: &Url, max_bytes: u64, on_event: OnEvent<'_>) -> Result<String, DownloadError> {
+        String::from_utf8(self.bytes(url, max_bytes, on_event).await?)
+            .map_err(|_| DownloadError::Sums { url: public_url(url), reason: "it is not text".to_owned() })
+    }
+
+    /// Downloads at most `max_bytes` into memory.
+    pub(crate) async fn bytes(
+        &self,
+        url: &Url,
+        max_bytes: u64,
+        on_event: OnEvent<'_>,
+    ) -> Result<Vec<u8>, DownloadError> {
         let body = self.retried(url, on_event, || async {
             let mut answer = self.open(url, None).await?;
             answer.expect_unencoded()?;
@@ -162,8 +211,7 @@ impl Client {
             }
             Ok(body)
         });
-        String::from_utf8(body.await?)
-            .map_err(|_| DownloadError::Sums { url: public_url(url), reason: "it is no text".to_owned() })
+        body.await
     }
 }
 

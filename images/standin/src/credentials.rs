@@ -47,8 +47,14 @@ const CLIENTS: &[(&str, &str, Option<&str>, &str)] = &[
 ];
 
 /// Files that an agent has received from a server. Servers have them, too, for their own agent.
-pub(crate) const AGENT_FILES: &[&str] =
-    &["client-kube-proxy.crt", "client-kube-proxy.key", "client-kubelet.crt", "client-kubelet.key", "serving-kubelet.crt", "serving-kubelet.key"];
+pub(crate) const AGENT_FILES: &[&str] = &[
+    "client-kube-proxy.crt",
+    "client-kube-proxy.key",
+    "client-kubelet.crt",
+    "client-kubelet.key",
+    "serving-kubelet.crt",
+    "serving-kubelet.key",
+];
 
 /// Every certificate in `tls` that an authority signed, with its key.
 pub(crate) fn signed() -> Vec<(String, String)> {

@@ -279,11 +279,7 @@ async fn serve(settings: &Arc<Settings>, prepared: Prepared, etcd: &mut Option<E
 }
 
 /// Opens the server's ports, waits for the datastore, and writes the token and the kubeconfig.
-async fn bring_up(
-    app: &Arc<App>,
-    joined: Option<Access>,
-    etcd: &mut Option<EtcdProcess>,
-) -> Result<(), ServerError> {
+async fn bring_up(app: &Arc<App>, joined: Option<Access>, etcd: &mut Option<EtcdProcess>) -> Result<(), ServerError> {
     let (settings, layout) = (&app.settings, &app.settings.layout);
     let (port, join_port) = (settings.https_port, settings.supervisor_port);
     let listener = api::listen(settings.bind, join_port).await;
@@ -352,7 +348,8 @@ async fn run_kubernetes(app: &Arc<App>, etcd_name: Option<String>) -> Result<Exi
     let leader = leader_election::run(etcd, &identity, &settings.timing, controllers, settings.cloud_controller);
 
     let (registered_sender, registered) = oneshot::channel();
-    let kubelet = Kubelet::new(Arc::clone(settings), settings.control_plane, etcd_name, NodeApi::Local(Arc::clone(etcd)));
+    let kubelet =
+        Kubelet::new(Arc::clone(settings), settings.control_plane, etcd_name, NodeApi::Local(Arc::clone(etcd)));
     let node = async {
         if !settings.keep_host {
             host::prepare(settings.has_ipv6()).await;

@@ -4,6 +4,7 @@
 
 mod cache;
 mod faults;
+mod registry;
 mod server;
 mod ways;
 

@@ -44,7 +44,15 @@ impl Bench {
         std::fs::write(&path, header).unwrap();
         let sha256 = files::sha256_file(&path).unwrap();
         let (name, label) = ("k3s".to_owned(), format!("k3s{salt}"));
-        GuestBinary { name, path, sha256, label, extra_packages: Vec::new(), masked_units: Vec::new(), files: Vec::new() }
+        GuestBinary {
+            name,
+            path,
+            sha256,
+            label,
+            extra_packages: Vec::new(),
+            masked_units: Vec::new(),
+            files: Vec::new(),
+        }
     }
 
     async fn ensure(&self, tools: &Tools, salt: &str) -> Result<Image, Error> {

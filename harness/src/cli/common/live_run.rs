@@ -138,6 +138,7 @@ impl LiveRun {
             classifier: self.classifier.clone().with_slowdown(plan.host.slowdown),
             plan,
             admission: Admission { ledger: Ledger::host_wide(), policy },
+            mirrors: args.subject.mirrors.registry_mirror.clone(),
             folders: job.folders,
             dirs,
             record: self.record.clone(),

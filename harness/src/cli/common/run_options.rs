@@ -5,6 +5,7 @@ use std::time::Duration;
 use images::download::{BASE_URL_ENV, Options};
 use images::k3s::K3sSource;
 use images::recipe::{Recipe, RecipeError};
+use images::registry::{MIRROR_ENV, RegistryMirror};
 use kvm::AccelChoice;
 use record::error::CommandError;
 use scenario::{Loaded, WarmStart};
@@ -22,6 +23,8 @@ pub(in crate::cli) struct Subject {
     k3s: Option<K3sSource>,
     #[command(flatten)]
     k3s_args: K3sArgs,
+    #[command(flatten)]
+    pub(in crate::cli) mirrors: RegistryMirrors,
     /// The recipe of the guests' image [default: the scenario's]
     #[arg(long, value_name = "NAME", value_parser = crate::cli::name, env = "HARNESS_IMAGE")]
     image: Option<String>,
@@ -34,6 +37,14 @@ pub(in crate::cli) struct Subject {
     /// false]
     #[arg(long, value_name = "true|booted|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", env = "HARNESS_WARM")]
     warm: Option<WarmStart>,
+}
+
+/// Where container images come from.
+#[derive(Debug, Clone, clap::Args)]
+pub(in crate::cli) struct RegistryMirrors {
+    /// Pull a registry's images from your own mirror of it: docker.io=https://mirror.example; can be repeated [default: none]
+    #[arg(long, value_name = "REGISTRY=URL", value_delimiter = ',', env = MIRROR_ENV, hide_env_values = true)]
+    pub(in crate::cli) registry_mirror: Vec<RegistryMirror>,
 }
 
 /// How long a run waits for other labs.
@@ -108,6 +119,7 @@ impl Subject {
             other => format!("--k3s={other}"),
         }));
         argv.extend(self.k3s_args.argv());
+        argv.extend(self.mirrors.registry_mirror.iter().map(|mirror| format!("--registry-mirror={mirror}")));
         argv.extend(self.image.as_ref().map(|image| format!("--image={image}")));
         argv.extend(self.tuning.argv());
         argv.extend(self.warm.map(|warm| format!("--warm={warm}")));

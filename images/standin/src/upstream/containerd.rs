@@ -33,7 +33,8 @@ impl Upstream {
     pub(super) async fn run_containerd(&self, settings: &Settings) -> Forever {
         let layout = &settings.layout;
         let hosts = layout.agent("etc/containerd/certs.d");
-        let file = self.flags.last("private-registry").map_or_else(|| layout.etc.join("k3s/registries.yaml"), PathBuf::from);
+        let file =
+            self.flags.last("private-registry").map_or_else(|| layout.etc.join("k3s/registries.yaml"), PathBuf::from);
         let credentials = registries::configure(&file, &hosts)?;
         // JSON's strings are also TOML's.
         let text = format!(

@@ -82,8 +82,11 @@ impl Upstream {
             args.push(format!("--etcd-servers=http://{etcd}"));
         } else {
             args.push(format!("--etcd-servers=https://{etcd}"));
-            let files =
-                [("etcd-cafile", "etcd/server-ca.crt"), ("etcd-certfile", "etcd/client.crt"), ("etcd-keyfile", "etcd/client.key")];
+            let files = [
+                ("etcd-cafile", "etcd/server-ca.crt"),
+                ("etcd-certfile", "etcd/client.crt"),
+                ("etcd-keyfile", "etcd/client.key"),
+            ];
             args.extend(tls_flags(layout, &files));
         }
         args.extend([

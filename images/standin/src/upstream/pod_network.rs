@@ -45,7 +45,8 @@ fn routes(node: &Value) -> Routes {
     let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
     let internal = addresses.filter(|address| address["type"] == "InternalIP");
     let internal: Vec<IpAddr> = internal.filter_map(|address| address["address"].as_str()?.parse().ok()).collect();
-    let ranges = node["spec"]["podCIDRs"].as_array().into_iter().flatten().filter_map(|range| Cidr::parse(range.as_str()?));
+    let ranges =
+        node["spec"]["podCIDRs"].as_array().into_iter().flatten().filter_map(|range| Cidr::parse(range.as_str()?));
     ranges.filter_map(|range| Some((range, *internal.iter().find(|ip| ip.is_ipv6() == range.is_ipv6())?))).collect()
 }
 
@@ -55,7 +56,8 @@ async fn configure_own(settings: &Settings, routes: &Routes) -> Result<(), Strin
     for cluster in &settings.cluster_cidrs {
         let (program, cluster) = (if cluster.is_ipv6() { "ip6tables" } else { "iptables" }, cluster.to_string());
         let rule = ["POSTROUTING", "-s", &cluster, "!", "-d", &cluster, "-j", "MASQUERADE"];
-        let iptables = async |verb| process::run(Command::new(program).args(["-w", "-t", "nat", verb]).args(rule)).await;
+        let iptables =
+            async |verb| process::run(Command::new(program).args(["-w", "-t", "nat", verb]).args(rule)).await;
         if iptables("-C").await.is_err() {
             iptables("-A").await?;
         }

@@ -8,9 +8,9 @@ use tokio::process::Command;
 use super::{Forever, UpstreamError};
 use crate::logfmt;
 
-/// Settings of Go's runtime that save an emulated guest work: fewer garbage collections, and no signal to code that has
-/// run for 10 ms, as most emulated code has.
-const GO_SETTINGS: [(&str, &str); 2] = [("GOGC", "300"), ("GODEBUG", "asyncpreemptoff=1")];
+/// Settings of Go's runtime that save an emulated guest work: fewer garbage collections; no signal to code that has run
+/// for 10 ms, as most emulated code has; and no AES or vector instructions, which are slower than plain code there.
+const GO_SETTINGS: [(&str, &str); 2] = [("GOGC", "300"), ("GODEBUG", "asyncpreemptoff=1,cpu.all=off")];
 
 /// A command that gets SIGKILL when the stand-in exits. Its standard error is the stand-in's.
 pub(super) fn command(program: impl AsRef<OsStr>) -> Command {

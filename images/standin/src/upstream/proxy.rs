@@ -38,7 +38,11 @@ impl Proxy {
         })
     }
 
-    async fn try_forward(&self, mut request: Request<Incoming>, subject: Option<Subject>) -> Result<Response<Body>, String> {
+    async fn try_forward(
+        &self,
+        mut request: Request<Incoming>,
+        subject: Option<Subject>,
+    ) -> Result<Response<Body>, String> {
         let client_side = hyper::upgrade::on(&mut request);
         let (mut parts, body) = request.into_parts();
         let claimed: Vec<HeaderName> =
@@ -47,7 +51,9 @@ impl Proxy {
             parts.headers.remove(name);
         }
         if let Some(Subject { cn, orgs }) = &subject {
-            for (name, value) in [("x-remote-user", cn)].into_iter().chain(orgs.iter().map(|org| ("x-remote-group", org))) {
+            for (name, value) in
+                [("x-remote-user", cn)].into_iter().chain(orgs.iter().map(|org| ("x-remote-group", org)))
+            {
                 parts.headers.append(name, HeaderValue::try_from(value).map_err(|error| error.to_string())?);
             }
         }

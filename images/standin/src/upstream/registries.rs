@@ -74,7 +74,8 @@ impl Registries {
             for endpoint in &mirror.endpoint {
                 let url = if endpoint.contains("://") { endpoint.clone() } else { format!("https://{endpoint}") };
                 let host = url.split('/').nth(2).unwrap_or_default();
-                let _ = write!(text, "[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n{}", json!(url), self.tls(host));
+                let _ =
+                    write!(text, "[host.{}]\ncapabilities = [\"pull\", \"resolve\"]\n{}", json!(url), self.tls(host));
             }
         }
         files.into_iter().map(|(name, text)| (if name == "*" { "_default" } else { name }, text)).collect()
@@ -122,7 +123,11 @@ mod tests {
             "[host.\"http://127.0.0.1:5000\"]\ncapabilities = [\"pull\", \"resolve\"]\n\
              [host.\"https://cache:443\"]\ncapabilities = [\"pull\", \"resolve\"]\nca = \"/ca.crt\"\n"
         );
-        assert!(registries.credentials().ends_with(".\"cache:443\".auth]\n\"password\" = \"a\\\"b\"\n\"username\" = \"me\"\n"));
+        assert!(
+            registries
+                .credentials()
+                .ends_with(".\"cache:443\".auth]\n\"password\" = \"a\\\"b\"\n\"username\" = \"me\"\n")
+        );
     }
 
     #[test]

@@ -1,0 +1,119 @@
+//! Ends a wait as soon as a pod needs an image that cannot arrive.
+//!
+//! The cause comes from the lab's mirror. The kubelet's own message does not have it: after the mirror has refused,
+//! containerd tries the registry itself, and reports only that it cannot resolve its name.
+
+use images::registry::{ImageName, Registry};
+use record::exit::Blame;
+use record::failure::Failure;
+use serde_json::Value;
+
+use super::CurrentStep;
+use super::pods::StuckPod;
+use crate::formation::registries;
+
+/// What precedes the name of the `pause` image in containerd's error.
+const SANDBOX_IMAGE: &str = "sandbox image \"";
+
+/// The images that a pod, or the pod template of another object, has now.
+pub(super) fn images_of(object: &Value) -> Vec<String> {
+    let spec = object["spec"].pointer("/template/spec").unwrap_or(&object["spec"]);
+    let containers = ["initContainers", "containers"].into_iter().filter_map(|kind| spec[kind].as_array()).flatten();
+    containers.filter_map(|container| container["image"].as_str().map(str::to_owned)).collect()
+}
+
+/// The image that a pod is waiting for: that of its sandbox, or else its container's. A pod whose image is not `wanted`
+/// any more does not count, since it is about to be replaced.
+fn awaited_image(pod: &StuckPod, wanted: &[String]) -> Option<ImageName> {
+    const PULLING: [&str; 4] = ["ContainerCreating", "PodInitializing", "ErrImagePull", "ImagePullBackOff"];
+    let waiting =
+        pod.waiting.as_ref().filter(|it| PULLING.contains(&it.reason.as_str()) && wanted.contains(&it.image))?;
+    let warning = pod.warning.as_deref().filter(|_| !waiting.reason.contains("Pull"));
+    let sandbox = warning.and_then(|warning| warning.split_once(SANDBOX_IMAGE)?.1.split('"').next());
+    sandbox.unwrap_or(&waiting.image).parse().ok()
+}
+
+/// The failure of a pod whose node has tried to reach a registry that is not `listed`. A registry inside the lab has a
+/// name that the node can resolve, so it does not count.
+pub(super) fn unlisted(pod: &StuckPod, wanted: &[String], listed: &[Registry]) -> Option<Failure> {
+    let image = awaited_image(pod, wanted)?;
+    let is_unresolved = pod.summary_text().split("lookup ").skip(1).any(|rest| {
+        let host = rest.split([' ', ':']).next().unwrap_or_default();
+        host.parse::<Registry>().is_ok_and(|registry| registry.host() == image.registry.host())
+    });
+    if listed.contains(&image.registry) || !is_unresolved {
+        return None;
+    }
+    let all: Vec<String> = listed.iter().chain([&image.registry]).map(Registry::to_string).collect();
+    let message = format!("failed to pull {image}: the scenario does not list {} under `registries`", image.registry);
+    let hint = format!("put this line into the scenario: `registries: [{}]`", all.join(", "));
+    Some(Failure::new(Blame::Configuration, message).hint(hint))
+}
+
+/// Completes when it is known that the image that `pod` is waiting for cannot arrive. Never completes in a scenario
+/// without `registries`, whose images may arrive in ways that the harness does not see.
+pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[String]) -> Failure {
+    let (cx, guests) = (step.steps.cx, step.steps.guests);
+    let found = async {
+        let image = awaited_image(pod, wanted).filter(|_| !cx.plan.registries.is_empty())?;
+        let failure = if cx.plan.registries.contains(&image.registry) {
+            let asked = registries::failure_of(&cx.plan, &image).await;
+            let why =
+                asked.map_err(|error| cx.sink.warn(format!("failed to query the registry mirror: {error}"))).ok()?;
+            let blame = if why.is_configuration() { Blame::Configuration } else { Blame::Environment };
+            Failure { hint: why.hint(), ..Failure::new(blame, format!("failed to pull {image}: {why}")) }
+        } else {
+            unlisted(pod, wanted, &cx.plan.registries)?
+        };
+        // If the node cannot be asked, the pod's status or the step's deadline tells what happened.
+        let has_other_source = registries::has_other_source(cx, guests, &pod.node, &image).await.ok()?;
+        (!has_other_source).then(|| failure.because(format!("pod {} on {} needs it", pod.name, pod.node)))
+    };
+    match found.await {
+        Some(failure) => failure,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::steps::pods::stuck_pod;
+
+    fn waiting(image: &str, reason: &str, message: &str) -> StuckPod {
+        let status =
+            json!({"name": "web", "image": image, "state": {"waiting": {"reason": reason, "message": message}}});
+        stuck_pod(&json!({"metadata": {"name": "web-1"}, "spec": {"containers": [{"name": "web", "image": image}]},
+            "status": {"containerStatuses": [status]}}))
+        .unwrap()
+    }
+
+    fn line_to_add(pod: &StuckPod, wanted: &str) -> Option<String> {
+        let template = json!({"spec": {"template": {"spec": {"containers": [{"image": wanted}]}}}});
+        let hint = unlisted(pod, &images_of(&template), &["ghcr.io".parse().unwrap()])?.hint?;
+        Some(hint.split('`').nth(1)?.to_owned())
+    }
+
+    #[test]
+    fn a_registry_that_the_node_cannot_resolve_has_to_be_listed() {
+        let quay = waiting("quay.io/a/b:1", "ErrImagePull", "dial tcp: lookup quay.io on 10.0.2.3:53: i/o timeout");
+        assert_eq!(line_to_add(&quay, "quay.io/a/b:1").unwrap(), "registries: [ghcr.io, quay.io]");
+        // The Deployment has been corrected meanwhile.
+        assert_eq!(line_to_add(&quay, "ghcr.io/a/b:1"), None);
+        let listed = waiting("ghcr.io/a/b:1", "ErrImagePull", "dial tcp: lookup ghcr.io: i/o timeout");
+        assert_eq!(line_to_add(&listed, "ghcr.io/a/b:1"), None);
+        let in_lab = waiting("cache:5000/b", "ErrImagePull", "dial tcp 192.168.1.3:5000: connect: connection refused");
+        assert_eq!(line_to_add(&in_lab, "cache:5000/b"), None);
+    }
+
+    #[test]
+    fn the_sandbox_image_comes_before_the_containers() {
+        let mut pod = waiting("ghcr.io/a/b:1", "ContainerCreating", "");
+        let error = "failed to get sandbox image \"rancher/mirrored-pause:3.6\": dial tcp: lookup registry-1.docker.io: Try again";
+        pod.warning = Some(format!("FailedCreatePodSandBox: {error}"));
+        assert_eq!(line_to_add(&pod, "ghcr.io/a/b:1").unwrap(), "registries: [ghcr.io, docker.io]");
+        assert_eq!(awaited_image(&waiting("a", "CrashLoopBackOff", ""), &["a".to_owned()]), None);
+    }
+}

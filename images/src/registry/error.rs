@@ -1,0 +1,103 @@
+//! Why an image cannot be pulled.
+
+use files::FileError;
+use serde::{Deserialize, Serialize};
+
+use crate::download::DownloadError;
+
+/// Why an image cannot be pulled. The message follows `failed to pull IMAGE: `.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum PullFailure {
+    /// The registry has no such repository, tag or digest.
+    #[error("not found on {server}")]
+    NotFound {
+        /// The registry, or its mirror.
+        server: String,
+    },
+    /// The registry refuses the credentials, or wants some.
+    #[error("access denied by {server} ({})", .login.as_ref().map_or("no credentials were found".to_owned(), |from| format!("with the credentials from {from}")))]
+    Denied {
+        /// The registry, or its mirror.
+        server: String,
+        /// Where the credentials came from, if there were any.
+        login: Option<String>,
+    },
+    /// The image does not run in the guests.
+    #[error("wrong architecture: expected {expected}, found {found}")]
+    Architecture {
+        /// The guests' platform.
+        expected: String,
+        /// The image's platforms.
+        found: String,
+    },
+    /// The registry has served something else than what was requested.
+    #[error("wrong digest from {server}: expected {expected}, found {found}")]
+    Digest {
+        /// The registry, or its mirror.
+        server: String,
+        /// The digest that was requested.
+        expected: String,
+        /// The digest of the content.
+        found: String,
+    },
+    /// The registry cannot be reached, fails, or limits the rate.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The registry's answer is not usable, or this machine's cache is not.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl PullFailure {
+    /// Whether the scenario or the user's settings are at fault, rather than the registry or this machine.
+    #[must_use]
+    pub fn is_configuration(&self) -> bool {
+        matches!(self, Self::NotFound { .. } | Self::Denied { .. } | Self::Architecture { .. })
+    }
+
+    /// What to do about it.
+    #[must_use]
+    pub fn hint(&self) -> Option<String> {
+        Some(match self {
+            Self::NotFound { .. } => {
+                "check the image's name and tag; an image that was built locally gets to the nodes with an `images` step".to_owned()
+            }
+            Self::Denied { server, .. } => format!(
+                "run `docker login {server}` or `podman login {server}`, and check the image's name: many registries also deny access to images that do not exist"
+            ),
+            Self::Architecture { expected, .. } => format!("build the image with `--platform {expected}`"),
+            Self::Digest { .. } => "the registry's copy is damaged, or a proxy changes it; push the image again".to_owned(),
+            Self::Unavailable(_) => "`--registry-mirror REGISTRY=URL` pulls from a mirror of your own".to_owned(),
+            Self::Other(_) => return None,
+        })
+    }
+
+    /// The failure of a request to `server`, which was made with the credentials from `login`.
+    pub(super) fn of(error: DownloadError, server: &str, login: Option<String>) -> Self {
+        let server = server.to_owned();
+        match error {
+            DownloadError::Status { code: 404, .. } => Self::NotFound { server },
+            DownloadError::Status { code: 401 | 403, .. } => Self::Denied { server, login },
+            DownloadError::Digest { found, expected, .. } => {
+                Self::Digest { server, expected: format!("sha256:{expected}"), found: format!("sha256:{found}") }
+            }
+            DownloadError::Status { code: 429 | 500.., .. }
+            | DownloadError::Connect { .. }
+            | DownloadError::Stalled { .. }
+            | DownloadError::Broken { .. } => Self::Unavailable(error.to_string()),
+            error => Self::Other(error.to_string()),
+        }
+    }
+}
+
+impl From<FileError> for PullFailure {
+    fn from(error: FileError) -> Self {
+        Self::Other(error.to_string())
+    }
+}
+
+impl From<crate::Error> for PullFailure {
+    fn from(error: crate::Error) -> Self {
+        Self::Other(error.to_string())
+    }
+}
