@@ -1,5 +1,6 @@
-//! The files that `harness init` writes into a repository: a scenario, `harness.yaml`, and the CI jobs that use them.
-//! The CI files are those in `ci/` with the scenario name replaced. This module only builds the texts; it does no I/O.
+//! The files that `harness init` writes into a repository: the example of `scenarios/example`, `harness.yaml`, and
+//! the CI jobs that use them. The CI files are those in `ci/` with the scenario name replaced. This module only
+//! builds the texts; it does no I/O.
 
 mod github_enterprise;
 
@@ -7,6 +8,12 @@ use camino::Utf8Path;
 
 /// The scenario that is written, and that CI runs.
 pub const SCENARIO: &str = "cluster";
+
+/// The scenario's file.
+pub const SCENARIO_FILE: &str = "scenarios/cluster.yaml";
+
+/// The manifest that the scenario applies.
+pub const APP_FILE: &str = "scenarios/app.yaml";
 
 /// The scenario that the files of `ci/` name.
 const SCENARIO_OF_CI: &str = "bonding-vlans";
@@ -98,7 +105,12 @@ pub fn starters(services: &[Service], k3s: Option<&Utf8Path>) -> Vec<Starter> {
         config = config.replace("#run:\n#  k3s: file:bin/k3s ", &format!("run:\n  k3s: file:{k3s} "));
     }
     let mut all = vec![
-        Starter::new("scenarios/cluster.yaml", "the cluster that is formed", include_str!("init/scenario.yaml")),
+        Starter::new(
+            SCENARIO_FILE,
+            "a cluster, and the steps that test it",
+            include_str!("../../scenarios/example/cluster.yaml"),
+        ),
+        Starter::new(APP_FILE, "the example app that it deploys", include_str!("../../scenarios/example/app.yaml")),
         Starter::new(config::FILE_NAME, "what this project says of its tests", config),
     ];
     for service in services {
@@ -205,9 +217,9 @@ mod tests {
         let own = Service::GitHubEnterprise { host: "github.example.org".to_owned() };
         for service in [Service::GitHub, own, Service::GitLab] {
             let named = starters(std::slice::from_ref(&service), None);
-            let ci = named.iter().skip(2).filter(|starter| starter.text.contains(SCENARIO));
-            assert!(ci.count() > 0 && named[2].text.contains(&format!(": {SCENARIO}\n")), "{service:?}");
-            let of_another = named.iter().skip(2).find(|starter| starter.text.contains(SCENARIO_OF_CI));
+            let ci = named.iter().skip(3).filter(|starter| starter.text.contains(SCENARIO));
+            assert!(ci.count() > 0 && named[3].text.contains(&format!(": {SCENARIO}\n")), "{service:?}");
+            let of_another = named.iter().skip(3).find(|starter| starter.text.contains(SCENARIO_OF_CI));
             assert_eq!(of_another.map(|starter| starter.path), None, "{service:?}");
             // A file that is already in place must not tell its reader to copy it there.
             let asks_to_copy = named.iter().find(|starter| starter.text.contains("Copy this"));
@@ -240,32 +252,19 @@ mod tests {
 
     #[test]
     fn commented_out_examples_are_valid() {
-        for starter in starters(&[], None) {
-            let bare = |line: &str| match line.strip_prefix('#') {
-                Some(rest) if !rest.starts_with(' ') || rest.starts_with("  ") => rest.to_owned(),
-                _ => line.to_owned(),
-            };
-            let text: Vec<String> = starter.text.lines().map(bare).collect();
-            assert!(
-                text.iter().any(|line| !starter.text.contains(&format!("\n{line}\n"))),
-                "{} has nothing",
-                starter.path
-            );
-            let text = text.join("\n");
-            if starter.path == config::FILE_NAME {
-                let project = config::Project::parse(text, starter.path.into()).unwrap();
-                assert_eq!((project.config().run.options().len(), project.config().quarantine.len()), (3, 1));
-            } else {
-                let scenario: scenario::Scenario = text::yaml::parse(&text, starter.path).unwrap();
-                assert_eq!(scenario.name, SCENARIO);
-            }
-        }
+        let bare = |line: &'static str| match line.strip_prefix('#') {
+            Some(rest) if !rest.starts_with(' ') || rest.starts_with("  ") => rest,
+            _ => line,
+        };
+        let text = include_str!("init/harness.yaml").lines().map(bare).collect::<Vec<_>>().join("\n");
+        let project = config::Project::parse(text, config::FILE_NAME.into()).unwrap();
+        assert_eq!((project.config().run.options().len(), project.config().quarantine.len()), (3, 1));
     }
 
     #[test]
     fn a_locally_built_k3s_is_configured_for_runs() {
         let written = starters(&[], Some("dist/artifacts/k3s".into()));
-        let project = config::Project::parse(written[1].text.clone(), "/repo/harness.yaml".into()).unwrap();
+        let project = config::Project::parse(written[2].text.clone(), "/repo/harness.yaml".into()).unwrap();
         assert_eq!(project.config().run.options(), [("k3s", "file:/repo/dist/artifacts/k3s".to_owned())]);
     }
 }

@@ -149,15 +149,15 @@ fn shipped_documents_are_valid() {
         ("scenarios/profiles", Document::Profile),
         ("images/recipes", Document::Recipe),
         ("harness/catalogue", Document::Mode),
+        ("harness/src/init", Document::Config),
     ] {
         for (path, value) in yaml_files(folder) {
             valid(document, &value, path.as_str());
         }
     }
-    // What `harness init` writes.
-    for (path, value) in yaml_files("harness/src/init") {
-        let document = if path.ends_with("harness.yaml") { Document::Config } else { Document::Scenario };
-        valid(document, &value, path.as_str());
+    for name in ["cluster.yaml", "migration.yaml", "shop.yaml"] {
+        let text = std::fs::read_to_string(repository().join("scenarios/example").join(name)).unwrap();
+        valid(Document::Scenario, &text::yaml::parse(&text, name).unwrap(), name);
     }
 }
 

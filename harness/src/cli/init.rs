@@ -14,7 +14,7 @@ use record::exit::Blame;
 use crate::cli::common::table::Table;
 use crate::cli::{print, runtime};
 use crate::git::git;
-use crate::init::{K3S_PLACES, SCENARIO, Service, Starter, github_of, services, starters};
+use crate::init::{APP_FILE, K3S_PLACES, SCENARIO, SCENARIO_FILE, Service, Starter, github_of, services, starters};
 
 /// How long git may take to answer.
 const GIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,8 +68,11 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let mut table = Table::new(["", "FILE", ""]);
     let mut skipped = Vec::new();
     for starter in starters(&services, k3s) {
-        let done =
-            write(&root, &starter).map_err(|error| failed(format!("writing {}", root.join(starter.path)), &error))?;
+        let done = if starter.path == APP_FILE && skipped.contains(&SCENARIO_FILE) {
+            Done::Skipped("only a new scenario needs it")
+        } else {
+            write(&root, &starter).map_err(|error| failed(format!("writing {}", root.join(starter.path)), &error))?
+        };
         let (word, why) = match done {
             Done::Written => ("wrote", starter.what),
             Done::Skipped(why) => {

@@ -17,20 +17,20 @@ fn starter_files_are_written_once_and_can_be_planned() {
     std::fs::create_dir(dir.path().join("deep")).unwrap();
     let init = || harness(&dir).args(["init", "deep"]).assert().success().get_output().stdout.clone();
     let first = String::from_utf8(init()).unwrap();
-    assert_eq!((first.matches("wrote ").count(), first.matches("left ").count()), (7, 0), "{first}");
+    assert_eq!((first.matches("wrote ").count(), first.matches("left ").count()), (8, 0), "{first}");
     let step = std::fs::metadata(dir.path().join(".github/actions/harness/step")).unwrap();
     assert_eq!(std::os::unix::fs::PermissionsExt::mode(&step.permissions()) & 0o111, 0o111, "it is a program");
     harness(&dir)
         .args(["plan", "cluster", "--no-measure"])
         .assert()
         .success()
-        .stdout(predicate::str::contains("server-2"));
+        .stdout(predicate::str::contains("agent-1").and(predicate::str::contains("wait deployment/app")));
     harness(&dir).args(["config", "show"]).assert().success().stdout(predicate::str::contains("harness.yaml:"));
 
     let config = dir.path().join("harness.yaml");
     std::fs::write(&config, "check: {window: 1d}\n").unwrap();
     let second = String::from_utf8(init()).unwrap();
-    assert_eq!((second.matches("wrote ").count(), second.matches("left ").count()), (0, 7), "{second}");
+    assert_eq!((second.matches("wrote ").count(), second.matches("left ").count()), (0, 8), "{second}");
     assert_eq!(std::fs::read_to_string(&config).unwrap(), "check: {window: 1d}\n");
 
     std::fs::create_dir(dir.path().join("bin")).unwrap();
@@ -39,6 +39,15 @@ fn starter_files_are_written_once_and_can_be_planned() {
     assert!(String::from_utf8(init()).unwrap().contains(advice), "it was left, and names no k3s");
     std::fs::write(config, "run: {k3s: file:bin/k3s}\n").unwrap();
     assert!(!String::from_utf8(init()).unwrap().contains(advice));
+}
+
+#[test]
+fn the_example_app_is_not_added_to_an_existing_scenario() {
+    let dir = repository("https://gitlab.example.org/me/mine");
+    std::fs::create_dir(dir.path().join("scenarios")).unwrap();
+    std::fs::write(dir.path().join("scenarios/cluster.yaml"), "name: cluster\n").unwrap();
+    harness(&dir).arg("init").assert().success();
+    assert!(!dir.path().join("scenarios/app.yaml").exists());
 }
 
 #[test]
