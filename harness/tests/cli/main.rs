@@ -8,6 +8,7 @@ use predicates::prelude::*;
 mod configuration;
 mod guard;
 mod init;
+mod scripts;
 mod templates;
 
 /// A harness in an empty folder, isolated from the host's configuration.
