@@ -17,6 +17,7 @@ mod formation;
 mod hostile;
 mod keep;
 mod ownership;
+mod pods;
 mod secrets;
 mod soak;
 mod stalled;

@@ -1,0 +1,138 @@
+//! Real pods: upstream Kubernetes under the stand-in, with images from `ci/registry`.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::lab::{Bench, is_within};
+
+const CI: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci");
+
+/// How soon a step has to fail if an image cannot be pulled. Its deadline is ten minutes, and longer on slow hosts.
+const AT_ONCE: Duration = Duration::from_secs(120);
+
+/// A running `ci/registry`.
+struct Registry {
+    child: Child,
+    /// The variables that lead the harness to it.
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Registry {
+    fn start() -> Self {
+        let names = ["HARNESS_REGISTRY_MIRROR", "DOCKER_CONFIG", "SSL_CERT_FILE", "no_proxy"];
+        // It runs until its standard input is closed.
+        let script = format!("printenv {} && exec cat", names.join(" "));
+        let mut command = Command::new(format!("{CI}/registry"));
+        let mut child =
+            command.args(["sh", "-c", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let values = BufReader::new(child.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let variables: Vec<_> = names.into_iter().zip(values).collect();
+        assert_eq!(variables.len(), names.len(), "ci/registry failed");
+        Self { child, variables }
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        // `wait` closes its standard input.
+        let _ = self.child.wait();
+    }
+}
+
+/// A bench whose labs run pods. A kept lab is stopped even if the test fails.
+struct Pods {
+    bench: Bench,
+    registry: Registry,
+    kubernetes: String,
+}
+
+impl Pods {
+    fn new() -> Self {
+        let tools = Command::new(format!("{CI}/tools")).arg("kubernetes").output().unwrap();
+        assert!(tools.status.success(), "{tools:?}");
+        let kubernetes = String::from_utf8(tools.stdout).unwrap().trim_end().to_owned();
+        // No other test has these guests, so freezing them would save nothing.
+        Self { bench: Bench::new(), registry: Registry::start(), kubernetes }
+    }
+
+    fn harness(&self, args: &[&str]) -> Command {
+        let mut command = self.bench.harness(args);
+        command.envs(self.registry.variables.iter().cloned()).env("HARNESS_STANDIN_KUBERNETES", &self.kubernetes);
+        command
+    }
+
+    /// Runs a scenario's steps on the kept lab, expects this exit code, and returns all output.
+    #[track_caller]
+    fn steps(&self, scenario: &str, code: i32) -> String {
+        self.bench.write("steps.yaml", &without_agent(scenario));
+        let output = self.harness(&["step", "./steps.yaml", "--format", "plain"]).output().unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        println!("{text}");
+        assert_eq!(output.status.code(), Some(code), "{text}");
+        text
+    }
+
+    /// Waits for a pod whose image cannot be pulled, and returns the output of the failing steps.
+    #[track_caller]
+    fn fail_to_pull(&self, pod: &str, image: &str) -> String {
+        let spec = format!("{{containers: [{{name: main, image: '{image}'}}]}}");
+        self.bench.write("pod.yaml", &format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: {pod}}}\nspec: {spec}\n"));
+        let (cluster, _) = EXAMPLE.split_once("\nsteps:").unwrap();
+        let steps = format!("[{{apply: pod.yaml}}, {{wait: pod/{pod}, for: Ready, within: 10m}}]");
+        let began = Instant::now();
+        let text = self.steps(&format!("{cluster}\nsteps: {steps}\n"), 2);
+        assert!(is_within(began.elapsed(), AT_ONCE), "the step failed only after {:?}", began.elapsed());
+        assert!(text.contains(&format!("failed to pull {image}:")), "{text}");
+        text
+    }
+}
+
+impl Drop for Pods {
+    fn drop(&mut self) {
+        let _ = self.bench.harness(&["stop", "--all"]).output();
+    }
+}
+
+const EXAMPLE: &str = include_str!("../../../scenarios/example/cluster.yaml");
+
+fn without_agent(scenario: &str) -> String {
+    let (agents, rest): (Vec<_>, Vec<_>) = scenario.lines().partition(|line| line.contains("role: agent"));
+    assert_eq!(agents.len(), 1, "{scenario}");
+    rest.join("\n")
+}
+
+/// `ci/example` runs the example on two nodes. A cluster takes minutes to start, so the failures are tested on this one too.
+#[test]
+fn the_example_runs_on_one_node() {
+    let pods = Pods::new();
+    let bench = &pods.bench;
+    bench.write("cluster.yaml", &without_agent(EXAMPLE));
+    bench.write("app.yaml", include_str!("../../../scenarios/example/app.yaml"));
+    let args = ["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain", "--keep"];
+    let run = bench.finish(&mut pods.harness(&args));
+    run.assert_exit(0);
+    assert!(run.stdout().contains("NOT real k3s"), "{}", run.stdout());
+    assert!(run.stdout().contains("the app still answers"), "{}", run.stdout());
+
+    let record = run.json("images.json");
+    for name in ["docker.io/library/busybox:1.37", "docker.io/rancher/mirrored-pause:3.6"] {
+        let image = record["images"].as_array().unwrap().iter().find(|image| image["name"] == name);
+        let digest = image.and_then(|image| image["digest"].as_str()?.strip_prefix("sha256:"));
+        assert_eq!(digest.map(str::len), Some(64), "{name}: {record:#}");
+    }
+
+    bench.write("job.yaml", include_str!("../../../scenarios/example/job.yaml"));
+    let failed = pods.steps(include_str!("../../../scenarios/example/migration.yaml"), 1);
+    assert!(failed.contains("error: expected schema v2, found v1"), "{failed}");
+
+    let unknown = pods.fail_to_pull("unknown-tag", "docker.io/library/busybox:no-such-tag");
+    assert!(unknown.contains("not found"), "{unknown}");
+
+    let unlisted = pods.fail_to_pull("unlisted", "registry.invalid/team/app:1");
+    assert!(unlisted.contains("registries: [docker.io, registry.invalid]"), "{unlisted}");
+
+    let stopped = bench.harness(&["stop"]).output().unwrap();
+    assert!(stopped.status.success(), "{stopped:?}");
+    bench.assert_clean();
+}
