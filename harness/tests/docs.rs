@@ -25,6 +25,8 @@ use records::{Failed, Run};
 /// Prefixes of commands that are not run, with the reason. The options of harness commands are still parsed.
 const NOT_RUN: &[(&str, &str)] = &[
     ("ci/demo", "boots VMs"),
+    ("~/harness/ci/demo", "boots VMs"),
+    ("export HARNESS_STANDIN_KUBERNETES=", "installs programs"),
     ("ci/test", "is what runs this test"),
     ("sudo ", "needs root"),
     ("harness run ", "boots VMs"),
@@ -63,6 +65,9 @@ steps: [{include: NAME}]
 
 /// What the reader applies to the cluster.
 const APP: &str = "{apiVersion: apps/v1, kind: Deployment, metadata: {name: app}}";
+
+/// The folder with the files of the README's example and of the tutorial.
+const EXAMPLE: &str = "scenarios/example";
 
 /// Maximum length of README.md. It only gets people started; `docs/` has the rest.
 const README_LINES_MAX: usize = 120;
@@ -181,6 +186,18 @@ fn the_readme_is_short() {
     assert!(lines <= README_LINES_MAX, "README.md has {lines} lines: what is for look-up belongs into docs/");
 }
 
+#[test]
+fn the_readme_and_the_tutorial_show_the_files_of_the_example() {
+    for (page, names) in
+        [("README.md", &["cluster.yaml"][..]), ("docs/tutorial.md", &["cluster.yaml", "shop.yaml", "migration.yaml"])]
+    {
+        let blocks = Page::read(page.into()).blocks.into_iter();
+        let shown: Vec<String> = blocks.filter(|(language, _)| language == "yaml").map(|(_, text)| text).collect();
+        let read = |name: &&str| fs::read_to_string(repository().join(EXAMPLE).join(name)).unwrap();
+        assert_eq!(shown, names.iter().map(read).collect::<Vec<_>>(), "{page}");
+    }
+}
+
 /// A folder with the files that a reader of the documentation would have.
 struct Reader(tempfile::TempDir);
 
@@ -204,6 +221,9 @@ impl Reader {
         for name in ["registries.yaml", "images.tar", "server-ca.crt", "server-ca.key"] {
             reader.write(name, "");
         }
+        // The tutorial's reader has a clone there.
+        std::os::unix::fs::symlink(repository(), reader.folder().join("harness")).unwrap();
+        fs::copy(repository().join(EXAMPLE).join("job.yaml"), reader.folder().join("job.yaml")).unwrap();
         // Any program will do: it is inspected but not run.
         fs::copy("/bin/true", reader.folder().join("k3s")).unwrap();
         reader.write("packs/README", "no shard has run");
