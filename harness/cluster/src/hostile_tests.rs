@@ -190,7 +190,7 @@ async fn a_watch_with_an_endless_line_is_aborted() {
     let pki = Pki::new();
     let addr = watched(&pki, async |mut stream| endless(&mut stream, &[b'x'; 16 * 1024]).await).await;
     let flaps = flaps(&client(&pki, addr), 1).await;
-    assert_eq!(flaps, ["server-1: kubernetes api: a line of the answer is longer than 1048576 bytes"]);
+    assert_eq!(flaps, ["server-1: kubernetes api: a line of the answer is longer than 4194304 bytes"]);
 }
 
 #[tokio::test]

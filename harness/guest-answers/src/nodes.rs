@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 
 use super::json::{self, AtMost};
-use super::refused::{Refused, excerpt};
+use super::refused::{Refused, excerpt, excerpt_with_end};
 
 /// Maximum number of nodes in a cluster.
 pub const NODES_MAX: usize = 256;
@@ -224,7 +224,7 @@ impl ApiStatus {
 impl Failure {
     fn status(self) -> ApiStatus {
         let text_or_reason = if self.message.is_empty() { &self.reason } else { &self.message };
-        ApiStatus { code: self.code, message: excerpt(text_or_reason) }
+        ApiStatus { code: self.code, message: excerpt_with_end(text_or_reason) }
     }
 }
 

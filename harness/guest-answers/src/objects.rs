@@ -14,6 +14,8 @@ use super::refused::{Refused, excerpt};
 
 /// Maximum number of objects in a list.
 const OBJECTS_MAX: usize = 5_000;
+/// Maximum size of an object's name.
+const NAME_MAX_BYTES: usize = 1024;
 
 /// Objects by namespace and name, and the version from which a watch continues.
 #[derive(Debug, Default, PartialEq)]
@@ -113,9 +115,9 @@ pub fn deleted_uid(body: &[u8]) -> Result<Option<String>, Refused> {
 pub fn key(object: &Value) -> Result<ObjectKey, Refused> {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
     let (namespace, name) = (text("namespace"), text("name"));
-    // Names of RBAC roles have colons, and those of a few kinds have capitals.
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"._:-".contains(&b);
-    if name.is_empty() || name.len() > 253 || !name.bytes().all(plain) {
+    // Most kinds have stricter rules, but RBAC accepts any path segment: `alice@example.com`.
+    let is_segment = !matches!(name.as_str(), "" | "." | "..") && !name.contains(['/', '%']);
+    if !is_segment || name.len() > NAME_MAX_BYTES || name.contains(char::is_control) {
         return Err(Refused::new("metadata.name", format!("`{}` is not a name", excerpt(&name))));
     }
     if !namespace.is_empty() && !is_subdomain(&namespace) {
@@ -140,6 +142,15 @@ mod tests {
         assert_eq!(uid(gone).unwrap(), "b-2");
         assert_eq!(uid(json!({"kind": "Status", "details": null})), None);
         assert!(deleted_uid(b"deleted").is_err());
+    }
+
+    #[test]
+    fn a_name_is_one_path_segment() {
+        let is_valid = |name: &str| key(&json!({"metadata": {"name": name}})).is_ok();
+        assert!(is_valid("system:alice@example.com"));
+        for name in ["", "..", "a/b", "a%2Fb", "\x1b[2J", &"a".repeat(NAME_MAX_BYTES + 1)] {
+            assert!(!is_valid(name), "{name:?}");
+        }
     }
 
     #[test]

@@ -4,6 +4,8 @@ use text::printable::printable;
 
 /// Maximum number of characters of guest text in a message.
 const EXCERPT_MAX_CHARS: usize = 300;
+/// How many characters of its end [`excerpt_with_end`] adds.
+const END_CHARS: usize = 100;
 
 /// A guest's answer does not have the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +43,19 @@ pub fn excerpt(text: &str) -> String {
     }
 }
 
+/// Like [`excerpt`], but also quotes the end of a long text. Kubernetes gives the reason after the rejected value, which
+/// may be a whole pod template.
+pub(crate) fn excerpt_with_end(text: &str) -> String {
+    let text = text.trim();
+    let end = text.char_indices().nth_back(END_CHARS - 1).map_or(0, |(at, _)| at);
+    let (start, end) = text.split_at(end);
+    let end = printable(&end.replace('\n', " ")).into_owned();
+    match start.chars().nth(EXCERPT_MAX_CHARS) {
+        Some(_) => format!("{} …{end}", excerpt(start)),
+        None => format!("{}{end}", printable(&start.replace('\n', " "))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -50,6 +65,14 @@ mod tests {
         assert_eq!(excerpt(" cni\nplugin \x1b[31mnot\u{202e} ready\n"), "cni plugin \\x1b[31mnot\\u{202e} ready");
         let long = "ü".repeat(EXCERPT_MAX_CHARS + 7);
         assert_eq!(excerpt(&long), format!("{}… (7 more characters)", "ü".repeat(EXCERPT_MAX_CHARS)));
+    }
+
+    #[test]
+    fn the_end_of_a_long_text_is_kept() {
+        let [start, middle, end] = [("ä", EXCERPT_MAX_CHARS), ("ö", 7), ("ü", END_CHARS)].map(|(c, n)| c.repeat(n));
+        assert_eq!(excerpt_with_end(&format!("{start}{middle}{end}")), format!("{start}… (7 more characters) …{end}"));
+        assert_eq!(excerpt_with_end(&format!("{start}{end}")), format!("{start}{end}"));
+        assert_eq!(excerpt_with_end(" a\n\x1b "), "a \\x1b");
     }
 
     #[test]

@@ -111,7 +111,10 @@ impl Check {
             }
         };
         let wrong = wrong.or_else(|| if self.is_about_pod_readiness() { pending_rollout(object) } else { None });
-        wrong.map(|wrong| format!("{}: {wrong}", name(object)))
+        // If pods are rejected, for example by a quota, there is no pod that could explain it.
+        let rejected = condition(object, "ReplicaFailure").filter(|failure| failure["status"] == "True");
+        let rejected = rejected.map_or_else(String::new, |failure| format!("{}; ", reason_and_message(failure)));
+        wrong.map(|wrong| format!("{}: {rejected}{wrong}", name(object)))
     }
 }
 
@@ -211,7 +214,7 @@ fn unready_pods(object: &Value) -> Option<String> {
     } else if spec["replicas"].is_u64() {
         (number(&spec["replicas"]), number(&status["readyReplicas"]))
     } else {
-        return Some("it has no Ready condition and no replica count".to_owned());
+        return Some("condition Ready is not set yet".to_owned());
     };
     let was_seen =
         status["observedGeneration"].is_u64() && status["observedGeneration"] == object["metadata"]["generation"];

@@ -17,22 +17,25 @@ use super::wait::{RETRY_DELAY, in_namespace, query_for, retry_message, wait_unti
 use super::{CurrentStep, Outcome};
 use crate::formation::context::PhaseResult;
 
-/// The start of the API's message, with status 500, for an object that does not match its kind's schema.
-const SCHEMA_MISMATCH: &str = "failed to create typed patch object";
-/// How long that error is retried, on hardware: the kind's definition may have been applied just before.
+/// How the API's messages start, with status 500, for an object that does not match its kind's schema: it has an unknown
+/// field, or a malformed value.
+const SCHEMA_MISMATCHES: [&str; 2] = ["failed to create typed patch object", "failed to convert new object"];
+/// How long these errors are retried for a custom resource, on hardware: its definition may have just been changed.
 const SCHEMA_MISMATCH_MAX: Duration = Duration::from_secs(10);
 /// Kinds whose objects are not removed while they are in use.
 const STAY_IN_USE: [&str; 2] = ["PersistentVolumeClaim", "PersistentVolume"];
 
 /// Applies the objects of the step.
 pub(super) async fn apply(step: &CurrentStep<'_>) -> Result<(), Failure> {
-    step.part(None, "the API to take the objects".to_owned(), apply_all(step)).await
+    step.part(None, "the objects to be applied".to_owned(), apply_all(step)).await
 }
 
 async fn apply_all(step: &CurrentStep<'_>) -> Outcome {
     let (manifests, apis) = (read(step).await?, step.apis()?);
     for Manifest { place, object, .. } in &manifests {
-        with_any_api(step, &apis, place, |api| api.apply_manifest(object)).await?;
+        let is_custom = !is_built_in(object["apiVersion"].as_str().unwrap_or_default());
+        let mismatch_max = if is_custom { step.limit(SCHEMA_MISMATCH_MAX) } else { Duration::ZERO };
+        retry(step, &apis, place, mismatch_max, |api| api.apply_manifest(object)).await?;
     }
     Ok(PhaseResult::new((), format!("{} applied", count_of(manifests.len() as u64, "object"))))
 }
@@ -43,7 +46,7 @@ async fn read(step: &CurrentStep<'_>) -> Result<Vec<Manifest>, Failure> {
     // Included steps have their own folder, but a host program may have written the file to the scenario's folder.
     let folder = camino::absolute_utf8(planned.folder.join(".")).unwrap_or_else(|_| planned.folder.clone());
     let read = blocking(move || planned.read_manifests()).await;
-    let reading = format!("reading the manifests in {folder}");
+    let reading = format!("failed to read the manifests in {folder}");
     let mut manifests = read.map_err(|error| Failure::from_error(Blame::Configuration, reading, &error))?;
     sort(&mut manifests);
     Ok(manifests)
@@ -75,18 +78,29 @@ pub(super) async fn with_any_api<'a, T, F: Future<Output = Result<T, ClusterErro
     place: &str,
     ask: impl Fn(&'a ClusterApi) -> F,
 ) -> Result<T, Failure> {
-    let mut judge = RetryJudge { mismatch_since: None, mismatch_max: step.limit(SCHEMA_MISMATCH_MAX) };
+    retry(step, apis, place, Duration::ZERO, ask).await
+}
+
+/// Like [`with_any_api`], but also retries a schema mismatch for `mismatch_max`.
+async fn retry<'a, T, F: Future<Output = Result<T, ClusterError>>>(
+    step: &CurrentStep<'_>,
+    apis: &'a [ClusterApi],
+    place: &str,
+    mismatch_max: Duration,
+    ask: impl Fn(&'a ClusterApi) -> F,
+) -> Result<T, Failure> {
+    let mut judge = RetryJudge { mismatch_since: None, mismatch_max };
     // Start with an API that has responded before: a server that is off costs a request timeout for every object.
     let first = apis.iter().position(ClusterApi::is_connected).unwrap_or_default();
     for api in apis.iter().cycle().skip(first) {
         match ask(api).await {
             Ok(answer) => return Ok(answer),
             Err(ClusterError::Answered { code, message, .. }) if judge.is_refusal(code, &message) => {
-                return Err(Failure::product(format!("{place}: the API refuses it")).because(message));
+                return Err(Failure::product(format!("{place}: rejected by the API server")).because(message));
             }
             Err(ClusterError::UnknownKind { kind, can_be_defined: false, .. }) => {
-                return Err(Failure::product(format!("{place}: this Kubernetes has no {kind}"))
-                    .hint("its `kind` is mistyped, or its `apiVersion` is of another release of Kubernetes"));
+                return Err(Failure::product(format!("{place}: unknown resource type {kind}"))
+                    .hint("check the spelling of `kind`, and that this Kubernetes version serves its `apiVersion`"));
             }
             Err(error) => step.progress(None, retry_message(&error)),
         }
@@ -104,7 +118,7 @@ struct RetryJudge {
 
 impl RetryJudge {
     fn is_refusal(&mut self, code: u16, message: &str) -> bool {
-        if message.starts_with(SCHEMA_MISMATCH) {
+        if SCHEMA_MISMATCHES.iter().any(|start| message.starts_with(start)) {
             return self.mismatch_since.get_or_insert_with(Instant::now).elapsed() >= self.mismatch_max;
         }
         // 401, 429 and 5xx are transient: they come from a server that has just started, or from a webhook whose pod is
@@ -144,13 +158,13 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
             }
         }
     };
-    step.part(None, "the objects to be gone".to_owned(), work).await
+    step.part(None, "the objects to be deleted".to_owned(), work).await
 }
 
 /// Builds the failure for deleting an object that does not exist. Its name may be mistyped, or its namespace omitted.
 fn missing(object: &Object, query: &ObjectQuery) -> Failure {
-    Failure::product(format!("there is no {object}{}", in_namespace(query)))
-        .hint("`namespace` names another one; a step with `always: true` may find nothing")
+    Failure::product(format!("{object} not found{}", in_namespace(query)))
+        .hint("check its name and `namespace`; with `always: true`, a missing object is not an error")
 }
 
 /// Deletes the objects of manifests in reverse order, and waits until all are gone.
@@ -203,7 +217,6 @@ mod tests {
     use std::cell::RefCell;
 
     use camino::Utf8Path;
-    use cluster::ResourceKind;
     use serde_json::json;
 
     use super::*;
@@ -229,18 +242,6 @@ mod tests {
             // There are no guests.
             assert_eq!(failed(number).await.chain, ["server-1 was never reached"]);
         }
-    }
-
-    #[test]
-    fn a_missing_object_is_reported_with_its_namespace() {
-        let message_for = |resource: &str, namespaced| {
-            let object = Object { resource: resource.to_owned(), name: Some("x".to_owned()), namespace: None };
-            let (kind, namespace) = (ResourceKind::core("", "", namespaced), "default".to_owned());
-            let query = ObjectQuery { kind, namespace, name: None, fields: None, selector: None };
-            missing(&object, &query).one_line()
-        };
-        assert_eq!(message_for("pod", true), "there is no pod/x in namespace default");
-        assert_eq!(message_for("node", false), "there is no node/x");
     }
 
     #[test]

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use cluster::{ClusterApi, ClusterError, Deleted, ObjectKey, ObjectQuery, is_built_in};
 use futures::future::select_all;
+use record::exit::Blame;
 use record::failure::Failure;
 use scenario::steps::{Condition, Object, ObjectWait, WaitTarget, resembles_built_in_kind};
 use serde_json::Value;
 use text::printable::printable;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::condition::{Check, Unmet};
@@ -126,7 +127,7 @@ pub(super) async fn wait_until_gone(
 /// Waits until the condition has held for `hold` according to one API, and reports what blocks it.
 ///
 /// # Errors
-/// Fails if a Job that should complete has failed, or if a pod's image cannot be pulled.
+/// Fails if the selector is invalid, if a Job that should complete has failed, or if a pod's image cannot be pulled.
 async fn until_met(
     query: &ObjectQuery,
     hold: Duration,
@@ -154,7 +155,15 @@ async fn until_met(
         messages.answered(api.node(), |now| now.object = unmet.map(|Unmet { reason, .. }| reason + &place));
         done
     };
-    let mut on_error = |error: &ClusterError| messages.silent(api.node(), retry_message(error));
+    let (reject, mut rejected) = mpsc::channel(1);
+    let mut on_error = |error: &ClusterError| match (error, &query.selector) {
+        (ClusterError::Answered { code: 400, message, .. }, Some(selector)) => {
+            let failure = Failure::new(Blame::Configuration, format!("invalid selector `{selector}`"));
+            // If the channel is full, the wait is about to end anyway.
+            let _ = reject.try_send(failure.because(message));
+        }
+        _ => messages.silent(api.node(), retry_message(error)),
+    };
     let (stuck, mut changes) = watch::channel(None);
     let on_changes = async {
         while changes.changed().await.is_ok() {
@@ -175,6 +184,7 @@ async fn until_met(
         () = api.wait_objects(query, hold, &mut is_done, &mut on_error) => {}
         never = pods::follow(api, pods, &stuck) => match never {},
         Err(failure) = on_changes => return Err(failure),
+        Some(failure) = rejected.recv() => return Err(failure),
     }
     match failed_job {
         Some((why, pods)) => Err(messages.job_failure(api, &why, pods.as_ref()).await),

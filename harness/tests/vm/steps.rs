@@ -368,7 +368,7 @@ pub(crate) fn run_steps_one_by_one(bench: &Bench) {
     }
     let failed = bench.harness(&["step", "later", "7", "--format", "plain"]).output().unwrap();
     let stderr = String::from_utf8_lossy(&failed.stderr);
-    assert!(stderr.contains("there is no configmap/nowhere in namespace default"), "{failed:#?}");
+    assert!(stderr.contains("configmap/nowhere not found in namespace default"), "{failed:#?}");
     assert_eq!(failed.status.code(), Some(1));
 }
 
@@ -414,7 +414,6 @@ steps:
     always: true
   - {name: never good, run: "echo two > /tmp/kept; echo seen; false", within: 2s, artifacts: /tmp/kept, always: true}
   - {name: too long to save, run: "head -c 70000 /dev/zero | tr '\\0' 'x'", save_as: LONG, always: true}
-  - {name: no such place, apply: nowhere.yaml, always: true}
   - {name: closes its pipes, run: "exec >&- 2>&-; sleep 1", always: true}
   - {name: prints 1 GB, host: "head -c 1000000000 <(yes {1..200})", always: true}
   - {apply: stuck.yaml, always: true}
@@ -436,8 +435,6 @@ fn steps_that_misbehave_are_terminated_and_reported() {
     let bench = Bench::booted();
     bench.write("scenarios/misbehaving.yaml", MISBEHAVING);
     bench.write("scenarios/stuck.yaml", STUCK);
-    let deployment = BEFORE.split("---\n").nth(1).unwrap();
-    bench.write("scenarios/nowhere.yaml", &deployment.replace("{name: before}", "{name: before, namespace: nowhere}"));
     let run = bench.run("misbehaving", &[]);
     run.assert_exit(1);
     bench.assert_clean();
@@ -454,12 +451,8 @@ fn steps_that_misbehave_are_terminated_and_reported() {
     let note = part(&verdict, "wait")["note"].as_str().unwrap();
     let why = "pod stuck-1 on server-1: it has no status yet; Failed: no way to the registry; stuck: ";
     assert!(note.contains(why), "{note}");
-    for (step, why) in [
-        ("hangs here", "last words"),
-        ("never good", "seen"),
-        ("too long", "cannot be saved as $LONG"),
-        ("no such place", "nowhere.yaml:1: the API refuses it"),
-    ] {
+    for (step, why) in [("hangs here", "last words"), ("never good", "seen"), ("too long", "cannot be saved as $LONG")]
+    {
         assert!(part(&verdict, step)["note"].as_str().unwrap().contains(why), "{}", part(&verdict, step));
     }
     // A closed output is not the end of a script.

@@ -11,7 +11,7 @@ use crate::http::RequestSpec;
 /// The path that lists all custom resource definitions.
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// Kubernetes's built-in API groups that have a dot in their names.
-const BUILT_IN_GROUPS: [&str; 15] = [
+const BUILT_IN_GROUPS: [&str; 18] = [
     "admissionregistration.k8s.io",
     "apiextensions.k8s.io",
     "apiregistration.k8s.io",
@@ -22,11 +22,14 @@ const BUILT_IN_GROUPS: [&str; 15] = [
     "discovery.k8s.io",
     "events.k8s.io",
     "flowcontrol.apiserver.k8s.io",
+    "internal.apiserver.k8s.io",
     "networking.k8s.io",
     "node.k8s.io",
     "rbac.authorization.k8s.io",
+    "resource.k8s.io",
     "scheduling.k8s.io",
     "storage.k8s.io",
+    "storagemigration.k8s.io",
 ];
 
 /// Whether this `apiVersion` is built into Kubernetes, so that all its kinds exist from the start. Definitions cannot
@@ -75,7 +78,7 @@ impl ClusterApi {
         }
         match unresponsive.as_slice() {
             [] => Err(self.unknown(name, true)),
-            unresponsive => Err(self.unknown(&format!("{name}, and {} did not answer", unresponsive.join(", ")), true)),
+            unresponsive => Err(self.unknown(&format!("{name} ({} did not respond)", unresponsive.join(", ")), true)),
         }
     }
 

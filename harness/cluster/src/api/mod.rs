@@ -87,7 +87,7 @@ pub enum ClusterError {
         message: String,
     },
     /// The API does not know this kind of object.
-    #[error("{node}: the API knows no {kind}")]
+    #[error("{node}: unknown resource type {kind}")]
     UnknownKind {
         /// The node whose API was asked.
         node: String,

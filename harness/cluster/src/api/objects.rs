@@ -80,7 +80,8 @@ impl ObjectQuery {
     }
 
     fn filter(&self) -> String {
-        let name = self.name.as_ref().map(|name| format!("metadata.name={name}"));
+        let escaped = |name: &String| name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+        let name = self.name.as_ref().map(|name| format!("metadata.name={}", escaped(name)));
         let fields = name.into_iter().chain(self.fields.clone()).collect::<Vec<_>>().join(",");
         let fields = (!fields.is_empty()).then(|| format!("&fieldSelector={}", encoded(&fields)));
         let labels = self.selector.as_ref().map(|labels| format!("&labelSelector={}", encoded(labels)));

@@ -14,8 +14,8 @@ use tokio_rustls::TlsConnector;
 
 use crate::http::{Connection, RequestSpec, chain, read_body};
 
-/// Maximum line length in a line-delimited response.
-const LINE_MAX_BYTES: usize = 1024 * 1024;
+/// Maximum line length in a line-delimited response. An object may take 1.5 MiB in etcd, and more as JSON.
+const LINE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// Where an API server listens in its guest. Its certificate is valid for this address.
 pub(super) const ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 6443);

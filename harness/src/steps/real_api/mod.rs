@@ -5,8 +5,10 @@
 
 mod control_plane;
 mod crashes;
+mod manifests;
+mod waits;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ use plan::testing::{inputs, shipped};
 use record::event::{EventKind, EventSink, Events, Next};
 use record::failure::Failure;
 use serde_json::{Value, json};
+use tokio::sync::Mutex;
 
 use super::CurrentStep;
 use super::tests::Bench;
@@ -30,7 +33,7 @@ struct Cluster {
     control_plane: ControlPlane,
     bench: Bench,
     access: Arc<Access>,
-    events: RefCell<Events>,
+    events: Mutex<Events>,
     steps_run: Cell<usize>,
     /// The scenario's folder.
     folder: tempfile::TempDir,
@@ -61,7 +64,7 @@ impl Cluster {
             }
         };
         control_plane.watching(until_ready).await;
-        let events = RefCell::new(std::mem::replace(&mut bench.events, EventSink::new().1));
+        let events = Mutex::new(std::mem::replace(&mut bench.events, EventSink::new().1));
         let folder = tempfile::tempdir().unwrap();
         Self { control_plane, bench, access, events, steps_run: Cell::new(0), folder, _sshd: sshd }
     }
@@ -98,6 +101,39 @@ impl Cluster {
         failure
     }
 
+    /// Waits for a progress line that contains this text.
+    async fn reports(&self, text: &str) {
+        let mut events = self.events.lock().await;
+        while let Some(event) = events.recv().await {
+            if let EventKind::PhaseProgress { message, .. } = event.event {
+                println!("{message}");
+                if message.contains(text) {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Runs a step that must report `blocker`, and must pass once `unblock` has run.
+    async fn passes_after(&self, step: &str, blocker: &str, unblock: impl Future<Output = ()>) {
+        self.progress();
+        let mut passes = Box::pin(self.passes(step));
+        tokio::select! {
+            () = &mut passes => panic!("{step}: passed without reporting {blocker:?}"),
+            () = self.reports(blocker) => {}
+        }
+        tokio::join!(passes, unblock);
+    }
+
+    /// Runs a step until it reports `blocker`.
+    async fn is_blocked(&self, step: &str, blocker: &str) {
+        self.progress();
+        tokio::select! {
+            () = self.passes(step) => panic!("{step}: passed without reporting {blocker:?}"),
+            () = self.reports(blocker) => {}
+        }
+    }
+
     async fn apply(&self, manifest: &str) {
         self.write("app.yaml", manifest);
         self.passes("apply: app.yaml").await;
@@ -106,7 +142,7 @@ impl Cluster {
     /// The progress lines since the last call.
     fn progress(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        while let Next::Event(event) = self.events.borrow_mut().try_next() {
+        while let Next::Event(event) = self.events.try_lock().unwrap().try_next() {
             if let EventKind::PhaseProgress { message, .. } = event.event {
                 lines.push(message);
             }
