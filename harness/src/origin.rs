@@ -13,7 +13,7 @@ use images::k3s::K3sBinary;
 use kvm::Supervisor;
 use plan::NodePlan;
 use record::origin::{Attempt, CiJob, Origin, Runner, Sources, TestKind, Tested};
-use scenario::steps::{Action, K3sStep, Step};
+use scenario::steps::{Action, K3sStep, ManifestSource, Step};
 use scenario::{Loaded, NodeFile, Scenario, WarmStart};
 use sha2::{Digest as _, Sha256};
 use text::hex;
@@ -91,8 +91,10 @@ fn step_inputs(step: &Step) -> Vec<Vec<u8>> {
         Action::K3s(K3sStep { to: Some(K3sSource::File(binary)), .. }) => vec![binary],
         _ => Vec::new(),
     };
-    let manifests = step.read_manifests().unwrap_or_default();
-    let objects = manifests.iter().map(|manifest| manifest.object.to_string().into_bytes());
+    let objects = step.read_manifests().unwrap_or_default().into_iter().flat_map(|source| match source {
+        ManifestSource::Objects(all) => all.iter().map(|manifest| manifest.object.to_string().into_bytes()).collect(),
+        ManifestSource::Kustomization(kustomization) => kustomization.files.into_values().collect::<Vec<_>>(),
+    });
     objects.chain(files.into_iter().map(|file| fingerprint(file).into_bytes())).collect()
 }
 

@@ -188,7 +188,7 @@ fn steps_and_manifests_can_be_utf16() {
         let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         std::fs::write(folder.path().join("scenarios").join(file), utf16).unwrap();
     }
-    let objects = folder.load().unwrap().scenario.steps[0].read_manifests().unwrap();
+    let objects = manifests::objects_of(&folder.load().unwrap().scenario.steps[0]);
     assert_eq!(objects[0].object["metadata"]["name"], "app");
 }
 

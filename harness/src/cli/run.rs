@@ -252,6 +252,8 @@ pub(super) fn provide_for_steps(
 ) -> Result<Vec<Lease>, CommandError> {
     check_variables(scenario, &is_wanted)?;
     check_files(scenario, &is_wanted)?;
+    let all = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
+    steps::check_kubectl(all.filter(|(number, _)| is_wanted(*number)).map(|(_, step)| step))?;
     let (mut leases, of_nodes) = (Vec::new(), scenario.airgap_images.clone());
     let first = scenario.before_k3s.len() + 1;
     let steps = (first..).zip(&mut scenario.steps).filter(|(number, _)| is_wanted(*number));

@@ -9,12 +9,12 @@ use cluster::{ClusterApi, ClusterError, Deleted, ObjectQuery, is_built_in};
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
-use scenario::steps::{Condition, Manifest, Object, Removal};
+use scenario::steps::{Condition, Manifest, ManifestSource, Object, Removal};
 use text::count_of;
 use tokio::time::Instant;
 
 use super::wait::{RETRY_DELAY, in_namespace, query_for, retry_message, wait_until_gone};
-use super::{CurrentStep, Outcome};
+use super::{CurrentStep, Outcome, kustomize};
 use crate::formation::context::PhaseResult;
 
 /// How the API's messages start, with status 500, for an object that does not match its kind's schema: it has an unknown
@@ -40,14 +40,20 @@ async fn apply_all(step: &CurrentStep<'_>) -> Outcome {
     Ok(PhaseResult::new((), format!("{} applied", count_of(manifests.len() as u64, "object"))))
 }
 
-/// Reads the manifests of the step.
+/// Reads the manifests of the step, and builds its kustomizations.
 async fn read(step: &CurrentStep<'_>) -> Result<Vec<Manifest>, Failure> {
     let planned = step.plan.step.clone();
     // Included steps have their own folder, but a host program may have written the file to the scenario's folder.
     let folder = camino::absolute_utf8(planned.folder.join(".")).unwrap_or_else(|_| planned.folder.clone());
     let read = blocking(move || planned.read_manifests()).await;
     let reading = format!("failed to read the manifests in {folder}");
-    let mut manifests = read.map_err(|error| Failure::from_error(Blame::Configuration, reading, &error))?;
+    let mut manifests = Vec::new();
+    for source in read.map_err(|error| Failure::from_error(Blame::Configuration, reading, &error))? {
+        manifests.extend(match source {
+            ManifestSource::Objects(objects) => objects,
+            ManifestSource::Kustomization(kustomization) => kustomize::build(step, &folder, kustomization).await?,
+        });
+    }
     sort(&mut manifests);
     Ok(manifests)
 }

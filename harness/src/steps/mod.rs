@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `wait`, `condition`, `pods`, `pod_log` | `wait`: conditions on objects or the cluster; why pods are not running |
 //! | `script` | `run`: scripts on nodes |
-//! | `manifests` | `apply` and `delete` |
+//! | `manifests`, `kustomize` | `apply` and `delete` |
 //! | `host` | `host`: programs on the host, and their access to the cluster |
 //! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
 //! | `refused_start` | `k3s` that must not start |
@@ -28,6 +28,7 @@ mod image_pull;
 mod join_leave;
 pub(crate) mod junit_report;
 mod k3s;
+mod kustomize;
 mod manifests;
 mod node;
 mod output;
@@ -71,6 +72,7 @@ use crate::formation::cluster_access::Access;
 use crate::formation::context::{Context, Limits, PhaseResult};
 pub(crate) use api_port::ApiPort;
 pub(crate) use changes::{Changes, FILE as CHANGES};
+pub(crate) use kustomize::check_kubectl;
 
 /// Maximum size of a value that a step saves for later steps.
 const VALUE_MAX_BYTES: usize = 64 * 1024;

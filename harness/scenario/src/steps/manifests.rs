@@ -8,6 +8,7 @@ use text::yaml::{self, Part, Segment, YamlError};
 
 use super::Step;
 use super::action::{Action, Removal};
+use super::kustomization::{self, Kustomization};
 use super::step_files::Origin;
 
 /// An object of a manifest.
@@ -21,6 +22,15 @@ pub struct Manifest {
     pub object: Value,
 }
 
+/// What a file or folder that a step names contains.
+#[derive(Debug, Clone, PartialEq)]
+pub enum ManifestSource {
+    /// The objects of a manifest, or of a folder of them.
+    Objects(Vec<Manifest>),
+    /// A kustomization, which has yet to be built.
+    Kustomization(Kustomization),
+}
+
 /// Why the manifests of a step cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
@@ -30,6 +40,9 @@ pub enum ManifestError {
     /// A manifest cannot be read, or contains something that is not an object.
     #[error("{0}")]
     Unusable(String),
+    /// A kustomization refers to something that does not exist.
+    #[error("{0}")]
+    Missing(String),
     /// A manifest is not well-formed.
     #[error(transparent)]
     Yaml(#[from] YamlError),
@@ -39,15 +52,21 @@ pub enum ManifestError {
 const MANIFEST_FILES_MAX: usize = 200;
 
 /// Maximum total size of a step's manifests. The definitions of large operators take several MiB.
-const MANIFEST_MAX_BYTES: u64 = 16 * 1024 * 1024;
+pub const MANIFEST_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 impl Step {
-    /// Reads the objects of the step's manifests from disk, in their current state.
+    /// Reads the step's manifests and kustomizations from disk, in their current state.
     ///
     /// # Errors
     /// Fails on the first manifest that cannot be used.
-    pub fn read_manifests(&self) -> Result<Vec<Manifest>, ManifestError> {
+    pub fn read_manifests(&self) -> Result<Vec<ManifestSource>, ManifestError> {
         read(&self.folder, self.manifests())
+    }
+
+    /// Whether the step names a folder with a kustomization. Accesses the file system.
+    #[must_use]
+    pub fn has_kustomization(&self) -> bool {
+        self.manifests().iter().any(|path| kustomization::is_in(&self.folder, path))
     }
 
     /// The files and folders of manifests that it names.
@@ -96,7 +115,7 @@ pub(super) fn check(
     paths.retain(|path| !may_be_written || !is_missing(folder, path));
     let error = match read(folder, &paths) {
         Ok(_) => return Ok(()),
-        Err(ManifestError::Empty(_)) if may_be_written => return Ok(()),
+        Err(ManifestError::Empty(_) | ManifestError::Missing(_)) if may_be_written => return Ok(()),
         Err(ManifestError::Yaml(error)) => error,
         Err(error) => refused(error.to_string()),
     };
@@ -108,37 +127,37 @@ pub(super) fn check(
     Err(YamlError { message: message.into(), ..error })
 }
 
-/// Reads the objects in these files, and in all `.yaml`, `.yml` and `.json` files of these folders, sorted by name.
-fn read(folder: &Utf8Path, paths: &[Utf8PathBuf]) -> Result<Vec<Manifest>, ManifestError> {
+/// Reads these files and folders. A folder stands for its kustomization, or else for all its `.yaml`, `.yml` and `.json`
+/// files, sorted by name.
+fn read(folder: &Utf8Path, paths: &[Utf8PathBuf]) -> Result<Vec<ManifestSource>, ManifestError> {
     let refused = ManifestError::Unusable;
-    let (mut objects, mut bytes) = (Vec::new(), 0);
+    let (mut sources, mut bytes) = (Vec::new(), 0);
     for path in paths {
-        let first_new = objects.len();
+        if kustomization::is_in(folder, path) {
+            sources.push(ManifestSource::Kustomization(kustomization::read(folder, path)?));
+            continue;
+        }
+        let mut objects = Vec::new();
         for file in files_of(folder, path).map_err(refused)? {
             let text = text_of(folder, &file).map_err(refused)?;
             bytes += text.len() as u64;
             if bytes > MANIFEST_MAX_BYTES {
                 return Err(refused(format!("the manifests have more than {MANIFEST_MAX_BYTES} bytes together")));
             }
-            let named = folder.join(&file);
-            let parts = yaml::parse_manifests(&text, named.as_str())?;
-            let parts = parts.ok_or_else(|| refused(format!("{file} nests too much to be read")))?;
-            for Part { line, value, .. } in parts.into_iter().filter(|part| !part.value.is_null()) {
-                // A field indented with pasted non-ASCII spaces is parsed as a different field.
-                add(value, &format!("{file}:{line}"), &mut objects).map_err(|why| {
-                    yaml::paste_fault(&text, named.as_str()).map_or_else(|| refused(why), ManifestError::Yaml)
-                })?;
-            }
+            add_all(&text, folder.join(&file).as_str(), |line| format!("{file}:{line}"), &mut objects)?;
         }
         if folder.join(path).is_dir() {
-            objects[first_new..].iter_mut().for_each(|manifest| manifest.folder = Some(path.clone()));
+            objects.iter_mut().for_each(|manifest| manifest.folder = Some(path.clone()));
+        }
+        if !objects.is_empty() {
+            sources.push(ManifestSource::Objects(objects));
         }
     }
-    if objects.is_empty() {
+    if sources.is_empty() {
         let named: Vec<&str> = paths.iter().map(|path| path.as_str()).collect();
         return Err(ManifestError::Empty(named.join(", ")));
     }
-    Ok(objects)
+    Ok(sources)
 }
 
 /// Returns the path itself for a file, or the manifests in it for a folder.
@@ -163,7 +182,7 @@ fn files_of(folder: &Utf8Path, path: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Stri
     Ok(files)
 }
 
-fn text_of(folder: &Utf8Path, file: &Utf8Path) -> Result<String, String> {
+pub(super) fn text_of(folder: &Utf8Path, file: &Utf8Path) -> Result<String, String> {
     text::encoding::decode(bytes_of(folder, file)?).map_err(|error| format!("{file} cannot be read: {error}"))
 }
 
@@ -180,12 +199,49 @@ pub(super) fn bytes_of(folder: &Utf8Path, file: &Utf8Path) -> Result<Vec<u8>, St
     Ok(bytes)
 }
 
+/// Adds the objects of a manifest. `file` is its name for errors in the YAML, and `place` names an object by its line.
+fn add_all(
+    text: &str,
+    file: &str,
+    place: impl Fn(usize) -> String,
+    to: &mut Vec<Manifest>,
+) -> Result<(), ManifestError> {
+    let parts = yaml::parse_manifests(text, file)?;
+    let parts = parts.ok_or_else(|| ManifestError::Unusable(format!("{file} is nested too deeply")))?;
+    for Part { line, value, .. } in parts.into_iter().filter(|part| !part.value.is_null()) {
+        // A field indented with pasted non-ASCII spaces is parsed as a different field.
+        add(value, &place(line), to)
+            .map_err(|why| yaml::paste_fault(text, file).map_or(ManifestError::Unusable(why), ManifestError::Yaml))?;
+    }
+    Ok(())
+}
+
+impl Kustomization {
+    /// Reads the objects that kustomize has built from it.
+    ///
+    /// # Errors
+    /// Fails if the output has no objects, or anything else.
+    pub fn objects_of(&self, output: &str) -> Result<Vec<Manifest>, ManifestError> {
+        let (folder, mut objects) = (&self.folder, Vec::new());
+        add_all(output, &format!("the output of kubectl kustomize {folder}"), |_| folder.to_string(), &mut objects)?;
+        for Manifest { place, folder: found_in, object } in &mut objects {
+            // The user has no file with the output's lines.
+            let [kind, name] = [&object["kind"], &object["metadata"]["name"]].map(|v| v.as_str().unwrap_or_default());
+            (*place, *found_in) = (format!("{folder} ({kind} {name})"), Some(folder.clone()));
+        }
+        if objects.is_empty() { Err(ManifestError::Empty(folder.to_string())) } else { Ok(objects) }
+    }
+}
+
 /// Adds an object, or each item of a list.
 fn add(object: Value, place: &str, objects: &mut Vec<Manifest>) -> Result<(), String> {
     let text = |field: &str| object[field].as_str().unwrap_or_default().to_owned();
     let (version, kind) = (text("apiVersion"), text("kind"));
     if version.is_empty() || kind.is_empty() {
         return Err(format!("{place}: this is no Kubernetes object: it has no apiVersion and kind"));
+    }
+    if kustomization::is_of_kustomize(&version) {
+        return Err(format!("{place}: this is a kustomization: name its folder instead of the file"));
     }
     // Some lists name the kind of their items: `ConfigMapList`.
     let is_list = kind == "List" || (kind.ends_with("List") && object["items"].is_array());

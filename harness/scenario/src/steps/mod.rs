@@ -8,6 +8,7 @@
 
 mod action;
 mod delete_target;
+mod kustomization;
 mod manifests;
 mod members;
 mod read;
@@ -24,7 +25,8 @@ pub use action::{
     ProgramOptions, Removal, Run, STAYS_READY, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
-pub use manifests::{Manifest, ManifestError};
+pub use kustomization::Kustomization;
+pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{Machine, Members, Refusal, starts_etcd};
 pub use slow::Slow;
 pub use step_files::STEPS_MAX;

@@ -5,6 +5,7 @@
 
 mod control_plane;
 mod crashes;
+mod kustomizations;
 mod manifests;
 mod waits;
 
