@@ -34,8 +34,6 @@ mod node;
 mod output;
 mod pod_log;
 mod pods;
-#[cfg(test)]
-mod real_api;
 mod refused_start;
 mod script;
 mod slow;

@@ -1,5 +1,7 @@
 //! Tests of steps after a failure and while a node is down. They need no lab.
 
+mod real_api;
+
 use camino::Utf8Path;
 use guest::testing::Sshd;
 use kvm::Supervisor;

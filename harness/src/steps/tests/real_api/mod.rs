@@ -24,9 +24,9 @@ use record::failure::Failure;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
-use super::CurrentStep;
-use super::tests::Bench;
+use super::Bench;
 use crate::formation::cluster_access::Access;
+use crate::steps::CurrentStep;
 use control_plane::ControlPlane;
 
 /// A run whose two servers share one control plane.
