@@ -35,7 +35,7 @@ pub enum ManifestSource {
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     /// These paths contain no object.
-    #[error("there is no object in {0}")]
+    #[error("no objects found in {0}")]
     Empty(String),
     /// A manifest cannot be read, or contains something that is not an object.
     #[error("{0}")]
@@ -238,7 +238,7 @@ fn add(object: Value, place: &str, objects: &mut Vec<Manifest>) -> Result<(), St
     let text = |field: &str| object[field].as_str().unwrap_or_default().to_owned();
     let (version, kind) = (text("apiVersion"), text("kind"));
     if version.is_empty() || kind.is_empty() {
-        return Err(format!("{place}: this is no Kubernetes object: it has no apiVersion and kind"));
+        return Err(format!("{place}: expected a Kubernetes object with apiVersion and kind"));
     }
     if kustomization::is_of_kustomize(&version) {
         return Err(format!("{place}: this is a kustomization: name its folder instead of the file"));

@@ -49,10 +49,10 @@ fn an_earlier_program_may_write_manifests() {
     // A failed program leaves an empty file. Mistakes in existing files are still found.
     write("app.yaml", "");
     folder.load().unwrap();
-    assert_eq!(steps[3].read_manifests().unwrap_err().to_string(), "there is no object in app.yaml");
+    assert_eq!(steps[3].read_manifests().unwrap_err().to_string(), "no objects found in app.yaml");
     write("app.yaml", "kind: Job\n");
     let refused = folder.refusal();
-    assert!(refused.contains("app.yaml:1: this is no Kubernetes object"), "{refused}");
+    assert!(refused.contains("app.yaml:1: expected a Kubernetes object"), "{refused}");
     assert!(refused.contains("; if a step before this one writes the file, remove it"), "{refused}");
 }
 
