@@ -262,6 +262,22 @@ mod tests {
     }
 
     #[test]
+    fn a_container_image_with_another_digest_is_a_changed_input() {
+        let run = |images: &[(&str, char)]| {
+            let mut run = Record::new(1).run();
+            let pulled = images
+                .iter()
+                .map(|(name, digit)| (name.to_string(), format!("sha256:{}", digit.to_string().repeat(64))));
+            run.details.pulled_images = pulled.collect();
+            run
+        };
+        let inputs =
+            compare(&run(&[("app:1", 'a'), ("db:1", 'a'), ("early:1", 'a')]), &run(&[("app:1", 'b'), ("db:1", 'a')]))
+                .inputs;
+        assert_eq!(inputs, [Difference { what: "app:1".to_owned(), first: "a".repeat(12), second: "b".repeat(12) }]);
+    }
+
+    #[test]
     fn first_differing_phase_is_reported() {
         let (mut good, mut bad) = (Record::new(1).run(), Record::new(2).failed("product", Some("FM-1")).run());
         good.details.phases = vec![

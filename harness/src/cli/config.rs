@@ -17,6 +17,9 @@ use crate::cli::common::test_filter::project;
 use crate::cli::{Global, print, print_value};
 use crate::secrets;
 
+/// The option of runs that `harness.yaml` does not have: a checkout must not choose where container images come from.
+const NOT_IN_FILE: &str = "registry_mirror";
+
 /// `harness config`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness config show")]
@@ -101,9 +104,10 @@ pub(super) fn run(global: &Global, args: Args, matches: &ArgMatches) -> Result<u
         show_matches.ok_or_else(|| CommandError::plain(Blame::Harness, "the command line has no `config show`"))?;
     let mut values = folders(global, matches)?;
     let options = RunOptions::augment_args(clap::Command::new("run"));
-    values.extend(
-        options.get_arguments().map(|arg| option_setting(&format!("run.{}", arg.get_id()), arg, matches, project)),
-    );
+    values.extend(options.get_arguments().map(|arg| {
+        let section = if arg.get_id() == NOT_IN_FILE { "" } else { "run." };
+        option_setting(&format!("{section}{}", arg.get_id()), arg, matches, project)
+    }));
     values.extend(file_settings(project)?);
     let is_known = |name: &String| values.iter().any(|setting| setting.place.as_ref() == Some(name));
     let secrets: Vec<Setting> =
@@ -135,7 +139,8 @@ fn folders(global: &Global, matches: &ArgMatches) -> Result<Vec<Setting>, Comman
 /// The setting for an option, with the value that clap resolved.
 fn option_setting(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project) -> Setting {
     let id = arg.get_id().as_str();
-    let value = matches.get_raw(id).map(|values| values.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(","));
+    let value =
+        matches.get_raw(id).map(|values| values.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(","));
     let file_line = project.line_of(&["run".into(), id.into()]);
     let (line, ignored) = if DECIDED_BY_CHECKOUT.contains(&id) { (file_line, None) } else { (None, file_line) };
     let (from, place) = match matches.value_source(id) {
@@ -231,8 +236,7 @@ mod tests {
         let in_file: BTreeSet<&str> = properties.keys().map(String::as_str).collect();
         let command = RunOptions::augment_args(clap::Command::new("run"));
         let mut options: BTreeSet<&str> = command.get_arguments().map(|arg| arg.get_id().as_str()).collect();
-        // A checkout must not choose where this machine gets container images.
-        assert!(options.remove("registry_mirror"));
+        assert!(options.remove(NOT_IN_FILE));
         assert_eq!(in_file, options);
         for arg in command.get_arguments() {
             let name = arg.get_id().as_str();

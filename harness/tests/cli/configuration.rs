@@ -58,7 +58,7 @@ fn secrets_are_named_and_not_shown() {
         .assert()
         .success();
     let text = String::from_utf8(out.get_output().stdout.clone()).unwrap();
-    assert!(!text.contains("hunter2pw") && !text.contains("mirror"), "{text}");
+    assert!(!text.contains("hunter2pw") && !text.contains("mirror/"), "{text}");
     let url_lines: Vec<&str> = text.lines().filter(|line| line.ends_with("_URL")).collect();
     assert!(url_lines.len() == 2 && url_lines.iter().all(|line| line.contains(" set ")), "{text}");
 }

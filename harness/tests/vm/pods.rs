@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::lab::{Bench, is_within};
+use crate::lab::{Bench, ONE_SERVER, is_within};
 
 const CI: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci");
 
@@ -135,4 +135,28 @@ fn the_example_runs_on_one_node() {
     let stopped = bench.harness(&["stop"]).output().unwrap();
     assert!(stopped.status.success(), "{stopped:?}");
     bench.assert_clean();
+}
+
+/// This needs no pod: any client in a guest can use the mirror.
+#[test]
+fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {
+    const GET: &str = "curl -fsS http://127.0.0.1:25000/v2/library/busybox/manifests/1.37";
+    let pods = Pods { kubernetes: String::new(), ..Pods::new() };
+    let get = format!("{{run: '{GET}', within: 10s}}");
+    let (reboot, off, on) = ["reboot", "off", "on"].map(|action| format!("{{node: {action}, on: server-1}}")).into();
+    let own = "{path: /etc/rancher/k3s/registries.yaml, content: 'mirrors: {quay.io: {endpoint: [mine]}}'}";
+    let merged = "{run: grep -c -e mine -e 127.0.0.1 /etc/rancher/k3s/registries.yaml, expect: {output: '2'}}";
+    let steps = format!("steps: [{merged}, {get}, {reboot}, {get}, {off}, {on}, {get}]");
+    pods.bench
+        .write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nregistries: [docker.io]\nfiles: [{own}]\n{steps}\n"));
+    let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "plain", "--keep=frozen"];
+    let run = pods.bench.finish(&mut pods.harness(&args));
+    run.assert_exit(0);
+    assert_eq!(run.json("verdict.json")["pulled_images"][0]["name"], "docker.io/library/busybox:1.37");
+
+    for args in [&["thaw"][..], &["exec", "server-1", "--", GET], &["stop"]] {
+        let output = pods.harness(args).output().unwrap();
+        assert!(output.status.success(), "{args:?}: {output:?}");
+    }
+    pods.bench.assert_clean();
 }
