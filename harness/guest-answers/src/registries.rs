@@ -40,22 +40,24 @@ impl RegistriesFile {
         Ok(Self { mirrors, rest })
     }
 
-    fn endpoints(&self, registry: &str) -> &[Value] {
-        self.mirrors.get(registry).and_then(|mirror| mirror["endpoint"].as_array()).map_or(&[], Vec::as_slice)
+    /// The endpoints in a registry's entry, or else in the entry for all registries. `None` if there is neither.
+    fn endpoints(&self, registry: &str) -> Option<&[Value]> {
+        let entry = self.mirrors.get(registry).or_else(|| self.mirrors.get("*"))?;
+        Some(entry["endpoint"].as_array().map_or(&[], Vec::as_slice))
     }
 
     /// Whether the images of `registry` may come from somewhere else than the registry itself or the mirror `own`. An entry
     /// without an endpoint lets k3s's embedded registry get them from other nodes.
     #[must_use]
     pub fn has_other_mirror(&self, registry: &str, own: &str) -> bool {
-        let entry = [registry, "*"].into_iter().find(|name| self.mirrors.contains_key(*name));
-        entry.is_some_and(|name| self.endpoints(name) != [own])
+        self.endpoints(registry).is_some_and(|endpoints| endpoints != [own])
     }
 
     /// The file's new text, with the mirror `own` for those of `registries` that have no endpoint yet. `None` if all have
     /// one.
     pub fn with_mirror(mut self, registries: impl IntoIterator<Item = String>, own: &str) -> Option<String> {
-        let missing: Vec<String> = registries.into_iter().filter(|name| self.endpoints(name).is_empty()).collect();
+        let missing: Vec<String> =
+            registries.into_iter().filter(|name| self.endpoints(name).is_none_or(<[Value]>::is_empty)).collect();
         if missing.is_empty() {
             return None;
         }
@@ -99,7 +101,7 @@ mod tests {
         let mirrors = json!({"docker.io": {"endpoint": ["https://mine"]}, "ghcr.io": {"endpoint": [OWN]}});
         let expected = json!({"mirrors": mirrors, "configs": {"mine": {"auth": {"password": "x"}}}});
         assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), expected);
-        assert_eq!(add(&text), None);
+        assert_eq!((add(&text), add("mirrors: {'*': {endpoint: [https://mine]}}")), (None, None));
         let other = ["docker.io", "ghcr.io", "quay.io"].map(|name| read(&text).unwrap().has_other_mirror(name, OWN));
         assert_eq!(other, [true, false, false]);
         assert!(read("mirrors:\n  '*':\n").unwrap().has_other_mirror("quay.io", OWN));

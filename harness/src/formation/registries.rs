@@ -4,7 +4,6 @@
 //! The mirror lives as long as the lab. Steps ask it over a unix socket why a pull has failed, because `harness step`
 //! runs them in another process.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
@@ -187,7 +186,7 @@ fn endpoint() -> String {
 }
 
 fn file_of(node: &NodePlan) -> &str {
-    last_value(&node.k3s_args, "private-registry").unwrap_or(REGISTRIES_FILE)
+    last_value(&node.k3s_args, "--private-registry").unwrap_or(REGISTRIES_FILE)
 }
 
 /// Reads a node's `registries.yaml`. It may come from the image, the scenario or a step, or not exist.
@@ -210,22 +209,18 @@ pub(super) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> R
     written.map_err(|error| guest_failure(format!("writing {}", file_of(node)), &error))
 }
 
-/// Whether a node has another way to an image than the lab's mirror: a mirror of the user's, or a copy of its own.
-///
-/// # Errors
-/// Fails if the node cannot be asked.
-pub(crate) async fn has_other_source(
-    cx: &Context,
-    guests: &BTreeMap<String, Guest>,
-    node: &str,
-    image: &ImageName,
-) -> Result<bool, Failure> {
-    let unknown = || Failure::product("the pod is on a node that the lab does not have");
-    let (guest, node) = guests.get(node).zip(cx.plan.node(node)).ok_or_else(unknown)?;
-    if read(cx, guest, node).await?.has_other_mirror(&image.registry.to_string(), &endpoint()) {
-        return Ok(true);
-    }
+/// The ways in which a node can get an image without the lab's mirror.
+pub(crate) struct OtherSources {
+    /// A mirror of the user's.
+    pub(crate) mirror: bool,
+    /// A copy that the node already has.
+    pub(crate) copy: bool,
+}
+
+/// Asks a node for its other sources of an image. `None` if it cannot be asked.
+pub(crate) async fn other_sources(cx: &Context, guest: &Guest, image: &ImageName) -> Option<OtherSources> {
+    let file = read(cx, guest, cx.plan.node(guest.node())?).await.ok()?;
     let command = format!("k3s ctr images ls -q | grep -qxF {}", quote(&image.to_string()));
-    let listed = guest.exec(&command, cx.limit(GUEST_MAX)).await;
-    Ok(listed.map_err(|error| guest_failure("listing the node's images", &error))?.success())
+    let copy = guest.exec(&command, cx.limit(GUEST_MAX)).await.ok()?.success();
+    Some(OtherSources { mirror: file.has_other_mirror(&image.registry.to_string(), &endpoint()), copy })
 }

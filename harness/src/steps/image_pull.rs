@@ -15,6 +15,9 @@ use crate::formation::registries;
 /// What precedes the name of the `pause` image in containerd's error.
 const SANDBOX_IMAGE: &str = "sandbox image \"";
 
+const ALWAYS_HINT: &str = "the node has this image, but the pod has `imagePullPolicy: Always`, the default for the tag `latest`: \
+    set it to `IfNotPresent`, or use another tag";
+
 /// The images that a pod, or the pod template of another object, has now.
 pub(super) fn images_of(object: &Value) -> Vec<String> {
     let spec = object["spec"].pointer("/template/spec").unwrap_or(&object["spec"]);
@@ -25,10 +28,8 @@ pub(super) fn images_of(object: &Value) -> Vec<String> {
 /// The image that a pod is waiting for: that of its sandbox, or else its container's. A pod whose image is not `wanted`
 /// any more does not count, since it is about to be replaced.
 fn awaited_image(pod: &StuckPod, wanted: &[String]) -> Option<ImageName> {
-    const PULLING: [&str; 4] = ["ContainerCreating", "PodInitializing", "ErrImagePull", "ImagePullBackOff"];
-    let waiting =
-        pod.waiting.as_ref().filter(|it| PULLING.contains(&it.reason.as_str()) && wanted.contains(&it.image))?;
-    let warning = pod.warning.as_deref().filter(|_| !waiting.reason.contains("Pull"));
+    let waiting = pod.waiting.as_ref().filter(|waiting| wanted.contains(&waiting.image))?;
+    let warning = pod.warning.as_deref().filter(|_| !waiting.has_failed);
     let sandbox = warning.and_then(|warning| warning.split_once(SANDBOX_IMAGE)?.1.split('"').next());
     sandbox.unwrap_or(&waiting.image).parse().ok()
 }
@@ -66,8 +67,14 @@ pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[St
             unlisted(pod, wanted, &cx.plan.registries)?
         };
         // If the node cannot be asked, the pod's status or the step's deadline tells what happened.
-        let has_other_source = registries::has_other_source(cx, guests, &pod.node, &image).await.ok()?;
-        (!has_other_source).then(|| failure.because(format!("pod {} on {} needs it", pod.name, pod.node)))
+        let other = registries::other_sources(cx, guests.get(&pod.node)?, &image).await?;
+        let always_pulls = pod.waiting.as_ref().is_some_and(|waiting| waiting.has_failed && waiting.always_pulls);
+        let failure = failure.because(format!("pod {} on {} needs it", pod.name, pod.node));
+        match (other.mirror, other.copy) {
+            (false, false) => Some(failure),
+            (false, true) if always_pulls => Some(failure.hint(ALWAYS_HINT)),
+            _ => None,
+        }
     };
     match found.await {
         Some(failure) => failure,
@@ -110,7 +117,8 @@ mod tests {
 
     #[test]
     fn the_sandbox_image_comes_before_the_containers() {
-        let mut pod = waiting("ghcr.io/a/b:1", "ContainerCreating", "");
+        // This is the reason if the pod has init containers.
+        let mut pod = waiting("ghcr.io/a/b:1", "PodInitializing", "");
         let error = "failed to get sandbox image \"rancher/mirrored-pause:3.6\": dial tcp: lookup registry-1.docker.io: Try again";
         pod.warning = Some(format!("FailedCreatePodSandBox: {error}"));
         assert_eq!(line_to_add(&pod, "ghcr.io/a/b:1").unwrap(), "registries: [ghcr.io, docker.io]");

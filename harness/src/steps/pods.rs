@@ -36,7 +36,7 @@ pub(super) struct StuckPod {
     pub(super) node: String,
     /// Why it is stuck, according to its status.
     reason: String,
-    /// The container that blocks it, if that is waiting to start.
+    /// The container that may be waiting for its image.
     pub(super) waiting: Option<Waiting>,
     /// The container that blocks it, if that has run and exited.
     pub(super) crash: Option<Crash>,
@@ -49,8 +49,10 @@ pub(super) struct StuckPod {
 pub(super) struct Waiting {
     /// Its image, as the pod's spec names it.
     pub(super) image: String,
-    /// The kubelet's reason: `ErrImagePull`.
-    pub(super) reason: String,
+    /// Whether a pull of that image has failed. Otherwise, the pod may still be waiting for its sandbox.
+    pub(super) has_failed: bool,
+    /// Whether the image is pulled even if the node has it.
+    pub(super) always_pulls: bool,
 }
 
 /// A run of a container that ended when it should not have.
@@ -203,21 +205,35 @@ pub(super) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
         uid: metadata("uid"),
         node: text(&pod["spec"]["nodeName"]).to_owned(),
         reason: evicted.or_else(unmet).unwrap_or_else(|| unknown.to_owned()),
-        waiting: None,
+        waiting: waiting_for_image(pod),
         crash: None,
         warning: None,
     };
     let always_restarts = pod["spec"]["restartPolicy"] == "Always";
     let init = items(&status["initContainerStatuses"]).map(|one| (one, false));
     let mut containers = init.chain(items(&status["containerStatuses"]).map(|one| (one, always_restarts)));
-    Some(match containers.find_map(|(one, must_run)| stuck_container(&pod["spec"], one, must_run)) {
-        Some((reason, waiting, crash)) => StuckPod { reason, waiting, crash, ..stuck },
+    Some(match containers.find_map(|(one, must_run)| stuck_container(one, must_run)) {
+        Some((reason, crash)) => StuckPod { reason, crash, ..stuck },
         None => stuck,
     })
 }
 
+/// The first container whose pull has failed, or else the first that has not been created yet.
+fn waiting_for_image(pod: &Value) -> Option<Waiting> {
+    let with_reason = |reasons: [&str; 2]| {
+        let mut all = items(&pod["status"]["initContainerStatuses"]).chain(items(&pod["status"]["containerStatuses"]));
+        all.find(|one| reasons.contains(&text(&one["state"]["waiting"]["reason"])))
+    };
+    let failed = with_reason(["ErrImagePull", "ImagePullBackOff"]);
+    let status = failed.or_else(|| with_reason(["ContainerCreating", "PodInitializing"]))?;
+    let mut declared = items(&pod["spec"]["initContainers"]).chain(items(&pod["spec"]["containers"]));
+    let declared = declared.find(|one| one["name"] == status["name"]).unwrap_or(status);
+    let always_pulls = declared["imagePullPolicy"] == "Always";
+    Some(Waiting { image: text(&declared["image"]).to_owned(), has_failed: failed.is_some(), always_pulls })
+}
+
 /// Explains why a container blocks its pod. If it `must_run`, exiting with code 0 is a crash, too.
-fn stuck_container(spec: &Value, status: &Value, must_run: bool) -> Option<(String, Option<Waiting>, Option<Crash>)> {
+fn stuck_container(status: &Value, must_run: bool) -> Option<(String, Option<Crash>)> {
     let (name, state, last) = (text(&status["name"]), &status["state"], &status["lastState"]["terminated"]);
     let crash = |run: &Value, is_previous| {
         run.is_object().then(|| Crash {
@@ -227,7 +243,7 @@ fn stuck_container(spec: &Value, status: &Value, must_run: bool) -> Option<(Stri
         })
     };
     if state["waiting"].is_object() {
-        let reason = text(&state["waiting"]["reason"]).to_owned();
+        let reason = text(&state["waiting"]["reason"]);
         // While an init container runs, the others wait for it.
         if reason == "PodInitializing" {
             return None;
@@ -238,17 +254,15 @@ fn stuck_container(spec: &Value, status: &Value, must_run: bool) -> Option<(Stri
             Some(_) => format!("container {name} is in CrashLoopBackOff: it {}", describe_exit(last)),
             None => format!("container {name} is waiting: {}", reason_and_message(&state["waiting"])),
         };
-        let declared = items(&spec["initContainers"]).chain(items(&spec["containers"])).find(|one| one["name"] == name);
-        let image = text(&declared.unwrap_or(status)["image"]).to_owned();
-        return Some((why, Some(Waiting { image, reason }), crash));
+        return Some((why, crash));
     }
     let ended = &state["terminated"];
     if ended.is_object() {
         let why = format!("container {name} {}", describe_exit(ended));
-        return (must_run || ended["exitCode"] != 0).then(|| (why, None, crash(ended, false)));
+        return (must_run || ended["exitCode"] != 0).then(|| (why, crash(ended, false)));
     }
     (last.is_object() && status["ready"] == false)
-        .then(|| (format!("container {name} was restarted: it {}", describe_exit(last)), None, crash(last, true)))
+        .then(|| (format!("container {name} was restarted: it {}", describe_exit(last)), crash(last, true)))
 }
 
 /// Formats how a run of a container ended: `exited 137 (OOMKilled)`.
@@ -394,7 +408,7 @@ mod tests {
         let mut pod = pod(&json!({"containerStatuses": [
             {"name": "web", "image": "docker.io/library/web:1", "state": {"waiting": {"reason": "ErrImagePull"}}}]}));
         pod["spec"]["containers"] = json!([{"name": "proxy", "image": "proxy:1"}, {"name": "web", "image": "web:2"}]);
-        let expected = Waiting { image: "web:2".to_owned(), reason: "ErrImagePull".to_owned() };
+        let expected = Waiting { image: "web:2".to_owned(), has_failed: true, always_pulls: false };
         assert_eq!(stuck_pod(&pod).unwrap().waiting, Some(expected));
     }
 

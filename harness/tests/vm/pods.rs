@@ -132,6 +132,12 @@ fn the_example_runs_on_one_node() {
     let unlisted = pods.fail_to_pull("unlisted", "registry.invalid/team/app:1");
     assert!(unlisted.contains("registries: [docker.io, registry.invalid]"), "{unlisted}");
 
+    let tag =
+        ["exec", "server-1", "--", "k3s ctr images tag docker.io/library/busybox:1.37 docker.io/library/local:latest"];
+    assert!(bench.harness(&tag).output().unwrap().status.success());
+    let local = pods.fail_to_pull("latest", "docker.io/library/local:latest");
+    assert!(local.contains("imagePullPolicy: Always"), "{local}");
+
     let stopped = bench.harness(&["stop"]).output().unwrap();
     assert!(stopped.status.success(), "{stopped:?}");
     bench.assert_clean();
@@ -141,14 +147,15 @@ fn the_example_runs_on_one_node() {
 #[test]
 fn the_mirror_is_back_after_a_reboot_a_power_cut_and_a_thaw() {
     const GET: &str = "curl -fsS http://127.0.0.1:25000/v2/library/busybox/manifests/1.37";
-    let pods = Pods { kubernetes: String::new(), ..Pods::new() };
+    let mut pods = Pods::new();
+    pods.kubernetes.clear();
     let get = format!("{{run: '{GET}', within: 10s}}");
     let (reboot, off, on) = ["reboot", "off", "on"].map(|action| format!("{{node: {action}, on: server-1}}")).into();
-    let own = "{path: /etc/rancher/k3s/registries.yaml, content: 'mirrors: {quay.io: {endpoint: [mine]}}'}";
-    let merged = "{run: grep -c -e mine -e 127.0.0.1 /etc/rancher/k3s/registries.yaml, expect: {output: '2'}}";
+    let own = "{path: /etc/mine.yaml, content: 'mirrors: {quay.io: {endpoint: [mine]}}'}";
+    let merged = "{run: grep -c -e mine -e 127.0.0.1 /etc/mine.yaml, expect: {output: '2'}}";
     let steps = format!("steps: [{merged}, {get}, {reboot}, {get}, {off}, {on}, {get}]");
     pods.bench
-        .write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nregistries: [docker.io]\nfiles: [{own}]\n{steps}\n"));
+        .write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nk3s_config: {{private-registry: /etc/mine.yaml}}\nregistries: [docker.io]\nfiles: [{own}]\n{steps}\n"));
     let args = ["run", "./one.yaml", "--k3s", "standin", "--format", "plain", "--keep=frozen"];
     let run = pods.bench.finish(&mut pods.harness(&args));
     run.assert_exit(0);

@@ -28,10 +28,16 @@ pub(crate) struct Client {
 pub(crate) struct Request {
     pub(crate) method: Method,
     pub(crate) headers: HeaderMap,
-    /// The `Authorization` header. It is not sent to another server that a redirect names.
-    pub(crate) authorization: Option<HeaderValue>,
-    /// A URL-encoded body, which is kept from other servers in the same way.
+    pub(crate) authorization: Option<Authorization>,
+    /// A URL-encoded body. It is not sent to another server that a redirect names.
     pub(crate) form: Option<String>,
+}
+
+/// An `Authorization` header, which is sent only to the scheme, host and port of `server`.
+#[derive(Clone)]
+pub(crate) struct Authorization {
+    pub(crate) server: Url,
+    pub(crate) value: HeaderValue,
 }
 
 /// Where to continue a partial download.
@@ -69,11 +75,11 @@ impl Client {
         Self { http: self.http.clone(), has_authorities: self.has_authorities, options: self.options.clone(), request }
     }
 
-    /// How the server of `url` wants clients to authenticate: the values of `WWW-Authenticate`. No redirect is followed.
-    pub(crate) async fn challenges(&self, url: &Url) -> Result<Vec<String>, DownloadError> {
-        let response = self.retried(url, &drop, || self.send(url, None, false)).await?;
+    /// Who wants a client of `url` to authenticate, and how: the URL after all redirects, and its `WWW-Authenticate`.
+    pub(crate) async fn challenges(&self, url: &Url) -> Result<(Url, Vec<String>), DownloadError> {
+        let (target, response) = self.retried(url, &drop, || self.follow(url, None)).await?;
         let values = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
-        Ok(values.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect())
+        Ok((target, values.filter_map(|value| value.to_str().ok()).map(str::to_owned).collect()))
     }
 
     /// A header of the response for `url`.
@@ -82,50 +88,53 @@ impl Client {
         Ok(answer.header_text(header::HeaderName::from_static(name)).map(str::to_owned))
     }
 
-    /// Requests `url` and follows redirects until a response has status 200, 206 or 416.
+    /// Requests `url`, and expects status 200, 206 or 416.
     pub(super) async fn open(&self, url: &Url, resume: Option<&Resume>) -> Result<Answer, DownloadError> {
+        let (target, response) = self.follow(url, resume).await?;
+        let (url, status) = (public_url(&target), response.status());
+        let code = status.as_u16();
+        if matches!(code, 200 | 206 | 416) {
+            let stall_timeout = self.options.stall_timeout;
+            return Ok(Answer { response, url, stall_timeout, window: (Instant::now() + stall_timeout, 0) });
+        }
+        // `Retry-After` requests a pause only with these two codes; with others it means something else (RFC 9110,
+        // 10.2.3).
+        let asked_to_wait = web::retry_after(response.headers(), jiff::Timestamp::now());
+        let retry_after = asked_to_wait.filter(|_| matches!(code, 429 | 503));
+        let is_wait_acceptable = retry_after.is_none_or(|wait| wait <= self.options.max_retry_after);
+        let is_transient = matches!(code, 429 | 500 | 502 | 503 | 504);
+        let class = if is_transient && is_wait_acceptable { Class::Transient } else { Class::Permanent };
+        Err(DownloadError::Status { url, status: status.to_string(), code, retry_after, class })
+    }
+
+    /// Requests `url` and follows redirects. Returns the last URL and its response.
+    async fn follow(&self, url: &Url, resume: Option<&Resume>) -> Result<(Url, Response), DownloadError> {
         let asked = public_url(url);
         let mut target = url.clone();
         for _ in 0..=self.options.max_redirects {
             let response = self.send(&target, resume, target.origin() == url.origin()).await?;
-            let status = response.status();
-            match status.as_u16() {
-                200 | 206 | 416 => {
-                    let stall_timeout = self.options.stall_timeout;
-                    let window = (Instant::now() + stall_timeout, 0);
-                    return Ok(Answer { response, url: public_url(&target), stall_timeout, window });
-                }
-                301 | 302 | 303 | 307 | 308 => target = next_hop(&asked, &target, response.headers())?,
-                code => {
-                    // `Retry-After` requests a pause only with these two codes; with others it means something else
-                    // (RFC 9110, 10.2.3).
-                    let asked_to_wait = web::retry_after(response.headers(), jiff::Timestamp::now());
-                    let retry_after = asked_to_wait.filter(|_| matches!(code, 429 | 503));
-                    let is_wait_acceptable = retry_after.is_none_or(|wait| wait <= self.options.max_retry_after);
-                    let is_transient = matches!(code, 429 | 500 | 502 | 503 | 504);
-                    let class = if is_transient && is_wait_acceptable { Class::Transient } else { Class::Permanent };
-                    let (url, status) = (public_url(&target), status.to_string());
-                    return Err(DownloadError::Status { url, status, code, retry_after, class });
-                }
+            if !matches!(response.status().as_u16(), 301 | 302 | 303 | 307 | 308) {
+                return Ok((target, response));
             }
+            target = next_hop(&asked, &target, response.headers())?;
         }
         let reason = format!("more than {} times, at last to {}", self.options.max_redirects, public_url(&target));
         Err(DownloadError::Redirect { url: asked, reason })
     }
 
-    async fn send(&self, url: &Url, resume: Option<&Resume>, with_secrets: bool) -> Result<Response, DownloadError> {
+    async fn send(&self, url: &Url, resume: Option<&Resume>, with_form: bool) -> Result<Response, DownloadError> {
         if url.scheme() == "https" && !self.has_authorities {
             return Err(DownloadError::NoAuthorities { url: public_url(url) });
         }
         self.options.proxies.check(url)?;
-        // The published digest is that of the file itself, not of a compressed form of it.
         let Request { method, headers, authorization, form } = self.request.clone();
+        // The published digest is that of the file itself, not of a compressed form of it.
         let mut request =
             self.http.request(method, url.clone()).headers(headers).header(header::ACCEPT_ENCODING, "identity");
-        if let Some(authorization) = authorization.filter(|_| with_secrets) {
-            request = request.header(header::AUTHORIZATION, authorization);
+        if let Some(authorization) = authorization.filter(|it| it.server.origin() == url.origin()) {
+            request = request.header(header::AUTHORIZATION, authorization.value);
         }
-        if let Some(form) = form.filter(|_| with_secrets) {
+        if let Some(form) = form.filter(|_| with_form) {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
         }
         if let Some(resume) = resume {

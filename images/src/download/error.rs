@@ -118,7 +118,7 @@ pub enum DownloadError {
         reason: String,
     },
     /// The file exceeds the size limit for its kind.
-    #[error("{url} is larger than {limit} bytes, which no such file is")]
+    #[error("{url} exceeds the limit of {limit} bytes")]
     TooLarge {
         /// The URL.
         url: String,
@@ -172,6 +172,14 @@ pub enum DownloadError {
     Lock {
         /// The error message.
         reason: String,
+    },
+    /// A registry's way to log in does not work.
+    #[error("failed to log in to {url}: {reason}")]
+    Login {
+        /// The registry.
+        url: String,
+        /// What is wrong.
+        reason: &'static str,
     },
     /// The program is shutting down.
     #[error("interrupted")]

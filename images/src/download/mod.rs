@@ -18,7 +18,7 @@ use reqwest::Url;
 
 use retry::Policy;
 
-pub(crate) use client::{Client, Request, public_url};
+pub(crate) use client::{Authorization, Client, Request, public_url};
 pub use error::DownloadError;
 pub(crate) use partial_file::{DownloadTarget, fetch};
 pub use proxy::ProxyVars;

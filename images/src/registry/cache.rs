@@ -114,6 +114,14 @@ impl ImageCache {
         entries.max_by_key(|(_, path)| modified(path)).map(|(entry, path)| (entry.digest, last_used(path)))
     }
 
+    /// The digest of an image from this source that is in the repository of `name`, and has this blob.
+    pub(super) fn image_with(&self, name: &ImageName, source: &str, blob: &Digest) -> Option<Digest> {
+        let mut entries = files_in(&self.images).ok()?.into_iter().filter_map(|path| read(&path));
+        let found =
+            entries.find(|it| it.source == source && it.name.has_repository_of(name) && it.blobs.contains(blob));
+        found.map(|entry| entry.digest)
+    }
+
     /// All images, by name.
     ///
     /// # Errors

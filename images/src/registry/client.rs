@@ -11,11 +11,11 @@ use reqwest::header::{self, HeaderMap, HeaderValue};
 use reqwest::{Method, Url};
 use serde::Deserialize;
 
-use super::credentials::{self, Login, Secret};
+use super::credentials::{self, Secret};
 use super::manifest::{self, Manifest};
 use super::name::{Digest, Reference};
 use super::{PullFailure, Registry, RegistryMirror};
-use crate::download::{Client, DownloadError, DownloadTarget, Request, fetch};
+use crate::download::{Authorization, Client, DownloadError, DownloadTarget, Request, fetch};
 use crate::lock::Held;
 use crate::tool::ToolRunner;
 
@@ -40,14 +40,14 @@ pub(super) struct RegistryClient {
     /// The server's name in messages and in Docker's configuration.
     server: String,
     /// The `Authorization` header for each repository that needs one.
-    authorizations: Mutex<BTreeMap<String, HeaderValue>>,
+    authorizations: Mutex<BTreeMap<String, Authorization>>,
 }
 
-/// How a registry wants its clients to log in.
-#[derive(Debug, PartialEq, Eq)]
-enum Challenge {
-    Basic,
-    Bearer { realm: Url, service: Option<String> },
+/// Where a registry wants its clients to get a token.
+struct TokenServer {
+    realm: Url,
+    service: Option<String>,
+    scope: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -146,33 +146,47 @@ impl RegistryClient {
         let Shared { auth_files, tools, warn, .. } = &*self.shared;
         let full_name = format!("{}{repository}", self.prefix);
         let login = credentials::find(auth_files, (&self.server, &full_name), &**tools, &**warn).await;
-        let failed = |error| PullFailure::of(error, &self.server, login.as_ref().map(|login| login.from.clone()));
-        let authorization = self.log_in(url, &full_name, login.as_ref()).await.map_err(failed)?;
+        let from = || login.as_ref().map(|login| login.from.clone());
+        let authorization = self.log_in(url, &full_name, login.as_ref().map(|login| &login.secret)).await;
+        let authorization = authorization.map_err(|error| PullFailure::of(error, &self.server, from()))?;
         authorizations().extend(authorization.clone().map(|header| (repository.to_owned(), header)));
-        exchange(http(authorization)).await.map_err(failed)
+        let registry = authorization.as_ref().map_or(url, |it| &it.server).origin();
+        exchange(http(authorization)).await.map_err(|error| match &error {
+            // The storage that the registry redirects to has refused, or a proxy on the way there. No login helps.
+            DownloadError::Status { code: 401 | 403, url, .. }
+                if Url::parse(url).is_ok_and(|url| url.origin() != registry) =>
+            {
+                PullFailure::Other(error.to_string())
+            }
+            _ => PullFailure::of(error, &self.server, from()),
+        })
     }
 
-    /// The `Authorization` header for `url`; `None` if the registry takes none that can be given.
+    /// The authorization for `url`; `None` if the registry takes none that can be given. If it redirects to another
+    /// registry, as vanity names do, that one is asked for an anonymous token.
     async fn log_in(
         &self,
         url: &Url,
         repository: &str,
-        login: Option<&Login>,
-    ) -> Result<Option<HeaderValue>, DownloadError> {
-        let secret = login.map(|login| &login.secret);
-        let basic = match secret {
-            Some(Secret::Password { user, password }) => {
-                sensitive("Basic", &STANDARD.encode(format!("{user}:{password}")))
+        secret: Option<&Secret>,
+    ) -> Result<Option<Authorization>, DownloadError> {
+        let (server, challenges) = self.shared.http.challenges(url).await?;
+        let is_redirected = server.origin() != url.origin();
+        let secret = secret.filter(|_| !is_redirected);
+        let basic = |server: &Url| match secret? {
+            Secret::Password { user, password } => {
+                authorization(server, "Basic", &STANDARD.encode(format!("{user}:{password}")))
             }
-            _ => None,
+            Secret::RefreshToken(_) => None,
         };
-        let offered = self.shared.http.challenges(url).await?;
-        let Some(Challenge::Bearer { mut realm, service }) = challenge(&offered) else { return Ok(basic) };
-        let wrong = |reason: &str| DownloadError::Protocol { url: self.origin.clone(), reason: reason.to_owned() };
-        if realm.scheme() != "https" && realm.scheme() != url.scheme() {
-            return Err(wrong("its token server does not use HTTPS"));
+        let Some(TokenServer { mut realm, service, scope }) = token_server(&challenges) else {
+            return Ok(basic(&server));
+        };
+        let failed = |reason| DownloadError::Login { url: self.origin.clone(), reason };
+        if realm.scheme() != "https" && realm.scheme() != server.scheme() {
+            return Err(failed("its token server does not use HTTPS"));
         }
-        let scope = format!("repository:{repository}:pull");
+        let scope = scope.filter(|_| is_redirected).unwrap_or_else(|| format!("repository:{repository}:pull"));
         let mut fields = vec![("scope", scope.as_str())];
         fields.extend(service.as_deref().map(|service| ("service", service)));
         let request = if let Some(Secret::RefreshToken(token)) = secret {
@@ -182,15 +196,12 @@ impl RegistryClient {
             Request { method: Method::POST, form: form.query().map(str::to_owned), ..Request::default() }
         } else {
             realm.query_pairs_mut().extend_pairs(fields);
-            Request { authorization: basic, ..Request::default() }
+            Request { authorization: basic(&realm), ..Request::default() }
         };
         let answer = self.shared.http.sending(request).bytes(&realm, TOKEN_BYTES_MAX, &drop).await?;
-        let token =
-            serde_json::from_slice::<Token>(&answer).ok().and_then(|answer| answer.token.or(answer.access_token));
-        token
-            .and_then(|token| sensitive("Bearer", &token))
-            .map(Some)
-            .ok_or_else(|| wrong("its token server sent no token"))
+        let token = serde_json::from_slice::<Token>(&answer).ok().and_then(|it| it.token.or(it.access_token));
+        let bearer = token.and_then(|token| authorization(&server, "Bearer", &token));
+        bearer.map(Some).ok_or_else(|| failed("its token server sent no token"))
     }
 }
 
@@ -199,25 +210,23 @@ fn manifest_request() -> Request {
     Request { headers: HeaderMap::from_iter(accepted), ..Request::default() }
 }
 
-fn sensitive(scheme: &str, value: &str) -> Option<HeaderValue> {
-    let mut header = HeaderValue::try_from(format!("{scheme} {value}")).ok()?;
-    header.set_sensitive(true);
-    Some(header)
+fn authorization(server: &Url, scheme: &str, credentials: &str) -> Option<Authorization> {
+    let mut value = HeaderValue::try_from(format!("{scheme} {credentials}")).ok()?;
+    value.set_sensitive(true);
+    Some(Authorization { server: server.clone(), value })
 }
 
-/// The first usable challenge in the values of `WWW-Authenticate`.
-fn challenge(headers: &[String]) -> Option<Challenge> {
-    let mut offered = headers.iter().flat_map(|header| http_auth::ChallengeParser::new(header).flatten());
-    offered.find_map(|offer| {
+/// The first `Bearer` challenge in the values of `WWW-Authenticate`.
+fn token_server(challenges: &[String]) -> Option<TokenServer> {
+    let offered = challenges.iter().flat_map(|header| http_auth::ChallengeParser::new(header).flatten());
+    offered.filter(|offer| offer.scheme.eq_ignore_ascii_case("bearer")).find_map(|offer| {
         let parameter = |name: &str| {
             offer.params.iter().find(|(own, _)| own.eq_ignore_ascii_case(name)).map(|(_, value)| value.to_unescaped())
         };
-        match offer.scheme.to_ascii_lowercase().as_str() {
-            "basic" => Some(Challenge::Basic),
-            "bearer" => {
-                Some(Challenge::Bearer { realm: parameter("realm")?.parse().ok()?, service: parameter("service") })
-            }
-            _ => None,
-        }
+        Some(TokenServer {
+            realm: parameter("realm")?.parse().ok()?,
+            service: parameter("service"),
+            scope: parameter("scope"),
+        })
     })
 }

@@ -12,8 +12,9 @@ use serde::Deserialize;
 use super::Registry;
 use crate::tool::{ToolCommand, ToolRunner};
 
-/// A helper may have to unlock a keyring or to ask a cloud's API.
-const HELPER_DEADLINE: Duration = Duration::from_secs(20);
+/// A helper may have to unlock a keyring or to ask a cloud's API. One that hangs has to be reported before the mirror
+/// gives up on the registry.
+const HELPER_DEADLINE: Duration = Duration::from_secs(10);
 /// The name under which Docker stores Docker Hub's credentials.
 const DOCKER_HUB_URL: &str = "https://index.docker.io/v1/";
 /// The user name that marks a helper's secret as a refresh token.

@@ -67,6 +67,9 @@ impl PullFailure {
             ),
             Self::Architecture { expected, .. } => format!("build the image with `--platform {expected}`"),
             Self::Digest { .. } => "the registry's copy is damaged, or a proxy changes it; push the image again".to_owned(),
+            Self::Unavailable(why) if why.contains("certificate") => {
+                "if the registry has a private certificate authority, set SSL_CERT_FILE to a bundle that contains it".to_owned()
+            }
             Self::Unavailable(_) => "`--registry-mirror REGISTRY=URL` pulls from a mirror of your own".to_owned(),
             Self::Other(_) => return None,
         })

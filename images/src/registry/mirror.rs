@@ -26,7 +26,7 @@ use crate::tool::ToolRunner;
 const IMAGES_MAX: usize = 2000;
 /// How deeply indexes may be nested.
 const DEPTH_MAX: usize = 4;
-/// How many blobs are downloaded at once.
+/// How many large blobs are downloaded at once.
 const DOWNLOADS_MAX: usize = 6;
 /// How long a registry may take to resolve a tag whose last digest is known. containerd waits 30 s for the answer.
 const RESOLVE_KNOWN_MAX: Duration = Duration::from_secs(15);
@@ -197,17 +197,22 @@ impl Mirror {
         }
     }
 
-    /// The blob that `name` refers to. Only the blobs of resolved images are served.
-    pub(super) fn blob(&self, name: &ImageName) -> Option<Descriptor> {
+    /// The blob that `name` refers to. Only the blobs of known images are served: those that this run has resolved, and
+    /// cached ones of the same repository, which a node may have begun to pull before it was frozen.
+    pub(super) async fn blob(&self, name: &ImageName) -> Option<Descriptor> {
         let Reference::Digest(digest) = &name.reference else { return None };
-        self.resolved(name).iter().find_map(|image| image.blobs.iter().find(|blob| blob.digest == *digest).cloned())
+        let find = |image: &Arc<Image>| image.blobs.iter().find(|blob| blob.digest == *digest).cloned();
+        if let Some(blob) = self.resolved(name).iter().find_map(find) {
+            return Some(blob);
+        }
+        let cached = self.0.cache.image_with(name, &self.client(name).ok()?.source(), digest)?;
+        find(&self.image(&ImageName { reference: Reference::Digest(cached), ..name.clone() }).await.ok()?)
     }
 
     /// The resolved images of the repository of `name`.
     fn resolved(&self, name: &ImageName) -> Vec<Arc<Image>> {
         let state = self.state();
-        let own =
-            state.images.iter().filter(|(own, _)| own.registry == name.registry && own.repository == name.repository);
+        let own = state.images.iter().filter(|(own, _)| own.has_repository_of(name));
         own.filter_map(|(_, image)| image.get().cloned()).collect()
     }
 
@@ -340,12 +345,13 @@ impl Mirror {
         if is_cached().await {
             return Ok(());
         }
-        let _slot = self.0.download_slots.acquire().await;
         let lock = Arc::new(lock::exclusive(&cache.blob(digest, ".lock"), || ()).await?);
         // Another run may have downloaded it meanwhile.
         if is_cached().await {
             return Ok(());
         }
+        // Resolving an image needs its configuration, which must not wait for the layers of other images.
+        let _slot = if blob.size > manifest::BYTES_MAX { Some(self.0.download_slots.acquire().await) } else { None };
         let (part, path) = (cache.blob(digest, ".part"), cache.blob(digest, ""));
         let bytes =
             self.client(name)?.blob(&name.repository, (digest, blob.size), part.clone(), Arc::clone(&lock)).await?;

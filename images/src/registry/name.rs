@@ -186,6 +186,10 @@ pub struct ImageName {
 }
 
 impl ImageName {
+    pub(super) fn has_repository_of(&self, other: &Self) -> bool {
+        self.registry == other.registry && self.repository == other.repository
+    }
+
     pub(super) fn new(registry: Registry, repository: &str, reference: &str) -> Result<Self, NameError> {
         let is_part = |part: &str| {
             part.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -81,7 +81,7 @@ impl Mirror {
                 Err(failure) => refusal(StatusCode::BAD_GATEWAY, "UNAVAILABLE", &for_node(&failure)),
             };
         }
-        let Some(blob) = self.blob(&name) else {
+        let Some(blob) = self.blob(&name).await else {
             return refusal(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", "no image that was requested has this blob");
         };
         let (response, chunks) = response(StatusCode::OK, "application/octet-stream", blob.size);

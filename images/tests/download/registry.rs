@@ -352,3 +352,43 @@ async fn the_cache_is_listed_verified_repaired_and_collected() {
     assert_eq!((unused.removed.len(), unused.freed_bytes), (1, listed[0].disk_bytes));
     assert_eq!((cache.list().unwrap().len(), blobs.read_dir().unwrap().count()), (0, 0));
 }
+
+#[tokio::test]
+async fn a_registry_that_is_redirected_to_gets_only_an_anonymous_token() {
+    let (bench, content) = (Bench::new(), Content::default());
+    let layer = content.push("amd64", b"layer");
+    let tokens = Server::start(|_, _| Reply::ok(br#"{"token": "anonymous"}"#)).await;
+    let storage = Server::start(|_, _| Reply::new("403 Forbidden", &[], b"")).await;
+    let redirect = |to: std::net::SocketAddr, request: &Request| {
+        Reply::new("307 Temporary Redirect", &[("Location", &format!("http://{to}{}", request.path()))], b"")
+    };
+    let (challenge, blocked) =
+        (format!("Bearer realm=\"http://{}/\",scope=\"theirs\"", tokens.address), storage.address);
+    let other = Server::start(move |request, _| match request.header("authorization") {
+        Some("Bearer anonymous") if request.path() == layer => redirect(blocked, request),
+        Some("Bearer anonymous") => content.reply(request),
+        _ => Reply::new("401 Unauthorized", &[("WWW-Authenticate", &challenge)], b""),
+    })
+    .await;
+    let address = other.address;
+    let vanity = Server::start(move |request, _| redirect(address, request)).await;
+    let config = json!({"auths": {vanity.address.to_string(): {"auth": STANDARD.encode("me:secret")}}});
+    std::fs::write(bench.cache().join("config.json"), config.to_string()).unwrap();
+    let run = Run::new(&bench, vanity.address);
+    assert_eq!(run.pull().await, b"");
+    // A refusal by the storage is not about the login.
+    let failure = run.failure().await;
+    assert!(!failure.is_configuration() && failure.to_string().contains(&blocked.to_string()), "{failure}");
+    assert_eq!(tokens.asked("").len(), tokens.asked("?scope=theirs").len());
+    let others = [&vanity, &tokens, &storage].into_iter().flat_map(|server| server.asked(""));
+    assert_eq!(others.filter(|request| request.header("authorization").is_some()).count(), 0);
+}
+
+#[tokio::test]
+async fn a_node_that_was_frozen_during_a_pull_gets_the_rest_from_the_next_run() {
+    let (bench, content) = (Bench::new(), Content::default());
+    let layer = content.push("amd64", b"layer");
+    let server = content.serve().await;
+    assert_eq!(Run::new(&bench, server.address).get(TAG).await.0, 200);
+    assert_eq!(Run::new(&bench, server.address).get(&layer).await, (200, b"layer".to_vec()));
+}
