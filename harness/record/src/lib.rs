@@ -34,4 +34,4 @@ pub mod testing;
 
 pub use folders::{Folders, is_own_folder, make_private_dir, private_file};
 pub use guest_clock::GuestClock;
-pub use run_dir::{FileLost, RecordError, RecordLog, RecordsLost, RunDir, RunHeader};
+pub use run_dir::{FileLost, Haste, RecordError, RecordLog, RecordsLost, RunDir, RunHeader};

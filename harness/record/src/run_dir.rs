@@ -8,24 +8,27 @@ mod writer;
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use text::redact::Redactor;
 use thiserror::Error;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::{Mutex, oneshot, watch};
+use tokio::time::Instant;
 
 use crate::event::EventSink;
 use crate::origin::{Attempt, Origin, Tested};
 pub use queue::{FileLost, RecordsLost};
 use queue::{Job, Queue};
 
-/// How long a caller waits for a disk that makes no progress at all.
+/// How long a brief wait lasts if the disk makes no progress at all.
 const STALL_MAX: Duration = Duration::from_secs(3);
-/// How long a caller waits in total for a disk that is slow but makes progress.
+/// How long a brief wait lasts if the disk is slow but makes progress.
 const FLUSH_MAX: Duration = Duration::from_secs(30);
+/// How much longer a run waits for what it must not lose. Under heavy writes, a healthy disk can block for minutes.
+const SLOW_DISK_MAX: Duration = Duration::from_secs(180);
 /// Largest `events.ndjson`: a hundred times what a run of many nodes emits.
 const EVENTS_MAX_BYTES: u64 = 64 * 1024 * 1024;
 
@@ -120,6 +123,26 @@ impl Drop for Producer {
     }
 }
 
+/// Ends a run's long waits for a slow disk, now and in future. Clones refer to the same run.
+#[derive(Debug, Clone, Default)]
+pub struct Haste(watch::Sender<bool>);
+
+impl Haste {
+    /// From now on, the run waits only seconds for its disk.
+    pub fn request(&self) {
+        self.0.send_replace(true);
+    }
+}
+
+/// How long a caller waits for the writer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wait {
+    /// [`STALL_MAX`], or [`FLUSH_MAX`] while the writer makes progress.
+    Brief,
+    /// The same, followed by [`RunDir::wait_for_slow_disk`].
+    Long,
+}
+
 /// The folder of one run, and the only way to write into it.
 ///
 /// A single thread writes from a bounded queue, so recording never waits for the disk. Records that do not fit into the
@@ -130,6 +153,7 @@ pub struct RunDir {
     producer: Arc<Producer>,
     /// Held while a large text is queued or being written.
     large: Arc<Mutex<()>>,
+    haste: Haste,
     sink: EventSink,
     redactor: Redactor,
 }
@@ -178,8 +202,9 @@ impl RunDir {
             path: path.clone(),
             source,
         })?;
-        let run = Self { path, producer, large: Arc::default(), sink: sink.clone(), redactor: redactor.clone() };
-        run.request(|answer| Job::Begin { answer }).await?;
+        let (large, haste) = (Arc::default(), Haste::default());
+        let run = Self { path, producer, large, haste, sink: sink.clone(), redactor: redactor.clone() };
+        run.request(Wait::Long, |answer| Job::Begin { answer }).await?;
         run.write_json("run.json", header).await?;
         Ok(run)
     }
@@ -209,7 +234,7 @@ impl RunDir {
     /// [`RecordError`].
     pub async fn make_node(&self, node: &str) -> Result<(), RecordError> {
         let name = format!("nodes/{node}");
-        self.request(|answer| Job::Folder { name, answer }).await
+        self.request(Wait::Long, |answer| Job::Folder { name, answer }).await
     }
 
     /// Returns a text log, limited to `max_bytes`.
@@ -250,7 +275,7 @@ impl RunDir {
     pub async fn write_large(&self, name: &str, text: String) -> Result<(), RecordError> {
         let turn = Arc::clone(&self.large).lock_owned().await;
         let name = name.to_owned();
-        self.request(|answer| Job::Large { name, text, turn, answer }).await
+        self.request(Wait::Long, |answer| Job::Large { name, text, turn, answer }).await
     }
 
     /// As [`RunDir::write_detached`], for a JSON document.
@@ -272,7 +297,7 @@ impl RunDir {
             source: io::Error::other(error),
         })?;
         let name = name.to_owned();
-        self.request(|answer| Job::Document { name, text, json: true, answer: Some(answer) }).await
+        self.request(Wait::Long, |answer| Job::Document { name, text, json: true, answer: Some(answer) }).await
     }
 
     /// Writes `verdict.json` after all earlier records. `make` builds the document from the losses so far, which are
@@ -287,15 +312,43 @@ impl RunDir {
     ) -> Result<Option<RecordsLost>, RecordError> {
         // Plain data can always be serialized; otherwise, the file would hold the error.
         let make = Box::new(move |lost| json_text(&make(lost)).unwrap_or_else(|error| error.to_string()));
-        self.request(|answer| Job::Late { name: "verdict.json".to_owned(), make, once, answer }).await
+        self.request(Wait::Long, |answer| Job::Late { name: "verdict.json".to_owned(), make, once, answer }).await
     }
 
-    /// Waits until everything that was recorded before this is written, or lost.
+    /// Waits until everything that was recorded before this is written, or lost. Gives up on a slow disk after seconds;
+    /// the records stay queued.
     ///
     /// # Errors
     /// [`RecordError::Stalled`].
     pub async fn flush(&self) -> Result<(), RecordError> {
-        self.request(|answer| Job::Barrier { answer }).await
+        self.request(Wait::Brief, |answer| Job::Barrier { answer }).await
+    }
+
+    /// Like [`RunDir::flush`], but waits minutes for a slow disk.
+    ///
+    /// # Errors
+    /// [`RecordError::Stalled`].
+    pub async fn drain(&self) -> Result<(), RecordError> {
+        self.request(Wait::Long, |answer| Job::Barrier { answer }).await
+    }
+
+    /// The handle that ends this run's long waits for a slow disk.
+    #[must_use]
+    pub fn haste(&self) -> Haste {
+        self.haste.clone()
+    }
+
+    /// Warns that the run waits for the disk of `folder`, and completes when it is time to give up: after minutes, or
+    /// when [`Haste`] is requested. Callers race it against their work on that disk.
+    pub async fn wait_for_slow_disk(&self, folder: &Utf8Path) {
+        let mut haste = self.haste.0.subscribe();
+        if *haste.borrow() {
+            return;
+        }
+        let minutes = SLOW_DISK_MAX.as_secs() / 60;
+        self.sink
+            .warn(format!("waiting up to {minutes} minutes for the disk of {folder}; press Ctrl-C to stop waiting"));
+        let _ = tokio::time::timeout(SLOW_DISK_MAX, haste.wait_for(|requested| *requested)).await;
     }
 
     /// The records lost so far; `None` if there are none.
@@ -316,22 +369,32 @@ impl RunDir {
         }
     }
 
-    /// Queues a job and waits for its answer, as long as the writer makes progress.
-    async fn request<T>(&self, job: impl FnOnce(queue::Answer<T>) -> Job) -> Result<T, RecordError> {
-        let (answer, mut reply) = oneshot::channel();
+    /// Queues a job and waits for its answer.
+    async fn request<T>(&self, wait: Wait, job: impl FnOnce(queue::Answer<T>) -> Job) -> Result<T, RecordError> {
+        let (answer, reply) = oneshot::channel();
         self.put(job(answer));
         let began = Instant::now();
-        loop {
-            let before = self.producer.0.progress();
-            match tokio::time::timeout(STALL_MAX, &mut reply).await {
-                Ok(Ok(answer)) => return answer,
-                // The job did not fit into the queue, so the disk has been stalled for a long time.
-                Ok(Err(_)) => break,
-                Err(_) if self.producer.0.progress() > before && began.elapsed() < FLUSH_MAX => {}
-                Err(_) => break,
+        let give_up = async {
+            loop {
+                let before = self.producer.0.progress();
+                tokio::time::sleep(STALL_MAX).await;
+                if self.producer.0.progress() == before || began.elapsed() >= FLUSH_MAX {
+                    break;
+                }
             }
-        }
-        Err(RecordError::Stalled { path: self.path.clone(), waiting: self.waiting(), after: began.elapsed() })
+            if wait == Wait::Long {
+                self.wait_for_slow_disk(&self.path).await;
+            }
+        };
+        let answer = tokio::select! {
+            biased;
+            // There is no answer if the job did not fit into the queue, after a long stall.
+            answer = reply => answer.ok(),
+            () = give_up => None,
+        };
+        answer.unwrap_or_else(|| {
+            Err(RecordError::Stalled { path: self.path.clone(), waiting: self.waiting(), after: began.elapsed() })
+        })
     }
 }
 

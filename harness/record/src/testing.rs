@@ -10,7 +10,7 @@ use text::redact::Redactor;
 
 use crate::event::{EventKind, EventSink, Events, Next};
 use crate::origin::{Origin, Tested};
-use crate::{RecordError, RunDir, RunHeader};
+use crate::{RunDir, RunHeader};
 
 pub fn header() -> RunHeader {
     RunHeader {
@@ -43,10 +43,7 @@ pub async fn run_dir(state: &tempfile::TempDir) -> RunDir {
 
 /// Flushes all records, then reads a file of the run folder. Returns an empty string if it does not exist.
 pub async fn read(record: &RunDir, name: &str) -> String {
-    // Other tests may keep the disk busy for longer than a run waits.
-    while let Err(stalled) = record.flush().await {
-        assert!(matches!(stalled, RecordError::Stalled { .. }), "{stalled}");
-    }
+    record.drain().await.unwrap();
     fs::read_to_string(record.path().join(name)).unwrap_or_default()
 }
 

@@ -283,7 +283,7 @@ async fn save_output(record: &RunDir, output: &Utf8Path) {
         for line in read {
             log.line(line);
         }
-        if record.flush().await.is_err() {
+        if record.drain().await.is_err() {
             break;
         }
     }

@@ -203,7 +203,7 @@ mod tests {
         let missed = collect_node(&record, &guest, &items, Duration::from_secs(6)).await;
         assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
         assert_eq!(missed, ["server-1/hangs.txt (cut at its deadline)"]);
-        record.flush().await.unwrap();
+        record.drain().await.unwrap();
         let read = |file: &str| std::fs::read_to_string(record.path().join("nodes/server-1").join(file)).unwrap();
         assert_eq!((read("a.txt").as_str(), read("hangs.txt").as_str()), ("first\n", "begun\n"));
         assert_eq!(read("b.txt"), "k3s server --token [redacted] --node-ip 1\n\n--- standard error ---\ntrouble\n");

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use lab::LabDirs;
 use plan::Phase;
-use record::RecordError;
 use record::blocking::blocking;
+use record::{RecordError, RunDir};
+use tokio::time::Instant;
 
 use crate::formation::context::Context;
 use crate::formation::started_lab::StartedLab;
@@ -29,17 +30,32 @@ pub struct Leftovers {
 /// # Errors
 /// Describes what remains if the disk is unresponsive.
 pub async fn remove(dirs: LabDirs) -> Result<Result<(), RecordError>, String> {
-    let folder = dirs.disks().to_owned();
-    tokio::time::timeout(REMOVE_MAX, blocking(move || dirs.remove())).await.map_err(|_| {
-        let limit = REMOVE_MAX.as_secs();
-        format!("{folder}: its disk did not answer within {limit} s; the next run or `harness clean` removes it")
-    })
+    remove_for(dirs, None).await
+}
+
+/// Like [`remove`]. With a `run`, waits for a slow disk as long as that run does.
+async fn remove_for(dirs: LabDirs, run: Option<&RunDir>) -> Result<Result<(), RecordError>, String> {
+    let (folder, began) = (dirs.disks().to_owned(), Instant::now());
+    let give_up = async {
+        tokio::time::sleep(REMOVE_MAX).await;
+        if let Some(run) = run {
+            run.wait_for_slow_disk(&folder).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        removed = blocking(move || dirs.remove()) => Ok(removed),
+        () = give_up => {
+            let waited = began.elapsed().as_secs();
+            Err(format!("{folder}: its disk did not answer within {waited} s; the next run or `harness clean` removes it"))
+        }
+    }
 }
 
 /// Takes the lab down. Returns what could not be removed.
 pub(super) async fn teardown(cx: &Context, started_lab: StartedLab) -> Leftovers {
     let began = cx.begin(Phase::Teardown, "every process and file of the lab to be gone");
-    let remains = started_lab.teardown().await;
+    let remains = started_lab.teardown_for(Some(&cx.record)).await;
     let left: Vec<_> = remains.leftovers.iter().chain(&remains.abandoned).map(String::as_str).collect();
     let note = if left.is_empty() { "nothing is left".to_owned() } else { left.join("; ") };
     cx.end(Phase::Teardown, began, left.is_empty(), note);
@@ -63,7 +79,11 @@ pub(super) fn record_kept<'a>(cx: &Context, nodes: impl Iterator<Item = &'a Stri
 
 impl StartedLab {
     /// Takes everything down. Returns what could not be removed.
-    pub async fn teardown(mut self) -> Leftovers {
+    pub async fn teardown(self) -> Leftovers {
+        self.teardown_for(None).await
+    }
+
+    async fn teardown_for(mut self, run: Option<&RunDir>) -> Leftovers {
         drop(self.mirror.take());
         self.disconnect().await;
         let mut remains = Leftovers { leftovers: self.lab.teardown().await, abandoned: Vec::new() };
@@ -76,7 +96,7 @@ impl StartedLab {
                 remains.leftovers.push(survivor.to_string());
             }
         }
-        match remove(self.dirs).await {
+        match remove_for(self.dirs, run).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => remains.leftovers.push(record::error::chain_of(&error).join(": ")),
             Err(abandoned) => remains.abandoned.push(abandoned),

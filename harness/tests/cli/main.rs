@@ -9,6 +9,7 @@ mod configuration;
 mod guard;
 mod init;
 mod scripts;
+mod slow_disk;
 mod templates;
 
 /// A harness in an empty folder, isolated from the host's configuration.

@@ -268,7 +268,7 @@ fn vlans_broken_fails_fast_and_as_expected() {
     assert_eq!(verdict["verdict"]["attribution"], "configuration");
 }
 
-/// One run uses the newest QEMU, where `ci/test` has fetched it. The other one runs as in a plain pod: with a pod's rights, and
+/// One run uses the newest QEMU, under `ci/test qemu`. The other one runs as in a plain pod: with a pod's rights, and
 /// with a cache that has the guests' packages and nothing else.
 #[test]
 fn smoke_forms_a_cluster_of_one_twice_at_once() {

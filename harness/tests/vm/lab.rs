@@ -10,7 +10,7 @@ use serde_json::Value;
 
 /// The folders of one test, and the harness that uses them.
 pub(crate) struct Bench {
-    state: tempfile::TempDir,
+    state: Folder,
     /// A folder that is searched for programs before `PATH`.
     programs: Option<PathBuf>,
     /// A cache that no other test uses.
@@ -36,7 +36,7 @@ pub(crate) fn standin() -> PathBuf {
 
 impl Bench {
     pub(crate) fn new() -> Self {
-        Self { state: tempfile::tempdir().unwrap(), programs: None, own_cache: None, resumes: false }
+        Self { state: Folder(tempfile::tempdir().unwrap()), programs: None, own_cache: None, resumes: false }
     }
 
     /// A bench for tests that are not about booting. Its runs resume frozen guests, as with `--warm=booted`. The first
@@ -61,7 +61,7 @@ impl Bench {
         Self { own_cache: Some(own), ..self }
     }
 
-    /// A bench with Debian's newest QEMU, if `ci/test` has fetched it.
+    /// A bench with Debian's newest QEMU under `ci/test qemu`, and with the host's QEMU otherwise.
     pub(crate) fn with_newest_qemu() -> Self {
         Self { programs: std::env::var_os("HARNESS_TEST_NEWEST_QEMU").map(PathBuf::from), ..Self::new() }
     }
@@ -225,10 +225,7 @@ impl Bench {
     /// What command lines of this bench's processes contain: its folder, and the names of its labs' socket folders.
     fn marks(&self) -> Vec<String> {
         let mut marks = vec![self.state.path().to_str().unwrap().to_owned()];
-        // If the state folder may stall, read its backing folder, which does not.
-        let behind = self.state.path().join("behind/runs");
-        let runs = if behind.exists() { behind } else { self.state.path().join("state/runs") };
-        let runs = std::fs::read_dir(runs).into_iter().flatten().filter_map(Result::ok);
+        let runs = std::fs::read_dir(self.state.runs()).into_iter().flatten().filter_map(Result::ok);
         for run in runs {
             let name = run.file_name().to_string_lossy().into_owned();
             if let Some(lab) = name.rsplit('-').next() {
@@ -249,14 +246,51 @@ impl Bench {
     }
 }
 
+/// A test's temporary folder. If the test fails, its run folders are kept.
+struct Folder(tempfile::TempDir);
+
+impl Folder {
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    /// The folder of the run folders. If the state folder may stall, this is in its backing folder, which does not.
+    fn runs(&self) -> PathBuf {
+        let behind = self.path().join("behind/runs");
+        if behind.exists() { behind } else { self.path().join("state/runs") }
+    }
+}
+
+impl Drop for Folder {
+    fn drop(&mut self) {
+        let runs = self.runs();
+        if !std::thread::panicking() || !runs.exists() {
+            return;
+        }
+        let test = std::thread::current().name().unwrap_or("unnamed").replace("::", "-");
+        let kept = Path::new(env!("CARGO_TARGET_TMPDIR")).join("failed").join(test);
+        // A second panic would abort the test without its message.
+        let copied = std::fs::create_dir_all(&kept)
+            .and_then(|()| Command::new("cp").arg("-R").arg(runs.join(".")).arg(&kept).status());
+        match copied {
+            Ok(status) if status.success() => eprintln!("the run folders of this test are kept in {}", kept.display()),
+            failed => eprintln!("failed to copy the run folders to {}: {failed:?}", kept.display()),
+        }
+    }
+}
+
 /// Copies a folder by hard links.
 pub(crate) fn link_tree(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-al").args([from, to]).status().unwrap().success());
 }
 
-/// Whether something took no longer than `limit`. On a busy machine, the limit is multiplied by [`busyness`].
+/// The largest factor by which a busy machine extends a time limit.
+const BUSYNESS_MAX: f64 = 4.0;
+
+/// Whether something took no longer than `limit`. On a busy machine, the limit is multiplied by [`busyness`], up to
+/// [`BUSYNESS_MAX`].
 pub(crate) fn is_within(took: Duration, limit: Duration) -> bool {
-    took < limit || took < limit.mul_f64(busyness())
+    took < limit || took < limit.mul_f64(busyness().min(BUSYNESS_MAX))
 }
 
 /// The host's load factor: the worst ratio of wall-clock time to CPU time, with one busy thread per core.

@@ -9,13 +9,11 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
-use crate::lab::{Bench, Started};
-use crate::stallfs::{StallFs, Stalled, available};
+use crate::lab::{Bench, Started, is_within};
+use crate::stallfs::{StallFs, Stalled};
 
 /// The longest time promised from a signal, or the death of a VM, to its event on standard output.
 const PROMISED: Duration = Duration::from_millis(500);
-/// The promised time plus a margin for a busy machine. Only this limit fails a test.
-const SLACK: Duration = Duration::from_secs(5);
 /// The longest time to the end of the process. Until then, the harness ends the lab, and waits a while for the disk.
 const END: Duration = Duration::from_secs(30);
 
@@ -50,7 +48,13 @@ impl Scene {
         self.run.wait_for(kind, |event| event[kind].is_object() && event.to_string().contains(needle));
         let took = since.elapsed();
         println!("{kind} {needle}: told after {:.3} s; promised: {:.1} s", took.as_secs_f64(), PROMISED.as_secs_f64());
-        assert!(took < SLACK, "{took:?}");
+        assert!(is_within(took, PROMISED), "{took:?}");
+    }
+
+    /// Reads events until the run says that it waits for the disk of a folder below `state/`.
+    #[track_caller]
+    fn wait_until_it_waits_for(&mut self, folder: &str) {
+        self.run.wait_for("the wait for the disk", |event| is_wait_for(event, folder));
     }
 
     /// Waits for the end of a run whose disk still hangs. Asserts the exit code, and that no process is left.
@@ -69,6 +73,11 @@ impl Scene {
     }
 }
 
+fn is_wait_for(event: &Value, folder: &str) -> bool {
+    let message = event["warning"]["message"].as_str().unwrap_or_default();
+    message.starts_with("waiting up to ") && message.contains(&format!("/state/{folder}/"))
+}
+
 fn stalling(bench: &Bench) -> StallFs {
     StallFs::mount(&bench.path().join("behind"), &bench.path().join("state"))
 }
@@ -80,9 +89,6 @@ fn run_dir(fs: &StallFs) -> PathBuf {
 
 #[test]
 fn an_interruption_acts_while_the_records_stall() {
-    if !available() {
-        return;
-    }
     let mut scene = Scene::new(Bench::booted());
     scene.stall_in("primary", Stalled::RecordWrites);
     let asked = Instant::now();
@@ -95,9 +101,6 @@ fn an_interruption_acts_while_the_records_stall() {
 
 #[test]
 fn a_vm_death_is_reported_while_the_records_stall() {
-    if !available() {
-        return;
-    }
     let mut scene = Scene::new(Bench::booted());
     scene.stall_in("primary", Stalled::RecordWrites);
     scene.bench.kill_one("qemu-system-x86_64");
@@ -105,15 +108,15 @@ fn a_vm_death_is_reported_while_the_records_stall() {
     scene.assert_shown_in_time(died, "machine-event", "QEMU killed by signal 9");
     scene.run.wait_for("the end of the wait", |event| event["phase-finished"]["phase"] == "primary");
     println!("the phase ended after {:.3} s", died.elapsed().as_secs_f64());
-    assert!(died.elapsed() < SLACK);
-    scene.ends_while_it_hangs(died, 3);
+    assert!(is_within(died.elapsed(), Duration::from_secs(2)), "{:?}", died.elapsed());
+    scene.wait_until_it_waits_for("runs");
+    // The signal ends the wait, and does not change the result.
+    scene.run.signal(Signal::SIGINT);
+    scene.ends_while_it_hangs(Instant::now(), 3);
 }
 
 #[test]
 fn an_interruption_acts_while_everything_stalls_and_leftovers_are_reported() {
-    if !available() {
-        return;
-    }
     let mut scene = Scene::new(Bench::booted());
     scene.stall_in("primary", Stalled::All);
     let asked = Instant::now();
@@ -122,7 +125,7 @@ fn an_interruption_acts_while_everything_stalls_and_leftovers_are_reported() {
     let (events, fs, bench) = scene.ends_while_it_hangs(asked, 130);
     let teardown = events.iter().find(|event| event["event"]["phase-finished"]["phase"] == "teardown").unwrap();
     let note = teardown["event"]["phase-finished"]["note"].as_str().unwrap();
-    assert!(note.contains("state/labs/") && note.contains("its disk did not answer within 5 s"), "{note}");
+    assert!(note.contains("state/labs/") && note.contains("its disk did not answer within "), "{note}");
     // `harness clean` removes the folder once the disk answers, as the note says.
     fs.stall(Stalled::Nothing);
     assert!(bench.harness(&["clean"]).output().unwrap().status.success());
@@ -131,9 +134,6 @@ fn an_interruption_acts_while_everything_stalls_and_leftovers_are_reported() {
 
 #[test]
 fn a_deadline_acts_while_everything_stalls() {
-    if !available() {
-        return;
-    }
     let bench = Bench::new();
     let fs = stalling(&bench);
     fs.stall(Stalled::AllFromStatfs);
@@ -147,23 +147,25 @@ fn a_deadline_acts_while_everything_stalls() {
     });
     let (limit, took) = (Duration::from_secs(30), began.elapsed());
     println!("a deadline of 30 s acted after {:.3} s", took.as_secs_f64());
-    assert!(took < limit + SLACK, "{took:?}");
-    scene.ends_while_it_hangs(Instant::now(), 3);
+    assert!(is_within(took.saturating_sub(limit), Duration::from_secs(2)), "{took:?}");
+    scene.wait_until_it_waits_for("labs");
+    scene.fs.stall(Stalled::Nothing);
+    let (code, events) = scene.run.finish();
+    assert_eq!(code, Some(3), "{events:#?}");
+    assert_eq!(scene.bench.verdict()["failure"]["phase"], "preflight");
+    scene.bench.assert_clean();
 }
 
 #[test]
-fn a_run_survives_a_stall_and_lost_records_are_counted() {
-    if !available() {
-        return;
-    }
+fn a_run_survives_a_stall_and_loses_no_record() {
     // A cold boot's journal gives the recorder more data to buffer.
     let mut scene = Scene::new(Bench::new());
     scene.stall_in("primary", Stalled::RecordWrites);
     let mut seen = Vec::new();
-    // A whole phase passes without the disk.
-    scene.run.wait_for("settle", |event| {
+    // The rest of the run passes without the disk.
+    scene.run.wait_for("the wait for the disk", |event| {
         seen.push(event.to_string());
-        event["phase-finished"]["phase"] == "settle"
+        is_wait_for(event, "runs")
     });
     assert!(scene.fs.hangs());
     assert!(seen.iter().any(|event| event.contains("the disk of the run folder has not answered for ")), "{seen:#?}");
@@ -179,13 +181,10 @@ fn a_run_survives_a_stall_and_lost_records_are_counted() {
     let recorded = std::fs::read_to_string(dir.join("events.ndjson")).unwrap();
     let recorded: Vec<Value> = recorded.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let recorded: Vec<String> = recorded.iter().map(|event| event["event"].to_string()).collect();
-    println!("lost: {}", verdict["records_lost"]);
-    if verdict["records_lost"].is_null() {
-        let missing: Vec<_> = seen.iter().filter(|event| !recorded.contains(event)).collect();
-        assert!(missing.is_empty(), "{missing:#?}");
-        let journal = std::fs::read_to_string(dir.join("nodes/server-1/journal.log")).unwrap();
-        assert!(journal.lines().count() > 100, "{journal}");
-    } else {
-        assert!(!verdict["records_lost"]["files"].as_object().unwrap().is_empty(), "{verdict:#}");
-    }
+    // One server's records fit into the queue many times over.
+    assert!(verdict["records_lost"].is_null(), "{verdict:#}");
+    let missing: Vec<_> = seen.iter().filter(|event| !recorded.contains(event)).collect();
+    assert!(missing.is_empty(), "{missing:#?}");
+    let journal = std::fs::read_to_string(dir.join("nodes/server-1/journal.log")).unwrap();
+    assert!(journal.lines().count() > 100, "{journal}");
 }

@@ -261,7 +261,7 @@ mod tests {
             "{:?}",
             bench.guard.alarm()
         );
-        bench.record.flush().await.unwrap();
+        bench.record.drain().await.unwrap();
         let warnings = bench.warnings();
         assert_eq!(warnings.len(), 1, "{warnings:?}");
         assert!(warnings[0].contains("No space left on device"), "{warnings:?}");
@@ -372,7 +372,7 @@ mod tests {
             handle_entry("server-1", entry.clone(), &log, &mut clock, &shared);
             if n % 5_000 == 0 {
                 // Let the disk keep up, so that lines are lost only to the journal's quotas.
-                record.flush().await.unwrap();
+                record.drain().await.unwrap();
             }
         }
         handle_entry("server-1", entry("the last of k3s"), &log, &mut clock, &shared);

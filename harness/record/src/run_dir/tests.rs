@@ -129,7 +129,6 @@ async fn stalled_write_neither_blocks_callers_nor_loses_records() {
     assert_eq!(messages.len(), 1, "{messages:?}");
     assert!(messages[0].starts_with("the disk of the run folder has not answered for "), "{messages:?}");
     let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
-    run.flush().await.unwrap();
     assert_eq!(read(&run, "other.log").await.lines().count(), 1001);
     assert_eq!(run.lost(), None);
     let messages = warnings(&mut events);
@@ -202,8 +201,7 @@ async fn large_text_does_not_use_the_capacity_of_other_records() {
     assert_eq!((run.waiting(), run.lost()), (4, None), "the second text is not in the queue yet");
     let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
     for written in written {
-        // On a busy machine the call times out, but the text is still written.
-        let _ = written.await.unwrap();
+        written.await.unwrap().unwrap();
     }
     assert_eq!(read(&run, "journal.log").await, "one\n");
     assert_eq!([read(&run, "a.txt").await.len(), read(&run, "b.txt").await.len()], [text.len(); 2]);
@@ -219,9 +217,9 @@ async fn full_disk_warns_once_per_file_and_later_writes_are_still_tried() {
     symlink("/dev/full", run.path().join(".verdict.json.part")).unwrap();
     let log = run.log("full.log", LOG_BYTES_MAX);
     log.line("one");
-    run.flush().await.unwrap();
+    run.drain().await.unwrap();
     log.line("two");
-    run.flush().await.unwrap();
+    run.drain().await.unwrap();
     let messages = warnings(&mut events);
     assert_eq!(messages.len(), 1, "{messages:?}");
     assert!(messages[0].starts_with("full.log is not complete: No space left on device"), "{messages:?}");
@@ -269,4 +267,46 @@ async fn write_verdict_once_keeps_an_existing_verdict() {
     assert_eq!(read(&run, "verdict.json").await, "\"first\"\n");
     run.write_verdict(false, |_| "third").await.unwrap();
     assert_eq!(read(&run, "verdict.json").await, "\"third\"\n");
+}
+
+/// A run folder whose writer is blocked until the returned pipe is read. The runtime's clock is paused.
+async fn blocked(state: &tempfile::TempDir) -> (RunDir, Events, Utf8PathBuf) {
+    let (run, events, _sink) = run_dir_with_events(state).await;
+    let path = fifo(&run, "blocked.log");
+    run.log("blocked.log", LOG_BYTES_MAX).line("x");
+    wait_until_busy(&run).await;
+    tokio::time::pause();
+    (run, events, path)
+}
+
+#[tokio::test]
+async fn verdict_waits_minutes_for_a_slow_disk_and_says_so() {
+    let state = tempfile::tempdir().unwrap();
+    let (run, mut events, path) = blocked(&state).await;
+    let mut written = Box::pin(run.write_verdict(false, |_| "kept"));
+    tokio::time::timeout(Duration::from_secs(120), &mut written).await.unwrap_err();
+    let expected = format!("waiting up to 3 minutes for the disk of {}; press Ctrl-C to stop waiting", run.path());
+    assert!(warnings(&mut events).contains(&expected));
+    tokio::time::resume();
+    let _reader = fs::File::open(path).unwrap();
+    written.await.unwrap();
+    assert_eq!(read(&run, "verdict.json").await, "\"kept\"\n");
+}
+
+#[tokio::test]
+async fn wait_for_a_slow_disk_ends_at_its_deadline_or_on_haste() {
+    let state = tempfile::tempdir().unwrap();
+    let (run, _events, path) = blocked(&state).await;
+    let waited_s = async || match run.write_verdict(false, |_| 1).await {
+        Err(RecordError::Stalled { after, .. }) => after.as_secs(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(waited_s().await, 183);
+    let signal = async {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        run.haste().request();
+    };
+    assert_eq!(tokio::join!(waited_s(), signal).0, 20);
+    assert_eq!(waited_s().await, 3);
+    fs::File::open(path).unwrap();
 }

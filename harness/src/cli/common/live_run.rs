@@ -246,10 +246,11 @@ pub(in crate::cli) async fn end_records(
     sink.emit(report.finished());
     // The reporters exit on that event. The timeout keeps a blocked terminal from hanging the run.
     let _ = tokio::time::timeout(Duration::from_secs(5), driven).await;
-    if not_kept.is_none() {
-        // Wait for the last event to be written. Skipped if writing the verdict failed, since the disk is then
-        // unresponsive.
-        let _ = record.flush().await;
+    // Wait for the last event to be written. Skipped if writing the verdict failed, since the disk is then unresponsive.
+    if not_kept.is_none() && record.flush().await.is_err() {
+        // The reporters have exited, so they cannot show the run folder's own warning.
+        tracing::warn!("waiting for the disk of {} to write the last events", record.path());
+        let _ = record.drain().await;
     }
     (report, not_kept)
 }

@@ -12,7 +12,7 @@ use record::exit::Blame;
 use record::origin::{Attempt, Tested};
 use record::{Folders, RunDir, RunHeader};
 
-use crate::cli::common::signals::Signals;
+use crate::cli::common::signals::{Signals, hurry_on_signal};
 use crate::cli::{base, redactor};
 use crate::{formation, origin};
 
@@ -92,8 +92,12 @@ impl RunSetup {
             origin,
             attempt: subject.attempt,
         };
+        let signals = Signals::open()?;
         match RunDir::create(&folders.state, &header, redactor(), sink).await {
-            Ok(record) => Ok(Self { began, lab, header, record }),
+            Ok(record) => {
+                hurry_on_signal(signals, record.haste());
+                Ok(Self { began, lab, header, record })
+            }
             Err(error) => {
                 let _ = formation::remove(lab).await;
                 Err(environment("making the run folder", &error))

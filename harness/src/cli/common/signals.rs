@@ -13,6 +13,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
 use lab::{Alarm, AlarmBell};
+use record::Haste;
 use record::error::CommandError;
 use record::event::{EventKind, EventSink};
 use record::exit::Blame;
@@ -76,6 +77,14 @@ impl Signals {
             tracing::debug!(%signal, "heard as one with the signal just before it");
         }
     }
+}
+
+/// Makes the next signal end a run's waits for a slow disk.
+pub(in crate::cli) fn hurry_on_signal(mut signals: Signals, haste: Haste) {
+    tokio::spawn(async move {
+        signals.next().await;
+        haste.request();
+    });
 }
 
 /// Catches signals that arrive while no run handles them: before the run listens, and after its result is known.

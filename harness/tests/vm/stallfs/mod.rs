@@ -18,15 +18,6 @@ use files::Files;
 /// How many requests may hang at once. More are not read, but their threads can be killed, too.
 const THREADS: usize = 24;
 
-/// Whether this host can mount the file system. If not, prints why. Root with `/dev/fuse` always can.
-pub(crate) fn available() -> bool {
-    let (root, device) = (nix::unistd::geteuid().is_root(), Path::new("/dev/fuse").exists());
-    if !(root && device) {
-        eprintln!("SKIPPED: a disk that stalls needs FUSE: root: {root}, /dev/fuse: {device}");
-    }
-    root && device
-}
-
 /// Which requests stall.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stalled {
@@ -101,7 +92,7 @@ impl StallFs {
     pub(crate) fn mount(behind: &Path, at: &Path) -> Self {
         fs::create_dir_all(behind).unwrap();
         fs::create_dir_all(at).unwrap();
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("this test needs root and FUSE");
         let none: Option<&str> = None;
         nix::mount::mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
         let gate = Arc::new(Gate { stalled: Mutex::new((Stalled::Nothing, 0)), changed: Condvar::new() });
