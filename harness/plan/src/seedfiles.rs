@@ -68,6 +68,7 @@ pub fn seed_files(plan: &Plan, node: &NodePlan, keys: &NodeKeys) -> Vec<SeedFile
         bond_files(node, bond, &mut files);
     }
     vlans(node, &mut files);
+    link_modules(node, &mut files);
     files.0.sort_by(|a, b| a.path.cmp(&b.path));
     files.0
 }
@@ -205,6 +206,18 @@ fn vlans(node: &NodePlan, files: &mut Files) {
         let netdev = format!("[NetDev]\nName={name}\nKind=vlan\n\n[VLAN]\nId={vlan}\n");
         files.add(&format!("/etc/systemd/network/30-{name}.netdev"), 0o644, &netdev);
         files.network(30, name, &Setup::of(node, name));
+    }
+}
+
+/// Loads the drivers of bonds and VLANs before systemd-networkd starts. Otherwise the kernel loads them during
+/// networkd's request to create the link. If that takes a starved guest more than 25 s, networkd takes the request for
+/// failed, and never adds the NICs to the bond.
+fn link_modules(node: &NodePlan, files: &mut Files) {
+    let bond = node.bond.as_ref().map(|_| "bonding\n");
+    let vlan = node.addresses.iter().any(|own| own.vlan.is_some()).then_some("8021q\n");
+    let modules: String = bond.into_iter().chain(vlan).collect();
+    if !modules.is_empty() {
+        files.add("/etc/modules-load.d/harness-links.conf", 0o644, &modules);
     }
 }
 

@@ -19,6 +19,7 @@ mod kubelet_restart;
 mod lab_setup;
 pub(crate) mod members;
 mod network;
+mod network_repair;
 mod partial_result;
 pub mod preflight;
 pub(crate) mod prewarm;

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::formation::context::{Context, PhaseResult, guest_failure};
 use crate::formation::identify::IDENTITY_SCRIPT;
+use crate::formation::network_repair;
 use guest::{Guest, GuestError};
 use guest_answers::network::{Answer, GuestIdentity};
 use lab::Lab;
@@ -77,7 +78,8 @@ fn count(how_many: usize, one: &str, more: &str) -> Option<String> {
 /// after a quarter of the time if QEMU shows nothing.
 ///
 /// # Errors
-/// Fails with what still differs from the plan at the deadline.
+/// Fails with what still differs from the plan at the deadline. Unless the scenario has injected a fault, the guest's
+/// network is set up a second time before that, with a warning.
 pub(super) async fn check_interfaces(
     cx: &Context,
     guest: &Guest,
@@ -87,23 +89,18 @@ pub(super) async fn check_interfaces(
 ) -> Result<GuestIdentity, Failure> {
     cx.phase(Phase::Network, Some(&node.name), "the profile's addresses, bond and VLAN links", async {
         let limit = cx.deadline(Phase::Network);
-        let began = Instant::now();
-        let leased = leased(node, leases, guest_wait_limit(limit)).await?;
-        // QEMU's signs only say when to ask. The guest's answer decides.
-        let _ = tokio::time::timeout(guest_wait_limit(limit.saturating_sub(began.elapsed())) / 4, nics_up).await;
-        // The guest has to say what is missing before the phase's deadline, so it gets only the time that is left.
-        let left = limit.saturating_sub(began.elapsed());
-        let answer = probe_interfaces(guest, node, left).await?;
-        if !answer.missing.is_empty() {
-            return Err(Failure::new(
-                Blame::Configuration,
-                format!("the guest's network is not as planned: {}", answer.missing.join("; ")),
-            )
-            .hint(format!(
-                "nodes/{0}/ip.txt in the run folder shows the guest's links and bonds, nodes/{0}/journal.log systemd-networkd's reasons",
-                node.name
-            )));
+        let until = Instant::now() + limit;
+        let left = || until.saturating_duration_since(Instant::now());
+        let may_repair = !network_repair::has_injected_fault(&cx.plan, node);
+        let wait = if may_repair { limit / 2 } else { limit };
+        let mut seen = observe(guest, node, leases, wait, until, nics_up).await?;
+        let mut attempts = 1;
+        if may_repair && let Err(incomplete) = &seen {
+            network_repair::restart(cx, guest, incomplete, left()).await?;
+            seen = observe(guest, node, leases, left(), until, async {}).await?;
+            attempts += 1;
         }
+        let (leased, answer) = seen.map_err(|incomplete| network_repair::blame(&cx.plan, node, incomplete))?;
         for (bond, leg) in &answer.bonds {
             let (node, bond, leg) = (node.name.clone(), bond.to_string(), leg.to_string());
             cx.sink.emit(EventKind::BondActive { node, bond, leg });
@@ -114,9 +111,42 @@ pub(super) async fn check_interfaces(
             format!("{} {}{}", address.interface, address.address, by.unwrap_or_default())
         });
         let note = format!("{}{note}", addresses.collect::<Vec<_>>().join(", "));
-        Ok(PhaseResult::new(answer.who, note))
+        Ok(PhaseResult::new(answer.who, note).after(attempts))
     })
     .await
+}
+
+/// How long each lease took, by network, and the guest's answer.
+type Observed = (BTreeMap<String, Duration>, Answer);
+
+/// Waits for less than `limit` until the guest has its leases and its interfaces. The inner error says what is missing.
+/// The guest has until `deadline` to answer.
+async fn observe(
+    guest: &Guest,
+    node: &NodePlan,
+    leases: &[Leases],
+    limit: Duration,
+    deadline: Instant,
+    nics_up: impl Future<Output = ()>,
+) -> Result<Result<Observed, Failure>, Failure> {
+    let began = Instant::now();
+    let leased = match leased(node, leases, guest_wait_limit(limit)).await {
+        Ok(leased) => leased,
+        Err(no_lease) => return Ok(Err(no_lease)),
+    };
+    // QEMU's signs only say when to ask. The guest's answer decides.
+    let _ = tokio::time::timeout(guest_wait_limit(limit.saturating_sub(began.elapsed())) / 4, nics_up).await;
+    // The guest has to say what is missing before the phase's deadline, so it gets only the time that is left.
+    let (wait, left) = (limit.saturating_sub(began.elapsed()), deadline.saturating_duration_since(Instant::now()));
+    let answer = run_wait_script(guest, node, wait, left).await?;
+    if answer.missing.is_empty() {
+        return Ok(Ok((leased, answer)));
+    }
+    let message = format!("the guest's network is not as planned: {}", answer.missing.join("; "));
+    Ok(Err(Failure::new(Blame::Configuration, message).hint(format!(
+        "nodes/{0}/ip.txt in the run folder shows the guest's links and bonds, nodes/{0}/journal.log systemd-networkd's reasons",
+        node.name
+    ))))
 }
 
 /// Runs a script in the guest that waits, for less than `limit`, until its interfaces are as planned. The answer lists
@@ -125,8 +155,12 @@ pub(super) async fn check_interfaces(
 /// # Errors
 /// An environment failure, or a product failure for a malformed answer.
 pub(super) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
+    run_wait_script(guest, node, limit, limit).await
+}
+
+async fn run_wait_script(guest: &Guest, node: &NodePlan, wait: Duration, limit: Duration) -> Result<Answer, Failure> {
     let trouble = |error: GuestError| guest_failure("looking at the guest's network", &error);
-    let output = guest.exec(&wait_script(node, limit), limit).await.map_err(trouble)?;
+    let output = guest.exec(&wait_script(node, wait), limit).await.map_err(trouble)?;
     let answer = Answer::read(&output.stdout, &can_be_missing(node))
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
     if !output.success() && answer.missing.is_empty() {
@@ -284,8 +318,8 @@ fn can_be_missing(node: &NodePlan) -> Vec<String> {
 /// program costs an emulated CPU tens of milliseconds, so a round starts only one or two. Addresses appear last during
 /// boot, so the rest is checked when they are present, and once more on timeout.
 ///
-/// A leg of a bond without a carrier is not waited for until the deadline, since a cable does not come late. It is reported once
-/// nothing else has been missing for an eighth of the time.
+/// The legs of a bond are not waited for until the deadline, since they do not come long after the addresses. They are reported
+/// once nothing else has been missing for an eighth of the time.
 fn wait_script(node: &NodePlan, limit: Duration) -> String {
     let (mut script, mut addresses) = (String::new(), String::new());
     let mut note = String::new();
@@ -338,7 +372,8 @@ fn wait_script(node: &NodePlan, limit: Duration) -> String {
             GuestCheck::Reach { .. } => continue,
         };
         let checks = if matches!(check, GuestCheck::Address { .. }) { &mut addresses } else { &mut script };
-        checks.push_str(&format!("{{ {test}; }} 2>/dev/null || {{ m=\"$m;{message}\"; other=1; }}\n"));
+        let other = if matches!(check, GuestCheck::Bond { .. }) { "" } else { " other=1;" };
+        checks.push_str(&format!("{{ {test}; }} 2>/dev/null || {{ m=\"$m;{message}\";{other} }}\n"));
     }
     // If the plan has no IPv6 addresses, the guest's autoconfigured ones are not listed: each is one more line to read.
     let families = if node.addresses.iter().all(|own| own.address.is_ipv4()) { "-4 " } else { "" };

@@ -16,6 +16,7 @@ mod ended;
 mod formation;
 mod hostile;
 mod keep;
+mod network;
 mod ownership;
 mod pods;
 mod secrets;
