@@ -1,7 +1,7 @@
 //! Tests that the worst another user of the host can do to a run is make it continue without the ledger, with a
 //! warning. No VM, no network.
 //!
-//! Tests with a second user need root. Without root, they print a note and are skipped.
+//! They need root, to act as a second user.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -24,12 +24,8 @@ struct Testbed {
 }
 
 impl Testbed {
-    /// Returns `None` if the test does not run as root.
-    fn new() -> Option<Self> {
-        if !nix::unistd::geteuid().is_root() {
-            eprintln!("skipped: only root has a second user to test with");
-            return None;
-        }
+    fn new() -> Self {
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         let base = tempfile::Builder::new().prefix("nb").tempdir_in("/tmp").unwrap();
         let host = Self { base };
         set_mode(host.base.path(), 0o755);
@@ -39,7 +35,7 @@ impl Testbed {
             std::fs::create_dir(host.home(user)).unwrap();
             chown(host.home(user), Some(user), Some(user)).unwrap();
         }
-        Some(host)
+        host
     }
 
     /// The folder of the ledger.
@@ -143,7 +139,7 @@ fn assert_runs_without_ledger(ledger: &Ledger, why: &str) {
 
 #[test]
 fn squatted_names_are_skipped() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     // The names that root's ledger could have, and those of the previous version.
     host.mallory("mkdir -m 700 0 harness-ledger-0-aaaaaa harness-ledger; touch harness-ledger-0-bbbbbb lock");
     host.mallory("ln -s /etc harness-ledger-0-cccccc; mkfifo harness-ledger-0-dddddd; chmod 0 lock");
@@ -156,7 +152,7 @@ fn squatted_names_are_skipped() {
 
 #[test]
 fn an_untrusted_ledger_is_not_used() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     host.mallory("mkdir -m 700 theirs; mkdir -m 1777 shared; touch file; ln -s /etc link");
     let at = |name: &str| Ledger::at(&host.root().join(name));
     assert_runs_without_ledger(&at("theirs"), &format!("belongs to user {MALLORY}"));
@@ -177,7 +173,7 @@ fn an_untrusted_ledger_is_not_used() {
 
 #[test]
 fn symlinks_in_the_users_own_folder_are_not_followed() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     drop(admit(&host.ledger()));
     let own = std::fs::read_dir(host.root()).unwrap().next().unwrap().unwrap().path();
     let before = std::fs::read("/etc/passwd").unwrap();
@@ -193,15 +189,12 @@ fn symlinks_in_the_users_own_folder_are_not_followed() {
 
 #[test]
 fn a_full_ledger_is_not_used() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     let full = host.root().join("full");
     std::fs::create_dir(&full).unwrap();
     let mounted =
         Command::new("mount").args(["-t", "tmpfs", "-o", "size=4k,nr_inodes=2,mode=1777", "none"]).arg(&full).status();
-    if !mounted.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: nothing can be mounted here");
-        return;
-    }
+    assert!(mounted.unwrap().success(), "this test needs the right to mount");
     std::fs::write(full.join("x"), "").unwrap();
     let spoilt = std::panic::catch_unwind(|| assert_runs_without_ledger(&Ledger::at(&full), "making a folder in"));
     assert!(Command::new("umount").arg(&full).status().unwrap().success());
@@ -210,7 +203,7 @@ fn a_full_ledger_is_not_used() {
 
 #[test]
 fn stuck_locks_only_delay_a_claim() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     // The lock on the shared folder, which any user can take.
     let held = host.mallory_holds("exec 9<.; flock -x 9");
     let (ticket, warnings) = admit(&host.ledger());
@@ -226,7 +219,7 @@ fn stuck_locks_only_delay_a_claim() {
 
 #[test]
 fn any_amount_of_litter_costs_bounded_time() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     drop(admit(&host.ledger()));
     host.mallory(&format!(
         "seq -f 'harness-ledger-0-%06.0f' 6000 | xargs mkdir
@@ -259,7 +252,7 @@ fn any_amount_of_litter_costs_bounded_time() {
 
 #[test]
 fn claims_of_any_form_are_read_within_bounds() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     let held = host.mallory_holds(&format!(
         "mkdir -m 755 harness-ledger-{MALLORY}-aaaaaa; cd harness-ledger-{MALLORY}-aaaaaa
          truncate -s 1G 0000000001-large
@@ -287,7 +280,7 @@ fn claims_of_any_form_are_read_within_bounds() {
 /// The same through the program: `harness doctor` and `harness run`.
 #[test]
 fn doctor_and_run_continue_despite_squatted_folders() {
-    let Some(host) = Testbed::new() else { return };
+    let host = Testbed::new();
     host.mallory(&format!("mkdir -m 700 theirs {ADA} harness-ledger-{ADA}-aaaaaa"));
     // In /tmp itself, because sockets go there if the login session has no runtime folder.
     let squatted = PathBuf::from(format!("/tmp/harness-{ADA}"));

@@ -213,10 +213,7 @@ fn a_token_is_sent_to_its_own_host_alone() {
 /// `ci/runner/setup` starts `harness doctor` through this script, once for each CI user.
 #[test]
 fn a_ci_user_gets_nothing_of_roots() {
-    if !is_root() {
-        eprintln!("SKIPPED a_ci_user_gets_nothing_of_roots: only root can start a program as another user");
-        return;
-    }
+    assert!(is_root(), "this test needs root");
     let as_user = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/runner/as-user");
     let look = "id -u; env; ls -l /proc/self/fd; if (: < /dev/tty) 2> /dev/null; then echo a terminal; fi; exit 3";
     let line = format!("'{}' nobody sh -c '{look}'", as_user.display());

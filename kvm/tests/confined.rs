@@ -111,17 +111,11 @@ fn assert_no_rights(pid: u32) {
     }
 }
 
-/// Whether this kernel has Landlock. If not, this prints that what depends on it is not tested.
-fn has_landlock() -> bool {
+#[track_caller]
+fn assert_landlock() {
     use landlock::{ABI, Access as _, AccessFs, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _};
     let strict = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
-    let has = strict.handle_access(AccessFs::from_all(ABI::V1)).is_ok();
-    if !has {
-        eprintln!(
-            "##########\nNOT TESTED: this kernel has no Landlock, so nothing keeps a child from the files of its user\n##########"
-        );
-    }
-    has
+    assert!(strict.handle_access(AccessFs::from_all(ABI::V1)).is_ok(), "this test needs a kernel with Landlock");
 }
 
 /// A folder that every user may read and write, with a file and a listening socket. Only a process's own rules can refuse access to it.
@@ -234,12 +228,11 @@ async fn qemu_cannot_open_our_files_or_connect() {
     assert!(refused(try_chardev(unix).await), "it connected to a unix socket");
     let inet = connect(json!({ "type": "inet", "data": { "host": "127.0.0.1", "port": port } }));
     assert!(refused(try_chardev(inet).await), "it connected to a TCP port");
-    if has_landlock() {
-        assert!(refused(try_chardev(read(open.join("file").as_str())).await), "it opened a file for reading");
-        assert!(refused(try_chardev(write(open.join("file").as_str())).await), "it opened a file for writing");
-        assert!(refused(try_chardev(write(open.join("new").as_str())).await), "it made a file");
-        assert!(refused(try_chardev(read("/etc/passwd")).await), "it read this host's accounts");
-    }
+    assert_landlock();
+    assert!(refused(try_chardev(read(open.join("file").as_str())).await), "it opened a file for reading");
+    assert!(refused(try_chardev(write(open.join("file").as_str())).await), "it opened a file for writing");
+    assert!(refused(try_chardev(write(open.join("new").as_str())).await), "it made a file");
+    assert!(refused(try_chardev(read("/etc/passwd")).await), "it read this host's accounts");
     assert!(vm.stop(GRACE).await.unwrap().exit.success());
 }
 
@@ -261,11 +254,10 @@ async fn a_switch_has_no_rights_and_opens_no_file_of_ours() {
 
     let (_open, open, _listener) = open_to_all();
     let load = async |path: &str| switch.command(&format!("load {path}")).await.map_err(|error| error.to_string());
-    if has_landlock() {
-        let error = load(open.join("file").as_str()).await.unwrap_err();
-        assert!(error.ends_with("1013 Permission denied"), "{error}");
-        assert!(load("/etc/passwd").await.is_err());
-    }
+    assert_landlock();
+    let error = load(open.join("file").as_str()).await.unwrap_err();
+    assert!(error.ends_with("1013 Permission denied"), "{error}");
+    assert!(load("/etc/passwd").await.is_err());
     // The switch keeps running, and still accepts a client.
     let port = kvm::Port::plug(&switch, 1, "the harness").await.unwrap();
     port.send(&[0xff; 60]).await.unwrap();
@@ -282,9 +274,7 @@ async fn a_switch_has_no_rights_and_opens_no_file_of_ours() {
 fn all_of_it_holds_for_an_ordinary_user() {
     use std::os::unix::process::CommandExt as _;
     const NOBODY: u32 = 65_534;
-    if !nix::unistd::geteuid().is_root() {
-        return println!("this is one");
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let dir = tempfile::tempdir().unwrap();
     // The folder of this program may be accessible to root only.
     let program = dir.path().join("tests");
@@ -293,7 +283,7 @@ fn all_of_it_holds_for_an_ordinary_user() {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o755)).unwrap();
     }
     let mut tests = std::process::Command::new(&program);
-    tests.args(["--test-threads", "1", "--nocapture", "--skip", "all_of_it_holds_for_an_ordinary_user"]);
+    tests.args(["--test-threads", "1", "--nocapture", "--skip", "all_of_it_holds_for_an_ordinary_user", "confined::"]);
     let output = tests.current_dir("/").uid(NOBODY).gid(NOBODY).output().unwrap();
     let printed = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
     println!("{printed}");

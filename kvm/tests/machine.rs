@@ -11,10 +11,11 @@ async fn auto_always_settles_and_says_why() {
     assert_eq!(report.accel == Accel::Kvm, report.kvm.usable);
     assert!(report.reason.contains(&report.kvm.reason), "{report:?}");
     println!("{report:#?} in {:?}", begin.elapsed());
-    match resolve(AccelChoice::Kvm).await {
-        Ok(forced) => assert!(forced.kvm.usable),
-        Err(Error::KvmUnusable { probe }) => assert!(!probe.usable && !probe.reason.is_empty()),
-        Err(other) => panic!("{other}"),
+    // Asking for KVM succeeds exactly where `auto` has chosen it.
+    match (report.accel, resolve(AccelChoice::Kvm).await) {
+        (Accel::Kvm, Ok(forced)) => assert_eq!(forced.accel, Accel::Kvm),
+        (Accel::Tcg, Err(Error::KvmUnusable { probe })) => assert!(!probe.usable && !probe.reason.is_empty()),
+        (chosen, forced) => panic!("auto chose {chosen:?}, and asking for KVM gave {forced:?}"),
     }
 }
 
@@ -38,12 +39,7 @@ async fn auto_falls_back_if_qemu_cannot_use_kvm() {
     let found = resolve(AccelChoice::Auto).await.unwrap();
     let hopeful = AccelReport { accel: Accel::Kvm, ..found.clone() };
     let (report, measured) = measure(hopeful.clone(), &supervisor).await;
-    // The device may not exist. If only root may open it, the harness does not pass it to QEMU, and explains how to fix
-    // that.
-    if matches!(measured, Err(Error::NotConfined { .. } | Error::Io { .. })) {
-        return;
-    }
-    assert_eq!(measured.unwrap().accel, report.accel);
+    assert_eq!(measured.expect("this test needs a /dev/kvm that QEMU may open").accel, report.accel);
     // QEMU may be able to use a KVM that the probe found too slow.
     if report.accel == Accel::Tcg {
         assert!(report.reason.starts_with("KVM is not usable: QEMU cannot use it: "), "{}", report.reason);

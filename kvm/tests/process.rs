@@ -152,7 +152,7 @@ async fn a_held_open_input_has_no_end_while_the_child_runs() {
 #[tokio::test]
 async fn children_are_gone_two_seconds_after_their_owner_was_killed() {
     let mut owner = tokio::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "owner_role", "--ignored", "--nocapture"])
+        .args(["--exact", "process::owner_role", "--ignored", "--nocapture"])
         .env("KVM_TEST_OWNER", "1")
         .stdin(std::process::Stdio::null())
         .stdout(std::process::Stdio::piped())
@@ -183,9 +183,7 @@ async fn children_are_gone_two_seconds_after_their_owner_was_killed() {
 #[test]
 #[ignore = "a role that another test starts in a process of its own"]
 fn owner_role() {
-    if std::env::var_os("KVM_TEST_OWNER").is_none() {
-        return;
-    }
+    assert!(std::env::var_os("KVM_TEST_OWNER").is_some(), "only another test starts this one");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let sup = Supervisor::new().unwrap();

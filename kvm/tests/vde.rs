@@ -88,12 +88,10 @@ async fn a_trunk_carries_its_vlans_and_nothing_else() {
 /// Root in a container may lack the capabilities needed to give a switch a dedicated user.
 #[test]
 fn root_without_its_capabilities_has_switches_too() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("NOT TESTED: this is not root");
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let mut test = std::process::Command::new("setpriv");
     test.args(["--bounding-set=-all", "--inh-caps=-all"]).arg(std::env::current_exe().unwrap());
-    let output = test.args(["--exact", "a_trunk_carries_its_vlans_and_nothing_else"]).output().unwrap();
+    let output = test.args(["--exact", "vde::a_trunk_carries_its_vlans_and_nothing_else"]).output().unwrap();
     let printed = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
     assert!(output.status.success() && printed.contains("test result: ok. 1 passed"), "{printed}");
 }

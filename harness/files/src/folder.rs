@@ -311,10 +311,7 @@ mod tests {
     /// another user is not removed.
     #[test]
     fn another_users_folder_stays() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("SKIPPED another_users_folder_stays: only root can give a folder to another user");
-            return;
-        }
+        assert!(rustix::process::geteuid().is_root(), "this test needs root");
         let fixture = Fixture::new();
         let tree = fixture.base.join("tree");
         chown(tree.join("deep"), Some(12345), None).unwrap();
@@ -337,12 +334,6 @@ mod tests {
         let name = "folder::tests::what_is_mounted_stays";
         if std::env::var_os(MAY_MOUNT).is_none() {
             let namespace = ["--user", "--map-root-user", "--mount"];
-            let may =
-                Command::new("unshare").args(namespace).arg("true").output().is_ok_and(|done| done.status.success());
-            if !may {
-                eprintln!("SKIPPED {name}: this kernel gives no user its own mounts");
-                return;
-            }
             let this = std::env::current_exe().unwrap();
             let mut again = Command::new("unshare");
             again.args(namespace).arg(this).args(["--exact", name, "--nocapture"]).env(MAY_MOUNT, "1");

@@ -3,6 +3,8 @@
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
@@ -19,9 +21,12 @@ fn guarded(script: &str) -> (Child, BufReader<ChildStdout>) {
     (guard, output)
 }
 
-/// Returns once every process that holds the output pipe has exited.
+/// Asserts that every process that holds the output pipe exits, long before its `sleep` is over.
+#[track_caller]
 fn wait_for_all(mut output: BufReader<ChildStdout>) {
-    output.read_to_end(&mut Vec::new()).unwrap();
+    let (sender, closed) = mpsc::channel();
+    std::thread::spawn(move || sender.send(output.read_to_end(&mut Vec::new())));
+    closed.recv_timeout(Duration::from_secs(60)).expect("a process of the command is left").unwrap();
 }
 
 #[test]

@@ -68,7 +68,7 @@ fn githubs_action_keeps_images_and_downloads_but_no_frozen_cluster() {
 /// In a job with `container:`, steps run as root, `/proc/sys` is read-only, and jq is often missing.
 #[test]
 fn githubs_action_installs_in_a_container_what_is_missing() {
-    let Ok(jq) = which::which("jq") else { return println!("NOT TESTED: there is no jq, which ci/setup installs") };
+    let jq = which::which("jq").expect("this test needs jq, which ci/setup installs");
     let dir = dir();
     let bin = dir.path().join("bin");
     std::fs::create_dir(&bin).unwrap();

@@ -24,6 +24,7 @@ mod soak;
 mod stalled;
 mod stallfs;
 mod starved;
+mod starver;
 mod steps;
 mod verdicts;
 mod warm;

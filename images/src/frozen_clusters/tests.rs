@@ -244,10 +244,7 @@ fn a_damaged_byte_is_found_wherever_it_is() {
 async fn a_disk_that_fills_up_keeps_what_was_frozen_before() {
     let dir = tempfile::tempdir().unwrap();
     let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "none"]).arg(dir.path()).status();
-    if !mounted.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: nothing can be mounted here");
-        return;
-    }
+    assert!(mounted.unwrap().success(), "this test needs the right to mount");
     let store = Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap();
     freeze(&store);
     let place = store.new_cluster(1).unwrap().unwrap();

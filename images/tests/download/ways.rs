@@ -106,7 +106,7 @@ async fn release_label_has_version_and_digest() {
     let (machine, asset, list) = match arch {
         "x86_64" => (62, "k3s", "sha256sum-amd64.txt"),
         "aarch64" => (183, "k3s-arm64", "sha256sum-arm64.txt"),
-        _ => return,
+        other => panic!("k3s has no release for {other}"),
     };
     let content = program(machine, 1_000);
     let sums = sums(&[(asset, &content)]);
@@ -125,7 +125,7 @@ async fn release_label_has_version_and_digest() {
 
 #[tokio::test]
 async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
-    let Some(arch) = Arch::host() else { return };
+    let arch = Arch::host().unwrap();
     let bench = Bench::new();
     let k3s = program(if arch == Arch::Amd64 { 62 } else { 183 }, 1_000);
     let binary = if arch == Arch::Amd64 { "k3s" } else { "k3s-arm64" };

@@ -112,9 +112,7 @@ async fn a_second_build_is_a_hit() {
 
 #[tokio::test]
 async fn root_of_a_container_builds_without_namespaces_and_says_so() {
-    if !nix::unistd::geteuid().is_root() {
-        return println!("NOT TESTED: only root builds without namespaces");
-    }
+    assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let bench = Bench::new();
     let tools = Tools::new(Behaviour::WithoutNamespaces);
     bench.ensure(&tools, "").await.unwrap();

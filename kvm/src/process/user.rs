@@ -292,9 +292,7 @@ mod tests {
 
     #[test]
     fn user_folder_is_removed_on_drop_or_by_the_next_user() {
-        if !geteuid().is_root() {
-            return println!("NOT TESTED: only root gives folders away");
-        }
+        assert!(geteuid().is_root(), "this test needs root");
         let dir = tempfile::tempdir().unwrap();
         let dir = Utf8Path::from_path(dir.path()).unwrap();
         let (folders, locks) = (dir.join("folders"), dir.join("locks"));

@@ -57,8 +57,9 @@ fn several_writers_at_once_lose_nothing() {
 
 /// Not a real test: the test below spawns it as a process that writes runs and prints their ids until it is killed.
 #[test]
+#[ignore = "a role that another test starts in a process of its own"]
 fn victim() {
-    let Ok(named) = std::env::var(VICTIM) else { return };
+    let named = std::env::var(VICTIM).expect("only another test starts this one");
     let (first, state) = named.split_once(' ').unwrap();
     let state = Utf8Path::new(state);
     for minute in first.parse().unwrap().. {
@@ -76,7 +77,7 @@ fn a_writer_that_is_killed_loses_at_most_what_it_was_writing() {
     let mut written = Vec::new();
     for kill in 0..KILLS {
         let mut victim = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "--nocapture", "store::writers_tests::victim"])
+            .args(["--exact", "--ignored", "--nocapture", "store::writers_tests::victim"])
             .env(VICTIM, format!("{} {}", kill * 60, state.path()))
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
