@@ -1,13 +1,20 @@
-//! Tests of the command line as a new user sees it: no VM, no network, no privileges.
+//! Tests of the command line as a user sees it, without VMs or a network. One program, so that it is linked once.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use assert_cmd::Command;
 use predicates::prelude::*;
 
+mod campaign;
 mod configuration;
+mod diagnose;
+mod doctor;
 mod guard;
 mod init;
+mod neighbours;
+mod over_time;
+mod own;
+mod release;
 mod scripts;
 mod slow_disk;
 mod templates;

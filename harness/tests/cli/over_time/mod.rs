@@ -1,7 +1,5 @@
 //! Tests of the commands that analyse many runs, from run folders to exit codes.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 mod cleaning;
 mod quarantine;
 mod reports;

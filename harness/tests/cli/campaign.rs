@@ -1,7 +1,5 @@
 //! Tests of campaigns: many attempts of a command, on one machine and on several.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -135,7 +133,7 @@ fn shard_counts_stay_within_gitlab_limits() {
     let (_, section, _) = shards("200");
     let section: Value = text::yaml::parse(&section, "what is printed").unwrap();
     let matrix = section["parallel"]["matrix"][0]["SHARD"].as_array().unwrap().len();
-    let template = include_str!("../../ci/gitlab/harness.yml");
+    let template = include_str!("../../../ci/gitlab/harness.yml");
     let jobs: Value = text::yaml::parse(template, "harness.yml").unwrap();
     for (name, job) in jobs.as_object().unwrap() {
         let needed = job["needs"].as_array().into_iter().flatten().map(|need| &jobs[need.as_str().unwrap()]);

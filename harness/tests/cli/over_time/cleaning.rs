@@ -2,7 +2,7 @@
 
 use predicates::prelude::*;
 
-use crate::Project;
+use super::Project;
 
 #[test]
 fn cleaning_up_changes_no_answer() {

@@ -1,7 +1,5 @@
 //! Tests that the harness only removes its own files, and does not pass its secrets to other programs.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;

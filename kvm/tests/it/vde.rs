@@ -1,5 +1,4 @@
 //! Real switches, real frames: what a trunk carries, and above all what it does not.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails there and then")]
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
 //! The QMP client against a server that misbehaves.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails there and then")]
 
 use std::time::{Duration, Instant};
 

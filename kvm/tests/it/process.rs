@@ -1,5 +1,4 @@
 //! Tests of the supervisor: how child processes end, and that none outlives its owner.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails there and then")]
 
 use std::time::{Duration, Instant};
 

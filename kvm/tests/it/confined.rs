@@ -1,5 +1,4 @@
 //! Tests of what a confined QEMU or switch can do: by what `/proc` says of it, and by making it try what is forbidden.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails there and then")]
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

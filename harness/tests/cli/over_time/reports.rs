@@ -2,7 +2,7 @@
 
 use predicates::prelude::*;
 
-use crate::Project;
+use super::Project;
 
 #[test]
 fn an_unreadable_run_does_not_affect_the_others_in_a_report() {

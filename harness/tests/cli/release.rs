@@ -1,7 +1,5 @@
 //! Tests of `--k3s release:VERSION`, against servers on the loopback interface.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::io::{BufRead as _, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Output, Stdio};

@@ -2,7 +2,7 @@
 
 use predicates::prelude::*;
 
-use crate::Project;
+use super::Project;
 
 #[test]
 fn an_expired_quarantine_fails_its_run_before_anything_is_created() {

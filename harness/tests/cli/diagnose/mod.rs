@@ -1,8 +1,6 @@
 //! Tests of `harness diagnose` and `harness catalogue`. The same evidence has to give the same verdict in every form:
 //! as a folder, files, compressed files, archives, standard input or a run folder.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,4 @@
 //! Tests of `Vm` with a real QEMU, and guests of a few instructions.
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails there and then")]
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,5 @@
 //! Tests of `harness doctor` and the ledger of labs, as a user sees them: no VM, no network, no privileges.
 
-#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::time::Duration;
 
 use assert_cmd::Command;

@@ -1,0 +1,11 @@
+//! Tests of the machine layer with real QEMU and switch processes. One program, so that it is linked once.
+
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+
+mod argv;
+mod confined;
+mod machine;
+mod process;
+mod qmp;
+mod vde;
+mod vm;
