@@ -1,4 +1,4 @@
-//! A complete build with the real tools. It installs packages, so it runs only on request:
+//! A complete build with the real tools. It installs packages, so it runs only by `ci/test images`, or:
 //!
 //! `IMAGES_STORE=/tmp/store IMAGES_K3S=/bin/busybox cargo test -p images --test real_build -- --ignored --nocapture`
 

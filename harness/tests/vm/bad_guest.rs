@@ -269,7 +269,7 @@ fn shown_on_a_terminal(bench: &Bench) {
 
 /// The image's recipe masks sshd: the guest never answers, and the run ends at its deadline.
 #[test]
-#[ignore = "takes the whole deadline of a boot, minutes under TCG: `ci/soak` runs it"]
+#[ignore = "takes the whole deadline of a boot, minutes under TCG: `ci/test endurance` runs it"]
 fn a_guest_that_never_answers_is_quoted() {
     let bench = Bench::new();
     bench.write("images/recipes/deaf.yaml", "name: deaf\nextends: debian-k3s\nunits:\n  mask: [ssh.service]\n");

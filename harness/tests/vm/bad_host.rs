@@ -143,7 +143,7 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
 
 /// The cache fills up after the run's free space check, while the run waits to pause its VM.
 #[test]
-#[ignore = "takes a minute: `ci/soak` runs it"]
+#[ignore = "takes a minute: `ci/test endurance` runs it"]
 fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
     let bench = Bench::with_newest_qemu().with_own_cache();
     bench.write("one.yaml", &format!("{ONE_SERVER}settle_ms: 0\nsteps: [{{run: k3s kubectl get nodes}}]\n"));

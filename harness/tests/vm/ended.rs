@@ -84,7 +84,7 @@ fn a_qemu_killed_in_join_ends_the_wait_and_is_named() {
 }
 
 #[test]
-#[ignore = "two minutes: `ci/soak` runs it"]
+#[ignore = "two minutes: `ci/test endurance` runs it"]
 fn a_qemu_killed_in_the_other_phases_ends_the_wait_and_is_named() {
     for phase in ["identify", "sanitize", "verify"] {
         killed_in(ONE, phase);

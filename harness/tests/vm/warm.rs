@@ -220,7 +220,7 @@ steps:
 ";
 
 #[test]
-#[ignore = "takes four minutes: `ci/soak` runs it"]
+#[ignore = "takes four minutes: `ci/test endurance` runs it"]
 fn a_cluster_on_bonds_resumes_twenty_times_in_a_row_and_four_times_at_once() {
     let bench = Bench::with_newest_qemu().with_own_cache();
     bench.write("warm.yaml", &format!("{}{OWN_STATE}", include_str!("../../../scenarios/bonding-vlans.yaml")));
@@ -257,7 +257,7 @@ fn kill_after(bench: &Bench, event: &str, delay_ms: u64) {
 }
 
 #[test]
-#[ignore = "takes five minutes: `ci/soak` runs it"]
+#[ignore = "takes five minutes: `ci/test endurance` runs it"]
 fn sigkill_at_ten_moments_of_freezing_and_resuming_leaves_no_partial_cluster() {
     let bench = with_one_server(Bench::with_newest_qemu(), "steps: [{run: sleep 1}]\n");
     for (freezing_ms, resuming_ms) in [(0, 0), (60, 100), (200, 400), (500, 900), (1500, 1600)] {
