@@ -392,11 +392,11 @@ fn a_line_is_picked_by_the_number_that_a_diagnosis_shows() {
     assert_eq!(pick(&two, 3).unwrap_err(), "LOG has 2 logs: name the one that has the line");
 }
 
-/// Mutates real inputs with a fixed seed, 200,000 times (or 100 times `HARNESS_FUZZ_BATCHES`). None may cause a panic
-/// or an endless loop.
+/// Mutates real inputs with a fixed seed, 20,000 times (or 100 times `HARNESS_FUZZ_BATCHES`, which
+/// `ci/test fuzz` raises). None may cause a panic or an endless loop.
 #[test]
-fn two_hundred_thousand_damaged_inputs_do_no_harm() {
-    let batches = std::env::var("HARNESS_FUZZ_BATCHES").map_or(2_000, |text| text.parse::<u32>().unwrap());
+fn damaged_inputs_do_no_harm() {
+    let batches = std::env::var("HARNESS_FUZZ_BATCHES").map_or(200, |text| text.parse::<u32>().unwrap());
     let catalogue = catalogue();
     let seeds: Vec<Vec<u8>> = vec![
         FM2.as_bytes().to_vec(),
