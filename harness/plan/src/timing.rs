@@ -178,6 +178,12 @@ mod tests {
     }
 
     #[test]
+    fn etcd_gets_half_the_factor_rounded_up_and_at_least_two() {
+        let factors = [2.0, 5.0, 9.0, 10.0].map(|slowdown| plan(Timing::Auto, Accel::Tcg, slowdown).etcd_factor);
+        assert_eq!(factors, [2, 3, 5, 5]);
+    }
+
+    #[test]
     fn timeouts_are_consistent_for_every_factor() {
         for slowdown in 1..=12 {
             let plan = plan(Timing::Scaled, Accel::Tcg, f64::from(slowdown));

@@ -193,6 +193,17 @@ fn a_slow_guest_gets_more_time() {
 }
 
 #[test]
+fn a_time_since_boot_is_not_compared_with_the_hosts_clock() {
+    let mut run = Run::new();
+    let line = format!("[   59.380000] systemd[1]: {EXIT}");
+    for text in ["[   58.000000] k3s[532]: leaderelection lost", &line] {
+        assert!(run.classifier.observe(&Evidence::new(Some("server-1"), Source::journal(), None, text)).is_none());
+    }
+    assert!(!run.classifier.pending().is_empty());
+    assert!(run.classifier.poll(run.at(0)).is_none());
+}
+
+#[test]
 fn lines_of_other_nodes_expire_an_allowance() {
     let mut run = Run::new();
     run.log(0, "server-2", NO_ROUTE);

@@ -39,6 +39,37 @@ fn the_hosts_figures_decide_who_is_to_blame() {
     assert!(!advice(&idle).contains("fewer vCPUs"), "{idle}");
 }
 
+/// Who is blamed for a lost lease, on a host with this CPU pressure whose guest waited this share of its time.
+fn blame_for_a_lost_lease(mut run: Run, wait_pct: f64, pressure_pct: f64) -> Option<Blame> {
+    run.log(0, "server-1", LEADER_LOST);
+    run.log(1, "server-1", "F1121 02:44:00.872970       1 server.go:205] leaderelection lost");
+    run.log(2, "server-1", EXIT);
+    let verdict = run.classifier.conclude(&Context {
+        health: Health::Failed,
+        host: Some(HostFacts { cpu_pressure_some_avg10: Some(pressure_pct), ..HostFacts::default() }),
+        vms: vec![VmFacts { name: "server-1".into(), vcpus: 1, cpu_wait_pct: Some(wait_pct), cpu_got_pct: None }],
+        ..Context::default()
+    });
+    assert_eq!(id(&verdict), Some("FM-1"));
+    verdict.attribution
+}
+
+#[test]
+fn either_figure_at_its_threshold_blames_the_host() {
+    assert_eq!(blame_for_a_lost_lease(Run::new(), 10.0, 0.0), Some(Blame::Environment));
+    assert_eq!(blame_for_a_lost_lease(Run::new(), 0.0, 25.0), Some(Blame::Environment));
+    assert_eq!(blame_for_a_lost_lease(Run::new(), 9.9, 24.9), Some(Blame::Product));
+}
+
+#[test]
+fn an_idle_host_does_not_change_a_mode_that_blames_the_configuration() {
+    let mut modes = crate::logs::catalogue().modes().to_vec();
+    modes.iter_mut().find(|mode| mode.id == "FM-1").unwrap().attribution = Blame::Configuration;
+    let mut run = Run::new();
+    run.classifier = verdict::Classifier::new(&verdict::Catalogue::from_modes(modes).unwrap());
+    assert_eq!(blame_for_a_lost_lease(run, 0.0, 0.0), Some(Blame::Configuration));
+}
+
 #[test]
 fn slow_host_is_reported_before_its_effects() {
     let mut run = Run::new();
