@@ -18,15 +18,20 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
+from typing import Any, TypeVar, cast
 
 LOOK_EVERY_S = 0.01
 GIVE_UP_S = 300
 SEED_DONE = b"harness-seed: ok"
 
+Json = dict[str, Any]
+T = TypeVar("T")
 
-def until(what, condition, limit_s=GIVE_UP_S):
+
+def until(what: str, condition: Callable[[], T], limit_s: float = GIVE_UP_S) -> T:
     """Looks every 10 ms until the condition gives something."""
     end = time.monotonic() + limit_s
     while time.monotonic() < end:
@@ -40,49 +45,50 @@ def until(what, condition, limit_s=GIVE_UP_S):
 class Ssh:
     """Multiplexed OpenSSH to one guest."""
 
-    def __init__(self, folder, name, port, key):
+    def __init__(self, folder: Path, name: str, port: int, key: Path) -> None:
         self.control = f"{folder}/{name}.ctl"
         self.words = [
             "ssh", "-F", "none", "-i", str(key), "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null",
             "-o", "IdentitiesOnly=yes", "-o", "LogLevel=ERROR", "-o", "KexAlgorithms=curve25519-sha256",
             "-S", self.control, "-p", str(port), "root@127.0.0.1",
         ]
-        self.master = None
+        self.master: subprocess.Popen[bytes] | None = None
 
-    def connect(self, *forward):
+    def connect(self, *forward: str) -> None:
         # One connection for the banner and for ssh: each costs the guest an sshd.
         knock = ["-o", "ProxyUseFdpass=yes", "-o", f"ProxyCommand={sys.executable} -B {__file__} %p"]
         self.master = subprocess.Popen(self.words[:-1] + [*knock, "-M", "-N", *forward, self.words[-1]], stdin=subprocess.DEVNULL)
-        until("control socket", lambda: os.path.exists(self.control) or self.failed())
+        until("control socket", lambda: os.path.exists(self.control) or self.failed())  # type: ignore[func-returns-value]
 
-    def failed(self):
-        if self.master.poll() is not None:
-            raise ConnectionError(f"ssh master exited {self.master.returncode}")
+    def failed(self) -> None:
+        if self.master.poll() is not None:  # type: ignore[union-attr]
+            raise ConnectionError(f"ssh master exited {self.master.returncode}")  # type: ignore[union-attr]
 
-    def run(self, command, stdin=b""):
+    def run(self, command: str, stdin: bytes = b"") -> bytes:
         done = subprocess.run([*self.words, command], input=stdin, stdout=subprocess.PIPE, check=True)
         return done.stdout
 
-    def forward(self, local, remote):
+    def forward(self, local: int, remote: str) -> None:
         subprocess.run([*self.words[:-1], "-O", "forward", "-L", f"{local}:{remote}", self.words[-1]], check=True, stdout=subprocess.DEVNULL)
 
-    def close(self):
+    def close(self) -> None:
         if self.master and self.master.poll() is None:
             self.master.kill()
             self.master.wait()
 
 
-def free_port():
+def free_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+        return cast(int, probe.getsockname()[1])
 
 
-def banner(port, limit_s=GIVE_UP_S):
+def banner(port: int, limit_s: float = GIVE_UP_S) -> socket.socket:
     """The connection on which the guest's sshd shows its banner. One whose network is not up yet leaves a connection
     unanswered for seconds (libslirp sends the SYN again after 6 s), so that others follow it."""
     end = time.monotonic() + limit_s
     found = None
+    opened: list[socket.socket]
     opened, next_at = [], 0.0
     try:
         with selectors.DefaultSelector() as ready:
@@ -95,13 +101,13 @@ def banner(port, limit_s=GIVE_UP_S):
                     next_at = time.monotonic() + 0.2
                 for key, _ in ready.select(LOOK_EVERY_S):
                     with contextlib.suppress(OSError):
-                        if key.fileobj.recv(4, socket.MSG_PEEK) == b"SSH-":
-                            found = key.fileobj
+                        if cast(socket.socket, key.fileobj).recv(4, socket.MSG_PEEK) == b"SSH-":
+                            found = cast(socket.socket, key.fileobj)
                             found.setblocking(True)
                             return found
                     ready.unregister(key.fileobj)
-                    opened.remove(key.fileobj)
-                    key.fileobj.close()
+                    opened.remove(cast(socket.socket, key.fileobj))
+                    cast(socket.socket, key.fileobj).close()
                     next_at = min(next_at, time.monotonic() + LOOK_EVERY_S)
     finally:
         for one in opened:
@@ -113,22 +119,22 @@ def banner(port, limit_s=GIVE_UP_S):
 class Api:
     """The Kubernetes API, with the administrator's certificate."""
 
-    def __init__(self, port, kubeconfig, folder):
+    def __init__(self, port: int, kubeconfig: str, folder: Path) -> None:
         import base64
         self.port = port
         file = Path(folder) / f"admin-{port}.pem"
-        text = lambda name: base64.b64decode(re.search(name + r":\s*(\S+)", kubeconfig).group(1))
+        text: Callable[[str], bytes] = lambda name: base64.b64decode(cast(re.Match[str], re.search(name + r":\s*(\S+)", kubeconfig)).group(1))
         file.write_bytes(text("client-certificate-data") + text("client-key-data"))
         self.context = ssl.create_default_context(cadata=text("certificate-authority-data").decode())
         # The certificate names the guest, so only its CA is checked.
         self.context.check_hostname = False
         self.context.load_cert_chain(file)
 
-    def wait_ready(self, node):
+    def wait_ready(self, node: str) -> None:
         """By one watch: told, not asked for."""
         end = time.monotonic() + GIVE_UP_S
         while time.monotonic() < end:
-            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port)) as plain:
+            with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port)) as plain:  # noqa: SIM117
                 with self.context.wrap_socket(plain) as stream:
                     path = f"/api/v1/nodes?watch=1&fieldSelector=metadata.name%3D{node}"
                     stream.sendall(f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: application/json\r\n\r\n".encode())
@@ -140,7 +146,7 @@ class Api:
         raise TimeoutError(f"{node} is not Ready")
 
 
-def is_ready(line):
+def is_ready(line: bytes) -> bool:
     """Whether a line of a watch shows a node that is Ready."""
     if not line.startswith(b"{"):
         return False
@@ -151,14 +157,14 @@ def is_ready(line):
 class Switch:
     """A vde_switch and its VLANs."""
 
-    def __init__(self, plan):
+    def __init__(self, plan: Json) -> None:
         ports = max(port["port"] for port in plan["ports"]) + 1
         self.plan = plan
         self.process = subprocess.Popen(
             ["vde_switch", "-f", "/dev/null", "-n", str(ports), "-s", plan["socket_dir"], "-M", plan["mgmt_socket"]],
             stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
-    def set_up(self):
+    def set_up(self) -> None:
         until("switch", lambda: os.path.exists(self.plan["mgmt_socket"]))
         with socket.socket(socket.AF_UNIX) as mgmt:
             until("switch", lambda: mgmt.connect_ex(self.plan["mgmt_socket"]) == 0)
@@ -173,14 +179,14 @@ class Switch:
                 for vlan in port["tagged_vlans"]:
                     self.tell(mgmt, f"vlan/addport {vlan} {number}")
 
-    def tell(self, mgmt, command):
+    def tell(self, mgmt: socket.socket, command: str) -> None:
         mgmt.sendall(command.encode() + b"\n")
         answer = self.read(mgmt)
         if b"1000 Success" not in answer:
             raise RuntimeError(f"{command}: {answer!r}")
 
     @staticmethod
-    def read(mgmt):
+    def read(mgmt: socket.socket) -> bytes:
         answer = b""
         while not answer.endswith(b"vde$ "):
             part = mgmt.recv(4096)
@@ -193,27 +199,27 @@ class Switch:
 class Template:
     """What the floor takes of a run that went before."""
 
-    def __init__(self, plan, folder):
+    def __init__(self, plan: Json, folder: Path) -> None:
         self.plan, self.folder = plan, Path(folder)
 
 
 ELECTION = re.compile(r'"ts":"([^"]+)".*"msg":"(serving peer traffic|[0-9a-f]+ is starting a new election)')
 
 
-def election_wait(journal):
+def election_wait(journal: str) -> float:
     """Seconds for which a new etcd does nothing but wait until it elects itself. The time is random (raft's election
     timeout, for k3s 0.5 to 5 s) and does not depend on what starts etcd. A guest does other work meanwhile, so the comparison
     is accurate to some tenths of a second."""
-    moments = {}
+    moments: dict[str, datetime] = {}
     for line in journal.splitlines():
         if found := ELECTION.search(line):
-            moments.setdefault("election" if "election" in found[2] else "serving", datetime.fromisoformat(found[1].replace("Z", "+00:00")))
+            moments.setdefault("election" if "election" in found[2] else "serving", datetime.fromisoformat(found[1].replace("Z", "+00:00")))  # noqa: FURB162
     if len(moments) < 2:
         raise RuntimeError(f"the journal of the first server does not show etcd's first election, only {list(moments)}")
     return max(0.0, (moments["election"] - moments["serving"]).total_seconds())
 
 
-def run(template, work):
+def run(template: Template, work: Path) -> tuple[float, float, float]:
     """One cold run. Returns seconds until the last node was Ready, until everything was gone, and etcd's own of them."""
     work = Path(work)
     shutil.rmtree(work, ignore_errors=True)
@@ -221,6 +227,8 @@ def run(template, work):
     (work / "s").mkdir(parents=True)
     # The run's folders become this one: sockets, disks and console logs alike.
     plan, ports = json.loads(relocated(json.dumps(template.plan), work)), {}
+    processes: list[subprocess.Popen[bytes]]
+    sessions: dict[str, Ssh]
     processes, sessions = [], {}
     try:
         switches = [Switch(switch) for switch in plan["switches"]]
@@ -259,18 +267,18 @@ def run(template, work):
     return formed, formed + time.monotonic() - ending, waited
 
 
-def relocated(text, work):
+def relocated(text: str, work: Path) -> str:
     plan = json.loads(text)
     disk = Path(plan["nodes"][0]["vm"]["disks"][0]["path"]).parent
     sockets = Path(plan["nodes"][0]["vm"]["qmp_socket"]).parent
     return text.replace(str(disk) + "/", f"{work}/").replace(str(sockets) + "/", f"{work}/s/")
 
 
-def reach_all(plan, ports, sessions, work, key):
+def reach_all(plan: Json, ports: dict[str, int], sessions: dict[str, Ssh], work: Path, key: Path) -> None:
     """Every guest's sshd, all at once."""
     troubles = []
 
-    def reach(node):
+    def reach(node: Json) -> None:
         try:
             name = node["name"]
             console = Path(node["vm"]["console_log"])
@@ -278,7 +286,7 @@ def reach_all(plan, ports, sessions, work, key):
             session = Ssh(work, name, ports[name], key)
             sessions[name] = session
             session.connect()
-        except Exception as trouble:
+        except Exception as trouble:  # noqa: BLE001
             troubles.append(trouble)
 
     threads = [threading.Thread(target=reach, args=[node]) for node in plan["nodes"]]
@@ -290,7 +298,7 @@ def reach_all(plan, ports, sessions, work, key):
         raise troubles[0]
 
 
-def form(plan, sessions, work):
+def form(plan: Json, sessions: dict[str, Ssh], work: Path) -> None:
     """The first server, then each joiner: configured, started, awaited."""
     token = api = None
     for node in plan["nodes"]:

@@ -5,9 +5,9 @@ import shutil
 import sys
 from pathlib import Path
 
-from axe_playwright_python.sync_playwright import Axe
-from PIL import Image
-from playwright.sync_api import Browser, Page, sync_playwright
+from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-not-found]
+from PIL import Image  # type: ignore[import-not-found]
+from playwright.sync_api import Browser, Page, sync_playwright  # type: ignore[import-not-found]
 
 PHONE = {"width": 390, "height": 844}
 DESK = {"width": 1280, "height": 900}
@@ -53,7 +53,7 @@ class Checks:
             self.wrong.append(f"{page}: {what}: {seen}")
 
 
-def opened(browser: Browser, file: Path, checks: Checks, **how) -> Page:
+def opened(browser: Browser, file: Path, checks: Checks, **how: object) -> Page:
     """The page in a window of its own; whatever it asks for or complains of is wrong."""
     page = browser.new_context(**how).new_page()
     name, address = file.stem, file.resolve().as_uri()
