@@ -115,6 +115,11 @@ fn original_plan(lab: &LivingLab, loaded: &Loaded) -> Result<Plan, CommandError>
             format!("lab {} has no node {}: it was formed by scenario {}", lab.record.lab, node.name, plan.scenario);
         return Err(CommandError::plain(Blame::Configuration, message));
     }
+    if let Some(registry) = loaded.scenario.registries.iter().find(|registry| !plan.registries.contains(registry)) {
+        let message = format!("lab {} was started without {registry} under `registries`", lab.record.lab);
+        return Err(CommandError::plain(Blame::Configuration, message)
+            .hint("stop it, and start a new one with `harness run --keep`"));
+    }
     Ok(plan)
 }
 

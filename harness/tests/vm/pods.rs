@@ -132,6 +132,9 @@ fn the_example_runs_on_one_node() {
     let unlisted = pods.fail_to_pull("unlisted", "registry.invalid/team/app:1");
     assert!(unlisted.contains("registries: [docker.io, registry.invalid]"), "{unlisted}");
 
+    let added = pods.steps(&EXAMPLE.replace("[docker.io]", "[docker.io, registry.invalid]"), 2);
+    assert!(added.contains("was started without registry.invalid"), "{added}");
+
     let tag =
         ["exec", "server-1", "--", "k3s ctr images tag docker.io/library/busybox:1.37 docker.io/library/local:latest"];
     assert!(bench.harness(&tag).output().unwrap().status.success());
