@@ -254,10 +254,10 @@ async fn unexpected_responses_are_rejected_at_once() {
     let bench = Bench::new();
     let server = release_server(&k3s(), move |_, _| Reply::raw(huge).hang()).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
-    assert!(text.contains("is larger than 536870912 bytes"), "{text}");
+    assert!(text.contains("exceeds the limit of 536870912 bytes"), "{text}");
     let bench = Bench::new();
     let server =
         Server::start(|_, _| Reply::raw([b"HTTP/1.1 200 OK\r\n\r\n".as_slice(), &[b'a'; 300_000]].concat())).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
-    assert!(text.contains("sha256sum-amd64.txt is larger than 262144 bytes"), "{text}");
+    assert!(text.contains("sha256sum-amd64.txt exceeds the limit of 262144 bytes"), "{text}");
 }
