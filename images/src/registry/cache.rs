@@ -3,7 +3,7 @@
 //! | path below `registry/` | content |
 //! |---|---|
 //! | `blobs/HEX` | a manifest or a blob, named by its digest; beside it `HEX.lock` and `HEX.part` during a download |
-//! | `images/KEY-HEX.json` | an [`Entry`]. `KEY` is derived from the image's name and source, `HEX` is its digest |
+//! | `images/KEY-HEX.json` | an entry for one image. `KEY` is derived from the image's name and source, `HEX` is its digest |
 //!
 //! An entry's modification time is when it was last used. A run holds a [`Lease`] on the entries of its images, and a blob
 //! stays for as long as an entry names it.
