@@ -111,7 +111,7 @@ pub fn starters(services: &[Service], k3s: Option<&Utf8Path>) -> Vec<Starter> {
             include_str!("../../scenarios/example/cluster.yaml"),
         ),
         Starter::new(APP_FILE, "the example app that it deploys", include_str!("../../scenarios/example/app.yaml")),
-        Starter::new(config::FILE_NAME, "what this project says of its tests", config),
+        Starter::new(model::config::FILE_NAME, "what this project says of its tests", config),
     ];
     for service in services {
         all.extend(match service {
@@ -257,14 +257,14 @@ mod tests {
             _ => line,
         };
         let text = include_str!("init/harness.yaml").lines().map(bare).collect::<Vec<_>>().join("\n");
-        let project = config::Project::parse(text, config::FILE_NAME.into()).unwrap();
+        let project = model::config::Project::parse(text, model::config::FILE_NAME.into()).unwrap();
         assert_eq!((project.config().run.options().len(), project.config().quarantine.len()), (3, 1));
     }
 
     #[test]
     fn a_locally_built_k3s_is_configured_for_runs() {
         let written = starters(&[], Some("dist/artifacts/k3s".into()));
-        let project = config::Project::parse(written[2].text.clone(), "/repo/harness.yaml".into()).unwrap();
+        let project = model::config::Project::parse(written[2].text.clone(), "/repo/harness.yaml".into()).unwrap();
         assert_eq!(project.config().run.options(), [("k3s", "file:/repo/dist/artifacts/k3s".to_owned())]);
     }
 }

@@ -3,14 +3,7 @@
 //! The flow goes one way: scenario YAML → [`plan`] → [`lab`] → [`formation`] phases → verdict → report. Everything
 //! before the phases is in separate crates. See ARCHITECTURE.md for the map and the invariants.
 
-pub mod attempts;
 pub mod cli;
-pub mod doctor;
-pub mod formation;
-pub mod git;
 pub mod init;
-pub mod origin;
 pub mod reporter;
 pub mod schema;
-mod secrets;
-mod steps;

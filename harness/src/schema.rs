@@ -7,11 +7,11 @@ use std::str::FromStr;
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
 
-use config::Config;
-use plan::Plan;
+use model::config::Config;
+use model::plan::Plan;
+use model::scenario::{Profile, Scenario};
 use record::event::Event;
 use record::run_result::RunReport;
-use scenario::{Profile, Scenario};
 use verdict::Mode;
 
 /// A kind of document.

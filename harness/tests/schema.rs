@@ -9,16 +9,16 @@
 use std::fmt::Write as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use harness::formation::judge::before_plan;
 use harness::schema::Document;
 use jiff::Timestamp;
-use plan::{Inputs, Paths, Phase, plan};
+use model::plan::{Inputs, Paths, Phase, plan};
+use model::scenario::{WarmStart, load};
 use record::RunHeader;
 use record::error::CommandError;
 use record::event::{Event, EventKind, PhaseOutcome};
 use record::exit::Blame;
 use record::origin::{Origin, Tested};
-use scenario::{WarmStart, load};
+use runner::formation::judge::before_plan;
 use serde_json::{Value, json};
 use verdict::{Classifier, Evidence, HostFacts, Source, UnitRestarts};
 
@@ -42,7 +42,7 @@ fn yaml_files(folder: &str) -> Vec<(Utf8PathBuf, Value)> {
     let folder = repository().join(folder);
     let paths = folder.read_dir_utf8().unwrap().map(|entry| entry.unwrap().into_path());
     let read = |path: Utf8PathBuf| {
-        let value = text::yaml::parse(&std::fs::read_to_string(&path).unwrap(), path.as_str()).unwrap();
+        let value = support::text::yaml::parse(&std::fs::read_to_string(&path).unwrap(), path.as_str()).unwrap();
         (path, value)
     };
     let files: Vec<_> = paths.filter(|path| path.extension() == Some("yaml")).map(read).collect();
@@ -157,7 +157,7 @@ fn shipped_documents_are_valid() {
     }
     for name in ["cluster.yaml", "migration.yaml", "shop.yaml"] {
         let text = std::fs::read_to_string(repository().join("scenarios/example").join(name)).unwrap();
-        valid(Document::Scenario, &text::yaml::parse(&text, name).unwrap(), name);
+        valid(Document::Scenario, &support::text::yaml::parse(&text, name).unwrap(), name);
     }
 }
 
@@ -259,7 +259,7 @@ fn a_verdict_is_valid_with_evidence_and_without() {
         origin: Origin::default(),
         attempt: None,
     };
-    let mut classifier = Classifier::new(&catalogue::shipped().unwrap());
+    let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
     let error = CommandError::plain(Blame::Environment, "no room").hint("make some");
     let report = |classifier: &Classifier| before_plan(&header, &error, "/runs/x", classifier, 5);
     valid(Document::Verdict, &serde_json::to_value(report(&classifier)).unwrap(), "a verdict without evidence");

@@ -210,7 +210,7 @@ fn numbered_guest_path(name: &str, number: usize) -> String {
 
 async fn resolve_local(path: &Utf8Path) -> Result<GuestFile, K3sError> {
     let owned = path.to_owned();
-    let digest = tokio::task::spawn_blocking(move || files::sha256_file(&owned));
+    let digest = tokio::task::spawn_blocking(move || support::files::sha256_file(&owned));
     let sha256 = digest
         .await
         .map_err(|_| K3sError::Interrupted)?

@@ -1,7 +1,7 @@
 //! Errors from building, storing and using images.
 
 use camino::Utf8PathBuf;
-use files::FileError;
+use support::files::FileError;
 
 use crate::elf::ElfError;
 use crate::file_system::FolderError;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use files::FileError;
+use support::files::FileError;
 
 use crate::airgap::AirgapImages;
 use crate::download::{BASE_URL_ENV, DownloadError, OnEvent, Options};
@@ -415,7 +415,7 @@ pub(crate) fn host_release(version: &str) -> Result<Release, K3sError> {
 
 pub(crate) fn check_and_hash(path: &Utf8Path) -> Result<String, K3sError> {
     elf::check_for_guest(path)?;
-    files::sha256_file(path).map_err(|source| K3sError::Read { path: path.to_owned(), source })
+    support::files::sha256_file(path).map_err(|source| K3sError::Read { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

@@ -54,4 +54,4 @@ pub use seed::SeedFile;
 pub use store::{Image, ImageFiles, Store};
 pub use tool::{ToolCommand, ToolError, ToolExit, ToolRunner};
 
-pub(crate) use text::hex;
+pub(crate) use support::text::hex;

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use camino::Utf8Path;
-use files::sha256_file;
 use serde::{Deserialize, Serialize};
+use support::files::sha256_file;
 
 use crate::error::Error;
 use crate::sparse;

@@ -9,7 +9,7 @@ use layer::{Layer, Raw, Source};
 use serde::Serialize;
 
 use crate::payload::GuestBinary;
-use text::yaml::YamlError;
+use support::text::yaml::YamlError;
 
 /// Longest chain of `extends`.
 const MAX_EXTENDS: usize = 8;
@@ -192,7 +192,7 @@ impl Recipes {
     /// Finds the recipe `name`, which the user requested or the recipe `child` extends. In the latter case, a path must
     /// point into the folder of `child`. `chain` lists the recipes from the requested one to `child`.
     fn find(&self, name: &str, child: Option<&Source>, chain: &[String]) -> Result<Source, RecipeError> {
-        let read = |path: Utf8PathBuf| match files::read_document(&path) {
+        let read = |path: Utf8PathBuf| match support::files::read_document(&path) {
             Ok(text) => Ok(Source::of_file(path, text)),
             Err(source) => Err(RecipeError::Read { path, source }),
         };
@@ -202,7 +202,7 @@ impl Recipes {
                 (Some(child), Some(folder)) => {
                     let text = child.read_beneath(folder, name, &["extends".into()])?;
                     let path = folder.join(name);
-                    let text = text::encoding::decode(text).map_err(|error| {
+                    let text = support::text::encoding::decode(text).map_err(|error| {
                         let source = std::io::Error::new(std::io::ErrorKind::InvalidData, error);
                         RecipeError::Read { path: path.clone(), source }
                     })?;
@@ -214,7 +214,7 @@ impl Recipes {
         let shipped = EMBEDDED.iter().find(|(embedded, _)| *embedded == name);
         let folders = beside.into_iter().chain(self.folder.as_deref());
         for folder in folders {
-            let path = folder.join(files::yaml_name(folder, name));
+            let path = folder.join(support::files::yaml_name(folder, name));
             if path.is_file() {
                 let source = read(path)?;
                 // A recipe can extend the shipped recipe that it shadows.

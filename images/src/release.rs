@@ -397,7 +397,7 @@ impl Release {
         }
         if modified_ns(&metadata) != record.modified_ns {
             let to_hash = path.clone();
-            let digest = tokio::task::spawn_blocking(move || files::sha256_file(&to_hash)).await;
+            let digest = tokio::task::spawn_blocking(move || support::files::sha256_file(&to_hash)).await;
             let digest =
                 digest.map_err(|_| DownloadError::Interrupted)?.map_err(DownloadError::io("read", path.as_path()))?;
             if digest != record.sha256 {

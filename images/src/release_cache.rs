@@ -282,7 +282,7 @@ mod tests {
         fs::create_dir(&store).unwrap();
         symlink(cache.join("theirs"), store.join("tmp")).unwrap();
         let refused = crate::Store::open(&store).unwrap_err();
-        assert!(text::causes(&refused).any(|cause| cause.to_string().contains("it is a link")), "{refused}");
+        assert!(support::text::causes(&refused).any(|cause| cause.to_string().contains("it is a link")), "{refused}");
         symlink("theirs", cache.join("k3s")).unwrap();
         symlink("theirs", cache.join("standin")).unwrap();
         gc(cache, Duration::ZERO).await.unwrap();

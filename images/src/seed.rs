@@ -3,8 +3,8 @@
 use std::io::Write;
 
 use camino::Utf8Path;
-use files::FileError;
 use sha2::{Digest, Sha256};
+use support::files::FileError;
 
 use crate::build::append;
 use crate::contract::SEED_ID_PATH;

@@ -7,9 +7,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use files::FileError;
-use files::folder::remove_tree;
 use sha2::Digest as _;
+use support::files::FileError;
+use support::files::folder::remove_tree;
 
 use crate::error::Error;
 use crate::k3s::{K3sError, STANDIN_ENV, STANDIN_KUBERNETES_ENV, STANDIN_NAME, check_and_hash};

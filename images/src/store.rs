@@ -37,7 +37,7 @@ use crate::rootfs::RootfsSpec;
 use crate::temp_folder::TempFolder;
 use crate::tool::ToolRunner;
 use crate::{elf, file_system};
-use files::folder::{Folder, remove_tree};
+use support::files::folder::{Folder, remove_tree};
 
 mod upkeep;
 pub use upkeep::{GcReport, ImageInfo, Verification};

@@ -5,7 +5,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use crate::error::Error;
 use crate::manifest::Manifest;
 use crate::store::TMP;
-use files::folder::remove_tree;
+use support::files::folder::remove_tree;
 
 /// A temporary folder for an artifact. Dropping it removes the folder with everything in it, unless it was registered.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read as _, Write as _};
 
 use camino::{Utf8Path, Utf8PathBuf};
-use text::redact::redact;
+use support::text::redact::redact;
 use verdict::{Catalogue, Meaning, Mode, decoded, draft, names_a_cause};
 
 use crate::{Input, Limits, Session, diagnose};

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-use files::tarball::{Compression, is_tar};
+use support::files::tarball::{Compression, is_tar};
 
 /// Number of bytes inspected. The tar magic is at offset 257.
 pub(super) const HEAD_BYTES: usize = 8 << 10;

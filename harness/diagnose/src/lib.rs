@@ -18,6 +18,7 @@ mod limits;
 mod notes;
 mod own_reports;
 mod run_context;
+pub mod site_catalogue;
 mod tree;
 
 use std::cell::Cell;
@@ -306,7 +307,7 @@ impl Session {
         if unpacked > 0 {
             self.notes.add(format!(
                 "{name}: left out the files that are also there unpacked: {}",
-                text::count_of(unpacked, "file")
+                support::text::count_of(unpacked, "file")
             ));
         }
         self.runs.extend(runs.into_iter().map(run_context::Run::without_clocks));

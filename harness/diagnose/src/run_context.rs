@@ -160,7 +160,7 @@ fn document<T: DeserializeOwned>(tree: &mut dyn Tree, path: &str) -> Option<T> {
         };
     };
     tree.open(&member, &mut read).ok()?;
-    serde_json::from_str(&text::encoding::decode(bytes).ok()?).ok()
+    serde_json::from_str(&support::text::encoding::decode(bytes).ok()?).ok()
 }
 
 fn context(report: Report) -> Context {

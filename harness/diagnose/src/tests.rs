@@ -6,7 +6,7 @@ use verdict::Outcome;
 use super::*;
 
 fn catalogue() -> Catalogue {
-    catalogue::shipped().unwrap()
+    verdict::shipped::catalogue().unwrap()
 }
 
 const FM2: &str = "Nov 21 02:44:00 server-2 k3s[532]: time=\"2026-11-21T02:44:00Z\" level=fatal msg=\"starting kubernetes: preparing server: bootstrap data already found and encrypted with different token\"\n";

@@ -152,7 +152,7 @@ impl<'a> ClockShell<'a> {
             }
         };
         let round_trip = asked.1.elapsed();
-        let read = guest_answers::clock::reading(&answer);
+        let read = crate::answers::clock::reading(&answer);
         let (uptime, realtime) = read.map_err(|refused| self.guest.clock_error(&refused.to_string()))?;
         Ok(Some(ClockReading {
             at: asked.0 + round_trip / 2,

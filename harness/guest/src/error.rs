@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::exec::ExecOutput;
-use guest_answers::Refused;
+use crate::answers::Refused;
 
 /// An operation on a guest failed. Every variant names the node.
 #[derive(Debug, thiserror::Error)]

@@ -9,7 +9,7 @@ use super::guest::Guest;
 use super::line_stream::{StdStream, StreamEnd};
 use super::quote::quote;
 use super::session::{Next, Session};
-use guest_answers::output::GuestOutput;
+use crate::answers::output::GuestOutput;
 
 /// Bytes kept of each of stdout and stderr; the rest is read and dropped.
 pub(crate) const OUTPUT_MAX_BYTES: usize = 4 * 1024 * 1024;

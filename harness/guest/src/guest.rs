@@ -21,7 +21,7 @@ use super::handshake;
 use super::session::{Connection, REFUSED_PAUSE, Session};
 use super::ssh_event::{SshEvent, SshEventSink};
 use super::wait_for_ssh::{self, BootSignals};
-use guest_answers::output::quoted;
+use crate::answers::output::quoted;
 
 /// Session channels in use at one time. sshd allows ten by default (`MaxSessions`). One more is kept in reserve, one may be
 /// killing an abandoned command, and sshd counts a closed one until it has processed all that it has received.

@@ -18,7 +18,7 @@ use super::guest::{GuestStream, SshTarget};
 use super::keys::fingerprint;
 use super::session::Connection;
 use super::ssh_event::AttemptClass;
-use guest_answers::output::quoted;
+use crate::answers::output::quoted;
 
 /// The SSH library's callbacks. They accept only the pinned host key, and keep the reason why the connection ended and the
 /// server's reasons for TCP connections that it could not make.

@@ -1,6 +1,6 @@
 //! Follows the journal of a guest without loss or repetition, from its boot or from a given time on.
 //!
-//! Entries are parsed by [`guest_answers::journal`], which also identifies who wrote them.
+//! Entries are parsed by [`crate::answers::journal`], which also identifies who wrote them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,8 +10,8 @@ use jiff::Timestamp;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendTimeoutError;
 
-use guest_answers::journal::{FIELDS, JournalEntry};
-use guest_answers::output::quoted;
+use crate::answers::journal::{FIELDS, JournalEntry};
+use crate::answers::output::quoted;
 
 use super::error::GuestError;
 use super::guest::Guest;

@@ -19,7 +19,9 @@
 //! Architecture invariant: nothing here knows about machines, images, plans or k3s. It takes an address
 //! and keys, and answers with bytes.
 
+pub mod answers;
 mod clock;
+pub mod cluster;
 mod error;
 mod exec;
 mod guest;

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::handshake::{Forwarded, SshHandler};
 use super::line_stream::{StdStream, StreamEnd};
-use guest_answers::output::quoted;
+use crate::answers::output::quoted;
 
 /// Pause before a session that was refused is asked for again.
 pub(super) const REFUSED_PAUSE: Duration = Duration::from_millis(25);

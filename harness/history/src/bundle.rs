@@ -2,7 +2,7 @@
 //! redacted, plus an HTML report for readers without the harness.
 
 use camino::{Utf8Path, Utf8PathBuf};
-use text::redact::Redactor;
+use support::text::redact::Redactor;
 
 use crate::find_runs::{RUN_BYTES_MAX, RunsSource};
 use crate::pack::{Archive, add_run};

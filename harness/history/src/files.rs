@@ -5,8 +5,8 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use files::folder::Folder;
 use nix::fcntl::{Flock, FlockArg};
+use support::files::folder::Folder;
 
 use crate::Error;
 

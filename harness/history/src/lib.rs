@@ -25,6 +25,7 @@
 
 mod annotate;
 pub mod bundle;
+pub mod campaign;
 pub mod compare;
 mod error;
 mod files;
@@ -41,6 +42,7 @@ mod store;
 #[cfg(test)]
 mod testing;
 mod totals;
+pub mod trends;
 
 pub use error::Error;
 pub use gc::{Bounds, Collected, RemovedRun};

@@ -12,8 +12,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 use record::origin::scenario_of;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use support::text::hex;
 use tempfile::TempPath;
-use text::hex;
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 

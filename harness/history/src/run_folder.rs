@@ -115,7 +115,7 @@ pub(crate) struct Documents {
 impl Documents {
     /// The digest that distinguishes this record of the run from others with the same id.
     pub(crate) fn digest(&self) -> RecordDigest {
-        let digest = |bytes: &[u8]| text::hex(&Sha256::digest(bytes)[..16]);
+        let digest = |bytes: &[u8]| support::text::hex(&Sha256::digest(bytes)[..16]);
         RecordDigest(format!("{}-{}", digest(&self.header), self.verdict.as_deref().map(digest).unwrap_or_default()))
     }
 
@@ -153,7 +153,7 @@ impl Documents {
 fn parse<T: DeserializeOwned>(bytes: &[u8], place: &str, name: &str) -> Result<T, Error> {
     let invalid = |why: String| Error::Document { path: format!("{place}/{name}"), why };
     // An editor on another machine may have saved the file in another encoding.
-    let text = text::encoding::decode(bytes.to_vec()).map_err(|error| invalid(error.to_string()))?;
+    let text = support::text::encoding::decode(bytes.to_vec()).map_err(|error| invalid(error.to_string()))?;
     serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))
 }
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use record::exit::Blame;
 use record::failure::Failure;
-use text::{human_ms, millis};
+use support::text::{human_ms, millis};
 
 /// How long after a failed step or a machine's exit an alarm or interruption still counts as its cause.
 const CAUSE_WINDOW: Duration = Duration::from_millis(300);

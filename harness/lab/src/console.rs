@@ -10,8 +10,8 @@ use kvm::Vm;
 
 use record::blocking::blocking;
 use record::event::EventSink;
-use text::printable::printable;
-use text::redact::redact;
+use support::text::printable::printable;
+use support::text::redact::redact;
 
 /// Size limit of a console log. A boot prints tens of KiB, a very verbose kernel a few MiB.
 const CONSOLE_MAX_BYTES: u64 = 64 * 1024 * 1024;

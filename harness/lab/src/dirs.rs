@@ -15,8 +15,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use files::folder::Folder;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate};
+use support::files::folder::Folder;
 
 use record::{Folders, RecordError, is_own_folder, make_private_dir};
 

@@ -14,9 +14,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use plan::{NodePlan, Plan};
+use model::plan::{NodePlan, Plan};
+use model::scenario::Role;
 use record::private_file;
-use scenario::Role;
 
 mod living_lab;
 pub use living_lab::{LivingLab, living, pick_lab, pick_node};

@@ -30,7 +30,7 @@ use crate::process_watch::{Resets, Watch, WatchedVm};
 pub use alarm::{Alarm, AlarmBell, Guard};
 pub use dirs::LabDirs;
 pub use evidence::{Recorder, Stream};
-use plan::DhcpPlan;
+use model::plan::DhcpPlan;
 pub use process_watch::AnnouncedReboot;
 use record::event::EventSink;
 use record::exit::Blame;

@@ -181,7 +181,7 @@ impl WatchedVm {
     /// A guest's init powers off if it cannot unpack the seed. The reason is then on the console.
     async fn handle_shutdown(&self) {
         let console_tail = self.console_tail().await;
-        let failed = console_tail.lines().find_map(|line| guest_answers::console::from_mark(line, SEED_FAILED_MARK));
+        let failed = console_tail.lines().find_map(|line| guest::answers::console::from_mark(line, SEED_FAILED_MARK));
         match failed {
             Some(failed) => self.watch.bell.ring(Alarm::seed_failed(self.vm.name(), &failed)),
             None => self.ring("the guest shut itself down (SHUTDOWN)", console_tail, Blame::Product),

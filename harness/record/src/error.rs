@@ -2,7 +2,7 @@
 
 use crate::RecordError;
 use crate::exit::Blame;
-use text::causes;
+use support::text::causes;
 
 /// An error that ends a command.
 #[derive(Debug)]
@@ -73,7 +73,8 @@ pub fn storage_hint(error: &(dyn std::error::Error + 'static)) -> Option<&'stati
     use std::io::ErrorKind;
     let kind = causes(error).filter_map(|error| error.downcast_ref::<std::io::Error>()).last()?.kind();
     // Access to a device or a program may be denied, too, and other folders would not help there.
-    let is_folder_error = || causes(error).any(|error| error.is::<RecordError>() || error.is::<files::FileError>());
+    let is_folder_error =
+        || causes(error).any(|error| error.is::<RecordError>() || error.is::<support::files::FileError>());
     match kind {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Some(NO_SPACE_HINT),
         ErrorKind::ReadOnlyFilesystem => Some(NOT_WRITABLE_HINT),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use text::redact::Redactor;
+use support::text::redact::Redactor;
 use thiserror::Error;
 use tokio::sync::{Mutex, oneshot, watch};
 use tokio::time::Instant;

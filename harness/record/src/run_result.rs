@@ -2,7 +2,7 @@
 
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
-use text::human_ms;
+use support::text::human_ms;
 use verdict::{Phase, UnitRestarts, Verdict};
 
 use crate::RecordsLost;

@@ -6,7 +6,7 @@ use std::fs;
 
 use camino::Utf8Path;
 use jiff::Timestamp;
-use text::redact::Redactor;
+use support::text::redact::Redactor;
 
 use crate::event::{EventKind, EventSink, Events, Next};
 use crate::origin::{Origin, Tested};

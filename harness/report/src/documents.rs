@@ -6,8 +6,8 @@
 use record::read_back::KeptHeader;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use text::printable::printable;
-use text::redact::Redactor;
+use support::text::printable::printable;
+use support::text::redact::Redactor;
 
 use crate::printable::one_line;
 use crate::run::{Log, Outcome, Run, Verdict};

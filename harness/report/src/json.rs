@@ -1,7 +1,7 @@
 //! The data behind all reports, as JSON for programs.
 
 use serde_json::json;
-use text::printable::printable_json;
+use support::text::printable::printable_json;
 
 use crate::run::Run;
 

@@ -13,7 +13,7 @@ use quick_junit::{
     FlakyOrRerun, NonSuccessKind, Report, SerializeError, TestCase, TestCaseStatus, TestRerun, TestSuite,
 };
 use record::exit::Blame;
-use text::printable::defuse_ci_commands;
+use support::text::printable::defuse_ci_commands;
 
 use crate::attempt_runs::{Tries, by_attempt};
 use crate::printable::one_line;

@@ -26,6 +26,7 @@ mod documents;
 mod json;
 mod junit;
 mod markdown;
+pub mod notify;
 mod otlp;
 pub mod page;
 mod perfetto;

@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use text::human_ms;
+use support::text::human_ms;
 
 use crate::printable::one_line;
 use crate::run::{Outcome, Run};

@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use text::printable::printable_json;
+use support::text::printable::printable_json;
 
 use crate::run::{Outcome, Run};
 use crate::timeline::Span;
@@ -222,7 +222,7 @@ fn attribute(name: &str, value: &str) -> Option<Value> {
 
 /// A deterministic id of `bytes` bytes for a part of a run.
 fn id(run: &Run, part: &str, bytes: usize) -> String {
-    text::hex(&Sha256::digest(format!("{}\n{part}", run.id))[..bytes])
+    support::text::hex(&Sha256::digest(format!("{}\n{part}", run.id))[..bytes])
 }
 
 /// Nanoseconds since 1970, as a string, which OTLP's JSON encoding requires.

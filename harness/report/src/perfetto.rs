@@ -1,7 +1,7 @@
 //! The run as a trace that opens in Perfetto and in `chrome://tracing`: the Trace Event Format, as JSON.
 
 use serde_json::{Value, json};
-use text::printable::printable_json;
+use support::text::printable::printable_json;
 
 use crate::run::Run;
 use crate::timeline::Span;

@@ -1,5 +1,5 @@
 //! Makes text safe to print in a CI job, whose runner interprets some output lines as commands (see
-//! [`text::printable`]).
+//! [`support::text::printable`]).
 
 /// Replaces anything in XML or HTML that a runner would interpret as a command with character references.
 pub(crate) fn defuse_ci_commands(markup: &str) -> String {

@@ -3,7 +3,7 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
-use text::redact::Redactor;
+use support::text::redact::Redactor;
 
 use crate::documents::sanitize_text;
 use crate::run::Outcome;

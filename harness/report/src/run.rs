@@ -258,7 +258,8 @@ impl PhaseDuration {
         let is_failed = |test: &&TestDuration| !matches!(test.outcome.as_str(), "ok" | "skipped");
         let left_out =
             if failed > max { format!("; {} failed ones are not listed", failed - max) } else { String::new() };
-        let all = format!("{}: {}{left_out}", text::count_of(self.tests.len() as u64, "test"), counts.join(", "));
+        let all =
+            format!("{}: {}{left_out}", support::text::count_of(self.tests.len() as u64, "test"), counts.join(", "));
         (!self.tests.is_empty()).then(|| (self.tests.iter().filter(is_failed).take(max).collect(), all))
     }
 }

@@ -7,8 +7,8 @@ use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
 use record::read_back::DOCUMENT_BYTES_MAX;
 use serde_json::json;
-use text::printable::printable;
-use text::redact::Redactor;
+use support::text::printable::printable;
+use support::text::redact::Redactor;
 
 use crate::documents::{Documents, sanitize_text};
 use crate::run::{Failure, Log, Run};
@@ -120,7 +120,7 @@ fn read_document(path: &Utf8Path) -> Result<Option<Vec<u8>>, ReadError> {
     if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
         return Err(failed(io::Error::other(format!("it has more than {DOCUMENT_BYTES_MAX} bytes"))));
     }
-    let text = text::encoding::decode(bytes).map_err(|error| failed(io::Error::other(error)))?;
+    let text = support::text::encoding::decode(bytes).map_err(|error| failed(io::Error::other(error)))?;
     Ok(Some(text.into_bytes()))
 }
 

@@ -1,7 +1,7 @@
 //! Synthetic runs.
 
 use serde_json::{Value, json};
-use text::redact::Redactor;
+use support::text::redact::Redactor;
 
 use crate::documents::Documents;
 use crate::run::Run;

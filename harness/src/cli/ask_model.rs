@@ -2,12 +2,12 @@
 
 use std::io::Write as _;
 
-use notify::{Guess, Model};
 use record::error::CommandError;
 use record::exit::Blame;
+use report::notify::{Guess, Model};
 
 use crate::cli::{plain, print, redactor, runtime};
-use crate::secrets;
+use runner::secrets;
 
 /// Prints a guess at the cause behind the verdict, or why there is no guess. The exit code is not affected.
 pub(super) fn show(verdict: &str) {

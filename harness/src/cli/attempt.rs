@@ -14,7 +14,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use record::origin::{TestKind, Tested};
 use record::run_result::{RunReport, SCHEMA_VERSION};
-use text::{human_ms, millis};
+use support::text::{human_ms, millis};
 use verdict::{Catalogue, Classifier, Context, Health, Verdict, scan_reader};
 
 use crate::cli::common::live_run::end_records;
@@ -23,11 +23,11 @@ use crate::cli::common::signals::Signals;
 use crate::cli::common::telemetry;
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::{Global, block_on, redactor};
-use crate::formation;
-use crate::formation::judge::health;
-use crate::origin::{self, variable};
 use crate::reporter::{self, Format, RecordReporter, Reporter};
-use crate::steps::junit_report::{Case, cases};
+use runner::formation;
+use runner::formation::judge::health;
+use runner::origin::{self, variable};
+use runner::steps::junit_report::{Case, cases};
 
 /// Time allowed for a command to exit after it is asked to terminate.
 const GRACE: Duration = Duration::from_secs(10);
@@ -251,7 +251,7 @@ fn classify_output(output: &Utf8Path, context: &Context) -> Result<(Verdict, Opt
     } else {
         load_catalogue(None).or_else(|error| {
             caveat = Some(format!("the project's own failure modes are not known: {}", error.chain.join(": ")));
-            catalogue::shipped()
+            verdict::shipped::catalogue()
                 .map_err(|error| CommandError::new(Blame::Harness, "reading the shipped catalogue", &error))
         })?
     };

@@ -8,14 +8,14 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use files::FileError;
 use history::bundle::{self, Bundled};
 use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
 use report::{PAGE_LOGS_BYTES_MAX, html};
-use text::count_of;
+use support::files::FileError;
+use support::text::count_of;
 
 use crate::cli::common::find_run::{self, NamedRun};
 use crate::cli::common::open_history::failed;
@@ -24,8 +24,8 @@ use crate::cli::common::signals::Signals;
 use crate::cli::diagnose::size;
 use crate::cli::report::read;
 use crate::cli::{Global, block_on, print};
-use crate::formation::FrozenLab;
-use crate::formation::image::open_store;
+use runner::formation::FrozenLab;
+use runner::formation::image::open_store;
 
 /// `harness bundle`
 #[derive(Debug, clap::Args)]

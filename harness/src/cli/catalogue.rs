@@ -12,7 +12,7 @@ use crate::reporter::text_columns;
 use diagnose::{DraftError, DraftInput, lines_of, write_draft};
 use record::error::CommandError;
 use record::exit::Blame;
-use text::wrap;
+use support::text::wrap;
 
 /// Width at which a mode's texts are wrapped if the terminal does not determine it.
 const COLUMNS: usize = 100;
@@ -157,7 +157,7 @@ fn write_new_mode(
         }
     };
     // A mode with this id would replace the shipped one.
-    if catalogue::shipped().is_ok_and(|shipped| shipped.get(id).is_some()) {
+    if verdict::shipped::catalogue().is_ok_and(|shipped| shipped.get(id).is_some()) {
         return Err(CommandError::plain(Blame::Configuration, format!("{id} is one of the harness's own modes"))
             .hint("give an id of your own, such as SITE-1"));
     }
@@ -187,7 +187,7 @@ fn pick_line_hint(others: &[(u64, String)]) -> String {
 fn unknown_mode_error(id: &str, catalogue: &Catalogue) -> CommandError {
     let ids = catalogue.modes().iter().map(|mode| mode.id.as_str());
     let error = CommandError::plain(Blame::Configuration, format!("the catalogue has no mode {id:?}"));
-    match text::yaml::closest(&id.to_ascii_uppercase(), ids) {
+    match support::text::yaml::closest(&id.to_ascii_uppercase(), ids) {
         Some(near) => error.hint(format!("did you mean `{near}`?")),
         None => error.hint("`harness catalogue list` shows all"),
     }

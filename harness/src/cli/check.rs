@@ -1,7 +1,7 @@
 //! `harness check`: checks the recorded runs against rules and raises alerts. Meant for a scheduled job.
 
-use config::{Age, Check, Rate};
 use jiff::Timestamp;
+use model::config::{Age, Check, Rate};
 use record::error::CommandError;
 use record::exit::{self, Blame};
 
@@ -75,7 +75,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     }
     let now = Timestamp::now();
     let points = args.which.points(global, rules.window.before(now))?;
-    let checked = trends::check(&points, &rules, &project.config().quarantine, now);
+    let checked = history::trends::check(&points, &rules, &project.config().quarantine, now);
     if args.json {
         print_value(&checked)?
     } else {

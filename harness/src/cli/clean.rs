@@ -9,12 +9,12 @@ use nix::sys::signal::Signal;
 
 use crate::cli::common::in_lab::lookup;
 use crate::cli::{Global, print, report, stop};
-use crate::formation::image::store_folder;
 use lab::dirs;
 use lab::inventory::living;
 use record::RecordError;
 use record::error::CommandError;
 use record::exit::Blame;
+use runner::formation::image::store_folder;
 
 /// Time allowed for the owner of an expired lab to stop the lab itself.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,9 +1,9 @@
 //! `harness comment`: posts a run's report to its pull or merge request. A failure to post is reported, but changes the
 //! exit code only with `--strict`.
 
-use notify::ReviewComment;
 use record::error::CommandError;
 use record::exit::Blame;
+use report::notify::ReviewComment;
 
 use crate::cli::common::failure_rate::how_often;
 use crate::cli::common::find_run::{self, NamedRun};
@@ -12,7 +12,7 @@ use crate::cli::common::test_filter::project;
 use crate::cli::notify::report_errors;
 use crate::cli::report::add_recent;
 use crate::cli::{Global, runtime};
-use crate::secrets;
+use runner::secrets;
 
 /// `harness comment`
 #[derive(Debug, clap::Args)]

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use history::compare::{Comparison, PhasePair, compare};
 use history::{Listed, Outcome, PhaseDuration};
 use record::error::CommandError;
-use text::human_ms;
+use support::text::human_ms;
 
 use crate::cli::common::find_run::NamedRun;
 use crate::cli::common::table::Table;

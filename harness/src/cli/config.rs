@@ -2,20 +2,20 @@
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _};
-use config::{DECIDED_BY_CHECKOUT, Project};
+use model::config::{DECIDED_BY_CHECKOUT, Project};
 use record::error::CommandError;
 use record::exit::Blame;
 use serde::Serialize;
 use serde_json::Value;
-use text::redact::Secret;
-use text::yaml::{Segment, show_path};
+use support::text::redact::Secret;
+use support::text::yaml::{Segment, show_path};
 
 use crate::cli::common::redaction::set_secrets;
 use crate::cli::common::run_options::{HostWait, Subject};
 use crate::cli::common::table::Table;
 use crate::cli::common::test_filter::project;
 use crate::cli::{Global, print, print_value};
-use crate::secrets;
+use runner::secrets;
 
 /// The option of runs that `harness.yaml` does not have: a checkout must not choose where container images come from.
 const NOT_IN_FILE: &str = "registry_mirror";
@@ -170,7 +170,7 @@ fn described_default(arg: &Arg) -> Option<String> {
 }
 
 fn place(project: &Project, line: usize) -> String {
-    format!("{}:{line}", project.file().and_then(|file| file.file_name()).unwrap_or(config::FILE_NAME))
+    format!("{}:{line}", project.file().and_then(|file| file.file_name()).unwrap_or(model::config::FILE_NAME))
 }
 
 /// All other settings of `harness.yaml`.
@@ -217,7 +217,7 @@ fn render(report: &Report<'_>) -> String {
         };
         table.row([setting.name.clone(), value, setting.place.clone().unwrap_or_else(|| "default".to_owned())]);
     }
-    let file = report.file.map_or_else(|| format!("there is no {} here", config::FILE_NAME), str::to_owned);
+    let file = report.file.map_or_else(|| format!("there is no {} here", model::config::FILE_NAME), str::to_owned);
     format!("{file}\n\n{}", table.render())
 }
 

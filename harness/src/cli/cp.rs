@@ -10,9 +10,9 @@ use crate::cli::common::in_lab::{self, LabChoice};
 use crate::cli::common::out_file::OutFile;
 use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on};
+use guest::answers::output::GuestOutput;
+use guest::answers::path::PathKind;
 use guest::{Guest, GuestError, StreamEnd, quote};
-use guest_answers::output::GuestOutput;
-use guest_answers::path::PathKind;
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
@@ -133,10 +133,10 @@ fn local_name(local: &Path) -> Result<String, CommandError> {
 }
 
 async fn stat_path(guest: &Guest, path: &str) -> Result<PathKind, CommandError> {
-    let command = format!("exec stat -L -c '{}' -- {}", guest_answers::path::FORMAT, quote(path));
+    let command = format!("exec stat -L -c '{}' -- {}", guest::answers::path::FORMAT, quote(path));
     let limit = guest.target().scaled(STAT_TIMEOUT);
     let output = guest.exec_ok(&command, limit).await.map_err(|error| failed(path, &error))?;
-    guest_answers::path::kind(&output.stdout)
+    guest::answers::path::kind(&output.stdout)
         .map_err(|refused| failed(path, &GuestError::malformed(guest.node(), "stat", &refused)))
 }
 

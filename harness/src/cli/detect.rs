@@ -8,11 +8,13 @@ mod stop_signal;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use campaign::{AttemptResult, Conclusion, Goal, PlannedAttempt, Rules, What, conclude, conclude_early, seed_of};
-use config::Quarantine;
+use history::campaign::{
+    AttemptResult, Conclusion, Goal, PlannedAttempt, Rules, What, conclude, conclude_early, seed_of,
+};
 use jiff::Timestamp;
 use kvm::Supervisor;
 use lab::LabDirs;
+use model::config::Quarantine;
 use record::blocking::blocking;
 use record::error::{CommandError, chain_of};
 use record::exit::{self, Blame};
@@ -20,9 +22,8 @@ use record::origin::Sources;
 use record::run_result::Quarantined;
 use record::{Folders, make_private_dir};
 use serde::Serialize;
-use stats::{Hypotheses, SeverityLimits};
+use support::stats::{Hypotheses, SeverityLimits};
 
-use crate::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
 use crate::cli::common::run_options::Subject;
 use crate::cli::common::signals::Signals;
 use crate::cli::common::test_filter::project;
@@ -33,9 +34,10 @@ use crate::cli::detect::stop_signal::StopSignal;
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::quarantine::{excuse, known_failures};
 use crate::cli::{Global, base, block_on, print, print_json, usage};
-use crate::formation;
-use crate::git::{Checkout, RefName, RepoUrl};
-use crate::origin::{self, variable};
+use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
+use runner::formation;
+use runner::git::{Checkout, RefName, RepoUrl};
+use runner::origin::{self, variable};
 
 /// Maximum number of attempts for a campaign that runs until it is confident, if `--runs` is not given.
 const RUNS_UNTIL_CONFIDENT: u32 = 100;
@@ -142,7 +144,10 @@ impl Args {
                 let file = scenario.rsplit('/').next().unwrap_or(scenario);
                 command::name_of(&[file.trim_end_matches(".yaml").trim_end_matches(".yml").to_owned()])
             } else {
-                scenario::load(scenario, &base()).map_err(|error| usage("reading the scenario", &error))?.scenario.name
+                model::scenario::load(scenario, &base())
+                    .map_err(|error| usage("reading the scenario", &error))?
+                    .scenario
+                    .name
             };
             return Ok((name, What::Scenario(scenario.clone())));
         }

@@ -16,7 +16,7 @@ use diagnose::{Diagnosis, Error, Input, Limits, diagnose, names_of};
 use history::is_run_id;
 use record::error::CommandError;
 use record::exit::{self, Blame};
-use text::{count_of, millis};
+use support::text::{count_of, millis};
 
 /// Maximum number of logs, and of notes, listed in the text output.
 const LISTED_MAX: usize = 8;
@@ -120,9 +120,9 @@ pub(super) fn load_catalogue(named: Option<&Utf8Path>) -> Result<Catalogue, Comm
     let of_project = || of_project().map(|(dir, file)| (dir, format!("loading the catalogue that {file} names")));
     match named.or_else(of_project) {
         Some((dir, what)) => {
-            catalogue::with_site(&dir).map_err(|error| CommandError::new(Blame::Configuration, what, &error))
+            diagnose::site_catalogue::load(&dir).map_err(|error| CommandError::new(Blame::Configuration, what, &error))
         }
-        None => catalogue::shipped()
+        None => verdict::shipped::catalogue()
             .map_err(|error| CommandError::new(Blame::Harness, "reading the shipped catalogue", &error)),
     }
 }

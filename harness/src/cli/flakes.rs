@@ -1,7 +1,7 @@
 //! `harness flakes`: shows how often each test fails, and why.
 
-use config::Age;
 use jiff::Timestamp;
+use model::config::Age;
 use record::error::CommandError;
 
 use crate::cli::common::test_filter::TestFilter;
@@ -29,7 +29,7 @@ pub(super) struct Args {
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let since = args.since.before(Timestamp::now());
-    let flakes = trends::flakes(&args.which.points(global, since)?, since);
+    let flakes = history::trends::flakes(&args.which.points(global, since)?, since);
     if args.json {
         print_value(&flakes)?
     } else {

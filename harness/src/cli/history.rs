@@ -14,7 +14,7 @@ use jiff::{Span, Timestamp};
 use record::blocking::blocking;
 use record::error::{CommandError, chain_of};
 use record::exit::Blame;
-use text::{count_of, human_ms};
+use support::text::{count_of, human_ms};
 use verdict::UNEXPLAINED;
 
 use crate::cli::common::open_history::{failed, with_history};

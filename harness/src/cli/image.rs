@@ -16,11 +16,11 @@ use kvm::Supervisor;
 use crate::cli::common::signals::Signals;
 use crate::cli::k3s::{K3sArgs, K3sRequest};
 use crate::cli::{Global, base, block_on, k3s, print, print_value, runtime, usage};
-use crate::formation::image::{blame, describe_event, hint, store_folder};
 use lab::OwnedTools;
 use record::Folders;
 use record::error::CommandError;
 use record::exit::Blame;
+use runner::formation::image::{blame, describe_event, hint, store_folder};
 
 /// `harness image`
 #[derive(Debug, clap::Args)]

@@ -13,8 +13,8 @@ use record::exit::Blame;
 
 use crate::cli::common::table::Table;
 use crate::cli::{print, runtime};
-use crate::git::git;
 use crate::init::{APP_FILE, K3S_PLACES, SCENARIO, SCENARIO_FILE, Service, Starter, github_of, services, starters};
+use runner::git::git;
 
 /// How long git may take to answer.
 const GIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,7 +109,7 @@ fn write(root: &Utf8Path, starter: &Starter) -> io::Result<Done> {
     if path.symlink_metadata().is_ok() {
         return Ok(Done::Skipped("it is there already"));
     }
-    if starter.path == ::config::FILE_NAME && ::config::Project::is_in(root) {
+    if starter.path == model::config::FILE_NAME && model::config::Project::is_in(root) {
         return Ok(Done::Skipped("harness.yml is there already"));
     }
     let folder = path.parent().unwrap_or(root);
@@ -143,11 +143,11 @@ fn next_steps(
     if let Some(k3s) = k3s {
         // The file may have existed already, in which case it was not changed.
         let source = Some(K3sSource::File(root.join(k3s)));
-        let is_named = ::config::Project::find(root).is_ok_and(|project| project.config().run.k3s == source);
+        let is_named = model::config::Project::find(root).is_ok_and(|project| project.config().run.k3s == source);
         if !is_named {
             let line =
                 format!("add: run: {{k3s: file:{k3s}}}; without it, runs do not test the k3s that is built here");
-            step(::config::FILE_NAME, &line);
+            step(model::config::FILE_NAME, &line);
         }
         if !services.is_empty() {
             step(k3s.as_str(), "have every job in CI that runs the harness build it first");

@@ -13,11 +13,11 @@ use images::k3s::{K3sBinary, K3sError, K3sSource};
 use crate::cli::common::signals::Signals;
 use crate::cli::common::test_filter::project;
 use crate::cli::{runtime, working_folder};
-use crate::secrets;
+use model::scenario::{Scenario, Timing};
 use record::blocking::run_cancellable;
 use record::error::CommandError;
 use record::exit::Blame;
-use scenario::{Scenario, Timing};
+use runner::secrets;
 
 /// Minimum interval between two lines of download progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

@@ -30,15 +30,15 @@ use tokio::task::JoinHandle;
 
 use crate::cli::common::signals::Signals;
 use crate::cli::freeze::FreezeRequests;
-use crate::formation::{LabFate, StartedLab};
-use crate::secrets;
 use lab::{Alarm, AlarmBell, inventory};
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::event::{EventKind, EventSink};
 use record::exit::Blame;
 use record::{RecordLog, RunDir};
-use text::{human_ms, millis};
+use runner::formation::{LabFate, StartedLab};
+use runner::secrets;
+use support::text::{human_ms, millis};
 
 /// The variable that makes a process an owner. Only a relay may set it. Children do not inherit it, because an owner's
 /// step may start another harness.

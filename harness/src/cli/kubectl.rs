@@ -5,18 +5,18 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::time::Duration;
 
 use guest::Guest;
-use guest_answers::kubeconfig::{AdminIdentity, KUBECONFIG_MAX_BYTES};
+use guest::answers::kubeconfig::{AdminIdentity, KUBECONFIG_MAX_BYTES};
 use lab::inventory::LivingLab;
+use model::scenario::Role;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use record::error::CommandError;
 use record::exit::Blame;
-use scenario::Role;
 
 use crate::cli::common::in_lab::LabChoice;
 use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on, step};
-use crate::steps::ApiPort;
+use runner::steps::ApiPort;
 
 /// Where k3s writes the administrator's kubeconfig.
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";

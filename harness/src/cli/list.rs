@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 use crate::cli::{base, print, print_value, working_folder};
 use camino::Utf8Path;
 use images::recipe::Recipes;
+use model::scenario::{FileOrigin, Listed, list_profiles, list_scenarios};
 use record::error::CommandError;
-use scenario::{FileOrigin, Listed, list_profiles, list_scenarios};
 
 /// `harness list`
 #[derive(Debug, clap::Args)]
@@ -34,7 +34,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
 fn list_recipes(folder: &Utf8Path) -> Vec<Listed> {
     let recipes = Recipes::new(Some(folder.to_owned()));
     let listed = recipes.names().into_iter().map(|name| {
-        let file = folder.join(files::yaml_name(folder, &name));
+        let file = folder.join(support::files::yaml_name(folder, &name));
         let source = if file.is_file() { FileOrigin::File(file) } else { FileOrigin::Shipped };
         let loaded = recipes.load(&name);
         let valid = loaded.is_ok();

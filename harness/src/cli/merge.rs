@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use campaign::{Conclusion, Manifest, Merged, PlannedAttempt, Returned, merge};
-use config::Quarantine;
+use history::campaign::{Conclusion, Manifest, Merged, PlannedAttempt, Returned, merge};
 use history::{Run, pack};
+use model::config::Quarantine;
 use record::error::CommandError;
 use record::exit::Blame;
 use record::run_result::Quarantined;
@@ -179,8 +179,8 @@ fn summary_text(manifest: &Manifest, merged: &Merged, excused: &[String]) -> Str
 
 #[cfg(test)]
 mod tests {
-    use campaign::{AttemptResult, End, Goal, Rules, Try, conclude};
-    use stats::SeverityLimits;
+    use history::campaign::{AttemptResult, End, Goal, Rules, Try, conclude};
+    use support::stats::SeverityLimits;
 
     use super::*;
 

@@ -28,7 +28,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         total.name = plain(&total.name);
         total.mode = total.mode.as_deref().map(plain);
     }
-    let text = trends::metrics(&totals);
+    let text = history::trends::metrics(&totals);
     match &args.out {
         None => write_out(&text),
         // The file is world-readable, since node_exporter runs as another user.

@@ -16,7 +16,7 @@ mod console;
 mod cp;
 mod detect;
 mod diagnose;
-pub(crate) mod doctor;
+mod doctor;
 mod exec;
 mod flakes;
 mod freeze;
@@ -59,9 +59,10 @@ use common::redaction::{self, plain, redactor};
 use record::Folders;
 use record::error::CommandError;
 use record::exit::Blame;
-use text::printable::{printable, printable_json};
+use support::text::printable::{printable, printable_json};
 
-use crate::{reporter, secrets};
+use crate::reporter;
+use runner::secrets;
 
 const EXIT_CODES: &str = "Exit codes:
     0  the run passed (or failed as the scenario expects, or as its quarantine names it)
@@ -201,7 +202,7 @@ enum Command {
 pub fn main() -> ExitCode {
     secrets::hide_process();
     completions::answer();
-    if let Some(answer) = crate::git::answer() {
+    if let Some(answer) = runner::git::answer() {
         // Not redacted, since only git reads it, through a pipe.
         let printed = answer.and_then(|answer| writeln!(std::io::stdout(), "{answer}"));
         return if printed.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
@@ -294,8 +295,7 @@ fn report(errors: &[CommandError]) -> u8 {
 
 /// The crates whose diagnostics are always shown. Library diagnostics need `-vv`, because a library often logs errors
 /// that are expected while the harness waits.
-const OWN_CRATES: [&str; 10] =
-    ["harness", "cluster", "config", "files", "guest", "images", "kvm", "lab", "notify", "web"];
+const OWN_CRATES: [&str; 9] = ["harness", "guest", "images", "kvm", "lab", "model", "report", "runner", "support"];
 
 /// The filter for what `tracing` writes to standard error.
 fn log_filter(verbose: u8) -> String {
@@ -369,9 +369,10 @@ fn write_out(text: &str) {
 fn base() -> Utf8PathBuf {
     const OWN: [&str; 2] = ["scenarios", "images/recipes"];
     let here = working_folder();
-    let root = files::checkout_of(here.as_std_path()).unwrap_or(here.as_std_path());
+    let root = support::files::checkout_of(here.as_std_path()).unwrap_or(here.as_std_path());
     let mut places = here.ancestors().take_while(|place| place.starts_with(root));
-    let has_own = |place: &Utf8Path| OWN.iter().any(|own| place.join(own).exists()) || ::config::Project::is_in(place);
+    let has_own =
+        |place: &Utf8Path| OWN.iter().any(|own| place.join(own).exists()) || model::config::Project::is_in(place);
     places.find(|place| has_own(place)).unwrap_or(&here).to_owned()
 }
 
@@ -381,12 +382,16 @@ fn working_folder() -> Utf8PathBuf {
 
 /// Parses a duration (`10m`, `90s`, `1h 30m`) for clap.
 fn duration(text: &str) -> Result<std::time::Duration, String> {
-    text.parse().map(::config::Wait::get)
+    text.parse().map(model::config::Wait::get)
 }
 
 /// Validates the name of a test or an image for clap.
 fn name(text: &str) -> Result<String, String> {
-    if scenario::is_name(text) { Ok(text.to_owned()) } else { Err(format!("expected {}", scenario::NAME)) }
+    if model::scenario::is_name(text) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("expected {}", model::scenario::NAME))
+    }
 }
 
 /// Creates the runtime for async commands.

@@ -4,21 +4,21 @@
 use std::io::Write as _;
 
 use camino::Utf8PathBuf;
-use config::Config;
+use history::trends::LatestRun;
 use history::{Filter, Outcome, Run, Series, Store};
-use notify::{Message, RetryConfig, Target, discord, mail, send, slack};
+use model::config::Config;
 use record::error::CommandError;
 use record::exit::Blame;
 use record::read_back::blames_test;
+use report::notify::{Message, RetryConfig, Target, discord, mail, send, slack};
 use serde_json::{Value, json};
-use trends::LatestRun;
 
 use crate::cli::common::find_run::{self, NamedRun};
 use crate::cli::common::open_history::with_history;
 use crate::cli::common::redaction::{plain, redactor};
 use crate::cli::common::test_filter::project_with_quarantine;
 use crate::cli::{Global, print, runtime};
-use crate::secrets;
+use runner::secrets;
 
 /// `harness notify`
 #[derive(Debug, clap::Args)]
@@ -129,7 +129,7 @@ fn new_alerts(
         before: before.map(|listed| listed.run.started),
         failed: passed(run) == Some(false) || passed_before == Some(false),
     };
-    Ok(trends::new_alerts(&points[..until_then], &rules, &config.quarantine, &latest))
+    Ok(history::trends::new_alerts(&points[..until_then], &rules, &config.quarantine, &latest))
 }
 
 /// Whether the latest of these runs that passed or failed was a pass. Returns `None` if there is no such run.

@@ -7,10 +7,10 @@ use crate::cli::common::run_options::Subject;
 use crate::cli::k3s::{K3sRequest, options_for};
 use crate::cli::run::check_variables;
 use crate::cli::{base, k3s, print, print_value, quarantine, runtime, usage};
-use plan::{Inputs, Paths, plan};
+use model::plan::{Inputs, Paths, plan};
+use model::scenario::{Scenario, Step, load};
 use record::error::CommandError;
 use record::exit::Blame;
-use scenario::{Scenario, Step, load};
 
 /// `harness plan`
 #[derive(Debug, clap::Args)]

@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::cli::{Global, print, print_value};
 use lab::inventory::{LabRecord, LivingLab, living};
 use record::error::CommandError;
-use text::human_ms;
+use support::text::human_ms;
 
 /// `harness ps`
 #[derive(Debug, clap::Args)]
@@ -95,7 +95,7 @@ fn ms_between(from: Timestamp, to: Timestamp) -> u64 {
 mod tests {
     use super::*;
     use lab::inventory::{LabState, NodeEntry, Owner, SCHEMA_VERSION};
-    use scenario::Role;
+    use model::scenario::Role;
 
     fn lab() -> LivingLab {
         let record = LabRecord {

@@ -1,17 +1,17 @@
 //! `harness quarantine`, and how the quarantine excuses a run.
 
-use campaign::{Conclusion, End, KnownFailure, Try};
-use config::{Age, Quarantine};
+use history::campaign::{Conclusion, End, KnownFailure, Try};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
+use model::config::{Age, Quarantine};
 use record::error::CommandError;
 use record::exit::Blame;
 use record::run_result::{Quarantined, RunReport};
 
 use crate::cli::common::test_filter::{TestFilter, project_with_quarantine};
 use crate::cli::{Global, print, print_value, usage};
-use crate::origin;
+use runner::origin;
 
 /// `harness quarantine`
 #[derive(Debug, clap::Args)]
@@ -66,17 +66,17 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     match args.command {
         QuarantineCommand::List { since, which, json } => {
             let points = which.points(global, since.before(now))?;
-            let entries = trends::entry_use(&points, quarantine, day(now));
+            let entries = history::trends::entry_use(&points, quarantine, day(now));
             if json {
                 print_value(&entries)?;
             } else if entries.is_empty() {
                 print("nothing is in quarantine\n");
             } else {
-                print(&trends::entry_use_table(&entries, since));
+                print(&history::trends::entry_use_table(&entries, since));
             }
         }
         QuarantineCommand::Suggest { since, owner, tracker, days, which, json } => {
-            let suggestions = trends::suggest(&which.points(global, since.before(now))?, quarantine);
+            let suggestions = history::trends::suggest(&which.points(global, since.before(now))?, quarantine);
             let expires = day(now).saturating_add(jiff::Span::new().days(days));
             if json {
                 print_value(&suggestions)?;
@@ -85,7 +85,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
                     "# nothing to suggest: no failure came twice in {since} where the same sources also pass\n"
                 ));
             } else {
-                print(&trends::suggestions_yaml(&suggestions, owner.as_deref(), tracker.as_deref(), expires));
+                print(&history::trends::suggestions_yaml(&suggestions, owner.as_deref(), tracker.as_deref(), expires));
             }
         }
     }
@@ -178,12 +178,12 @@ mod tests {
     use verdict::{Classifier, Evidence, Source};
 
     use super::*;
-    use crate::formation::judge::before_plan;
     use crate::reporter::summary;
+    use runner::formation::judge::before_plan;
 
     /// A run of `smoke` that FM-2 explains.
     fn failed(blame: Blame) -> RunReport {
-        let mut classifier = Classifier::new(&catalogue::shipped().unwrap());
+        let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
         let text = "panic: bootstrap data already found and encrypted with different token";
         let _ = classifier.observe(&Evidence::new(Some("server-2"), Source::journal(), None, text));
         let error = CommandError::plain(blame, "k3s exited");

@@ -1,10 +1,10 @@
 //! `harness regress`: shows what fails more often than before, and since which commit.
 
-use config::{Age, Rate};
+use history::trends::Windows;
 use jiff::Timestamp;
+use model::config::{Age, Rate};
 use record::error::CommandError;
 use record::exit;
-use trends::Windows;
 
 use crate::cli::common::test_filter::{TestFilter, project_with_quarantine};
 use crate::cli::{Global, print, print_value};
@@ -40,7 +40,7 @@ pub(super) struct Args {
     json: bool,
 }
 
-/// A confidence that [`stats::Threshold`] accepts, for clap.
+/// A confidence that [`support::stats::Threshold`] accepts, for clap.
 fn confidence(text: &str) -> Result<f64, String> {
     let parsed = text.parse().ok().filter(|confidence| (0.6..=0.9999).contains(confidence));
     parsed.ok_or_else(|| "expected a rate from 0.6 to 0.9999".to_owned())
@@ -51,7 +51,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let windows = Windows { now: Timestamp::now(), sample, baseline, confidence, least_effect };
     let project = project_with_quarantine()?;
     let points = which.points(global, windows.since())?;
-    let regressions = trends::regress(&points, &windows, &project.config().quarantine);
+    let regressions = history::trends::regress(&points, &windows, &project.config().quarantine);
     if json {
         print_value(&regressions)?
     } else {

@@ -106,7 +106,7 @@ pub(super) fn add_recent(global: &Global, run: &mut Run) {
         // All runs up to and including this one.
         let until = reported.started.checked_add(SignedDuration::from_millis(1)).ok();
         let same = Filter { until, ..store.same_test(&reported)? };
-        Ok(trends::recent(&store.runs(&same, RECENT_MAX)?, same.branch.as_deref()))
+        Ok(history::trends::recent(&store.runs(&same, RECENT_MAX)?, same.branch.as_deref()))
     });
     match found {
         Ok(recent) => run.recent = recent.map(|recent| recent.plain(redactor())),

@@ -8,15 +8,15 @@ use record::error::CommandError;
 use record::exit::Blame;
 use record::origin::Attempt;
 use record::run_result::RunReport;
-use text::human_ms;
+use support::text::human_ms;
 
-use crate::attempts;
 use crate::cli::common::signals::StopRequests;
 use crate::cli::detect::new_id;
 use crate::cli::run::{Args, once};
 use crate::cli::{Global, print};
-use crate::origin;
 use crate::reporter::Format;
+use runner::attempts;
+use runner::origin;
 
 /// How to count a run that failed because of its environment and passed on a rerun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use config::Quarantine;
 use images::download::Options;
 use images::k3s::K3sSource;
 use images::recipe::Recipe;
@@ -10,7 +9,10 @@ use images::release_cache::Lease;
 use images::{ImageFiles, K3sBinary, Store};
 use kvm::Supervisor;
 use lab::LabDirs;
-use plan::{Inputs, Paths, Plan, PlanError, plan};
+use model::config::Quarantine;
+use model::plan::{Inputs, Paths, Plan, PlanError, plan};
+use model::scenario::steps::{Action, K3sStep};
+use model::scenario::{Expect, Loaded, Scenario, Step, WarmStart, load};
 use record::Folders;
 use record::blocking::blocking;
 use record::error::CommandError;
@@ -18,8 +20,6 @@ use record::event::{EventKind, EventSink};
 use record::exit::Blame;
 use record::origin::Attempt;
 use record::run_result::RunReport;
-use scenario::steps::{Action, K3sStep};
-use scenario::{Expect, Loaded, Scenario, Step, WarmStart, load};
 use verdict::Catalogue;
 
 use crate::cli::common::live_run::LiveRun;
@@ -33,11 +33,11 @@ use crate::cli::k3s::K3sRequest;
 use crate::cli::keep::{self, Keep, KeptAs};
 use crate::cli::rerun::{self, Reruns};
 use crate::cli::{Global, base, k3s, quarantine, usage};
-use crate::formation::image::store_folder;
-use crate::formation::preflight::{has_apt, install_hint};
-use crate::origin;
 use crate::reporter::Format;
-use crate::steps;
+use runner::formation::image::store_folder;
+use runner::formation::preflight::{has_apt, install_hint};
+use runner::origin;
+use runner::steps;
 
 /// `harness run`
 #[derive(Debug, Clone, clap::Args)]

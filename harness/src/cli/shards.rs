@@ -6,12 +6,12 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use campaign::{CampaignError, Goal, Judging, Manifest, Rules, Test, UNKNOWN_MS, What};
+use history::campaign::{CampaignError, Goal, Judging, Manifest, Rules, Test, UNKNOWN_MS, What};
 use history::{Filter, Outcome, Store};
 use record::error::{CommandError, chain_of};
 use record::exit::Blame;
-use stats::Hypotheses;
-use text::{count_of, human_ms};
+use support::stats::Hypotheses;
+use support::text::{count_of, human_ms};
 
 use crate::cli::common::test_filter::project;
 use crate::cli::detect::{command, new_id, new_seed};
@@ -89,7 +89,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     }
     let mut tests = Vec::new();
     for scenario in &args.scenarios {
-        let loaded = scenario::load(scenario, &base()).map_err(|error| usage("reading the scenario", &error))?;
+        let loaded = model::scenario::load(scenario, &base()).map_err(|error| usage("reading the scenario", &error))?;
         let what = What::Scenario(scenario.clone());
         tests.push(Test { name: loaded.scenario.name, what, expected_ms: 0 });
     }
@@ -187,7 +187,7 @@ pub(super) fn read_manifest(path: &Utf8Path) -> Result<Manifest, CommandError> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| refused(&error))?;
-    let text = text::encoding::decode(bytes).map_err(|error| refused(&error))?;
+    let text = support::text::encoding::decode(bytes).map_err(|error| refused(&error))?;
     let manifest: Manifest = serde_json::from_str(&text).map_err(|error| refused(&error))?;
     manifest.check().map_err(|error: CampaignError| refused(&error))?;
     Ok(manifest)

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use history::{Episode, Listed, Outcome, Run};
 use record::error::CommandError;
 use record::read_back::is_step;
-use text::human_ms;
+use support::text::human_ms;
 use verdict::{RUN_AGAIN, Verdict};
 
 use crate::cli::common::find_run::{self, NamedRun};

@@ -12,14 +12,14 @@ use lab::evidence::EvidencePump;
 use lab::inventory::{LivingLab, NodeEntry};
 use lab::load_sampler::{HOST_MAX_BYTES, HostSampler};
 use lab::{Alarm, alarm};
-use plan::{Phase, Plan};
+use model::plan::{Phase, Plan};
+use model::scenario::{Loaded, load};
 use record::RunDir;
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::event::EventSink;
 use record::exit::Blame;
 use record::failure::Failure;
-use scenario::{Loaded, load};
 use tokio::time::timeout;
 use verdict::Classifier;
 
@@ -29,10 +29,10 @@ use crate::cli::common::signals::{self, Signals};
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::k3s::options_from_env;
 use crate::cli::{Global, base, block_on, redactor, run, usage};
-use crate::formation::context::Context;
-use crate::formation::members::read_access_and_members;
 use crate::reporter::{self, Format};
-use crate::steps::{self, Changes, HostContext, Steps};
+use runner::formation::context::Context;
+use runner::formation::members::read_access_and_members;
+use runner::steps::{self, Changes, HostContext, Steps};
 
 /// Time allowed for the other guests to answer once one has, before scaling for slow hosts.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -128,7 +128,7 @@ fn with_steps(plan: Plan, loaded: &Loaded, args: &Args) -> Result<Plan, CommandE
     let plan = plan.with_steps(&loaded.scenario);
     let which = args.which(plan.steps_before_k3s());
     if !plan.steps.iter().any(|step| which.contains(&step.number)) {
-        let count = text::count_of(plan.steps.len() as u64, "step");
+        let count = support::text::count_of(plan.steps.len() as u64, "step");
         return Err(CommandError::plain(Blame::Configuration, format!("{} has {count}", loaded.scenario.name)));
     }
     Ok(plan)
@@ -265,7 +265,7 @@ mod tests {
     use camino::Utf8Path;
     use guest::testing::{ConnectionMode, Sshd};
     use lab::inventory::Inventory;
-    use plan::testing::plan_of;
+    use model::plan::testing::plan_of;
 
     use super::*;
 

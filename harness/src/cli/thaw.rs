@@ -22,9 +22,9 @@ use crate::cli::common::signals::{self, Signals};
 use crate::cli::diagnose::load_catalogue;
 use crate::cli::keep::{self, FinalReport, RelayLink};
 use crate::cli::{Global, block_on, redactor};
-use crate::formation::image::open_store;
-use crate::formation::{self, FrozenLab, LabSetup, StartedLab};
 use crate::reporter::{self, Format};
+use runner::formation::image::open_store;
+use runner::formation::{self, FrozenLab, LabSetup, StartedLab};
 
 /// How long the reporters may take to print the last events.
 const PRINT_MAX: Duration = Duration::from_secs(5);

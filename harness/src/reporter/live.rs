@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use record::event::{Event, EventKind, Part, PhaseOutcome};
-use text::human_ms;
-use text::printable::printable;
-use text::redact::Redactor;
+use support::text::human_ms;
+use support::text::printable::printable;
+use support::text::redact::Redactor;
 
 use super::restarts::restarts_suffix;
 use super::{Reporter, has_colours, line, mark, part_name, scope, step_name};

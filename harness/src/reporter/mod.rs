@@ -10,10 +10,10 @@ pub(crate) mod testing;
 
 use std::io::IsTerminal;
 
-use plan::Phase;
+use model::plan::Phase;
 use record::event::{Event, EventKind, EventSink, Events};
-use text::redact::Redactor;
-use text::{count_of, human_ms};
+use support::text::redact::Redactor;
+use support::text::{count_of, human_ms};
 
 pub use ndjson::{NdjsonReporter, RecordReporter};
 pub use summary::summary;

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use super::Reporter;
 use record::RecordLog;
 use record::event::Event;
-use text::printable::printable_json;
-use text::redact::Redactor;
+use support::text::printable::printable_json;
+use support::text::redact::Redactor;
 
 /// Writes every event as one line of JSON to a stream, such as standard output.
 pub struct NdjsonReporter {

@@ -4,8 +4,8 @@ use std::io::Write;
 
 use super::{Reporter, line};
 use record::event::Event;
-use text::printable::{defuse_ci_commands, printable};
-use text::redact::Redactor;
+use support::text::printable::{defuse_ci_commands, printable};
+use support::text::redact::Redactor;
 
 /// Writes `[  12.3 s] phase node …` lines.
 pub(super) struct PlainReporter {

@@ -1,7 +1,7 @@
 //! Describes unit restarts: how many, how far apart, and whether they are speeding up or slowing down.
 
 use record::event::PhaseOutcome;
-use text::human_ms;
+use support::text::human_ms;
 use verdict::UnitRestarts;
 
 /// Maximum number of intervals between restarts that are listed. The most recent ones are shown.

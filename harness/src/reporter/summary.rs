@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use record::event::PhaseOutcome;
 use record::exit::Blame;
 use record::run_result::{Quarantined, RunReport};
-use text::human_ms;
+use support::text::human_ms;
 use verdict::UNEXPLAINED;
 
 use crate::reporter::{restarts, text_columns};
@@ -126,11 +126,11 @@ mod tests {
     use verdict::{Classifier, Evidence, Phase, Source};
 
     use super::*;
-    use crate::formation::judge::before_plan;
+    use runner::formation::judge::before_plan;
 
     #[test]
     fn a_step_is_the_cause_and_later_failures_name_their_node() {
-        let mut classifier = Classifier::new(&catalogue::shipped().unwrap());
+        let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
         let text = "panic: bootstrap data already found and encrypted with different token";
         let _ = classifier.observe(&Evidence::new(Some("server-2"), Source::journal(), None, text));
         let error = CommandError::plain(Blame::Product, "it exited 7");
@@ -166,7 +166,7 @@ mod tests {
 
     #[test]
     fn an_expected_failure_is_reported_but_not_diagnosed_as_one() {
-        let catalogue = catalogue::shipped().unwrap();
+        let catalogue = verdict::shipped::catalogue().unwrap();
         let mut error = CommandError::plain(Blame::Product, "it exited 7");
         error.chain.push("curl: (7) Failed to connect\nexit status 7".to_owned());
         let mut report =
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_run_reports_what_was_known() {
-        let mut classifier = Classifier::new(&catalogue::shipped().unwrap());
+        let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
         let error = CommandError::plain(Blame::Interrupted, "interrupted by SIGTERM");
         let report = |classifier: &Classifier| {
             let header = record::testing::header();

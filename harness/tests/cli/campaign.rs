@@ -67,7 +67,7 @@ fn conclusion(text: &str) -> Value {
 fn container_args(manifest: &str, machine: &Machine) -> Vec<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ci/kubernetes").join(manifest);
     let text = fs::read_to_string(path).unwrap();
-    let job: Value = text::yaml::parse(text.split("\n---\n").next().unwrap(), manifest).unwrap();
+    let job: Value = support::text::yaml::parse(text.split("\n---\n").next().unwrap(), manifest).unwrap();
     let args = job["spec"]["template"]["spec"]["containers"][0]["args"].as_array().unwrap().clone();
     let root = machine.path().to_str().unwrap();
     let here = |arg: &str| arg.replace("/campaign/", &format!("{root}/")).replace("/packs", &format!("{root}/packs"));
@@ -131,10 +131,10 @@ fn shard_counts_stay_within_gitlab_limits() {
     assert!(stderr.contains("GitLab divides a job 200 times at most"), "{stderr}");
 
     let (_, section, _) = shards("200");
-    let section: Value = text::yaml::parse(&section, "what is printed").unwrap();
+    let section: Value = support::text::yaml::parse(&section, "what is printed").unwrap();
     let matrix = section["parallel"]["matrix"][0]["SHARD"].as_array().unwrap().len();
     let template = include_str!("../../../ci/gitlab/harness.yml");
-    let jobs: Value = text::yaml::parse(template, "harness.yml").unwrap();
+    let jobs: Value = support::text::yaml::parse(template, "harness.yml").unwrap();
     for (name, job) in jobs.as_object().unwrap() {
         let needed = job["needs"].as_array().into_iter().flatten().map(|need| &jobs[need.as_str().unwrap()]);
         let count: usize = needed.map(|job| if job["parallel"].is_null() { 1 } else { matrix }).sum();
@@ -250,7 +250,7 @@ fn a_sharded_campaign_carries_its_quarantine() {
         // Files from an earlier version have no quarantine, and an earlier version reads the rules without it.
         let path = machine.path().join("campaign.json");
         let mut file: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-        serde_json::from_value::<campaign::Rules>(file["rules"].clone()).unwrap();
+        serde_json::from_value::<history::campaign::Rules>(file["rules"].clone()).unwrap();
         assert!(file["rules"].as_object_mut().unwrap().remove("quarantine").is_some());
         fs::write(path, file.to_string()).unwrap();
         assert_eq!(machine.run(&merge).0, Some(1));

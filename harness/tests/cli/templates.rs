@@ -24,7 +24,7 @@ fn write_tool(folder: &Path, name: &str, script: &str) {
 /// The commands of GitLab's template in this section of a job.
 fn gitlab_commands(job: &str, section: &str) -> String {
     let template = include_str!("../../../ci/gitlab/harness.yml");
-    let jobs: serde_json::Value = text::yaml::parse(template, "harness.yml").unwrap();
+    let jobs: serde_json::Value = support::text::yaml::parse(template, "harness.yml").unwrap();
     let commands = jobs[job][section].as_array().unwrap().iter();
     commands.map(|command| command.as_str().unwrap()).collect::<Vec<_>>().join("\n")
 }

@@ -9,8 +9,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use text::printable::printable;
-use text::redact::{Redactor, Secret};
+use support::text::printable::printable;
+use support::text::redact::{Redactor, Secret};
 
 use crate::lab::{Bench, ONE_SERVER, Started};
 

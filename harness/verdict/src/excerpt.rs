@@ -22,7 +22,7 @@ pub(crate) fn excerpt(message: &[u8], found: Range<usize>, untruncated_max: usiz
     let text = String::from_utf8_lossy(&message[from..]);
     let clean: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     // Redact before truncating, so that no partial token remains.
-    let redacted = text::redact::redact(clean.trim()).into_owned();
+    let redacted = support::text::redact::redact(clean.trim()).into_owned();
     if redacted.len() <= untruncated_max.max(PART_BYTES_MAX) {
         return redacted;
     }

@@ -29,6 +29,7 @@ pub mod phase;
 mod render;
 mod rules;
 pub mod scan;
+pub mod shipped;
 mod sign_counts;
 pub mod verdict;
 

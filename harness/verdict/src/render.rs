@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::fmt::{self, Write as _};
 
 use jiff::tz::Offset;
-use text::wrap;
+use support::text::wrap;
 
 use crate::excerpt::shortened;
 use crate::verdict::build::class_name;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::error::classify;
 use super::{DownloadError, DownloadEvent, OnEvent, Options};
-use retry::{Class, retry};
+use support::retry::{Class, retry};
 
 /// A download that receives fewer bytes than this within `stall_timeout` has stalled: a server that trickles a few
 /// bytes delays a run as much as a silent one.
@@ -60,8 +60,8 @@ pub(super) struct Answer {
 impl Client {
     pub(crate) fn new(options: Options) -> Result<Self, DownloadError> {
         let fail = |reason: String| DownloadError::Client { reason };
-        let web::Client { builder, has_authorities } =
-            web::client(&web::Certificates::default()).map_err(|error| fail(error.to_string()))?;
+        let support::web::Client { builder, has_authorities } =
+            support::web::client(&support::web::Certificates::default()).map_err(|error| fail(error.to_string()))?;
         let mut builder = builder.connect_timeout(options.connect_timeout).pool_max_idle_per_host(0).no_proxy();
         for proxy in options.proxies.proxies()? {
             builder = builder.proxy(proxy);
@@ -99,7 +99,7 @@ impl Client {
         }
         // `Retry-After` requests a pause only with these two codes; with others it means something else (RFC 9110,
         // 10.2.3).
-        let asked_to_wait = web::retry_after(response.headers(), jiff::Timestamp::now());
+        let asked_to_wait = support::web::retry_after(response.headers(), jiff::Timestamp::now());
         let retry_after = asked_to_wait.filter(|_| matches!(code, 429 | 503));
         let is_wait_acceptable = retry_after.is_none_or(|wait| wait <= self.options.max_retry_after);
         let is_transient = matches!(code, 429 | 500 | 502 | 503 | 504);

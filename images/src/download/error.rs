@@ -4,12 +4,12 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
-use files::FileError;
+use support::files::FileError;
 
 use crate::elf::ElfError;
 use crate::file_system::FolderError;
-use retry::Class;
-use text::causes;
+use support::retry::Class;
+use support::text::causes;
 
 /// Why a file could not be downloaded. URLs are shown without the password they may carry.
 #[derive(Debug, thiserror::Error)]

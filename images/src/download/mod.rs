@@ -16,7 +16,7 @@ use std::time::Duration;
 use camino::Utf8PathBuf;
 use reqwest::Url;
 
-use retry::Policy;
+use support::retry::Policy;
 
 pub(crate) use client::{Authorization, Client, Request, public_url};
 pub use error::DownloadError;

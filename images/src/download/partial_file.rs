@@ -271,7 +271,7 @@ async fn sync_and_hash(path: &Utf8Path, lock: Arc<Held>) -> Result<(String, u64,
         let bytes = file.metadata().map_err(DownloadError::io("read", path.as_path()))?.len();
         let mut head = Vec::with_capacity(16);
         (&mut file).take(16).read_to_end(&mut head).map_err(DownloadError::io("read", path.as_path()))?;
-        let digest = files::sha256_file(&path).map_err(DownloadError::io("read", path.as_path()))?;
+        let digest = support::files::sha256_file(&path).map_err(DownloadError::io("read", path.as_path()))?;
         Ok((digest, bytes, content_remark(&head)))
     };
     tokio::task::spawn_blocking(work).await.map_err(|_| DownloadError::Interrupted)?

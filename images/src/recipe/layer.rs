@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use serde::Deserialize;
-use text::yaml::{self, Segment, YamlError};
+use support::text::yaml::{self, Segment, YamlError};
 
 use super::{RecipeError, RecipeFile};
 
@@ -32,7 +32,7 @@ impl Source {
         name: &str,
         place: &[Segment],
     ) -> Result<Vec<u8>, RecipeError> {
-        files::read_beneath(folder, Utf8Path::new(name)).map_err(|error| {
+        support::files::read_beneath(folder, Utf8Path::new(name)).map_err(|error| {
             YamlError::at(&self.text, &self.file, place, format!("{name:?} cannot be read: {error}"))
                 .expected("a file in the recipe's own folder or below it")
                 .into()

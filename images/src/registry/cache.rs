@@ -85,7 +85,7 @@ impl ImageCache {
 
     /// Whether a blob is there, with the right content. Reads all of it.
     pub(super) fn has(&self, digest: &Digest) -> bool {
-        files::sha256_file(&self.blob(digest, "")).is_ok_and(|found| found == digest.hex())
+        support::files::sha256_file(&self.blob(digest, "")).is_ok_and(|found| found == digest.hex())
     }
 
     /// Stores a small blob.

@@ -100,7 +100,7 @@ async fn find_in(
     repository: &str,
     tools: &dyn ToolRunner,
 ) -> Result<Option<Login>, String> {
-    let text = match files::read_document(file) {
+    let text = match support::files::read_document(file) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|error| error.to_string())?,
     };

@@ -1,7 +1,7 @@
 //! Why an image cannot be pulled.
 
-use files::FileError;
 use serde::{Deserialize, Serialize};
+use support::files::FileError;
 
 use crate::download::DownloadError;
 

@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::frozen_clusters::CLUSTERS;
 use crate::manifest::{LEASE, Manifest};
 use crate::{file_system, lock};
-use files::folder::remove_tree;
+use support::files::folder::remove_tree;
 
 /// An image or a frozen cluster as [`Store::list`] and [`Store::clusters`] show it.
 #[derive(Debug, Clone, Serialize)]

@@ -15,8 +15,8 @@ use std::time::Duration;
 use camino::{Utf8Path, Utf8PathBuf};
 use images::download::{DownloadError, DownloadEvent, Options, ProxyVars};
 use images::release::{Arch, Release, ReleaseFile};
-use retry::Policy;
 use sha2::{Digest as _, Sha256};
+use support::retry::Policy;
 
 use crate::server::{Reply, Request, Server};
 

@@ -42,7 +42,7 @@ impl Bench {
         header.extend(if cfg!(target_arch = "aarch64") { [183, 0] } else { [62, 0] });
         header.extend(salt.bytes());
         std::fs::write(&path, header).unwrap();
-        let sha256 = files::sha256_file(&path).unwrap();
+        let sha256 = support::files::sha256_file(&path).unwrap();
         let (name, label) = ("k3s".to_owned(), format!("k3s{salt}"));
         GuestBinary {
             name,
@@ -161,7 +161,7 @@ async fn extra_files_are_added_to_the_image_and_its_key() {
     let with = |content: &[u8]| {
         let path = Utf8Path::from_path(bench.dir.path()).unwrap().join("images.tar.zst");
         std::fs::write(&path, content).unwrap();
-        let sha256 = files::sha256_file(&path).unwrap();
+        let sha256 = support::files::sha256_file(&path).unwrap();
         let guest_path = "/var/lib/rancher/k3s/agent/images/images.tar.zst".to_owned();
         let file = images::GuestFile { path, sha256, guest_path, mode: 0o644 };
         GuestBinary { files: vec![file], ..bench.k3s("") }
@@ -393,7 +393,7 @@ async fn a_program_whose_libraries_the_image_lacks_is_refused_before_anything_st
     bench.store.ensure(&bench.recipe, &[binary.clone()], &tools, &|_| {}).await.unwrap();
     binary.path = "/proc/self/exe".into();
     // With the digest of the former binary, the image is in the store already.
-    for sha256 in [binary.sha256.clone(), files::sha256_file(&binary.path).unwrap()] {
+    for sha256 in [binary.sha256.clone(), support::files::sha256_file(&binary.path).unwrap()] {
         let binary = GuestBinary { sha256, ..binary.clone() };
         let error = bench.store.ensure(&bench.recipe, &[binary], &tools, &|_| {}).await.unwrap_err();
         assert!(matches!(&error, Error::CannotStart { what, .. } if what.starts_with("the loader ")), "{error}");

@@ -216,7 +216,7 @@ fn bundle_can_be_imported_and_unpacked() {
     fs::write(folder.join("nodes/server-1/journal.log"), "--token=hunter2hunter2\n").unwrap();
     fs::write(folder.join("nodes/server-1/other.log"), b"\xff is no text").unwrap();
     let path = there.path().join("a.zip");
-    let bundled = bundle::write(&path, &folder, "<p>", &text::redact::Redactor::new()).unwrap();
+    let bundled = bundle::write(&path, &folder, "<p>", &support::text::redact::Redactor::new()).unwrap();
     assert_eq!((bundled.files, bundled.redacted), (4, vec!["nodes/server-1/journal.log".to_owned()]));
     assert_eq!(store(&here).import(&path).unwrap().added, 1);
     let unpacked = bundle::unpack(&path, &here.path().join("unpacked")).unwrap();

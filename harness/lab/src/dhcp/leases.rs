@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::respond::{Answer, ClientRequest, Exchange};
-use plan::DhcpPlan;
+use model::plan::DhcpPlan;
 
 /// Maximum number of tracked clients that have no reservation.
 const UNKNOWN_CLIENTS_MAX: usize = 16;

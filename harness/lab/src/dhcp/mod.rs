@@ -16,7 +16,7 @@ use kvm::{FRAME_MAX_BYTES, Port};
 use crate::{Recorder, Stream};
 use leases::LeaseWriter;
 pub use leases::Leases;
-use plan::DhcpPlan;
+use model::plan::DhcpPlan;
 use respond::{Record, Responder};
 
 /// For tests: the leases of a network in which no client has requested an address. They stay open as long as the first

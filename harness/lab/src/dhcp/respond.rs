@@ -11,7 +11,7 @@ use std::net::Ipv4Addr;
 use kvm::Mac;
 
 use super::wire::{self, Incoming, Kind, Message, Reply, ServerAddress};
-use plan::{DhcpPlan, ReservationPlan};
+use model::plan::{DhcpPlan, ReservationPlan};
 
 /// The server's rules: its own addresses, and the address that is reserved for each client.
 #[derive(Debug, Clone)]

@@ -15,7 +15,7 @@ use smoltcp::wire::{
 use super::respond::{Answer, ClientRequest, Exchange, Outcome, Record, Responder};
 use super::*;
 use crate::evidence::testing::Bench;
-use plan::ReservationPlan;
+use model::plan::ReservationPlan;
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 254);
 const FIRST: Ipv4Addr = Ipv4Addr::new(192, 168, 1, 1);

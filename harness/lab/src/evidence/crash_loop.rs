@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use guest_answers::journal::{Exits, JournalEntry, Origin};
+use guest::answers::journal::{Exits, JournalEntry, Origin};
 
 /// After this many identical exits in a row, the next one is assumed to be the same.
 const SAME_END_MAX: usize = 3;
@@ -265,7 +265,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use guest_answers::journal::message_id;
+    use guest::answers::journal::message_id;
 
     const UNIT: &str = "k3s-server.service";
     const TIMEOUT: &str = "level=fatal msg=\"apiserver exited: failed to retrieve openAPI spec: request timed out\"";

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use scenario::Role;
+use model::scenario::Role;
 
 use super::{Recorder, Shared, lock};
 use record::run_clock;

@@ -12,9 +12,9 @@ use super::clock::ClockTracker;
 use super::journal_budget::{Keep, ORIGIN_MAX_BYTES};
 use super::restarts::RestartNote;
 use super::{NodeJournalEntry, Shared, lock};
+use guest::answers::journal::{JournalEntry, Origin};
+use guest::answers::output::quoted;
 use guest::{Guest, Journal, Since};
-use guest_answers::journal::{JournalEntry, Origin};
-use guest_answers::output::quoted;
 use record::RecordLog;
 use record::event::EventKind;
 use record::run_clock;
@@ -206,8 +206,8 @@ mod tests {
     use super::super::testing;
     use super::*;
     use crate::Alarm;
+    use guest::answers::journal::message_id;
     use guest::testing::Sshd;
-    use guest_answers::journal::message_id;
     use record::event::{Events, Next};
     use record::testing::read;
 
@@ -285,7 +285,7 @@ mod tests {
     async fn known_secrets_are_redacted() {
         let bench = testing::Bench::new().await;
         let shared = Arc::clone(&bench.pump.shared);
-        shared.record.redactor().learn(text::redact::Secret::new("the-secret-of-this-run")).unwrap();
+        shared.record.redactor().learn(support::text::redact::Secret::new("the-secret-of-this-run")).unwrap();
         let sshd = Sshd::start();
         let mut clock = ClockTracker::new(sshd.guest().await, Arc::clone(&shared));
         let log = bench.record.log("journal.log", 1 << 20);

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 
-use guest_answers::journal::Origin;
+use guest::answers::journal::Origin;
 
 /// Quota for the first lines of one unit, systemd or the kernel on a node. Real k3s logs a few MiB per hour, and a
 /// goroutine dump is 2 MiB.

@@ -1,7 +1,7 @@
 //! Notifies waiters that a k3s is making no progress, however much time is left. This raises the alarm or, during a
 //! deliberate disturbance, notifies only the step that caused it.
 
-use guest_answers::output::quoted;
+use guest::answers::output::quoted;
 use jiff::Timestamp;
 use record::event::EventKind;
 use record::exit::Blame;

@@ -89,7 +89,7 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
 fn record_lines(followed: &Followed, shared: &Shared, log: &RecordLog, lines: Vec<String>) {
     let node = &followed.node;
     for line in lines {
-        if let Some(why) = followed.seed_failed_mark.and_then(|mark| guest_answers::console::from_mark(&line, mark)) {
+        if let Some(why) = followed.seed_failed_mark.and_then(|mark| guest::answers::console::from_mark(&line, mark)) {
             shared.bell.ring(Alarm::seed_failed(node, &why));
         }
         let line = shared.record.redactor().clean(&line).into_owned();

@@ -22,7 +22,7 @@ impl Bench {
         let state = tempfile::tempdir().unwrap();
         let (record, events, sink) = run_dir_with_events(&state).await;
         let (bell, guard) = alarm();
-        let classifier = Classifier::new(&catalogue::shipped().unwrap());
+        let classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
         let sampler = HostSampler::new(record.json_log("host.ndjson", HOST_MAX_BYTES));
         let pump = EvidencePump::new(classifier, sampler, bell, sink, record.clone());
         Self { _state: state, record, pump, guard, events }

@@ -7,11 +7,11 @@ use std::{fs, io};
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
 use kvm::PidFd;
+use model::scenario::Role;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::signal::Signal;
 use record::Folders;
-use scenario::Role;
 
 use super::{CLIENT_KEY, InventoryError, KNOWN_HOSTS, LabRecord, LabState, NodeEntry, RECORD, host_alias, read_record};
 

@@ -136,7 +136,7 @@ fn lab_without_machines_is_picked_only_if_no_lab_has_any() {
     let base = tempfile::tempdir().unwrap();
     let folders = folders(&base);
     let (state, this) = (folders.state.as_path(), Owner::this_process().unwrap());
-    let plan = plan::testing::plan_of("smoke");
+    let plan = model::plan::testing::plan_of("smoke");
     let dir = folders.state.join("labs").join(&plan.lab);
     fs::create_dir_all(&dir).unwrap();
     announce(&dir, &plan, &folders.state.join("runs/r")).unwrap();

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use text::count_of;
+use support::text::count_of;
 
 use super::{AdmissionPolicy, Claim, Entry, Host};
 

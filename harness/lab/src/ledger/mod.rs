@@ -31,7 +31,7 @@ pub use decide::{Decision, Obstacle, decide};
 pub use folders::{DEFAULT, LEDGER_ENV};
 
 use record::failure::Failure;
-use text::{human_ms, millis};
+use support::text::{human_ms, millis};
 
 /// Maximum number of claims read from a ledger.
 const MAX_CLAIMS: usize = 256;
@@ -95,7 +95,7 @@ impl fmt::Display for Entry {
         let Claim { lab, scenario, vcpus, memory_mib } = &self.claim;
         let waits = if self.admitted { "" } else { ", waiting" };
         let user = self.user.map_or_else(String::new, |user| format!(" of user {user}"));
-        let vcpus = text::count_of(*vcpus, "vCPU");
+        let vcpus = support::text::count_of(*vcpus, "vCPU");
         write!(f, "lab {lab}{user} ({scenario}, {vcpus}, {memory_mib} MiB, pid {}{waits})", self.pid)
     }
 }

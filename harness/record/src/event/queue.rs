@@ -103,7 +103,11 @@ impl EventSink {
     /// Emits an event stamped with the current time. Changes to the host's clock during the run have no effect on it.
     pub fn emit(&self, event: EventKind) {
         let now = Instant::now();
-        self.pass(Event { at: run_clock::at(now), elapsed_ms: text::millis(now.duration_since(self.began)), event });
+        self.pass(Event {
+            at: run_clock::at(now),
+            elapsed_ms: support::text::millis(now.duration_since(self.began)),
+            event,
+        });
     }
 
     /// Forwards an event that already has a timestamp.

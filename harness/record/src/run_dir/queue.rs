@@ -72,7 +72,7 @@ impl RecordsLost {
             let _ = write!(line, " and {} more files", worst.len() - 3);
         }
         if self.stalled_ms >= 1000 {
-            let _ = write!(line, "; the longest write took {}", text::human_ms(self.stalled_ms));
+            let _ = write!(line, "; the longest write took {}", support::text::human_ms(self.stalled_ms));
         }
         line
     }
@@ -240,7 +240,7 @@ impl Queue {
     pub(super) fn lost(&self) -> Option<RecordsLost> {
         let state = self.state();
         let longest = state.longest.max(state.busy_since.map_or(Duration::ZERO, |since| since.elapsed()));
-        let stalled_ms = text::millis(longest);
+        let stalled_ms = support::text::millis(longest);
         (!state.lost.files.is_empty()).then(|| RecordsLost { stalled_ms, ..state.lost.clone() })
     }
 

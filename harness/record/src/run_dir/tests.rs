@@ -37,7 +37,7 @@ async fn secrets_are_redacted_in_documents() {
     let back: RunHeader = serde_json::from_str(&read(&run, "run.json").await).unwrap();
     assert_eq!(back.command[2], "https://me:[redacted]@mirror/k3s");
     // The secret is made known later, and through a clone.
-    run.clone().redactor().learn(text::redact::Secret::new("a-later-secret")).unwrap();
+    run.clone().redactor().learn(support::text::redact::Secret::new("a-later-secret")).unwrap();
     run.write_json("plan.json", &serde_json::json!({ "said": "a-later-\u{1b}[1msecret\"", "n": 1 })).await.unwrap();
     let back: serde_json::Value = serde_json::from_str(&read(&run, "plan.json").await).unwrap();
     assert_eq!(back, serde_json::json!({ "said": "[redacted]\"", "n": 1 }));

@@ -10,8 +10,8 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::sync::Arc;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use text::printable::{printable, printable_json};
-use text::redact::Redactor;
+use support::text::printable::{printable, printable_json};
+use support::text::redact::Redactor;
 
 use super::queue::{FileLost, Job, Late, Loss, Queue, RecordsLost};
 use super::{LogFile, RecordError};

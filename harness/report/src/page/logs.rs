@@ -2,7 +2,7 @@
 //! evidence is highlighted.
 
 use maud::{Markup, html};
-use text::count_of;
+use support::text::count_of;
 
 use crate::run::{Evidence, Log, Run};
 

@@ -12,7 +12,7 @@ mod time;
 use base64::Engine as _;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use sha2::{Digest as _, Sha256};
-use text::human_ms;
+use support::text::human_ms;
 
 use crate::printable::{defuse_ci_commands, one_line};
 use crate::run::{Outcome, Run, TestDuration};
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn guest_output_is_escaped() {
-        let output = text::printable::printable(HOSTILE).into_owned();
+        let output = support::text::printable::printable(HOSTILE).into_owned();
         let mut run = with_log(&output, HOSTILE);
         run.name = crate::printable::one_line(&output, 500);
         run.timeline.marks.push(crate::timeline::Mark {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use text::count_of;
+use support::text::count_of;
 
 use super::svg::{WIDTH, f, fitting, label, picture, px};
 use crate::plan::{Node, Plan};

@@ -1,7 +1,7 @@
 //! Draws the run's timeline: the phases of each node, and below them its VM's use of the host's CPUs, memory and disks.
 
 use maud::{Markup, html};
-use text::human_ms;
+use support::text::human_ms;
 
 use super::svg::{LETTER, WIDTH, f, fitting, label, picture, px};
 use crate::run::Run;

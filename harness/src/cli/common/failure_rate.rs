@@ -3,12 +3,12 @@
 
 use std::collections::HashSet;
 
-use campaign::{AttemptResult, Conclusion, End, Goal, PlannedAttempt, Rules, Try, conclude};
+use history::campaign::{AttemptResult, Conclusion, End, Goal, PlannedAttempt, Rules, Try, conclude};
 use history::{Filter, Outcome, Run};
 use record::error::CommandError;
 use record::exit::Blame;
 use record::origin::TestKind;
-use stats::SeverityLimits;
+use support::stats::SeverityLimits;
 
 use crate::cli::Global;
 use crate::cli::common::open_history::with_history;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
-use plan::Plan;
+use model::plan::Plan;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::cli::common::find_run::{NamedRun, logs_removed};

@@ -7,14 +7,14 @@ use futures::future::{BoxFuture, Shared};
 use kvm::Supervisor;
 use lab::ledger::{Admission, AdmissionPolicy, Ledger};
 use lab::{AlarmBell, Guard, LabDirs, alarm};
-use plan::Plan;
+use model::plan::Plan;
 use record::error::{CommandError, chain_of};
 use record::event::{EventKind, EventSink, Events};
 use record::exit::Blame;
 use record::failure::Failure;
 use record::run_result::RunReport;
 use record::{RunDir, RunHeader};
-use text::millis;
+use support::text::millis;
 use tokio::task::JoinHandle;
 use verdict::Classifier;
 
@@ -26,9 +26,9 @@ use crate::cli::history;
 use crate::cli::keep::{self, RelayLink};
 use crate::cli::run::{Args, Job};
 use crate::cli::{print_from_thread, quarantine, redactor};
-use crate::formation::judge::{self, EndedRun};
-use crate::formation::{self, LabSetup, PartialResult, RunInputs, StartedLab};
 use crate::reporter::{self, Format, RecordReporter, Reporter, summary};
+use runner::formation::judge::{self, EndedRun};
+use runner::formation::{self, LabSetup, PartialResult, RunInputs, StartedLab};
 
 /// Time allowed for printing the summary after a signal.
 const SUMMARY_TIMEOUT: Duration = Duration::from_millis(200);
@@ -301,7 +301,7 @@ impl EmergencyReport {
     async fn publish(self, first: String, second: String) {
         let failure = Failure::new(Blame::Interrupted, format!("interrupted by {first}"))
             .because(format!("and again by {second}: ended at once"));
-        let elapsed_ms = text::millis(self.began.elapsed());
+        let elapsed_ms = support::text::millis(self.began.elapsed());
         let report = match self.partial_result.ended(failure.clone()) {
             Some(ended) => judge::judge(&ended, &self.header.run, elapsed_ms),
             None => {

@@ -1,12 +1,12 @@
-//! Filters a guest's output for display: removes secrets (see [`text::redact`]) and terminal control sequences (see
-//! [`text::printable`]).
+//! Filters a guest's output for display: removes secrets (see [`support::text::redact`]) and terminal control sequences (see
+//! [`support::text::printable`]).
 
 use std::io::{IsTerminal, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use text::printable::{defuse_ci_commands, printable};
-use text::redact::Redactor;
+use support::text::printable::{defuse_ci_commands, printable};
+use support::text::redact::Redactor;
 use tokio::io::AsyncWrite;
 
 /// The longest piece of a line that is filtered at once.

@@ -5,9 +5,9 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::sync::LazyLock;
 
-use scenario::Scenario;
-use text::printable::{defuse_ci_commands, printable};
-use text::redact::{Redactor, Secret};
+use model::scenario::Scenario;
+use support::text::printable::{defuse_ci_commands, printable};
+use support::text::redact::{Redactor, Secret};
 
 use crate::cli::Command;
 

@@ -7,8 +7,8 @@ use images::k3s::K3sSource;
 use images::recipe::{Recipe, RecipeError};
 use images::registry::{MIRROR_ENV, RegistryMirror};
 use kvm::AccelChoice;
+use model::scenario::{Loaded, WarmStart};
 use record::error::CommandError;
-use scenario::{Loaded, WarmStart};
 
 use crate::cli::common::redaction::learn_scenario;
 use crate::cli::image::recipes;

@@ -14,7 +14,7 @@ use record::{Folders, RunDir, RunHeader};
 
 use crate::cli::common::signals::{Signals, hurry_on_signal};
 use crate::cli::{base, redactor};
-use crate::{formation, origin};
+use runner::{formation, origin};
 
 /// Timeout for preparing the state folder, including removing the leftovers of killed runs.
 const SETUP_MAX: Duration = Duration::from_secs(60);

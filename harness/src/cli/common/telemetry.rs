@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use camino::Utf8Path;
-use notify::{Collector, RetryConfig};
 use record::blocking::blocking;
 use record::error::chain_of;
+use report::notify::{Collector, RetryConfig};
 use report::{TraceContext, otlp};
-use retry::Policy;
+use support::retry::Policy;
 
 use crate::cli::common::signals::Signals;
 use crate::cli::redactor;

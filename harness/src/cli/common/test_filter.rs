@@ -2,9 +2,9 @@
 
 use std::sync::{Once, OnceLock};
 
-use config::Project;
 use history::{Point, Series};
 use jiff::Timestamp;
+use model::config::Project;
 use record::error::CommandError;
 
 use crate::cli::common::open_history::with_history;

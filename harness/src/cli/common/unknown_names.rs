@@ -1,9 +1,9 @@
 //! Warns about names that do not exist.
 
 use history::{Filter, Series};
+use model::scenario::list_scenarios;
 use record::error::CommandError;
-use scenario::list_scenarios;
-use text::yaml::{Segment, closest};
+use support::text::yaml::{Segment, closest};
 use verdict::Kind;
 
 use crate::cli::common::open_history::with_history;
@@ -85,7 +85,7 @@ fn modes() -> Result<Vec<String>, CommandError> {
 
 /// Warns about quarantine entries that name an unknown scenario or failure mode. It is not an error: a scenario may be
 /// stored in any folder, and a wrong entry should not prevent testing.
-pub(in crate::cli) fn check_quarantine(project: &config::Project) {
+pub(in crate::cli) fn check_quarantine(project: &model::config::Project) {
     let entries = &project.config().quarantine;
     if entries.iter().any(|entry| entry.scenario.is_some()) {
         let scenario_names: Vec<String> = scenarios().collect();

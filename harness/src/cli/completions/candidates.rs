@@ -9,9 +9,9 @@ use clap_complete::engine::{ArgValueCompleter, CompletionCandidate, PathComplete
 use history::is_run_id;
 use images::recipe::Recipes;
 use lab::inventory::living;
+use model::scenario::{is_name, list_scenarios};
 use record::Folders;
-use scenario::{is_name, list_scenarios};
-use text::printable::printable;
+use support::text::printable::printable;
 
 use crate::cli::base;
 

@@ -1,10 +1,10 @@
 //! The progress output of a campaign: one line per finished attempt.
 
-use campaign::{AttemptResult, End, Try};
-use text::{human_ms, millis};
+use history::campaign::{AttemptResult, End, Try};
+use support::text::{human_ms, millis};
 
-use crate::attempts::{TryEnded, time_left};
 use crate::cli::{plain, print};
+use runner::attempts::{TryEnded, time_left};
 
 /// Prints a line for each attempt as it finishes.
 pub(super) struct AttemptLines {

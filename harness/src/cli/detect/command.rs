@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use camino::Utf8Path;
-use campaign::What;
+use history::campaign::What;
 use record::error::CommandError;
 use record::exit::Blame;
 use sha2::{Digest as _, Sha256};
@@ -48,7 +48,7 @@ pub(in crate::cli) fn command(
         // Standard error may be closed; the command runs anyway.
         let _ = writeln!(std::io::stderr(), "{warning}");
     }
-    let time_limit_ms = text::millis(time_limit);
+    let time_limit_ms = support::text::millis(time_limit);
     let name = name.map_or_else(|| name_of(&words), str::to_owned);
     Ok((name, What::Command { words, time_limit_ms }))
 }
@@ -72,7 +72,7 @@ pub(super) fn name_of(words: &[String]) -> String {
     if name.len() <= NAME_BYTES_MAX {
         return name;
     }
-    let digest = text::hex(&Sha256::digest(line.as_bytes()));
+    let digest = support::text::hex(&Sha256::digest(line.as_bytes()));
     let (head, tail) = (&name[..HEAD_BYTES], &name[name.len() - TAIL_BYTES..]);
     format!("{}-{}-{}", head.trim_matches('-'), tail.trim_matches('-'), &digest[..DIGEST_BYTES])
 }
@@ -200,7 +200,7 @@ mod tests {
         let (one, other) = (long("test_renewal_of_many"), long("test_renewal_of_none"));
         assert!(one != other && one.starts_with("python3-m-pytest-tes"), "{one} {other}");
         for name in [one, other] {
-            assert!(scenario::is_name(&name), "{name}");
+            assert!(model::scenario::is_name(&name), "{name}");
         }
     }
 

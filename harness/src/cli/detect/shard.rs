@@ -4,23 +4,23 @@ use std::fmt::Write as _;
 use std::str::FromStr;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use campaign::{AttemptResult, CampaignError, Manifest, Shard};
+use history::campaign::{AttemptResult, CampaignError, Manifest, Shard};
 use history::pack::{self, PackList};
 use nix::unistd::AccessFlags;
 use record::Folders;
 use record::error::CommandError;
 use record::exit::Blame;
-use text::count_of;
+use support::text::count_of;
 
 use super::{AttemptOptions, CampaignSetup, attempt_args, attempt_env, changed, refused};
-use crate::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
 use crate::cli::common::signals::Signals;
 use crate::cli::detect::attempt_lines::{AttemptLines, Expected};
 use crate::cli::detect::stop_signal::StopSignal;
 use crate::cli::shards::read_manifest;
 use crate::cli::{Global, base, block_on, print, usage};
-use crate::formation;
-use crate::origin;
+use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
+use runner::formation;
+use runner::origin;
 
 /// The variable that numbers the pods of a Kubernetes Indexed Job, from 0.
 const INDEX_ENV: &str = "JOB_COMPLETION_INDEX";

@@ -1,11 +1,11 @@
 //! `harness history page`: the history as one HTML file.
 
 use camino::Utf8PathBuf;
-use config::Age;
 use history::Series;
+use history::trends::Durations;
 use jiff::Timestamp;
+use model::config::Age;
 use record::error::CommandError;
-use trends::Durations;
 
 use crate::cli::Global;
 use crate::cli::common::open_history::with_history;
@@ -39,7 +39,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     if points.is_empty() {
         unknown_names::warn(global, &series);
     }
-    let page = trends::page(&points, &durations, &series, now);
+    let page = history::trends::page(&points, &durations, &series, now);
     deliver(&plain(&page), args.out.as_deref())?;
     Ok(0)
 }

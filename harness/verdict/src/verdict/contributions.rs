@@ -62,7 +62,7 @@ fn oversubscription(context: &Context) -> Option<Contribution> {
     let asked: u32 = host.vcpus_asked.or_else(of_vms)?;
     let cores = host.cores.filter(|c| *c > 0)?;
     let ratio = f64::from(asked) / f64::from(cores);
-    let text = format!("{asked} vCPUs on {}: {ratio:.1} vCPUs for each CPU", text::count_of(cores, "CPU"));
+    let text = format!("{asked} vCPUs on {}: {ratio:.1} vCPUs for each CPU", support::text::count_of(cores, "CPU"));
     (ratio > 1.0).then(|| Contribution { id: Some("FM-5".to_owned()), text, ratio: Some(ratio) })
 }
 

@@ -17,7 +17,7 @@ pub(crate) fn catalogue() -> Catalogue {
         .iter()
         .map(|file| {
             let text = std::fs::read_to_string(file).unwrap();
-            text::yaml::parse(&text, &file.display().to_string()).unwrap_or_else(|e| panic!("{e}"))
+            support::text::yaml::parse(&text, &file.display().to_string()).unwrap_or_else(|e| panic!("{e}"))
         })
         .collect();
     Catalogue::from_modes(modes).unwrap_or_else(|e| panic!("{e}"))

@@ -1,0 +1,159 @@
+//! Queries etcd for its members and its health, through the guest it runs in.
+//!
+//! - `GET https://NODE_IP:2380/members` on the peer port, with the peer certificate: the member list as JSON
+//!   (etcd 3.3–3.5, `server/etcdserver/api/etcdhttp/peer.go`; k3s's embedded etcd has no gRPC gateway).
+//! - `GET http://localhost:2381/health`: `{"health":"true","reason":""}` (`etcdhttp/health.go`; k3s sets
+//!   `listen-metrics-urls` to 127.0.0.1, and to `[::1]` where services have IPv6 first).
+//! - Certificates: `/var/lib/rancher/k3s/server/tls/etcd/peer-{ca,server-client}.{crt,key}`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use hyper::StatusCode;
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+
+use crate::answers::etcd::{EtcdHealth, EtcdMember};
+use crate::answers::pem::{Identity, PEM_MAX_BYTES, Pem};
+use crate::cluster::http::get;
+use crate::cluster::tls;
+use crate::{Guest, GuestError};
+
+const TLS_DIR: &str = "/var/lib/rancher/k3s/server/tls/etcd";
+const CERTIFICATES: [&str; 3] = ["peer-ca.crt", "peer-server-client.crt", "peer-server-client.key"];
+const PEER_PORT: u16 = 2380;
+const METRICS_PORT: u16 = 2381;
+
+/// etcd could not be reached, or its response was malformed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EtcdError {
+    /// The guest could not be reached.
+    #[error("etcd: {0}")]
+    Guest(#[from] GuestError),
+    /// The guest's peer certificates cannot be used.
+    #[error("{node}: etcd peer certificates: {reason}")]
+    Certificates {
+        /// The node.
+        node: String,
+        /// Why they cannot be used.
+        reason: String,
+    },
+    /// The connection failed, or the answer was an error or could not be read.
+    #[error("{node}: etcd {url}: {reason}")]
+    Unavailable {
+        /// The node.
+        node: String,
+        /// The requested URL.
+        url: String,
+        /// What happened.
+        reason: String,
+    },
+    /// The request timed out.
+    #[error("{node}: etcd {url}: no answer within {:.0} s", limit.as_secs_f64())]
+    TimedOut {
+        /// The node.
+        node: String,
+        /// The requested URL.
+        url: String,
+        /// The timeout.
+        limit: Duration,
+    },
+}
+
+/// The peer identity of one node's etcd, read once from its guest.
+#[derive(Clone)]
+pub struct EtcdPeer {
+    guest: Guest,
+    connector: TlsConnector,
+}
+
+impl std::fmt::Debug for EtcdPeer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("EtcdPeer").field("node", &self.guest.node()).finish_non_exhaustive()
+    }
+}
+
+impl EtcdPeer {
+    /// Reads the peer certificates of a server that has been started.
+    pub async fn load(guest: &Guest, deadline: Duration) -> Result<EtcdPeer, EtcdError> {
+        EtcdPeer::load_from(guest, TLS_DIR, deadline).await
+    }
+
+    pub(super) async fn load_from(guest: &Guest, dir: &str, deadline: Duration) -> Result<EtcdPeer, EtcdError> {
+        let paths = CERTIFICATES.map(|name| (format!("{dir}/{name}"), PEM_MAX_BYTES));
+        let texts = guest.read_texts(&paths, deadline).await?;
+        let [ca, certificate, key] = std::array::from_fn(|i| Pem { field: CERTIFICATES[i], text: texts[i].as_bytes() });
+        let unusable = |reason: String| EtcdError::Certificates { node: guest.node().to_owned(), reason };
+        let identity = Identity::read(ca, certificate, key).map_err(|e| unusable(e.to_string()))?;
+        let connector = tls::connector(&identity).map_err(|e| unusable(e.to_string()))?;
+        Ok(EtcdPeer { guest: guest.clone(), connector })
+    }
+
+    /// The members as this node's etcd lists them, sorted by name. `node_ip` is the address its peer port listens on.
+    pub async fn members(&self, node_ip: IpAddr, deadline: Duration) -> Result<Vec<EtcdMember>, EtcdError> {
+        self.members_at(node_ip, PEER_PORT, deadline).await
+    }
+
+    pub(super) async fn members_at(
+        &self,
+        node_ip: IpAddr,
+        port: u16,
+        deadline: Duration,
+    ) -> Result<Vec<EtcdMember>, EtcdError> {
+        let address = SocketAddr::new(node_ip, port);
+        let request = EtcdRequest { node: self.guest.node(), url: format!("https://{address}/members"), deadline };
+        request
+            .within(async {
+                let channel = self.guest.direct_tcpip(&node_ip.to_string(), port).await?;
+                let stream = self
+                    .connector
+                    .connect(ServerName::IpAddress(node_ip.into()), channel)
+                    .await
+                    .map_err(|e| request.unavailable(format!("tls: {e}")))?;
+                let (status, body) =
+                    get(stream, &address.to_string(), "/members").await.map_err(|e| request.unavailable(e))?;
+                if status != StatusCode::OK {
+                    return Err(request.unavailable(format!("answered {status}")));
+                }
+                EtcdMember::parse_list(&body).map_err(|e| request.unavailable(e.to_string()))
+            })
+            .await
+    }
+}
+
+/// Returns the health of a node's etcd. An "unhealthy" response is returned as `Ok`.
+pub async fn health(guest: &Guest, deadline: Duration) -> Result<EtcdHealth, EtcdError> {
+    health_at(guest, METRICS_PORT, deadline).await
+}
+
+pub(super) async fn health_at(guest: &Guest, port: u16, deadline: Duration) -> Result<EtcdHealth, EtcdError> {
+    let request = EtcdRequest { node: guest.node(), url: format!("http://localhost:{port}/health"), deadline };
+    request
+        .within(async {
+            let channel = guest.direct_tcpip("localhost", port).await?;
+            let host = format!("localhost:{port}");
+            // Unhealthy is 503 with the same body.
+            let (_, body) = get(channel, &host, "/health").await.map_err(|e| request.unavailable(e))?;
+            EtcdHealth::parse(&body).map_err(|e| request.unavailable(e.to_string()))
+        })
+        .await
+}
+
+struct EtcdRequest<'a> {
+    node: &'a str,
+    url: String,
+    deadline: Duration,
+}
+
+impl EtcdRequest<'_> {
+    fn unavailable(&self, reason: String) -> EtcdError {
+        EtcdError::Unavailable { node: self.node.to_owned(), url: self.url.clone(), reason }
+    }
+
+    async fn within<T>(&self, answer: impl Future<Output = Result<T, EtcdError>>) -> Result<T, EtcdError> {
+        tokio::time::timeout(self.deadline, answer).await.unwrap_or_else(|_| {
+            Err(EtcdError::TimedOut { node: self.node.to_owned(), url: self.url.clone(), limit: self.deadline })
+        })
+    }
+}

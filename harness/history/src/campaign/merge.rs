@@ -1,0 +1,161 @@
+//! Merges the runs of all shards into one conclusion for each test.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::campaign::attempt::{AttemptResult, PlannedAttempt, Try};
+use crate::campaign::conclusion::{Conclusion, conclude};
+use crate::campaign::manifest::{Assigned, CampaignError, Manifest};
+
+/// A run returned by a shard.
+#[derive(Debug, Clone)]
+pub struct Returned {
+    /// The run's id.
+    pub run: String,
+    /// The campaign that the run's records name.
+    pub campaign: String,
+    /// The attempt.
+    pub unit: PlannedAttempt,
+    /// How often the attempt had been run before.
+    pub rerun: u32,
+    /// What was tested, and from which sources; it has to be the same for all runs of one test.
+    pub tested: String,
+    /// How it went.
+    pub result: Try,
+}
+
+/// The merged results of a campaign, as far as they have arrived.
+#[derive(Debug, Clone, Serialize, schemars::JsonSchema)]
+pub struct Merged {
+    /// The conclusion for each test.
+    pub conclusions: Vec<Conclusion>,
+    /// Attempts for which no run was returned. If there are any, the campaign is incomplete regardless of the other
+    /// results.
+    pub missing: Vec<Assigned>,
+}
+
+/// Merges the runs of a campaign's shards. A run that is given twice counts once, and the order makes no difference.
+///
+/// # Errors
+/// [`CampaignError::Foreign`], [`CampaignError::Mixed`] and [`CampaignError::Doubled`], with the runs' names.
+pub fn merge(manifest: &Manifest, returned: &[Returned]) -> Result<Merged, CampaignError> {
+    let wanted: BTreeMap<(&str, u32), &PlannedAttempt> =
+        manifest.units.iter().map(|one| ((one.unit.test.as_str(), one.unit.number), &one.unit)).collect();
+    let mut tries: BTreeMap<(&str, u32), BTreeMap<u32, &Returned>> = BTreeMap::new();
+    let mut tested: BTreeMap<&str, &Returned> = BTreeMap::new();
+    for one in returned {
+        let foreign = |found: String, wanted: &str| {
+            Err(CampaignError::Foreign { run: one.run.clone(), found, wanted: wanted.to_owned() })
+        };
+        if one.campaign != manifest.campaign {
+            return foreign(format!("campaign {:?}", one.campaign), &format!("campaign {:?}", manifest.campaign));
+        }
+        let key = (one.unit.test.as_str(), one.unit.number);
+        match wanted.get(&key) {
+            Some(unit) if unit.seed == one.unit.seed => {}
+            Some(unit) => return foreign(format!("seed {}", one.unit.seed), &format!("seed {}", unit.seed)),
+            None => return foreign(format!("attempt {} of {}", key.1, key.0), "an attempt of this campaign"),
+        }
+        let other = *tested.entry(key.0).or_insert(one);
+        if other.tested != one.tested {
+            let (first, second) = (other.run.clone().min(one.run.clone()), other.run.clone().max(one.run.clone()));
+            return Err(CampaignError::Mixed { test: key.0.to_owned(), first, second });
+        }
+        let other = tries.entry(key).or_default().insert(one.rerun, one);
+        if let Some(other) = other.filter(|other| other.run != one.run) {
+            let (mut first, mut second) = (other.run.clone(), one.run.clone());
+            if first > second {
+                std::mem::swap(&mut first, &mut second);
+            }
+            return Err(CampaignError::Doubled { test: key.0.to_owned(), number: key.1, first, second });
+        }
+    }
+    let results: Vec<AttemptResult> = tries
+        .iter()
+        .filter_map(|(key, tries)| {
+            let tries = tries.values().map(|one| one.result.clone()).collect();
+            Some(AttemptResult { unit: (*wanted.get(key)?).clone(), tries })
+        })
+        .collect();
+    let is_missing = |one: &&Assigned| !tries.contains_key(&(one.unit.test.as_str(), one.unit.number));
+    Ok(Merged {
+        conclusions: manifest
+            .tests
+            .iter()
+            .map(|test| conclude(&test.name, &results, &manifest.judging.rules))
+            .collect(),
+        missing: manifest.units.iter().filter(is_missing).cloned().collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::campaign::manifest::tests::manifest;
+    use crate::campaign::{End, Shard};
+
+    fn returned(manifest: &Manifest, fails: impl Fn(&PlannedAttempt) -> bool) -> Vec<Returned> {
+        let one = |assigned: &Assigned| {
+            let unit = assigned.unit.clone();
+            let end = if fails(&unit) { End::Failed } else { End::Passed };
+            let run = format!("{}-{}", unit.test, unit.number);
+            let result =
+                Try { run: Some(run.clone()), end, mode: None, k3s: None, words: "w".to_owned(), elapsed_ms: 5 };
+            Returned { run, campaign: manifest.campaign.clone(), unit, rerun: 0, tested: "k3s 1".to_owned(), result }
+        };
+        manifest.units.iter().map(one).collect()
+    }
+
+    #[test]
+    fn missing_attempts_are_reported() {
+        let manifest = manifest(&[("a", 1)], 10, 3);
+        let mut parts = returned(&manifest, |unit| unit.number == 4);
+        let second: Vec<u32> = manifest.part(Shard { number: 2, of: 3 }).unwrap().iter().map(|u| u.number).collect();
+        let all = parts.clone();
+        parts.retain(|one| !second.contains(&one.unit.number));
+        let merged = merge(&manifest, &parts).unwrap();
+        assert_eq!(merged.missing.iter().map(|one| one.unit.number).collect::<Vec<_>>(), second);
+        assert!(!merged.conclusions[0].reached);
+        let complete = merge(&manifest, &all).unwrap();
+        assert!(complete.missing.is_empty() && complete.conclusions[0].reached);
+        assert_eq!(complete.conclusions[0].tally.failures, 1);
+    }
+
+    #[test]
+    fn inconsistent_runs_are_rejected() {
+        let manifest = manifest(&[("a", 1)], 3, 1);
+        let good = returned(&manifest, |_| false);
+        let with = |change: &dyn Fn(&mut Returned)| {
+            let mut all = good.clone();
+            let mut more = good[1].clone();
+            change(&mut more);
+            all.push(more);
+            merge(&manifest, &all).map(|merged| merged.missing.len()).map_err(|error| error.to_string())
+        };
+        assert_eq!(with(&|_| {}), Ok(0), "the same run twice is one run");
+        assert_eq!(with(&|one| one.run = "z".to_owned()).unwrap_err(), "attempt 2 of a was made twice: runs a-2 and z");
+        assert!(with(&|one| one.tested = "k3s 2".to_owned()).unwrap_err().contains("did not test the same"));
+        assert!(with(&|one| one.campaign = "d".to_owned()).unwrap_err().contains("campaign \"d\""));
+        assert!(with(&|one| one.unit.number = 9).unwrap_err().contains("attempt 9 of a"));
+        assert!(with(&|one| one.unit.seed = 1).unwrap_err().contains("seed 1"));
+    }
+
+    proptest! {
+        #[test]
+        fn merge_ignores_order_and_duplicates(
+            attempts in 1..40_u32, shards in 1..9_u32, fails in any::<u64>(), turn in any::<prop::sample::Index>()
+        ) {
+            let manifest = manifest(&[("a", 5), ("b", 70)], attempts, shards);
+            let all = returned(&manifest, |unit| (fails >> (unit.number % 64)) & 1 == 1);
+            let complete = merge(&manifest, &all).unwrap();
+            let mut parts = all.clone();
+            parts.extend(all.iter().take(3).cloned());
+            let by = turn.index(parts.len());
+            parts.rotate_left(by);
+            prop_assert_eq!(merge(&manifest, &parts).unwrap().conclusions, complete.conclusions);
+        }
+    }
+}

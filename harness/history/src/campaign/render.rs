@@ -1,0 +1,117 @@
+//! Renders a conclusion as text.
+
+use std::fmt::Write as _;
+
+use support::stats::{Decision, Severity};
+use support::text::{count_of, percent};
+
+use crate::campaign::conclusion::{CONFIDENCE, Conclusion, FailureKind, Goal, Rules};
+
+/// Maximum number of attempts listed per kind of failure.
+const ATTEMPTS_SHOWN: usize = 8;
+/// Minimum number of runs to call a test broken. With fewer, all may fail even if the test is only flaky.
+const RUNS_TO_BE_BROKEN: u64 = 5;
+
+/// The conclusion in one quotable sentence.
+pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
+    let (runs, failures) = (conclusion.tally.runs, conclusion.tally.failures);
+    let Some(severity) = conclusion.severity else {
+        return "nothing is known: no attempt says anything of the test".to_owned();
+    };
+    let observed = describe_tally(runs, failures);
+    match (rules.goal, conclusion.decision) {
+        (Goal::Confidence(tested), Some(Decision::Sound)) => format!(
+            "sound: fails in under {} of runs, wrong in {} of 100 such statements; {observed}",
+            percent(tested.flaky_rate()),
+            hundredths(tested.beta())
+        ),
+        (Goal::Confidence(tested), Some(Decision::Flaky)) => format!(
+            "flaky: fails in over {} of runs, wrong in {} of 100 such statements; {observed}",
+            percent(tested.sound_rate()),
+            hundredths(tested.alpha())
+        ),
+        _ if severity == Severity::Critical && runs >= RUNS_TO_BE_BROKEN => {
+            format!("broken: {observed}: a bug, not a flake")
+        }
+        (Goal::Confidence(_), _) => format!("not settled: {observed}; {}", interval(conclusion)),
+        (Goal::Runs(_), _) if failures == 0 => format!("no failure: {observed}; {}", interval(conclusion)),
+        // A test that has never passed may be broken, so it is not called flaky.
+        (Goal::Runs(_), _) if failures == runs => format!("{observed}; {}", interval(conclusion)),
+        (Goal::Runs(_), _) => format!("flaky: {observed}; {}", interval(conclusion)),
+    }
+}
+
+/// The severity as reports name it.
+fn severity_word(severity: Severity) -> &'static str {
+    match severity {
+        Severity::None => "none",
+        Severity::Low => "low",
+        Severity::Medium => "medium",
+        Severity::High => "high",
+        Severity::Critical => "critical",
+    }
+}
+
+/// `2 of 7 runs failed`, `15 runs`.
+fn describe_tally(runs: u64, failures: u64) -> String {
+    let runs = count_of(runs, "run");
+    if failures == 0 { runs } else { format!("{failures} of {runs} failed") }
+}
+
+/// `the true rate is 3 to 38 %, with a confidence of 95 %`.
+fn interval(conclusion: &Conclusion) -> String {
+    let (low, high) = (conclusion.interval.low, conclusion.interval.high);
+    let rate = if low <= 0.0 {
+        format!("under {}", percent(high))
+    } else if high >= 1.0 {
+        format!("over {}", percent(low))
+    } else {
+        format!("{} to {}", percent(low).trim_end_matches(" %"), percent(high))
+    };
+    format!("the true rate is {rate}, with a confidence of {}", percent(CONFIDENCE))
+}
+
+/// `5`, `0.5`.
+fn hundredths(error: f64) -> String {
+    percent(error).trim_end_matches(" %").to_owned()
+}
+
+impl Conclusion {
+    /// Renders the conclusion as text: the sentence, the failures by kind, and the tries that were set aside.
+    #[must_use]
+    pub fn render(&self) -> String {
+        let severity = self.severity.map_or("unknown", severity_word);
+        let mut out = format!("{}: {}\n", self.test, self.sentence);
+        if let Some(k3s) = &self.k3s {
+            let _ = writeln!(out, "  k3s: {k3s}");
+        }
+        let _ = writeln!(out, "  severity: {severity}");
+        for kind in &self.failures {
+            let _ = writeln!(out, "  failed {}", line(kind));
+        }
+        for kind in &self.others {
+            let _ = writeln!(out, "  set aside {}", line(kind));
+        }
+        if self.unknown > 0 {
+            let _ = writeln!(out, "  {} of the attempts say nothing of the test", self.unknown);
+        }
+        if self.not_counted > 0 {
+            let why = match self.decision {
+                Some(Decision::Undecided) => "came after an attempt that has no result",
+                _ => "ended after it was settled",
+            };
+            let _ = writeln!(out, "  {} more {why}, and do not count", self.not_counted);
+        }
+        out
+    }
+}
+
+/// `3 times: FM-1 … (attempts 2, 4, 6; harness show 2026…)`.
+fn line(kind: &FailureKind) -> String {
+    let times = if kind.count == 1 { "once".to_owned() } else { format!("{} times", kind.count) };
+    let numbers: Vec<String> = kind.attempts.iter().take(ATTEMPTS_SHOWN).map(ToString::to_string).collect();
+    let more = if kind.attempts.len() > ATTEMPTS_SHOWN { ", …" } else { "" };
+    let noun = if kind.attempts.len() == 1 { "attempt" } else { "attempts" };
+    let run = kind.runs.first().map_or_else(String::new, |run| format!("; harness show {run}"));
+    format!("{times}: {} ({noun} {}{more}{run})", kind.words, numbers.join(", "))
+}

@@ -1,0 +1,165 @@
+//! Decides whether two plans produce the same guests, so that one run can resume the VMs that another has frozen.
+
+use crate::scenario::{Token, WarmStart};
+use camino::Utf8PathBuf;
+use kvm::{NicBackend, VmSpec};
+use sha2::{Digest as _, Sha256};
+
+use super::model::FilePlan;
+use super::seedfiles::{NodeKeys, seed_files};
+use super::{NodePlan, Plan};
+
+/// The kernel parameter that tells a guest the frequency of its time stamp counter.
+const TSC_KHZ: &str = "tsc_early_khz=";
+
+impl NodePlan {
+    /// Where a guest finds the number and the seed of its attempt, as systemd's `EnvironmentFile=` reads them.
+    pub const ATTEMPT_PATH: &str = "/etc/harness/attempt";
+    /// Where k3s's unit reads the same on machines that were frozen, without the variables that the scenario sets itself.
+    pub const K3S_ATTEMPT_PATH: &str = "/etc/harness/attempt-for-k3s";
+
+    /// The file with the attempt's number and seed, if the run is one of several attempts. Frozen VMs only get it on
+    /// resume, so that all attempts can share them.
+    #[must_use]
+    pub fn attempt_file(&self) -> Option<&FilePlan> {
+        self.files.iter().find(|file| file.path == Self::ATTEMPT_PATH)
+    }
+}
+
+impl Plan {
+    /// A digest of everything that shapes the guests until they are frozen, except the image. It leaves out what is done with
+    /// them afterwards, and where this lab's files are.
+    #[must_use]
+    pub fn guests_digest(&self, frozen: WarmStart) -> String {
+        let mut nodes: Vec<NodePlan> = self.nodes.iter().map(without_lab_paths).collect();
+        // The nodes' arguments have only placeholders for the datastore's endpoint and the token.
+        let mut secrets = (self.datastore.endpoint(), self.token.as_ref().map(Token::expose));
+        let mut registries = &self.registries[..];
+        if frozen == WarmStart::Booted {
+            // k3s has not been started yet: it gets its arguments, secrets and mirrors when it is.
+            registries = &[];
+            nodes.iter_mut().for_each(|node| node.k3s_args.clear());
+            secrets = (None, None);
+        }
+        // Each lab has its own keys.
+        let keys = NodeKeys { host_private: String::new(), host_public: String::new(), authorized: String::new() };
+        let seeds = self.nodes.iter().map(|node| {
+            let mut files = seed_files(self, node, &keys);
+            files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
+            images::seed::id(&files)
+        });
+        let seeds: Vec<String> = seeds.collect();
+        // Plain data can always be serialized.
+        let text = serde_json::to_vec(&(nodes, seeds, &self.without, secrets, registries)).unwrap_or_default();
+        support::text::hex(&Sha256::digest(&text))
+    }
+
+    /// The time stamp counter frequency passed to the guests; `None` if they measure it themselves.
+    #[must_use]
+    pub fn tsc_khz(&self) -> Option<u32> {
+        let words = self.nodes.first()?.vm.cmdline.split(' ');
+        words.filter_map(|word| word.strip_prefix(TSC_KHZ)).find_map(|khz| khz.parse().ok())
+    }
+}
+
+/// A node without the paths of its lab.
+fn without_lab_paths(node: &NodePlan) -> NodePlan {
+    let name = |path: &mut Utf8PathBuf| *path = path.file_name().unwrap_or_default().into();
+    let mut node = node.clone();
+    node.files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
+    let VmSpec { kernel, initrd, cmdline, disks, nics, console_log, qmp_socket, stderr_log, .. } = &mut node.vm;
+    [kernel, initrd, console_log, qmp_socket, stderr_log].into_iter().for_each(name);
+    for disk in disks {
+        name(&mut disk.path);
+        disk.backing.iter_mut().for_each(name);
+    }
+    for nic in nics {
+        if let NicBackend::Vde { socket_dir, .. } = &mut nic.backend {
+            name(socket_dir);
+        }
+    }
+    *cmdline = cmdline.split(' ').map(to_mhz).collect::<Vec<_>>().join(" ");
+    node.argv = kvm::argv(&node.vm);
+    node
+}
+
+/// A kernel command line with the time stamp counter frequency replaced.
+pub(super) fn with_tsc_khz(cmdline: &str, khz: u32) -> String {
+    let changed = |word: &str| match word.starts_with(TSC_KHZ) {
+        true => format!("{TSC_KHZ}{khz}"),
+        false => word.to_owned(),
+    };
+    cmdline.split(' ').map(changed).collect::<Vec<_>>().join(" ")
+}
+
+/// Rounds the counter's frequency to whole MHz, since every run measures a slightly different value.
+fn to_mhz(word: &str) -> String {
+    match word.strip_prefix(TSC_KHZ).and_then(|khz| khz.parse::<u32>().ok()) {
+        Some(khz) => format!("{TSC_KHZ}{}000", khz.saturating_add(500) / 1000),
+        None => word.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::plan::testing::{inputs, shipped};
+    use crate::plan::{Inputs, Paths, plan};
+    use crate::scenario::{Scenario, WarmStart};
+    use kvm::Calibration;
+
+    fn digest(inputs: &Inputs, change: impl Fn(&mut Scenario)) -> String {
+        let mut loaded = shipped("bonding-vlans");
+        change(&mut loaded.scenario);
+        plan(&loaded.scenario, &loaded.profile, inputs).unwrap().guests_digest(inputs.warm)
+    }
+
+    #[test]
+    fn another_lab_on_another_day_has_the_same_guests() {
+        let warm = Inputs { warm: WarmStart::Formed, ..inputs() };
+        let calibration = Calibration { slowdown: 3.7, tsc_khz: Some(2_599_987), ..warm.calibration };
+        let paths = Paths { disks: "/elsewhere".into(), sockets: "/run/x".into(), ..Paths::placeholders() };
+        let other = Inputs { lab: "other2".to_owned(), calibration, paths, ..warm.clone() };
+        let same = |scenario: &mut Scenario| scenario.description = "steps were added".to_owned();
+        assert_eq!(digest(&warm, |_| ()), digest(&other, same));
+        let cold = Inputs { warm: WarmStart::No, ..other };
+        assert_ne!(digest(&inputs(), |_| ()), digest(&cold, |_| ()), "labs that are not warm have MACs of their own");
+    }
+
+    #[test]
+    fn all_attempts_have_the_same_guests() {
+        let warm = Inputs { warm: WarmStart::Formed, ..inputs() };
+        let file = |path: &str, text: &str| {
+            let (path, mode, bytes) = (path.to_owned(), "0644".to_owned(), text.as_bytes().to_vec());
+            let file = crate::scenario::NodeFile { path, mode, bytes, content: None, from: None };
+            digest(&warm, |scenario| scenario.files.push(file.clone()))
+        };
+        let attempt = |number: u32| file(crate::plan::NodePlan::ATTEMPT_PATH, &format!("HARNESS_ATTEMPT={number}\n"));
+        assert_eq!(attempt(1), attempt(2));
+        assert_eq!(attempt(1), digest(&warm, |_| ()), "a run that is no attempt");
+        assert_ne!(file("/etc/other", "1"), file("/etc/other", "2"));
+    }
+
+    #[test]
+    fn everything_inside_a_guest_affects_the_digest() {
+        let warm = Inputs { warm: WarmStart::Formed, ..inputs() };
+        let plain = digest(&warm, |_| ());
+        assert_ne!(plain, digest(&warm, |scenario| scenario.nodes[1].memory_mib += 1));
+        assert_ne!(plain, digest(&warm, |scenario| scenario.lean = true));
+        let token = |text: &str| Some(text.to_owned().try_into().unwrap());
+        let other = digest(&warm, |scenario| scenario.token = token("one-token"));
+        assert_ne!(other, digest(&warm, |scenario| scenario.token = token("another-token")));
+        let datastore = |text: &str| text.to_owned().try_into().unwrap();
+        let other = digest(&warm, |scenario| scenario.datastore = datastore("http://a:2379"));
+        assert_ne!(other, digest(&warm, |scenario| scenario.datastore = datastore("http://b:2379")));
+        assert_ne!(plain, digest(&warm, |scenario| drop(scenario.environment.insert("A".to_owned(), "b".to_owned()))));
+    }
+
+    #[test]
+    fn digest_of_booted_vms_ignores_k3s_flags() {
+        let booted = Inputs { warm: WarmStart::Booted, ..inputs() };
+        let plain = digest(&booted, |_| ());
+        assert_eq!(plain, digest(&booted, |scenario| scenario.lean = true));
+        assert_eq!(plain, digest(&booted, |scenario| scenario.token = "one-token".to_owned().try_into().ok()));
+        assert_ne!(plain, digest(&booted, |scenario| scenario.nodes[1].memory_mib += 1));
+    }
+}

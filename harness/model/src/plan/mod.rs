@@ -1,0 +1,294 @@
+//! Computes the plan of a run: every name, address, command line and deadline, as plain data, from a scenario, a profile and what
+//! is known of the host.
+//!
+//! This crate is pure: it touches no file, process, clock or random number. So the same inputs give the same plan, `harness plan`
+//! works on any machine, and the rest of the harness only carries out the plan.
+
+mod dhcp;
+mod guests_digest;
+mod k3s_args;
+mod model;
+mod network;
+mod nodes;
+mod phases;
+#[cfg(test)]
+mod property_tests;
+mod render;
+mod resume;
+pub mod seedfiles;
+mod select_steps;
+mod steps;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod timing;
+mod vcpus;
+
+use camino::Utf8PathBuf;
+use images::K3sProperties;
+use kvm::{Calibration, HostFacts, SpecError, SwitchSpecError};
+
+pub use crate::scenario::Phase;
+pub use k3s_args::{
+    API_PORT, DATASTORE_PLACEHOLDER, ETCD_PEER_PORT, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value,
+};
+pub use model::{
+    AddressPlan, BondPlan, DhcpPlan, FilePlan, GuestCheck, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
+    Oversubscription, PhasePlan, PhaseScope, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
+};
+pub use steps::StepPlan;
+
+use crate::scenario::{Profile, Role, Scenario, Vcpus, WarmStart};
+use nodes::Given;
+use vcpus::NodeVcpus;
+
+/// Version of the plan's JSON form.
+pub const SCHEMA_VERSION: u32 = 1;
+
+/// What a plan depends on besides scenario and profile.
+#[derive(Debug, Clone)]
+pub struct Inputs {
+    /// The lab's id: part of MACs, machine ids and paths.
+    pub lab: String,
+    /// Whether the VMs may be frozen, and resumed by other labs. Then nothing in the guests may depend on this lab's id; and if
+    /// they are frozen with a formed cluster, nothing may depend on the host's speed today.
+    pub warm: WarmStart,
+    /// The k3s source, as every output names it.
+    pub k3s: String,
+    /// What this k3s supports and needs.
+    pub properties: K3sProperties,
+    /// The host's cores, memory and load.
+    pub host: HostFacts,
+    /// How fast guests run on it, and under what acceleration.
+    pub calibration: Calibration,
+    /// The folders and files of the lab.
+    pub paths: Paths,
+}
+
+impl Inputs {
+    /// What the guests' MACs and machine ids are derived from: the lab's id, or one text for all labs whose VMs may be frozen.
+    fn identity(&self) -> &str {
+        if self.warm == WarmStart::No { &self.lab } else { "warm" }
+    }
+}
+
+/// Where a lab's files are.
+#[derive(Debug, Clone)]
+pub struct Paths {
+    /// The folder for overlays, seeds, and the logs of consoles and QEMU.
+    pub disks: Utf8PathBuf,
+    /// The folder for sockets. Its path has to be short: a unix socket's path has at most 107 bytes.
+    pub sockets: Utf8PathBuf,
+    /// The image's root file system, which backs every node's overlay.
+    pub root: Utf8PathBuf,
+    /// The image's kernel.
+    pub kernel: Utf8PathBuf,
+    /// The image's initial RAM file system.
+    pub initrd: Utf8PathBuf,
+}
+
+impl Paths {
+    /// Placeholders for a plan that is only displayed: `<disks>/…`, `<image>/vmlinuz`.
+    #[must_use]
+    pub fn placeholders() -> Self {
+        Self {
+            disks: "<disks>".into(),
+            sockets: "<sockets>".into(),
+            root: "<image>/root.raw".into(),
+            kernel: "<image>/vmlinuz".into(),
+            initrd: "<image>/initrd".into(),
+        }
+    }
+}
+
+/// Why no plan could be made.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    /// The scenario has no node.
+    #[error("scenario {0:?} has no node")]
+    NoNodes(String),
+    /// The scenario names a network its profile does not have.
+    #[error("profile {profile:?} has no network {network:?}")]
+    NoNetwork {
+        /// The profile.
+        profile: String,
+        /// The network.
+        network: String,
+    },
+    /// A subnet has fewer addresses than the scenario has nodes.
+    #[error("network {network:?} has no address for node number {node}")]
+    NoAddress {
+        /// The network.
+        network: String,
+        /// The node, from 1.
+        node: u32,
+    },
+    /// The profile plugs a NIC into a switch it does not have.
+    #[error("profile {profile:?} has no switch {switch:?}")]
+    NoSwitch {
+        /// The profile.
+        profile: String,
+        /// The switch.
+        switch: String,
+    },
+    /// MAC addresses could not be assigned.
+    #[error(transparent)]
+    Mac(#[from] kvm::MacError),
+    /// An invalid VM specification, usually because a socket's path is too long.
+    #[error("node {node:?}: {source}")]
+    Vm {
+        /// The node.
+        node: String,
+        /// What is wrong.
+        source: SpecError,
+    },
+    /// The scenario has no step of this number.
+    #[error("{scenario} has {}, and no step {number}", support::text::count_of(*.count, "step"))]
+    NoStep {
+        /// The scenario.
+        scenario: String,
+        /// How many steps it has.
+        count: usize,
+        /// The number.
+        number: usize,
+    },
+    /// The run would leave out all steps.
+    #[error("step {until} comes before step {from}, so that no step is left")]
+    NoStepLeft {
+        /// The first step that is wanted.
+        from: usize,
+        /// The last one.
+        until: usize,
+    },
+    /// A step depends on an earlier step that the run skips.
+    #[error("step `{step}` cannot do without the steps before number {first}, which are left out: {why}")]
+    NeedsLeftOut {
+        /// The step.
+        step: String,
+        /// The number of the first step that is not left out.
+        first: usize,
+        /// What the step needs.
+        why: String,
+    },
+    /// An invalid switch specification, usually because its sockets' paths are too long.
+    #[error("switch {switch:?}: {source}")]
+    Switch {
+        /// The switch.
+        switch: String,
+        /// What is wrong.
+        source: SwitchSpecError,
+    },
+}
+
+impl PlanError {
+    /// Whether the socket folder is the problem. If so, the scenario is not at fault, and another folder fixes it.
+    #[must_use]
+    pub fn is_socket_folder_error(&self) -> bool {
+        use SwitchSpecError as E;
+        match self {
+            Self::Vm { source, .. } => matches!(source, SpecError::SocketPathTooLong { .. }),
+            Self::Switch { source, .. } => {
+                matches!(source, E::DirectoryTooLong { .. } | E::DirectoryCharacters(_) | E::Socket(_))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// A warning if guests are slower here than this k3s is known to tolerate; `None` if their speed was not measured.
+fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
+    let slowdown = Some(inputs.calibration).filter(|speed| speed.measured)?.slowdown;
+    let servers = nodes.iter().filter(|node| node.role == Role::Server).count();
+    if servers == 0 {
+        return None;
+    }
+    let slowest = f64::from(inputs.properties.slowest?.of(servers));
+    let (these, those) = if servers > 1 {
+        (format!("{servers} k3s servers"), "clusters with more than one have formed")
+    } else {
+        ("a k3s server".to_owned(), "one has become Ready")
+    };
+    (slowdown > slowest).then(|| {
+        format!(
+            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, and {those} dependably \
+             only up to {slowest:.0} times"
+        )
+    })
+}
+
+/// Makes the plan. Scenario and profile are expected to be checked (see [`crate::scenario::load`]).
+///
+/// # Errors
+/// [`PlanError`] if scenario or profile were not checked, or if the paths are too long for sockets.
+pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<Plan, PlanError> {
+    let count = u32::try_from(scenario.nodes.len()).unwrap_or(u32::MAX);
+    let vcpus: Vec<NodeVcpus> =
+        scenario.nodes.iter().map(|node| NodeVcpus::of(node, inputs.host.cores, count)).collect();
+    let all_auto = scenario.nodes.iter().all(|node| node.vcpus == Vcpus::Auto);
+    let oversubscription = vcpus::oversubscription(&vcpus, inputs.host.cores, all_auto, inputs.calibration.accel);
+    let timing = timing::timing(scenario, &inputs.calibration, inputs.properties, inputs.warm);
+    let mut layout = network::layout(scenario, profile, inputs)?;
+    let mut dhcp = dhcp::servers(profile, &mut layout)?;
+    for switch in &layout.switches {
+        switch.validate().map_err(|source| PlanError::Switch { switch: switch.name.clone(), source })?;
+    }
+    let nodes = nodes::nodes(scenario, profile, inputs, &Given { vcpus: &vcpus, timing: &timing, layout: &layout })?;
+    dhcp::reserve(&mut dhcp, &nodes);
+    let (phases, steps) =
+        phases::phases(scenario, &nodes, inputs, &phases::Slowness { over: &oversubscription, timing: &timing });
+    let mut warnings = network::warnings(scenario, profile);
+    warnings.extend(oversubscription.warning.clone());
+    warnings.extend(k3s_args::withheld_flag_warnings(scenario));
+    warnings.extend(steps::space_lookalike_warnings(&steps));
+    for phase in &scenario.without {
+        warnings.push(format!("the scenario goes without {phase}: what it prevents may happen"));
+    }
+    let too_slow = too_slow(&nodes, inputs);
+    warnings.extend(too_slow.iter().map(|why| {
+        format!("{why}; expect servers that leave and come back (FM-1), or use a faster host or fewer servers")
+    }));
+    let memory_mib: u64 = nodes.iter().map(|node| u64::from(node.memory_mib)).sum();
+    let available_mib = inputs.host.memory_available_mib;
+    if available_mib > 0 && memory_mib > available_mib {
+        warnings
+            .push(format!("the nodes ask for {memory_mib} MiB of memory, the host has {available_mib} MiB to give"));
+    }
+    Ok(Plan {
+        schema_version: SCHEMA_VERSION,
+        lab: inputs.lab.clone(),
+        scenario: scenario.name.clone(),
+        description: scenario.description.clone(),
+        profile: profile.name.clone(),
+        k3s: inputs.k3s.clone(),
+        registries: scenario.registries.clone(),
+        airgap_images: scenario.airgap_images.clone(),
+        image: scenario.image.clone(),
+        datastore: scenario.datastore.clone(),
+        token: scenario.token.clone(),
+        expect: scenario.expect.clone(),
+        host: HostPlan {
+            accel: inputs.calibration.accel,
+            slowdown: inputs.calibration.slowdown,
+            measured: inputs.calibration.measured,
+            cores: inputs.host.cores,
+            memory_total_mib: inputs.host.memory_total_mib,
+            memory_available_mib: available_mib,
+            too_slow,
+        },
+        oversubscription,
+        switches: layout.switches,
+        links: layout.links,
+        dhcp,
+        nodes,
+        settle_ms: scenario.settle_ms,
+        caveats: timing.caveat().into_iter().chain(scenario.lean.then(|| k3s_args::LEAN_CAVEAT.to_owned())).collect(),
+        timing,
+        prewarm: PrewarmPlan::default(),
+        without: scenario.without.clone(),
+        phases,
+        steps,
+        tokens_of_left_out: Vec::new(),
+        warnings,
+    })
+}

@@ -1,0 +1,498 @@
+//! The plan's types. Their JSON form is `plan.json`.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use images::airgap::{AirgapImages, OneOrSeveral};
+use images::registry::Registry;
+use kvm::{Accel, Mac, SwitchSpec, VmSpec};
+use serde::{Deserialize, Serialize};
+
+use crate::scenario::{
+    Addressing, BondMode, Datastore, Environment, Expect, Joins, Parts, Phase, Role, SUPERVISOR_PORT, Token,
+};
+
+use crate::plan::k3s_args::{API_PORT, last_value};
+use crate::plan::phases::in_joining_order;
+use crate::plan::steps::StepPlan;
+
+/// Everything a run would do.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Plan {
+    /// Version of this format.
+    pub schema_version: u32,
+    /// The lab's id.
+    pub lab: String,
+    /// The scenario's name.
+    pub scenario: String,
+    /// The scenario in one line.
+    pub description: String,
+    /// The profile's name.
+    pub profile: String,
+    /// Which k3s, as every output names it.
+    pub k3s: String,
+    /// The container registries that nodes may pull from, through the harness's mirror.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub registries: Vec<Registry>,
+    /// The image tarballs copied into every node for k3s to import.
+    #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
+    pub airgap_images: AirgapImages,
+    /// The recipe of the guest image.
+    pub image: String,
+    /// Where the cluster keeps its objects.
+    #[serde(default, skip_serializing_if = "Datastore::is_etcd")]
+    pub datastore: Datastore,
+    /// The token that the first server is started with. It is never recorded.
+    #[serde(skip)]
+    pub token: Option<Token>,
+    /// How the run is expected to end.
+    pub expect: Expect,
+    /// What is known of the host.
+    pub host: HostPlan,
+    /// Requested vCPUs compared with available cores.
+    pub oversubscription: Oversubscription,
+    /// The switches, with the VLANs of every port.
+    pub switches: Vec<SwitchSpec>,
+    /// The links between the switches.
+    pub links: Vec<LinkPlan>,
+    /// The harness's own DHCP servers, one for each network that uses DHCP.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dhcp: Vec<DhcpPlan>,
+    /// All machines. The first cluster member is the server that initialises the cluster.
+    pub nodes: Vec<NodePlan>,
+    /// How long etcd and the API have to stay good after each join.
+    pub settle_ms: u64,
+    /// k3s's own timeouts.
+    pub timing: TimingPlan,
+    /// What a pass of this run does not cover, such as the default timeouts of k3s. Every output lists it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub caveats: Vec<String>,
+    /// How the paths from joining nodes to their server are probed.
+    pub prewarm: PrewarmPlan,
+    /// Preventive phases that the scenario omits.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub without: Vec<Phase>,
+    /// The phases in their order.
+    pub phases: Vec<PhasePlan>,
+    /// The steps that run before k3s starts, and after the cluster has formed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<StepPlan>,
+    /// The names of saved values that skipped steps would use as tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tokens_of_left_out: Vec<String>,
+    /// Warnings to show before the run.
+    pub warnings: Vec<String>,
+}
+
+impl Plan {
+    /// The node of this name.
+    #[must_use]
+    pub fn node(&self, name: &str) -> Option<&NodePlan> {
+        self.nodes.iter().find(|node| node.name == name)
+    }
+
+    /// The nodes that form the cluster: all machines but the helpers and the nodes that join later, by a step.
+    pub fn members(&self) -> impl Iterator<Item = &NodePlan> {
+        self.nodes.iter().filter(|node| node.forms_cluster())
+    }
+
+    /// The nodes that join the first one, in the order they do.
+    pub fn joiners(&self) -> impl Iterator<Item = &NodePlan> {
+        in_joining_order(&self.nodes).into_iter().skip(1)
+    }
+
+    /// The agents whose k3s is started before that of the first server.
+    pub fn started_first(&self) -> impl Iterator<Item = &NodePlan> {
+        self.members().filter(|node| node.joins == Joins::First)
+    }
+
+    /// The plan of a phase.
+    #[must_use]
+    pub fn phase(&self, phase: Phase) -> Option<&PhasePlan> {
+        self.phases.iter().find(|plan| plan.phase == phase)
+    }
+}
+
+/// What is known of the host.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct HostPlan {
+    /// What guests run under.
+    pub accel: Accel,
+    /// How many times slower than hardware KVM.
+    pub slowdown: f64,
+    /// Whether that was measured on this host, or assumed.
+    pub measured: bool,
+    /// Cores the harness may use.
+    pub cores: u32,
+    /// Total memory; 0 if unknown.
+    pub memory_total_mib: u64,
+    /// Available memory; 0 if unknown.
+    pub memory_available_mib: u64,
+    /// A warning with the measurements, if the host is too slow for this plan's servers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub too_slow: Option<String>,
+}
+
+/// k3s's own timeouts in this run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct TimingPlan {
+    /// The factor on k3s's timeouts; 1 if it keeps its defaults.
+    pub factor: u32,
+    /// The factor on etcd's timeouts.
+    pub etcd_factor: u32,
+    /// Whether etcd's timeouts are unscaled only because this k3s has no flag for them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub etcd_arg_missing: bool,
+    /// Whether kubelets run without a CSINode, on which they would give up after 25 s: see `images::K3sProperties`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub csi_gate_closed: bool,
+}
+
+impl Default for TimingPlan {
+    fn default() -> Self {
+        Self { factor: 1, etcd_factor: 1, etcd_arg_missing: false, csi_gate_closed: false }
+    }
+}
+
+/// Requested vCPUs compared with available cores.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Oversubscription {
+    /// vCPUs over all nodes. A node with `auto` counts with its share of the cores: it may use more, but all nodes
+    /// together seldom do.
+    pub vcpus: u32,
+    /// Cores of the host.
+    pub cores: u32,
+    /// vCPUs per core.
+    pub ratio: f64,
+    /// The warning, if the ratio is above 1 (FM-5).
+    pub warning: Option<String>,
+}
+
+/// A link between two switches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct LinkPlan {
+    /// One end.
+    pub a: LinkEnd,
+    /// The other.
+    pub b: LinkEnd,
+}
+
+/// A link's end.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct LinkEnd {
+    /// The switch.
+    pub switch: String,
+    /// Its port.
+    pub port: u16,
+}
+
+/// A DHCP server of the harness, on a port of a switch like any machine.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct DhcpPlan {
+    /// The network it serves.
+    pub network: String,
+    /// The switch it is plugged into.
+    pub switch: String,
+    /// The switch port, which carries the network untagged.
+    pub port: u16,
+    /// Its MAC.
+    pub mac: Mac,
+    /// Its address.
+    pub address: Ipv4Addr,
+    /// Prefix length.
+    pub prefix: u8,
+    /// How long a lease lasts; clients renew it after half of that.
+    pub lease_s: u32,
+    /// The reserved addresses. Other clients get no address.
+    pub reservations: Vec<ReservationPlan>,
+}
+
+/// An address kept for one MAC.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct ReservationPlan {
+    /// The node.
+    pub node: String,
+    /// The MAC of its DHCP client.
+    pub mac: Mac,
+    /// The address it gets.
+    pub address: Ipv4Addr,
+}
+
+/// A machine of the lab: a node of the cluster, or a helper.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct NodePlan {
+    /// Its name.
+    pub name: String,
+    /// Its role in the cluster.
+    pub role: Role,
+    /// When it joins the cluster.
+    #[serde(default, skip_serializing_if = "Joins::is_at_start")]
+    pub joins: Joins,
+    /// Its number, from 1.
+    pub index: u32,
+    /// Virtual CPUs.
+    pub vcpus: u32,
+    /// Memory.
+    pub memory_mib: u32,
+    /// Its hostname, also its name in the cluster.
+    pub hostname: String,
+    /// systemd's machine id: 32 hexadecimal digits.
+    pub machine_id: String,
+    /// The management NIC.
+    pub mgmt: MgmtPlan,
+    /// The NICs on the lab's switches.
+    pub nics: Vec<NicPlan>,
+    /// The bond over some of them.
+    pub bond: Option<BondPlan>,
+    /// Its addresses, one per network and family.
+    pub addresses: Vec<AddressPlan>,
+    /// Its address on the cluster network; on a dual-stack network, that of the first family.
+    pub cluster_ip: IpAddr,
+    /// The interface that has it.
+    pub flannel_iface: String,
+    /// The systemd unit that runs k3s here; empty on a helper.
+    pub k3s_unit: String,
+    /// k3s's arguments after `k3s server` or `k3s agent`; the token is [`super::TOKEN_PLACEHOLDER`].
+    pub k3s_args: Vec<String>,
+    /// Environment variables the scenario gives k3s here.
+    #[serde(default, skip_serializing_if = "Environment::is_empty")]
+    pub environment: Environment,
+    /// Files that the scenario installs on it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<FilePlan>,
+    /// The node whose seed it gets, if the scenario mixes up seeds on purpose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed_of: Option<String>,
+    /// What has to hold in the guest before k3s is started.
+    pub checks: Vec<GuestCheck>,
+    /// The VM.
+    pub vm: VmSpec,
+    /// The VM's QEMU command line.
+    pub argv: Vec<String>,
+}
+
+impl NodePlan {
+    /// Whether the node is in the cluster from the beginning.
+    #[must_use]
+    pub fn forms_cluster(&self) -> bool {
+        self.role.in_cluster() && self.joins.forms_cluster()
+    }
+
+    /// Which parts of k3s run on it, by its flags. What is expected of the node follows from that: whether it serves the API, and
+    /// whether it is a member of etcd.
+    #[must_use]
+    pub fn parts(&self) -> Parts {
+        Parts::of(self.role, |flag| self.k3s_args.iter().any(|arg| arg.strip_prefix("--") == Some(flag)))
+    }
+
+    /// The roles that its node object shows. `has_etcd` says whether the cluster uses embedded etcd.
+    #[must_use]
+    pub fn roles(&self, has_etcd: bool) -> Vec<&'static str> {
+        let parts = self.parts();
+        let roles = [("control-plane", parts.control_plane), ("etcd", parts.etcd && has_etcd)];
+        roles.into_iter().filter(|(_, has_it)| *has_it).map(|(role, _)| role).collect()
+    }
+
+    /// All its addresses on the cluster network: the first is its `cluster_ip`.
+    pub fn cluster_ips(&self) -> impl Iterator<Item = IpAddr> {
+        let cluster = self.addresses.iter().find(|own| own.address == self.cluster_ip).map(|own| own.network.as_str());
+        self.addresses.iter().filter(move |own| Some(own.network.as_str()) == cluster).map(|own| own.address)
+    }
+
+    /// The port by which other nodes join this server.
+    #[must_use]
+    pub fn join_port(&self) -> u16 {
+        let value = last_value(&self.k3s_args, &format!("--{SUPERVISOR_PORT}"));
+        value.and_then(|port| port.parse().ok()).unwrap_or(API_PORT)
+    }
+
+    /// The HTTPS URL of a port on this node's cluster address.
+    #[must_use]
+    pub fn url(&self, port: u16) -> String {
+        format!("https://{}", SocketAddr::new(self.cluster_ip, port))
+    }
+
+    /// The MAC of a NIC or bond of this node.
+    #[must_use]
+    pub fn mac_of(&self, interface: &str) -> Option<Mac> {
+        let bond = self.bond.iter().find(|bond| bond.name == interface).map(|bond| bond.mac);
+        bond.or_else(|| self.nics.iter().find(|nic| nic.name == interface).map(|nic| nic.mac))
+    }
+}
+
+/// A file that the scenario installs on a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct FilePlan {
+    /// Where it is in the guest.
+    pub path: String,
+    /// Its permissions, octal.
+    pub mode: String,
+    /// Its size.
+    pub bytes: u64,
+    /// The SHA-256 of its content.
+    pub sha256: String,
+    /// The content, which is in the node's seed and in no record.
+    #[serde(skip)]
+    pub content: Vec<u8>,
+}
+
+/// The management NIC: user-mode network, SSH only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct MgmtPlan {
+    /// Its name in the guest.
+    pub interface: String,
+    /// Its MAC.
+    pub mac: Mac,
+    /// Its address, the same in every guest.
+    pub address: Ipv4Addr,
+    /// Prefix length.
+    pub prefix: u8,
+    /// The gateway there, for guests whose cluster has no IPv4.
+    pub gateway: Ipv4Addr,
+}
+
+/// A NIC on one of the lab's switches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct NicPlan {
+    /// Its name in the guest.
+    pub name: String,
+    /// Its MAC.
+    pub mac: Mac,
+    /// The switch.
+    pub switch: String,
+    /// The switch port.
+    pub port: u16,
+}
+
+/// A bond.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct BondPlan {
+    /// Its name in the guest.
+    pub name: String,
+    /// Its members.
+    pub members: Vec<String>,
+    /// How it uses them.
+    pub mode: BondMode,
+    /// The link monitoring interval.
+    pub miimon_ms: u32,
+    /// The member preferred when all are up.
+    pub primary: String,
+    /// The bond's MAC: the primary's.
+    pub mac: Mac,
+}
+
+/// An address on a network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct AddressPlan {
+    /// The network.
+    pub network: String,
+    /// The interface that has the address.
+    pub interface: String,
+    /// The NIC or bond that carries it; the interface itself if there is no VLAN.
+    pub parent: String,
+    /// The VLAN.
+    pub vlan: Option<u16>,
+    /// The address.
+    pub address: IpAddr,
+    /// Prefix length.
+    pub prefix: u8,
+    /// How the node gets it.
+    #[serde(default, skip_serializing_if = "Addressing::is_static")]
+    pub by: Addressing,
+}
+
+/// Something that has to hold in a guest's network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case", rename_all_fields = "snake_case")]
+pub enum GuestCheck {
+    /// The interface has this (permanent) MAC.
+    Nic {
+        /// The interface.
+        interface: String,
+        /// Its MAC.
+        mac: Mac,
+    },
+    /// The bond's MII status is up, in this mode, with these members and one of them active.
+    Bond {
+        /// The bond.
+        interface: String,
+        /// Its mode.
+        mode: BondMode,
+        /// Its members.
+        members: Vec<String>,
+    },
+    /// The VLAN link exists on this parent with this id.
+    Vlan {
+        /// The link.
+        interface: String,
+        /// Its parent interface.
+        parent: String,
+        /// The VLAN.
+        vlan: u16,
+    },
+    /// The interface is up and has the address.
+    Address {
+        /// The interface.
+        interface: String,
+        /// The address.
+        address: IpAddr,
+        /// Prefix length.
+        prefix: u8,
+    },
+    /// Another node answers on a network.
+    Reach {
+        /// The network.
+        network: String,
+        /// The outgoing interface.
+        interface: String,
+        /// The other node.
+        node: String,
+        /// Its address.
+        address: IpAddr,
+    },
+}
+
+/// How a joiner's path to its server is tried before k3s is started (FM-4).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct PrewarmPlan {
+    /// Attempts at most.
+    pub attempts: u32,
+    /// The timeout of each attempt.
+    pub attempt_timeout_ms: u64,
+    /// The pause between attempts.
+    pub pause_ms: u64,
+}
+
+impl Default for PrewarmPlan {
+    fn default() -> Self {
+        Self { attempts: 3, attempt_timeout_ms: 15_000, pause_ms: 2_000 }
+    }
+}
+
+/// What a phase's deadline applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum PhaseScope {
+    /// The whole lab at once.
+    Lab,
+    /// Each node; all at once.
+    EachNode,
+    /// Each node named; one after the other.
+    OneByOne,
+}
+
+/// A phase with its deadline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct PhasePlan {
+    /// The phase.
+    pub phase: Phase,
+    /// What the deadline applies to.
+    pub scope: PhaseScope,
+    /// The nodes it works on; none means there is nothing to do.
+    pub nodes: Vec<String>,
+    /// The time after which the phase is aborted.
+    pub deadline_ms: u64,
+    /// The deadline on hardware KVM with a core per vCPU.
+    pub base_ms: u64,
+    /// How the deadline was derived from the base.
+    pub scaled_by: String,
+}

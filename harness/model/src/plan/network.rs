@@ -1,0 +1,220 @@
+//! Plans the switches: which NIC is plugged into which port, and which VLANs the port carries.
+
+use std::collections::BTreeMap;
+
+use kvm::{Mac, PortSpec, SwitchSpec};
+
+use super::model::{LinkEnd, LinkPlan, NicPlan};
+use super::{Inputs, PlanError};
+use crate::scenario::{Bond, Network, Nic, Profile, Scenario};
+
+/// The management NIC's name in every guest.
+pub(super) const MGMT_INTERFACE: &str = "eth0";
+
+pub(super) struct Layout {
+    pub(super) switches: Vec<SwitchSpec>,
+    pub(super) links: Vec<LinkPlan>,
+    /// Per node, in the scenario's order.
+    pub(super) ports: Vec<NodePorts>,
+    /// Per network with a DHCP server, in the profile's order.
+    pub(super) dhcp_macs: Vec<Mac>,
+}
+
+pub(super) struct NodePorts {
+    pub(super) mgmt: Mac,
+    pub(super) nics: Vec<NicPlan>,
+}
+
+/// The VLANs that a port carries.
+#[derive(Clone)]
+struct Carried {
+    native_vlan: Option<u16>,
+    tagged_vlans: Vec<u16>,
+}
+
+impl Carried {
+    /// The VLANs of the networks whose parent (a NIC or a bond) satisfies `wanted`.
+    fn by(profile: &Profile, wanted: impl Fn(&str) -> bool) -> Self {
+        let networks: Vec<_> = profile.networks.iter().filter(|network| wanted(&network.parent)).collect();
+        let mut tagged_vlans: Vec<u16> = networks.iter().filter_map(|network| network.vlan).collect();
+        tagged_vlans.sort_unstable();
+        tagged_vlans.dedup();
+        // A port that carries no untagged network drops untagged frames, as a trunk should.
+        let native_vlan = networks.iter().any(|network| network.vlan.is_none()).then_some(0);
+        Self { native_vlan, tagged_vlans }
+    }
+
+    fn port(&self, port: u16, label: String) -> PortSpec {
+        PortSpec { port, label, native_vlan: self.native_vlan, tagged_vlans: self.tagged_vlans.clone() }
+    }
+}
+
+pub(super) fn layout(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<Layout, PlanError> {
+    let sockets = &inputs.paths.sockets;
+    let mut switches: Vec<SwitchSpec> = (profile.switches.iter())
+        .map(|name| SwitchSpec {
+            name: name.clone(),
+            socket_dir: sockets.join(name),
+            mgmt_socket: sockets.join(format!("{name}.mgmt")),
+            ports: Vec::new(),
+        })
+        .collect();
+    let (ports, dhcp_macs) = ports(scenario, profile, inputs, &mut switches)?;
+    let links = if profile.joined { join(profile, &mut switches) } else { Vec::new() };
+    Ok(Layout { switches, links, ports, dhcp_macs })
+}
+
+fn ports(
+    scenario: &Scenario,
+    profile: &Profile,
+    inputs: &Inputs,
+    switches: &mut [SwitchSpec],
+) -> Result<(Vec<NodePorts>, Vec<Mac>), PlanError> {
+    let carried: BTreeMap<&str, Carried> = (profile.nics.iter())
+        .map(|nic| (nic.name.as_str(), Carried::by(profile, |parent| carries(profile, nic, parent))))
+        .collect();
+    let names = |node| {
+        std::iter::once(MGMT_INTERFACE)
+            .chain(profile.nics.iter().map(|nic| nic.name.as_str()))
+            .map(move |nic| (inputs.identity(), node, nic))
+    };
+    let servers: Vec<_> = (profile.networks.iter().filter(|network| network.dhcp_server().is_some()))
+        .map(|network| (inputs.identity(), "dhcp", network.name.as_str()))
+        .collect();
+    let nics = scenario.nodes.iter().flat_map(|node| names(node.name.as_str()));
+    let mut macs = Mac::derive_unique(nics.chain(servers))?.into_iter();
+    // One address per name asked for, so the iterator cannot run dry before the names do.
+    let mut next_mac = || macs.next().ok_or(kvm::MacError::TooMany { asked: 0 });
+    let mut nodes = Vec::new();
+    for node in &scenario.nodes {
+        let mgmt = next_mac()?;
+        let mut nics = Vec::new();
+        for nic in &profile.nics {
+            let no_switch = || PlanError::NoSwitch { profile: profile.name.clone(), switch: nic.switch.clone() };
+            let switch = switches.iter_mut().find(|switch| switch.name == nic.switch).ok_or_else(no_switch)?;
+            let port = next_port(switch);
+            if let Some(carried) = carried.get(nic.name.as_str()) {
+                switch.ports.push(carried.port(port, format!("{} {}", node.name, nic.name)));
+            }
+            nics.push(NicPlan { name: nic.name.clone(), mac: next_mac()?, switch: nic.switch.clone(), port });
+        }
+        nodes.push(NodePorts { mgmt, nics });
+    }
+    // The MACs that are left belong to the DHCP servers.
+    Ok((nodes, macs.collect()))
+}
+
+/// Joins each switch to the next: a chain has no loop, and VDE switches run no spanning tree by default.
+fn join(profile: &Profile, switches: &mut [SwitchSpec]) -> Vec<LinkPlan> {
+    let carried = Carried::by(profile, |_| true);
+    let mut links = Vec::new();
+    for second in 1..switches.len() {
+        let [a, b] = [second - 1, second].map(|at| (switches[at].name.clone(), next_port(&switches[at])));
+        switches[second - 1].ports.push(carried.port(a.1, format!("link to {}", b.0)));
+        switches[second].ports.push(carried.port(b.1, format!("link to {}", a.0)));
+        let end = |(switch, port)| LinkEnd { switch, port };
+        links.push(LinkPlan { a: end(a), b: end(b) });
+    }
+    links
+}
+
+/// Ports are numbered from 1 in the order they are given out.
+pub(super) fn next_port(switch: &SwitchSpec) -> u16 {
+    u16::try_from(switch.ports.len()).unwrap_or(u16::MAX).saturating_add(1)
+}
+
+/// Whether a NIC carries the networks of this parent, by being the parent itself or a leg of that bond.
+fn carries(profile: &Profile, nic: &Nic, parent: &str) -> bool {
+    let is_leg = |bond: &Bond| bond.name == parent && bond.members.contains(&nic.name);
+    nic.name == parent || profile.bond.as_ref().is_some_and(is_leg)
+}
+
+/// A warning if two untagged networks meet on one switch, or on linked switches.
+fn untagged_together(profile: &Profile) -> Option<String> {
+    let switches_of = |parent: &str| -> Vec<&str> {
+        profile.nics.iter().filter(|nic| carries(profile, nic, parent)).map(|nic| nic.switch.as_str()).collect()
+    };
+    let untagged: Vec<_> = profile.networks.iter().filter(|network| network.vlan.is_none()).collect();
+    let (one, other) = untagged.iter().enumerate().find_map(|(n, one)| {
+        let switches = switches_of(&one.parent);
+        let meets = |other: &&&Network| {
+            profile.joined || switches_of(&other.parent).iter().any(|switch| switches.contains(switch))
+        };
+        untagged[n + 1..].iter().find(meets).map(|other| (one, other))
+    })?;
+    Some(format!(
+        "the networks {} and {} are not separated: both are untagged, on the same switch or on joined ones; give each a VLAN or a switch",
+        one.name, other.name
+    ))
+}
+
+pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(bond) = &profile.bond
+        && !profile.joined
+    {
+        let mut switches: Vec<&str> = (profile.nics.iter())
+            .filter(|nic| bond.members.contains(&nic.name))
+            .map(|nic| nic.switch.as_str())
+            .collect();
+        switches.dedup();
+        if switches.len() > 1 {
+            warnings.push(format!(
+                "the legs of {} are on switches that are not joined: nodes reach each other only while all use the same leg",
+                bond.name
+            ));
+        }
+    }
+    warnings.extend(untagged_together(profile));
+    for node in &scenario.nodes {
+        if let Some(other) = &node.seed_of {
+            warnings.push(format!("{} is given the seed of {other} on purpose", node.name));
+        }
+        for nic in &node.unplugged {
+            warnings.push(format!("fault by the scenario: {nic} of {} is unplugged", node.name));
+        }
+        for (network, vlan) in &node.vlans {
+            warnings.push(format!(
+                "fault by the scenario: {} uses VLAN {vlan} for network {network}; its switch ports do not carry it",
+                node.name
+            ));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::scenario::{Loaded, Nic};
+
+    use crate::plan::plan;
+    use crate::plan::testing::{inputs, plan_of, shipped};
+
+    /// Ports of another NIC may carry that VLAN on the same switch.
+    #[test]
+    fn a_wrong_vlan_is_missing_on_the_ports_of_the_node() {
+        let expected = "server-2 uses VLAN 201 for network cluster; its switch ports do not carry it";
+        let warnings = plan_of("vlans-broken").warnings;
+        assert!(warnings.iter().any(|warning| warning.ends_with(expected)), "{warnings:?}");
+    }
+
+    #[test]
+    fn untagged_networks_on_one_segment_cause_a_warning() {
+        let mut loaded = shipped("vlans");
+        let warned = |loaded: &Loaded| {
+            let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+            plan.warnings.iter().any(|warning| warning.contains("are not separated: both are untagged"))
+        };
+        let second = Nic { name: "eth2".to_owned(), ..loaded.profile.nics[0].clone() };
+        loaded.profile.nics.push(second);
+        loaded.profile.networks[1].parent = "eth2".to_owned();
+        assert!(!warned(&loaded), "they have VLANs");
+        loaded.profile.networks.iter_mut().for_each(|network| network.vlan = None);
+        assert!(warned(&loaded));
+        loaded.profile.nics[1].switch = "own".to_owned();
+        loaded.profile.switches.push("own".to_owned());
+        assert!(!warned(&loaded));
+        loaded.profile.joined = true;
+        assert!(warned(&loaded));
+    }
+}

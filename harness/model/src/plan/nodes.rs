@@ -1,0 +1,245 @@
+//! Plans each node: its addresses, k3s's arguments, its VM, and the network checks that it has to pass.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use images::contract;
+use kvm::{Accel, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
+use sha2::{Digest as _, Sha256};
+
+use super::k3s_args::{self, Place};
+use super::model::{AddressPlan, BondPlan, FilePlan, GuestCheck, MgmtPlan, NicPlan, NodePlan, TimingPlan};
+use super::network::{Layout, MGMT_INTERFACE, NodePorts};
+use super::vcpus::NodeVcpus;
+use super::{Inputs, PlanError};
+use crate::scenario::{Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
+
+/// Every guest's address on its own user-mode network, and the gateway there: QEMU's defaults.
+const MGMT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
+const MGMT_GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
+const MGMT_PREFIX: u8 = 24;
+
+/// The parts of the plan that are decided before the nodes.
+pub(super) struct Given<'a> {
+    pub(super) vcpus: &'a [NodeVcpus],
+    pub(super) timing: &'a TimingPlan,
+    pub(super) layout: &'a Layout,
+}
+
+pub(super) fn nodes(
+    scenario: &Scenario,
+    profile: &Profile,
+    inputs: &Inputs,
+    given: &Given<'_>,
+) -> Result<Vec<NodePlan>, PlanError> {
+    let Given { vcpus, timing, layout } = *given;
+    let mut nodes = Vec::new();
+    let (mut first, api) = (None, api_address(scenario, profile)?);
+    for (((node, ports), vcpus), index) in
+        scenario.nodes.iter().zip(&layout.ports).zip(vcpus.iter().map(|vcpus| vcpus.given)).zip(1..)
+    {
+        let addresses = addresses(node, index, profile)?;
+        let no_network =
+            || PlanError::NoNetwork { profile: profile.name.clone(), network: profile.cluster_network.clone() };
+        let on_cluster = || addresses.iter().filter(|own| own.network == profile.cluster_network);
+        let cluster = on_cluster().next().ok_or_else(no_network)?.clone();
+        let ips: Vec<IpAddr> = on_cluster().map(|own| own.address).collect();
+        let join = if node.role == Role::Agent { api } else { first };
+        let place = Place { node, ips: &ips, interface: &cluster.interface, join };
+        let k3s_args = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Vec::new() };
+        first.get_or_insert(cluster.address);
+        let vm = vm(node, vcpus, inputs, ports, layout);
+        vm.validate().map_err(|source| PlanError::Vm { node: node.name.clone(), source })?;
+        nodes.push(NodePlan {
+            name: node.name.clone(),
+            role: node.role,
+            joins: node.joins,
+            index,
+            vcpus,
+            memory_mib: node.memory_mib,
+            hostname: node.name.clone(),
+            machine_id: machine_id(inputs.identity(), &node.name),
+            mgmt: MgmtPlan {
+                interface: MGMT_INTERFACE.to_owned(),
+                mac: ports.mgmt,
+                address: MGMT_ADDRESS,
+                prefix: MGMT_PREFIX,
+                gateway: MGMT_GATEWAY,
+            },
+            nics: ports.nics.clone(),
+            bond: bond(profile, &ports.nics),
+            addresses,
+            cluster_ip: cluster.address,
+            flannel_iface: cluster.interface.clone(),
+            k3s_unit: match node.role {
+                Role::Server => contract::SERVER_UNIT.to_owned(),
+                Role::Agent => contract::AGENT_UNIT.to_owned(),
+                Role::Helper => String::new(),
+            },
+            k3s_args,
+            environment: if node.role.in_cluster() {
+                scenario.environment.clone().into_iter().chain(node.environment.clone()).collect()
+            } else {
+                Environment::new()
+            },
+            files: files(scenario, node),
+            seed_of: node.seed_of.clone(),
+            checks: Vec::new(),
+            argv: kvm::argv(&vm),
+            vm,
+        });
+    }
+    if nodes.is_empty() {
+        return Err(PlanError::NoNodes(scenario.name.clone()));
+    }
+    let checks: Vec<_> = nodes.iter().map(|node| checks(node, &nodes)).collect();
+    for (node, checks) in nodes.iter_mut().zip(checks) {
+        node.checks = checks;
+    }
+    Ok(nodes)
+}
+
+/// The address of the server that agents join: the first one with the control plane. The first server may have etcd only.
+fn api_address(scenario: &Scenario, profile: &Profile) -> Result<Option<IpAddr>, PlanError> {
+    let has_api = |node: &ScenarioNode| node.joins.forms_cluster() && node.parts(scenario).control_plane;
+    let Some((node, index)) = scenario.nodes.iter().zip(1..).find(|(node, _)| has_api(node)) else { return Ok(None) };
+    let mut addresses = addresses(node, index, profile)?.into_iter();
+    Ok(addresses.find(|own| own.network == profile.cluster_network).map(|own| own.address))
+}
+
+/// The files that the scenario installs on this node: its own, and those for all nodes that it does not replace.
+fn files(scenario: &Scenario, node: &ScenarioNode) -> Vec<FilePlan> {
+    let own = |file: &&NodeFile| node.files.iter().any(|own| own.path == file.path);
+    let of_all = scenario.files.iter().filter(|file| !own(file));
+    let plan = |file: &NodeFile| FilePlan {
+        path: file.path.clone(),
+        mode: format!("{:04o}", file.mode_bits()),
+        bytes: file.bytes.len() as u64,
+        sha256: support::text::hex(&Sha256::digest(&file.bytes)),
+        content: file.bytes.clone(),
+    };
+    of_all.chain(&node.files).map(plan).collect()
+}
+
+fn addresses(node: &ScenarioNode, index: u32, profile: &Profile) -> Result<Vec<AddressPlan>, PlanError> {
+    (profile.networks.iter())
+        .flat_map(|network| network.subnet.iter().map(move |subnet| (network, subnet)))
+        .map(|(network, subnet)| {
+            let vlan = network.vlan.map(|vlan| node.vlans.get(&network.name).copied().unwrap_or(vlan));
+            let no_address = || PlanError::NoAddress { network: network.name.clone(), node: index };
+            Ok(AddressPlan {
+                network: network.name.clone(),
+                interface: network.interface(vlan),
+                parent: network.parent.clone(),
+                vlan,
+                address: subnet.host(index).ok_or_else(no_address)?,
+                prefix: subnet.prefix(),
+                by: network.addresses,
+            })
+        })
+        .collect()
+}
+
+fn bond(profile: &Profile, nics: &[NicPlan]) -> Option<BondPlan> {
+    let bond = profile.bond.as_ref()?;
+    let primary = nics.iter().find(|nic| bond.members.first() == Some(&nic.name))?;
+    Some(BondPlan {
+        name: bond.name.clone(),
+        members: bond.members.clone(),
+        mode: bond.mode,
+        miimon_ms: bond.miimon_ms,
+        primary: primary.name.clone(),
+        mac: primary.mac,
+    })
+}
+
+fn vm(node: &ScenarioNode, vcpus: u32, inputs: &Inputs, ports: &NodePorts, layout: &Layout) -> VmSpec {
+    let paths = &inputs.paths;
+    let disk = |name: &str, format, read_only, serial: &str| DiskSpec {
+        path: paths.disks.join(name),
+        backing: (format == DiskFormat::Qcow2).then(|| paths.root.clone()),
+        format,
+        read_only,
+        serial: serial.to_owned(),
+    };
+    let mut nics = vec![NicSpec {
+        id: MGMT_INTERFACE.to_owned(),
+        mac: ports.mgmt,
+        backend: NicBackend::User { ssh_forward: true },
+        unplugged: false,
+    }];
+    for nic in &ports.nics {
+        if let Some(switch) = layout.switches.iter().find(|switch| switch.name == nic.switch) {
+            let backend = NicBackend::Vde { socket_dir: switch.socket_dir.clone(), port: nic.port };
+            let unplugged = node.unplugged.contains(&nic.name);
+            nics.push(NicSpec { id: nic.name.clone(), mac: nic.mac, backend, unplugged });
+        }
+    }
+    VmSpec {
+        name: node.name.clone(),
+        accel: inputs.calibration.accel,
+        vcpus,
+        memory_mib: node.memory_mib,
+        kernel: paths.kernel.clone(),
+        initrd: paths.initrd.clone(),
+        cmdline: cmdline(&inputs.calibration),
+        disks: vec![
+            disk(&format!("{}.qcow2", node.name), DiskFormat::Qcow2, false, contract::ROOT_SERIAL),
+            disk(&format!("{}.seed", node.name), DiskFormat::Raw, true, contract::SEED_SERIAL),
+        ],
+        nics,
+        console_log: paths.disks.join(format!("{}.console", node.name)),
+        qmp_socket: paths.sockets.join(format!("{}.qmp", node.name)),
+        stderr_log: paths.disks.join(format!("{}.stderr", node.name)),
+    }
+}
+
+fn cmdline(calibration: &Calibration) -> String {
+    let tsc = calibration.tsc_khz.map(contract::tsc_cmdline);
+    match (calibration.accel, tsc) {
+        (Accel::Kvm, _) => contract::CMDLINE.to_owned(),
+        (Accel::Tcg, None) => format!("{} {}", contract::CMDLINE, contract::EMULATED_CMDLINE),
+        (Accel::Tcg, Some(tsc)) => format!("{} {} {tsc}", contract::CMDLINE, contract::EMULATED_CMDLINE),
+    }
+}
+
+/// A machine id that depends only on the lab and the node: 128 bits of a SHA-256, as machine-id(5) wants them.
+fn machine_id(lab: &str, node: &str) -> String {
+    support::text::hex(&Sha256::digest(format!("machine-id {lab} {node}"))[..16])
+}
+
+fn checks(node: &NodePlan, nodes: &[NodePlan]) -> Vec<GuestCheck> {
+    let mut checks = vec![GuestCheck::Nic { interface: node.mgmt.interface.clone(), mac: node.mgmt.mac }];
+    checks.extend(node.nics.iter().map(|nic| GuestCheck::Nic { interface: nic.name.clone(), mac: nic.mac }));
+    checks.extend(node.bond.iter().map(|bond| GuestCheck::Bond {
+        interface: bond.name.clone(),
+        mode: bond.mode,
+        members: bond.members.clone(),
+    }));
+    for own in &node.addresses {
+        if let Some(vlan) = own.vlan {
+            let link = GuestCheck::Vlan { interface: own.interface.clone(), parent: own.parent.clone(), vlan };
+            // An IPv4 and an IPv6 address can share one VLAN link.
+            if !checks.contains(&link) {
+                checks.push(link);
+            }
+        }
+        let (interface, address, prefix) = (own.interface.clone(), own.address, own.prefix);
+        checks.push(GuestCheck::Address { interface, address, prefix });
+    }
+    for own in &node.addresses {
+        for other in nodes.iter().filter(|other| other.name != node.name) {
+            let same = |theirs: &&AddressPlan| {
+                theirs.network == own.network && theirs.address.is_ipv4() == own.address.is_ipv4()
+            };
+            for theirs in other.addresses.iter().filter(same) {
+                checks.push(GuestCheck::Reach {
+                    network: own.network.clone(),
+                    interface: own.interface.clone(),
+                    node: other.name.clone(),
+                    address: theirs.address,
+                });
+            }
+        }
+    }
+    checks
+}

@@ -1,0 +1,216 @@
+//! Plans the phases: the nodes that each works on, and how long it may take on this host.
+//!
+//! Each deadline is a base, which is ample on hardware KVM with a core for every vCPU, multiplied by what makes this lab slower.
+//! A deadline costs nothing unless something hangs: a phase ends when its event comes, and fails early when a VM dies.
+
+use std::time::Duration;
+
+use super::Inputs;
+use super::model::{NodePlan, Oversubscription, PhasePlan, PhaseScope, Plan, PrewarmPlan, TimingPlan};
+use super::steps::{StepPlan, steps};
+use crate::scenario::{Joins, Phase, Scenario};
+
+/// No deadline grows by more than this for oversubscription.
+const MAX_OVERSUBSCRIPTION: f64 = 4.0;
+/// No deadline grows by more than this for oversubscription and slow guests together.
+const MAX_FACTOR: f64 = 40.0;
+
+/// Why the phase `preflight` has the same time on every host.
+const PREFLIGHT_SCALING: &str = "not scaled: the host's work";
+
+enum Scaling {
+    /// Guests do the work: the base is multiplied by how slow they are.
+    Guest,
+    /// The base is taken as it is, for this reason.
+    Fixed(&'static str),
+}
+
+/// How oversubscribed the host is, and how much longer k3s's own timeouts are.
+pub(super) struct Slowness<'a> {
+    pub(super) over: &'a Oversubscription,
+    pub(super) timing: &'a TimingPlan,
+}
+
+/// The phases, and the scenario's steps, which the phase `steps` carries out.
+pub(super) fn phases(
+    scenario: &Scenario,
+    nodes: &[NodePlan],
+    inputs: &Inputs,
+    load: &Slowness<'_>,
+) -> (Vec<PhasePlan>, Vec<StepPlan>) {
+    let slowdown = inputs.calibration.slowdown;
+    let crowding = load.over.ratio.clamp(1.0, MAX_OVERSUBSCRIPTION);
+    let factor = factor(slowdown, load.over);
+    let guest_scaling = format!("{} slowdown {slowdown:.1} × oversubscription {crowding:.1}", inputs.calibration.accel);
+
+    let order = in_joining_order(nodes);
+    let (all, members) = (names(nodes), names(order.iter().copied()));
+    let with_k3s = names(nodes.iter().filter(|node| node.role.in_cluster()));
+    let joiners = &members[members.len().min(1)..];
+    let early = nodes.iter().filter(|node| node.joins == Joins::First);
+    let primary = names(early.chain(order.first().copied()));
+    // A first server without the API settles together with the next one.
+    let settling = names(order.iter().copied().skip_while(|node| !node.parts().control_plane));
+    let prewarm = PrewarmPlan::default();
+    let attempts = u64::from(prewarm.attempts);
+    let prewarm_ms = attempts * prewarm.attempt_timeout_ms + attempts.saturating_sub(1) * prewarm.pause_ms;
+
+    let phase = |phase, scope, nodes: &[String], base_ms: u64, scaling| {
+        let (deadline_ms, scaled_by) = match scaling {
+            // Rounded up to whole seconds, which are easier to read.
+            Scaling::Guest => (scale(base_ms, factor).next_multiple_of(1000), guest_scaling.clone()),
+            Scaling::Fixed(reason) => (base_ms, reason.to_owned()),
+        };
+        PhasePlan { phase, scope, nodes: nodes.to_vec(), deadline_ms, base_ms, scaled_by }
+    };
+    use PhaseScope::{EachNode, Lab, OneByOne};
+    use Scaling::{Fixed, Guest};
+    let mut settle = phase(Phase::Settle, OneByOne, &settling, 60_000, Guest);
+    // The settle period itself is not scaled: it has to pass, however fast the guests are.
+    settle.base_ms += scenario.settle_ms;
+    settle.deadline_ms += scenario.settle_ms;
+    settle.scaled_by = format!("{guest_scaling}, but for the settle period of {:.1} s", seconds(scenario.settle_ms));
+    let mut phases = vec![
+        phase(Phase::Preflight, Lab, &all, 30_000, Fixed(PREFLIGHT_SCALING)),
+        phase(Phase::Image, Lab, &all, 1_200_000, Fixed("not scaled: the host's work; a build downloads packages")),
+        phase(Phase::Network, Lab, &all, 20_000, Guest),
+        phase(Phase::Boot, EachNode, &all, 30_000, Guest),
+        phase(Phase::Identify, EachNode, &all, 10_000, Guest),
+        phase(Phase::Sanitize, EachNode, &with_k3s, 15_000, Guest),
+        phase(Phase::Primary, OneByOne, &primary, 120_000, Guest),
+        phase(Phase::Prewarm, OneByOne, joiners, prewarm_ms, Fixed("not scaled: 3 attempts of 15 s, 2 s apart")),
+        phase(Phase::Join, OneByOne, joiners, 120_000, Guest),
+        settle,
+        phase(Phase::Verify, Lab, &members, 20_000, Guest),
+        phase(Phase::Collect, EachNode, &all, 15_000, Guest),
+        phase(Phase::Teardown, Lab, &all, 30_000, Fixed("not scaled: ends with SIGKILL")),
+    ];
+    let steps = steps(scenario, nodes, load.timing, factor, 1);
+    if !steps.is_empty() {
+        let mut all_steps = phase(Phase::Steps, Lab, &all, steps.iter().map(|step| step.base_ms).sum(), Guest);
+        all_steps.deadline_ms = steps.iter().map(|step| step.deadline_ms).sum();
+        all_steps.scaled_by = format!("{guest_scaling}; each step has its own deadline");
+        // After `verify`, and before `collect` and `teardown`.
+        phases.insert(phases.len() - 2, all_steps);
+    }
+    (phases, steps)
+}
+
+/// The nodes that form the cluster, in the order in which they do. A first server without the control plane is followed by the first one
+/// that has it: before that, the cluster has no API.
+pub(super) fn in_joining_order(nodes: &[NodePlan]) -> Vec<&NodePlan> {
+    let mut members: Vec<_> = nodes.iter().filter(|node| node.forms_cluster()).collect();
+    if let Some(api @ 1..) = members.iter().position(|node| node.parts().control_plane) {
+        members[1..=api].rotate_right(1);
+    }
+    members
+}
+
+fn names<'a>(nodes: impl IntoIterator<Item = &'a NodePlan>) -> Vec<String> {
+    nodes.into_iter().map(|node| node.name.clone()).collect()
+}
+
+/// How much longer work in guests takes here than on hardware with a core for every vCPU.
+pub(super) fn factor(slowdown: f64, over: &Oversubscription) -> f64 {
+    (slowdown * over.ratio.clamp(1.0, MAX_OVERSUBSCRIPTION)).min(MAX_FACTOR)
+}
+
+impl Plan {
+    /// The same plan with the steps of the scenario as it is now, for a cluster that an earlier run formed by this plan.
+    #[must_use]
+    pub fn with_steps(self, scenario: &Scenario) -> Self {
+        self.with_steps_from(1, scenario)
+    }
+
+    /// As [`Plan::with_steps`], without the steps before number `first`. Those before k3s starts stay.
+    pub(super) fn with_steps_from(mut self, first: usize, scenario: &Scenario) -> Self {
+        let factor = factor(self.host.slowdown, &self.oversubscription);
+        self.steps = steps(scenario, &self.nodes, &self.timing, factor, first);
+        // The recorded plan has no passwords in it; the scenario's datastore may have one.
+        self.datastore = scenario.datastore.clone();
+        self
+    }
+
+    /// Extends the phase `preflight` by `wait_max`, to wait for other labs on this host to end.
+    #[must_use]
+    pub fn wait_for_host(mut self, wait_max: Duration) -> Self {
+        if let Some(preflight) = self.phases.iter_mut().find(|planned| planned.phase == Phase::Preflight) {
+            // Start from the base: the plan of a frozen lab already includes the wait of its original run.
+            let wait_ms = support::text::millis(wait_max);
+            preflight.deadline_ms = preflight.base_ms.saturating_add(wait_ms);
+            preflight.scaled_by = PREFLIGHT_SCALING.to_owned();
+            if wait_ms > 0 {
+                preflight.scaled_by.push_str(&format!("; {:.0} s more for other labs to end", seconds(wait_ms)));
+            }
+        }
+        self
+    }
+}
+
+/// Milliseconds times a factor, to the next tenth of a second.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    clippy::cast_precision_loss,
+    reason = "bounded: a base is minutes at most, the factor is 1 to 40"
+)]
+pub(super) fn scale(base_ms: u64, factor: f64) -> u64 {
+    // Rounded first: 30 s times 9.8 is not 294.1 s because of a binary fraction.
+    let tenths = (base_ms as f64 * factor / 100.0 * 1000.0).round() / 1000.0;
+    (tenths.ceil() as u64) * 100
+}
+
+#[expect(clippy::cast_precision_loss, reason = "minutes at most")]
+fn seconds(ms: u64) -> f64 {
+    ms as f64 / 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::testing::{inputs, shipped};
+    use crate::plan::{API_PORT, plan};
+    use crate::scenario::{Role, ScenarioNode};
+
+    #[test]
+    fn scaling_rounds_up_to_tenths() {
+        assert_eq!(scale(30_000, 1.0), 30_000);
+        assert_eq!(scale(30_000, 9.8), 294_000);
+        assert_eq!(scale(10_000, 1.2345), 12_400);
+    }
+
+    #[test]
+    fn a_server_with_the_api_follows_one_with_etcd_only() {
+        let mut loaded = shipped("simple");
+        let no_api = ["disable-apiserver", "disable-controller-manager", "disable-scheduler"];
+        let etcd_only = no_api.map(|flag| format!("--{flag}"));
+        let mut early = ScenarioNode { joins: Joins::First, ..loaded.scenario.nodes[1].clone() };
+        (early.name, early.role) = ("agent-1".to_owned(), Role::Agent);
+        let mut etcd = loaded.scenario.nodes[1].clone();
+        (etcd.name, etcd.k3s_args) = ("etcd-2".to_owned(), etcd_only.clone().into());
+        loaded.scenario.nodes[0].k3s_args = etcd_only.into();
+        loaded.scenario.nodes.splice(1..1, [early, etcd]);
+        loaded.scenario.k3s_args = vec!["--supervisor-port=9345".to_owned()];
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        let phase = |phase| plan.phase(phase).unwrap().nodes.join(" ");
+        assert_eq!(
+            [phase(Phase::Primary), phase(Phase::Join), phase(Phase::Settle)],
+            ["agent-1 server-1", "server-2 agent-1 etcd-2", "server-2 agent-1 etcd-2"]
+        );
+        let joined: Vec<&str> = plan.joiners().map(|node| node.name.as_str()).collect();
+        assert_eq!(joined, ["server-2", "agent-1", "etcd-2"]);
+
+        // The API keeps its port, and all nodes join by the other.
+        let args = |index: usize| plan.nodes[index].k3s_args.join(" ");
+        assert_eq!(
+            (plan.nodes[0].join_port(), plan.nodes[0].url(API_PORT)),
+            (9345, "https://192.168.1.1:6443".to_owned())
+        );
+        assert!(args(0).contains("--apiserver-port 6443 --apiserver-bind-address 0.0.0.0"), "{}", args(0));
+        for (joiner, server) in [(args(1), "192.168.1.4"), (args(2), "192.168.1.1"), (args(3), "192.168.1.1")] {
+            assert!(joiner.contains(&format!("--server https://{server}:9345")), "{joiner}");
+        }
+        assert!(!args(1).contains("port 9345"), "{}", args(1));
+        assert!(!plan.warnings.iter().any(|warning| warning.contains("supervisor-port")), "{:?}", plan.warnings);
+    }
+}

@@ -1,0 +1,383 @@
+//! The steps of a scenario, with the nodes each is about and its deadline.
+
+use crate::scenario::steps::{Action, K3sAction, Machine, Members, WaitTarget};
+use crate::scenario::{Datastore, Role, Scenario, Step};
+use serde::{Deserialize, Serialize};
+use support::text::millis;
+
+use crate::plan::model::{NodePlan, Plan, TimingPlan};
+use crate::plan::phases::{factor, scale};
+
+/// How long a step may take on hardware, by its kind, unless it sets `within`.
+const RUN_MS: u64 = 5 * 60_000;
+const HOST_MS: u64 = 30 * 60_000;
+const OBJECT_MS: u64 = 2 * 60_000;
+const FILES_MS: u64 = 5 * 60_000;
+/// How long it may take to start k3s or the machine again, for each node.
+const START_MS: u64 = 3 * 60_000;
+
+/// A step, with its place in the run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct StepPlan {
+    /// Its number, from 1, over all steps of the scenario.
+    pub number: usize,
+    /// Whether it is carried out before k3s starts, and not once the cluster has formed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub before_k3s: bool,
+    /// What outputs and reports call it.
+    pub name: String,
+    /// The nodes it targets; empty if only a variable names them.
+    pub nodes: Vec<String>,
+    /// The time after which the step is aborted.
+    pub deadline_ms: u64,
+    /// The deadline on hardware KVM with a core per vCPU.
+    pub base_ms: u64,
+    /// The steps that are carried out while this one lasts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub during: Vec<StepPlan>,
+    /// The step as it is written.
+    pub step: Step,
+}
+
+impl StepPlan {
+    /// The number and the name of the step, by which a run names it: `3 the app answers`.
+    #[must_use]
+    pub fn label(&self) -> String {
+        format!("{} {}", self.number, self.name)
+    }
+}
+
+impl Plan {
+    /// How many of the steps are carried out before k3s starts: the first ones.
+    #[must_use]
+    pub fn steps_before_k3s(&self) -> usize {
+        self.steps.iter().filter(|step| step.before_k3s).count()
+    }
+
+    /// Whether any step of the scenario, even a skipped one, uses the value saved under this name as k3s's token.
+    #[must_use]
+    pub fn is_used_as_token(&self, name: &str) -> bool {
+        tokens(&self.steps).chain(self.tokens_of_left_out.iter().map(String::as_str)).any(|token| token == name)
+    }
+
+    /// The members of the cluster once it has formed.
+    #[must_use]
+    pub fn formed(&self) -> Members {
+        formed(&self.nodes, &self.datastore)
+    }
+
+    /// All nodes that will ever be in the cluster. Steps before k3s starts treat these as its members.
+    #[must_use]
+    pub fn before_k3s(&self) -> Members {
+        members(&self.nodes, &self.datastore, |node| node.role.in_cluster())
+    }
+
+    /// The environment variables that tell scripts and programs of steps which machines there are: `HARNESS_NODES` (of the
+    /// cluster), `HARNESS_SERVERS`, `HARNESS_AGENTS` and `HARNESS_HELPERS` have names, `HARNESS_IP_SERVER_1` has an address on the
+    /// cluster network, `HARNESS_ADDRESSES` has all addresses of the cluster's nodes.
+    #[must_use]
+    pub fn variables(&self, members: &Members) -> Vec<(String, String)> {
+        let of_cluster = || self.nodes.iter().filter(|node| members.is_in(&node.name));
+        let names = |nodes: &mut dyn Iterator<Item = &NodePlan>| {
+            nodes.map(|node| node.name.as_str()).collect::<Vec<_>>().join(" ")
+        };
+        let of_role = |role: Role| names(&mut of_cluster().filter(|node| node.role == role));
+        let helpers = names(&mut self.nodes.iter().filter(|node| node.role == Role::Helper));
+        let addresses = of_cluster().flat_map(|node| &node.addresses).map(|own| own.address.to_string());
+        let mut variables = vec![
+            ("HARNESS_NODES".to_owned(), names(&mut of_cluster())),
+            ("HARNESS_SERVERS".to_owned(), of_role(Role::Server)),
+            ("HARNESS_AGENTS".to_owned(), of_role(Role::Agent)),
+            ("HARNESS_HELPERS".to_owned(), helpers),
+            ("HARNESS_ADDRESSES".to_owned(), addresses.collect::<Vec<_>>().join(" ")),
+        ];
+        variables.extend(self.nodes.iter().map(|node| {
+            let name = node.name.to_uppercase().replace(['-', '.'], "_");
+            (format!("HARNESS_IP_{name}"), node.cluster_ip.to_string())
+        }));
+        variables
+    }
+
+    /// Plans a step again for the cluster's current members, updating its nodes and its deadline. `step` is the step of
+    /// `old`, possibly with a saved value substituted for its variable.
+    #[must_use]
+    pub fn planned_for(&self, members: &Members, old: &StepPlan, step: &Step) -> StepPlan {
+        let factor = factor(self.host.slowdown, &self.oversubscription);
+        let mut plan = planned(old.number, old.name.clone(), step, &mut members.clone(), factor);
+        add_unscaled_time(&mut plan, &self.timing, self.settle_ms);
+        StepPlan { before_k3s: old.before_k3s, ..plan }
+    }
+}
+
+/// The names of the saved values that steps use as k3s's token.
+pub(super) fn tokens<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> impl Iterator<Item = &'a str> {
+    steps.into_iter().flat_map(|planned| planned.step.with_inner()).filter_map(|step| match &step.action {
+        Action::K3s(k3s) => k3s.token.as_deref(),
+        _ => None,
+    })
+}
+
+/// Warnings about commands with a character that only looks like a space, which a shell treats as a letter.
+pub(super) fn space_lookalike_warnings(steps: &[StepPlan]) -> impl Iterator<Item = String> {
+    let all = steps.iter().flat_map(|planned| planned.step.with_inner().map(move |step| (planned, step)));
+    all.filter_map(|(planned, step)| {
+        let command = match &step.action {
+            Action::Run(run) => &run.script,
+            Action::Host(host) => &host.command,
+            _ => return None,
+        };
+        let blank = support::text::yaml::space_lookalike(command)?;
+        Some(format!("step {}: the command has {blank}, which a shell takes for a letter", planned.number))
+    })
+}
+
+/// Plans the steps: all of those before k3s starts, and of the others those from number `first` on. `factor` is how much longer work
+/// in guests takes here.
+pub(super) fn steps(
+    scenario: &Scenario,
+    nodes: &[NodePlan],
+    timing: &TimingPlan,
+    factor: f64,
+    first: usize,
+) -> Vec<StepPlan> {
+    let datastore = &scenario.datastore;
+    let mut before = members(nodes, datastore, |node| node.role.in_cluster());
+    let mut formed = formed(nodes, datastore);
+    let mut steps = Vec::new();
+    for (number, step) in (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)) {
+        let before_k3s = number <= scenario.before_k3s.len();
+        if !before_k3s && number < first {
+            continue;
+        }
+        let members = if before_k3s { &mut before } else { &mut formed };
+        let mut plan = planned(number, step.name.clone(), step, members, factor);
+        add_unscaled_time(&mut plan, timing, scenario.settle_ms);
+        steps.push(StepPlan { before_k3s, ..plan });
+    }
+    steps
+}
+
+/// The members of the cluster once it has formed.
+fn formed(nodes: &[NodePlan], datastore: &Datastore) -> Members {
+    members(nodes, datastore, NodePlan::forms_cluster)
+}
+
+fn members(nodes: &[NodePlan], datastore: &Datastore, is_in: impl Fn(&NodePlan) -> bool) -> Members {
+    let machine =
+        |node: &NodePlan| Machine { name: node.name.clone(), role: node.role, parts: node.parts(), is_in: is_in(node) };
+    Members::new(nodes.iter().map(machine), datastore)
+}
+
+/// Plans a step for the members that the cluster has before it, and changes `members` to those it has afterwards.
+fn planned(number: usize, name: String, step: &Step, members: &mut Members, factor: f64) -> StepPlan {
+    let meant: Vec<String> = members.targets(step).into_iter().map(str::to_owned).collect();
+    let affected_count = members.affected_count(step) as u64;
+    members.apply_step(step);
+    let mut during = Vec::new();
+    for (at, inner) in (1..).zip(&step.during) {
+        during.push(planned(number, format!("{name}, {at}: {}", inner.name), inner, members, factor));
+    }
+    let own_ms = step.within.map_or_else(|| own_time(step, affected_count), |within| millis(within.get()));
+    let (base_ms, deadline_ms) = match during.as_slice() {
+        // The time for which a condition has to hold is not scaled: it passes equally fast on every host.
+        [] => (
+            own_ms,
+            scale(own_ms, factor).next_multiple_of(1000) + step.text().hold.map_or(0, |hold| millis(hold.get())),
+        ),
+        _ => (during.iter().map(|inner| inner.base_ms).sum(), during.iter().map(|inner| inner.deadline_ms).sum()),
+    };
+    StepPlan { number, before_k3s: false, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
+}
+
+/// Adds the time that does not depend on the host's speed to a step's deadline: an extended hold of a condition, the
+/// extra time until k3s's longer timeouts show that a node is gone, and the settle period. Returns that time in
+/// milliseconds.
+fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -> u64 {
+    let own = match &plan.step.action {
+        Action::Wait(WaitTarget::Object(wait)) => {
+            millis(timing.held(wait).saturating_sub(wait.hold.unwrap_or_default()) + timing.longer_grace(wait))
+        }
+        _ if plan.step.within.is_some() => 0,
+        Action::Wait(WaitTarget::Cluster) => settle_ms,
+        Action::K3s(k3s) if matches!(k3s.action, K3sAction::Join | K3sAction::Rejoin) => {
+            settle_ms * plan.nodes.len().max(1) as u64
+        }
+        _ => 0,
+    };
+    let longer = own + plan.during.iter_mut().map(|inner| add_unscaled_time(inner, timing, settle_ms)).sum::<u64>();
+    plan.deadline_ms += longer;
+    longer
+}
+
+fn own_time(step: &Step, nodes: u64) -> u64 {
+    match &step.action {
+        Action::Wait(WaitTarget::Cluster) => START_MS,
+        Action::Wait(WaitTarget::Object(_)) | Action::Apply(_) | Action::Delete(_) => OBJECT_MS,
+        Action::Run(run) => run.timeout.map_or(RUN_MS, |timeout| RUN_MS.max(millis(timeout))),
+        Action::Host(_) => HOST_MS,
+        Action::Files(_) | Action::Images(_) => FILES_MS,
+        Action::K3s(k3s) if k3s.action == K3sAction::Snapshot => OBJECT_MS,
+        // The images of the new release are copied to all nodes at once, and imported there.
+        Action::K3s(k3s) if k3s.action == K3sAction::Upgrade => FILES_MS + START_MS * nodes.max(1),
+        Action::K3s(_) | Action::Node(_) => START_MS * nodes.max(1),
+        // Changing a link takes no time. The steps that are carried out meanwhile have deadlines of their own.
+        Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::scenario::{Timing, WarmStart};
+    use kvm::Accel;
+
+    use super::*;
+    use crate::plan::testing::{guests, inputs, shipped};
+    use crate::plan::{Inputs, Phase, plan};
+
+    #[test]
+    fn ready_hold_is_adjusted_to_the_host() {
+        let held = |hold: &str, factor| {
+            let mut loaded = shipped("simple");
+            let wait = serde_json::json!({ "wait": "node/server-1", "for": "Ready", "hold": hold });
+            loaded.scenario.steps = vec![serde_json::from_value(wait).unwrap()];
+            let Action::Wait(WaitTarget::Object(wait)) = &loaded.scenario.steps[0].action else { panic!("no wait") };
+            let timing = TimingPlan { factor, ..TimingPlan::default() };
+            let planned = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+            assert!(planned.steps[0].deadline_ms >= millis(planned.timing.held(wait)));
+            timing.held(wait).as_secs()
+        };
+        assert_eq!([held("60s", 1), held("60s", 8), held("10m", 8)], [60, 330, 600]);
+    }
+
+    #[test]
+    fn a_wait_for_a_lost_node_has_time_for_k3s_to_notice() {
+        let mut loaded = shipped("simple");
+        let ready = "{.status.conditions[?(@.type=='Ready')].status}=Unknown";
+        let waits = ["Ready=Unknown", ready, "Ready=False", "Present"]
+            .map(|condition| serde_json::json!({ "wait": "node/server-1", "for": condition }));
+        loaded.scenario.steps = serde_json::from_value(waits.into()).unwrap();
+        // The longest timeouts, on a host as fast as hardware.
+        loaded.scenario.timing = Timing::Scaled;
+        let inputs = Inputs { warm: WarmStart::Formed, calibration: guests(Accel::Kvm, 1.0), ..inputs() };
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs).unwrap();
+        let own_ms = plan.steps[3].deadline_ms;
+        let longer_ms: Vec<u64> = plan.steps.iter().map(|step| step.deadline_ms - own_ms).collect();
+        assert_eq!((plan.timing.factor, longer_ms), (10, vec![360_000, 360_000, 0, 0]));
+    }
+
+    #[test]
+    fn step_with_saved_nodes_is_planned_when_it_runs() {
+        let mut loaded = shipped("simple");
+        loaded.scenario.steps = serde_json::from_value(serde_json::json!([
+            {"run": "hostname", "save_as": "LEADER"},
+            {"k3s": "restart", "on": "$LEADER"},
+            {"k3s": "upgrade", "to": "file:k3s", "on": "$LEADER"},
+        ]))
+        .unwrap();
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        let text = plan.render_text();
+        assert!(text.contains("  $LEADER               k3s restart on $LEADER\n"), "{text}");
+        let (step, members) = (&plan.steps[1], plan.formed());
+        let filled_in = |old: &StepPlan| {
+            let mut step = old.step.clone();
+            step.fill_in("server-2 server-1", &members).unwrap();
+            plan.planned_for(&members, old, &step)
+        };
+        let both = filled_in(step);
+        assert_eq!((both.nodes.join(" "), both.label()), ("server-1 server-2".to_owned(), step.label()));
+        assert_eq!(both.deadline_ms, 2 * step.deadline_ms);
+        let upgrade = filled_in(&plan.steps[2]);
+        assert_eq!(upgrade.base_ms, FILES_MS + both.base_ms, "images are copied to all nodes at once");
+        assert_eq!(plan.planned_for(&members, step, &step.step), *step, "nothing has changed");
+    }
+
+    #[test]
+    fn a_script_has_at_least_the_time_of_a_single_try() {
+        let mut loaded = shipped("simple");
+        loaded.scenario.steps = serde_json::from_value(serde_json::json!([
+            {"run": "true", "timeout": "20m"}, {"run": "true", "timeout": "1m"}, {"run": "true", "timeout": "20m", "within": "1m"},
+        ]))
+        .unwrap();
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        let times: Vec<u64> = plan.steps.iter().map(|step| step.base_ms).collect();
+        assert_eq!(times, [20 * 60_000, RUN_MS, 60_000]);
+    }
+
+    #[test]
+    fn the_page_has_the_steps_that_are_carried_out_while_others_last() {
+        let mut loaded = shipped("simple");
+        loaded.scenario.steps = serde_json::from_value(serde_json::json!([
+            {"run": "hostname", "save_as": "LEADER"},
+            {"unplug": "eth1", "on": "server-2", "always": true, "during": [
+                {"wait": "node/server-2", "for": "Ready=Unknown"},
+                {"run": "curl -fsS http://localhost:30080", "name": "the app answers", "on": "$LEADER"},
+            ]},
+            {"slow": "eth1", "loss": "5%", "on": "servers", "during": [{"host": "pytest tests/"}]},
+        ]))
+        .unwrap();
+        let text = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap().render_text();
+        insta::assert_snapshot!(text.split_once("\nsteps\n").unwrap().1);
+    }
+
+    #[test]
+    fn a_restore_has_time_for_every_node_that_it_starts() {
+        let mut loaded = shipped("simple");
+        loaded.scenario.steps = serde_json::from_value(serde_json::json!([
+            {"k3s": "restore"}, {"k3s": "restore", "from": "/a"}, {"k3s": "restart", "on": "server-1"},
+        ]))
+        .unwrap();
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        let times: Vec<u64> = plan.steps.iter().map(|step| step.base_ms).collect();
+        assert_eq!(times, [2 * START_MS, 2 * START_MS, START_MS]);
+    }
+
+    #[test]
+    fn steps_before_k3s_are_counted_with_the_others() {
+        let mut loaded = shipped("simple");
+        let steps = |names: &[&str]| {
+            let step = |name: &&str| serde_json::json!({ "run": "true", "name": name, "within": "10s" });
+            serde_json::from_value(names.iter().map(step).collect()).unwrap()
+        };
+        loaded.scenario.before_k3s = steps(&["first"]);
+        loaded.scenario.steps = steps(&["second", "third"]);
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        let labels: Vec<String> = plan.steps.iter().map(StepPlan::label).collect();
+        assert_eq!(labels, ["1 first", "2 second", "3 third"]);
+        assert_eq!((plan.steps_before_k3s(), plan.phase(Phase::Steps).unwrap().base_ms), (1, 30_000));
+        let text = plan.render_text();
+        assert!(text.contains("first (before k3s starts)\n") && text.contains("second\n"), "{text}");
+
+        let until = |last| plan.clone().only_steps(None, Some(last), &loaded.scenario).unwrap();
+        assert_eq!(until(3), plan);
+        let cut = until(1);
+        assert_eq!(cut.steps, plan.steps[..1]);
+        assert_eq!(until(0), cut, "the cluster forms by the steps before k3s starts");
+        assert_eq!(cut.caveats.last().unwrap(), "steps 2 to 3 of the scenario: left out, and not tested");
+        assert_eq!(until(2).caveats.last().unwrap(), "step 3 of the scenario: left out, and not tested");
+    }
+
+    #[test]
+    fn tokens_of_skipped_steps_are_still_known() {
+        let mut loaded = shipped("simple");
+        loaded.scenario.steps = serde_json::from_value(serde_json::json!([
+            {"run": "k3s token create", "save_as": "TOKEN"},
+            {"run": "hostname", "save_as": "NAME"},
+            {"k3s": "restart", "token": "$TOKEN"},
+        ]))
+        .unwrap();
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        for plan in [plan.clone(), plan.only_steps(None, Some(1), &loaded.scenario).unwrap()] {
+            assert!(plan.is_used_as_token("TOKEN") && !plan.is_used_as_token("NAME"));
+        }
+    }
+
+    #[test]
+    fn unusual_whitespace_in_a_command_causes_a_warning() {
+        let mut loaded = shipped("simple");
+        let steps = serde_json::json!([{"run": "curl -f a"}, {"host": "curl\u{a0}-f a"}, {"run": "a\nb\u{a0}c"}]);
+        loaded.scenario.steps = serde_json::from_value(steps).unwrap();
+        let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
+        let warnings = plan.warnings.iter().filter(|warning| warning.contains("a no-break space (U+00A0)"));
+        assert_eq!(warnings.map(|warning| &warning[..8]).collect::<Vec<_>>(), ["step 2: ", "step 3: "]);
+    }
+}

@@ -1,0 +1,49 @@
+//! Plans of the shipped scenarios, for the tests of this crate and of those that carry plans out.
+
+#![allow(missing_docs, clippy::unwrap_used, reason = "only tests see it")]
+
+use crate::scenario::{Loaded, WarmStart, load};
+use camino::Utf8Path;
+use kvm::{Accel, Calibration, HostFacts};
+
+use crate::plan::{Inputs, Paths, Plan, plan};
+
+pub fn inputs() -> Inputs {
+    Inputs {
+        lab: "k7m2xq".to_owned(),
+        warm: WarmStart::No,
+        k3s: "release:v1.35.0+k3s1".to_owned(),
+        properties: images::K3sSource::Release("v1.35.0+k3s1".to_owned()).properties(),
+        host: HostFacts {
+            cores: 2,
+            memory_total_mib: 24_000,
+            memory_available_mib: 20_000,
+            machine_available_mib: 20_000,
+            load_1m: 0.5,
+            cpu_pressure_some_avg10: Some(1.5),
+        },
+        calibration: Calibration {
+            accel: Accel::Tcg,
+            iterations_per_s: 3.0e8,
+            slowdown: 9.8,
+            own_slowdown: 9.8,
+            measured: true,
+            tsc_khz: Some(2_600_000),
+        },
+        paths: Paths::placeholders(),
+    }
+}
+
+/// A calibration for guests that run `slowdown` times slower than on hardware.
+pub fn guests(accel: Accel, slowdown: f64) -> Calibration {
+    Calibration { accel, slowdown, own_slowdown: slowdown, ..inputs().calibration }
+}
+
+pub fn shipped(name: &str) -> Loaded {
+    load(name, Utf8Path::new("/nonexistent")).unwrap()
+}
+
+pub fn plan_of(name: &str) -> Plan {
+    let loaded = shipped(name);
+    plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap()
+}

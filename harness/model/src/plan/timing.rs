@@ -1,0 +1,234 @@
+//! k3s's own timeouts, extended if guests are slow.
+//!
+//! k3s is designed for hardware: a leader that cannot renew its lease for ten seconds gives up, and k3s exits. In a
+//! guest that runs eight times slower, the leader may merely be slow (FM-1). So the timeouts that k3s has flags for are
+//! multiplied. A run that passes this way has not tested k3s's default timeouts.
+
+use std::time::Duration;
+
+use images::K3sProperties;
+use kvm::{Accel, Calibration, SLOWDOWN_FINE};
+
+use super::model::TimingPlan;
+use crate::scenario::steps::{ObjectWait, STAYS_READY};
+use crate::scenario::{Scenario, Timing, WarmStart};
+
+/// Bounds on the timeout factor. etcd accepts no election timeout above 50 s, which is ten times k3s's default.
+const FACTOR_MIN: u32 = 2;
+const FACTOR_MAX: u32 = 10;
+
+/// The defaults of k3s and its components: see k3s `pkg/etcd/etcd.go`, client-go `leaderelection`, kube-controller-manager.
+const HEARTBEAT_MS: u64 = 500;
+const ELECTION_MS: u64 = 5_000;
+const LEASE_S: u32 = 15;
+const RENEW_DEADLINE_S: u32 = 10;
+const NODE_GRACE_S: u32 = 40;
+/// How often kube-controller-manager checks whether a node's grace period is over.
+const NODE_MONITOR_PERIOD_S: u32 = 5;
+/// How often a lease is renewed, in place of every 2 s: each renewal costs a slow guest a write. Some controllers work in rounds
+/// of the same period. These cost writes, too, but must not become slow themselves.
+const RETRY_PERIOD: &str = "5s";
+
+/// The flags for those components of a server that elect a leader by a lease.
+const LEADING: [&str; 3] = ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"];
+
+/// Plans k3s's timeouts from the scenario and the speed of guests. A cluster that may be frozen gets the longest ones,
+/// because it may be resumed when the host is slower.
+pub(super) fn timing(
+    scenario: &Scenario,
+    calibration: &Calibration,
+    properties: K3sProperties,
+    warm: WarmStart,
+) -> TimingPlan {
+    let slowdown = calibration.slowdown;
+    // Whether a frozen cluster is compatible must not depend on other load on the host.
+    let decides = if warm == WarmStart::Formed { calibration.own_slowdown } else { slowdown };
+    let slow = calibration.accel == Accel::Tcg || slowdown.is_nan() || decides > SLOWDOWN_FINE;
+    let scaled = match scenario.timing {
+        Timing::Off => false,
+        Timing::Auto => slow,
+        Timing::Scaled => true,
+    };
+    if !scaled || !scenario.has_cluster() {
+        return TimingPlan::default();
+    }
+    let factor = if warm == WarmStart::Formed { FACTOR_MAX } else { factor(slowdown) };
+    // A single etcd member always has its quorum, so it needs no extended timeouts.
+    let many =
+        scenario.datastore.is_etcd() && scenario.nodes.iter().filter(|node| node.parts(scenario).etcd).count() > 1;
+    // Only half of the factor: the first member of a cluster waits up to a full election timeout before it elects
+    // itself.
+    let etcd_factor = if many && properties.etcd_arg { factor.div_ceil(2).max(FACTOR_MIN) } else { 1 };
+    TimingPlan {
+        factor,
+        etcd_factor,
+        etcd_arg_missing: many && !properties.etcd_arg,
+        csi_gate_closed: properties.csi_gate,
+    }
+}
+
+fn factor(slowdown: f64) -> u32 {
+    if slowdown.is_nan() {
+        return FACTOR_MAX;
+    }
+    slowdown.ceil().clamp(f64::from(FACTOR_MIN), f64::from(FACTOR_MAX)) as u32
+}
+
+impl TimingPlan {
+    /// The time after which etcd considers its leader dead.
+    #[must_use]
+    pub fn election_ms(&self) -> u64 {
+        ELECTION_MS * u64::from(self.etcd_factor)
+    }
+
+    /// How long a condition must hold. With extended timeouts, a lost node stays Ready for longer than by default. A
+    /// hold on Ready nodes that would then prove nothing is extended by the difference.
+    #[must_use]
+    pub fn held(&self, wait: &ObjectWait) -> Duration {
+        let hold = wait.hold.unwrap_or_default();
+        let slow = Duration::from_secs((NODE_GRACE_S * self.factor + NODE_MONITOR_PERIOD_S).into());
+        let here = if self.factor > 1 { slow } else { STAYS_READY };
+        let is_longer = wait.hold.is_some() && wait.is_for_ready_nodes() && hold <= here;
+        if is_longer { hold + here - STAYS_READY } else { hold }
+    }
+
+    /// The extra time that k3s needs, compared with its defaults, to show that a node is gone; zero for other waits.
+    pub(super) fn longer_grace(&self, wait: &ObjectWait) -> Duration {
+        let longer = Duration::from_secs((NODE_GRACE_S * self.factor.saturating_sub(1)).into());
+        if wait.is_for_lost_nodes() { longer } else { Duration::ZERO }
+    }
+
+    /// The caveat about extended timeouts that every output shows; `None` if k3s uses its defaults.
+    #[must_use]
+    pub fn caveat(&self) -> Option<String> {
+        let etcd = match self.etcd_factor {
+            1 if self.etcd_arg_missing => " (but for etcd's: this k3s has no --etcd-arg)".to_owned(),
+            1 => String::new(),
+            factor => format!(" (etcd's {factor} times)"),
+        };
+        let gate = if self.csi_gate_closed { ", and CSI migration is off" } else { "" };
+        let factor = self.factor;
+        (factor > 1)
+            .then(|| format!("k3s's own time-outs are not tested: here they are {factor} times as long{etcd}{gate}"))
+    }
+
+    /// The arguments for a server's components, each with k3s's flag for it. How often a kubelet reports its node's status is
+    /// left as it is, because a node becomes Ready by such a report.
+    pub(super) fn args(&self) -> Vec<(&'static str, String)> {
+        let mut args = Vec::new();
+        if self.factor <= 1 {
+            return args;
+        }
+        let seconds = |own_s: u32| format!("{}s", own_s * self.factor);
+        if self.etcd_factor > 1 {
+            args.push(("etcd-arg", format!("heartbeat-interval={}", HEARTBEAT_MS * u64::from(self.etcd_factor))));
+            args.push(("etcd-arg", format!("election-timeout={}", self.election_ms())));
+        }
+        for component in LEADING {
+            args.push((component, format!("leader-elect-lease-duration={}", seconds(LEASE_S))));
+            args.push((component, format!("leader-elect-renew-deadline={}", seconds(RENEW_DEADLINE_S))));
+            args.push((component, format!("leader-elect-retry-period={RETRY_PERIOD}")));
+        }
+        args.push((LEADING[0], format!("node-monitor-grace-period={}", seconds(NODE_GRACE_S))));
+        args
+    }
+
+    /// The argument for every node's kubelet, with k3s's flag for it. With CSI migration, a kubelet gives up if its
+    /// node is registered late, and k3s continues without it. Disabling CSI migration only affects cloud volumes.
+    pub(super) fn kubelet_args(&self) -> Option<(&'static str, &'static str)> {
+        self.csi_gate_closed.then_some(("kubelet-arg", "feature-gates=CSIMigration=false"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::testing::{guests, shipped};
+
+    fn plan(timing: Timing, accel: Accel, slowdown: f64) -> TimingPlan {
+        let mut scenario = shipped("simple").scenario;
+        scenario.timing = timing;
+        let calibration = guests(accel, slowdown);
+        super::timing(&scenario, &calibration, properties(true, false), WarmStart::No)
+    }
+
+    fn properties(etcd_arg: bool, csi_gate: bool) -> K3sProperties {
+        K3sProperties { etcd_arg, csi_gate, slowest: None }
+    }
+
+    #[test]
+    fn frozen_cluster_timing_does_not_depend_on_host_load() {
+        let busy = Calibration { own_slowdown: 1.0, ..guests(Accel::Kvm, 5.0) };
+        let factor = |warm| super::timing(&shipped("simple").scenario, &busy, properties(true, false), warm).factor;
+        assert_eq!((factor(WarmStart::Formed), factor(WarmStart::No)), (1, 5));
+    }
+
+    #[test]
+    fn auto_leaves_a_good_kvm_alone() {
+        let factor = |timing, accel, slowdown| plan(timing, accel, slowdown).factor;
+        assert_eq!(factor(Timing::Auto, Accel::Kvm, 1.0), 1);
+        assert_eq!(factor(Timing::Auto, Accel::Kvm, 3.0), 1);
+        assert_eq!(factor(Timing::Auto, Accel::Kvm, 3.1), 4);
+        assert_eq!(factor(Timing::Auto, Accel::Tcg, 1.0), 2);
+        assert_eq!(factor(Timing::Auto, Accel::Tcg, 7.6), 8);
+        assert_eq!(factor(Timing::Auto, Accel::Tcg, 99.0), 10);
+        assert_eq!(factor(Timing::Auto, Accel::Kvm, f64::NAN), 10);
+        assert_eq!(factor(Timing::Off, Accel::Tcg, 99.0), 1);
+        assert_eq!(factor(Timing::Scaled, Accel::Kvm, 1.0), 2);
+    }
+
+    #[test]
+    fn etcd_gets_half_the_factor_rounded_up_and_at_least_two() {
+        let factors = [2.0, 5.0, 9.0, 10.0].map(|slowdown| plan(Timing::Auto, Accel::Tcg, slowdown).etcd_factor);
+        assert_eq!(factors, [2, 3, 5, 5]);
+    }
+
+    #[test]
+    fn timeouts_are_consistent_for_every_factor() {
+        for slowdown in 1..=12 {
+            let plan = plan(Timing::Scaled, Accel::Tcg, f64::from(slowdown));
+            assert!(plan.election_ms() <= 50_000, "etcd refuses more");
+            let args = plan.args();
+            let s = |name: &str| -> u32 {
+                let value = args.iter().find_map(|(_, arg)| arg.strip_prefix(name)?.strip_prefix('='));
+                value.unwrap().trim_end_matches('s').parse().unwrap()
+            };
+            let (lease, renew) = (s("leader-elect-lease-duration"), s("leader-elect-renew-deadline"));
+            assert!(lease > renew && renew * 5 > s("leader-elect-retry-period") * 6, "{args:?}");
+            assert!(s("election-timeout") >= 5 * s("heartbeat-interval"), "{args:?}");
+        }
+    }
+
+    #[test]
+    fn etcd_timeouts_are_unscaled_for_one_member_or_without_the_flag() {
+        let calibration = guests(Accel::Tcg, 8.0);
+        let of = |name: &str, etcd_arg| {
+            super::timing(&shipped(name).scenario, &calibration, properties(etcd_arg, false), WarmStart::No)
+        };
+        for (plan, etcd) in [(of("smoke", true), false), (of("simple", true), true), (of("simple", false), false)] {
+            assert_eq!(plan.args().iter().any(|(flag, _)| *flag == "etcd-arg"), etcd, "{plan:?}");
+            assert_eq!(plan.election_ms(), if etcd { 20_000 } else { 5_000 });
+        }
+        assert!(of("simple", true).caveat().unwrap().ends_with("here they are 8 times as long (etcd's 4 times)"));
+        assert!(of("simple", false).caveat().unwrap().contains("no --etcd-arg"));
+        assert_eq!(
+            of("smoke", false).caveat().unwrap(),
+            "k3s's own time-outs are not tested: here they are 8 times as long"
+        );
+    }
+
+    #[test]
+    fn csi_migration_is_disabled_where_possible() {
+        let calibration = |slowdown| guests(Accel::Kvm, slowdown);
+        let of = |slowdown, csi_gate| {
+            super::timing(&shipped("smoke").scenario, &calibration(slowdown), properties(true, csi_gate), WarmStart::No)
+        };
+        assert_eq!(of(8.0, true).kubelet_args(), Some(("kubelet-arg", "feature-gates=CSIMigration=false")));
+        assert_eq!(
+            of(8.0, true).caveat().unwrap(),
+            "k3s's own time-outs are not tested: here they are 8 times as long, and CSI migration is off"
+        );
+        assert_eq!(of(8.0, false).kubelet_args(), None);
+        assert_eq!(of(1.0, true).kubelet_args(), None);
+    }
+}

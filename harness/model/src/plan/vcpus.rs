@@ -1,0 +1,123 @@
+//! How many virtual CPUs nodes get, and whether the host has them.
+
+use kvm::Accel;
+
+use super::model::Oversubscription;
+use crate::scenario::{ScenarioNode, Vcpus};
+
+/// The most virtual CPUs of a node that asks for `auto`: a guest boots, and k3s starts, markedly quicker on two than on one,
+/// emulated or not. More were not measured to help.
+const AUTO_MAX: u32 = 2;
+/// The most virtual CPUs per core with which an emulated guest boots reliably. With four per core (QEMU 7.2, eight on
+/// two cores), one boot in twenty hangs in the kernel: a halted CPU misses what the others wait for. With two per core,
+/// none of 101 did.
+const EMULATED_PER_CORE_MAX: u32 = 2;
+
+/// The virtual CPUs of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct NodeVcpus {
+    /// How many the VM has.
+    pub(super) given: u32,
+    /// How many are counted when the needs of all nodes and labs are compared with the host's cores.
+    pub(super) counted: u32,
+}
+
+impl NodeVcpus {
+    /// The virtual CPUs of a node, on a host with `cores` cores, in a scenario with `nodes` nodes.
+    ///
+    /// How long a real k3s server took to be Ready, under TCG:
+    ///
+    /// | cores | one vCPU | two vCPUs   |
+    /// |------:|---------:|------------:|
+    /// |     1 |     2:40 |        4:16 |
+    /// |     2 |     2:27 | 1:20 - 1:56 |
+    ///
+    /// `auto` gives every node as many as the host has cores, two at most, however many nodes there are: the nodes form the
+    /// cluster one after the other, and the busy one should be able to use every core. They count only as the node's share of the
+    /// cores, because all nodes together seldom want more.
+    pub(super) fn of(node: &ScenarioNode, cores: u32, nodes: u32) -> Self {
+        match node.vcpus {
+            Vcpus::Count(count) => Self { given: count, counted: count },
+            Vcpus::Auto => Self {
+                given: cores.clamp(1, AUTO_MAX),
+                // With more nodes than cores, even one vCPU each oversubscribes the host (FM-5). Then even idle nodes
+                // compete for CPU time, and an etcd that cannot send its heartbeats costs the cluster its leader
+                // (FM-1).
+                counted: (cores / nodes.max(1)).clamp(1, AUTO_MAX),
+            },
+        }
+    }
+}
+
+/// Compares the nodes' vCPUs with the host's cores. `all_auto` means that every node has `vcpus: auto`, so that the
+/// warning does not advise it.
+pub(super) fn oversubscription(vcpus: &[NodeVcpus], cores: u32, all_auto: bool, accel: Accel) -> Oversubscription {
+    let counted = vcpus.iter().fold(0_u32, |sum, node| sum.saturating_add(node.counted));
+    let ratio = f64::from(counted) / f64::from(cores.max(1));
+    let instead = if all_auto { "fewer nodes" } else { "`vcpus: auto`, fewer nodes" };
+    let hangs = accel == Accel::Tcg && vcpus.iter().any(|node| node.given > EMULATED_PER_CORE_MAX * cores.max(1));
+    let hangs = if hangs { ", guests that hang as they boot" } else { "" };
+    let warning = (ratio > 1.0).then(|| {
+        format!(
+            "the nodes ask for {counted} vCPUs, the host has {}: oversubscribed {ratio:.1} times (FM-5); \
+             expect slow boots{hangs} and lost etcd leases, or use {instead} or a larger host",
+            support::text::count_of(cores, "core")
+        )
+    });
+    Oversubscription { vcpus: counted, cores, ratio, warning }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::testing::shipped;
+
+    fn auto(cores: u32, nodes: u32) -> NodeVcpus {
+        let node = &shipped("simple").scenario.nodes[0];
+        assert_eq!(node.vcpus, Vcpus::Auto);
+        NodeVcpus::of(node, cores, nodes)
+    }
+
+    #[test]
+    fn auto_leaves_no_core_idle_and_counts_as_a_share() {
+        for (cores, nodes, given, counted) in [
+            (1, 1, 1, 1),
+            (2, 1, 2, 2),
+            (16, 1, 2, 2),
+            (2, 2, 2, 1),
+            (4, 2, 2, 2),
+            (2, 3, 2, 1),
+            (6, 3, 2, 2),
+            (1, 9, 1, 1),
+        ] {
+            assert_eq!(auto(cores, nodes), NodeVcpus { given, counted }, "{nodes} nodes on {cores} cores");
+        }
+    }
+
+    #[test]
+    fn auto_oversubscribes_only_where_there_are_more_nodes_than_cores() {
+        for cores in 1..=64 {
+            for nodes in 1..=9 {
+                let over = oversubscription(&vec![auto(cores, nodes); nodes as usize], cores, true, Accel::Kvm);
+                assert_eq!(over.warning.is_some(), nodes > cores, "{nodes} nodes on {cores} cores");
+            }
+        }
+    }
+
+    #[test]
+    fn the_warning_names_the_figures() {
+        let nodes = |counts: &[u32]| counts.iter().map(|&n| NodeVcpus { given: n, counted: n }).collect::<Vec<_>>();
+        let over = oversubscription(&nodes(&[4, 4]), 4, false, Accel::Tcg);
+        assert!((over.ratio - 2.0).abs() < f64::EPSILON);
+        let warning = over.warning.unwrap();
+        assert!(warning.contains("8 vCPUs") && warning.contains("4 cores") && warning.contains("FM-5"), "{warning}");
+        assert!(warning.contains("use `vcpus: auto`") && !warning.contains("hang"), "{warning}");
+        // The warning does not advise `vcpus: auto` if every node has it already.
+        let warning = oversubscription(&nodes(&[1, 1, 1]), 2, true, Accel::Tcg).warning.unwrap();
+        assert!(!warning.contains("auto") && warning.contains("use fewer nodes or a larger host"), "{warning}");
+        for (vcpus, accel, hangs) in [(8, Accel::Tcg, true), (8, Accel::Kvm, false), (4, Accel::Tcg, false)] {
+            let warning = oversubscription(&nodes(&[vcpus]), 2, false, accel).warning.unwrap();
+            assert_eq!(warning.contains("slow boots, guests that hang as they boot and lost"), hangs, "{warning}");
+        }
+    }
+}

@@ -1,0 +1,484 @@
+//! Validates the rules for scenarios and profiles that their types cannot express. Every error has a location in the
+//! file.
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
+use images::airgap::AirgapImages;
+use support::text::yaml::{Segment, YamlError};
+
+use super::MAX_NODES;
+use super::Phase;
+use super::datastore::Datastore;
+use super::definition::{ExpectedOutcome, Joins, Role, Scenario, Vcpus};
+use super::profile::{Addressing, Profile};
+use super::{k3s, node_files, server_components, steps};
+use subnets::{reserved_subnets, subnet_path, subnets};
+
+/// Maximum length of an interface name: `IFNAMSIZ` in `linux/if.h` is 16 bytes, including the terminating NUL.
+const MAX_INTERFACE_BYTES: usize = 15;
+/// Longest settle period.
+const MAX_SETTLE_MS: u64 = 600_000;
+/// Allowed DHCP lease times: from long enough to renew on a busy host, to a week.
+const LEASE_S: RangeInclusive<u32> = 10..=604_800;
+
+/// Maximum number of registries.
+const MAX_REGISTRIES: usize = 32;
+/// Maximum number of disabled components. k3s has far fewer.
+const MAX_DISABLED: usize = 32;
+/// The highest VLAN of IEEE 802.1Q; 0 means "priority only", 4095 is reserved. A guest can use every one of them.
+const GUEST_VLAN_MAX: u16 = 4094;
+/// Interface names that a profile cannot use: they exist already, are created by flannel, or have a special meaning to
+/// systemd.
+const RESERVED_INTERFACES: [&str; 5] = ["eth0", "lo", "cni0", "all", "default"];
+
+/// Phases whose only purpose is to prevent failures.
+const PREVENTIONS: [Phase; 3] = [Phase::Sanitize, Phase::Prewarm, Phase::Settle];
+
+/// The text and name of a parsed file, used to give errors a line and column.
+#[derive(Clone, Copy)]
+pub(super) struct Document<'a> {
+    pub(super) text: &'a str,
+    pub(super) file: &'a str,
+}
+
+impl Document<'_> {
+    pub(super) fn at(self, path: &[Segment], message: impl Into<String>) -> YamlError {
+        YamlError::at(self.text, self.file, path, message)
+    }
+}
+
+macro_rules! path {
+    ($($segment:expr),* $(,)?) => { [$(Segment::from($segment)),*] };
+}
+
+// Declared after the macro, which it uses.
+mod subnets;
+
+pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
+    check_name(&scenario.name, &path!["name"], doc)?;
+    check_description(&scenario.description, &path!["description"], doc)?;
+    check_name(&scenario.profile, &path!["profile"], doc)?;
+    check_name(&scenario.image, &path!["image"], doc)?;
+    for (index, images) in scenario.airgap_images.each().iter().enumerate() {
+        if let Err(error) = images.version(&scenario.k3s) {
+            let expected = "`release:VERSION`, `file:images.tar.zst` beside the scenario, or `none`";
+            return Err(doc.at(&airgap_path(&scenario.airgap_images, index), error.to_string()).expected(expected));
+        }
+    }
+    if scenario.registries.len() > MAX_REGISTRIES {
+        let message = format!("{} registries", scenario.registries.len());
+        return Err(doc.at(&path!["registries"], message).expected(format!("at most {MAX_REGISTRIES}")));
+    }
+    if !(1..=MAX_NODES).contains(&scenario.nodes.len()) {
+        let message = format!("{} nodes", scenario.nodes.len());
+        return Err(doc.at(&path!["nodes"], message).expected(format!("1 to {MAX_NODES}")));
+    }
+    if scenario.settle_ms > MAX_SETTLE_MS {
+        let message = format!("a settle period of {} ms", scenario.settle_ms);
+        return Err(doc.at(&path!["settle_ms"], message).expected(format!("0 to {MAX_SETTLE_MS}")));
+    }
+    for index in 0..scenario.nodes.len() {
+        node(scenario, index, doc)?;
+    }
+    let at_start = scenario.nodes.iter().filter(|node| node.joins.forms_cluster());
+    let servers = at_start.filter(|node| node.role == Role::Server).count();
+    if scenario.datastore == Datastore::Sqlite && servers > 1 {
+        let message = format!("SQLite is for one server, and there are {servers}");
+        return Err(doc.at(&path!["datastore"], message).expected("`etcd`, or the endpoint of a database"));
+    }
+    check_without_cluster(scenario, doc)?;
+    k3s::check(scenario.k3s_flags(), &[], doc)?;
+    server_components::check(scenario, doc)?;
+    node_files::environment(&scenario.environment, &path!["environment"], doc)?;
+    node_files::check(&scenario.files, &path!["files"], doc)?;
+    if scenario.disable.len() > MAX_DISABLED {
+        let message = format!("{} components", scenario.disable.len());
+        return Err(doc.at(&path!["disable"], message).expected(format!("at most {MAX_DISABLED}")));
+    }
+    let mut disabled = BTreeSet::new();
+    for (index, component) in scenario.disable.iter().enumerate() {
+        check_name(component, &path!["disable", index], doc)?;
+        if !disabled.insert(component) {
+            let message = format!("`{component}` is disabled twice");
+            return Err(doc.at(&path!["disable", index], message).expected("each component once"));
+        }
+    }
+    for (index, phase) in scenario.without.iter().enumerate() {
+        if !PREVENTIONS.contains(phase) {
+            let message = format!("a run cannot go without `{phase}`");
+            return Err(doc.at(&path!["without", index], message).expected("`sanitize`, `prewarm` or `settle`"));
+        }
+    }
+    if scenario.expect.outcome == ExpectedOutcome::Pass && scenario.expect.phase.is_some() {
+        let message = "a pass ends in no particular phase";
+        return Err(doc.at(&path!["expect", "phase"], message).expected("a phase only with `outcome: failure`"));
+    }
+    if scenario.expect.outcome == ExpectedOutcome::Pass && scenario.expect.message.is_some() {
+        let message = "a pass says nothing in particular";
+        return Err(doc.at(&path!["expect", "message"], message).expected("a message only with `outcome: failure`"));
+    }
+    steps::check(scenario, doc)
+}
+
+/// Returns the location of an image tarball's source in the scenario.
+pub(super) fn airgap_path(images: &AirgapImages, index: usize) -> Vec<Segment> {
+    let mut place = path!["airgap_images"].to_vec();
+    place.extend(matches!(images, AirgapImages::Several(_)).then(|| Segment::from(index)));
+    place
+}
+
+/// Rejects k3s settings in a scenario without a cluster.
+fn check_without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
+    let k3s_fields = [
+        ("k3s_config", !scenario.k3s_config.is_empty()),
+        ("k3s_args", !scenario.k3s_args.is_empty()),
+        ("environment", !scenario.environment.is_empty()),
+        ("datastore", !scenario.datastore.is_etcd()),
+        ("token", scenario.token.is_some()),
+        ("before_k3s", !scenario.before_k3s.is_empty()),
+    ];
+    match k3s_fields.iter().find(|(_, is_set)| *is_set && !scenario.has_cluster()) {
+        Some((field, _)) => {
+            let message = format!("`{field}` is for a cluster, and all machines here are helpers");
+            Err(doc.at(&path![*field], message).expected("a server among the nodes, or no such field"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Checks a node's `joins` setting.
+fn check_joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
+    let node = &scenario.nodes[index];
+    let refused = |message, expected| Err(doc.at(&path!["nodes", index, "joins"], message).expected(expected));
+    match node.joins {
+        Joins::AtStart => Ok(()),
+        Joins::First if node.role != Role::Agent => {
+            refused("only an agent can be started before the first server", "`role: agent`, or no `joins`")
+        }
+        Joins::First if scenario.token.is_none() => refused(
+            "an agent that is started first cannot know the token that the first server makes",
+            "a `token` in the scenario",
+        ),
+        Joins::First => Ok(()),
+        Joins::Later if index == 0 => {
+            refused("the first node cannot join later", "this for nodes that join the first one")
+        }
+        Joins::Later if !node.role.in_cluster() => {
+            refused("a helper joins no cluster", "this for nodes that join the first one")
+        }
+        Joins::Later => Ok(()),
+    }
+}
+
+/// Checks one node, including conflicts with earlier nodes.
+fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
+    let node = &scenario.nodes[index];
+    check_name(&node.name, &path!["nodes", index, "name"], doc)?;
+    if node.name == "localhost" {
+        let message = "a node cannot be called localhost";
+        return Err(doc.at(&path!["nodes", index, "name"], message).expected("a name of its own"));
+    }
+    if scenario.nodes[..index].iter().any(|other| other.name == node.name) {
+        let message = format!("two nodes are called `{}`", node.name);
+        return Err(doc.at(&path!["nodes", index, "name"], message).expected("a name per node"));
+    }
+    if index == 0 && node.role != Role::Server && scenario.has_cluster() {
+        let message = "the first node is no server";
+        return Err(doc.at(&path!["nodes", 0, "role"], message).expected("`server`: the others join the first node"));
+    }
+    check_joins(scenario, index, doc)?;
+    // The parser also catches this. This check covers scenarios built in code.
+    if let Vcpus::Count(count) = node.vcpus
+        && !(1..=64).contains(&count)
+    {
+        let message = format!("{count} vCPUs");
+        return Err(doc.at(&path!["nodes", index, "vcpus"], message).expected("`auto` or 1 to 64"));
+    }
+    if !(256..=65_536).contains(&node.memory_mib) {
+        let message = format!("{} MiB of memory", node.memory_mib);
+        return Err(doc.at(&path!["nodes", index, "memory_mib"], message).expected("256 to 65536"));
+    }
+    if let Some(other) = &node.seed_of
+        && (other == &node.name || !scenario.nodes.iter().any(|one| &one.name == other))
+    {
+        let message = format!("`{other}` is no other node of this scenario");
+        return Err(doc.at(&path!["nodes", index, "seed_of"], message).expected("the name of another node"));
+    }
+    let k3s_fields = [
+        ("k3s_config", !node.k3s_config.is_empty()),
+        ("k3s_args", !node.k3s_args.is_empty()),
+        ("environment", !node.environment.is_empty()),
+    ];
+    if let Some((field, _)) = k3s_fields.iter().find(|(_, is_set)| *is_set && !node.role.in_cluster()) {
+        let message = format!("`{}` is a helper and has no k3s", node.name);
+        return Err(doc.at(&path!["nodes", index, *field], message).expected("this for nodes of the cluster only"));
+    }
+    k3s::check(node.k3s_flags(), &path!["nodes", index], doc)?;
+    k3s::check_join_port(scenario, node.k3s_flags(), &path!["nodes", index], doc)?;
+    node_files::environment(&node.environment, &path!["nodes", index, "environment"], doc)?;
+    node_files::check(&node.files, &path!["nodes", index, "files"], doc)?;
+    for (network, vlan) in &node.vlans {
+        check_vlan_id(*vlan, GUEST_VLAN_MAX, &path!["nodes", index, "vlans", network.as_str()], doc)?;
+    }
+    Ok(())
+}
+
+pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlError> {
+    check_name(&profile.name, &path!["name"], doc)?;
+    check_description(&profile.description, &path!["description"], doc)?;
+    count(profile.switches.len(), 4, "switches", doc)?;
+    let mut switches = BTreeSet::new();
+    for (index, switch) in profile.switches.iter().enumerate() {
+        check_name(switch, &path!["switches", index], doc)?;
+        // Names become part of socket paths, whose length is limited.
+        if switch.len() > 16 {
+            return Err(doc
+                .at(&path!["switches", index], "the switch's name is too long")
+                .expected("up to 16 letters"));
+        }
+        if !switches.insert(switch.as_str()) {
+            let message = format!("two switches are called `{switch}`");
+            return Err(doc.at(&path!["switches", index], message).expected("a name per switch"));
+        }
+        if !profile.nics.iter().any(|nic| nic.switch == *switch) {
+            let message = format!("no NIC is plugged into switch `{switch}`");
+            return Err(doc.at(&path!["switches", index], message).expected("every switch in use"));
+        }
+    }
+    if profile.joined && profile.switches.len() < 2 {
+        let message = "one switch cannot be joined to another";
+        return Err(doc.at(&path!["joined"], message).expected("two switches or more, or `joined: false`"));
+    }
+    count(profile.nics.len(), 8, "nics", doc)?;
+    let mut interfaces = BTreeSet::from(RESERVED_INTERFACES);
+    for (index, nic) in profile.nics.iter().enumerate() {
+        interface(&nic.name, &path!["nics", index, "name"], doc)?;
+        if !interfaces.insert(&nic.name) {
+            let message = format!("the interface `{}` is taken", nic.name);
+            return Err(doc
+                .at(&path!["nics", index, "name"], message)
+                .expected("a name of its own; eth0 is the management NIC, cni0 flannel's bridge"));
+        }
+        // The kernel names the NICs eth1, eth2 and so on, in order, and will not rename one to the name of another.
+        if let Some(number) = nic.name.strip_prefix("eth").and_then(|number| number.parse::<usize>().ok())
+            && number != index + 1
+            && number <= profile.nics.len()
+        {
+            let message = format!("the kernel gives the name `{}` to NIC {number}", nic.name);
+            return Err(doc
+                .at(&path!["nics", index, "name"], message)
+                .expected(format!("`eth{}` here, or names of your own, such as `lan0`", index + 1)));
+        }
+        check_known(&nic.switch, "switch", &profile.switches, &path!["nics", index, "switch"], doc)?;
+    }
+    let nics: Vec<&str> = profile.nics.iter().map(|nic| nic.name.as_str()).collect();
+    if let Some(bond) = &profile.bond {
+        interface(&bond.name, &path!["bond", "name"], doc)?;
+        if !interfaces.insert(&bond.name) {
+            let message = format!("the interface `{}` is taken", bond.name);
+            return Err(doc.at(&path!["bond", "name"], message).expected("a name of its own"));
+        }
+        if bond.members.len() < 2 {
+            return Err(doc
+                .at(&path!["bond", "members"], "a bond of fewer than two NICs")
+                .expected("two members or more"));
+        }
+        let mut members = BTreeSet::new();
+        for (index, member) in bond.members.iter().enumerate() {
+            check_known(member, "NIC", &nics, &path!["bond", "members", index], doc)?;
+            if !members.insert(member) {
+                let message = format!("`{member}` is a member twice");
+                return Err(doc.at(&path!["bond", "members", index], message).expected("each NIC once"));
+            }
+        }
+        if !(10..=1000).contains(&bond.miimon_ms) {
+            let message = format!("a link check every {} ms", bond.miimon_ms);
+            return Err(doc.at(&path!["bond", "miimon_ms"], message).expected("10 to 1000"));
+        }
+    }
+    check_networks(profile, &nics, doc)
+}
+
+fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), YamlError> {
+    count(profile.networks.len(), 8, "networks", doc)?;
+    let members: &[String] = profile.bond.as_ref().map_or(&[], |bond| &bond.members);
+    let parents: Vec<&str> = (nics.iter().copied())
+        .filter(|nic| !members.iter().any(|member| member == nic))
+        .chain(profile.bond.as_ref().map(|bond| bond.name.as_str()))
+        .collect();
+    let mut names = BTreeSet::new();
+    let mut carried = BTreeSet::new();
+    let mut taken = reserved_subnets();
+    for (index, network) in profile.networks.iter().enumerate() {
+        check_name(&network.name, &path!["networks", index, "name"], doc)?;
+        if !names.insert(network.name.as_str()) {
+            let message = format!("two networks are called `{}`", network.name);
+            return Err(doc.at(&path!["networks", index, "name"], message).expected("a name per network"));
+        }
+        let parent = &path!["networks", index, "parent"];
+        if members.contains(&network.parent) {
+            let message = format!("`{}` is a bond's member and carries no network of its own", network.parent);
+            return Err(doc.at(parent, message).expected(one_of(&parents)));
+        }
+        check_known(&network.parent, "interface", &parents, parent, doc)?;
+        if let Some(vlan) = network.vlan {
+            check_vlan_id(vlan, kvm::VLAN_MAX, &path!["networks", index, "vlan"], doc)?;
+            check_vlan_interface(&network.interface(Some(vlan)), parent, doc)?;
+        }
+        if !carried.insert((network.parent.as_str(), network.vlan)) {
+            let what = network.vlan.map_or_else(|| "untagged traffic".to_owned(), |vlan| format!("VLAN {vlan}"));
+            let message = format!("two networks use {what} on `{}`", network.parent);
+            let field = if network.vlan.is_some() { "vlan" } else { "parent" };
+            return Err(doc.at(&path!["networks", index, field], message).expected("a VLAN per network"));
+        }
+        subnets(network, index, &mut taken, doc)?;
+    }
+    for (index, network) in profile.networks.iter().enumerate() {
+        let Some(lease_s) = network.lease_s else { continue };
+        let place = &path!["networks", index, "lease_s"];
+        if network.addresses != Addressing::Dhcp {
+            return Err(doc.at(place, "a lease without DHCP").expected("`lease_s` only with `addresses: dhcp`"));
+        }
+        if !LEASE_S.contains(&lease_s) {
+            let message = format!("a lease of {lease_s} s");
+            return Err(doc.at(place, message).expected(format!("{} to {}", LEASE_S.start(), LEASE_S.end())));
+        }
+    }
+    let names: Vec<&str> = profile.networks.iter().map(|network| network.name.as_str()).collect();
+    check_known(&profile.cluster_network, "network", &names, &path!["cluster_network"], doc)
+}
+
+/// Checks that the scenario and the profile are compatible.
+pub(super) fn compatibility(
+    scenario: &Scenario,
+    scenario_doc: Document<'_>,
+    profile: &Profile,
+    profile_doc: Document<'_>,
+) -> Result<(), YamlError> {
+    for (index, network) in profile.networks.iter().enumerate() {
+        let server = u32::from(network.dhcp_server().is_some());
+        for (n, subnet) in network.subnet.iter().enumerate() {
+            let capacity = subnet.hosts() - server;
+            if (capacity as usize) < scenario.nodes.len() {
+                let message = format!(
+                    "{subnet} has room for {}{}, scenario `{}` has {}",
+                    support::text::count_of(capacity, "node"),
+                    if server > 0 { " besides its DHCP server" } else { "" },
+                    scenario.name,
+                    scenario.nodes.len()
+                );
+                return Err(profile_doc.at(&subnet_path(network, index, n), message).expected("a larger subnet"));
+            }
+        }
+    }
+    let tagged: Vec<&str> =
+        profile.networks.iter().filter(|n| n.vlan.is_some()).map(|network| network.name.as_str()).collect();
+    let nics: Vec<&str> = profile.nics.iter().map(|nic| nic.name.as_str()).collect();
+    for (index, node) in scenario.nodes.iter().enumerate() {
+        for (n, nic) in node.unplugged.iter().enumerate() {
+            check_known(nic, "NIC", &nics, &path!["nodes", index, "unplugged", n], scenario_doc)?;
+        }
+        for (network, vlan) in &node.vlans {
+            let place = &path!["nodes", index, "vlans", network.as_str()];
+            check_known(network, "tagged network", &tagged, place, scenario_doc)?;
+            if let Some(network) = profile.networks.iter().find(|candidate| candidate.name == *network) {
+                check_vlan_interface(&network.interface(Some(*vlan)), place, scenario_doc)?;
+            }
+            let clash = profile.networks.iter().find(|other| {
+                other.name != *network
+                    && node.vlans.get(&other.name).copied().or(other.vlan) == Some(*vlan)
+                    && profile.networks.iter().any(|this| this.name == *network && this.parent == other.parent)
+            });
+            if let Some(other) = clash {
+                let message = format!("VLAN {vlan} is network `{}`'s on the same interface", other.name);
+                return Err(scenario_doc.at(place, message).expected("a VLAN nothing else uses"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn count(have: usize, max: usize, field: &str, doc: Document<'_>) -> Result<(), YamlError> {
+    if (1..=max).contains(&have) {
+        return Ok(());
+    }
+    Err(doc.at(&path![field], format!("{have} {field}")).expected(format!("1 to {max}")))
+}
+
+fn check_vlan_id(vlan: u16, max: u16, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if (1..=max).contains(&vlan) {
+        return Ok(());
+    }
+    let exists = (1..=GUEST_VLAN_MAX).contains(&vlan);
+    let what = if exists { "is one vde_switch does not take" } else { "does not exist" };
+    Err(doc.at(path, format!("VLAN {vlan} {what}")).expected(format!("1 to {max}")))
+}
+
+fn check_vlan_interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if name.len() <= MAX_INTERFACE_BYTES {
+        return Ok(());
+    }
+    let message = format!("the interface would be called `{name}`");
+    Err(doc.at(path, message).expected(format!("at most {MAX_INTERFACE_BYTES} letters")))
+}
+
+/// The rule for names: a lowercase host name label (RFC 1123, section 2.1).
+pub const NAME: &str = "1 to 63 of a-z, 0-9 and `-`, neither first nor last a `-` (RFC 1123)";
+
+/// Whether a text is a valid [`NAME`].
+#[must_use]
+pub fn is_name(text: &str) -> bool {
+    (1..=63).contains(&text.len())
+        && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
+        && !text.starts_with('-')
+        && !text.ends_with('-')
+}
+
+fn check_name(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if is_name(name) {
+        return Ok(());
+    }
+    Err(doc.at(path, format!("{name:?} is no usable name")).expected(NAME))
+}
+
+fn interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    let ok = (1..=MAX_INTERFACE_BYTES).contains(&name.len())
+        && name.starts_with(|c: char| c.is_ascii_lowercase())
+        && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
+    if ok {
+        return Ok(());
+    }
+    let expected = format!("a letter, then letters and digits, at most {MAX_INTERFACE_BYTES}, such as eth1");
+    Err(doc.at(path, format!("{name:?} is no name for an interface")).expected(expected))
+}
+
+fn check_description(text: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if text.chars().count() <= 200 && !text.chars().any(char::is_control) {
+        return Ok(());
+    }
+    Err(doc.at(path, "not one line of text").expected("at most 200 characters"))
+}
+
+fn check_known<S: AsRef<str>>(
+    name: &str,
+    what: &str,
+    all: &[S],
+    path: &[Segment],
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    if all.iter().any(|candidate| candidate.as_ref() == name) {
+        return Ok(());
+    }
+    let all: Vec<&str> = all.iter().map(AsRef::as_ref).collect();
+    let error = doc.at(path, format!("there is no {what} `{name}`")).did_you_mean(name, all.iter().copied());
+    Err(error.expected(one_of(&all)))
+}
+
+pub(super) fn one_of(all: &[&str]) -> String {
+    match all {
+        [] => "nothing here: there are none".to_owned(),
+        [one] => format!("`{one}`"),
+        many => format!("one of {}", many.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")),
+    }
+}

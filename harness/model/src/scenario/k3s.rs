@@ -1,0 +1,393 @@
+//! The k3s flags that a scenario sets, and the flags reserved for the plan.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use images::k3s_flags::is_switch;
+use serde::de::{self, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use support::text::yaml::{Segment, YamlError, parse_yaml11_bool};
+
+use super::check::Document;
+use super::{POD_CIDR, SERVICE_CIDR, Scenario, server_components};
+
+/// Flags by name, as in k3s's `config.yaml`.
+pub type K3sConfig = BTreeMap<String, FlagValue>;
+
+/// Maximum number of flags in a list or mapping, and of values per flag.
+const FLAGS_MAX: usize = 64;
+/// Maximum length of a value. Even long ones only have a few hundred characters.
+const VALUE_MAX_BYTES: usize = 1024;
+
+/// The flag that makes nodes join on a port other than the API's.
+pub const SUPERVISOR_PORT: &str = "supervisor-port";
+/// The only such port allowed. RKE2 servers always use it, so the catalogue knows its log lines.
+const OWN_JOIN_PORT: &str = "9345";
+
+/// Flags reserved for the plan, each with the reason or an alternative.
+const RESERVED_FLAGS: &[(&str, &str)] = &[
+    ("server", "the plan knows which server each node joins"),
+    ("token", "use the scenario's `token`"),
+    ("token-file", "use the scenario's `token`"),
+    ("agent-token", "nodes join with the first server's token"),
+    ("agent-token-file", "nodes join with the first server's token"),
+    ("cluster-init", "the first node initialises the cluster"),
+    ("cluster-reset", "a run begins with a new cluster"),
+    ("cluster-reset-restore-path", "a run begins with a new cluster"),
+    ("node-name", "nodes are called what `nodes` says"),
+    ("with-node-id", "nodes are called what `nodes` says"),
+    ("node-ip", "addresses are the profile's"),
+    ("advertise-address", "addresses are the profile's"),
+    ("advertise-port", "the API is looked for on port 6443"),
+    ("https-listen-port", "the API is looked for on port 6443"),
+    ("apiserver-port", "the API is looked for on port 6443"),
+    (SUPERVISOR_PORT, "nodes join by port 6443, or by 9345 where the `k3s_config` of the scenario says so"),
+    ("bind-address", "the API is reached by 127.0.0.1, too"),
+    ("flannel-iface", "interfaces are the profile's"),
+    ("cluster-cidr", "profiles leave room for these addresses"),
+    ("service-cidr", "profiles leave room for these addresses"),
+    ("write-kubeconfig", "the administrator's kubeconfig is read from where k3s writes it by itself"),
+    ("write-kubeconfig-mode", "the administrator's kubeconfig is read from where k3s writes it by itself"),
+    ("data-dir", "k3s's state is looked for in /var/lib/rancher/k3s"),
+    ("config", "say here what is to be in it"),
+    ("log", "what k3s says is read from its journal"),
+    ("alsologtostderr", "what k3s says is read from its journal"),
+    ("disable", "use the scenario's `disable`"),
+    ("datastore-endpoint", "use the scenario's `datastore`"),
+    ("disable-agent", "every server is followed by its node, which it would not have"),
+    ("disable-api-server", "the plan goes by `disable-apiserver`"),
+    // These are allowed in the places where the plan reads them: see `server_components`.
+    ("disable-apiserver", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
+    ("disable-controller-manager", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
+    ("disable-scheduler", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
+    ("disable-etcd", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
+    ("rootless", "k3s runs as root"),
+];
+
+/// Values of reserved flags that a scenario may set anyway, because they match k3s's default or the plan.
+const SAME_AS_PLANNED: &[(&str, &str)] = &[
+    ("cluster-reset", "false"),
+    ("with-node-id", "false"),
+    ("advertise-port", "6443"),
+    ("https-listen-port", "6443"),
+    (SUPERVISOR_PORT, "6443"),
+    ("bind-address", "0.0.0.0"),
+    ("cluster-cidr", POD_CIDR),
+    ("service-cidr", SERVICE_CIDR),
+    ("write-kubeconfig", "/etc/rancher/k3s/k3s.yaml"),
+    ("write-kubeconfig-mode", "0644"),
+    ("write-kubeconfig-mode", "644"),
+    ("data-dir", "/var/lib/rancher/k3s"),
+    ("alsologtostderr", "false"),
+    ("disable-agent", "false"),
+    ("rootless", "false"),
+];
+
+/// Component arguments that are reserved for the plan.
+const RESERVED_ARGS: &[(&str, &str)] = &[
+    ("hostname-override", "nodes are called what `nodes` says"),
+    ("node-ip", "addresses are the profile's"),
+    ("advertise-address", "addresses are the profile's"),
+    ("name", "k3s names the members of etcd"),
+    ("data-dir", "k3s's state is looked for in /var/lib/rancher/k3s"),
+    ("wal-dir", "k3s's state is looked for in /var/lib/rancher/k3s"),
+    ("etcd-servers", "use the scenario's `datastore`"),
+    ("listen-peer-urls", "etcd is asked on its own ports"),
+    ("listen-client-urls", "etcd is asked on its own ports"),
+    ("listen-metrics-urls", "etcd is asked on its own ports"),
+    ("secure-port", "the API is looked for on port 6443"),
+];
+
+/// The value of a flag.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FlagValue {
+    /// A single value; `true` or `false` for a boolean flag.
+    One(String),
+    /// A list, for a repeatable flag.
+    Many(Vec<String>),
+}
+
+impl FlagValue {
+    /// All values.
+    #[must_use]
+    pub fn all(&self) -> &[String] {
+        match self {
+            Self::One(value) => std::slice::from_ref(value),
+            Self::Many(values) => values,
+        }
+    }
+}
+
+impl schemars::JsonSchema for FlagValue {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "FlagValue".into()
+    }
+
+    fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        schemars::json_schema!({
+            "description": "The value of a flag, or a list of them.",
+            "oneOf": [
+                { "type": ["string", "boolean", "integer"] },
+                { "type": "array", "items": { "type": ["string", "boolean", "integer"] }, "maxItems": FLAGS_MAX },
+            ],
+        })
+    }
+}
+
+impl Serialize for FlagValue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self {
+            Self::One(value) => value.serialize(serializer),
+            Self::Many(values) => values.serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for FlagValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        /// Also accepts a list if `list` is set.
+        struct Value {
+            list: bool,
+        }
+
+        impl<'de> Visitor<'de> for Value {
+            type Value = FlagValue;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(if self.list {
+                    "a text, a whole number, true, false, or a list of them"
+                } else {
+                    "a text, a whole number, true or false"
+                })
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<FlagValue, E> {
+                // k3s reads its `config.yaml` as YAML 1.1.
+                Ok(FlagValue::One(parse_yaml11_bool(text).map_or_else(|| text.to_owned(), |on| on.to_string())))
+            }
+
+            fn visit_bool<E: de::Error>(self, flag: bool) -> Result<FlagValue, E> {
+                Ok(FlagValue::One(flag.to_string()))
+            }
+
+            fn visit_u64<E: de::Error>(self, number: u64) -> Result<FlagValue, E> {
+                Ok(FlagValue::One(number.to_string()))
+            }
+
+            fn visit_i64<E: de::Error>(self, number: i64) -> Result<FlagValue, E> {
+                Ok(FlagValue::One(number.to_string()))
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<FlagValue, A::Error> {
+                if !self.list {
+                    return Err(de::Error::invalid_type(de::Unexpected::Seq, &self));
+                }
+                let mut values = Vec::new();
+                while let Some(FlagValue::One(value)) = list.next_element_seed(Value { list: false })? {
+                    values.push(value);
+                }
+                Ok(FlagValue::Many(values))
+            }
+        }
+
+        impl<'de> de::DeserializeSeed<'de> for Value {
+            type Value = FlagValue;
+
+            fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<FlagValue, D::Error> {
+                deserializer.deserialize_any(self)
+            }
+        }
+
+        deserializer.deserialize_any(Value { list: true })
+    }
+}
+
+/// The flags of k3s that a scenario sets in one place.
+#[derive(Debug, Clone, Copy)]
+pub struct K3sFlags<'a> {
+    /// As in `config.yaml`.
+    pub config: &'a K3sConfig,
+    /// As on a command line: `--name=value`, or `--name`.
+    pub args: &'a [String],
+}
+
+impl<'a> K3sFlags<'a> {
+    /// Returns all flags with their values, except those that match the plan. Command-line flags come last, because
+    /// they take precedence. A repeated command-line flag becomes a list.
+    #[must_use]
+    pub fn all(self) -> Vec<(&'a str, FlagValue)> {
+        let mut flags: Vec<(&str, FlagValue)> =
+            self.config.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+        let from_args = flags.len();
+        for arg in self.args {
+            let (name, value) = split(arg);
+            match flags[from_args..].iter_mut().find(|(flag, _)| *flag == name) {
+                Some((_, earlier)) => {
+                    let values = earlier.all().iter().cloned().chain([value.to_owned()]);
+                    *earlier = FlagValue::Many(values.collect());
+                }
+                None => flags.push((name, FlagValue::One(value.to_owned()))),
+            }
+        }
+        flags.retain(|(name, value)| !is_same_as_planned(name, value.all()));
+        flags
+    }
+}
+
+impl K3sFlags<'_> {
+    /// The port on which nodes join, if it differs from the API port.
+    #[must_use]
+    pub fn own_join_port(self) -> Option<u16> {
+        let flags = self.all();
+        let (_, port) = flags.iter().rfind(|(flag, _)| *flag == SUPERVISOR_PORT)?;
+        port.all().first()?.parse().ok()
+    }
+}
+
+/// Splits `--name=value` into name and value. A flag without a value is `true`. Go's other spellings of a boolean are
+/// normalized.
+pub(super) fn split(arg: &str) -> (&str, &str) {
+    let arg = arg.trim_start_matches('-');
+    let (name, value) = arg.split_once('=').unwrap_or((arg, "true"));
+    match value {
+        "1" | "t" | "T" | "True" | "TRUE" if is_switch(name) == Some(true) => (name, "true"),
+        "0" | "f" | "F" | "False" | "FALSE" if is_switch(name) == Some(true) => (name, "false"),
+        _ => (name, value),
+    }
+}
+
+/// The characters, besides letters and digits, that are allowed in an argument for k3s's unit.
+const ALLOWED_PUNCTUATION: &str = "._~+/=:,@<>%[]-* ";
+
+/// Whether an argument can be passed to k3s's unit. It goes through an environment file, and systemd splits the
+/// variable at unquoted spaces. Quotes, backslashes, `$` and newlines are special in one of these two stages.
+#[must_use]
+pub fn is_safe_for_unit(arg: &str) -> bool {
+    !arg.is_empty() && arg.chars().all(|c| c.is_ascii_alphanumeric() || ALLOWED_PUNCTUATION.contains(c))
+}
+
+/// Rejects scenario or node flags that conflict with the plan or cannot be passed to k3s. Errors point at the flag.
+pub(super) fn check(flags: K3sFlags<'_>, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    let at = |more: &[Segment]| [place, more].concat();
+    let mut config = flags.config.clone();
+    config.retain(|flag, _| !server_components::is_parts_flag(flag));
+    // All servers need the same join port, so it is only allowed at scenario level, not on a node.
+    let is_join_port_flag = |flag: &str, value: &str| {
+        place.is_empty()
+            && flags.own_join_port().is_some()
+            && [(SUPERVISOR_PORT, OWN_JOIN_PORT), ("apiserver-port", "6443")].contains(&(flag, value))
+    };
+    config.retain(|flag, value| !matches!(value.all(), [value] if is_join_port_flag(flag, value)));
+    check_config(&config, &at(&["k3s_config".into()]), doc)?;
+    check_count(flags.args.len(), "flags", &at(&["k3s_args".into()]), doc)?;
+    for (index, arg) in flags.args.iter().enumerate() {
+        let place = at(&["k3s_args".into(), index.into()]);
+        if !arg.starts_with("--") {
+            return Err(doc.at(&place, format!("`{arg}` is no flag")).expected("`--name=value` or `--name`"));
+        }
+        let (name, value) = split(arg);
+        if server_components::is_parts_flag(name) || is_join_port_flag(name, value) {
+            continue;
+        }
+        check_flag(name, &[value.to_owned()], &place, doc)?;
+        check_value(name, value, &place, doc)?;
+    }
+    Ok(())
+}
+
+/// Rejects a join port on a node or in a step if the scenario sets one for all nodes.
+pub(super) fn check_join_port(
+    scenario: &Scenario,
+    flags: K3sFlags<'_>,
+    place: &[Segment],
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    let is_named =
+        flags.config.contains_key(SUPERVISOR_PORT) || flags.args.iter().any(|arg| split(arg).0 == SUPERVISOR_PORT);
+    if is_named && scenario.k3s_flags().own_join_port().is_some() {
+        let message = format!("the scenario sets `{SUPERVISOR_PORT}` for all nodes");
+        return Err(doc.at(place, message).expected("no such flag here"));
+    }
+    Ok(())
+}
+
+/// Like [`check`], for flags in `config.yaml` form at `place`.
+pub(super) fn check_config(config: &K3sConfig, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    check_count(config.len(), "flags", place, doc)?;
+    for (name, value) in config {
+        let place = [place, &[name.as_str().into()]].concat();
+        check_flag(name, value.all(), &place, doc)?;
+        check_count(value.all().len(), "values", &place, doc)?;
+        for (index, one) in value.all().iter().enumerate() {
+            let item = matches!(value, FlagValue::Many(_)).then_some(Segment::Index(index));
+            check_value(name, one, &[place.as_slice(), item.as_slice()].concat(), doc)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_count(count: usize, what: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if count > FLAGS_MAX {
+        return Err(doc.at(place, format!("{count} {what}")).expected(format!("at most {FLAGS_MAX}")));
+    }
+    Ok(())
+}
+
+/// Checks flags that a step expects k3s to refuse. They may conflict with the plan, but it must be possible to pass
+/// them to k3s.
+pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    let args =
+        config.iter().flat_map(|(name, value)| value.all().iter().map(move |one| (name, format!("--{name}={one}"))));
+    let unsafe_arg = args.into_iter().find(|(_, arg)| !is_safe_for_unit(arg));
+    unsafe_arg.map_or(Ok(()), |(name, arg)| {
+        let place = [place, &["config".into(), name.as_str().into()]].concat();
+        Err(doc
+            .at(&place, format!("`{arg}` cannot be passed to k3s's unit"))
+            .expected(format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end())))
+    })
+}
+
+fn check_flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    if !(1..=63).contains(&name.len()) || !name.bytes().all(plain) || name.starts_with('-') {
+        let expected = "the long name of a flag of k3s, without its dashes: `kubelet-arg`";
+        return Err(doc.at(place, format!("{name:?} is no name of a flag")).expected(expected));
+    }
+    match reserved_flag_reason(name, values) {
+        Some(why) => {
+            Err(doc.at(place, format!("`{name}` conflicts with the plan")).expected(format!("no such flag: {why}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether a flag with this value matches the plan.
+pub(super) fn is_same_as_planned(name: &str, values: &[String]) -> bool {
+    matches!(values, [value] if SAME_AS_PLANNED.contains(&(name, value.as_str())))
+}
+
+/// Returns why a scenario must not set a flag to these values, or what to use instead. `None` if it is allowed.
+pub(super) fn reserved_flag_reason(name: &str, values: &[String]) -> Option<&'static str> {
+    let is_match = |(flag, _): &&(&str, &str)| *flag == name && !is_same_as_planned(name, values);
+    RESERVED_FLAGS.iter().find(is_match).map(|(_, why)| *why)
+}
+
+/// Like [`reserved_flag_reason`], for a component argument such as `hostname-override=x` in `kubelet-arg`. Also returns
+/// the argument's name.
+pub(super) fn reserved_arg_reason(flag: &str, value: &str) -> Option<(&'static str, &'static str)> {
+    let name = split(value).0;
+    RESERVED_ARGS.iter().find(|(argument, _)| flag.ends_with("-arg") && *argument == name).copied()
+}
+
+fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if !is_safe_for_unit(value) || value.len() > VALUE_MAX_BYTES {
+        let expected = format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end());
+        return Err(doc.at(place, format!("{value:?} cannot be passed to k3s")).expected(expected));
+    }
+    match reserved_arg_reason(flag, value) {
+        Some((name, why)) => {
+            Err(doc.at(place, format!("`{name}` conflicts with the plan")).expected(format!("no such argument: {why}")))
+        }
+        None => Ok(()),
+    }
+}

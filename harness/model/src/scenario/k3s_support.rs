@@ -1,0 +1,449 @@
+//! Checks that a given k3s supports what a scenario and its steps configure: flags, disabled components, and files that
+//! k3s reads.
+//!
+//! This is separate from loading the scenario, because the k3s version may be chosen elsewhere.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use images::K3sSource;
+use images::k3s_flags::{self, is_of_agents, is_of_servers};
+use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use support::text::yaml::{self, Segment, YamlError};
+
+use super::check::Document;
+use super::definition::{ExpectedOutcome, Role};
+use super::k3s::{K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
+use super::load::{FileOrigin, Loaded};
+use super::node_files::NodeFile;
+
+/// The configuration file that k3s reads by default. The files `config.yaml.d/*.yaml` override it.
+const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
+
+/// The folder whose manifests k3s deploys.
+const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests/";
+
+/// The components that k3s deploys by default and that `disable` can turn off: its manifests, and the load balancer
+/// controller.
+const COMPONENTS: [&str; 8] =
+    ["ccm", "coredns", "local-storage", "metrics-server", "rolebindings", "runtimes", "servicelb", "traefik"];
+
+/// Flags that the plan sets, but that are harmless in a `config.yaml`: the plan's command line overrides or repeats
+/// them.
+const OVERRIDDEN: [&str; 5] =
+    ["advertise-address", "cluster-init", "flannel-iface", "node-name", "write-kubeconfig-mode"];
+
+/// Short flag names, which a `config.yaml` may use.
+const SHORT: [(&str, &str); 7] = [
+    ("c", "config"),
+    ("d", "data-dir"),
+    ("i", "node-ip"),
+    ("l", "log"),
+    ("o", "write-kubeconfig"),
+    ("s", "server"),
+    ("t", "token"),
+];
+
+/// A flag that the scenario sets for some nodes, directly or in a file.
+#[derive(Debug, Clone, PartialEq)]
+struct FlagUse {
+    flag: String,
+    /// The roles whose command (`k3s server`, `k3s agent`) must support the flag.
+    roles: Vec<Role>,
+    /// Where the flag is set.
+    at: Place,
+    /// Whether the flag comes from a file that k3s reads. Such a file may be the product's own and not written for this
+    /// plan, so its flags only cause warnings.
+    is_in_file: bool,
+}
+
+/// A file of the scenario that k3s reads.
+#[derive(Debug, Clone, PartialEq)]
+struct K3sFile {
+    /// Its path in the guest.
+    path: String,
+    text: String,
+    /// The file's name in messages.
+    name: String,
+    /// The location of inline content in the scenario; `None` if the content comes from another file.
+    inline: Option<Place>,
+    roles: Vec<Role>,
+}
+
+/// A document that contains k3s settings.
+#[derive(Debug, PartialEq)]
+pub(super) struct Source {
+    text: String,
+    file: String,
+}
+
+/// A location in a document. Its line is only resolved if there is something to report, because that costs as much as
+/// parsing the document.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Place {
+    source: Arc<Source>,
+    path: Vec<Segment>,
+}
+
+impl Source {
+    fn new(doc: Document<'_>) -> Arc<Self> {
+        Arc::new(Self { text: doc.text.to_owned(), file: doc.file.to_owned() })
+    }
+
+    pub(super) fn at(self: &Arc<Self>, path: &[Segment]) -> Place {
+        Place { source: Arc::clone(self), path: path.to_vec() }
+    }
+}
+
+/// The k3s settings made by steps. They are collected while the steps are read, when their locations are known.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(super) struct StepSettings {
+    /// The documents that contain the steps.
+    sources: Vec<Arc<Source>>,
+    flags: Vec<FlagUse>,
+    files: Vec<K3sFile>,
+}
+
+impl StepSettings {
+    /// Interns a document, so that all locations in it share one copy.
+    pub(super) fn source(&mut self, doc: Document<'_>) -> Arc<Source> {
+        if let Some(source) = self.sources.iter().find(|source| source.file == doc.file) {
+            return Arc::clone(source);
+        }
+        let source = Source::new(doc);
+        self.sources.push(Arc::clone(&source));
+        source
+    }
+
+    /// Records the flags that a step sets for nodes of these roles. `at` returns a flag's location.
+    pub(super) fn note_flags(&mut self, config: &K3sConfig, roles: &[Role], at: impl Fn(&str) -> Place) {
+        let given =
+            |flag: &String| FlagUse { flag: flag.clone(), roles: roles.to_vec(), at: at(flag), is_in_file: false };
+        self.flags.extend(config.keys().map(given));
+    }
+
+    /// Records a file that a step writes to a path that k3s reads. `at` points at its content, or at the name of its
+    /// source file.
+    ///
+    /// # Errors
+    /// Fails if the file is not UTF-8.
+    pub(super) fn note_file(
+        &mut self,
+        file: &NodeFile,
+        bytes: &[u8],
+        roles: &[Role],
+        at: Place,
+    ) -> Result<(), YamlError> {
+        let name = file.from.as_ref().map_or(file.path.as_str(), |from| from.as_str()).to_owned();
+        self.files.push(K3sFile::new(file, bytes, name, roles, at)?);
+        Ok(())
+    }
+
+    /// Records that a step expects k3s not to start. Configuration files written earlier may be invalid on purpose, so
+    /// they are not checked.
+    pub(super) fn expect_refusal(&mut self) {
+        self.files.retain(|file| file.path.starts_with(MANIFESTS));
+    }
+}
+
+impl Loaded {
+    /// Checks the flags and components that the scenario sets for k3s, and the files that it installs for k3s to read.
+    /// Returns warnings for settings that may work, or that just have no effect.
+    ///
+    /// # Errors
+    /// Returns the first setting that this k3s cannot use, with its location. If the scenario expects a failure, the
+    /// setting may be intentional, and is a warning instead.
+    pub fn check_for(&self, k3s: &K3sSource) -> Result<Vec<String>, YamlError> {
+        let doc = &Source::new(Document { text: &self.text, file: &self.file });
+        let mut warnings = Vec::new();
+        let mut given = direct_flags(self, doc);
+        given.extend(self.check_files(&self.k3s_files(doc)?, &mut warnings)?);
+        let mut step_settings = self.step_settings.flags.clone();
+        step_settings.extend(self.check_files(&self.step_settings.files, &mut warnings)?);
+        for (index, component) in self.scenario.disable.iter().enumerate() {
+            warnings.extend(unknown_component(self, component, doc.at(&["disable".into(), index.into()])));
+        }
+        check_flags(self, &given, &[k3s], &mut warnings)?;
+        // A step's settings may be meant for the k3s that another step upgrades to.
+        let all = std::iter::once(k3s).chain(self.scenario.upgrades());
+        check_flags(self, &step_settings, &all.collect::<Vec<_>>(), &mut warnings)?;
+        Ok(warnings)
+    }
+
+    /// Checks files that k3s reads, and returns the flags in them.
+    fn check_files(&self, files: &[K3sFile], warnings: &mut Vec<String>) -> Result<Vec<FlagUse>, YamlError> {
+        let mut given = Vec::new();
+        for file in files {
+            if file.path.starts_with(MANIFESTS) {
+                let problem = file.check_manifest().err();
+                warnings.extend(
+                    problem.map(|error| format!("{}; k3s only logs an error for such a file", as_warning(&error))),
+                );
+            } else {
+                match file.check_config(self, warnings) {
+                    Ok(flags) => given.extend(flags),
+                    Err(error) => self.refuse(error, warnings)?,
+                }
+            }
+        }
+        Ok(given)
+    }
+
+    /// Rejects a setting that keeps k3s from starting, or warns if the scenario expects a failure.
+    fn refuse(&self, error: YamlError, warnings: &mut Vec<String>) -> Result<(), YamlError> {
+        if self.scenario.expect.outcome == ExpectedOutcome::Pass {
+            return Err(error);
+        }
+        warnings.push(as_warning(&error));
+        Ok(())
+    }
+
+    /// The scenario's files that k3s reads by default.
+    fn k3s_files(&self, doc: &Arc<Source>) -> Result<Vec<K3sFile>, YamlError> {
+        let nodes = &self.scenario.nodes;
+        let roles = [Role::Server, Role::Agent].into_iter().filter(|role| nodes.iter().any(|node| node.role == *role));
+        let for_all: (Vec<Segment>, &Vec<NodeFile>, Vec<Role>) =
+            (vec!["files".into()], &self.scenario.files, roles.collect());
+        let for_one =
+            nodes.iter().enumerate().filter(|(_, node)| node.role.in_cluster()).map(|(index, node)| {
+                (vec!["nodes".into(), index.into(), "files".into()], &node.files, vec![node.role])
+            });
+        let mut read_by_k3s = Vec::new();
+        // If all machines are helpers, their files are for a k3s that the harness does not start.
+        for (place, files, roles) in std::iter::once(for_all).chain(for_one).filter(|(.., roles)| !roles.is_empty()) {
+            for (index, file) in files.iter().enumerate().filter(|(_, file)| is_read_by_k3s(&file.path)) {
+                let field = if file.from.is_some() { "from" } else { "content" };
+                let at = doc.at(&[&place[..], &[index.into(), field.into()]].concat());
+                let name = match (&file.from, &self.scenario_source) {
+                    (Some(from), FileOrigin::File(scenario)) => scenario.with_file_name(from).to_string(),
+                    _ => file.path.clone(),
+                };
+                read_by_k3s.push(K3sFile::new(file, &file.bytes, name, &roles, at)?);
+            }
+        }
+        Ok(read_by_k3s)
+    }
+}
+
+impl K3sFile {
+    /// `at` points at the inline content, or at the name of the source file.
+    fn new(file: &NodeFile, bytes: &[u8], name: String, roles: &[Role], at: Place) -> Result<Self, YamlError> {
+        let text = std::str::from_utf8(bytes)
+            .map_err(|error| error_at(&at, format!("{} is to be YAML, and is no text: {error}", file.path)))?;
+        let inline = file.from.is_none().then_some(at);
+        Ok(Self { path: file.path.clone(), text: text.to_owned(), name, inline, roles: roles.to_vec() })
+    }
+
+    /// Builds the error for a problem in this file. For inline content, the error points at the content as a whole, and
+    /// its message gives the line.
+    fn finding(&self, error: YamlError) -> YamlError {
+        let Some(inline) = &self.inline else { return error };
+        let message = format!("in line {} of {}: {}", error.line, self.path, error.message);
+        YamlError { expected: error.expected, suggestion: error.suggestion, ..error_at(inline, message) }
+    }
+
+    fn at(&self, place: &[Segment]) -> Place {
+        Source::new(Document { text: &self.text, file: &self.name }).at(place)
+    }
+
+    fn parts(&self) -> Result<Vec<yaml::Part<Option<Mapping>>>, YamlError> {
+        Ok(yaml::parse_all(&self.text, &self.name).map_err(|error| self.finding(error))?.unwrap_or_default())
+    }
+
+    /// Checks that a manifest contains only Kubernetes objects. Empty documents are skipped, as k3s does.
+    fn check_manifest(&self) -> Result<(), YamlError> {
+        for part in self.parts()? {
+            let has_key = |object: &Mapping, key: &str| object.get(key).is_some_and(|value| value.0.len() == 1);
+            let missing = |object: &Mapping| ["apiVersion", "kind"].into_iter().find(|key| !has_key(object, key));
+            let object = part.value.filter(|object| !object.is_empty());
+            if let Some(key) = object.as_ref().and_then(missing) {
+                let message = format!("this is no Kubernetes object: it has no `{key}`");
+                let error = YamlError::at_position(&self.text, &self.name, (part.line, part.column), message);
+                return Err(self.finding(error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the flags of a `config.yaml`. Warns about those that are not allowed in `k3s_config`.
+    fn check_config(&self, loaded: &Loaded, warnings: &mut Vec<String>) -> Result<Vec<FlagUse>, YamlError> {
+        let mut given = Vec::new();
+        // k3s reads only the first document.
+        let flags = self.parts()?.into_iter().next().and_then(|part| part.value).unwrap_or_default();
+        for (key, Values(values)) in flags {
+            let at = self.at(&[key.as_str().into()]);
+            let name = key.trim_end_matches('+');
+            let flag = SHORT.iter().find(|(short, _)| *short == name).map_or(name, |(_, long)| *long).to_owned();
+            if flag == "disable" {
+                let components = values.iter().flat_map(|value| value.split(','));
+                warnings.extend(components.filter_map(|component| unknown_component(loaded, component, at.clone())));
+            } else if OVERRIDDEN.contains(&flag.as_str()) {
+                let message = format!("`{flag}` has no effect here: the plan says it on k3s's command line");
+                warnings.push(as_warning(&self.finding(error_at(&at, message))));
+            } else if let Some((name, why)) = reserved_flag_reason(&flag, &values)
+                .map(|why| (flag.as_str(), why))
+                .or_else(|| values.iter().find_map(|value| reserved_arg_reason(&flag, value)))
+            {
+                let message = format!("`{name}` may undo the plan: {why}");
+                warnings.push(as_warning(&self.finding(error_at(&at, message))));
+            }
+            let at = self.inline.clone().unwrap_or(at);
+            given.push(FlagUse { flag, roles: self.roles.clone(), at, is_in_file: true });
+        }
+        Ok(given)
+    }
+}
+
+/// Whether k3s reads the file at this path by default, as YAML.
+pub(super) fn is_read_by_k3s(path: &str) -> bool {
+    let is_yaml = |suffixes: &[&str]| suffixes.iter().any(|suffix| path.to_ascii_lowercase().ends_with(suffix));
+    path == CONFIG
+        || (path.starts_with(&format!("{CONFIG}.d/")) && is_yaml(&[".yaml", ".yml"]))
+        || (path.starts_with(MANIFESTS) && is_yaml(&[".yaml", ".yml", ".json"]))
+}
+
+/// Returns the flags that the scenario sets directly. Scenario-wide flags have no roles here, since only nodes whose
+/// command supports a flag get it.
+fn direct_flags(loaded: &Loaded, doc: &Arc<Source>) -> Vec<FlagUse> {
+    let flags_at = |flags: K3sFlags<'_>, place: &[Segment], roles: &[Role]| -> Vec<FlagUse> {
+        let given = |flag: &str, more: [Segment; 2]| FlagUse {
+            flag: flag.to_owned(),
+            roles: roles.to_vec(),
+            at: doc.at(&[place, &more].concat()),
+            is_in_file: false,
+        };
+        let config = flags.config.keys().map(|flag| given(flag, ["k3s_config".into(), flag.as_str().into()]));
+        let args = flags.args.iter().enumerate();
+        config.chain(args.map(|(index, arg)| given(split(arg).0, ["k3s_args".into(), index.into()]))).collect()
+    };
+    let mut given = flags_at(loaded.scenario.k3s_flags(), &[], &[]);
+    for (index, node) in loaded.scenario.nodes.iter().enumerate() {
+        given.extend(flags_at(node.k3s_flags(), &["nodes".into(), index.into()], &[node.role]));
+    }
+    given
+}
+
+/// Rejects flags that none of these k3s versions has, unless they come from a file. Warns about flags whose support is
+/// unknown. Messages name the first k3s.
+fn check_flags(
+    loaded: &Loaded,
+    given: &[FlagUse],
+    all: &[&K3sSource],
+    warnings: &mut Vec<String>,
+) -> Result<(), YamlError> {
+    let (Some(k3s), false) = (all.first(), given.is_empty()) else { return Ok(()) };
+    let names: Vec<&str> = given.iter().map(|given| given.flag.as_str()).collect();
+    let answers: Vec<Vec<Option<bool>>> = all.iter().map(|k3s| k3s.has_flags(&names)).collect();
+    for (index, FlagUse { flag, roles, at, is_in_file }) in given.iter().enumerate() {
+        // Use the best answer of any k3s: supported, then unknown.
+        let is_answer = |answer: &Option<bool>| answers.iter().any(|has| has[index] == *answer);
+        let has = [Some(true), None].into_iter().find(is_answer).unwrap_or(Some(false));
+        let (is_server, is_agent) = (is_of_servers(flag), is_of_agents(flag));
+        let suggested = |error: YamlError| {
+            // A known flag is spelt correctly: this k3s has dropped it, or does not have it yet.
+            if is_server || is_agent { error } else { error.did_you_mean(flag, k3s_flags::all()) }
+        };
+        match has {
+            Some(false) => {
+                let error = suggested(error_at(at, format!("{k3s} has no flag `{flag}`")));
+                if *is_in_file {
+                    warnings.push(as_warning(&error));
+                } else {
+                    loaded.refuse(error, warnings)?;
+                }
+            }
+            None => {
+                warnings
+                    .push(as_warning(&suggested(error_at(at, format!("{k3s} is not known to have a flag `{flag}`")))));
+            }
+            Some(true) => {
+                let supports_flag = |role: Role| match role {
+                    Role::Server => is_server,
+                    Role::Agent => is_agent,
+                    Role::Helper => true,
+                };
+                // A flag that neither command is known to have was found in the k3s binary itself.
+                let lacks = |role: &&Role| (is_server || is_agent) && !supports_flag(**role);
+                if let Some(role) = roles.iter().find(lacks) {
+                    let message =
+                        format!("`k3s {role}` is not known to have a flag `{flag}`, and may not start with it");
+                    warnings.push(as_warning(&error_at(at, message)));
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns a warning if k3s deploys no component of this name. The scenario's own manifests count as components, too.
+fn unknown_component(loaded: &Loaded, component: &str, at: Place) -> Option<String> {
+    let all = loaded.scenario.nodes.iter().flat_map(|node| &node.files).chain(&loaded.scenario.files);
+    let mut own = all.filter_map(|file| file.path.strip_prefix(MANIFESTS)?.split(['/', '.']).next());
+    if COMPONENTS.contains(&component) || own.any(|own| own == component) {
+        return None;
+    }
+    let error = error_at(&at, format!("k3s deploys nothing called `{component}`, so there is nothing to disable"));
+    Some(as_warning(&error.did_you_mean(component, COMPONENTS)))
+}
+
+/// Builds an error at this location.
+fn error_at(at: &Place, message: String) -> YamlError {
+    YamlError::at(&at.source.text, &at.source.file, &at.path, message)
+}
+
+/// Formats an error as a one-line warning with its location.
+fn as_warning(error: &YamlError) -> String {
+    let suggestion_text =
+        error.suggestion.as_ref().map_or_else(String::new, |name| format!(", did you mean `{name}`?"));
+    format!("{}:{}:{}: {}{suggestion_text}", error.file, error.line, error.column, error.message)
+}
+
+/// A mapping of which only the values at the top level matter.
+type Mapping = BTreeMap<String, Values>;
+
+/// A value of k3s's configuration: a scalar, or a list of them. A mapping becomes an empty list.
+#[derive(Debug, Default)]
+struct Values(Vec<String>);
+
+impl<'de> Deserialize<'de> for Values {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Any;
+
+        macro_rules! scalars {
+            ($($method:ident: $kind:ty),*) => {
+                $(fn $method<E: de::Error>(self, value: $kind) -> Result<Values, E> { Ok(Values(vec![value.to_string()])) })*
+            };
+        }
+
+        impl<'de> Visitor<'de> for Any {
+            type Value = Values;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("any value")
+            }
+
+            scalars!(visit_str: &str, visit_bool: bool, visit_u64: u64, visit_i64: i64, visit_f64: f64);
+
+            fn visit_unit<E: de::Error>(self) -> Result<Values, E> {
+                Ok(Values::default())
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Values, A::Error> {
+                let mut all = Vec::new();
+                while let Some(Values(one)) = list.next_element()? {
+                    all.extend(one);
+                }
+                Ok(Values(all))
+            }
+
+            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Values, A::Error> {
+                while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
+                Ok(Values::default())
+            }
+        }
+
+        deserializer.deserialize_any(Any)
+    }
+}

@@ -1,0 +1,52 @@
+//! Reads and validates scenarios and profiles: the YAML files that describe a lab.
+//!
+//! A [`Scenario`] defines which nodes form a cluster and how the run is judged. Its [`Profile`] defines their network.
+//! Shipped scenarios and profiles are built into the binary. A file of the same name in `./scenarios` takes precedence,
+//! and so does a path given instead of a name.
+//!
+//! Nothing here depends on the host or on a running lab; the `plan` crate handles those.
+
+mod check;
+mod datastore;
+mod definition;
+mod k3s;
+mod k3s_support;
+mod load;
+mod node_files;
+mod profile;
+mod server_components;
+pub mod steps;
+mod subnet;
+#[cfg(test)]
+mod tests;
+mod token;
+mod wait_duration;
+mod warm;
+
+pub use check::{NAME, is_name};
+pub use datastore::Datastore;
+pub use definition::{DEFAULT_K3S, Expect, ExpectedOutcome, Joins, Role, Scenario, ScenarioNode, Timing, Vcpus};
+pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT, is_safe_for_unit};
+pub use load::{FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load};
+pub use node_files::{Environment, NodeFile};
+pub use profile::{Addressing, Bond, BondMode, Network, Nic, Profile};
+pub use server_components::Parts;
+pub use steps::Step;
+pub use subnet::{Subnet, Subnets};
+pub use token::Token;
+pub use verdict::Phase;
+pub use wait_duration::Wait;
+pub use warm::WarmStart;
+
+/// Maximum number of nodes in a scenario.
+pub const MAX_NODES: usize = 9;
+/// Pod addresses of every cluster, k3s's default.
+pub const POD_CIDR: &str = "10.42.0.0/16";
+/// IPv6 addresses of pods.
+pub const POD_CIDR_V6: &str = "fd00:42::/56";
+/// Service addresses of every cluster, k3s's default.
+pub const SERVICE_CIDR: &str = "10.43.0.0/16";
+/// IPv6 addresses of services.
+pub const SERVICE_CIDR_V6: &str = "fd00:43::/112";
+/// The subnet of every node's management NIC, QEMU's user-mode default.
+pub const MANAGEMENT_CIDR: &str = "10.0.2.0/24";

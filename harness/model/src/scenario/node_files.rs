@@ -1,0 +1,173 @@
+//! Files and environment variables a scenario gives its nodes.
+
+use std::collections::BTreeMap;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use serde::{Deserialize, Serialize};
+use support::text::yaml::{Segment, YamlError};
+
+use super::check::Document;
+
+/// Environment variables by name.
+pub type Environment = BTreeMap<String, String>;
+
+/// Maximum number of files in a list, and of variables.
+const COUNT_MAX: usize = 64;
+/// Maximum file size. Files are delivered in the node's seed, which is meant for configuration.
+const FILE_MAX_BYTES: usize = 1024 * 1024;
+/// Maximum length of a variable's value.
+const VALUE_MAX_BYTES: usize = 4096;
+/// Maximum length of a path in a guest.
+const PATH_MAX_BYTES: usize = 200;
+
+/// Paths that only the plan may write: they hold a node's identity, its network, the harness's access to it, and k3s's
+/// unit.
+const RESERVED_PATHS: [&str; 14] = [
+    "/etc/harness/",
+    "/etc/hostname",
+    "/etc/hosts",
+    "/etc/machine-id",
+    "/etc/ssh/",
+    "/root/.ssh/",
+    "/etc/systemd/network/",
+    "/etc/modprobe.d/harness-",
+    "/etc/default/k3s-",
+    "/etc/rancher/node/",
+    "/etc/systemd/system/k3s-server.service.d/10-harness.conf",
+    "/etc/systemd/system/k3s-server.service.d/20-scenario.conf",
+    "/etc/systemd/system/k3s-agent.service.d/10-harness.conf",
+    "/etc/systemd/system/k3s-agent.service.d/20-scenario.conf",
+];
+/// The parts of k3s's state that are removed before it starts (FM-2).
+const REMOVED_STATE: [&str; 5] = ["db/", "tls/", "cred/", "token", "node-token"];
+
+/// A file written to a node before it boots.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NodeFile {
+    /// Its path in the guest.
+    pub path: String,
+    /// Its content.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content: Option<String>,
+    /// The file to copy, instead of `content`. It must be in the scenario's folder or below it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub from: Option<Utf8PathBuf>,
+    /// Its permissions, in chmod(1) notation: `"0600"`.
+    #[serde(default = "default_mode")]
+    #[schemars(regex(pattern = "^0?[0-7]{3}$"))]
+    pub mode: String,
+    /// The content, once it has been read.
+    #[serde(skip)]
+    pub bytes: Vec<u8>,
+}
+
+fn default_mode() -> String {
+    "0644".to_owned()
+}
+
+impl NodeFile {
+    /// Its permission bits.
+    #[must_use]
+    pub fn mode_bits(&self) -> u32 {
+        u32::from_str_radix(&self.mode, 8).unwrap_or(0o644)
+    }
+}
+
+/// Rejects variables that conflict with the plan, or that systemd would not accept verbatim.
+pub(super) fn environment(variables: &Environment, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if variables.len() > COUNT_MAX {
+        let message = format!("{} variables", variables.len());
+        return Err(doc.at(place, message).expected(format!("at most {COUNT_MAX}")));
+    }
+    for (name, value) in variables {
+        let place = [place, &[name.as_str().into()]].concat();
+        let plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+        if name.is_empty() || !plain || name.starts_with(|c: char| c.is_ascii_digit()) {
+            let message = format!("{name:?} is no name of an environment variable");
+            return Err(doc.at(&place, message).expected("letters, digits and `_`"));
+        }
+        if name.starts_with("K3S_") {
+            let message = format!("`{name}` stands for a flag of k3s");
+            return Err(doc
+                .at(&place, message)
+                .expected("`k3s_config` or `k3s_args`, where it is seen whether it fits the plan"));
+        }
+        if value.len() > VALUE_MAX_BYTES || value.chars().any(char::is_control) {
+            return Err(doc.at(&place, "not one line of text").expected(format!("at most {VALUE_MAX_BYTES} bytes")));
+        }
+    }
+    Ok(())
+}
+
+/// Checks a list of files that are written to nodes before they boot. Their source files are not accessed.
+pub(super) fn check(files: &[NodeFile], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    check_form(files, place, doc)?;
+    for (index, file) in files.iter().enumerate() {
+        let at = |field: &str| [place, &[index.into(), field.into()]].concat();
+        let state = file.path.strip_prefix("/var/lib/rancher/k3s/server/");
+        if state.is_some_and(|path| REMOVED_STATE.iter().any(|removed| path.starts_with(removed))) {
+            let message = format!("{} is k3s's state, which is removed before it starts", file.path);
+            let expected = "a file k3s reads and does not write; what k3s is to find at its first start, as `files` under `before_k3s`";
+            return Err(doc.at(&at("path"), message).expected(expected));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the rules shared by files written before boot and files written by a step.
+pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
+    if files.len() > COUNT_MAX {
+        return Err(doc.at(place, format!("{} files", files.len())).expected(format!("at most {COUNT_MAX}")));
+    }
+    for (index, file) in files.iter().enumerate() {
+        let at = |field: &str| [place, &[index.into(), field.into()]].concat();
+        let parts = file.path.strip_prefix('/').map(|rest| rest.split('/').collect::<Vec<_>>()).unwrap_or_default();
+        let plain = |part: &&str| !matches!(*part, "" | "." | "..") && !part.chars().any(char::is_control);
+        if parts.is_empty() || !parts.iter().all(plain) || file.path.len() > PATH_MAX_BYTES {
+            let message = format!("{:?} is no path of a file", file.path);
+            return Err(doc.at(&at("path"), message).expected("an absolute path, without `.` or `..`"));
+        }
+        if RESERVED_PATHS.iter().any(|taken| file.path.starts_with(taken)) {
+            let message = format!("{} is the plan's to write", file.path);
+            return Err(doc.at(&at("path"), message).expected("another file"));
+        }
+        if files[..index].iter().any(|other| other.path == file.path) {
+            return Err(doc.at(&at("path"), format!("{} is there twice", file.path)).expected("each file once"));
+        }
+        if file.content.is_some() == file.from.is_some() {
+            return Err(doc.at(&at("path"), "a file has one content").expected("either `content` or `from`"));
+        }
+        let digits = file.mode.strip_prefix('0').filter(|rest| rest.len() == 3).unwrap_or(&file.mode);
+        if digits.len() != 3 || !digits.bytes().all(|b| (b'0'..=b'7').contains(&b)) {
+            let message = format!("{:?} are no permissions", file.mode);
+            return Err(doc.at(&at("mode"), message).expected("three octal digits in quotes: \"0600\""));
+        }
+    }
+    Ok(())
+}
+
+/// Reads the content of the files. `folder` is the scenario's folder; a shipped scenario has none.
+pub(super) fn read(
+    files: &mut [NodeFile],
+    folder: Option<&Utf8Path>,
+    place: &[Segment],
+    doc: Document<'_>,
+) -> Result<(), YamlError> {
+    for (index, file) in files.iter_mut().enumerate() {
+        let at = [place, &[index.into(), if file.from.is_some() { "from" } else { "content" }.into()]].concat();
+        let expected = "a file in the scenario's own folder or below it";
+        file.bytes = match (&file.content, &file.from, folder) {
+            (Some(content), _, _) => content.clone().into_bytes(),
+            (None, Some(from), Some(folder)) => support::files::read_beneath(folder, from)
+                .map_err(|error| doc.at(&at, format!("{from} cannot be used: {error}")).expected(expected))?,
+            _ => return Err(doc.at(&at, "there is no such file").expected(expected)),
+        };
+        if file.bytes.len() > FILE_MAX_BYTES {
+            let message = format!("{} has {} bytes", file.path, file.bytes.len());
+            return Err(doc.at(&at, message).expected(format!("at most {FILE_MAX_BYTES}")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! The profile: how the nodes of a lab are wired, as data.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::scenario::subnet::Subnets;
+
+/// How every node of a lab is wired. All nodes are wired alike; node number `i` (from 1) gets host `i` of every subnet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Profile {
+    /// Its name, also the name of its file.
+    pub name: String,
+    /// A one-line description for listings; optional.
+    #[serde(default)]
+    pub description: String,
+    /// The lab's switches.
+    pub switches: Vec<String>,
+    /// Whether the switches are joined, each to the next, by a trunk that carries all of the profile's VLANs.
+    #[serde(default)]
+    pub joined: bool,
+    /// Every node's NICs besides the management NIC `eth0`.
+    pub nics: Vec<Nic>,
+    /// The bond over some of the NICs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bond: Option<Bond>,
+    /// The IP networks.
+    pub networks: Vec<Network>,
+    /// The network that nodes use to reach each other: node IPs, API, etcd, flannel.
+    pub cluster_network: String,
+}
+
+/// A NIC every node has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Nic {
+    /// Its name in the guest.
+    pub name: String,
+    /// The switch it is plugged into.
+    pub switch: String,
+}
+
+/// A bond over NICs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Bond {
+    /// Its name in the guest.
+    pub name: String,
+    /// The member NICs. The first is preferred when all are up.
+    pub members: Vec<String>,
+    /// The bonding mode.
+    #[serde(default)]
+    pub mode: BondMode,
+    /// How often the members' links are checked, in milliseconds.
+    #[serde(default = "default_miimon_ms")]
+    pub miimon_ms: u32,
+}
+
+/// How a bond uses its members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum BondMode {
+    /// One member carries all traffic; the others are on standby.
+    #[default]
+    ActiveBackup,
+}
+
+impl fmt::Display for BondMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ActiveBackup => f.pad("active-backup"),
+        }
+    }
+}
+
+/// An IP network all nodes are on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Network {
+    /// Its name.
+    pub name: String,
+    /// The NIC or bond that carries it.
+    pub parent: String,
+    /// Its 802.1Q VLAN. If omitted, the network is untagged, on the parent itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vlan: Option<u16>,
+    /// Its subnet, or one of each family.
+    pub subnet: Subnets,
+    /// How the nodes get their addresses on it.
+    #[serde(default, skip_serializing_if = "Addressing::is_static")]
+    pub addresses: Addressing,
+    /// The DHCP lease time in seconds; clients renew after half of it. If omitted, leases outlast any run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 10, max = 604_800))]
+    pub lease_s: Option<u32>,
+}
+
+/// How the nodes of a network get their addresses. The plan assigns the addresses in either case.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Addressing {
+    /// Each node is configured with its address.
+    #[default]
+    Static,
+    /// Each node asks the lab's DHCP server, which has the last address of the subnet and a reservation for every
+    /// node's MAC.
+    Dhcp,
+}
+
+impl Addressing {
+    /// Whether addresses are configured statically.
+    #[must_use]
+    pub const fn is_static(&self) -> bool {
+        matches!(self, Self::Static)
+    }
+}
+
+impl Network {
+    /// The address and the prefix length of the network's DHCP server, if it has one: the last address of its IPv4
+    /// subnet.
+    #[must_use]
+    pub fn dhcp_server(&self) -> Option<(Ipv4Addr, u8)> {
+        let subnet = self.subnet.iter().next().filter(|_| self.addresses == Addressing::Dhcp)?;
+        match subnet.host(subnet.hosts())? {
+            IpAddr::V4(last) => Some((last, subnet.prefix())),
+            IpAddr::V6(_) => None,
+        }
+    }
+
+    /// The interface that has the address when `vlan` is in use: the parent, or `PARENT.VLAN`.
+    #[must_use]
+    pub fn interface(&self, vlan: Option<u16>) -> String {
+        vlan.map_or_else(|| self.parent.clone(), |vlan| format!("{}.{vlan}", self.parent))
+    }
+}
+
+const fn default_miimon_ms() -> u32 {
+    100
+}

@@ -1,0 +1,449 @@
+//! Tracks cluster membership from step to step.
+//!
+//! Steps join and remove nodes sequentially, in the order they are written. So it is known before a run which nodes
+//! `on: all` means at each step, and which steps cannot work.
+//!
+//! The nodes of a step with `on: $LEADER` are not known before the run. Such a step is assumed to be valid, and to
+//! change nothing that would invalidate later steps. It is checked again with its actual nodes when it runs.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Step, WaitTarget};
+use crate::scenario::{Datastore, Joins, Parts, Role, Scenario};
+
+/// The flag that makes a server initialize embedded etcd.
+pub(super) const CLUSTER_INIT: &str = "cluster-init";
+
+/// The machines of a lab, and which of them are in the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Members {
+    machines: Vec<Machine>,
+    /// The machines that a step has switched off.
+    off: BTreeSet<String>,
+    datastore: Datastore,
+}
+
+/// A machine of a lab.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Machine {
+    /// Its name.
+    pub name: String,
+    /// Its role in the cluster.
+    pub role: Role,
+    /// Which parts of k3s run on it.
+    pub parts: Parts,
+    /// Whether it is in the cluster.
+    pub is_in: bool,
+}
+
+/// Why a step cannot run: the offending option, the problem, and what was expected.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub(super) option: &'static str,
+    pub(super) message: String,
+    pub(super) expected: &'static str,
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, expected {}", self.message, self.expected)
+    }
+}
+
+impl Members {
+    /// The machines of a lab whose cluster has this datastore.
+    pub fn new(machines: impl IntoIterator<Item = Machine>, datastore: &Datastore) -> Self {
+        Self { machines: machines.into_iter().collect(), off: BTreeSet::new(), datastore: datastore.clone() }
+    }
+
+    /// The members for steps before k3s starts. Nodes that join later are among them, because they have to be prepared,
+    /// too.
+    pub(super) fn before_k3s(scenario: &Scenario) -> Self {
+        Self::of(scenario, |_| true)
+    }
+
+    /// The nodes of a scenario whose cluster has formed.
+    pub(super) fn formed(scenario: &Scenario) -> Self {
+        Self::of(scenario, Joins::forms_cluster)
+    }
+
+    fn of(scenario: &Scenario, is_in: impl Fn(Joins) -> bool) -> Self {
+        let machine = |node: &crate::scenario::ScenarioNode| Machine {
+            name: node.name.clone(),
+            role: node.role,
+            parts: node.parts(scenario),
+            is_in: node.role.in_cluster() && is_in(node.joins),
+        };
+        Self::new(scenario.nodes.iter().map(machine), &scenario.datastore)
+    }
+
+    /// Whether the cluster uses embedded etcd.
+    #[must_use]
+    pub fn has_etcd(&self) -> bool {
+        self.datastore.is_etcd()
+    }
+
+    /// Whether a machine is in the cluster.
+    #[must_use]
+    pub fn is_in(&self, name: &str) -> bool {
+        self.machines.iter().any(|machine| machine.is_in && machine.name == name)
+    }
+
+    /// The names of all machines, including those outside the cluster.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.machines.iter().map(|machine| machine.name.as_str())
+    }
+
+    /// The server that other nodes join.
+    #[must_use]
+    pub fn first_server(&self) -> Option<&str> {
+        self.servers().next()
+    }
+
+    fn servers(&self) -> impl Iterator<Item = &str> {
+        let servers = self.machines.iter().filter(|machine| machine.is_in && machine.role == Role::Server);
+        servers.map(|machine| machine.name.as_str())
+    }
+
+    /// Returns the first running server with the part that an action needs: etcd for snapshots, the control plane
+    /// otherwise. If all such servers are off, returns the first of them.
+    fn first_server_for(&self, action: &Action) -> Option<&str> {
+        let needs_etcd =
+            matches!(action, Action::K3s(k3s) if matches!(k3s.action, K3sAction::Snapshot | K3sAction::Restore));
+        let has_part = |parts: Parts| if needs_etcd { parts.etcd } else { parts.control_plane };
+        let mut servers = self.machines.iter().filter(|machine| machine.is_in && has_part(machine.parts));
+        let first = servers.clone().find(|server| !self.is_off(server)).or_else(|| servers.next());
+        first.map(|machine| machine.name.as_str())
+    }
+
+    /// Whether the cluster would still have etcd and a control plane if these machines left it.
+    fn has_all_parts_without(&self, leaving: &[&Machine]) -> bool {
+        let stays = |has: fn(Parts) -> bool| {
+            self.machines.iter().any(|machine| machine.is_in && has(machine.parts) && !leaving.contains(&machine))
+        };
+        stays(|parts| parts.etcd) && stays(|parts| parts.control_plane)
+    }
+
+    /// Returns a step's target machines; empty if a variable selects them.
+    #[must_use]
+    pub fn targets(&self, step: &Step) -> Vec<&str> {
+        let joins = matches!(&step.action, Action::K3s(k3s) if k3s.action == K3sAction::Join);
+        let is_meant = |machine: &&Machine| match &step.on {
+            OnNodes::FirstServer => self.first_server_for(&step.action) == Some(&machine.name),
+            OnNodes::Named(names) => names.contains(&machine.name),
+            // `k3s: join` on a group means only those of its machines that are not in the cluster.
+            group => group.includes_role(machine.role) && (machine.is_in != joins || !machine.role.in_cluster()),
+        };
+        self.machines.iter().filter(is_meant).map(|machine| machine.name.as_str()).collect()
+    }
+
+    /// Whether a step needs a formed cluster: it uses the API, changes k3s, or waits for the k3s of a booting machine.
+    #[must_use]
+    pub fn needs_cluster(&self, step: &Step) -> bool {
+        use Action::{Apply, Delete, Images, K3s, Node, Wait};
+        match &step.action {
+            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
+            Node(NodeAction::Reboot | NodeAction::On) => match step.on {
+                OnNodes::Saved(_) => self.first_server().is_some(),
+                _ => self.targets(step).into_iter().any(|name| self.is_in(name)),
+            },
+            _ => false,
+        }
+    }
+
+    /// The roles of the cluster nodes that a step targets.
+    pub(super) fn roles(&self, step: &Step) -> Vec<Role> {
+        let meant = self.targets(step);
+        let has = |role: &Role| self.machines.iter().any(|one| one.role == *role && meant.contains(&one.name.as_str()));
+        [Role::Server, Role::Agent].into_iter().filter(has).collect()
+    }
+
+    /// Applies a step's effect to the members. Steps under `during` are not considered.
+    pub fn apply_step(&mut self, step: &Step) {
+        let meant: Vec<String> = self.targets(step).into_iter().map(str::to_owned).collect();
+        let k3s = match &step.action {
+            Action::K3s(k3s) => k3s,
+            Action::Node(NodeAction::Off) => return self.off.extend(meant),
+            // Any machine that was off may be on now.
+            Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => return self.off.clear(),
+            Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
+            _ => return,
+        };
+        match k3s.action {
+            // A node whose join is expected to fail is not in the cluster afterwards.
+            K3sAction::Join if k3s.refusal.is_none() => meant.iter().for_each(|name| self.set(name, true)),
+            K3sAction::Leave => meant.iter().for_each(|name| self.set(name, false)),
+            // A snapshot that is restored on a machine outside the cluster makes a new cluster of this machine alone.
+            K3sAction::Restore if !meant.iter().any(|name| self.is_in(name)) => {
+                self.machines.iter_mut().for_each(|machine| machine.is_in = meant.contains(&machine.name));
+            }
+            // Without a snapshot, the cluster continues without the machines that are off.
+            K3sAction::Restore if k3s.from.is_none() => {
+                let off = &self.off;
+                self.machines.iter_mut().for_each(|machine| machine.is_in &= !off.contains(&machine.name));
+            }
+            K3sAction::Configure if k3s.refusal.is_none() && starts_etcd(k3s) => self.begin_etcd(),
+            _ => {}
+        }
+    }
+
+    /// The number of machines that a step works on. A restore on one server starts k3s on all nodes of the cluster.
+    #[must_use]
+    pub fn affected_count(&self, step: &Step) -> usize {
+        match &step.action {
+            Action::K3s(k3s) if k3s.action == K3sAction::Restore => {
+                self.machines.iter().filter(|one| one.is_in).count()
+            }
+            _ => self.targets(step).len(),
+        }
+    }
+
+    /// Records that a machine has joined the cluster, or has left it.
+    pub fn set(&mut self, name: &str, is_in: bool) {
+        self.machines.iter_mut().filter(|machine| machine.name == name).for_each(|machine| machine.is_in = is_in);
+    }
+
+    /// Records that a machine was switched off.
+    pub fn set_off(&mut self, name: &str) {
+        self.off.insert(name.to_owned());
+    }
+
+    fn is_off(&self, machine: &Machine) -> bool {
+        self.off.contains(&machine.name)
+    }
+
+    /// Records that the cluster uses embedded etcd from now on.
+    pub fn begin_etcd(&mut self) {
+        self.datastore = Datastore::Etcd;
+    }
+
+    /// Checks that a step can work at this point.
+    ///
+    /// # Errors
+    /// Returns why the step cannot work.
+    pub fn check(&self, step: &Step) -> Result<(), Refusal> {
+        let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
+        if self.first_server().is_none() && self.needs_cluster(step) {
+            let message = format!("`{}` is for a cluster, and this scenario has none", step.verb());
+            return refused(step.verb(), message, "a scenario with a server, or `run`, `files`, `host` and `node`");
+        }
+        let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
+        if meant.is_empty() && !matches!((&step.action, &step.on), (Action::Host(_), _) | (_, OnNodes::Saved(_))) {
+            return refused(
+                "on",
+                "no node matches at this point of the steps".to_owned(),
+                "`on` with nodes that there are; machines outside the cluster are `helpers`",
+            );
+        }
+        // An `always` step may run even though the step that switches its machines off was skipped.
+        if !step.always {
+            self.check_machines(step, &meant)?;
+        }
+        let k3s = match &step.action {
+            Action::K3s(k3s) => Some(k3s),
+            Action::Images(_) => None,
+            _ => return Ok(()),
+        };
+        if let Some(helper) = meant.iter().find(|machine| !machine.role.in_cluster()) {
+            return refused("on", format!("`{}` is a helper and has no k3s", helper.name), "nodes of the cluster");
+        }
+        let action = k3s.map(|k3s| k3s.action);
+        let outside = meant.iter().find(|machine| !machine.is_in);
+        match (action, outside) {
+            (Some(K3sAction::Join), _) => {
+                if let Some(member) = meant.iter().find(|machine| machine.is_in) {
+                    let message = format!("`{}` is in the cluster at this point", member.name);
+                    return refused("on", message, "nodes with `joins: later`, or that have left");
+                }
+            }
+            // The k3s binary of a machine may be replaced before it joins.
+            (Some(K3sAction::Upgrade), _) | (_, None) => {}
+            // A snapshot may be restored on one server outside the cluster; the cluster then continues there.
+            (Some(K3sAction::Restore), Some(new))
+                if meant.len() == 1 && new.role == Role::Server && k3s.is_some_and(|k3s| k3s.from.is_some()) => {}
+            (_, Some(outside)) => {
+                let message = format!("`{}` is not in the cluster at this point", outside.name);
+                return refused("on", message, "nodes that are in it, or `k3s: join` before this step");
+            }
+        }
+        k3s.map_or(Ok(()), |k3s| self.check_k3s(k3s, &meant))?;
+        if let Some(K3sAction::Leave | K3sAction::Rejoin) = action
+            && let Some(server) = self.first_without_quorum(&meant, action == Some(K3sAction::Rejoin))
+            && !step.always
+        {
+            let message = format!("`{server}` cannot leave: the servers that are on are no majority of etcd");
+            return refused("on", message, "`node: on` for more servers before this step");
+        }
+        Ok(())
+    }
+
+    /// Checks that the machines a step needs are on.
+    fn check_machines(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
+        let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
+        if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| needs_machines(&step.action)) {
+            let message = format!("`{}` is switched off at this point", off.name);
+            return refused("on", message, "`node: on` before this step, or other nodes");
+        }
+        let mut members = self.machines.iter().filter(|machine| machine.is_in);
+        if needs_all_members(&step.action, meant)
+            && let Some(off) = members.clone().find(|member| self.is_off(member))
+        {
+            let message = format!("`{}` is of the cluster, and is switched off at this point", off.name);
+            return refused(step.verb(), message, "`node: on` before this step, or `k3s: leave` on that node");
+        }
+        if needs_api(&step.action, meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
+            let message = "all servers with an API are switched off at this point".to_owned();
+            return refused(step.verb(), message, "`node: on` for one of them before this step");
+        }
+        Ok(())
+    }
+
+    /// Returns the first of these servers that could not leave etcd, if they leave one by one. The running members must
+    /// have a quorum before and afterwards, which always holds while no server is off.
+    fn first_without_quorum(&self, leaving: &[&Machine], comes_back: bool) -> Option<&str> {
+        let is_off = |machine: &&Machine| self.is_off(machine);
+        let servers = || self.machines.iter().filter(|machine| machine.is_in && machine.parts.etcd);
+        let (mut all, mut on) = (servers().count(), servers().filter(|server| !is_off(server)).count());
+        if !self.has_etcd() || all == on {
+            return None;
+        }
+        for server in servers().filter(|server| leaving.contains(server)) {
+            let left_on = on - usize::from(!is_off(&server));
+            if on * 2 <= all || left_on * 2 < all {
+                return Some(&server.name);
+            }
+            if !comes_back {
+                (all, on) = (all - 1, left_on);
+            }
+        }
+        None
+    }
+
+    /// Checks that the servers and the datastore allow this k3s action.
+    fn check_k3s(&self, k3s: &K3sStep, meant: &[&Machine]) -> Result<(), Refusal> {
+        let refused = |message: &str, expected| Err(Refusal { option: "k3s", message: message.to_owned(), expected });
+        let (servers, all, machines) = (self.servers().count(), meant.len(), meant);
+        let meant = meant.iter().filter(|machine| machine.role == Role::Server).count();
+        match k3s.action {
+            K3sAction::Snapshot | K3sAction::Restore if !self.has_etcd() => refused(
+                "k3s saves and restores its own etcd only, and this cluster has another datastore",
+                "`datastore: etcd`",
+            ),
+            K3sAction::Rejoin if meant > 0 && (servers == 1 || !self.has_etcd()) => refused(
+                "a server leaves etcd and joins it through another one, and this cluster has no such two",
+                "two servers with `datastore: etcd`, or `on: agents`",
+            ),
+            K3sAction::Snapshot | K3sAction::Restore if all > 0 && !machines.iter().any(|one| one.parts.etcd) => {
+                refused("no node of this step has an etcd to save or restore", "`on` with a server that has etcd")
+            }
+            K3sAction::Restore if machines.iter().any(|one| !one.is_in && !one.parts.has_all()) => refused(
+                "a snapshot can only begin a new cluster on a server with etcd and the control plane",
+                "`on` with such a server",
+            ),
+            K3sAction::Rejoin if !machines.iter().all(|one| self.has_all_parts_without(&[one])) => refused(
+                "while a server is out of the cluster, there would be no etcd or no control plane",
+                "another server with the parts that this one has",
+            ),
+            K3sAction::Configure if k3s.refusal.is_none() && k3s.config.contains_key(CLUSTER_INIT) => {
+                match (self.has_etcd(), starts_etcd(k3s) && meant == all) {
+                    (true, _) => refused("the cluster has its etcd already", "a cluster on SQLite"),
+                    (_, false) => refused(
+                        "only the server can go over to an etcd of its own, and only with `cluster-init: true`",
+                        "`on: servers`",
+                    ),
+                    _ => Ok(()),
+                }
+            }
+            K3sAction::Join if meant > 0 && self.datastore == Datastore::Sqlite => {
+                refused("SQLite is for one server", "agents, or `k3s: configure` with `cluster-init: true` before this")
+            }
+            K3sAction::Leave if meant == servers => refused(
+                "the last server cannot leave the cluster: it is all there is of it",
+                "another server that stays",
+            ),
+            K3sAction::Leave if !self.has_all_parts_without(machines) => refused(
+                "the servers that stay would have no etcd or no control plane",
+                "another server that stays, with the parts that this one has",
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    fn machine(&self, name: &str) -> Option<&Machine> {
+        self.machines.iter().find(|machine| machine.name == name)
+    }
+}
+
+/// Whether an action needs its target machines to be on.
+fn needs_machines(action: &Action) -> bool {
+    use Action::{Files, Images, K3s, Node, Run, Slow};
+    match action {
+        Run(_) | Files(_) | Images(_) | Slow(_) | Node(NodeAction::Reboot) => true,
+        // A node that is off can leave the cluster.
+        K3s(k3s) => k3s.action != K3sAction::Leave,
+        _ => false,
+    }
+}
+
+/// Whether an action needs all machines of the cluster to be on.
+fn needs_all_members(action: &Action, meant: &[&Machine]) -> bool {
+    match action {
+        Action::Wait(WaitTarget::Cluster) => true,
+        // On a machine outside the cluster, a restore starts a new cluster. Without a snapshot, the cluster continues
+        // without the machines that are off.
+        Action::K3s(k3s) => {
+            k3s.action == K3sAction::Restore && k3s.from.is_some() && meant.iter().any(|machine| machine.is_in)
+        }
+        _ => false,
+    }
+}
+
+/// Whether an action needs the API of any running server.
+fn needs_api(action: &Action, meant: &[&Machine]) -> bool {
+    match action {
+        Action::Wait(_) | Action::Apply(_) | Action::Delete(_) => true,
+        // `stop` needs no API. Otherwise, nodes join through a server, and only the API shows whether an agent is up.
+        Action::K3s(k3s) if k3s.action == K3sAction::Stop => false,
+        // A refused start is observed on the node itself.
+        Action::K3s(k3s) if k3s.refusal.is_some() && matches!(k3s.action, K3sAction::Restart | K3sAction::Start) => {
+            false
+        }
+        Action::K3s(k3s) => k3s.action == K3sAction::Join || meant.iter().any(|machine| machine.role == Role::Agent),
+        _ => false,
+    }
+}
+
+/// Whether these flags migrate k3s from SQLite to embedded etcd.
+#[must_use]
+pub fn starts_etcd(k3s: &K3sStep) -> bool {
+    k3s.config.get(CLUSTER_INIT).is_some_and(|value| value.all() == ["true"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_booting_a_member_needs_the_cluster() {
+        let machine =
+            |name: &str, role, is_in| Machine { name: name.to_owned(), role, parts: Parts::of(role, |_| false), is_in };
+        let machines = [
+            machine("server-1", Role::Server, true),
+            machine("agent-1", Role::Agent, false),
+            machine("web", Role::Helper, false),
+        ];
+        let members = Members::new(machines, &Datastore::Etcd);
+        for (step, needs) in [
+            (r#"{"node": "reboot", "on": "server-1"}"#, true),
+            (r#"{"node": "on", "on": "server-1"}"#, true),
+            (r#"{"node": "off", "on": "server-1"}"#, false),
+            (r#"{"node": "reboot", "on": "agent-1"}"#, false),
+            (r#"{"node": "reboot", "on": "web"}"#, false),
+            (r#"{"run": "true", "on": "server-1"}"#, false),
+            (r#"{"wait": "cluster"}"#, true),
+        ] {
+            assert_eq!(members.needs_cluster(&serde_json::from_str(step).unwrap()), needs, "{step}");
+        }
+    }
+}

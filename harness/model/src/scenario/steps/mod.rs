@@ -1,0 +1,151 @@
+//! Steps: what a scenario does with its cluster once it has formed.
+//!
+//! A step is one verb with its argument (`wait: deployment/app`), plus options (`for: Available`). [`StepText`] is the
+//! step as written, with every option in one type so that errors have a line number. [`Step`] is the validated step: a
+//! verb with the options that belong to it.
+//!
+//! ARCHITECTURE.md says how to add a verb.
+
+mod action;
+mod delete_target;
+mod kustomization;
+mod manifests;
+mod members;
+mod read;
+mod saved_targets;
+mod slow;
+mod step_files;
+mod syntax;
+
+use camino::Utf8PathBuf;
+use serde::{Deserialize, Serialize};
+
+pub use action::{
+    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
+    ProgramOptions, Removal, Run, STAYS_READY, WaitTarget, standard_path,
+};
+pub use delete_target::resembles_built_in_kind;
+pub use kustomization::Kustomization;
+pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
+pub use members::{Machine, Members, Refusal, starts_etcd};
+pub use slow::Slow;
+pub use step_files::STEPS_MAX;
+pub(super) use step_files::{check, load};
+pub use syntax::{StepText, StringOrList};
+
+use crate::scenario::Wait;
+use syntax::{VERBS, Verb};
+
+/// Maximum number of steps under `during`.
+const DURING_MAX: usize = 32;
+
+/// A validated step, ready to run.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(try_from = "StepText", into = "StepText")]
+pub struct Step {
+    /// Its name in output and reports.
+    pub name: String,
+    /// Whether it also runs after a failure.
+    pub always: bool,
+    /// How long it may take on hardware; `None` for the verb's default.
+    pub within: Option<Wait>,
+    /// Its target nodes.
+    pub on: OnNodes,
+    /// Its action.
+    pub action: Action,
+    /// The steps that run while this one is in effect.
+    pub during: Vec<Step>,
+    /// The folder against which its manifest paths are resolved. Set when the scenario is loaded.
+    pub folder: Utf8PathBuf,
+    text: Box<StepText>,
+}
+
+impl Step {
+    /// The step's verb.
+    #[must_use]
+    pub fn verb(&self) -> &'static str {
+        self.text.verb().map_or("", |verb| verb.name)
+    }
+
+    /// The step as it was written.
+    #[must_use]
+    pub fn text(&self) -> &StepText {
+        &self.text
+    }
+
+    /// Iterates over this step and the steps under its `during`.
+    pub fn with_inner(&self) -> Box<dyn Iterator<Item = &Self> + '_> {
+        Box::new(std::iter::once(self).chain(self.during.iter().flat_map(Self::with_inner)))
+    }
+
+    /// Marks the step to also run after a failure, if `always` is set.
+    fn always(mut self, always: bool) -> Self {
+        self.always |= always;
+        self.text.always = self.always;
+        self
+    }
+
+    /// Iterates mutably over the actions of this step and of the steps under its `during`.
+    pub fn actions_mut(&mut self) -> Box<dyn Iterator<Item = &mut Action> + '_> {
+        Box::new(std::iter::once(&mut self.action).chain(self.during.iter_mut().flat_map(Self::actions_mut)))
+    }
+}
+
+impl From<Step> for StepText {
+    fn from(step: Step) -> Self {
+        *step.text
+    }
+}
+
+impl TryFrom<StepText> for Step {
+    type Error = String;
+
+    fn try_from(text: StepText) -> Result<Self, String> {
+        let verb = text.verb()?;
+        text.check_options(verb)?;
+        let action = Action::read(&text)?;
+        let during = read_during(verb, &text)?;
+        let on = text.on.as_ref().map_or_else(|| Ok(action.default_nodes()), OnNodes::read)?;
+        saved_targets::check(&action, &on)?;
+        Ok(Self {
+            name: text.name.clone().unwrap_or_else(|| text.title(verb)),
+            always: text.always,
+            within: text.within,
+            on,
+            action,
+            during,
+            folder: Utf8PathBuf::new(),
+            text: Box::new(text),
+        })
+    }
+}
+
+/// Reads the steps under `during`.
+fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
+    let Some(during) = &text.during else { return Ok(Vec::new()) };
+    if during.is_empty() || during.len() > DURING_MAX {
+        return Err(format!("`{}` needs 1 to {DURING_MAX} steps under `during`", verb.name));
+    }
+    let during = during.iter().cloned().map(Step::try_from).collect::<Result<Vec<_>, _>>()?;
+    if let Some(inner) = during.iter().find(|step| !step.during.is_empty() || matches!(step.action, Action::Include(_)))
+    {
+        return Err(format!("`{}` cannot stand under `during`", inner.verb()));
+    }
+    if during.iter().any(|step| step.always) {
+        return Err(format!("`always` cannot stand under `during`, but beside `{}`", verb.name));
+    }
+    Ok(during)
+}
+
+impl schemars::JsonSchema for Step {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        "Step".into()
+    }
+
+    fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
+        syntax::schema(generator, VERBS)
+    }
+}
+
+#[cfg(test)]
+mod tests;

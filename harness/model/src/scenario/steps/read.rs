@@ -1,0 +1,381 @@
+//! Turns a step as written ([`StepText`]) into an [`Action`]: each verb with the options that belong to it.
+
+use camino::Utf8PathBuf;
+
+use super::action::{
+    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, Object, ObjectWait, ProgramOptions, Removal, Run,
+    WaitTarget, standard_path,
+};
+use super::saved_targets::saved;
+use super::slow::{Slow, number_and_unit};
+use super::syntax::{StepText, StringOrList};
+use crate::scenario::{Wait, is_name};
+
+/// Maximum size of a script.
+const SCRIPT_MAX_BYTES: usize = 64 * 1024;
+/// Quotes that users copy from a `kubectl wait` command line, where a shell would remove them.
+const QUOTES: [char; 2] = ['\'', '"'];
+/// Variables that bash sets itself, so a script would not see the saved value.
+const BASH_VARIABLES: [&str; 5] = ["UID", "EUID", "PPID", "SHELLOPTS", "BASHOPTS"];
+/// The valid statuses of a condition.
+const VALUES: [&str; 3] = ["True", "False", "Unknown"];
+/// Conditions that users often wait for but these built-in kinds never have, each with the correct alternative.
+const IMPOSSIBLE_CONDITIONS: [(&str, &str, &str); 4] = [
+    ("daemonset daemonsets ds", "Available", "Ready"),
+    ("statefulset statefulsets sts", "Available", "Ready"),
+    ("persistentvolumeclaim persistentvolumeclaims pvc", "Bound", "\"{.status.phase}=Bound\""),
+    ("persistentvolume persistentvolumes pv", "Bound", "\"{.status.phase}=Bound\""),
+];
+
+impl Action {
+    /// Parses a step's action. Its options have already been checked against its verb.
+    pub(super) fn read(text: &StepText) -> Result<Self, String> {
+        if let Some(what) = &text.wait {
+            return read_wait(what, text).map(Self::Wait);
+        }
+        if let Some(script) = &text.run {
+            return run(script, text).map(Self::Run);
+        }
+        if let Some(files) = &text.apply {
+            return paths("apply", files).map(Self::Apply);
+        }
+        if let Some(what) = &text.delete {
+            return removal(what, text).map(Self::Delete);
+        }
+        if let Some(command) = &text.host {
+            return host(command, text).map(Self::Host);
+        }
+        if let Some(action) = text.k3s {
+            return k3s(action, text).map(Self::K3s);
+        }
+        if let Some(files) = &text.files {
+            return if files.is_empty() {
+                Err("`files` names no file".to_owned())
+            } else {
+                Ok(Self::Files(files.clone()))
+            };
+        }
+        if let Some(tarballs) = &text.images {
+            return paths("images", tarballs).map(Self::Images);
+        }
+        if let Some(action) = text.node {
+            return Ok(Self::Node(action));
+        }
+        if let Some(nics) = &text.unplug {
+            return if nics.0.is_empty() {
+                Err("`unplug` names no NIC".to_owned())
+            } else {
+                Ok(Self::Unplug(nics.0.clone()))
+            };
+        }
+        if let Some(nics) = &text.slow {
+            return Slow::read(nics, text).map(Self::Slow);
+        }
+        text.include.clone().map(Self::Include).ok_or_else(|| "the step has no verb".to_owned())
+    }
+}
+
+impl Slow {
+    fn read(nics: &StringOrList, text: &StepText) -> Result<Self, String> {
+        let (delay, loss, rate) = (text.delay.map(Wait::get), text.loss.clone(), text.rate.clone());
+        if nics.0.is_empty() || (delay.is_none() && loss.is_none() && rate.is_none()) {
+            return Err("`slow` needs a NIC, and `delay`, `loss` or `rate` beside it".to_owned());
+        }
+        let percent = |text: &String| text.strip_suffix('%').and_then(|number| number.parse::<f64>().ok());
+        if let Some(loss) =
+            loss.as_ref().filter(|text| percent(text).is_none_or(|share| !(0.0..=100.0).contains(&share)))
+        {
+            return Err(format!("`{loss}` is not a percentage, expected one like 5%"));
+        }
+        let is_rate = |text: &String| {
+            number_and_unit(text).is_some_and(|(number, _)| number.parse::<u32>().is_ok_and(|number| number > 0))
+        };
+        if let Some(rate) = rate.as_ref().filter(|text| !is_rate(text)) {
+            return Err(format!("`{rate}` is no rate, expected one like 512kbit, 10mbit or 1gbit"));
+        }
+        Ok(Self { nics: nics.0.clone(), delay, loss, rate })
+    }
+}
+
+fn paths(verb: &str, list: &StringOrList) -> Result<Vec<Utf8PathBuf>, String> {
+    if list.0.is_empty() || list.0.iter().any(String::is_empty) {
+        return Err(format!("`{verb}` names no file"));
+    }
+    Ok(list.0.iter().map(Utf8PathBuf::from).collect())
+}
+
+fn read_wait(what: &str, text: &StepText) -> Result<WaitTarget, String> {
+    let hold = text.hold.map(Wait::get);
+    if what == "cluster" {
+        let stray = [
+            ("for", text.condition.is_some()),
+            ("selector", text.selector.is_some()),
+            ("namespace", text.namespace.is_some()),
+            ("hold", hold.is_some()),
+        ];
+        return match stray.iter().find(|(_, is_set)| *is_set) {
+            Some((option, _)) => Err(format!("`{option}` does not go with `wait: cluster`, which looks at all of it")),
+            None => Ok(WaitTarget::Cluster),
+        };
+    }
+    let object = Object::read(what, text.namespace.clone())?;
+    let selector = text.selector.clone();
+    if object.name.is_some() == selector.is_some() {
+        return Err(format!(
+            "`wait: {what}` has to say which object: by a name (`{}/NAME`) or by a `selector`",
+            object.resource
+        ));
+    }
+    let condition = match &text.condition {
+        Some(condition) => Condition::read(condition)?,
+        None => return Err("`wait` needs `for` beside it: Present, Absent, Ready, Available, Complete …".to_owned()),
+    };
+    check_possible(&object.resource, &condition)?;
+    Ok(WaitTarget::Object(ObjectWait { object, selector, condition, hold }))
+}
+
+/// Rejects a condition that objects of this kind never have: the step would wait until its deadline.
+fn check_possible(resource: &str, condition: &Condition) -> Result<(), String> {
+    let Condition::Status { kind, .. } = condition else { return Ok(()) };
+    let word = resource.strip_suffix(".apps").unwrap_or(resource);
+    let is_meant = |conditions: &str, never: &str| {
+        conditions.split(' ').any(|one| one == word) && never.eq_ignore_ascii_case(kind)
+    };
+    match IMPOSSIBLE_CONDITIONS.iter().find(|(conditions, never, _)| is_meant(conditions, never)) {
+        Some((_, never, meant)) => {
+            Err(format!("`{resource}` never has the condition {never}, expected `for: {meant}`"))
+        }
+        None => Ok(()),
+    }
+}
+
+impl Object {
+    fn read(text: &str, namespace: Option<String>) -> Result<Self, String> {
+        let wrong = || format!("`{text}` is no object, expected one like deployment/app");
+        // A resource may name its group before the slash: `certificates.cert-manager.io/web`.
+        let (resource, name) = match text.split_once('/') {
+            Some((resource, name)) => (resource, Some(name)),
+            None => (text, None),
+        };
+        if let Some(variable) = name.filter(|name| name.starts_with('$')) {
+            saved(variable)?;
+        } else if name.is_some_and(|name| !is_object_name(name)) {
+            return Err(wrong());
+        }
+        if !is_object_name(resource) {
+            return Err(wrong());
+        }
+        if namespace.as_deref().is_some_and(|namespace| !is_name(namespace)) {
+            return Err(format!("`{}` is no name of a namespace", namespace.unwrap_or_default()));
+        }
+        Ok(Self { resource: resource.to_lowercase(), name: name.map(str::to_owned), namespace })
+    }
+}
+
+/// Whether this is a valid object or resource name.
+pub(super) fn is_object_name(name: &str) -> bool {
+    !name.is_empty() && name.len() <= 253 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._:".contains(&b))
+}
+
+/// Strips quotes that enclose the entire text.
+fn unquoted(text: &str) -> &str {
+    let within = |quote: &char| text.strip_prefix(*quote)?.strip_suffix(*quote).filter(|text| !text.contains(*quote));
+    QUOTES.iter().find_map(within).unwrap_or(text)
+}
+
+impl Condition {
+    fn read(text: &str) -> Result<Self, String> {
+        let field = unquoted(text.strip_prefix("jsonpath=").unwrap_or(text)).trim_start_matches(QUOTES);
+        if let Some(rest) = field.strip_prefix('{') {
+            let Some((path, rest)) = rest.split_once('}') else {
+                return Err(format!("`{text}` has no `}}`, expected a field like {{.status.phase}}=Running"));
+            };
+            let rest = rest.trim_start_matches(QUOTES);
+            let value = match rest.strip_prefix('=') {
+                Some(value) => Some(unquoted(value).to_owned()),
+                None if rest.is_empty() => None,
+                None => {
+                    return Err(format!(
+                        "`{text}` is no field with a value, expected one like {{.status.phase}}=Running"
+                    ));
+                }
+            };
+            serde_json_path::JsonPath::parse(&standard_path(path))
+                .map_err(|error| format!("`{{{path}}}` is no JSONPath: {error}"))?;
+            return Ok(Self::Field { path: path.to_owned(), value });
+        }
+        let (kind, value) = normalize_condition(text);
+        let is_plain = kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._/".contains(&b));
+        if !is_plain || !kind.starts_with(|c: char| c.is_ascii_alphanumeric()) {
+            return Err(format!("`{text}` is no condition, expected one like Available or {{.status.phase}}=Running"));
+        }
+        if !VALUES.contains(&value) {
+            return Err(format!(
+                "`{text}`: a condition is True, False or Unknown; a field is written like {{.status.phase}}=Running"
+            ));
+        }
+        Ok(match (kind, value) {
+            ("Present", "True") => Self::Present,
+            ("Absent", "True") => Self::Absent,
+            ("Present" | "Absent", _) => return Err(format!("`{text}` has a value, expected Present or Absent alone")),
+            ("Ready", "True") => Self::Ready,
+            _ => Self::Status { kind: kind.to_owned(), value: value.to_owned() },
+        })
+    }
+}
+
+/// Normalizes a condition's type and value, also from kubectl's forms: `condition=available`, `delete`. An unknown type
+/// is kept, since it may belong to a custom resource.
+fn normalize_condition(text: &str) -> (&str, &str) {
+    const KINDS: [&str; 9] =
+        ["Present", "Absent", "Ready", "Available", "Complete", "Failed", "Established", "Progressing", "Initialized"];
+    let spelled = |spellings: &[&'static str], word| {
+        spellings.iter().find(|spelling| spelling.eq_ignore_ascii_case(word)).copied()
+    };
+    let text = text.strip_prefix("condition=").unwrap_or(text);
+    let (kind, value) = text.split_once('=').unwrap_or((text, "True"));
+    let kind = match kind {
+        _ if kind.eq_ignore_ascii_case("create") => "Present",
+        _ if kind.eq_ignore_ascii_case("delete") => "Absent",
+        _ => spelled(&KINDS, kind).unwrap_or(kind),
+    };
+    (kind, spelled(&VALUES, value).unwrap_or(value))
+}
+
+fn script(verb: &str, script: &str) -> Result<String, String> {
+    match script.len() {
+        _ if script.trim().is_empty() => Err(format!("`{verb}` says nothing to run")),
+        length if length > SCRIPT_MAX_BYTES => {
+            Err(format!("the script has {length} bytes, expected at most {SCRIPT_MAX_BYTES}"))
+        }
+        _ => Ok(script.to_owned()),
+    }
+}
+
+fn run(text: &str, step: &StepText) -> Result<Run, String> {
+    let expect = expected(step)?;
+    if step.hold.is_some() && step.expect.is_some() {
+        return Err("`hold` does not go with `expect`: the script has to succeed again and again".to_owned());
+    }
+    Ok(Run {
+        script: script("run", text)?,
+        expect,
+        timeout: step.timeout.map(Wait::get),
+        hold: step.hold.map(Wait::get),
+        program_options: program_options(step)?,
+    })
+}
+
+fn host(command: &str, step: &StepText) -> Result<Host, String> {
+    let command = script("host", command)?;
+    Ok(Host { command, expect: expected(step)?, junit: step.junit.clone(), program_options: program_options(step)? })
+}
+
+fn expected(step: &StepText) -> Result<ExpectedOutput, String> {
+    match &step.expect {
+        Some(ExpectedOutput { output: Some(_), failure: Some(_) }) => {
+            Err("`expect` has an `output` and a `failure`, expected one of them".to_owned())
+        }
+        Some(ExpectedOutput { output: None, failure: None }) => Err("`expect` needs `output` or `failure`".to_owned()),
+        expected => Ok(expected.clone().unwrap_or_default()),
+    }
+}
+
+fn program_options(step: &StepText) -> Result<ProgramOptions, String> {
+    let mut program_options = ProgramOptions { save_as: step.save_as.clone(), ..ProgramOptions::default() };
+    for word in step.environment.iter().flat_map(|list| &list.0) {
+        match word.split_once('=') {
+            Some((name, value)) => program_options.variables.push((name.to_owned(), value.to_owned())),
+            None => program_options.secrets.push(word.clone()),
+        }
+    }
+    for name in program_options.variables.iter().map(|(name, _)| name).chain(&program_options.secrets) {
+        variable(name)?;
+    }
+    program_options.save_as.as_deref().map_or(Ok(()), check_save_as)?;
+    program_options.artifacts = step.artifacts.clone().unwrap_or_default().0;
+    Ok(program_options)
+}
+
+pub(super) fn variable(name: &str) -> Result<(), String> {
+    let plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    if name.is_empty() || !plain || name.starts_with(|c: char| c.is_ascii_digit()) {
+        return Err(format!("`{name}` is no name of an environment variable, expected letters, digits and _"));
+    }
+    Ok(())
+}
+
+/// Checks the name of a `save_as` variable.
+fn check_save_as(name: &str) -> Result<(), String> {
+    if BASH_VARIABLES.contains(&name) {
+        return Err(format!("`save_as: {name}` does not work: bash sets ${name} itself, expected another name"));
+    }
+    variable(name)
+}
+
+fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
+    use K3sAction::{Configure, Join, Leave, Restart, Restore, Snapshot, Start, Upgrade};
+    let needs = [
+        ("config", Configure, text.config.is_some()),
+        ("to", Upgrade, text.to.is_some()),
+        ("from", Restore, text.from.is_some()),
+    ];
+    for (option, of, is_set) in needs {
+        // `from` is optional: a server can be restored to its own data.
+        if is_set != (action == of) && (is_set || of != Restore) {
+            let problem = if is_set { "does not go with" } else { "is missing beside" };
+            return Err(format!("`{option}` {problem} `k3s: {}`", action.as_str()));
+        }
+    }
+    if text.save_as.is_some() && action != Snapshot {
+        return Err(format!("`save_as` does not go with `k3s: {}`, only with `snapshot`", action.as_str()));
+    }
+    text.save_as.as_deref().map_or(Ok(()), check_save_as)?;
+    if matches!(action, Join | Leave) && text.on.is_none() {
+        return Err(format!("`k3s: {}` needs `on` beside it", action.as_str()));
+    }
+    let token = match text.token.as_deref().map(|token| token.strip_prefix('$')) {
+        Some(_) if !matches!(action, Join | Restart) => {
+            return Err(format!("`token` does not go with `k3s: {}`, only with `join` and `restart`", action.as_str()));
+        }
+        // A literal token would end up in every record of the run.
+        Some(None) => return Err("`token` takes only what a step has saved, expected one like $TOKEN".to_owned()),
+        Some(Some(name)) => Some(name.to_owned()),
+        None => None,
+    };
+    let refusal = match expected(text)? {
+        ExpectedOutput { output: Some(_), .. } => return Err("`expect` needs `failure` beside `k3s`".to_owned()),
+        ExpectedOutput { failure, .. } => failure,
+    };
+    if refusal.is_some() && !matches!(action, Configure | Join | Restart | Start) {
+        return Err(format!("`expect` does not go with `k3s: {}`, only with what starts k3s", action.as_str()));
+    }
+    Ok(K3sStep {
+        action,
+        refusal,
+        config: text.config.clone().unwrap_or_default(),
+        to: text.to.clone(),
+        images: Vec::new(),
+        from: text.from.clone(),
+        save_as: text.save_as.clone(),
+        token,
+    })
+}
+
+fn removal(what: &StringOrList, text: &StepText) -> Result<Removal, String> {
+    let is_file =
+        |word: &String| [".yaml", ".yml", ".json"].iter().any(|end| word.ends_with(end)) || word.ends_with('/');
+    match what.0.as_slice() {
+        [one] if !is_file(one) => match Object::read(one, text.namespace.clone()) {
+            Ok(object) if object.name.is_some() => Ok(Removal::Object(object)),
+            // This may be a folder. Its existence is checked when the scenario is loaded.
+            _ if text.namespace.is_none() && !one.contains('$') => paths("delete", what).map(Removal::Manifests),
+            Ok(_) => Err(format!("`delete: {one}` has to name an object (`{one}/NAME`) or a manifest")),
+            Err(why) => Err(why),
+        },
+        _ if text.namespace.is_some() => {
+            Err("`namespace` does not go with manifests, which say it themselves".to_owned())
+        }
+        _ => paths("delete", what).map(Removal::Manifests),
+    }
+}

@@ -1,0 +1,356 @@
+//! Reads and checks the files that steps name, before anything starts.
+
+use camino::{Utf8Path, Utf8PathBuf};
+use images::k3s::K3sSource;
+use serde::Deserialize;
+use support::text::yaml::{self, Segment, YamlError};
+
+use super::Step;
+use super::action::{Action, K3sAction, Removal, STAYS_READY, WaitTarget};
+use super::delete_target;
+use super::manifests::{self, bytes_of};
+use super::members::{CLUSTER_INIT, Members, Refusal};
+use crate::scenario::check::{Document, one_of};
+use crate::scenario::k3s::K3sFlags;
+use crate::scenario::k3s_support::{StepSettings, is_read_by_k3s};
+use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, k3s, node_files};
+
+/// Maximum number of steps in a scenario, including those of included files.
+pub const STEPS_MAX: usize = 200;
+/// The folder for shared steps, next to the scenarios.
+const FOLDER: &str = "steps";
+
+macro_rules! shipped {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("../../../../../scenarios/steps/", $name, ".yaml")))),*]
+    };
+}
+
+/// Steps that are built into the binary.
+const SHIPPED: &[(&str, &str)] =
+    shipped!["cluster-network", "reboot", "rejoin", "restart", "rotate-certificates", "snapshot-restore", "upgrade"];
+
+/// A file of steps.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StepsFile {
+    /// A one-line description for readers of the file.
+    #[serde(default, rename = "description")]
+    _description: Option<String>,
+    steps: Vec<Step>,
+}
+
+/// A document with steps, and the folder against which their file paths are resolved.
+#[derive(Clone, Copy)]
+pub(super) struct Origin<'a> {
+    pub(super) doc: Document<'a>,
+    pub(super) folder: Option<&'a Utf8Path>,
+    /// Whether the steps run before there is a cluster.
+    before_k3s: bool,
+}
+
+/// The state after the steps that have been read so far.
+struct StateAfterSteps {
+    /// The members of the cluster after them.
+    members: Members,
+    /// The k3s settings that they make.
+    for_k3s: StepSettings,
+    /// The files and folders that they apply.
+    applied: Vec<Utf8PathBuf>,
+    /// Whether any of them runs a host program, which may write files that later steps need.
+    runs_program: bool,
+    /// The names of the variables that they save.
+    saved: Vec<String>,
+    /// The names of the NICs that every node has.
+    nics: Vec<String>,
+}
+
+impl Origin<'_> {
+    /// Resolves a file that a step names at `place`. It must exist, unless an earlier step's program may write it: a
+    /// missing file would otherwise fail the run only after minutes.
+    fn existing(self, path: &Utf8Path, place: &[Segment], may_be_written: bool) -> Result<Utf8PathBuf, YamlError> {
+        let Some(folder) = self.folder else {
+            return Err(self.doc.at(place, format!("{path} is in no folder: this scenario is part of the binary")));
+        };
+        let expected = "a file in the scenario's own folder or below it";
+        let path = file_below(folder, path).map_err(|why| self.doc.at(place, why).expected(expected))?;
+        if may_be_written || path.is_file() {
+            return Ok(path);
+        }
+        Err(self.doc.at(place, format!("there is no file {path}")))
+    }
+}
+
+/// Checks the steps of a scenario against its nodes.
+pub(crate) fn check(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
+    check_steps(&scenario.before_k3s, "before_k3s", scenario, doc)?;
+    check_steps(&scenario.steps, "steps", scenario, doc)
+}
+
+fn check_steps(steps: &[Step], field: &str, scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
+    for (index, step) in steps.iter().enumerate() {
+        check_step(step, &[field.into(), index.into()], scenario, doc)?;
+    }
+    Ok(())
+}
+
+fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
+    let at = |field: &str| [place, &[field.into()]].concat();
+    if let Some(name) = step.on.unknown_node(&scenario.nodes) {
+        let names: Vec<&str> = scenario.nodes.iter().map(|node| node.name.as_str()).collect();
+        let error = doc.at(&at("on"), format!("there is no node `{name}`")).did_you_mean(name, names.iter().copied());
+        return Err(error.expected(format!("`all`, `servers`, `agents`, `helpers`, or names: {}", names.join(", "))));
+    }
+    match &step.action {
+        Action::Files(files) => node_files::check_form(files, &at("files"), doc)?,
+        Action::K3s(k3s) => match k3s.refusal {
+            None => {
+                let mut config = k3s.config.clone();
+                // Components may also be disabled later: this flag is repeatable.
+                config.remove("disable");
+                if scenario.datastore == Datastore::Sqlite {
+                    // `cluster-init` migrates k3s from SQLite to etcd. Whether that is possible depends on earlier
+                    // steps, which `Members` checks.
+                    config.remove(CLUSTER_INIT);
+                }
+                k3s::check_config(&config, &at("config"), doc)?;
+                k3s::check_join_port(scenario, K3sFlags { config: &k3s.config, args: &[] }, &at("config"), doc)?;
+            }
+            Some(_) => k3s::check_refused(&k3s.config, place, doc)?,
+        },
+        _ => {}
+    }
+    for (index, inner) in step.during.iter().enumerate() {
+        check_step(inner, &[place, &["during".into(), index.into()]].concat(), scenario, doc)?;
+    }
+    Ok(())
+}
+
+/// Reads the files that steps name: expands includes, and validates manifests. Returns the k3s settings that the steps
+/// make.
+pub(crate) fn load(
+    scenario: &mut Scenario,
+    profile: &Profile,
+    folder: Option<&Utf8Path>,
+    doc: Document<'_>,
+) -> Result<StepSettings, YamlError> {
+    let origin = Origin { doc, folder, before_k3s: true };
+    let mut so_far = StateAfterSteps {
+        members: Members::before_k3s(scenario),
+        for_k3s: StepSettings::default(),
+        applied: Vec::new(),
+        runs_program: false,
+        saved: Vec::new(),
+        nics: profile.nics.iter().map(|nic| nic.name.clone()).collect(),
+    };
+    scenario.before_k3s = load_list("before_k3s", scenario, &mut so_far, origin)?;
+    so_far.members = Members::formed(scenario);
+    scenario.steps = load_list("steps", scenario, &mut so_far, Origin { before_k3s: false, ..origin })?;
+    Ok(so_far.for_k3s)
+}
+
+/// Reads the steps under a field.
+fn load_list(
+    field: &str,
+    scenario: &Scenario,
+    so_far: &mut StateAfterSteps,
+    origin: Origin<'_>,
+) -> Result<Vec<Step>, YamlError> {
+    let list = if origin.before_k3s { &scenario.before_k3s } else { &scenario.steps };
+    let mut steps = Vec::new();
+    for (index, step) in list.iter().enumerate() {
+        let place = [Segment::from(field), index.into()];
+        match &step.action {
+            Action::Include(path) => {
+                let included = read_included(path, scenario, so_far, origin, &place)?;
+                steps.extend(included.into_iter().map(|inner| inner.always(step.always)));
+            }
+            _ => steps.push(read(step.clone(), so_far, origin, &place)?),
+        }
+    }
+    if steps.len() > STEPS_MAX {
+        let message = format!("{} steps", steps.len());
+        return Err(origin.doc.at(&[field.into()], message).expected(format!("at most {STEPS_MAX}")));
+    }
+    Ok(steps)
+}
+
+/// Reads the steps of another file: one in the scenario's folder or below it, or a shipped one.
+fn read_included(
+    path: &Utf8Path,
+    scenario: &Scenario,
+    so_far: &mut StateAfterSteps,
+    origin: Origin<'_>,
+    place: &[Segment],
+) -> Result<Vec<Step>, YamlError> {
+    let (file, text, folder) = find(path, origin).map_err(|why| {
+        let shipped: Vec<&str> = SHIPPED.iter().map(|(name, _)| *name).collect();
+        let error = origin.doc.at(&[place, &["include".into()]].concat(), why);
+        error.did_you_mean(path.as_str(), shipped.iter().copied()).expected(format!(
+            "a file beside the scenario or below, or the name of shipped steps: {}",
+            shipped.join(", ")
+        ))
+    })?;
+    let doc = Document { text: &text, file: &file };
+    let steps = yaml::parse::<StepsFile>(&text, &file)?.steps;
+    check_steps(&steps, "steps", scenario, doc)?;
+    let inner = Origin { doc, folder: folder.as_deref(), ..origin };
+    let mut read_steps = Vec::new();
+    for (index, step) in steps.into_iter().enumerate() {
+        let place = [Segment::from("steps"), index.into()];
+        if matches!(step.action, Action::Include(_)) {
+            return Err(doc.at(&place, "included steps cannot include others").expected("the steps themselves"));
+        }
+        read_steps.push(read(step, so_far, inner, &place)?);
+    }
+    Ok(read_steps)
+}
+
+/// A file of steps: its name for messages, its text, and the folder it is in.
+type FoundSteps = (String, String, Option<Utf8PathBuf>);
+
+fn find(path: &Utf8Path, origin: Origin<'_>) -> Result<FoundSteps, String> {
+    let named = !path.as_str().contains(['/', '.']);
+    if let Some(folder) = origin.folder {
+        let file = if named {
+            Utf8Path::new(FOLDER).join(support::files::yaml_name(&folder.join(FOLDER), path.as_str()))
+        } else {
+            path.to_owned()
+        };
+        match support::files::read_beneath(folder, &file) {
+            Ok(bytes) => {
+                let text = support::text::encoding::decode(bytes)
+                    .map_err(|error| format!("{file} cannot be read: {error}"))?;
+                let at = folder.join(&file);
+                return Ok((at.to_string(), text, at.parent().map(Utf8Path::to_owned)));
+            }
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound || !named => {
+                return Err(format!("{file} cannot be read: {error}"));
+            }
+            Err(_) => {}
+        }
+    }
+    let shipped = SHIPPED.iter().find(|(name, _)| path == *name);
+    let (name, text) = shipped.ok_or_else(|| format!("there are no steps `{path}`"))?;
+    Ok((format!("(shipped) scenarios/steps/{name}.yaml"), (*text).to_owned(), None))
+}
+
+/// Reads the files that one step names, and checks the step against the cluster's members at this point.
+fn read(
+    mut step: Step,
+    so_far: &mut StateAfterSteps,
+    origin: Origin<'_>,
+    place: &[Segment],
+) -> Result<Step, YamlError> {
+    let Origin { doc, before_k3s, .. } = origin;
+    let at = |field: &str| [place, &[field.into()]].concat();
+    if before_k3s && !matches!(step.action, Action::Run(_) | Action::Files(_) | Action::Host(_)) {
+        let message = format!("`{}` is for a cluster that has formed, and this is before k3s starts", step.verb());
+        return Err(doc.at(&at(step.verb()), message).expected("`run`, `files` or `host`; the others under `steps`"));
+    }
+    delete_target::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
+    let refused = |refusal: Refusal| doc.at(&at(refusal.option), refusal.message).expected(refusal.expected);
+    so_far.members.check(&step).map_err(refused)?;
+    check_use(&step, so_far, doc, place)?;
+    so_far.saved.extend(step.text().save_as.clone());
+    let roles = so_far.members.roles(&step);
+    so_far.members.apply_step(&step);
+    step.folder = origin.folder.unwrap_or(Utf8Path::new("")).to_owned();
+    match &mut step.action {
+        Action::Host(_) => so_far.runs_program = true,
+        Action::Apply(paths) => {
+            manifests::check(paths, "apply", origin, place, so_far.runs_program)?;
+            so_far.applied.extend(origin.folder.iter().flat_map(|folder| paths.iter().map(|path| folder.join(path))));
+        }
+        Action::Delete(Removal::Manifests(paths)) => {
+            manifests::check(paths, "delete", origin, place, so_far.runs_program)?;
+        }
+        Action::Files(files) => {
+            for (index, file) in files.iter_mut().enumerate() {
+                resolve_node_file(file, &roles, so_far, origin, &[at("files"), vec![index.into()]].concat())?;
+            }
+        }
+        Action::Images(tarballs) => {
+            for tarball in tarballs {
+                *tarball = origin.existing(tarball, &at("images"), so_far.runs_program)?;
+                let refused = |why| doc.at(&at("images"), format!("{tarball} cannot be imported: {why}"));
+                // A program may overwrite a leftover file: `docker save >app.tar` leaves an empty file if it fails.
+                if !so_far.runs_program {
+                    support::files::tarball::check(tarball).map_err(refused)?;
+                }
+            }
+        }
+        Action::K3s(k3s) => {
+            let source = so_far.for_k3s.source(doc);
+            let flag_at = |flag: &str| source.at(&[at("config"), vec![flag.into()]].concat());
+            match (&k3s.refusal, k3s.action) {
+                // If the flags are for both servers and agents, each node gets those that its command supports.
+                (None, _) => {
+                    let roles = if roles.len() > 1 { &[] } else { &roles[..] };
+                    so_far.for_k3s.note_flags(&k3s.config, roles, flag_at);
+                }
+                // k3s is expected to refuse this step's flags.
+                (Some(_), K3sAction::Configure) => {}
+                (Some(_), _) => so_far.for_k3s.expect_refusal(),
+            }
+            if let Some(K3sSource::File(path)) = &mut k3s.to {
+                *path = origin.existing(path, &at("to"), false)?;
+            }
+        }
+        _ => {}
+    }
+    for (index, inner) in step.during.iter_mut().enumerate() {
+        *inner = read(inner.clone(), so_far, origin, &[place, &["during".into(), index.into()]].concat())?;
+    }
+    Ok(step)
+}
+
+/// Rejects a step that uses an unsaved variable or an unknown NIC: it would fail mid-run, perhaps with k3s down. Also
+/// rejects a step that would always pass.
+fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
+    let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
+    if let Some(name) = step.variables().find(|name| !so_far.saved.iter().any(|saved| saved == name)) {
+        let error = doc.at(place, format!("no step before this one saves ${name}"));
+        return Err(error.expected(format!("an earlier step with `save_as: {name}`")));
+    }
+    if let Some(nic) = step.action.nics().iter().find(|nic| !so_far.nics.contains(nic)) {
+        let nics: Vec<&str> = so_far.nics.iter().map(String::as_str).collect();
+        let error = at(step.verb(), format!("no node has a NIC `{nic}` on the lab's switches"));
+        return Err(error.did_you_mean(nic, nics.iter().copied()).expected(one_of(&nics)));
+    }
+    if let Action::Wait(WaitTarget::Object(wait)) = &step.action
+        && wait.proves_nothing()
+    {
+        let longest = STAYS_READY.as_secs();
+        let message = format!("a node that is gone stays Ready for up to {longest} s, so that this proves nothing");
+        return Err(at("hold", message).expected(format!("more than {longest} s")));
+    }
+    Ok(())
+}
+
+/// Resolves a file that a step writes to nodes with these roles. Records it if k3s reads it.
+fn resolve_node_file(
+    file: &mut NodeFile,
+    roles: &[Role],
+    so_far: &mut StateAfterSteps,
+    origin: Origin<'_>,
+    place: &[Segment],
+) -> Result<(), YamlError> {
+    let at = |field: &str| [place, &[field.into()]].concat();
+    let named = file.from.clone();
+    if let Some(from) = &mut file.from {
+        *from = origin.existing(from, &at("from"), so_far.runs_program)?;
+    }
+    let is_missing = file.from.as_ref().is_some_and(|from| !from.exists());
+    if roles.is_empty() || is_missing || !is_read_by_k3s(&file.path) {
+        return Ok(());
+    }
+    let (field, bytes) = match (&named, origin.folder) {
+        (Some(named), Some(folder)) => {
+            ("from", bytes_of(folder, named).map_err(|why| origin.doc.at(&at("from"), why))?)
+        }
+        _ => ("content", file.content.clone().unwrap_or_default().into_bytes()),
+    };
+    let place = so_far.for_k3s.source(origin.doc).at(&at(field));
+    so_far.for_k3s.note_file(file, &bytes, roles, place)
+}

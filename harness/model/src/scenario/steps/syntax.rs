@@ -1,0 +1,317 @@
+//! The written form of a step, and which options belong to which verb.
+
+use camino::Utf8PathBuf;
+use images::k3s::K3sSource;
+use schemars::{Schema, SchemaGenerator, json_schema};
+use serde::de::{self, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::action::{ExpectedOutput, K3sAction, NodeAction};
+use crate::scenario::{K3sConfig, NodeFile, Wait};
+
+/// Maximum length of the title generated for an unnamed step.
+const TITLE_CHARS: usize = 80;
+
+/// A step as written: one of the verbs, and options.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct StepText {
+    /// The step's name in output and reports. Defaults to its verb and argument.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+
+    /// Wait for an object of the cluster (`deployment/app`, `node/$NAME`), or for the `cluster` as a whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait: Option<String>,
+    /// Run a script on nodes: with bash, which stops at the first failing command, or with the program in its `#!`
+    /// line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub run: Option<String>,
+    /// Apply manifests: files or folders, in the scenario's folder or below it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub apply: Option<StringOrList>,
+    /// Delete the objects in manifests, or one object (`pod/web`), and wait until they are gone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delete: Option<StringOrList>,
+    /// Run a program on the host, with `KUBECONFIG` and access to the nodes in its environment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    /// Operate on k3s itself, in the node order that it requires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub k3s: Option<K3sAction>,
+    /// Write files to nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<Vec<NodeFile>>,
+    /// Import tarballs of container images on nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub images: Option<StringOrList>,
+    /// Reboot a node, or switch it off and on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeAction>,
+    /// Unplug a NIC while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unplug: Option<StringOrList>,
+    /// Add delay, packet loss or a rate limit to what a node sends on a NIC, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slow: Option<StringOrList>,
+    /// Run the steps of another file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub include: Option<Utf8PathBuf>,
+
+    /// The target nodes: names, `all` of the cluster, `servers`, `agents`, `helpers`, or `$NAME` for names that a step
+    /// has saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on: Option<StringOrList>,
+    /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value
+    /// of a field (`{.status.phase}=Running`).
+    #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
+    pub condition: Option<String>,
+    /// Select objects by label instead of by name: `app=web`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub selector: Option<String>,
+    /// The namespace of the object [default: default].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// The step's deadline on hardware; it is extended when guests are slower. A failing script is retried until then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub within: Option<Wait>,
+    /// How long the condition must keep holding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hold: Option<Wait>,
+    /// How long one run of the script may take, on hardware.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<Wait>,
+    /// What the script must print, or that it must fail; or that k3s must not start, and what it must log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expect: Option<ExpectedOutput>,
+    /// The environment variable in which the output is saved for all later steps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub save_as: Option<String>,
+    /// Environment variables: `NAME=value`, or just `NAME` to pass through the host's value, which is never shown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub environment: Option<StringOrList>,
+    /// The JUnit report that the program writes. Its test cases appear in every report of the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub junit: Option<Utf8PathBuf>,
+    /// Files to keep in the run's folder; `*` matches any part of a name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub artifacts: Option<StringOrList>,
+    /// Flags of k3s, as in its `config.yaml`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub config: Option<K3sConfig>,
+    /// The k3s to upgrade to: a `file:` in the scenario's folder or below it, or a `release:`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<K3sSource>,
+    /// The snapshot: its file on the node, or `$NAME` for a saved value. If omitted, the cluster continues with the
+    /// server's current data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// The token to join with: `$NAME` for a saved value. If omitted, nodes join with the cluster's token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// The link's delay: `100ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay: Option<Wait>,
+    /// The link's packet loss: `5%`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss: Option<String>,
+    /// The link's rate limit: `512kbit`, `10mbit`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<String>,
+    /// The steps to run while the NIC is unplugged or the link is slow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<super::Step>>")]
+    pub during: Option<Vec<StepText>>,
+    /// Whether the step also runs after a failure.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub always: bool,
+}
+
+/// A verb, with its options.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Verb {
+    /// Its keyword in a scenario.
+    pub(super) name: &'static str,
+    /// The options that it can have, besides the common ones.
+    options: &'static [&'static str],
+    /// The options that it must have.
+    required: &'static [&'static str],
+}
+
+/// All verbs.
+pub(super) const VERBS: &[Verb] = &[
+    verb("wait", &["for", "selector", "namespace", "hold"], &[]),
+    verb("run", &["on", "hold", "timeout", "expect", "save_as", "environment", "artifacts"], &[]),
+    verb("apply", &[], &[]),
+    verb("delete", &["namespace"], &[]),
+    verb("host", &["expect", "save_as", "environment", "junit", "artifacts"], &[]),
+    verb("k3s", &["on", "config", "to", "from", "save_as", "token", "expect"], &[]),
+    verb("files", &["on"], &[]),
+    verb("images", &["on"], &[]),
+    verb("node", &["on"], &["on"]),
+    verb("unplug", &["on", "during"], &["on", "during"]),
+    verb("slow", &["on", "delay", "loss", "rate", "during"], &["on", "during"]),
+    verb("include", &[], &[]),
+];
+
+const fn verb(name: &'static str, options: &'static [&'static str], required: &'static [&'static str]) -> Verb {
+    Verb { name, options, required }
+}
+
+impl Verb {
+    /// The options that are common to verbs. Verbs that only hold other steps have fewer.
+    fn common(&self) -> &'static [&'static str] {
+        match self.name {
+            "include" => &["always"],
+            "unplug" | "slow" => &["name", "always"],
+            _ => &["name", "always", "within"],
+        }
+    }
+
+    fn accepts(&self, option: &str) -> bool {
+        self.common().contains(&option) || self.options.contains(&option)
+    }
+}
+
+impl StepText {
+    /// The fields that were written, in no particular order.
+    fn fields(&self) -> Vec<String> {
+        match serde_json::to_value(self) {
+            Ok(serde_json::Value::Object(fields)) => fields.into_iter().map(|(name, _)| name).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Its verb.
+    ///
+    /// # Errors
+    /// Fails if the step has no verb, or several.
+    pub(super) fn verb(&self) -> Result<&'static Verb, String> {
+        let fields = self.fields();
+        let mut verbs = VERBS.iter().filter(|verb| fields.iter().any(|field| field == verb.name));
+        match (verbs.next(), verbs.next()) {
+            (Some(verb), None) => Ok(verb),
+            (Some(one), Some(other)) => {
+                Err(format!("a step does one thing, and this one has `{}` and `{}`", one.name, other.name))
+            }
+            _ => {
+                let all = VERBS.iter().map(|verb| format!("`{}`", verb.name)).collect::<Vec<_>>();
+                Err(format!("the step has no verb, expected one of {}", all.join(", ")))
+            }
+        }
+    }
+
+    /// Rejects options of other verbs, and missing required options.
+    pub(super) fn check_options(&self, verb: &Verb) -> Result<(), String> {
+        let fields = self.fields();
+        if let Some(stray) = fields.iter().find(|field| *field != verb.name && !verb.accepts(field)) {
+            let options =
+                verb.options.iter().chain(verb.common()).map(|option| format!("`{option}`")).collect::<Vec<_>>();
+            return Err(format!("`{stray}` does not go with `{}`, expected {}", verb.name, options.join(", ")));
+        }
+        match verb.required.iter().find(|option| !fields.iter().any(|field| field == *option)) {
+            Some(missing) => Err(format!("`{}` needs `{missing}` beside it", verb.name)),
+            None => Ok(()),
+        }
+    }
+
+    /// Builds a title from the verb and its argument: `wait deployment/app for Available`.
+    pub(super) fn title(&self, verb: &Verb) -> String {
+        let about = match serde_json::to_value(self)
+            .ok()
+            .and_then(|mut fields| fields.get_mut(verb.name).map(std::mem::take))
+        {
+            Some(serde_json::Value::String(text)) => text.trim().lines().next().unwrap_or_default().to_owned(),
+            Some(serde_json::Value::Array(items)) => {
+                let names = items.iter().filter_map(|item| item.as_str().or_else(|| item["path"].as_str()));
+                names.collect::<Vec<_>>().join(" ")
+            }
+            _ => String::new(),
+        };
+        let selector = self.selector.as_ref().map_or_else(String::new, |selector| format!(" with {selector}"));
+        let namespace = self.namespace.as_ref().map_or_else(String::new, |namespace| format!(" in {namespace}"));
+        let condition = self.condition.as_ref().map_or_else(String::new, |condition| format!(" for {condition}"));
+        // Nodes selected by a variable are not in the plan, so the title names the variable.
+        let on = self.on.iter().flat_map(|on| &on.0).find(|on| on.starts_with('$'));
+        let on = on.map_or_else(String::new, |on| format!(" on {on}"));
+        let title = format!("{} {about}{selector}{namespace}{condition}{on}", verb.name);
+        match title.char_indices().nth(TITLE_CHARS) {
+            Some((end, _)) => format!("{}…", title[..end].trim_end()),
+            None => title,
+        }
+    }
+}
+
+/// A string, or a list of strings.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct StringOrList(pub Vec<String>);
+
+impl Serialize for StringOrList {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0.as_slice() {
+            [one] => serializer.serialize_str(one),
+            many => many.serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for StringOrList {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct OneOrMany;
+
+        impl<'de> Visitor<'de> for OneOrMany {
+            type Value = StringOrList;
+
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("a text or a list of them")
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<StringOrList, E> {
+                Ok(StringOrList(vec![text.to_owned()]))
+            }
+
+            fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<StringOrList, A::Error> {
+                let mut items = Vec::new();
+                while let Some(word) = list.next_element()? {
+                    items.push(word);
+                }
+                Ok(StringOrList(items))
+            }
+        }
+
+        deserializer.deserialize_any(OneOrMany)
+    }
+}
+
+impl schemars::JsonSchema for StringOrList {
+    fn schema_name() -> std::borrow::Cow<'static, str> {
+        // The name in the published schemas.
+        "Words".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "description": "A text or a list of them.",
+            "oneOf": [{ "type": "string" }, { "type": "array", "items": { "type": "string" } }],
+        })
+    }
+}
+
+/// The JSON schema of a step: for each verb, the options that belong to it.
+pub(super) fn schema(generator: &mut SchemaGenerator, verbs: &[Verb]) -> Schema {
+    let all = <StepText as schemars::JsonSchema>::json_schema(generator);
+    let properties = all.get("properties").and_then(serde_json::Value::as_object).cloned().unwrap_or_default();
+    let forms: Vec<serde_json::Value> = verbs
+        .iter()
+        .map(|verb| {
+            let own = properties.iter().filter(|(name, _)| *name == verb.name || verb.accepts(name));
+            let own: serde_json::Map<String, serde_json::Value> =
+                own.map(|(name, schema)| (name.clone(), schema.clone())).collect();
+            let required: Vec<&str> = std::iter::once(verb.name).chain(verb.required.iter().copied()).collect();
+            serde_json::json!({ "type": "object", "properties": own, "required": required, "additionalProperties": false })
+        })
+        .collect();
+    json_schema!({ "description": "A step: one verb with what it is about, and its options beside it.", "anyOf": forms })
+}

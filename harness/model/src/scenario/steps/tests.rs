@@ -1,0 +1,213 @@
+//! Tests of how steps are read: their names, errors and conditions.
+
+use super::*;
+use support::text::yaml;
+
+fn steps(text: &str) -> Result<Vec<Step>, String> {
+    yaml::parse::<Vec<Step>>(text, "steps.yaml").map_err(|error| error.to_string())
+}
+
+fn refusal(text: &str) -> String {
+    let error = steps(text).expect_err(text);
+    error.lines().next().unwrap_or_default().to_owned()
+}
+
+#[test]
+fn default_names_describe_the_step() {
+    let text = "
+- apply: [app.yaml, extra/]
+- wait: deployment/app
+  for: Available
+- {run: \"curl -fsS http://localhost\\nexit 1\", on: all}
+- host: pytest tests/
+- k3s: restart
+- {node: reboot, on: agent-1}
+- {files: [{path: /etc/app.conf, content: a}]}
+- wait: cluster
+- {wait: pods, selector: app=web, namespace: shop, for: Ready}
+- {delete: pod/web, namespace: shop}
+- {node: 'off', on: $LEADER}
+- {name: the app answers, run: 'true', on: [server-1, server-2], always: true}
+";
+    let names: Vec<String> = steps(text).unwrap().into_iter().map(|step| step.name).collect();
+    assert_eq!(
+        names,
+        [
+            "apply app.yaml extra/",
+            "wait deployment/app for Available",
+            "run curl -fsS http://localhost",
+            "host pytest tests/",
+            "k3s restart",
+            "node reboot",
+            "files /etc/app.conf",
+            "wait cluster",
+            "wait pods with app=web in shop for Ready",
+            "delete pod/web in shop",
+            "node off on $LEADER",
+            "the app answers",
+        ]
+    );
+}
+
+#[test]
+fn conditions_are_understood_as_kubectl_spells_them() {
+    let action = |condition: &str| {
+        let step = steps(&format!("- wait: deployment/app\n  for: {condition}")).unwrap().remove(0);
+        format!("{:?}", step.action)
+    };
+    for (written_as, meant) in [
+        ("available", "Available"),
+        ("condition=Available", "Available"),
+        ("ready=false", "Ready=False"),
+        ("delete", "Absent"),
+        ("Create", "Present"),
+        ("jsonpath='{.status.phase}'=Running", "'{.status.phase}=Running'"),
+        ("jsonpath='{.status.phase}=Running'", "'{.status.phase}=Running'"),
+        ("jsonpath={.status.podIP}", "'{.status.podIP}'"),
+        ("'{.status.phase}=\"Running\"'", "'{.status.phase}=Running'"),
+        ("example.org/warm", "example.org/warm"),
+    ] {
+        assert_eq!(action(written_as), action(meant), "{written_as}");
+    }
+}
+
+#[test]
+fn invalid_steps_are_rejected_with_their_location() {
+    for (text, expected) in [
+        ("- {name: nothing}", "steps.yaml:1:3: the step has no verb"),
+        ("- {run: a, wait: cluster}", "steps.yaml:1:3: a step does one thing"),
+        ("- run: a\n- run: b\n  junit: x.xml", "steps.yaml:2:3: `junit` does not go with `run`"),
+        ("- {node: reboot}", "steps.yaml:1:3: `node` needs `on` beside it"),
+        ("- {node: explode, on: all}", "steps.yaml:1:10: .[0].node: unknown variant `explode`"),
+        ("- {wait: deployment/app}", "steps.yaml:1:3: `wait` needs `for` beside it"),
+        ("- {wait: deployment, for: Ready}", "steps.yaml:1:3: `wait: deployment` has to say which object"),
+        ("- {wait: cluster, for: Ready}", "steps.yaml:1:3: `for` does not go with `wait: cluster`"),
+        ("- {wait: pod/a, for: \"{.status.phase=Running\"}", "steps.yaml:1:3: `{.status.phase=Running` has no `}`"),
+        ("- {wait: pod/a, for: .status.phase=Running}", "steps.yaml:1:3: `.status.phase=Running` is no condition"),
+        ("- {wait: pod/a, for: .status.podIP}", "steps.yaml:1:3: `.status.podIP` is no condition"),
+        (
+            "- {wait: pod/a, for: phase=Running}",
+            "steps.yaml:1:3: `phase=Running`: a condition is True, False or Unknown; a field is written like {.status.phase}=",
+        ),
+        (
+            "- {wait: pod/a, for: jsonpath=.status.phase}",
+            "steps.yaml:1:3: `jsonpath=.status.phase`: a condition is True",
+        ),
+        ("- {wait: pod/a, for: Present=False}", "steps.yaml:1:3: `Present=False` has a value"),
+        ("- {wait: daemonset/a, for: available}", "steps.yaml:1:3: `daemonset` never has the condition Available"),
+        ("- {wait: pvc/a, for: Bound}", "steps.yaml:1:3: `pvc` never has the condition Bound"),
+        ("- {run: ''}", "steps.yaml:1:3: `run` says nothing to run"),
+        ("- {run: a, within: soon}", "steps.yaml:1:20: .[0]: `soon` is no length of time"),
+        ("- {run: a, save_as: 1x}", "steps.yaml:1:3: `1x` is no name of an environment variable"),
+        (
+            "- run: a\n- {run: id -u app, save_as: UID}",
+            "steps.yaml:2:3: `save_as: UID` does not work: bash sets $UID itself",
+        ),
+        ("- {k3s: snapshot, save_as: PPID}", "steps.yaml:1:3: `save_as: PPID` does not work"),
+        ("- {run: a, expect: {}}", "steps.yaml:1:3: `expect` needs `output` or `failure`"),
+        ("- {k3s: upgrade}", "steps.yaml:1:3: `to` is missing beside `k3s: upgrade`"),
+        ("- {k3s: restart, from: /a}", "steps.yaml:1:3: `from` does not go with `k3s: restart`"),
+        ("- {include: restart, within: 1m}", "steps.yaml:1:3: `within` does not go with `include`"),
+        (
+            "- {unplug: eth1, on: a, within: 1m, during: [{run: x}]}",
+            "steps.yaml:1:3: `within` does not go with `unplug`",
+        ),
+        (
+            "- {unplug: eth1, on: a, during: [{run: x, always: true}]}",
+            "steps.yaml:1:3: `always` cannot stand under `during`",
+        ),
+        ("- {wait: pod/a, for: '{.status[}=b'}", "steps.yaml:1:3: `{.status[}` is no JSONPath"),
+        ("- {k3s: join}", "steps.yaml:1:3: `k3s: join` needs `on` beside it"),
+        ("- {k3s: stop, token: $A}", "steps.yaml:1:3: `token` does not go with `k3s: stop`"),
+        ("- {k3s: join, on: a, token: secret}", "steps.yaml:1:3: `token` takes only what a step has saved"),
+        ("- {k3s: restart, to: 'file:./k3s'}", "steps.yaml:1:3: `to` does not go with `k3s: restart`"),
+        ("- {delete: pod, namespace: a}", "steps.yaml:1:3: `delete: pod` has to name an object"),
+        ("- {unplug: eth1, on: server-1}", "steps.yaml:1:3: `unplug` needs `during` beside it"),
+        ("- {k3s: stop, expect: {failure: ''}}", "steps.yaml:1:3: `expect` does not go with `k3s: stop`"),
+        ("- {k3s: restart, expect: {output: a}}", "steps.yaml:1:3: `expect` needs `failure` beside `k3s`"),
+        (
+            "- {slow: eth1, on: a, during: [{run: a}]}",
+            "steps.yaml:1:3: `slow` needs a NIC, and `delay`, `loss` or `rate`",
+        ),
+        ("- {slow: eth1, loss: 5, on: a, during: [{run: a}]}", "steps.yaml:1:3: `5` is not a percentage"),
+        ("- {slow: eth1, rate: fast, on: a, during: [{run: a}]}", "steps.yaml:1:3: `fast` is no rate"),
+        ("- {unplug: eth1, on: a, during: [{include: b}]}", "steps.yaml:1:3: `include` cannot stand under `during`"),
+        ("- {run: a, on: [server-1, $A]}", "steps.yaml:1:3: `$A` has to stand alone under `on`"),
+        ("- {run: a, on: $A-1}", "steps.yaml:1:3: `A-1` is no name of an environment variable"),
+        ("- {wait: node/$, for: Ready}", "steps.yaml:1:3: `` is no name of an environment variable"),
+        (
+            "- {k3s: leave, on: $A}",
+            "steps.yaml:1:3: `on: $A` does not go with `k3s: leave`: which nodes are in the cluster at each step has to be known",
+        ),
+        (
+            "- {k3s: configure, config: {debug: true}, on: $A}",
+            "steps.yaml:1:3: `on: $A` does not go with `k3s: configure`: whether the nodes are servers or agents",
+        ),
+        ("- {runs: a}", "steps.yaml:1:10: .[0]: unknown field `runs`"),
+    ] {
+        let error = refusal(text);
+        assert!(error.starts_with(expected), "{text}\n  {error}\n  {expected}");
+    }
+}
+
+#[test]
+fn slow_links_translate_to_tc_arguments() {
+    let text = "- {slow: eth1, delay: 100ms, loss: 0.5%, rate: 10mbit, on: all, during: [{run: a}]}";
+    let Action::Slow(slow) = &steps(text).unwrap()[0].action else { panic!("another action") };
+    assert_eq!(slow.netem(), "netem delay 100000us loss 0.5% rate 10mbit limit 250");
+    let queue = |rate: Option<&str>| Slow { rate: rate.map(str::to_owned), ..slow.clone() }.netem();
+    assert!(queue(None).ends_with(" limit 100000"));
+    assert!(queue(Some("512kbit")).ends_with(" limit 20"));
+    assert!(queue(Some("1.5gbit")).ends_with(" limit 37500"));
+}
+
+#[test]
+fn steps_round_trip_through_serde() {
+    let text = "- {name: a, run: echo $IP, on: agents, within: 3m, save_as: B, environment: [C=d, SECRET]}";
+    let read = steps(text).unwrap();
+    let written = serde_json::to_string(&read).unwrap();
+    assert_eq!(serde_json::from_str::<Vec<Step>>(&written).unwrap(), read);
+    let Action::Run(run) = &read[0].action else { panic!("another action") };
+    assert_eq!(run.program_options.secrets, ["SECRET"]);
+    assert_eq!(run.program_options.variables, [("C".to_owned(), "d".to_owned())]);
+    assert_eq!(read[0].on, OnNodes::Agents);
+}
+
+fn condition(text: &str) -> Condition {
+    let steps = steps(&format!("- {{wait: pod/a, for: {text:?}}}")).unwrap();
+    let Action::Wait(WaitTarget::Object(wait)) = &steps[0].action else { panic!("another action") };
+    wait.condition.clone()
+}
+
+#[test]
+fn conditions_are_read_as_kubectl_writes_them() {
+    assert_eq!(condition("Ready"), Condition::Ready);
+    assert_eq!(condition("Ready=False"), Condition::Status { kind: "Ready".to_owned(), value: "False".to_owned() });
+    let phase = Condition::Field { path: ".status.phase".to_owned(), value: Some("Running".to_owned()) };
+    assert_eq!(condition("{.status.phase}=Running"), phase);
+}
+
+#[test]
+fn equivalent_node_ready_conditions_are_recognized() {
+    let implies_ready_node = |text: &str| condition(text).implies_ready_node();
+    for ready in [
+        "Ready",
+        "Ready=True",
+        "{.status.conditions[?(@.type==\"Ready\")].status}=True",
+        "{.status.conditions[?(@.type=='Ready' && @.status=='True')]}",
+        "{.status.conditions[-1:].status}=True",
+    ] {
+        assert!(implies_ready_node(ready), "{ready}");
+    }
+    for other in [
+        "Ready=False",
+        "Present",
+        "{.status.conditions[?(@.type==\"Ready\")].status}=Unknown",
+        "{.status.conditions[?(@.type==\"MemoryPressure\")].status}=False",
+        "{.status.conditions}",
+        "{.status.conditions[*].status}=True",
+        "{.metadata.labels.zone}=a",
+    ] {
+        assert!(!implies_ready_node(other), "{other}");
+    }
+}

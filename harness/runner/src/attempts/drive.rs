@@ -1,0 +1,248 @@
+//! Runs the attempts of a campaign in parallel until there are enough results.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use history::campaign::{AttemptResult, End, PlannedAttempt, Try};
+use record::origin::Tested;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::launch::{Attempted, Launcher};
+
+/// The limits of a campaign.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Maximum number of parallel attempts. The host's ledger may admit fewer.
+    pub parallel: usize,
+    /// Limits on reruns.
+    pub reruns: Reruns,
+}
+
+/// Limits on rerunning attempts after an environment failure.
+#[derive(Debug, Clone, Copy)]
+pub struct Reruns {
+    /// Maximum reruns of a single attempt.
+    pub each_max: u32,
+    /// Maximum reruns of all attempts together. More failures than that indicate an outage.
+    pub all_max: u32,
+}
+
+impl Reruns {
+    /// Whether an attempt may be rerun, given `each` earlier reruns of it and `all` reruns in the whole campaign.
+    #[must_use]
+    pub const fn allow(self, each: u32, all: u32) -> bool {
+        each < self.each_max && all < self.all_max
+    }
+}
+
+/// A try that has ended, for the progress output.
+#[derive(Debug)]
+pub struct TryEnded<'a> {
+    /// The attempt.
+    pub unit: &'a PlannedAttempt,
+    /// The outcome of the try.
+    pub ended: &'a Try,
+    /// All attempts with a result so far, including this one.
+    pub results: &'a [AttemptResult],
+    /// Whether the attempt will be rerun.
+    pub again: bool,
+}
+
+/// The results of all attempts.
+#[derive(Debug)]
+pub struct AttemptsMade {
+    /// The attempts that were tried, sorted by number.
+    pub results: Vec<AttemptResult>,
+    /// Why the campaign ended before there were enough results, if it did.
+    pub cut: Option<EarlyEnd>,
+}
+
+/// Why a campaign ended early.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EarlyEnd {
+    /// The test cannot be run. The text is the harness's error message.
+    Refused(String),
+    /// An attempt tested something different from the first one. The text describes the difference.
+    Changed(String),
+    /// The environment keeps failing.
+    Outage,
+    /// A signal interrupted the campaign.
+    Interrupted(String),
+}
+
+/// The results of the campaign so far.
+#[derive(Default)]
+struct Progress {
+    tries: BTreeMap<PlannedAttempt, Vec<Try>>,
+    /// For each test, the number of the first attempt that reported what it tested, and what that was.
+    tested: BTreeMap<String, (u32, Tested)>,
+    cut: Option<EarlyEnd>,
+    /// Whether no more attempts are wanted.
+    done: bool,
+}
+
+impl Progress {
+    /// Ends the campaign early, unless it is already ending.
+    fn end_early(&mut self, why: EarlyEnd) {
+        if !self.done {
+            (self.cut, self.done) = (Some(why), true);
+        }
+    }
+
+    /// Processes the outcome of an attempt. Returns its try if the try counts.
+    fn accept_try(&mut self, unit: &PlannedAttempt, attempted: Attempted) -> Option<Try> {
+        let (one, tested) = match attempted {
+            Attempted::Ended(one, tested) => (one, tested),
+            Attempted::Refused(message) => {
+                self.end_early(EarlyEnd::Refused(message));
+                return None;
+            }
+        };
+        if let Some(what) = tested.and_then(|tested| self.describe_change(unit, tested)) {
+            self.end_early(EarlyEnd::Changed(what));
+            return None;
+        }
+        // Attempts that were stopped because there were enough results do not count.
+        let is_dropped = self.done && self.cut.is_none() && matches!(one.end, End::Interrupted | End::SetAside);
+        (!is_dropped).then_some(one)
+    }
+
+    /// Describes how an attempt's inputs differ from those of the first attempt. Each attempt rereads its scenario and
+    /// k3s binary, which may have changed in between. A rate that mixes two builds describes neither.
+    fn describe_change(&mut self, unit: &PlannedAttempt, tested: Tested) -> Option<String> {
+        let (first, before) = self.tested.entry(unit.test.clone()).or_insert_with(|| (unit.number, tested.clone()));
+        let what = match (before.digest == tested.digest, before.k3s_sha256 == tested.k3s_sha256) {
+            (true, true) => return None,
+            (true, false) => "another k3s binary",
+            (false, true) => "another version of the scenario, or of a file that it uses",
+            (false, false) => "another k3s binary and another version of the scenario",
+        };
+        Some(format!("attempt {} of {} had {what} than attempt {first}", unit.number, unit.test))
+    }
+
+    fn results(&self) -> Vec<AttemptResult> {
+        self.tries.iter().map(|(unit, tries)| AttemptResult { unit: unit.clone(), tries: tries.clone() }).collect()
+    }
+}
+
+/// Runs `units` in order until all have finished, `enough` returns true, or `interrupted` completes. Attempts that are
+/// still running are then stopped. They are dropped if there were enough results, and otherwise count as interrupted.
+pub async fn drive(
+    launcher: &Launcher,
+    units: Vec<PlannedAttempt>,
+    policy: Limits,
+    mut enough: impl FnMut(&[AttemptResult]) -> bool,
+    mut on_try_ended: impl FnMut(TryEnded<'_>),
+    interrupted: impl Future<Output = String>,
+) -> AttemptsMade {
+    let (stop, stopping) = watch::channel(false);
+    let mut waiting: VecDeque<(PlannedAttempt, u32)> = units.into_iter().map(|unit| (unit, 0)).collect();
+    let (mut progress, mut reruns) = (Progress::default(), 0);
+    let mut running = JoinSet::new();
+    tokio::pin!(interrupted);
+    loop {
+        while !progress.done && running.len() < policy.parallel.max(1) {
+            let Some((unit, rerun)) = waiting.pop_front() else { break };
+            let (launcher, stopping) = (launcher.clone(), stopping.clone());
+            running.spawn(async move {
+                let attempted = launcher.launch(&unit, rerun, stopping).await;
+                (unit, rerun, attempted)
+            });
+        }
+        let ended = tokio::select! {
+            signal = &mut interrupted, if !progress.done => {
+                progress.end_early(EarlyEnd::Interrupted(signal));
+                let _ = stop.send(true);
+                continue;
+            }
+            ended = running.join_next() => ended,
+        };
+        // No attempt is running or waiting to run.
+        let Some(ended) = ended else { break };
+        // An attempt's task only waits, so it never panics and is never cancelled.
+        let Ok((unit, rerun, attempted)) = ended else { continue };
+        if let Some(one) = progress.accept_try(&unit, attempted) {
+            let again = one.end == End::SetAside && !progress.done && policy.reruns.allow(rerun, reruns);
+            progress.tries.entry(unit.clone()).or_default().push(one.clone());
+            let results = progress.results();
+            on_try_ended(TryEnded { unit: &unit, ended: &one, results: &results, again });
+            if again {
+                reruns += 1;
+                // Results count in attempt order, so the rerun goes before attempts that have not started.
+                waiting.push_front((unit, rerun + 1));
+            }
+            if is_outage(&results) {
+                progress.end_early(EarlyEnd::Outage);
+            }
+            progress.done |= enough(&results);
+        }
+        if progress.done {
+            let _ = stop.send(true);
+        }
+    }
+    AttemptsMade { results: progress.results(), cut: progress.cut }
+}
+
+/// Whether the environment fails so often that the campaign is aborted.
+fn is_outage(results: &[AttemptResult]) -> bool {
+    let tries: Vec<&Try> = results.iter().flat_map(|result| &result.tries).collect();
+    let count = |ends: &[End]| tries.iter().filter(|one| ends.contains(&one.end)).count() as u64;
+    history::campaign::is_outage(count(&[End::SetAside]), count(&[End::Passed, End::Failed]))
+}
+
+/// Estimates the remaining time from the tries so far. Returns `None` until one has finished.
+#[must_use]
+pub fn time_left(results: &[AttemptResult], left: usize, parallel: usize) -> Option<Duration> {
+    let mut times: Vec<u64> = results.iter().flat_map(|result| &result.tries).map(|one| one.elapsed_ms).collect();
+    times.sort_unstable();
+    let median = *times.get(times.len() / 2)?;
+    let rounds = left.div_ceil(parallel.max(1));
+    Some(Duration::from_millis(median.saturating_mul(u64::try_from(rounds).unwrap_or(u64::MAX))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn unit(number: u32) -> PlannedAttempt {
+        PlannedAttempt { test: "mine".to_owned(), number, seed: 0 }
+    }
+
+    fn ended(end: End, digest: &str, k3s: &str) -> Attempted {
+        let tested = Tested { digest: digest.to_owned(), k3s_sha256: k3s.to_owned(), ..Tested::default() };
+        Attempted::Ended(
+            Try { run: None, end, mode: None, k3s: None, words: String::new(), elapsed_ms: 1 },
+            Some(tested),
+        )
+    }
+
+    #[test]
+    fn changed_inputs_end_the_campaign_and_do_not_count() {
+        for (digest, k3s, what) in [
+            ("d1", "k2", "another k3s binary"),
+            ("d2", "k1", "another version of the scenario, or of a file that it uses"),
+        ] {
+            let mut progress = Progress::default();
+            assert!(progress.accept_try(&unit(2), ended(End::Passed, "d1", "k1")).is_some());
+            assert!(progress.accept_try(&unit(1), ended(End::Failed, "d1", "k1")).is_some());
+            assert_eq!(progress.accept_try(&unit(3), ended(End::Failed, digest, k3s)), None);
+            assert_eq!(progress.cut, Some(EarlyEnd::Changed(format!("attempt 3 of mine had {what} than attempt 2"))));
+            // Attempts that started before the change still count.
+            assert!(progress.accept_try(&unit(4), ended(End::Passed, "d1", "k1")).is_some());
+            let other = PlannedAttempt { test: "other".to_owned(), ..unit(1) };
+            assert!(progress.accept_try(&other, ended(End::Passed, digest, k3s)).is_some(), "another test");
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_ignored_once_the_campaign_is_done() {
+        let refused = || Attempted::Refused("mine.yaml:3:1: no such field".to_owned());
+        let mut progress = Progress::default();
+        assert_eq!(progress.accept_try(&unit(1), refused()), None);
+        assert!(progress.done && matches!(progress.cut, Some(EarlyEnd::Refused(_))));
+        // There were enough results before the refusal arrived.
+        let mut progress = Progress { done: true, ..Progress::default() };
+        assert_eq!((progress.accept_try(&unit(9), refused()), progress.cut), (None, None));
+    }
+}

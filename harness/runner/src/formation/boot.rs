@@ -1,0 +1,443 @@
+//! The boot phase: writes each node's disk and seed, starts the VMs, and waits until each answers over SSH with the host key of its seed.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use camino::Utf8Path;
+use futures::future::try_join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use images::contract::SEED_FAILED_MARK;
+use images::seed::SeedFile;
+use kvm::Vm;
+use tokio::sync::oneshot;
+use tokio::time::MissedTickBehavior;
+
+use crate::formation::context::{Context, PhaseResult};
+use crate::formation::frozen_files;
+use crate::formation::ssh_keys::Keys;
+use crate::formation::warm_start::{self, Warm};
+use guest::{BootSignals, Guest, GuestError, KeyPair, Since, SshEventSink, SshTarget, fingerprint as fingerprint_of};
+use lab::early_hang::{EarlyHang, hangs_early};
+use lab::evidence::{EvidencePump, Stream};
+use lab::inventory::{Inventory, InventoryError};
+use lab::load_sampler::VcpuThreads;
+use lab::{Lab, Machine, OwnedTools, Start, console};
+use model::plan::seedfiles::{self, NodeKeys};
+use model::plan::{NodePlan, Phase};
+use model::scenario::WarmStart;
+use record::blocking::{blocking, run_cancellable};
+use record::exit::Blame;
+use record::failure::Failure;
+
+/// Number of console lines quoted if a guest does not answer.
+const CONSOLE_LINES: usize = 8;
+
+/// The user that the harness logs in as.
+const USER: &str = "root";
+/// How often QEMU is asked whether the guest has accepted a connection. This is cheap: QEMU reads a table on the host.
+const CONNECTIONS_POLL: Duration = Duration::from_millis(100);
+/// Timeout for creating the lab's inventory, which is two small files.
+const INVENTORY_MAX: Duration = Duration::from_secs(30);
+
+/// A node's keys, and the id of the seed that contains them.
+pub(super) struct NodeSeed {
+    /// The key the guest's sshd will show.
+    pub(super) host_key: KeyPair,
+    /// The seed's id.
+    pub(super) id: String,
+    files: Vec<SeedFile>,
+}
+
+/// The run's own key and every node's seed.
+pub(super) struct Seeds {
+    client_key: KeyPair,
+    nodes: BTreeMap<String, NodeSeed>,
+    /// Tells other processes, such as `harness shell`, how to reach the lab's guests. A run continues without it.
+    inventory: Option<Arc<Inventory>>,
+}
+
+/// The folder of the VMs' disks, and the tools that make them.
+#[derive(Clone, Copy)]
+pub(super) struct Disks<'a> {
+    pub(super) folder: &'a Utf8Path,
+    pub(super) tools: &'a OwnedTools,
+}
+
+impl Seeds {
+    /// Generates the content of each node's seed.
+    ///
+    /// # Errors
+    /// A bug in the harness: a node without a key.
+    pub(super) fn make(cx: &Context, keys: &Keys) -> Result<Self, Failure> {
+        let client_key = keys.client.clone();
+        let mut nodes = BTreeMap::new();
+        for node in &cx.plan.nodes {
+            let host_key = keys.hosts.get(&node.name).cloned();
+            let host_key =
+                host_key.ok_or_else(|| Failure::new(Blame::Harness, format!("{} has no SSH key", node.name)))?;
+            let keys = NodeKeys {
+                host_private: host_key.private_openssh.clone(),
+                host_public: host_key.public_openssh.clone(),
+                authorized: client_key.public_openssh.clone(),
+            };
+            let mut files = seedfiles::seed_files(&cx.plan, node, &keys);
+            if cx.warm.is_some() {
+                // Other attempts resume the same VMs, so this file is written on resume instead.
+                files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
+            }
+            nodes.insert(node.name.clone(), NodeSeed { host_key, id: images::seed::id(&files), files });
+        }
+        Ok(Self { client_key, nodes, inventory: None })
+    }
+
+    /// The node whose seed has the host key of this fingerprint.
+    fn owner_of(&self, fingerprint: &str) -> Option<&str> {
+        let shows = |seed: &NodeSeed| seed.host_key.public().is_ok_and(|key| fingerprint_of(&key) == fingerprint);
+        self.nodes.iter().find(|(_, seed)| shows(seed)).map(|(name, _)| name.as_str())
+    }
+
+    /// A node's seed.
+    ///
+    /// # Errors
+    /// A bug in the harness.
+    pub(super) fn node(&self, name: &str) -> Result<&NodeSeed, Failure> {
+        self.nodes.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no seed was made for {name}")))
+    }
+
+    /// Creates the lab's inventory.
+    ///
+    /// # Errors
+    /// Fails on timeout, or if the run is aborted.
+    pub(super) async fn list(&mut self, cx: &Context, disks: &Utf8Path) -> Result<(), Failure> {
+        let (disks, plan, run_dir) = (disks.to_owned(), cx.plan.clone(), cx.record.path().to_owned());
+        let client_key = self.client_key.private_openssh.clone();
+        let begun = async { Ok(blocking(move || Inventory::begin(&disks, &plan, &run_dir, &client_key)).await) };
+        let begun = cx.guard.race("the lab's record", INVENTORY_MAX, begun).await;
+        match begun.map_err(|failure| failure.in_phase(Phase::Boot))? {
+            Ok(inventory) => self.inventory = Some(Arc::new(inventory)),
+            Err(error) => warn_not_in_inventory(cx, &error),
+        }
+        Ok(())
+    }
+}
+
+/// The name of a node's seed in the lab's folder.
+pub(super) fn seed_of(node: &str) -> String {
+    format!("{node}.seed")
+}
+
+/// The name of a node's own disk in the lab's folder, and among frozen files.
+pub(super) fn disk_of(node: &str) -> String {
+    format!("{node}.qcow2")
+}
+
+/// Writes every node's seed and its disk: an overlay on the base image, or a copy of a frozen disk.
+///
+/// # Errors
+/// The environment's failure.
+pub(super) async fn create_disks(
+    cx: &Context,
+    disks: Disks<'_>,
+    seeds: &Seeds,
+    base: &Utf8Path,
+) -> Result<(), Failure> {
+    let (nodes, frozen) = (&cx.plan.nodes, cx.warm.as_ref().and_then(Warm::frozen));
+    let more = frozen_files::copying_max(&cx.plan, frozen);
+    cx.longer_phase(Phase::Boot, more, "seeds written and overlays laid", async {
+        try_join_all(nodes.iter().map(|node| write_seed(node, seeds, disks.folder))).await?;
+        if let Some(frozen) = frozen {
+            let files = nodes.iter().map(|node| (node.name.as_str(), disk_of(&node.name))).collect();
+            frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
+        } else {
+            try_join_all(nodes.iter().map(|node| create_overlay(node, disks, base))).await?;
+        }
+        Ok(PhaseResult::new((), "a disk and a seed for each node"))
+    })
+    .await
+}
+
+async fn write_seed(node: &NodePlan, seeds: &Seeds, folder: &Utf8Path) -> Result<(), Failure> {
+    let seed = seeds.node(node.seed_of.as_deref().unwrap_or(&node.name))?;
+    let (files, id, path) = (seed.files.clone(), seed.id.clone(), folder.join(seed_of(&node.name)));
+    let written = blocking(move || images::seed::write(&files, &id, &path)).await;
+    written.map_err(|error| Failure::from_error(Blame::Environment, "writing a seed", &error).on(&node.name))
+}
+
+async fn create_overlay(node: &NodePlan, disks: Disks<'_>, base: &Utf8Path) -> Result<(), Failure> {
+    let (base, tools, overlay) = (base.to_owned(), disks.tools.clone(), disks.folder.join(disk_of(&node.name)));
+    let created = run_cancellable(move || async move { images::overlay::create(&base, &overlay, &tools).await }).await;
+    created.map_err(|error| Failure::from_error(Blame::Environment, "making an overlay", &error).on(&node.name))
+}
+
+/// Starts all VMs and waits until each answers over SSH, except those that stay off. A guest is added to `guests` as
+/// soon as it answers, even if others fail, and `prepare` runs on it immediately. Its journal is followed from boot;
+/// reading starts when `prepare` has finished, or after a second.
+///
+/// # Errors
+/// An environment failure; a wrong host key is never retried. If `prepare` fails for one guest, the others are not
+/// awaited.
+pub(super) async fn boot<P>(
+    cx: &Context,
+    lab: &mut Lab,
+    pump: &mut EvidencePump,
+    seeds: &Seeds,
+    guests: &mut BTreeMap<String, Guest>,
+    prepare: impl Fn(Guest, Arc<Vm>) -> P,
+) -> Result<(), Failure>
+where
+    P: Future<Output = Result<(), Failure>>,
+{
+    // A frozen VM only counts as started once QEMU has loaded its memory.
+    let more = frozen_files::reading_max(&cx.plan, cx.warm.as_ref().and_then(Warm::frozen));
+    let machines = cx
+        .longer_phase(Phase::Boot, more, "QEMU to start", async {
+            for node in &cx.plan.nodes {
+                cx.record.make_node(&node.name).await.map_err(|error| {
+                    Failure::from_error(Blame::Environment, "making the folder of a node's records", &error)
+                })?;
+                // Followed before QEMU is started: the output of a QEMU that does not start is evidence, too.
+                pump.follow_console(&node.name, node.vm.console_log.clone(), SEED_FAILED_MARK);
+                pump.follow_qemu(&node.name, node.vm.stderr_log.clone());
+            }
+            let machine = |node: &NodePlan| Machine {
+                spec: node.vm.clone(),
+                start: cx.warm.as_ref().map_or(Start::Boot, |warm| warm.start_of(&node.name)),
+                is_off: is_off(cx, node),
+            };
+            let vms = lab.add_vms(cx.plan.nodes.iter().map(machine).collect()).await?;
+            cx.warm.iter().for_each(Warm::note_resumed);
+            let count = support::text::count_of(vms.len(), "machine");
+            let mut note = format!("{count}, QEMU {}", kvm::Confinement::here());
+            let mut machines = Vec::new();
+            for (node, vm) in cx.plan.nodes.iter().zip(vms) {
+                watch_vcpus(pump, &node.name, &vm).await;
+                if is_off(cx, node) {
+                    list(cx, node, &vm, seeds).await?;
+                    let _ = write!(note, "; {} stays off, as a step has left it", node.name);
+                } else {
+                    machines.push((node, vm));
+                }
+            }
+            Ok(PhaseResult::new(machines, note))
+        })
+        .await?;
+    let recorder = pump.recorder();
+    let booting = machines.into_iter().map(|(node, vm)| async {
+        let guest = boot_one(cx, node, &vm, seeds, recorder.ssh_events(&node.name)).await?;
+        Ok::<_, Failure>((guest, vm))
+    });
+    each_prepared(booting, |(guest, vm): (Guest, Arc<Vm>)| {
+        // The preparation owns `under_way`. Dropping it, on success or failure, completes `over`.
+        let (under_way, over) = oneshot::channel::<Infallible>();
+        let since = cx.warm.as_ref().map_or(Since::Boot, |warm| warm.journal_start(guest.node()));
+        pump.follow_journal(guest.clone(), since, over.map(drop));
+        let prepared = prepare(guest.clone(), vm);
+        guests.insert(guest.node().to_owned(), guest);
+        async move {
+            let _under_way = under_way;
+            prepared.await
+        }
+    })
+    .await
+}
+
+/// Waits until all VMs have booted, and prepares each as soon as it is up.
+///
+/// # Errors
+/// The first failure, since later ones may be caused by it. If a preparation fails, the other VMs are not awaited.
+async fn each_prepared<T, P: Future<Output = Result<(), Failure>>>(
+    booting: impl Iterator<Item = impl Future<Output = Result<T, Failure>>>,
+    mut prepare: impl FnMut(T) -> P,
+) -> Result<(), Failure> {
+    let mut booting: FuturesUnordered<_> = booting.collect();
+    let mut preparing = FuturesUnordered::<P>::new();
+    let mut first = Ok(());
+    loop {
+        tokio::select! {
+            Some(prepared) = preparing.next() => {
+                if prepared.is_err() {
+                    return first.and(prepared);
+                }
+            }
+            Some(booted) = booting.next() => match booted {
+                Ok(machine) => preparing.push(prepare(machine)),
+                Err(failure) => first = first.and(Err(failure)),
+            },
+            else => return first,
+        }
+    }
+}
+
+/// The failure of a guest that shows another node's host key: it was given that node's seed.
+fn wrong_node_failure(node: &str, other: &str) -> Failure {
+    Failure::new(Blame::Harness, format!("{node} is not the node the plan says (FM-3)"))
+        .because(format!("identify: {node}: the SSH host key is that of {other:?}, plan says {node:?}"))
+        .hint("a seed was mixed up between nodes: look at the seeds in plan.json")
+        .in_phase(Phase::Identify)
+}
+
+/// Starts sampling the CPU time of the VM's vCPU threads. If that fails, the run continues.
+async fn watch_vcpus(pump: &EvidencePump, node: &str, vm: &Vm) {
+    match VcpuThreads::of(vm).await {
+        Err(error) => tracing::warn!(node, %error, "what the VM gets of the host's CPUs is not sampled"),
+        Ok(threads) => pump.watch_vcpus(threads),
+    }
+}
+
+/// Whether a machine that was frozen stays off.
+fn is_off(cx: &Context, node: &NodePlan) -> bool {
+    cx.warm.as_ref().is_some_and(|warm| warm.is_off(&node.name))
+}
+
+/// Finds the host port that is forwarded to a guest's SSH server, and adds the guest to the inventory.
+async fn list(cx: &Context, node: &NodePlan, vm: &Vm, seeds: &Seeds) -> Result<u16, Failure> {
+    let port = vm.ssh_port().await;
+    let port = port
+        .map_err(|error| Failure::from_error(Blame::Environment, "finding the guest's forwarded SSH port", &error))?;
+    if let Some(inventory) = &seeds.inventory {
+        let (inventory, node) = (Arc::clone(inventory), node.clone());
+        let host_key = seeds.node(&node.name)?.host_key.public_openssh.clone();
+        let added = blocking(move || inventory.add(&node, port, USER, &host_key)).await;
+        added.unwrap_or_else(|error| warn_not_in_inventory(cx, &error));
+    }
+    Ok(port)
+}
+
+async fn boot_one(
+    cx: &Context,
+    node: &NodePlan,
+    vm: &Vm,
+    seeds: &Seeds,
+    events: SshEventSink,
+) -> Result<Guest, Failure> {
+    cx.phase(Phase::Boot, Some(&node.name), "the guest to answer over SSH with its own host key", async {
+        let port = list(cx, node, vm, seeds).await?;
+        let seed = seeds.node(&node.name)?;
+        let key_error = |error: GuestError| Failure::from_error(Blame::Harness, "reading an SSH key", &error);
+        let target = SshTarget {
+            node: node.name.clone(),
+            addr: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
+            user: USER.to_owned(),
+            host_key: seed.host_key.public().map_err(key_error)?,
+            identity: Arc::new(seeds.client_key.private().map_err(key_error)?),
+            slowdown: cx.slowdown,
+            events,
+        };
+        // Times out just before the phase's deadline, because this error reports the number of attempts and their
+        // result.
+        let limit = cx.deadline(Phase::Boot).mul_f64(0.99);
+        let seen = BootSignals::default();
+        let connected = tokio::select! {
+            connected = Guest::connect_with_signals(target, limit, &seen) => connected,
+            never = watch_from_outside(vm, &node.mgmt.interface, &seen) => match never {},
+            // A resumed guest booted long ago. It may be idle, which would look like a hang.
+            hang = hangs_early(vm, cx.slowdown), if cx.resumed_from() == WarmStart::No => {
+                return Err(hung_early(cx, node, &hang).await);
+            }
+        };
+        match connected {
+            Ok(guest) if cx.resumed_from() != WarmStart::No => {
+                let behind = warm_start::prepare_resumed_guest(cx, &guest).await?;
+                Ok(PhaseResult::new(
+                    guest,
+                    format!("answers over SSH; its clock was set, which was {behind:.1} s behind"),
+                ))
+            }
+            Ok(guest) => Ok(PhaseResult::new(guest, "answers over SSH")),
+            Err(error) => Err(match &error {
+                GuestError::HostKeyMismatch { offered, .. } => match seeds.owner_of(offered) {
+                    Some(other) => wrong_node_failure(&node.name, other),
+                    None => Failure::from_error(Blame::Environment, "another host key than the seed's", &error)
+                        .hint("whoever answers on the forwarded port is not the guest this run has seeded"),
+                },
+                _ => no_answer_failure(node, &error).await,
+            }),
+        }
+    })
+    .await
+}
+
+/// Notifies the connection attempts, through `seen`, when QEMU shows that the guest's network is up and that it has
+/// accepted a connection. Never returns.
+async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallible {
+    match vm.interface_up(mgmt).await {
+        Ok(()) => seen.up(),
+        Err(error) => {
+            tracing::debug!(%error, "QEMU does not tell when the guest's network is up");
+            seen.connect_now();
+        }
+    }
+    let mut tick = tokio::time::interval(CONNECTIONS_POLL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tick.tick().await;
+        match vm.ssh_connections_accepted().await {
+            Ok(0) => {}
+            Ok(_) => break seen.accepted(),
+            // The connection attempts continue without this signal, one at a time. If QEMU has exited, the alarm aborts
+            // them.
+            Err(error) => {
+                tracing::debug!(%error, "QEMU does not tell of connections");
+                break seen.accepted();
+            }
+        }
+    }
+    std::future::pending().await
+}
+
+/// The failure of a guest that hung before it could log why.
+async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure {
+    // Also noted in the evidence, so that the run folder shows it.
+    cx.recorder.note(&Stream::qmp(&node.name), "hang", &format!("the guest shows {hang}"));
+    let failure = Failure::environment("the guest hung before it could say why").because(hang.to_string());
+    let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
+    let failure = if last_lines.is_empty() {
+        failure
+    } else {
+        failure.because(format!("the last it said on its console:\n{}", last_lines.join("\n")))
+    };
+    failure
+        .hint("another version of QEMU, or another kernel: these two are incompatible (`harness doctor` names QEMU's)")
+}
+
+/// The failure of a guest that did not answer: what was tried, and the last lines of its console.
+async fn no_answer_failure(node: &NodePlan, error: &GuestError) -> Failure {
+    let mut failure = Failure::from_error(Blame::Environment, "the guest did not answer over SSH", error);
+    let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
+    failure = failure.because(if last_lines.is_empty() {
+        "it has said nothing on its console".to_owned()
+    } else {
+        format!("the last it said on its console:\n{}", last_lines.join("\n"))
+    });
+    failure.timed_out = matches!(error, GuestError::Unreachable { .. });
+    failure.hint(format!("nodes/{}/console.log in the run folder shows how far the guest came", node.name))
+}
+
+fn warn_not_in_inventory(cx: &Context, error: &InventoryError) {
+    let why = record::error::chain_of(error).join(": ");
+    cx.sink.warn(format!("`harness ps` and the commands that look inside will not know this lab: {why}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn first_failure_is_reported() {
+        let boot = |name: &'static str| async move {
+            if name == "server-1" {
+                return Err(Failure::environment("server-1 did not answer"));
+            }
+            tokio::task::yield_now().await;
+            Ok(name)
+        };
+        let prepare = |_| async { Err(Failure::new(Blame::Configuration, "server-2 does not reach server-1")) };
+        let failure = each_prepared(["server-1", "server-2"].into_iter().map(boot), prepare).await.unwrap_err();
+        assert_eq!((failure.blame, failure.one_line().as_str()), (Blame::Environment, "server-1 did not answer"));
+    }
+}

@@ -1,0 +1,303 @@
+//! The collect phase: after a failure, fetches diagnostics from the guests while they are still running.
+//!
+//! Each item has its own deadline. One that cannot be fetched is named in the phase's note, and is never a failure itself.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use crate::formation::context::Context;
+use guest::{Guest, GuestError};
+use lab::{Alarm, Lab};
+use model::plan::Phase;
+use record::RunDir;
+use support::text::count_of;
+
+/// What is collected: a file in the node's folder, and the command whose output it gets. A run that passed collects nothing: its
+/// journals, which include the kernel's lines, are enough.
+const ITEMS: [(&str, &str); 11] = [
+    // dmesg counts from boot, which `clock.json` places on the host's clock. The guest's own time of day may be wrong.
+    ("dmesg.log", "dmesg"),
+    (
+        "ip.txt",
+        "ip -d -s link; echo; ip addr; echo; ip route show table all; echo; ip neigh; for b in /proc/net/bonding/*; do [ -e \"$b\" ] && echo && echo \"$b\" && cat \"$b\"; done; for v in /proc/net/vlan/*; do [ -e \"$v\" ] && echo && echo \"$v\" && cat \"$v\"; done",
+    ),
+    (
+        "units.txt",
+        "systemctl --no-pager --failed; systemctl --no-pager show -p Id,ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp k3s-server.service k3s-agent.service; systemctl --no-pager status k3s-server.service k3s-agent.service",
+    ),
+    ("sockets.txt", "ss -lntup"),
+    (
+        "resources.txt",
+        "df -h; echo; df -i; echo; free -m; echo; cat /proc/loadavg /proc/pressure/* 2>/dev/null; echo; ps -eo pid,ppid,stat,pcpu,rss,etime,args --sort=-pcpu | head -40",
+    ),
+    ("k3s.txt", K3S),
+    ("etcd.txt", ETCD),
+    // The tail of the journal, in case following it fell behind, for example because sshd answered late.
+    ("journal-tail.txt", "journalctl --no-pager --boot --output=short-iso-precise --lines=500"),
+    (
+        "files.txt",
+        "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -200; file -b /usr/local/bin/k3s 2>/dev/null; od -An -tx1 -N20 /usr/local/bin/k3s",
+    ),
+    // Not named `.log`: `harness diagnose` would mistake the pods' output for that of k3s.
+    ("pods.txt", PODS),
+    // Comes last, since an API may accept a request and never answer. There is no API before k3s has started.
+    ("events.txt", "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl get pods,events -A -o wide"),
+];
+
+/// Items that only a node with k3s has.
+const K3S_ONLY_ITEMS: [&str; 3] = ["k3s.txt", "files.txt", "pods.txt"];
+
+/// Prints the last lines of the containers' logs with their names. The container that has written last comes first.
+const PODS: &str =
+    "ls -t /var/log/pods/*/*/*.log 2>/dev/null | head -50 | xargs -r tail -v -n 50 2>/dev/null | head -c 1000000";
+
+/// Prints k3s's flags and configuration. The key `token` of a configuration file is too common a word to be redacted
+/// everywhere, so its value is removed here. The version comes last, so that a hanging k3s loses only that.
+const K3S: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
+    [ -e \"$f\" ] && echo \"# $f\" && sed -E 's/^([[:space:]]*\"?(agent-)?token\"?[[:space:]]*:).*/\\1 [redacted]/' \"$f\"; done; \
+    for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; timeout 5 k3s --version";
+
+/// Prints etcd's members, version and health, and what `endpoint status` would say: leader, size, raft's indexes. The
+/// members come from the peer port. Its certificate is not checked, since it may be what is wrong; HTTP/1.1 is used,
+/// since HTTP/2 is for gRPC there.
+const ETCD: &str = "d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--node-ip \\([0-9a-f.:]*\\).*/\\1/p' /etc/default/k3s-server); \
+    case $a in *:*) a=\"[$a]\" ;; esac; \
+    peer=\"--cacert $d/peer-ca.crt --cert $d/peer-server-client.crt --key $d/peer-server-client.key\"; \
+    echo '# members'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/members\"; echo; \
+    echo '# version'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/version\"; echo; \
+    echo '# health'; curl -sSm 3 http://localhost:2381/health; echo; \
+    echo '# status'; curl -sSm 3 http://localhost:2381/metrics | grep -E '^etcd_(server_(has_leader|is_leader|is_learner|id|leader_changes_seen_total|proposals_(committed_total|applied_total|pending|failed_total)|heartbeat_send_failures_total|slow_apply_total)|mvcc_db_total_size(_in_use)?_in_bytes|disk_wal_fsync_duration_seconds_(sum|count)|network_peer_round_trip_time_seconds_(sum|count))'";
+
+/// How much longer than its deadline a command may take before it is abandoned, together with its partial output.
+const BACKSTOP: Duration = Duration::from_secs(2);
+/// Timeout for the entire collection if a VM has died.
+const AFTER_DEATH: Duration = Duration::from_secs(3);
+/// A guest counts as hung after this many consecutive items without output.
+const SILENT_MAX: u32 = 2;
+
+/// Collects the items from every node that was reached, after a run has failed.
+pub(super) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) {
+    if guests.is_empty() {
+        cx.skip(Phase::Collect, "no guest was reached");
+        return;
+    }
+    let deadline = cx.deadline(Phase::Collect);
+    // Not raced against the alarm, which may be the very reason for the collection. Each item has a deadline.
+    let began =
+        cx.begin(Phase::Collect, &format!("{} of {}", count_of(ITEMS.len(), "item"), count_of(guests.len(), "node")));
+    let collect_one = async |guest: &Guest| {
+        let node = cx.plan.node(guest.node());
+        let has_k3s = node.is_some_and(|node| node.role.in_cluster());
+        let applies = |file: &str| match file {
+            "etcd.txt" => has_k3s && cx.plan.datastore.is_etcd(),
+            "events.txt" => node.is_some_and(|node| node.parts().control_plane),
+            file => has_k3s || !K3S_ONLY_ITEMS.contains(&file),
+        };
+        let items: Vec<_> = ITEMS.into_iter().filter(|(file, _)| applies(file)).collect();
+        collect_if_alive(&cx.record, guest, lab.wait_unresponsive(guest.node()), &items, deadline).await
+    };
+    let missed = tokio::select! {
+        missed = join_all(guests.values().map(collect_one)) => missed.concat(),
+        signal = cx.guard.interruption() => vec![format!("the rest, interrupted by {signal}")],
+        () = timeout_after_vm_death(cx) => vec![format!("what took longer than {} s", AFTER_DEATH.as_secs())],
+    };
+    let note = if missed.is_empty() { "complete".to_owned() } else { format!("without {}", missed.join(", ")) };
+    cx.end(Phase::Collect, began, missed.is_empty(), note);
+}
+
+/// Completes after [`AFTER_DEATH`] if a VM has died; otherwise never. Such a failure needs no more evidence, and the
+/// other guests answer slowly, since they are busy with the loss of a peer.
+async fn timeout_after_vm_death(cx: &Context) {
+    match cx.guard.alarm() {
+        Some(Alarm::Machine { .. }) => tokio::time::sleep(AFTER_DEATH).await,
+        _ => std::future::pending().await,
+    }
+}
+
+/// Collects a node's items. If its guest is dead or stopped, every item would time out, so only the node is reported as
+/// missing. This can also happen mid-collection, as a kernel prints its panic before it notifies QEMU.
+async fn collect_if_alive(
+    record: &RunDir,
+    guest: &Guest,
+    silent: impl Future<Output = String>,
+    items: &[(&str, &str)],
+    deadline: Duration,
+) -> Vec<String> {
+    tokio::select! {
+        biased;
+        why = silent => vec![format!("{} ({why})", guest.node())],
+        missed = collect_node(record, guest, items, deadline) => missed,
+    }
+}
+
+/// Fetches a node's items in sequence, each with its share of the deadline. Returns descriptions of the missing ones.
+async fn collect_node(record: &RunDir, guest: &Guest, items: &[(&str, &str)], deadline: Duration) -> Vec<String> {
+    let each = deadline / u32::try_from(items.len().max(1)).unwrap_or(1);
+    let mut missed = Vec::new();
+    let mut silent = 0;
+    for (file, command) in items {
+        if silent >= SILENT_MAX {
+            missed.push(format!("{}/{file} and what follows (it does not answer any more)", guest.node()));
+            break;
+        }
+        let name = format!("{}/{file}", guest.node());
+        let answer = tokio::time::timeout(each + BACKSTOP, guest.exec(command, each)).await;
+        let is_silent = match &answer {
+            Ok(Err(GuestError::Deadline { partial, .. })) => partial.stdout.is_empty() && partial.stderr.is_empty(),
+            Ok(_) => false,
+            Err(_) => true,
+        };
+        silent = if is_silent { silent + 1 } else { 0 };
+        let (output, trouble) = match answer {
+            Ok(Ok(output)) => (output, None),
+            Ok(Err(GuestError::Deadline { partial, .. })) => (*partial, Some("cut at its deadline".to_owned())),
+            Ok(Err(error)) if error.is_connection() => {
+                missed.push(format!("{} ({error})", guest.node()));
+                break;
+            }
+            Ok(Err(error)) => {
+                missed.push(format!("{name} ({error})"));
+                continue;
+            }
+            Err(_) => {
+                missed.push(format!("{name} (no answer)"));
+                continue;
+            }
+        };
+        if let Some(trouble) = trouble {
+            missed.push(format!("{name} ({trouble})"));
+        }
+        let redactor = record.redactor();
+        let mut text = output.stdout.record(redactor);
+        if !output.stderr.is_empty() {
+            text.push_str("\n--- standard error ---\n");
+            text.push_str(&output.stderr.record(redactor));
+        }
+        record.write_detached(&format!("nodes/{name}"), text);
+    }
+    missed
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use guest::testing::{ConnectionMode, Sshd};
+    use record::testing::run_dir;
+
+    #[tokio::test]
+    async fn hanging_item_does_not_affect_others_and_tokens_are_redacted() {
+        let state = tempfile::tempdir().unwrap();
+        let record = run_dir(&state).await;
+        let sshd = Sshd::start();
+        let guest = sshd.guest().await;
+        let items = [
+            ("a.txt", "echo first"),
+            ("hangs.txt", "echo begun; exec sleep 1000"),
+            ("b.txt", "echo k3s server --token s3cret --node-ip 1; echo trouble >&2"),
+        ];
+        let began = Instant::now();
+        let missed = collect_node(&record, &guest, &items, Duration::from_secs(6)).await;
+        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        assert_eq!(missed, ["server-1/hangs.txt (cut at its deadline)"]);
+        record.drain().await.unwrap();
+        let read = |file: &str| std::fs::read_to_string(record.path().join("nodes/server-1").join(file)).unwrap();
+        assert_eq!((read("a.txt").as_str(), read("hangs.txt").as_str()), ("first\n", "begun\n"));
+        assert_eq!(read("b.txt"), "k3s server --token [redacted] --node-ip 1\n\n--- standard error ---\ntrouble\n");
+    }
+
+    #[tokio::test]
+    async fn collection_stops_when_a_guest_goes_silent() {
+        let state = tempfile::tempdir().unwrap();
+        let record = run_dir(&state).await;
+        let sshd = Sshd::start();
+        let guest = sshd.guest().await;
+        let items = [("a.txt", "exec sleep 1000"), ("b.txt", "exec sleep 1000")];
+        let silent = async {
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            "its vCPUs are stopped (guest-panicked)".to_owned()
+        };
+        let began = Instant::now();
+        let missed = collect_if_alive(&record, &guest, silent, &items, Duration::from_secs(60)).await;
+        assert_eq!(missed, ["server-1 (its vCPUs are stopped (guest-panicked))"]);
+        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+    }
+
+    #[tokio::test]
+    async fn collection_continues_while_a_guest_answers_intermittently() {
+        let state = tempfile::tempdir().unwrap();
+        let record = run_dir(&state).await;
+        let sshd = Sshd::start();
+        let guest = sshd.guest().await;
+        let (slow, quick) = ("exec sleep 1000", "echo here");
+        let items = [("a.txt", slow), ("b.txt", quick), ("c.txt", slow), ("d.txt", quick)];
+        let missed = collect_node(&record, &guest, &items, Duration::from_secs(8)).await;
+        assert_eq!(missed, ["a", "c"].map(|item| format!("server-1/{item}.txt (cut at its deadline)")));
+        let items = [("a.txt", slow), ("b.txt", slow), ("c.txt", quick)];
+        let missed = collect_node(&record, &guest, &items, Duration::from_secs(1)).await;
+        assert_eq!(missed.last().unwrap(), "server-1/c.txt and what follows (it does not answer any more)");
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_gone_is_named_once() {
+        let state = tempfile::tempdir().unwrap();
+        let record = run_dir(&state).await;
+        let sshd = Sshd::start();
+        let guest = sshd.guest().await;
+        sshd.set(ConnectionMode::Refusing);
+        sshd.kill_sessions();
+        let items = [("a.txt", "echo a"), ("b.txt", "echo b")];
+        let missed = collect_node(&record, &guest, &items, Duration::from_secs(2)).await;
+        assert!(!missed.is_empty() && missed.iter().all(|missed| missed.contains("server-1")), "{missed:?}");
+    }
+
+    #[test]
+    fn etcd_is_asked_at_the_nodes_first_address() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("k3s-server");
+        for (ips, url) in [("192.168.1.1", "192.168.1.1"), ("fd00:1::1,192.168.1.1", "[fd00:1::1]")] {
+            std::fs::write(&file, format!("K3S_ARGS=\"--node-ip {ips} --flannel-iface eth1\"\n")).unwrap();
+            let script = ETCD.replace("/etc/default/k3s-server", file.to_str().unwrap());
+            let script = format!("curl() {{ echo \"$@\"; }}; {script}");
+            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert!(text.contains(&format!(" https://{url}:2380/members\n")), "{text}");
+        }
+    }
+
+    #[test]
+    fn last_lines_of_each_container_are_collected() {
+        let dir = tempfile::tempdir().unwrap();
+        for (pod, lines) in [("default_web_1", 60), ("kube-system_dns_2", 1)] {
+            let folder = dir.path().join(pod).join("main");
+            std::fs::create_dir_all(&folder).unwrap();
+            let log: String = (1..=lines).map(|line| format!("{pod} says {line}\n")).collect();
+            std::fs::write(folder.join("0.log"), log).unwrap();
+        }
+        let old = std::fs::File::options().write(true).open(dir.path().join("default_web_1/main/0.log")).unwrap();
+        old.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
+        let script = PODS.replace("/var/log/pods", dir.path().to_str().unwrap());
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        let (newest, oldest) = ("dns_2/main/0.log <==\nkube-system_dns_2 says 1\n", "default_web_1 says 11\n");
+        assert!(text.find(newest).unwrap() < text.find(oldest).unwrap(), "{text}");
+        assert!(!text.contains("default_web_1 says 10\n"), "{text}");
+    }
+
+    #[test]
+    fn config_file_token_is_redacted_in_the_guest() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config.yaml");
+        std::fs::write(&file, "server: https://a\ntoken: s3cret\n  \"agent-token\": 'other'\ntoken-file: /x\n")
+            .unwrap();
+        let script = K3S.replace("/etc/rancher/k3s/config.yaml ", &format!("{} ", file.display()));
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("server: https://a\ntoken: [redacted]\n"), "{text}");
+        assert!(text.contains("token-file: /x"), "{text}");
+        assert!(!text.contains("s3cret") && !text.contains("other"), "{text}");
+    }
+}

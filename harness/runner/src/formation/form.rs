@@ -1,0 +1,83 @@
+//! Forms the cluster: starts k3s on one node after the other, from the first server to the last that joins.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use guest::Guest;
+use model::plan::{NodePlan, Phase};
+use record::exit::Blame;
+use record::failure::Failure;
+
+use crate::formation::cluster_access::Access;
+use crate::formation::context::Context;
+use crate::formation::k3s_unit::{self, UnitWatch};
+use crate::formation::settle::{QuietFor, settle};
+use crate::formation::{join, prewarm, primary, verify};
+
+/// Forms the cluster, from the first start of k3s to the verify phase.
+///
+/// # Errors
+/// The failure of the first phase that fails.
+pub(super) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+    let mut started = start_first(cx, guests).await?;
+    let first = cx.first_server()?;
+    let guest = guest_of(guests, first)?;
+    let (mut cluster, newest) = if first.parts().control_plane {
+        (primary::begin(cx, (guest, first), None, cx.recorder.subscribe()).await?, first)
+    } else {
+        let etcd = primary::begin_etcd(cx, guest, first, cx.recorder.subscribe()).await?;
+        let api = cx.first_api()?;
+        let guest = guest_of(guests, api)?;
+        if !cx.skip_if_left_out(Phase::Prewarm) {
+            prewarm::prewarm(cx, guest, api).await?;
+        }
+        (primary::begin(cx, (guest, api), Some(etcd), cx.recorder.subscribe()).await?, api)
+    };
+    let alone = cx.plan.joiners().next().is_none();
+    if alone {
+        cx.skip(Phase::Prewarm, "a cluster of one");
+        cx.skip(Phase::Join, "a cluster of one");
+    }
+    if !cx.skip_if_left_out(Phase::Settle) {
+        // After a join, staying quiet is part of the test.
+        let has_joined = newest.name != first.name;
+        let until = if alone || has_joined { QuietFor::WholePeriod } else { QuietFor::Idle };
+        settle(cx, &cluster, &newest.name, until).await?;
+    }
+    for node in cx.plan.joiners().filter(|node| node.name != newest.name) {
+        let joiner = guest_of(guests, node)?;
+        if !cx.skip_if_left_out(Phase::Prewarm) {
+            prewarm::prewarm(cx, joiner, node).await?;
+        }
+        let start = async {
+            match started.remove(node.name.as_str()) {
+                Some(watch) => Ok(watch),
+                None => k3s_unit::start(cx, joiner, node, Some(&cluster.access.token), cx.recorder.subscribe()).await,
+            }
+        };
+        let server = join::join(cx, joiner, node, &cluster, start).await?;
+        cluster.servers.extend(server);
+        if !cx.skip_if_left_out(Phase::Settle) {
+            settle(cx, &cluster, &node.name, QuietFor::WholePeriod).await?;
+        }
+    }
+    verify::verify(cx, &cluster).await?;
+    Ok(cluster.access)
+}
+
+fn guest_of<'a>(guests: &'a BTreeMap<String, Guest>, node: &NodePlan) -> Result<&'a Guest, Failure> {
+    guests.get(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} was never reached", node.name)))
+}
+
+/// Starts k3s on the agents that must start before the first server.
+async fn start_first<'a>(
+    cx: &'a Context,
+    guests: &'a BTreeMap<String, Guest>,
+) -> Result<BTreeMap<&'a str, UnitWatch<'a>>, Failure> {
+    let mut started = BTreeMap::new();
+    for node in cx.plan.started_first() {
+        let watch = primary::start_first(cx, guest_of(guests, node)?, node, cx.recorder.subscribe()).await?;
+        started.insert(node.name.as_str(), watch);
+    }
+    Ok(started)
+}

@@ -1,0 +1,102 @@
+//! The identify phase: checks that each guest is the node that the plan says it is (FM-3).
+
+use crate::formation::context::{Context, PhaseResult};
+use guest::answers::network::{GuestIdentity, Hostname, Id};
+use model::plan::{NodePlan, Phase};
+use record::exit::Blame;
+use record::failure::Failure;
+
+/// The identity that a guest has to report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Identity {
+    /// The seed's id, from the plan's files.
+    pub(super) seed: String,
+    /// The image's id.
+    pub(super) image: String,
+}
+
+/// A script that prints a guest's identity, using only shell built-ins. It expects the output of `ip -o addr show` in
+/// `$addresses`.
+pub(super) const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; echo \"$1 $line\"; }\n\
+    say hostname /proc/sys/kernel/hostname; say seed /etc/harness/seed; say image /etc/harness/image\n\
+    while read -r _ dev _ addr _; do echo \"addr $dev $addr\"; done <<END\n$addresses\nEND\n";
+
+/// Compares the identity that a guest reported through [`IDENTITY_SCRIPT`] with the plan.
+///
+/// # Errors
+/// Every difference, worded `identify: NODE: FIELD is "…", plan says "…"`.
+pub(super) async fn identify(
+    cx: &Context,
+    who: &GuestIdentity,
+    node: &NodePlan,
+    expected: &Identity,
+) -> Result<(), Failure> {
+    cx.phase(Phase::Identify, Some(&node.name), "hostname, seed, image and addresses of the plan", async {
+        let differences = differences(who, node, expected);
+        if differences.is_empty() {
+            return Ok(PhaseResult::new((), format!("seed {}, image {}", expected.seed, short(&expected.image))));
+        }
+        let mut failure = Failure::new(Blame::Harness, format!("{} is not the node the plan says (FM-3)", node.name))
+            .hint("a seed or an image was mixed up between nodes: look at seeds and digests in plan.json");
+        for difference in differences {
+            failure = failure.because(difference);
+        }
+        Err(failure)
+    })
+    .await
+}
+
+fn short(digest: &str) -> &str {
+    digest.get(..16).unwrap_or(digest)
+}
+
+fn differences(who: &GuestIdentity, node: &NodePlan, expected: &Identity) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut compare = |what: &str, is: Option<&str>, plan: &str| {
+        if is != Some(plan) {
+            let is = is.unwrap_or_default();
+            found.push(format!("identify: {}: {what} is {is:?}, plan says {plan:?}", node.name));
+        }
+    };
+    compare("hostname", who.hostname.as_ref().map(Hostname::as_str), &node.hostname);
+    compare("seed id", who.seed.as_ref().map(Id::as_str), &expected.seed);
+    compare("image digest", who.image.as_ref().map(Id::as_str), &expected.image);
+    for planned in &node.addresses {
+        let on_interface = who.addresses.iter().filter(|is| is.interface.as_str() == planned.interface);
+        let present: Vec<_> = on_interface.map(|is| format!("{}/{}", is.address, is.prefix)).collect();
+        let plan = format!("{}/{}", planned.address, planned.prefix);
+        if !present.contains(&plan) {
+            compare(&format!("address on {}", planned.interface), Some(&present.join(", ")), &plan);
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use guest::answers::network::Answer;
+    use guest::answers::output::GuestOutput;
+    use model::plan::testing::plan_of;
+
+    #[test]
+    fn differences_from_the_plan_are_named() {
+        let plan = plan_of("simple");
+        let node = &plan.nodes[0];
+        let expected = Identity { seed: "ab".to_owned(), image: "cd".to_owned() };
+        let of = |text: &str| {
+            let answer = Answer::read(&GuestOutput::from(text.as_bytes().to_vec()), &[]).unwrap();
+            differences(&answer.who, node, &expected)
+        };
+        let good = "hostname server-1\nseed ab\nimage cd\naddr lo 127.0.0.1/8\naddr eth1 192.168.1.1/24\n";
+        assert_eq!(of(good), Vec::<String>::new());
+        assert_eq!(
+            of("hostname server-2\nseed \nimage cd\naddr eth1 192.168.1.2/24\naddr eth1 10.0.0.1/8\n"),
+            [
+                "identify: server-1: hostname is \"server-2\", plan says \"server-1\"",
+                "identify: server-1: seed id is \"\", plan says \"ab\"",
+                "identify: server-1: address on eth1 is \"192.168.1.2/24, 10.0.0.1/8\", plan says \"192.168.1.1/24\"",
+            ]
+        );
+    }
+}

@@ -1,0 +1,132 @@
+//! The image phase: takes the base image of all nodes from the store, or builds it.
+
+use camino::Utf8PathBuf;
+use images::BuildEvent;
+use images::k3s::K3sBinary;
+use images::recipe::Recipe;
+use images::store::{Image, Store};
+
+use crate::formation::context::{Context, PhaseResult};
+use lab::OwnedTools;
+use model::plan::Phase;
+use record::Folders;
+use record::blocking::run_cancellable;
+use record::event::Part;
+use record::exit::Blame;
+use record::failure::Failure;
+use support::text::human_ms;
+
+/// Where the store is, under the cache folder.
+pub fn store_folder(folders: &Folders) -> Utf8PathBuf {
+    folders.cache.join("images")
+}
+
+/// The store under the cache folder.
+///
+/// # Errors
+/// The environment's failure.
+pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
+    Store::open(&store_folder(folders)).map_err(|error| {
+        Failure::from_error(Blame::Environment, "opening the image store", &error)
+            .in_phase(Phase::Image)
+            .hint("choose another folder with --cache-dir")
+    })
+}
+
+/// Finds or builds the image.
+///
+/// # Errors
+/// A configuration failure where the recipe or the k3s is at fault, else the environment's.
+pub async fn image(
+    cx: &Context,
+    store: &Store,
+    tools: &OwnedTools,
+    recipe: &Recipe,
+    k3s: &K3sBinary,
+) -> Result<Image, Failure> {
+    cx.phase(Phase::Image, None, format!("the image {} with {}", recipe.name, k3s.label), async {
+        let sink = cx.sink.clone();
+        let report = move |event: BuildEvent| sink.progress(Part::of(Phase::Image, None), describe_event(&event));
+        let (store, tools) = (store.clone(), tools.clone());
+        let (wanted, binary) = (recipe.clone(), k3s.guest_binary());
+        let ensured = run_cancellable(move || async move { store.ensure(&wanted, &[binary], &tools, &report).await });
+        let image = ensured.await.map_err(|error| {
+            let failure = Failure::from_error(blame(&error), format!("preparing the image {}", recipe.name), &error);
+            Failure { hint: failure.hint.clone().or_else(|| hint(&error).map(str::to_owned)), ..failure }
+        })?;
+        let id = image.id.get(..12).unwrap_or(&image.id).to_owned();
+        Ok(PhaseResult::new(image, format!("{} {id}", recipe.name)))
+    })
+    .await
+}
+
+/// Who is to blame for a failed image build. An incompatible recipe and k3s would fail again on a retry.
+#[must_use]
+pub fn blame(error: &images::Error) -> Blame {
+    use images::Error::{CannotStart, Elf, Recipe, RootfsLacks};
+    match error {
+        Recipe(_) | Elf(_) | RootfsLacks { .. } | CannotStart { .. } => Blame::Configuration,
+        _ => Blame::Environment,
+    }
+}
+
+/// A hint for a failed image build, if the error does not already include one.
+#[must_use]
+pub fn hint(error: &images::Error) -> Option<&'static str> {
+    use images::Error::{TooLittleMemory, Tool, ToolFailed};
+    match error {
+        TooLittleMemory { .. } => Some("end what else runs, or build the image on a machine with more memory"),
+        // The phase knows the free space, and adds its own hint.
+        ToolFailed { exit, .. } if exit.output_tail.contains("No space left on device") => None,
+        Tool { .. } | ToolFailed { .. } => Some("`harness doctor` says what this machine lacks to build images"),
+        _ => None,
+    }
+}
+
+/// Describes a build event.
+#[must_use]
+pub fn describe_event(event: &BuildEvent) -> String {
+    let short = |id: &str| id.get(..12).unwrap_or(id).to_owned();
+    match event {
+        BuildEvent::Hit { id } => format!("image {} is in the store", short(id)),
+        BuildEvent::Discarded { id, reason } => {
+            format!("image {} cannot be used and is built anew: {reason}", short(id))
+        }
+        BuildEvent::Waiting => "waiting for another build to end".to_owned(),
+        BuildEvent::Step { what } => what.clone(),
+        BuildEvent::Built { id, elapsed_ms } => format!("image {} built in {}", short(id), human_ms(*elapsed_ms)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use support::files::FileError;
+
+    use images::ToolExit;
+
+    use super::*;
+
+    #[test]
+    fn incomplete_recipe_is_not_an_environment_failure() {
+        let (recipe, what) = ("mine".to_owned(), "libsqlite3.so.0".to_owned());
+        let remedy = "add libsqlite3-0 to `packages`".to_owned();
+        let lacks = images::Error::CannotStart { program: "k3s".to_owned(), recipe, what, remedy };
+        assert_eq!(blame(&lacks), Blame::Configuration);
+        let full = std::io::ErrorKind::StorageFull.into();
+        let disk = FileError::of::<images::Error>("write", "/x")(full);
+        assert_eq!(blame(&disk), Blame::Environment);
+    }
+
+    #[test]
+    fn tool_failure_hints_at_doctor_unless_the_disk_is_full() {
+        let failed = |output: &str| images::Error::ToolFailed {
+            doing: "install packages".to_owned(),
+            program: "mmdebstrap".to_owned(),
+            exit: ToolExit { code: Some(1), signal: None, output_tail: output.to_owned() },
+        };
+        let refused = failed("unshare: write failed /proc/self/uid_map: Operation not permitted");
+        assert!(hint(&refused).unwrap().contains("`harness doctor`"));
+        assert_eq!(hint(&failed("tar: x: Cannot write: No space left on device")), None);
+        assert_eq!(hint(&images::Error::Interrupted), None);
+    }
+}

@@ -1,0 +1,46 @@
+//! The join phase: starts k3s on one further node, and waits until the node is Ready. Nodes join one after the other.
+
+use crate::formation::cluster_access::{Cluster, Server};
+use crate::formation::context::{Context, PhaseResult};
+use crate::formation::k3s_unit::UnitWatch;
+use crate::formation::ready_nodes::{describe, expected, wait_ready};
+use guest::Guest;
+use model::plan::{NodePlan, Phase};
+use model::scenario::Role;
+use record::event::Part;
+use record::failure::Failure;
+
+/// Starts k3s on a joining node by awaiting `start`, and waits until the first server sees the node Ready with its
+/// roles. Returns `None` for an agent.
+///
+/// # Errors
+/// The product's or the environment's failure.
+pub(super) async fn join<'a>(
+    cx: &Context,
+    guest: &Guest,
+    node: &'a NodePlan,
+    cluster: &Cluster<'_>,
+    start: impl Future<Output = Result<UnitWatch<'_>, Failure>>,
+) -> Result<Option<Server<'a>>, Failure> {
+    cx.phase(Phase::Join, Some(&node.name), format!("{} up and the node Ready", node.k3s_unit), async {
+        let mut watch = start.await?;
+        watch.started().await?;
+        cx.progress(Phase::Join, Some(&node.name), "k3s says it is up; waiting for the node to be Ready");
+        let wanted = [expected(cx, node)];
+        let part = Part::of(Phase::Join, Some(&node.name));
+        let ready = async { Ok(wait_ready(cx, &part, cluster.api(), &wanted).await) };
+        // The connections that settle and verify need are opened while the node's kubelet gets ready.
+        let opened = async {
+            match node.role {
+                Role::Server => Server::open(cx, guest, node, &cluster.access).await.map(Some),
+                Role::Agent | Role::Helper => Ok(None),
+            }
+        };
+        let (nodes, server) = tokio::select! {
+            both = async { tokio::try_join!(ready, opened) } => both?,
+            failure = watch.failed_for_good() => return Err(failure),
+        };
+        Ok(PhaseResult::new(server, format!("{}{}", describe(&nodes), watch.note())).after(watch.starts()))
+    })
+    .await
+}

@@ -1,0 +1,476 @@
+//! The network phase: starts the switches on the host, then checks the profile's interfaces in every guest and the paths between guests.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use kvm::Mac;
+use tokio::time::Instant;
+
+use crate::formation::context::{Context, PhaseResult, guest_failure};
+use crate::formation::identify::IDENTITY_SCRIPT;
+use crate::formation::network_repair;
+use guest::answers::network::{Answer, GuestIdentity};
+use guest::{Guest, GuestError};
+use lab::Lab;
+use lab::dhcp::Leases;
+use model::plan::{GuestCheck, NodePlan, Phase};
+use record::event::EventKind;
+use record::exit::Blame;
+use record::failure::Failure;
+
+/// Attempts per path: the first frames may be lost while a bond and the switches learn MAC addresses.
+const PATH_ATTEMPTS: u32 = 3;
+/// A port without a listener (discard, RFC 863): a refusal proves the path as well as a connection does.
+const QUIET_PORT: u16 = 9;
+/// The name in messages of the script that checks a guest's network, which is too long to be shown.
+const SCRIPT_NAME: &str = "the script that looks at the guest's network";
+/// The port of the last attempt: an image may have a firewall that drops packets to other ports.
+const SSH_PORT: u16 = 22;
+
+/// Starts the plan's switches, links them, and plugs in the DHCP servers. Returns the leases of each server.
+///
+/// # Errors
+/// The environment's failure.
+pub(super) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Leases>, Failure> {
+    let plan = &cx.plan;
+    cx.phase(Phase::Network, None, "the switches and their VLAN trunks", async {
+        for switch in &plan.switches {
+            lab.add_switch(switch.clone()).await?;
+        }
+        let position = |name: &str| {
+            plan.switches
+                .iter()
+                .position(|switch| switch.name == name)
+                .ok_or_else(|| Failure::new(Blame::Harness, format!("the plan links an unknown switch {name}")))
+        };
+        for link in &plan.links {
+            lab.add_link((position(&link.a.switch)?, link.a.port), (position(&link.b.switch)?, link.b.port)).await?;
+        }
+        let mut leases = Vec::new();
+        for server in &plan.dhcp {
+            leases.push(lab.add_dhcp(server).await?);
+        }
+        let counted = [
+            count(plan.switches.len(), "switch", "switches"),
+            count(plan.links.len(), "link", "links"),
+            count(plan.dhcp.len(), "DHCP server", "DHCP servers"),
+        ];
+        Ok(PhaseResult::new(leases, counted.into_iter().flatten().collect::<Vec<_>>().join(", ")))
+    })
+    .await
+}
+
+/// `2 switches`, `1 link`; `None` for zero.
+fn count(how_many: usize, one: &str, more: &str) -> Option<String> {
+    match how_many {
+        0 => None,
+        1 => Some(format!("1 {one}")),
+        _ => Some(format!("{how_many} {more}")),
+    }
+}
+
+/// Waits until a guest's interfaces are as planned: addresses up, VLAN links present, the bond's legs alive. Returns
+/// the guest's identity. The same command queries it, since each command costs an emulated CPU a tenth of a second.
+///
+/// `nics_up` completes when QEMU shows that the guest has brought its NICs up. The guest is first queried then, or
+/// after a quarter of the time if QEMU shows nothing.
+///
+/// # Errors
+/// Fails with what still differs from the plan at the deadline. Unless the scenario has injected a fault, the guest's
+/// network is set up a second time before that, with a warning.
+pub(super) async fn check_interfaces(
+    cx: &Context,
+    guest: &Guest,
+    node: &NodePlan,
+    leases: &[Leases],
+    nics_up: impl Future<Output = ()>,
+) -> Result<GuestIdentity, Failure> {
+    cx.phase(Phase::Network, Some(&node.name), "the profile's addresses, bond and VLAN links", async {
+        let limit = cx.deadline(Phase::Network);
+        let until = Instant::now() + limit;
+        let left = || until.saturating_duration_since(Instant::now());
+        let may_repair = !network_repair::has_injected_fault(&cx.plan, node);
+        let wait = if may_repair { limit / 2 } else { limit };
+        let mut seen = observe(guest, node, leases, wait, until, nics_up).await?;
+        let mut attempts = 1;
+        if may_repair && let Err(incomplete) = &seen {
+            network_repair::restart(cx, guest, incomplete, left()).await?;
+            seen = observe(guest, node, leases, left(), until, async {}).await?;
+            attempts += 1;
+        }
+        let (leased, answer) = seen.map_err(|incomplete| network_repair::blame(&cx.plan, node, incomplete))?;
+        for (bond, leg) in &answer.bonds {
+            let (node, bond, leg) = (node.name.clone(), bond.to_string(), leg.to_string());
+            cx.sink.emit(EventKind::BondActive { node, bond, leg });
+        }
+        let note = answer.bonds.first().map_or_else(String::new, |(bond, leg)| format!(", {bond} active on {leg}"));
+        let addresses = node.addresses.iter().map(|address| {
+            let by =
+                leased.get(&address.network).map(|after| format!(" by DHCP in {} ms", support::text::millis(*after)));
+            format!("{} {}{}", address.interface, address.address, by.unwrap_or_default())
+        });
+        let note = format!("{}{note}", addresses.collect::<Vec<_>>().join(", "));
+        Ok(PhaseResult::new(answer.who, note).after(attempts))
+    })
+    .await
+}
+
+/// How long each lease took, by network, and the guest's answer.
+type Observed = (BTreeMap<String, Duration>, Answer);
+
+/// Waits for less than `limit` until the guest has its leases and its interfaces. The inner error says what is missing.
+/// The guest has until `deadline` to answer.
+async fn observe(
+    guest: &Guest,
+    node: &NodePlan,
+    leases: &[Leases],
+    limit: Duration,
+    deadline: Instant,
+    nics_up: impl Future<Output = ()>,
+) -> Result<Result<Observed, Failure>, Failure> {
+    let began = Instant::now();
+    let leased = match leased(node, leases, guest_wait_limit(limit)).await {
+        Ok(leased) => leased,
+        Err(no_lease) => return Ok(Err(no_lease)),
+    };
+    // QEMU's signs only say when to ask. The guest's answer decides.
+    let _ = tokio::time::timeout(guest_wait_limit(limit.saturating_sub(began.elapsed())) / 4, nics_up).await;
+    // The guest has to say what is missing before the phase's deadline, so it gets only the time that is left.
+    let (wait, left) = (limit.saturating_sub(began.elapsed()), deadline.saturating_duration_since(Instant::now()));
+    let answer = run_wait_script(guest, node, wait, left).await?;
+    if answer.missing.is_empty() {
+        return Ok(Ok((leased, answer)));
+    }
+    let message = format!("the guest's network is not as planned: {}", answer.missing.join("; "));
+    Ok(Err(Failure::new(Blame::Configuration, message).hint(format!(
+        "nodes/{0}/ip.txt in the run folder shows the guest's links and bonds, nodes/{0}/journal.log systemd-networkd's reasons",
+        node.name
+    ))))
+}
+
+/// Runs a script in the guest that waits, for less than `limit`, until its interfaces are as planned. The answer lists
+/// what is still missing.
+///
+/// # Errors
+/// An environment failure, or a product failure for a malformed answer.
+pub(super) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
+    run_wait_script(guest, node, limit, limit).await
+}
+
+async fn run_wait_script(guest: &Guest, node: &NodePlan, wait: Duration, limit: Duration) -> Result<Answer, Failure> {
+    let trouble = |error: GuestError| guest_failure("looking at the guest's network", &error);
+    let output = guest.exec(&wait_script(node, wait), limit).await.map_err(trouble)?;
+    let answer = Answer::read(&output.stdout, &can_be_missing(node))
+        .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
+    if !output.success() && answer.missing.is_empty() {
+        return Err(Failure::environment(format!(
+            "{SCRIPT_NAME} {} but names nothing that is missing",
+            output.describe_exit()
+        )));
+    }
+    Ok(answer)
+}
+
+/// Waits until every lease of the node is granted. Returns, by network, how long each took from the node's first message on.
+async fn leased(node: &NodePlan, leases: &[Leases], limit: Duration) -> Result<BTreeMap<String, Duration>, Failure> {
+    let until = Instant::now() + limit;
+    let mut all = BTreeMap::new();
+    for leases in leases {
+        let Some(mac) =
+            node.addresses.iter().find(|a| a.network == leases.network()).and_then(|a| node.mac_of(&a.parent))
+        else {
+            continue;
+        };
+        match tokio::time::timeout_at(until, leases.leased(mac)).await {
+            Ok(after) => all.insert(leases.network().to_owned(), after),
+            Err(_) => return Err(no_lease(node, leases, mac)),
+        };
+    }
+    Ok(all)
+}
+
+fn no_lease(node: &NodePlan, leases: &Leases, mac: Mac) -> Failure {
+    let network = leases.network();
+    let mut failure = Failure::new(
+        Blame::Configuration,
+        format!("{} got no lease on network {network}: {}", node.name, leases.why_not(mac)),
+    );
+    for client in leases.unknown_clients() {
+        failure = failure.because(client);
+    }
+    failure.hint(format!(
+        "dhcp.log in the run folder has every DHCP message that reached the server, nodes/{}/journal.log what systemd-networkd says; compare the VLANs in plan.json",
+        node.name
+    ))
+}
+
+/// Checks that every node reaches every other on every network of the profile, by each address family that it has.
+///
+/// A path is good if a TCP connection is answered, even by a refusal. The guest's sshd opens it, to a port without a
+/// listener, so that no process is started in either guest. The paths of one guest are tried in sequence, before
+/// anything else connects through it: sshd's answers to two concurrent requests could be mixed up.
+///
+/// # Errors
+/// The first path that does not carry traffic.
+pub(super) async fn check_paths(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
+    let paths = paths(cx, guests);
+    let count = paths.iter().map(|(_, own)| own.len()).sum::<usize>();
+    if count == 0 {
+        return Ok(());
+    }
+    cx.phase(Phase::Network, None, "every node to reach every other on every network", async {
+        let tried = paths.into_iter().map(|(guest, own)| check_paths_of(cx, guest, own));
+        let attempts = try_join_all(tried).await?.into_iter().max().unwrap_or(1);
+        Ok(PhaseResult::new((), format!("{count} paths carry TCP")).after(attempts))
+    })
+    .await
+}
+
+/// The paths from each guest to the others, as pairs of an address and the message to report if it does not answer.
+pub(super) fn paths<'a>(cx: &Context, guests: &'a BTreeMap<String, Guest>) -> Vec<(&'a Guest, Vec<(IpAddr, String)>)> {
+    let is_there =
+        |check: &&GuestCheck| matches!(check, GuestCheck::Reach { node, .. } if guests.contains_key(node.as_str()));
+    let of_node = |node: &NodePlan| {
+        let own = node.checks.iter().filter(is_there).filter_map(|check| path(node, check)).collect();
+        Some((guests.get(&node.name)?, own))
+    };
+    cx.plan.nodes.iter().filter_map(of_node).collect()
+}
+
+/// Tries the paths of one guest in sequence. Returns the highest number of attempts that a path needed.
+///
+/// # Errors
+/// The first path that does not carry traffic.
+pub(super) async fn check_paths_of(cx: &Context, guest: &Guest, own: Vec<(IpAddr, String)>) -> Result<u32, Failure> {
+    let mut attempts = 1;
+    for (address, message) in own {
+        attempts = attempts.max(check_path(cx, guest, address, message).await?);
+    }
+    Ok(attempts)
+}
+
+/// The address at which another node has to answer, and the message to report if it does not.
+fn path(node: &NodePlan, check: &GuestCheck) -> Option<(IpAddr, String)> {
+    let GuestCheck::Reach { network, interface, node: to, address } = check else { return None };
+    let here: Vec<_> = node.addresses.iter().filter(|own| &own.network == network).collect();
+    let vlan = here.first().and_then(|own| own.vlan);
+    let vlan = vlan.map_or_else(|| "untagged".to_owned(), |vlan| format!("VLAN {vlan}"));
+    let family = match (here.len(), address) {
+        (0 | 1, _) => "",
+        (_, IpAddr::V4(_)) => "IPv4 ",
+        (_, IpAddr::V6(_)) => "IPv6 ",
+    };
+    let message =
+        format!("{} does not reach {to} on network {network} ({vlan}, {family}{address} via {interface})", node.name);
+    Some((*address, message))
+}
+
+async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: String) -> Result<u32, Failure> {
+    let limit = cx.limit(Duration::from_secs(3));
+    let mut last = String::new();
+    for attempt in 1..=PATH_ATTEMPTS {
+        let port = if attempt == PATH_ATTEMPTS { SSH_PORT } else { QUIET_PORT };
+        match tokio::time::timeout(limit, guest.tcp_answered(&address.to_string(), port)).await {
+            Ok(Ok(())) => return Ok(attempt),
+            Ok(Err(error)) => last = error.to_string(),
+            Err(_) => last = format!("no answer from {address} within {limit:.0?}"),
+        }
+    }
+    Err(Failure::new(Blame::Configuration, message).on(guest.node()).because(last).hint(
+        "compare the VLAN membership in plan.json with what the guests use: a tagged frame of a VLAN that is not on the trunk is dropped",
+    ))
+}
+
+/// How much of a time limit a guest may spend on waiting. The rest is left for it to name what is missing: on a busy host, one
+/// round of checks takes far longer than the pause between rounds.
+fn guest_wait_limit(limit: Duration) -> Duration {
+    limit.saturating_sub((limit / 5).max(Duration::from_secs(5)))
+}
+
+/// The message that the guest prints if a check fails; `None` for a check that the script does not perform.
+fn failure_message(check: &GuestCheck) -> Option<String> {
+    match check {
+        GuestCheck::Nic { interface, mac } => Some(format!("{interface} with MAC {mac}")),
+        GuestCheck::Bond { interface, mode, members } => {
+            Some(format!("{interface}: {mode} with {} active", members.join(" or ")))
+        }
+        GuestCheck::Vlan { interface, parent, vlan } => Some(format!("{interface}: VLAN {vlan} on {parent}")),
+        GuestCheck::Address { interface, address, prefix } => Some(format!("{interface} up with {address}/{prefix}")),
+        GuestCheck::Reach { .. } => None,
+    }
+}
+
+fn dead_leg(leg: &str, bond: &str) -> String {
+    format!("leg {leg} of {bond} is dead: it has no carrier")
+}
+
+/// Everything that [`wait_script`] can name as missing.
+fn can_be_missing(node: &NodePlan) -> Vec<String> {
+    let legs = |check: &GuestCheck| match check {
+        GuestCheck::Bond { interface, members, .. } => members.iter().map(|leg| dead_leg(leg, interface)).collect(),
+        _ => Vec::new(),
+    };
+    node.checks.iter().flat_map(|check| legs(check).into_iter().chain(failure_message(check))).collect()
+}
+
+/// A script that waits in the guest until all checks pass, or prints what is missing. It mostly reads files: each
+/// program costs an emulated CPU tens of milliseconds, so a round starts only one or two. Addresses appear last during
+/// boot, so the rest is checked when they are present, and once more on timeout.
+///
+/// The legs of a bond are not waited for until the deadline, since they do not come long after the addresses. They are reported
+/// once nothing else has been missing for an eighth of the time.
+fn wait_script(node: &NodePlan, limit: Duration) -> String {
+    let (mut script, mut addresses) = (String::new(), String::new());
+    let mut note = String::new();
+    let is_leg = |nic: &String| node.bond.as_ref().is_some_and(|bond| bond.members.contains(nic));
+    let links = if node.bond.is_some() { "links=$(ip -o link show)\n" } else { "" };
+    for check in &node.checks {
+        if let GuestCheck::Bond { interface, mode, members } = check {
+            let active = members.iter().map(|leg| format!("\"Currently Active Slave: {leg}\"")).collect::<Vec<_>>();
+            script.push_str(&format!(
+                "mode= leg= of= alive=; {{ while IFS= read -r is; do case $is in \
+                 \"Bonding Mode: \"*\"({mode})\"*) mode=1 ;; \
+                 {active}) leg=${{is##* }} ;; \
+                 \"Slave Interface: \"*) of=${{is##* }} ;; \
+                 \"MII Status: up\") alive=\"$alive $of \" ;; \
+                 esac; done </proc/net/bonding/{interface}; }} 2>/dev/null\n",
+                active = active.join("|"),
+            ));
+            for leg in members {
+                let message = dead_leg(leg, interface);
+                script.push_str(&format!("case $alive in *' {leg} '*) ;; *) m=\"$m;{message}\" ;; esac\n"));
+            }
+        }
+        let Some(message) = failure_message(check) else { continue };
+        let test = match check {
+            GuestCheck::Nic { interface, mac } => {
+                if is_leg(interface) {
+                    // A leg has the bond's MAC address. Its own is its `permaddr`, which only `ip` shows.
+                    format!(
+                        "is=${{links#*\": {interface}: \"}}; case ${{is%%\"$nl\"*}} in *' {mac}'*) ;; *) false ;; esac"
+                    )
+                } else {
+                    format!("read -r is </sys/class/net/{interface}/address && [ $is = {mac} ]")
+                }
+            }
+            GuestCheck::Bond { interface, .. } => {
+                note = format!("[ -z \"$leg\" ] || echo \"bond {interface} active on $leg\"\n");
+                "[ -n \"$mode\" ] && [ -n \"$leg\" ]".to_owned()
+            }
+            GuestCheck::Vlan { interface, parent, vlan } => {
+                format!(
+                    "vid= dev=; while IFS= read -r is; do case $is in \
+                     *\"VID: {vlan}\"|*\"VID: {vlan}\"[!0-9]*) vid=1 ;; \"Device: {parent}\") dev=1 ;; \
+                     esac; done </proc/net/vlan/{interface} && [ \"$vid$dev\" = 11 ]"
+                )
+            }
+            GuestCheck::Address { interface, address, prefix } => {
+                let family = if address.is_ipv4() { "inet" } else { "inet6" };
+                format!("case $addresses in *\": {interface}    {family} {address}/{prefix} \"*) ;; *) false ;; esac")
+            }
+            GuestCheck::Reach { .. } => continue,
+        };
+        let checks = if matches!(check, GuestCheck::Address { .. }) { &mut addresses } else { &mut script };
+        let other = if matches!(check, GuestCheck::Bond { .. }) { "" } else { " other=1;" };
+        checks.push_str(&format!("{{ {test}; }} 2>/dev/null || {{ m=\"$m;{message}\";{other} }}\n"));
+    }
+    // If the plan has no IPv6 addresses, the guest's autoconfigured ones are not listed: each is one more line to read.
+    let families = if node.addresses.iter().all(|own| own.address.is_ipv4()) { "-4 " } else { "" };
+    let seconds = guest_wait_limit(limit).as_secs().max(1);
+    let patience = (seconds / 8).max(3);
+    format!(
+        "nl='\n'\nn=0\nread -r up _ </proc/uptime\nend=$((${{up%.*}}+{seconds}))\nsince=\nwhile :; do\nm=\nother=\nover=\n\
+         read -r up _ </proc/uptime\n[ ${{up%.*}} -lt $end ] || over=1\n\
+         addresses=$(ip {families}-o addr show up)\n{addresses}\
+         if [ -z \"$m\" ] || [ -n \"$over\" ]; then\n{links}{script}fi\n\
+         [ -z \"$m\" ] && break\n\
+         if [ -z \"$other\" ]; then since=${{since:-${{up%.*}}}}; [ $((${{up%.*}}-since)) -lt {patience} ] || over=1; else since=; fi\n\
+         if [ -n \"$over\" ]; then echo \"$m\" | tr ';' '\\n' | sed -n 's/^./missing &/p'; exit 1; fi\nn=$((n+1)); if [ $n -lt 20 ]; then sleep 0.1; else sleep 0.5; fi\ndone\n{note}{IDENTITY_SCRIPT}exit 0\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use lab::dhcp::open_leases;
+    use model::plan::testing::plan_of;
+
+    /// Runs the script with this output of `ip` and the NICs' MACs below `sys`. Returns its exit code and its output.
+    fn run_script(node: &NodePlan, ip: &str, sys: &std::path::Path) -> (Option<i32>, String) {
+        // The shortest limit: it leaves the guest one second.
+        let script = wait_script(node, Duration::from_secs(6)).replace("/sys/class/net", sys.to_str().unwrap());
+        let script = format!("ip() {{ printf '%s' '{ip}'; }}\n{script}");
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stdout).unwrap())
+    }
+
+    #[test]
+    fn guest_reports_missing_interfaces_or_its_identity() {
+        let plan = plan_of("simple");
+        let node = &plan.nodes[0];
+        let sys = tempfile::tempdir().unwrap();
+        let mut addresses = String::new();
+        for check in &node.checks {
+            match check {
+                GuestCheck::Nic { interface, mac } => {
+                    std::fs::create_dir(sys.path().join(interface)).unwrap();
+                    std::fs::write(sys.path().join(interface).join("address"), format!("{mac}\n")).unwrap();
+                }
+                GuestCheck::Address { interface, address, prefix } => {
+                    addresses.push_str(&format!("2: {interface}    inet {address}/{prefix} brd scope global\n"));
+                }
+                _ => {}
+            }
+        }
+        let (code, stdout) = run_script(node, &addresses, sys.path());
+        assert_eq!(code, Some(0), "{stdout}");
+        assert!(stdout.contains("\naddr eth1 192.168.1.1/24\n") && stdout.starts_with("hostname "), "{stdout}");
+        let read = |stdout: &str| Answer::read(&stdout.as_bytes().to_vec().into(), &can_be_missing(node)).unwrap();
+        assert_eq!(read(&stdout).who.addresses.len(), node.addresses.len());
+        // Everything missing is named, although the other checks normally wait for the addresses.
+        std::fs::write(sys.path().join("eth1/address"), "52:54:00:00:00:01\n").unwrap();
+        let (code, stdout) = run_script(node, "", sys.path());
+        assert_eq!(code, Some(1), "{stdout}");
+        assert!(stdout.contains("missing eth1 up with 192.168.1.1/24\n"), "{stdout}");
+        assert!(stdout.contains(&format!("missing eth1 with MAC {}\n", node.nics[0].mac)), "{stdout}");
+        assert_eq!(read(&stdout).missing.len(), stdout.lines().count(), "what is said is understood");
+    }
+
+    #[test]
+    fn broken_dual_stack_path_names_its_address_family() {
+        let message = |scenario: &str| -> Vec<String> {
+            let node = &plan_of(scenario).nodes[0];
+            node.checks.iter().filter_map(|check| path(node, check)).map(|(_, message)| message).collect()
+        };
+        assert_eq!(
+            message("dual-stack"),
+            [
+                "server-1 does not reach server-2 on network cluster (VLAN 200, IPv4 192.168.200.2 via eth1.200)",
+                "server-1 does not reach server-2 on network cluster (VLAN 200, IPv6 fd00:200::2 via eth1.200)",
+                "server-1 does not reach server-2 on network storage (VLAN 100, fd00:100::2 via eth1.100)",
+            ]
+        );
+        assert_eq!(
+            message("simple"),
+            ["server-1 does not reach server-2 on network cluster (untagged, 192.168.1.2 via eth1)"]
+        );
+    }
+
+    /// The switch drops a node's DHCP request: the wait times out, and reports where the request should have arrived.
+    #[tokio::test(start_paused = true)]
+    async fn missing_lease_is_reported_with_the_observed_traffic() {
+        let plan = plan_of("dhcp-simple");
+        let (_book, leases) = open_leases(&plan.dhcp[0]);
+        let failure = leased(&plan.nodes[1], &[leases], Duration::from_secs(60)).await.unwrap_err();
+        assert_eq!(
+            failure.one_line(),
+            "server-2 got no lease on network cluster: its DISCOVER was never seen on switch access port 3"
+        );
+        assert_eq!(failure.blame, Blame::Configuration);
+        // A node with static addresses waits for nothing.
+        let none = leased(&plan_of("simple").nodes[1], &[], Duration::ZERO).await.unwrap();
+        assert!(none.is_empty());
+    }
+}

@@ -1,0 +1,97 @@
+//! A guest whose network has not come up: setting it up a second time, and who is to blame if that does not help.
+
+use std::time::Duration;
+
+use guest::Guest;
+use images::Recipes;
+use model::plan::{NodePlan, Plan};
+use record::exit::Blame;
+use record::failure::Failure;
+
+use crate::formation::context::{Context, guest_failure};
+
+/// systemd-networkd does not repeat a request that has failed, and ignores links that udev has not announced. The
+/// management NIC keeps its address during the restart.
+const RESTART_SCRIPT: &str = "udevadm trigger --action=add --subsystem-match=net; \
+                              systemctl reset-failed systemd-networkd; systemctl restart systemd-networkd";
+
+/// The folders in which a scenario's file can keep a guest's network from coming up.
+const NETWORK_FOLDERS: [&str; 5] = ["/systemd/", "/udev/", "/modprobe.d/", "/modules-load.d/", "/sysctl.d/"];
+
+/// Whether the scenario has unplugged a NIC of this node, or has given it a VLAN that its switch ports do not carry.
+pub(super) fn has_injected_fault(plan: &Plan, node: &NodePlan) -> bool {
+    let is_carried = |vlan: u16| {
+        node.nics.iter().any(|nic| {
+            let ports =
+                plan.switches.iter().filter(|switch| switch.name == nic.switch).flat_map(|switch| &switch.ports);
+            ports.filter(|port| port.port == nic.port).any(|port| port.tagged_vlans.contains(&vlan))
+        })
+    };
+    node.vm.nics.iter().any(|nic| nic.unplugged) || !node.addresses.iter().filter_map(|own| own.vlan).all(is_carried)
+}
+
+/// Warns that the guest's network is `incomplete`, and makes the guest set it up again.
+///
+/// # Errors
+/// The guest cannot be reached. A restart that fails shows as a network that stays incomplete.
+pub(super) async fn restart(cx: &Context, guest: &Guest, incomplete: &Failure, limit: Duration) -> Result<(), Failure> {
+    cx.sink.warn(format!("restarting systemd-networkd on {}: {}", guest.node(), incomplete.one_line()));
+    let restarted = guest.exec(RESTART_SCRIPT, limit).await;
+    restarted.map(drop).map_err(|error| guest_failure("restarting systemd-networkd", &error))
+}
+
+/// Assigns the blame for a network that stays `incomplete`. The harness has generated all of its configuration, so the
+/// harness is to blame unless the scenario has changed the network or the guest.
+pub(super) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failure {
+    if has_injected_fault(plan, node) {
+        return incomplete;
+    }
+    let incomplete = incomplete.because("restarting systemd-networkd did not help");
+    if let Some(file) = node.files.iter().find(|file| NETWORK_FOLDERS.iter().any(|name| file.path.contains(name))) {
+        return incomplete.because(format!("the scenario writes {}, which may be the cause", file.path));
+    }
+    if !Recipes::default().names().contains(&plan.image) {
+        return incomplete.because(format!("the guest has the custom image {}, which may be the cause", plan.image));
+    }
+    Failure { blame: Blame::Harness, ..incomplete }
+        .because("the scenario has changed neither the network nor the image")
+}
+
+#[cfg(test)]
+mod tests {
+    use model::plan::FilePlan;
+    use model::plan::testing::plan_of;
+
+    use super::*;
+
+    fn blame_of(plan: &Plan) -> Blame {
+        blame(plan, plan.nodes.last().unwrap(), Failure::new(Blame::Configuration, "no bond")).blame
+    }
+
+    #[test]
+    fn the_harness_is_blamed_for_a_network_that_the_scenario_has_not_changed() {
+        for scenario in ["simple", "dhcp-simple", "dual-stack", "vlans", "bonding-vlans"] {
+            assert_eq!(blame_of(&plan_of(scenario)), Blame::Harness, "{scenario}");
+        }
+    }
+
+    #[test]
+    fn the_scenario_is_blamed_for_its_faults_its_image_and_its_files() {
+        assert_eq!(blame_of(&plan_of("vlans-broken")), Blame::Configuration);
+        let changed = |change: &dyn Fn(&mut Plan)| {
+            let mut plan = plan_of("bonding-vlans");
+            change(&mut plan);
+            blame_of(&plan)
+        };
+        let with_file = |path: &str| {
+            let (mode, sha256) = ("0644".to_owned(), String::new());
+            let file = FilePlan { path: path.to_owned(), mode, bytes: 0, sha256, content: Vec::new() };
+            changed(&|plan| plan.nodes[1].files.push(file.clone()))
+        };
+        assert_eq!(changed(&|plan| plan.nodes[1].vm.nics[1].unplugged = true), Blame::Configuration);
+        assert_eq!(changed(&|plan| plan.nodes[0].vm.nics[1].unplugged = true), Blame::Harness, "another node's NIC");
+        assert_eq!(changed(&|plan| plan.image = "mine".to_owned()), Blame::Configuration);
+        assert_eq!(with_file("/etc/modprobe.d/mine.conf"), Blame::Configuration);
+        assert_eq!(with_file("/etc/rancher/k3s/registries.yaml"), Blame::Harness);
+    }
+}

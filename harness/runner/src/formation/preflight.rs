@@ -1,0 +1,137 @@
+//! The preflight phase: checks that this host can do what the plan asks for, before anything is started.
+
+use std::time::Duration;
+
+use camino::Utf8Path;
+
+use crate::formation::context::{Context, PhaseResult};
+use lab::OwnedTools;
+use lab::host_limits::HostLimits;
+use lab::ledger::{Admission, Claim, ClaimProgress, Host, Ticket};
+use model::plan::Phase;
+use record::blocking::run_cancellable;
+use record::error::NO_SPACE_HINT;
+use record::event::Part;
+use record::exit::Blame;
+use record::failure::Failure;
+use support::text::{human_ms, millis};
+
+/// Tools every run needs, and the Debian package each is in.
+pub const RUN_TOOLS: [(&str, &str); 3] =
+    [("qemu-system-x86_64", "qemu-system-x86"), ("qemu-img", "qemu-utils"), ("vde_switch", "vde2")];
+
+/// Disk space a node's overlay, seed and records may come to need.
+pub const DISK_MIB_PER_NODE: u64 = 1024;
+
+/// Timeout for the host checks. The rest of the phase's deadline is for waiting on other labs.
+const CHECKS_DEADLINE: Duration = Duration::from_secs(30);
+
+/// Reports the plan's warnings, checks tools, folders and disk space, then claims the lab's share of the host.
+///
+/// # Errors
+/// Fails on missing tools (with the command that installs them), an unusable folder, a full disk, or if other labs
+/// leave too little capacity.
+pub async fn preflight(
+    cx: &Context,
+    tools: &OwnedTools,
+    disks: &Utf8Path,
+    cache: &Utf8Path,
+    admission: &Admission,
+) -> Result<Ticket, Failure> {
+    for warning in cx.plan.caveats.iter().chain(&cx.plan.warnings) {
+        cx.sink.warn(warning.clone());
+    }
+    for shortage in HostLimits::read().shortages() {
+        cx.sink.warn(format!("this machine: {}; {}", shortage.consequence, shortage.remedy));
+    }
+    cx.phase(Phase::Preflight, None, "tools, folders, disk space, and room beside other labs", async {
+        let (nodes, tools) = (cx.plan.nodes.len() as u64, tools.clone());
+        let (disks, cache) = (disks.to_owned(), cache.to_owned());
+        let checks = run_cancellable(move || async move { host_checks(nodes, &tools, &disks, &cache).await });
+        let free_mib = cx.guard.race("tools, folders and disk space", CHECKS_DEADLINE, checks).await?;
+        let ticket = claim(cx, admission).await?;
+        let claimed = ticket.claim();
+        let how = if ticket.is_entered() { "claimed" } else { "wanted, unseen by other labs" };
+        let vcpus = support::text::count_of(claimed.vcpus, "vCPU");
+        let note = format!("{free_mib} MiB of disk; {vcpus} and {} MiB of memory {how}", claimed.memory_mib);
+        Ok(PhaseResult::new(ticket, note))
+    })
+    .await
+}
+
+async fn host_checks(nodes: u64, tools: &OwnedTools, disks: &Utf8Path, cache: &Utf8Path) -> Result<u64, Failure> {
+    missing_tools(&RUN_TOOLS)?;
+    for folder in [disks, cache] {
+        images::file_system::probe_folder(folder, tools)
+            .await
+            .map_err(|error| Failure::from_error(Blame::Environment, format!("using the folder {folder}"), &error))?;
+    }
+    let free_mib = free_mib(disks)?;
+    let wanted_mib = nodes * DISK_MIB_PER_NODE;
+    if free_mib < wanted_mib {
+        let nodes = if nodes == 1 { "a node".to_owned() } else { format!("{nodes} nodes") };
+        return Err(Failure::environment(format!(
+            "no space left for the lab: {free_mib} MiB are free in {disks}, {nodes} may need {wanted_mib} MiB"
+        ))
+        .hint(NO_SPACE_HINT));
+    }
+    Ok(free_mib)
+}
+
+/// Claims the lab's vCPUs and memory in the ledger that all harnesses share, and reports which labs it waits for.
+async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
+    let plan = &cx.plan;
+    let claim = Claim {
+        lab: plan.lab.clone(),
+        scenario: plan.scenario.clone(),
+        vcpus: plan.oversubscription.vcpus,
+        memory_mib: plan.nodes.iter().map(|node| u64::from(node.memory_mib)).sum(),
+    };
+    let policy = admission.policy;
+    let wait_max = human_ms(millis(policy.wait_max));
+    let report = |progress: ClaimProgress<'_>| match progress {
+        ClaimProgress::Waiting(obstacle) => {
+            cx.sink.progress(
+                Part::of(Phase::Preflight, None),
+                format!("waiting for room, {wait_max} at most: {obstacle}"),
+            );
+        }
+        ClaimProgress::Warning(warning) => cx.sink.warn(warning),
+    };
+    admission.ledger.admit(claim, policy, Host::now, report).await.map_err(|error| error.to_failure())
+}
+
+/// Checks that these tools are installed.
+///
+/// # Errors
+/// Names all missing tools, with the command that installs them.
+pub fn missing_tools(tools: &[(&str, &str)]) -> Result<(), Failure> {
+    let missing = tools.iter().filter(|(tool, _)| which::which(tool).is_err()).collect::<Vec<_>>();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let names = missing.iter().map(|(tool, _)| *tool).collect::<Vec<_>>().join(", ");
+    let mut packages = missing.iter().map(|(_, package)| *package).collect::<Vec<_>>();
+    packages.sort_unstable();
+    packages.dedup();
+    Err(Failure::environment(format!("missing on this machine: {names}"))
+        .hint(install_hint(&packages.join(" "), has_apt())))
+}
+
+/// Whether `apt-get` installs packages on this machine.
+#[must_use]
+pub fn has_apt() -> bool {
+    Utf8Path::new("/usr/bin/apt-get").exists()
+}
+
+/// A hint for installing missing Debian packages. Other distributions use different package names.
+#[must_use]
+pub fn install_hint(packages: &str, has_apt: bool) -> String {
+    if has_apt { format!("apt-get install {packages}") } else { format!("install what Debian calls {packages}") }
+}
+
+fn free_mib(path: &Utf8Path) -> Result<u64, Failure> {
+    images::file_system::free_mib(path).map_err(|error| {
+        Failure::from_error(Blame::Environment, format!("asking for the free space of {path}"), &error)
+    })
+}

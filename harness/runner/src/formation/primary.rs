@@ -1,0 +1,114 @@
+//! The start of a cluster: k3s on the first server, which initialises it, until there is an API and the server's node is Ready.
+
+use std::sync::Arc;
+
+use tokio::sync::broadcast;
+
+use crate::formation::cluster_access::{Cluster, Server, read_access, read_token};
+use crate::formation::context::{Context, PhaseResult};
+use crate::formation::k3s_unit::UnitWatch;
+use crate::formation::ready_nodes::{describe, expected, wait_ready};
+use crate::formation::{abandoned_leases, k3s_unit};
+use guest::Guest;
+use guest::answers::token::JoinToken;
+use lab::evidence::NodeJournalEntry;
+use model::plan::{NodePlan, Phase};
+use record::event::Part;
+use record::failure::Failure;
+
+/// A first server that runs etcd only. Its node registers when another server has brought the API.
+pub(super) struct EtcdServer<'a> {
+    guest: &'a Guest,
+    node: &'a NodePlan,
+    token: JoinToken,
+    watch: UnitWatch<'a>,
+}
+
+/// Starts the first server with the control plane, and waits until its node is Ready with its roles. This is normally
+/// the primary phase. If an etcd-only server has initialised the cluster, this server joins it, and both nodes have to
+/// become Ready.
+///
+/// # Errors
+/// The product's or the environment's failure.
+pub(super) async fn begin<'a>(
+    cx: &'a Context,
+    (guest, node): (&Guest, &'a NodePlan),
+    etcd: Option<EtcdServer<'a>>,
+    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+) -> Result<Cluster<'a>, Failure> {
+    let phase = if etcd.is_some() { Phase::Join } else { Phase::Primary };
+    let waits_for = format!("{} up and the node Ready", node.k3s_unit);
+    cx.phase(phase, Some(&node.name), waits_for, async {
+        let mut watch = k3s_unit::start(cx, guest, node, etcd.as_ref().map(|etcd| &etcd.token), entries).await?;
+        watch.started().await?;
+        cx.progress(phase, Some(&node.name), "k3s says it is up; waiting for the node to be Ready");
+        let ended_before = watch.has_ended_before().then_some(watch.last_end());
+        let (first, first_watch) = etcd.map(|etcd| ((etcd.guest, etcd.node), etcd.watch)).unzip();
+        let ready = async {
+            let access = Arc::new(read_access(cx, guest).await?);
+            let (mut servers, mut wanted) = (Vec::new(), Vec::new());
+            for (guest, node) in first.into_iter().chain([(guest, node)]) {
+                servers.push(Server::open(cx, guest, node, &access).await?);
+                wanted.push(expected(cx, node));
+            }
+            let cluster = Cluster { access, servers };
+            if let Some(ended) = ended_before {
+                abandoned_leases::remove_abandoned(cx, cluster.api(), &node.name, ended).await;
+            }
+            let nodes = wait_ready(cx, &Part::of(phase, Some(&node.name)), cluster.api(), &wanted).await;
+            Ok((cluster, nodes))
+        };
+        let (cluster, nodes) = tokio::select! {
+            ready = ready => ready?,
+            failure = watch.failed_for_good() => return Err(failure),
+            failure = failed_for_good(first_watch) => return Err(failure),
+        };
+        Ok(PhaseResult::new(cluster, format!("{}{}", describe(&nodes), watch.note())).after(watch.starts()))
+    })
+    .await
+}
+
+async fn failed_for_good(watch: Option<UnitWatch<'_>>) -> Failure {
+    match watch {
+        Some(mut watch) => watch.failed_for_good().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Starts a first server that has etcd only.
+///
+/// # Errors
+/// The product's or the environment's failure.
+pub(super) async fn begin_etcd<'a>(
+    cx: &'a Context,
+    guest: &'a Guest,
+    node: &'a NodePlan,
+    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+) -> Result<EtcdServer<'a>, Failure> {
+    cx.phase(Phase::Primary, Some(&node.name), format!("{} up, with etcd only", node.k3s_unit), async {
+        let mut watch = k3s_unit::start(cx, guest, node, None, entries).await?;
+        watch.started().await?;
+        let token = read_token(cx, guest).await?;
+        let note = format!("etcd is up; the API comes with the next server{}", watch.note());
+        let starts = watch.starts();
+        Ok(PhaseResult::new(EtcdServer { guest, node, token, watch }, note).after(starts))
+    })
+    .await
+}
+
+/// Starts the k3s of an agent before there is a cluster that it could join.
+///
+/// # Errors
+/// Fails if the unit cannot be configured or started.
+pub(super) async fn start_first<'a>(
+    cx: &'a Context,
+    guest: &'a Guest,
+    node: &'a NodePlan,
+    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+) -> Result<UnitWatch<'a>, Failure> {
+    cx.phase(Phase::Primary, Some(&node.name), format!("{} started before the first server", node.k3s_unit), async {
+        let watch = k3s_unit::start(cx, guest, node, None, entries).await?;
+        Ok(PhaseResult::new(watch, "started; it tries until there is a cluster"))
+    })
+    .await
+}

@@ -1,0 +1,145 @@
+//! The sanitize phase: stops a k3s that runs before the harness has started one, and removes everything that it has written (FM-2).
+//!
+//! Stopping alone is never enough: an image that enables k3s with a baked token has initialised a datastore
+//! with it by the time the harness can stop it, and the join with another token then panics.
+
+use std::time::Duration;
+
+use crate::formation::context::{Context, PhaseResult, guest_failure};
+use guest::answers::sanitize::Cleaned;
+use guest::{Guest, GuestError};
+use model::plan::Phase;
+use record::failure::Failure;
+
+/// The units that may run k3s.
+const UNITS: [&str; 3] = ["k3s-server.service", "k3s-agent.service", "k3s.service"];
+
+/// The files that bind a node to a cluster: k3s's state in its data folder, and the node's identity.
+const STATE: [&str; 6] = [
+    "/var/lib/rancher/k3s/server/db",
+    "/var/lib/rancher/k3s/server/tls",
+    "/var/lib/rancher/k3s/server/cred",
+    "/var/lib/rancher/k3s/server/token",
+    "/var/lib/rancher/k3s/server/node-token",
+    "/etc/rancher/node/password",
+];
+
+/// How many units, processes or paths are named in a message.
+const LISTED_MAX: usize = 12;
+
+/// The script that stops k3s, removes its state, and checks that both are gone. It prints lines of the forms `was-running UNIT`,
+/// `killed NAME`, `removed PATH`, `left PATH` and `alive PID NAME`, and `done` at its end.
+fn script() -> String {
+    let (state, units) = (STATE.join(" "), UNITS.join(" "));
+    // Few programs are started, since each is expensive on an emulated CPU. The guest may still be booting: a unit that its boot
+    // has yet to start has a job, which stopping the unit cancels.
+    format!(
+        r#"
+running= failed= id= state= job=
+seen() {{
+  case $state in
+    active|activating|reloading|deactivating) job=running ;;
+    failed) failed="$failed $id" ;;
+  esac
+  [ -z "$job" ] || {{ echo "was-running $id"; running="$running $id"; }}
+  id= state= job=
+}}
+while read -r line; do
+  case $line in
+    Id=*) id=${{line#*=}} ;;
+    ActiveState=*) state=${{line#*=}} ;;
+    Job=*) job=${{line#*=}} ;;
+    "") [ -z "$id" ] || seen ;;
+  esac
+done <<END
+$(systemctl show --property=Id,ActiveState,Job {units} 2>/dev/null)
+
+END
+[ -z "$running" ] || systemctl stop $running
+[ -z "$running$failed" ] || systemctl reset-failed $running $failed 2>/dev/null
+each() {{
+  for comm in /proc/[0-9]*/comm; do
+    read -r name <"$comm" 2>/dev/null || continue
+    case $name in k3s|k3s-*|containerd|containerd-shim*|etcd) pid=${{comm#/proc/}}; "$1" "${{pid%/comm}}" "$name" ;; esac
+  done
+}}
+end() {{ kill -9 "$1" 2>/dev/null && echo "killed $2"; }}
+alive() {{ echo "alive $1 $2"; }}
+each end
+for path in {state}; do
+  if [ -e "$path" ] || [ -L "$path" ]; then rm -rf "$path" && echo "removed $path"; fi
+done
+for path in {state}; do
+  if [ -e "$path" ] || [ -L "$path" ]; then echo "left $path"; fi
+done
+each alive
+echo done
+"#
+    )
+}
+
+/// Cleans one node and checks that it is clean.
+///
+/// # Errors
+/// Fails if something remains, or the node cannot be cleaned.
+pub(super) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure> {
+    cx.phase(Phase::Sanitize, Some(guest.node()), "no k3s process and no k3s state", async {
+        Ok(PhaseResult::new((), note(&clean(cx, guest).await?)))
+    })
+    .await
+}
+
+/// Stops k3s, removes its state, and checks that both are gone.
+///
+/// # Errors
+/// Fails if something remains, or the node cannot be cleaned.
+async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
+    let trouble = |error: GuestError| guest_failure("cleaning the node", &error);
+    let output = guest.exec_ok(&script(), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
+    let cleaned = Cleaned::read(&output.stdout, &UNITS, &STATE)
+        .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the script that cleans the node", &refused)))?;
+    if !cleaned.finished {
+        return Err(Failure::environment("cleaning the node did not come to its end"));
+    }
+    if !cleaned.left.is_empty() {
+        return Err(Failure::product(format!("k3s state could not be removed: {}", listed(&cleaned.left)))
+            .hint("a datastore of an earlier start makes a join with another token panic (FM-2)"));
+    }
+    Ok(cleaned)
+}
+
+fn note(cleaned: &Cleaned) -> String {
+    if cleaned.was_running.is_empty() && cleaned.removed.is_empty() {
+        return "nothing to clean".to_owned();
+    }
+    let mut note = Vec::new();
+    if !cleaned.was_running.is_empty() {
+        note.push(format!(
+            "stopped {} (started by the image: an auto-start race prevented)",
+            listed(&cleaned.was_running)
+        ));
+    }
+    if !cleaned.removed.is_empty() {
+        note.push(format!("removed {}", listed(&cleaned.removed)));
+    }
+    note.join("; ")
+}
+
+/// The first names, and how many more there are.
+fn listed(all: &[String]) -> String {
+    let (first, more) = all.split_at(all.len().min(LISTED_MAX));
+    let more = if more.is_empty() { String::new() } else { format!(" and {} more", more.len()) };
+    format!("{}{more}", first.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_is_counted() {
+        let names = |count: usize| (0..count).map(|n| n.to_string()).collect::<Vec<_>>();
+        assert_eq!(listed(&names(2)), "0, 1");
+        assert_eq!(listed(&names(1000)), "0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11 and 988 more");
+    }
+}

@@ -1,0 +1,165 @@
+//! The `files` and `images` steps: write files on nodes, and import images into their container runtime. Host files are
+//! streamed, regardless of size.
+
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, PipeWriter, Read};
+use std::time::Duration;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use flate2::bufread::MultiGzDecoder;
+use guest::answers::output::GuestOutput;
+use guest::{Guest, GuestError, StreamEnd, quote};
+use model::scenario::NodeFile;
+use record::blocking::blocking;
+use record::exit::Blame;
+use record::failure::Failure;
+use support::files::tarball::Compression;
+use support::text::count_of;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::net::unix::pipe::Receiver;
+
+use super::CurrentStep;
+use super::script::{guest_failure, retry_while_unreachable};
+use crate::formation::context::PhaseResult;
+
+/// Timeout on hardware for writing a small file.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The command that imports images from stdin.
+pub(super) const IMPORT: &str = "k3s ctr images import - >&2";
+/// Maximum number of bytes kept of a guest's stderr.
+const STDERR_MAX_BYTES: u64 = 4096;
+
+/// Writes the files on every node of the step.
+pub(super) async fn files(step: &CurrentStep<'_>, files: &[NodeFile]) -> Result<(), Failure> {
+    step.each_of(step.guests()?, "the files to be in their place", |guest| async move {
+        for file in files {
+            let folder = Utf8Path::new(&file.path).parent().unwrap_or(Utf8Path::new("/"));
+            let (line, limit) = (format!("mkdir -p -- {}", quote(folder.as_str())), step.limit(WRITE_TIMEOUT));
+            let create_folder = async || guest.exec_ok(&line, limit).await;
+            retry_while_unreachable(step, guest.node(), "making the folder", step.until, create_folder).await?;
+            match (&file.content, &file.from) {
+                (Some(content), _) => {
+                    let (mode, content) = (file.mode_bits(), content.as_bytes());
+                    let write = async || guest.write_file(&file.path, mode, content, limit).await;
+                    retry_while_unreachable(step, guest.node(), "writing the file", step.until, write).await?;
+                }
+                (None, Some(from)) => upload(step, guest, from, &file.path, file.mode_bits()).await?,
+                (None, None) => {}
+            }
+        }
+        Ok(PhaseResult::new((), format!("{} written", count_of(files.len() as u64, "file"))))
+    })
+    .await
+}
+
+/// Imports the tarballs into the container runtime of every node of the step.
+pub(super) async fn images(step: &CurrentStep<'_>, tarballs: &[Utf8PathBuf]) -> Result<(), Failure> {
+    step.each_of(step.guests()?, "k3s to import the images", |guest| async move {
+        for tarball in tarballs {
+            import(step, guest, tarball, IMPORT).await?;
+        }
+        Ok(PhaseResult::new((), format!("{} imported", count_of(tarballs.len() as u64, "tarball"))))
+    })
+    .await
+}
+
+/// Copies a host file into a guest. The old file is only replaced once the copy is complete.
+pub(super) async fn upload(
+    step: &CurrentStep<'_>,
+    guest: &Guest,
+    from: &Utf8Path,
+    to: &str,
+    mode: u32,
+) -> Result<(), Failure> {
+    let length = tokio::fs::metadata(from).await.map_err(|error| unreadable(from, &error))?.len();
+    step.progress(Some(guest.node()), format!("copying {from}, {} MiB", length / (1024 * 1024)));
+    let command = format!(
+        "umask 077; t={target}.$$.tmp; if cat >\"$t\" && [ \"$(stat -c %s -- \"$t\")\" = {length} ] && chmod {mode:o} -- \"$t\" && \
+         mv -fT -- \"$t\" {target}; then exit 0; fi; rm -f -- \"$t\"; exit 1",
+        target = quote(to)
+    );
+    let copy = async || {
+        let file = tokio::fs::File::open(from).await.map_err(|source| {
+            let (node, what) = (guest.node().to_owned(), format!("reading {from}"));
+            GuestError::Local { node, what, source }
+        })?;
+        send(guest, &command, file).await
+    };
+    match retry_while_unreachable(step, guest.node(), &format!("copying {from} to {to}"), step.until, copy).await? {
+        None => Ok(()),
+        Some(error_output) => {
+            Err(Failure::product(format!("{from} could not be copied to {to}")).because(error_output.tail(500)))
+        }
+    }
+}
+
+/// Pipes an image tarball into an import command in a guest. It is decompressed on the host, because `ctr` of
+/// containerd 1.x (k3s up to v1.31) cannot read compressed tarballs.
+pub(super) async fn import(
+    step: &CurrentStep<'_>,
+    guest: &Guest,
+    tarball: &Utf8Path,
+    command: &str,
+) -> Result<(), Failure> {
+    step.progress(Some(guest.node()), format!("importing {tarball}"));
+    let unreadable = |error: io::Error| unreadable(tarball, &error);
+    let (input, unpacked) = io::pipe().map_err(unreadable)?;
+    let input = Receiver::from_owned_fd(input.into()).map_err(unreadable)?;
+    let from = tarball.to_owned();
+    let (sent, read) = tokio::join!(send(guest, command, input), blocking(move || unpack(&from, unpacked)));
+    // Check this first: an unreadable tarball also fails the import in the guest, which would blame the product.
+    read.map_err(unreadable)?;
+    match sent.map_err(|error| guest_failure(&error, "importing the images"))? {
+        None => Ok(()),
+        Some(error_output) => {
+            Err(Failure::product(format!("the images of {tarball} could not be imported"))
+                .because(error_output.tail(500)))
+        }
+    }
+}
+
+/// Builds the failure for an unreadable host file. A missing file or one of the wrong type is a configuration error: no
+/// earlier step has written it under this name.
+fn unreadable(file: &Utf8Path, error: &io::Error) -> Failure {
+    let is_wrong = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData);
+    let blame = if is_wrong { Blame::Configuration } else { Blame::Environment };
+    Failure::from_error(blame, format!("reading {file}"), error)
+}
+
+/// Writes a tarball into a pipe, decompressing gzip or zstd.
+fn unpack(tarball: &Utf8Path, mut to: PipeWriter) -> io::Result<()> {
+    support::files::tarball::check(tarball)?;
+    let mut packed = BufReader::new(File::open(tarball)?);
+    let mut tar: Box<dyn Read> = match Compression::of(packed.fill_buf()?) {
+        Some(Compression::Gzip) => Box::new(MultiGzDecoder::new(packed)),
+        Some(Compression::Zstd) => Box::new(zstd::Decoder::with_buffer(packed)?),
+        None => Box::new(packed),
+    };
+    match io::copy(&mut tar, &mut to) {
+        // The command has exited or closed its input. Its exit status shows whether it failed.
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        copied => copied.map(drop),
+    }
+}
+
+/// Runs a command in a guest with this input. Returns its stderr if it fails.
+async fn send(guest: &Guest, command: &str, input: impl AsyncRead + Unpin) -> Result<Option<GuestOutput>, GuestError> {
+    let (mut stderr, ours) = tokio::io::duplex(STDERR_MAX_BYTES as usize);
+    let mut errors = ours;
+    let sent = async {
+        let ended = guest.pipe(command, Some(input), &mut tokio::io::sink(), &mut errors, std::future::pending()).await;
+        drop(errors);
+        ended
+    };
+    let mut error_output = Vec::new();
+    // Output beyond the limit is read and dropped, so that the guest does not block.
+    let read = async {
+        let _ = (&mut stderr).take(STDERR_MAX_BYTES).read_to_end(&mut error_output).await;
+        let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
+    };
+    let (ended, ()) = tokio::join!(sent, read);
+    match ended? {
+        Some(StreamEnd::Exited { status: Some(0), .. }) => Ok(None),
+        _ => Ok(Some(GuestOutput::from(error_output))),
+    }
+}

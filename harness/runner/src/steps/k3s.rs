@@ -1,0 +1,435 @@
+//! The `k3s` step: restarts, stops, configures, upgrades or otherwise operates k3s, on the nodes in the order that k3s
+//! requires.
+//!
+//! | action | order |
+//! |---|---|
+//! | restart, configure, upgrade, rotate-certificates | servers one by one, since etcd needs a majority; then agents |
+//! | stop | agents, then servers; containers are killed, too |
+//! | start | all stopped nodes at once: a lone server waits for another one |
+//! | join, leave, rejoin | one by one: see `join_leave` |
+//! | snapshot, restore | see `snapshots` |
+
+use std::time::Duration;
+
+use camino::Utf8Path;
+use futures::future::try_join_all;
+use guest::GuestError;
+use guest::answers::token::JoinToken;
+use guest::cluster::ClusterApi;
+use images::GuestFile;
+use images::k3s::K3sSource;
+use model::plan::{NodePlan, is_given};
+use model::scenario::steps::{K3sAction, K3sStep, Members, starts_etcd};
+use model::scenario::{K3sConfig, Role};
+use record::exit::Blame;
+use record::failure::Failure;
+
+use super::changes::Down;
+use super::files::{IMPORT, import, upload};
+use super::join_leave::{expect_join_refused, join, leave, rejoin, wait_for_etcd_leader};
+use super::refused_start::{Refusal, expect_start_refused};
+use super::script::guest_failure;
+use super::snapshots::{restore, snapshot};
+use super::{CurrentStep, Outcome, part, tokens};
+use crate::formation::context::PhaseResult;
+use crate::formation::kubelet_report::wait_for_report;
+use crate::formation::{abandoned_leases, k3s_unit};
+
+/// The binary in every guest.
+const BINARY: &str = "/usr/local/bin/k3s";
+/// Timeout on hardware for a k3s command.
+pub(super) const COMMAND: Duration = Duration::from_secs(90);
+/// How often a server is polled for readiness.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the step's action on its nodes.
+pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Failure> {
+    let waits_for = format!("{} on {}", k3s.action.as_str(), step.plan.nodes.join(", "));
+    let done = step.part(None, waits_for, async {
+        check_machines(step, k3s.action)?;
+        let token = k3s.token.as_deref().map(|saved| tokens::saved(step, saved)).transpose()?;
+        if let Some(message) = &k3s.refusal {
+            return expect_refusals(step, k3s, &Refusal { action: k3s.action, token, message }).await;
+        }
+        match k3s.action {
+            K3sAction::Restart => one_by_one(step, async |node| restart(step, node, token.as_ref()).await).await,
+            K3sAction::Stop => stop_all(step).await,
+            K3sAction::Start => start_all(step).await,
+            K3sAction::Configure => configure(step, k3s).await,
+            K3sAction::Snapshot => snapshot(step, k3s).await,
+            K3sAction::Restore => restore(step, k3s).await,
+            K3sAction::Join => {
+                if let Some(token) = &token {
+                    step.nodes().into_iter().for_each(|node| tokens::assign(step, node, token));
+                }
+                join(step, &servers_first(step)).await
+            }
+            K3sAction::Leave => leave(step, &servers_first(step)).await,
+            K3sAction::Rejoin => rejoin(step, &servers_first(step)).await,
+            K3sAction::RotateCertificates => one_by_one(step, async |node| rotate_certificates(step, node).await).await,
+            K3sAction::Upgrade => upgrade(step, k3s).await,
+        }
+    });
+    let done = done.await;
+    let has_new_flags = k3s.action == K3sAction::Configure || (k3s.action == K3sAction::Restart && k3s.token.is_some());
+    // The lab of an interrupted run is removed.
+    let is_removed = step.steps.lab.is_some() && step.guard.interrupted();
+    if done.is_err() && has_new_flags && !is_removed {
+        revert_flags(&step.for_revert()).await;
+    }
+    done
+}
+
+/// Restores the previous flags and token on nodes where k3s did not start with the new ones.
+async fn revert_flags(step: &CurrentStep<'_>) {
+    let nodes = step.nodes().into_iter().filter(|node| !step.steps.is_off(&node.name));
+    let reverted = async { try_join_all(nodes.map(|node| write_unit_env(step, node))).await.map(drop) };
+    if let Err(failure) = step.guard.race("k3s's flags to be as before", step.limit(COMMAND), reverted).await {
+        step.steps.cx.sink.warn(format!("k3s may keep flags that it has refused: {}", failure.one_line()));
+    }
+}
+
+/// Restarts k3s, with a different token if one is given.
+async fn restart(step: &CurrentStep<'_>, node: &NodePlan, token: Option<&JoinToken>) -> Result<(), Failure> {
+    let Some(token) = token else { return start(step, node).await };
+    start_with(step, node, tokens::with_token(step.k3s_args(node)), Some(token)).await?;
+    tokens::assign(step, node, token);
+    Ok(())
+}
+
+/// Rejects an action that needs switched-off machines, before it changes anything.
+fn check_machines(step: &CurrentStep<'_>, action: K3sAction) -> Result<(), Failure> {
+    if matches!(action, K3sAction::Leave | K3sAction::Rejoin) {
+        // Which machines are off can depend on a saved value, which is not known before the run.
+        let mut members = step.steps.cx.with_members(|members| members.clone());
+        step.steps.mark_off_machines(&mut members);
+        let checked = members.check(&step.plan.step);
+        checked.map_err(|refusal| Failure::new(Blame::Configuration, refusal.to_string()))?;
+    }
+    match action {
+        // A machine that is off runs no k3s. Its cluster state is wiped when it is switched on.
+        K3sAction::Stop | K3sAction::Leave => Ok(()),
+        // These involve a different set of nodes than the step names, and check those themselves.
+        K3sAction::Snapshot | K3sAction::Restore => Ok(()),
+        _ => step.nodes().into_iter().try_for_each(|node| step.check_is_on(&node.name)),
+    }
+}
+
+/// Checks on each node that its k3s refuses to start.
+async fn expect_refusals(step: &CurrentStep<'_>, k3s: &K3sStep, refusal: &Refusal<'_>) -> Outcome {
+    one_by_one(step, async |node| {
+        let flags = flags_for(step, &k3s.config, node);
+        match k3s.action {
+            K3sAction::Join => expect_join_refused(step, node, refusal).await,
+            // This node gets none of the flags that should be refused.
+            K3sAction::Configure if flags.is_empty() => Ok(()),
+            _ => expect_start_refused(step, node, [step.k3s_args(node), flags].concat(), refusal).await,
+        }
+    })
+    .await
+}
+
+/// The nodes of the step, servers before agents.
+fn servers_first<'a>(step: &'a CurrentStep<'_>) -> Vec<&'a NodePlan> {
+    let mut nodes = step.nodes();
+    nodes.sort_by_key(|node| node.role == Role::Agent);
+    nodes
+}
+
+async fn one_by_one(step: &CurrentStep<'_>, work: impl AsyncFn(&NodePlan) -> Result<(), Failure>) -> Outcome {
+    let nodes = servers_first(step);
+    for node in &nodes {
+        step.progress(None, format!("{} on {}", step.plan.name, node.name));
+        work(node).await.map_err(|failure| failure.on(&node.name))?;
+    }
+    Ok(PhaseResult::new((), format!("done on {}", names(&nodes))))
+}
+
+pub(super) fn names(nodes: &[&NodePlan]) -> String {
+    nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// Runs a command in a guest, and returns the line that it prints. Any error fails the step.
+pub(super) async fn command(
+    step: &CurrentStep<'_>,
+    node: &str,
+    line: &str,
+    on_hardware: Duration,
+) -> Result<String, Failure> {
+    step.check_is_on(node)?;
+    let guest = step.guest(node)?;
+    let failed = |error: GuestError| match error {
+        // k3s has used up its time limit.
+        GuestError::Deadline { .. } => Failure::from_error(Blame::Product, "asking k3s", &error),
+        _ => guest_failure(&error, "asking k3s"),
+    };
+    let output = guest.exec_ok(line, step.limit(on_hardware)).await.map_err(failed)?;
+    let refused = |refused| guest_failure(&GuestError::malformed(node, "the command of k3s", &refused), "asking k3s");
+    output.stdout.plain_line().map_err(refused)
+}
+
+/// Starts or restarts k3s on a node with its current arguments, and waits until it is up. A cluster member is up once
+/// its kubelet has reported.
+pub(super) async fn start(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    start_with(step, node, step.k3s_args(node), None).await
+}
+
+/// Like [`start`], but with these arguments, and with this token instead of the node's own.
+async fn start_with(
+    step: &CurrentStep<'_>,
+    node: &NodePlan,
+    k3s_args: Vec<String>,
+    token: Option<&JoinToken>,
+) -> Result<(), Failure> {
+    step.check_is_on(&node.name)?;
+    let node = &NodePlan { k3s_args, ..node.clone() };
+    let (cx, guest) = (step.steps.cx, step.guest(&node.name)?);
+    let apis = apis_for(step, node)?;
+    let own_api = apis.first().filter(|_| node.parts().control_plane);
+    let own_token = tokens::for_node(step, node)?;
+    let mut watch = k3s_unit::start(cx, guest, node, token.or(own_token.as_ref()), cx.recorder.subscribe()).await?;
+    let step_part = part(step.plan, None);
+    let up = async {
+        watch.started().await?;
+        // systemd reports k3s as up before its API or etcd is ready. The next server must not be stopped in between.
+        if own_api.is_none() && cx.is_etcd_member(node) {
+            wait_for_etcd_leader(step, node).await?;
+        }
+        while let Some(api) = own_api
+            && !api.readyz().await.is_ok_and(|readyz| readyz.ok)
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        if let Some(api) = own_api {
+            abandoned_leases::remove_abandoned(cx, api, &node.name, watch.last_end()).await;
+        }
+        if !step.is_member(node) {
+            return Ok(());
+        }
+        tokio::select! {
+            () = wait_for_report(cx, &apis, guest, &node.k3s_unit, &step_part) => Ok(()),
+            failure = watch.failed_for_good() => Err(failure),
+        }
+    };
+    until_up(step, &node.name, up).await
+}
+
+/// Waits for `up`, then marks the node as up. Fails early if k3s is in a crash loop.
+pub(super) async fn until_up(
+    step: &CurrentStep<'_>,
+    node: &str,
+    up: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    tokio::select! {
+        up = up => up?,
+        failure = step.steps.cx.recorder.k3s_is_stuck(node) => return Err(failure),
+    }
+    step.steps.mark_up(node);
+    Ok(())
+}
+
+/// Returns the APIs that show whether a node is back: a server's own, or those of all servers for an agent. A server
+/// without an API gets none, since it may have to start before the servers that have one.
+fn apis_for(step: &CurrentStep<'_>, node: &NodePlan) -> Result<Vec<ClusterApi>, Failure> {
+    match node.role {
+        Role::Server if node.parts().control_plane => Ok(vec![step.api(&node.name)?]),
+        Role::Server => Ok(Vec::new()),
+        _ => step.apis(),
+    }
+}
+
+/// Waits until a node's kubelet has reported since its k3s started. Progress is reported for the part of node `of`, or
+/// for the whole step if that is `None`.
+pub(super) async fn wait_for_kubelet(step: &CurrentStep<'_>, node: &NodePlan, of: Option<&str>) -> Result<(), Failure> {
+    let mut apis = apis_for(step, node)?;
+    if apis.is_empty() {
+        apis = step.apis().unwrap_or_default();
+    }
+    wait_for_report(step.steps.cx, &apis, step.guest(&node.name)?, &node.k3s_unit, &part(step.plan, of)).await;
+    Ok(())
+}
+
+/// Writes a node's current k3s arguments to its unit's environment, for the next start.
+pub(super) async fn write_unit_env(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    let node = &NodePlan { k3s_args: step.k3s_args(node), ..node.clone() };
+    k3s_unit::configure(step.steps.cx, step.guest(&node.name)?, node, tokens::for_node(step, node)?.as_ref()).await
+}
+
+/// Stops k3s on a node for offline maintenance. Its containers keep running.
+async fn pause(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    command(step, &node.name, &format!("systemctl stop {}", node.k3s_unit), k3s_unit::STOP_MAX).await?;
+    step.steps.mark_down(&node.name, Down::Stopped);
+    Ok(())
+}
+
+/// Stops k3s on a node, and everything it has started. Does nothing if the machine is off.
+pub(super) async fn stop(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    if step.steps.is_off(&node.name) {
+        return Ok(());
+    }
+    let unit = &node.k3s_unit;
+    // Containers outlive k3s. `cgroup.kill` kills a whole control group at once (cgroups(7)).
+    let line = format!(
+        "systemctl stop {unit} && for group in /sys/fs/cgroup/kubepods* /sys/fs/cgroup/system.slice/{unit}; do \
+         if [ -e $group/cgroup.kill ]; then echo 1 >$group/cgroup.kill; fi; done"
+    );
+    command(step, &node.name, &line, k3s_unit::STOP_MAX).await?;
+    step.steps.mark_down(&node.name, Down::Stopped);
+    Ok(())
+}
+
+async fn stop_all(step: &CurrentStep<'_>) -> Outcome {
+    let mut nodes = servers_first(step);
+    nodes.reverse();
+    for node in &nodes {
+        stop(step, node).await.map_err(|failure| failure.on(&node.name))?;
+    }
+    Ok(PhaseResult::new((), format!("stopped on {}", names(&nodes))))
+}
+
+async fn start_all(step: &CurrentStep<'_>) -> Outcome {
+    let nodes = servers_first(step);
+    let started = nodes.iter().map(|node| async move {
+        if !is_active(step, node).await? {
+            return start(step, node).await;
+        }
+        if !step.is_member(node) {
+            step.steps.mark_up(&node.name);
+            return Ok(());
+        }
+        // It may be about to exit again: the kubelet parses its arguments later.
+        until_up(step, &node.name, wait_for_kubelet(step, node, None)).await
+    });
+    try_join_all(started).await?;
+    Ok(PhaseResult::new((), format!("up on {}", names(&nodes))))
+}
+
+/// Whether systemd reports k3s as active on a node.
+async fn is_active(step: &CurrentStep<'_>, node: &NodePlan) -> Result<bool, Failure> {
+    let line = format!("systemctl is-active {} || true", node.k3s_unit);
+    Ok(command(step, &node.name, &line, COMMAND).await? == "active")
+}
+
+/// Returns the step's flags for a node. If the step targets both servers and agents, each gets only the flags that its
+/// command supports, as with scenario-wide flags.
+fn flags_for(step: &CurrentStep<'_>, config: &K3sConfig, node: &NodePlan) -> Vec<String> {
+    let is_for_both = step.nodes().iter().any(|other| other.role != node.role);
+    arguments(config, |flag| !is_for_both || is_given(flag, node.role))
+}
+
+fn arguments(config: &K3sConfig, is_given: impl Fn(&str) -> bool) -> Vec<String> {
+    let given = config.iter().filter(|(name, _)| is_given(name));
+    given.flat_map(|(name, value)| value.all().iter().map(move |value| format!("--{name}={value}"))).collect()
+}
+
+async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
+    let all = arguments(&k3s.config, |_| true);
+    let mut note = String::new();
+    for node in step.nodes() {
+        let flags = flags_for(step, &k3s.config, node);
+        let missing: Vec<&str> = all.iter().filter(|flag| !flags.contains(flag)).map(String::as_str).collect();
+        if !missing.is_empty() {
+            note.push_str(&format!("; {} is not given {}, which no {} has", node.name, missing.join(" "), node.role));
+        }
+    }
+    one_by_one(step, async |node| {
+        let args = [step.k3s_args(node), flags_for(step, &k3s.config, node)].concat();
+        start_with(step, node, args.clone(), None).await?;
+        // Only save them now: a flag that k3s rejects must not remain when a later step corrects it.
+        step.change_k3s_args(node, args);
+        Ok(())
+    })
+    .await?;
+    if starts_etcd(k3s) {
+        step.steps.cx.with_members(Members::begin_etcd);
+    }
+    Ok(PhaseResult::new((), format!("done on {}{note}", names(&servers_first(step)))))
+}
+
+async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    if node.role == Role::Server {
+        // k3s from before 2022 lacks this command. Find that out before stopping it.
+        command(step, &node.name, "k3s certificate rotate --help >/dev/null", COMMAND).await?;
+        pause(step, node).await?;
+        command(step, &node.name, "k3s certificate rotate >&2", COMMAND).await?;
+    }
+    // An agent gets its certificates from a server when it starts.
+    start(step, node).await
+}
+
+async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
+    let Some(K3sSource::File(binary)) = &k3s.to else {
+        return Err(Failure::new(Blame::Harness, "the k3s to upgrade to was not fetched before the run"));
+    };
+    let nodes = step.steps.cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !step.steps.is_off(&node.name));
+    let installs = nodes.map(|node| async move {
+        install_images(step, &k3s.images, node).await.map_err(|failure| failure.on(&node.name))
+    });
+    try_join_all(installs).await?;
+    one_by_one(step, async |node| upgrade_one(step, binary, node).await).await
+}
+
+/// Installs the images of a new release on a node. The release's pods, such as cluster DNS, may run on any node,
+/// including nodes that are not upgraded.
+async fn install_images(step: &CurrentStep<'_>, tarballs: &[GuestFile], node: &NodePlan) -> Result<(), Failure> {
+    let guest = step.guest(&node.name)?;
+    for GuestFile { path, guest_path, mode, .. } in tarballs {
+        upload(step, guest, path, guest_path, *mode).await?;
+        // k3s imports them when it starts.
+        import(step, guest, path, &import_if_active(&node.k3s_unit)).await?;
+    }
+    Ok(())
+}
+
+/// Builds a command that imports images if k3s is already running, and so missed them at startup.
+pub(super) fn import_if_active(unit: &str) -> String {
+    format!("! systemctl is-active --quiet {unit} || {IMPORT}")
+}
+
+/// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
+/// one that runs.
+async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
+    let new = format!("{BINARY}.new");
+    upload(step, step.guest(&node.name)?, binary, &new, 0o755).await?;
+    // `k3s --version` prints a second line, with the version of Go.
+    let line = format!("version=$({new} --version) && mv -f {new} {BINARY} && echo \"$version\" | head -n 1");
+    let version = command(step, &node.name, &line, COMMAND).await?;
+    if !step.is_member(node) {
+        // A node outside the cluster starts the new k3s when it joins.
+        return Ok(());
+    }
+    // `k3s version v1.35.0+k3s1 (0a1b2c3d)`
+    let Some(version) = version.split_whitespace().nth(2).map(str::to_owned) else {
+        return Err(Failure::product(format!("{binary} does not say its version")));
+    };
+    start(step, node).await?;
+    let apis = step.apis()?;
+    loop {
+        for api in &apis {
+            let nodes = api.nodes().await.unwrap_or_default();
+            let node_version = nodes.into_iter().find(|one| one.name == node.name).and_then(|one| one.version);
+            match node_version {
+                Some(node_version) if node_version == version => return Ok(()),
+                Some(other) => step.progress(None, format!("the API shows {other} for {}, not {version}", node.name)),
+                None => {}
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::scenario::FlagValue;
+
+    use super::*;
+
+    #[test]
+    fn agents_get_no_flags_that_only_servers_have() {
+        let one = |name: &str, value: &str| (name.to_owned(), FlagValue::One(value.to_owned()));
+        let config = K3sConfig::from([one("disable", "traefik"), one("kubelet-arg", "max-pods=50"), one("new", "1")]);
+        let given = |role| arguments(&config, |flag| is_given(flag, role));
+        assert_eq!(given(Role::Server), ["--disable=traefik", "--kubelet-arg=max-pods=50", "--new=1"]);
+        assert_eq!(given(Role::Agent), ["--kubelet-arg=max-pods=50"]);
+    }
+}

@@ -1,0 +1,463 @@
+//! Runs the steps of a scenario: most on the formed cluster, some before k3s starts.
+//!
+//! | file | steps |
+//! |---|---|
+//! | `wait`, `condition`, `pods`, `pod_log` | `wait`: conditions on objects or the cluster; why pods are not running |
+//! | `script` | `run`: scripts on nodes |
+//! | `manifests`, `kustomize` | `apply` and `delete` |
+//! | `host` | `host`: programs on the host, and their access to the cluster |
+//! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
+//! | `refused_start` | `k3s` that must not start |
+//! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
+//! | `files` | `files` and `images` |
+//! | `node` | `node` and `unplug`: machines and their cables |
+//! | `slow` | `slow`: link delay, packet loss and rate limits |
+//! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
+//! | `changes` | state changed by steps, for later steps and for `harness step` |
+//!
+//! A failed step is a product failure, with the step's own reason first. Later steps are skipped, except those marked
+//! `always`.
+
+#[cfg(test)]
+mod admission_tests;
+mod api_port;
+mod artifacts;
+mod changes;
+mod condition;
+mod files;
+mod host;
+mod image_pull;
+mod join_leave;
+pub mod junit_report;
+mod k3s;
+mod kustomize;
+mod manifests;
+mod node;
+mod output;
+mod pod_log;
+mod pods;
+mod refused_start;
+mod script;
+mod slow;
+mod snapshots;
+mod target_nodes;
+#[cfg(test)]
+pub mod tests;
+mod tokens;
+mod wait;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use camino::Utf8PathBuf;
+use futures::future::join_all;
+use guest::Guest;
+use guest::cluster::ClusterApi;
+use kvm::Supervisor;
+use lab::evidence::Disturbance;
+use lab::{Alarm, Guard, Lab};
+use model::plan::{NodePlan, Phase, StepPlan};
+use model::scenario::steps::Action;
+use model::scenario::{Scenario, Step};
+use record::event::Part;
+use record::exit::Blame;
+use record::failure::Failure;
+use record::run_result::TestRecord;
+use tokio::time::Instant;
+
+use crate::formation::cluster_access::Access;
+use crate::formation::context::{Context, Limits, PhaseResult};
+pub use api_port::ApiPort;
+pub use changes::{Changes, FILE as CHANGES};
+pub use kustomize::check_kubectl;
+
+/// Maximum size of a value that a step saves for later steps.
+const VALUE_MAX_BYTES: usize = 64 * 1024;
+
+/// State shared by the steps of a run.
+pub struct Steps<'a> {
+    pub cx: &'a Context,
+    /// The lab's machines; `None` if another process owns the lab.
+    pub lab: Option<&'a Lab>,
+    pub guests: &'a BTreeMap<String, Guest>,
+    /// Empty until the cluster has formed.
+    pub access: OnceLock<Arc<Access>>,
+    pub host_context: &'a HostContext,
+    /// The changes that steps have made so far.
+    changes: Mutex<Changes>,
+    /// The serialized changes, as last written to the lab's folder.
+    written_changes: Mutex<Vec<u8>>,
+    /// One entry for each node that is down and that other nodes rely on.
+    outages: Mutex<BTreeMap<String, Disturbance>>,
+    /// The command that slows the links, for each node that is currently slowed. A reboot undoes it.
+    slowed: Mutex<BTreeMap<String, String>>,
+    /// The artifact names already used in the run folder.
+    artifacts: Mutex<BTreeSet<String>>,
+    /// The nodes that have a cable unplugged now.
+    unplugged: Mutex<BTreeSet<String>>,
+}
+
+impl<'a> Steps<'a> {
+    /// Creates the shared state for a run, or for a lab in which earlier steps have made `changes`.
+    pub fn new(
+        cx: &'a Context,
+        lab: Option<&'a Lab>,
+        guests: &'a BTreeMap<String, Guest>,
+        host_context: &'a HostContext,
+        changes: Changes,
+    ) -> Self {
+        tokens::learn_all(cx, &changes);
+        changes.restore_members(cx);
+        if changes.has_begun_etcd {
+            cx.with_members(|members| members.begin_etcd());
+        }
+        let written_changes = Mutex::new(serde_json::to_vec(&changes).unwrap_or_default());
+        Self {
+            cx,
+            lab,
+            guests,
+            access: OnceLock::new(),
+            host_context,
+            changes: Mutex::new(changes),
+            written_changes,
+            outages: Mutex::default(),
+            slowed: Mutex::default(),
+            artifacts: Mutex::default(),
+            unplugged: Mutex::default(),
+        }
+    }
+
+    /// The cluster's credentials.
+    ///
+    /// # Errors
+    /// Fails only on a bug in the harness: steps that need a cluster are rejected before it has formed.
+    pub fn access(&self) -> Result<&Arc<Access>, Failure> {
+        self.access.get().ok_or_else(|| Failure::new(Blame::Harness, "there is no cluster yet"))
+    }
+
+    /// Whether a step needs a cluster that never formed, and so would wait in vain.
+    fn lacks_cluster(&self, step: &Step) -> bool {
+        let is_missing = self.access.get().is_none() && self.cx.plan.members().next().is_some();
+        is_missing && self.cx.with_members(|members| step.with_inner().any(|step| members.needs_cluster(step)))
+    }
+}
+
+/// Whether this action is expected to make the cluster log errors.
+fn disturbs(action: &Action) -> bool {
+    matches!(action, Action::K3s(_) | Action::Node(_) | Action::Unplug(_) | Action::Slow(_))
+}
+
+// A panic while a lock was held ends the run anyway.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The context needed to run programs on the host.
+#[derive(Clone)]
+pub struct HostContext {
+    /// Starts and terminates the programs.
+    pub supervisor: Supervisor,
+    /// The lab's own folder, which is removed with the lab.
+    pub lab_folder: Utf8PathBuf,
+    /// The scenario's folder, in which programs are started.
+    pub folder: Utf8PathBuf,
+}
+
+/// A step that is running.
+pub struct CurrentStep<'a> {
+    pub steps: &'a Steps<'a>,
+    pub plan: &'a StepPlan,
+    /// Cancels the step's waits.
+    guard: Guard,
+    /// The step's deadline.
+    until: Instant,
+    /// Test cases of a program that the step has run.
+    tests: Mutex<Vec<TestRecord>>,
+    /// The output that a node has printed for `save_as`.
+    printed: Mutex<Option<String>>,
+}
+
+/// Checks that the variables named as secrets are set in this process, for the steps selected by `is_wanted`.
+///
+/// # Errors
+/// Returns the name of the first variable that is not set.
+pub fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), String> {
+    let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
+    let wanted = steps.filter(|(number, _)| is_wanted(*number)).flat_map(|(_, step)| step.with_inner());
+    let named = wanted.flat_map(|step| match &step.action {
+        Action::Run(run) => run.program_options.secrets.as_slice(),
+        Action::Host(host) => host.program_options.secrets.as_slice(),
+        _ => &[],
+    });
+    named.into_iter().find(|name| std::env::var_os(name).is_none()).map_or(Ok(()), |name| Err(name.clone()))
+}
+
+/// The result of a step: a note, or a failure.
+type Outcome = Result<PhaseResult<()>, Failure>;
+
+/// Runs these steps of the plan, numbered from 1. After an `earlier` failure, only steps marked `always` run.
+///
+/// # Errors
+/// Returns the first failure, which may be `earlier`. Later failures are only recorded.
+pub async fn run(steps: &Steps<'_>, which: RangeInclusive<usize>, earlier: Option<Failure>) -> Result<(), Failure> {
+    let mut first_failure = earlier;
+    steps.update_outages();
+    for plan in steps.cx.plan.steps.iter().filter(|step| which.contains(&step.number)) {
+        let guard = match &first_failure {
+            // The step is not repeated, so an alarm must not leave its work half done.
+            None if plan.step.always => steps.cx.guard.after_failure(),
+            None => steps.cx.guard.clone(),
+            Some(_) if plan.step.always && !steps.cx.guard.interrupted() && !steps.lacks_cluster(&plan.step) => {
+                steps.cx.guard.after_failure()
+            }
+            Some(failure) => {
+                let why = if failure.step.is_some() { "an earlier step has failed" } else { "no cluster has formed" };
+                steps.cx.skip_part(part(plan, None), why);
+                continue;
+            }
+        };
+        if let Err(failure) = CurrentStep::new(steps, plan, guard).execute().await {
+            first_failure.get_or_insert_with(|| match steps.cx.guard.alarm() {
+                // The alarm did not cancel the step, but it came first.
+                Some(alarm) if plan.step.always => {
+                    Failure { phase: failure.phase, step: failure.step, ..alarm.to_failure() }
+                }
+                _ => failure,
+            });
+        }
+        steps.save_changes().await;
+    }
+    first_failure.map_or(Ok(()), Err)
+}
+
+fn part(plan: &StepPlan, node: Option<&str>) -> Part {
+    Part { phase: Phase::Steps, node: node.map(str::to_owned), step: Some(plan.label()) }
+}
+
+impl<'a> CurrentStep<'a> {
+    fn new(steps: &'a Steps<'a>, plan: &'a StepPlan, guard: Guard) -> Self {
+        let until = Instant::now() + Duration::from_millis(plan.deadline_ms);
+        Self { steps, plan, guard, until, tests: Mutex::default(), printed: Mutex::default() }
+    }
+
+    /// Returns a copy of this step for undoing its changes, which runs even after a failure.
+    fn for_revert(&self) -> Self {
+        let guard = match self.steps.lab {
+            // The lab of an interrupted run is removed.
+            Some(_) => self.guard.after_failure(),
+            None => self.guard.for_revert(),
+        };
+        Self::new(self.steps, self.plan, guard)
+    }
+
+    async fn execute(&self) -> Result<(), Failure> {
+        let recorder = &self.steps.cx.recorder;
+        let _disturbance = disturbs(&self.plan.step.action).then(|| recorder.announce_disturbance());
+        let done = match self.filled_in() {
+            Ok(None) => self.execute_action().await,
+            Ok(Some(plan)) => CurrentStep::new(self.steps, &plan, self.guard.clone()).execute_action().await,
+            Err(refused) => Err(refused),
+        };
+        // A node that the step took down disturbs the cluster until a later step brings it back.
+        self.steps.update_outages();
+        match done {
+            // The step was rejected before any part began. The records and later steps still need to see the failure.
+            Err(refused) if refused.step.is_none() => {
+                self.part(None, "the step to begin".to_owned(), async { Err(refused) }).await
+            }
+            done => done,
+        }
+    }
+
+    async fn execute_action(&self) -> Result<(), Failure> {
+        // The futures are large. Boxing them means that only the one that runs takes memory.
+        match &self.plan.step.action {
+            Action::Wait(waited) => Box::pin(wait::wait(self, waited)).await,
+            Action::Run(run) => Box::pin(script::run(self, run)).await,
+            Action::Apply(_) => Box::pin(manifests::apply(self)).await,
+            Action::Delete(removal) => Box::pin(manifests::delete(self, removal)).await,
+            Action::Host(host) => Box::pin(host::host(self, host)).await,
+            Action::K3s(step) => Box::pin(k3s::k3s(self, step)).await,
+            Action::Files(files) => Box::pin(files::files(self, files)).await,
+            Action::Images(tarballs) => Box::pin(files::images(self, tarballs)).await,
+            Action::Node(action) => Box::pin(node::node(self, *action)).await,
+            Action::Unplug(nics) => Box::pin(node::unplug(self, nics)).await,
+            Action::Slow(slow) => Box::pin(slow::slow(self, slow)).await,
+            Action::Include(path) => {
+                Err(Failure::new(Blame::Harness, format!("the steps of {path} were not read before the run")))
+            }
+        }
+    }
+
+    /// Runs the steps under `during`, stopping at the first failure.
+    async fn execute_inner(&self) -> Result<(), Failure> {
+        for plan in &self.plan.during {
+            let inner = CurrentStep::new(self.steps, plan, self.guard.clone());
+            inner.execute().await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the whole step, or one node's part of it: announces it, races it against alarm and deadline, and records
+    /// it.
+    async fn part(
+        &self,
+        node: Option<&str>,
+        waits_for: String,
+        work: impl Future<Output = Outcome>,
+    ) -> Result<(), Failure> {
+        let limits = Limits {
+            guard: &self.guard,
+            deadline: Duration::from_millis(self.plan.deadline_ms),
+            grace: Duration::ZERO,
+            tests: Some(&self.tests),
+        };
+        self.steps.cx.part(part(self.plan, node), limits, waits_for, work).await
+    }
+
+    /// Runs the parts of these nodes concurrently, and waits for all of them.
+    async fn each_of<'s, F: Future<Output = Outcome>>(
+        &'s self,
+        guests: Vec<&'s Guest>,
+        waits_for: &str,
+        work: impl Fn(&'s Guest) -> F,
+    ) -> Result<(), Failure> {
+        let parts = guests.into_iter().map(|guest| self.part(Some(guest.node()), waits_for.to_owned(), work(guest)));
+        join_all(parts).await.into_iter().collect()
+    }
+
+    /// Reports the progress of the step.
+    fn progress(&self, node: Option<&str>, message: impl Into<String>) {
+        self.steps.cx.part_progress(&part(self.plan, node), message);
+    }
+
+    /// The step's target nodes, in plan order.
+    fn nodes(&self) -> Vec<&NodePlan> {
+        self.steps.cx.plan.nodes.iter().filter(|node| self.plan.nodes.contains(&node.name)).collect()
+    }
+
+    /// The guests of the step's nodes, all of which have to be on.
+    fn guests(&self) -> Result<Vec<&Guest>, Failure> {
+        self.nodes().into_iter().map(|node| self.guest(&node.name)).collect()
+    }
+
+    /// Whether the alarm is about this node's machine, which then no longer responds.
+    fn has_lost(&self, node: &str) -> bool {
+        matches!(self.steps.cx.guard.alarm(), Some(Alarm::Machine { machine, .. }) if machine == node)
+    }
+
+    /// The guest of a node, which has to be on. Every verb gets its guests here, except for `node: on` and `node: off`.
+    fn guest(&self, node: &str) -> Result<&Guest, Failure> {
+        self.check_is_on(node)?;
+        self.guest_on_or_off(node)
+    }
+
+    fn guest_on_or_off(&self, node: &str) -> Result<&Guest, Failure> {
+        let guest = self.steps.guests.get(node);
+        guest.ok_or_else(|| Failure::new(Blame::Harness, format!("{node} was never reached")))
+    }
+
+    /// Fails if the node's machine is off.
+    fn check_is_on(&self, node: &str) -> Result<(), Failure> {
+        if !self.steps.is_off(node) {
+            return Ok(());
+        }
+        let hint = match self.steps.lab {
+            Some(_) => "the step `node: on` switches it on",
+            None => "only `harness run` can switch it on, by the step `node: on`",
+        };
+        Err(Failure::new(Blame::Configuration, format!("{node} is switched off")).hint(hint))
+    }
+
+    /// Filters these nodes to those that are on. Fails if all are off.
+    fn only_on<'n>(&self, nodes: Vec<&'n NodePlan>) -> Result<Vec<&'n NodePlan>, Failure> {
+        let (off, on): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| self.steps.is_off(&node.name));
+        match off.first() {
+            Some(first) if on.is_empty() => self.check_is_on(&first.name).map(|()| on),
+            _ => Ok(on),
+        }
+    }
+
+    /// The APIs of all servers that are on. If one does not respond, another may.
+    fn apis(&self) -> Result<Vec<ClusterApi>, Failure> {
+        let servers = self.only_on(self.steps.cx.api_servers())?;
+        servers.into_iter().map(|server| self.api(&server.name)).collect()
+    }
+
+    /// The API of a server.
+    fn api(&self, server: &str) -> Result<ClusterApi, Failure> {
+        let guest = self.guest(server)?;
+        self.steps.access()?.api(guest)
+    }
+
+    /// Whether a node is in the cluster now.
+    fn is_member(&self, node: &NodePlan) -> bool {
+        self.steps.cx.with_members(|members| members.is_in(&node.name))
+    }
+
+    /// The environment variables that describe the machines.
+    fn variables(&self) -> Vec<(String, String)> {
+        let cx = self.steps.cx;
+        if self.plan.before_k3s {
+            return cx.plan.variables(&cx.plan.before_k3s());
+        }
+        cx.with_members(|members| cx.plan.variables(members))
+    }
+
+    /// Scales a timeout given for hardware by the guests' speed.
+    fn limit(&self, on_hardware: Duration) -> Duration {
+        self.steps.cx.limit(on_hardware)
+    }
+
+    /// Saves a step's output for later steps. All of its nodes must print the same output.
+    fn save(&self, name: &str, printed: &[u8]) -> Result<(), Failure> {
+        let text = String::from_utf8_lossy(printed).trim_end_matches('\n').to_owned();
+        if text.len() > VALUE_MAX_BYTES || text.contains('\0') {
+            return Err(Failure::product(format!(
+                "what was printed does not fit into ${name}: {} bytes, of which at most {VALUE_MAX_BYTES} and no NUL can be saved",
+                text.len()
+            )));
+        }
+        if name == "PATH" && !text.split(':').any(|folder| folder.ends_with("/bin")) {
+            let message = "what was printed names no folder of programs, and later scripts look for theirs in $PATH";
+            return Err(Failure::new(Blame::Configuration, message).hint("save it under another name"));
+        }
+        let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
+        if printed.as_ref().is_some_and(|other| *other != text) {
+            let message = format!("the nodes have not printed the same for ${name}");
+            return Err(Failure::new(Blame::Configuration, message).hint("`on: server-1` takes what that node prints"));
+        }
+        self.steps.with_changes(|changes| changes.saved.insert(name.to_owned(), text.clone()));
+        *printed = Some(text);
+        Ok(())
+    }
+
+    /// Stores the test cases of a program.
+    fn store_tests(&self, tests: &junit_report::Tests) {
+        self.tests.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&tests.all);
+    }
+
+    /// The current arguments of a node's k3s.
+    fn k3s_args(&self, node: &NodePlan) -> Vec<String> {
+        self.steps.with_changes(|changes| changes.k3s_args.get(&node.name).unwrap_or(&node.k3s_args).clone())
+    }
+
+    /// Sets the arguments for all future starts of a node's k3s.
+    fn change_k3s_args(&self, node: &NodePlan, args: Vec<String>) {
+        self.steps.with_changes(|changes| changes.k3s_args.insert(node.name.clone(), args));
+    }
+
+    /// The values saved by earlier steps.
+    fn saved(&self) -> BTreeMap<String, String> {
+        self.steps.with_changes(|changes| changes.saved.clone())
+    }
+
+    /// The value that an earlier step saved under this name.
+    fn saved_as(&self, name: &str) -> Result<String, Failure> {
+        let missing = || Failure::new(Blame::Configuration, format!("no step before this one has saved ${name}"));
+        self.saved().remove(name).ok_or_else(missing)
+    }
+}

@@ -1,0 +1,467 @@
+//! Explains why an object's pods are not running. The object's status at best counts them; the reason is in the pods'
+//! status and in the API's events.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use guest::cluster::{ClusterApi, ClusterError, ObjectKey, ObjectQuery, ResourceKind};
+use serde_json::Value;
+use tokio::sync::watch;
+
+type Objects = BTreeMap<ObjectKey, Value>;
+
+/// Returns a query for an object's pods; `None` if it creates no pods.
+pub(super) fn pods_of(query: &ObjectQuery, object: &Value) -> Option<ObjectQuery> {
+    if query.kind.kind == "Pod" {
+        return Some(query.clone());
+    }
+    // Objects without a pod template may use labels to select something else.
+    object["spec"]["template"].as_object()?;
+    let labels = object["spec"]["selector"]["matchLabels"].as_object().filter(|labels| !labels.is_empty())?;
+    let terms = labels.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_str()?)));
+    let selector = Some(terms.collect::<Vec<_>>().join(","));
+    let (kind, namespace) = (ResourceKind::core("Pod", "pods", true), query.namespace.clone());
+    Some(ObjectQuery { kind, namespace, name: None, fields: None, selector })
+}
+
+/// A pod that is not running, or not ready.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct StuckPod {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    pub(super) uid: String,
+    /// The node that it is scheduled on; empty if there is none yet.
+    pub(super) node: String,
+    /// Why it is stuck, according to its status.
+    reason: String,
+    /// The container that may be waiting for its image.
+    pub(super) waiting: Option<Waiting>,
+    /// The container that blocks it, if that has run and exited.
+    pub(super) crash: Option<Crash>,
+    /// The newest warning event that is related to the reason, as `REASON: MESSAGE`.
+    pub(super) warning: Option<String>,
+}
+
+/// A container that is waiting to start.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Waiting {
+    /// Its image, as the pod's spec names it.
+    pub(super) image: String,
+    /// Whether a pull of that image has failed. Otherwise, the pod may still be waiting for its sandbox.
+    pub(super) has_failed: bool,
+    /// Whether the image is pulled even if the node has it.
+    pub(super) always_pulls: bool,
+}
+
+/// A run of a container that ended when it should not have.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Crash {
+    pub(super) container: String,
+    /// When the run started; empty if the status does not say.
+    pub(super) started_at: String,
+    /// Whether the container has been restarted since, or is waiting for that.
+    pub(super) is_previous: bool,
+}
+
+/// Watches the pods that `which` selects, and keeps the first stuck one in `stuck`. Runs until dropped.
+pub(super) async fn follow(
+    api: &ClusterApi,
+    which: watch::Receiver<Option<ObjectQuery>>,
+    stuck: &watch::Sender<Option<StuckPod>>,
+) -> Infallible {
+    let (by_status, to_explain) = watch::channel(None);
+    let watch_pods = with_latest(which, async |pods: Option<ObjectQuery>| {
+        let Some(pods) = pods else { return send_if_changed(&by_status, None) };
+        let mut on_update = |pods: &Objects| {
+            let now = stuck_pod_or_previous(pods, by_status.borrow().as_ref());
+            send_if_changed(&by_status, now);
+            false
+        };
+        watch_on(api, &pods, &mut on_update).await;
+    });
+    let watch_warnings = with_latest(to_explain, async |pod: Option<StuckPod>| {
+        send_if_changed(stuck, pod.clone());
+        let Some(pod) = pod else { return };
+        let mut on_update = |events: &Objects| {
+            send_if_changed(stuck, Some(pod.with_warning(events)));
+            false
+        };
+        watch_on(api, &pod.warnings(), &mut on_update).await;
+    });
+    tokio::select! {
+        never = watch_pods => never,
+        never = watch_warnings => never,
+    }
+}
+
+/// Lists the pods once, and returns the first stuck one.
+pub(super) async fn find_stuck(api: &ClusterApi, pods: &ObjectQuery) -> Result<Option<StuckPod>, ClusterError> {
+    let Some(pod) = first_stuck_pod(&api.list_objects(pods).await?) else { return Ok(None) };
+    Ok(Some(pod.with_warning(&api.list_objects(&pod.warnings()).await?)))
+}
+
+/// Sends a value, unless it equals the current one.
+pub(super) fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    if *sender.borrow() != value {
+        sender.send_replace(value);
+    }
+}
+
+/// Calls `work` with the current value, and again on every change. Work on the previous value is cancelled.
+async fn with_latest<T: Clone>(mut values: watch::Receiver<Option<T>>, work: impl AsyncFn(Option<T>)) -> Infallible {
+    loop {
+        let now = values.borrow_and_update().clone();
+        let worked = async {
+            work(now).await;
+            std::future::pending::<Infallible>().await
+        };
+        tokio::select! {
+            never = worked => return never,
+            Ok(()) = values.changed() => {}
+        }
+    }
+}
+
+/// Watches objects. API errors are ignored here: the wait for the step's own object reports them.
+async fn watch_on(api: &ClusterApi, query: &ObjectQuery, on_update: &mut (dyn FnMut(&Objects) -> bool + Send)) {
+    api.wait_objects(query, Duration::ZERO, on_update, &mut |_: &ClusterError| ()).await;
+}
+
+impl StuckPod {
+    /// Names the pod, and says why it is stuck.
+    pub(super) fn summary_text(&self) -> String {
+        let Self { name, node, reason, warning, .. } = self;
+        let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
+        let warning = warning.as_ref().filter(|warning| !reason.contains(warning.as_str()));
+        let warning = warning.map_or_else(String::new, |warning| format!("; {warning}"));
+        format!("pod {name}{place}: {reason}{warning}")
+    }
+
+    /// Adds the newest of these warnings that is related to the pod's reason.
+    fn with_warning(&self, warnings: &Objects) -> Self {
+        let newest = warnings.values().filter(|event| self.is_explained_by(event)).max_by_key(|event| time_of(event));
+        Self { warning: newest.map(reason_and_message), ..self.clone() }
+    }
+
+    /// Whether a warning may explain the pod's state. Warnings outlive the problems that they report.
+    fn is_explained_by(&self, event: &Value) -> bool {
+        let about = &event["involvedObject"];
+        if about["uid"].as_str().is_some_and(|uid| uid != self.uid) {
+            return false;
+        }
+        let Some(crash) = &self.crash else { return self.node.is_empty() || event["reason"] != "FailedScheduling" };
+        // A liveness probe or a hook may have ended the run. Back-off and failed readiness probes only follow from it.
+        text(&about["fieldPath"]).ends_with(&format!("{{{}}}", crash.container))
+            && time_of(event) >= crash.started_at.as_str()
+            && event["reason"] != "BackOff"
+            && !text(&event["message"]).starts_with("Readiness probe")
+    }
+
+    /// Selects the API's warnings about this pod, and about earlier ones with its name.
+    fn warnings(&self) -> ObjectQuery {
+        let fields = format!("type=Warning,involvedObject.kind=Pod,involvedObject.name={}", self.name);
+        let (kind, namespace) = (ResourceKind::core("Event", "events", true), self.namespace.clone());
+        ObjectQuery { kind, namespace, name: None, fields: Some(fields), selector: None }
+    }
+}
+
+/// Returns the first stuck pod. If all pods are being deleted or gone, returns the previous one: a Job deletes its pods
+/// before it reports its failure.
+fn stuck_pod_or_previous(pods: &Objects, before: Option<&StuckPod>) -> Option<StuckPod> {
+    let all_terminating = pods.values().all(|pod| pod["metadata"]["deletionTimestamp"].is_string());
+    first_stuck_pod(pods).or_else(|| before.filter(|_| all_terminating).cloned())
+}
+
+/// Returns the first stuck pod. Failed pods have been replaced, so only the newest counts, and only if there are no
+/// others.
+fn first_stuck_pod(pods: &Objects) -> Option<StuckPod> {
+    let (mut failed, others): (Vec<_>, Vec<_>) = pods.values().partition(|pod| pod["status"]["phase"] == "Failed");
+    failed.sort_by_key(|pod| Reverse(text(&pod["metadata"]["creationTimestamp"])));
+    if others.is_empty() { failed } else { others }.into_iter().find_map(stuck_pod)
+}
+
+/// Explains why a pod is not running or not ready. `None` if it is ready, completed or being deleted.
+pub(super) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
+    let status = &pod["status"];
+    if pod["metadata"]["deletionTimestamp"].is_string() || status["phase"] == "Succeeded" {
+        return None;
+    }
+    let condition = |kind: &str| items(&status["conditions"]).find(|one| one["type"] == kind);
+    if condition("Ready").is_some_and(|ready| ready["status"] == "True") {
+        return None;
+    }
+    let unmet = |kind: &str| {
+        condition(kind).filter(|one| one["status"] == "False").map(reason_and_message).filter(|why| !why.is_empty())
+    };
+    let evicted = status["reason"].is_string().then(|| reason_and_message(status));
+    let unmet = || ["PodScheduled", "Initialized", "Ready"].into_iter().find_map(unmet);
+    let unknown = if status["conditions"].is_array() { "it is not ready" } else { "it has no status yet" };
+    let metadata = |field: &str| text(&pod["metadata"][field]).to_owned();
+    let stuck = StuckPod {
+        namespace: metadata("namespace"),
+        name: metadata("name"),
+        uid: metadata("uid"),
+        node: text(&pod["spec"]["nodeName"]).to_owned(),
+        reason: evicted.or_else(unmet).unwrap_or_else(|| unknown.to_owned()),
+        waiting: waiting_for_image(pod),
+        crash: None,
+        warning: None,
+    };
+    let always_restarts = pod["spec"]["restartPolicy"] == "Always";
+    let init = items(&status["initContainerStatuses"]).map(|one| (one, false));
+    let mut containers = init.chain(items(&status["containerStatuses"]).map(|one| (one, always_restarts)));
+    Some(match containers.find_map(|(one, must_run)| stuck_container(one, must_run)) {
+        Some((reason, crash)) => StuckPod { reason, crash, ..stuck },
+        None => stuck,
+    })
+}
+
+/// The first container whose pull has failed, or else the first that has not been created yet.
+fn waiting_for_image(pod: &Value) -> Option<Waiting> {
+    let with_reason = |reasons: [&str; 2]| {
+        let mut all = items(&pod["status"]["initContainerStatuses"]).chain(items(&pod["status"]["containerStatuses"]));
+        all.find(|one| reasons.contains(&text(&one["state"]["waiting"]["reason"])))
+    };
+    let failed = with_reason(["ErrImagePull", "ImagePullBackOff"]);
+    let status = failed.or_else(|| with_reason(["ContainerCreating", "PodInitializing"]))?;
+    let mut declared = items(&pod["spec"]["initContainers"]).chain(items(&pod["spec"]["containers"]));
+    let declared = declared.find(|one| one["name"] == status["name"]).unwrap_or(status);
+    let always_pulls = declared["imagePullPolicy"] == "Always";
+    Some(Waiting { image: text(&declared["image"]).to_owned(), has_failed: failed.is_some(), always_pulls })
+}
+
+/// Explains why a container blocks its pod. If it `must_run`, exiting with code 0 is a crash, too.
+fn stuck_container(status: &Value, must_run: bool) -> Option<(String, Option<Crash>)> {
+    let (name, state, last) = (text(&status["name"]), &status["state"], &status["lastState"]["terminated"]);
+    let crash = |run: &Value, is_previous| {
+        run.is_object().then(|| Crash {
+            container: name.to_owned(),
+            started_at: text(&run["startedAt"]).to_owned(),
+            is_previous,
+        })
+    };
+    if state["waiting"].is_object() {
+        let reason = text(&state["waiting"]["reason"]);
+        // While an init container runs, the others wait for it.
+        if reason == "PodInitializing" {
+            return None;
+        }
+        let crash = crash(last, true).filter(|_| reason == "CrashLoopBackOff");
+        let why = match crash {
+            // The kubelet's message only repeats the names of the pod and the container.
+            Some(_) => format!("container {name} is in CrashLoopBackOff: it {}", describe_exit(last)),
+            None => format!("container {name} is waiting: {}", reason_and_message(&state["waiting"])),
+        };
+        return Some((why, crash));
+    }
+    let ended = &state["terminated"];
+    if ended.is_object() {
+        let why = format!("container {name} {}", describe_exit(ended));
+        return (must_run || ended["exitCode"] != 0).then(|| (why, crash(ended, false)));
+    }
+    (last.is_object() && status["ready"] == false)
+        .then(|| (format!("container {name} was restarted: it {}", describe_exit(last)), crash(last, true)))
+}
+
+/// Formats how a run of a container ended: `exited 137 (OOMKilled)`.
+fn describe_exit(run: &Value) -> String {
+    let code = run["exitCode"].as_i64().unwrap_or_default();
+    match reason_and_message(run).as_str() {
+        // These only repeat the exit code.
+        "" | "Error" | "Completed" => format!("exited {code}"),
+        cause => format!("exited {code} ({cause})"),
+    }
+}
+
+/// When an event last happened. The API's timestamps sort as text.
+fn time_of(event: &Value) -> &str {
+    // A repeated event has `lastTimestamp`; others only have `eventTime`.
+    text(&event["lastTimestamp"]).max(text(&event["eventTime"]))
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Formats `REASON: MESSAGE`, omitting missing parts.
+pub(super) fn reason_and_message(value: &Value) -> String {
+    let parts = [text(&value["reason"]), text(&value["message"]).trim()];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(": ")
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn objects(all: &[Value]) -> Objects {
+        let key = |object: &Value| (String::new(), text(&object["metadata"]["name"]).to_owned());
+        all.iter().map(|object| (key(object), object.clone())).collect()
+    }
+
+    fn pod(status: &Value) -> Value {
+        json!({"metadata": {"name": "web-1", "uid": "1"}, "spec": {"nodeName": "agent-1"}, "status": status})
+    }
+
+    fn reason_of_pod(pod: &Value, warnings: &Objects) -> Option<String> {
+        let pod = first_stuck_pod(&objects(std::slice::from_ref(pod)))?;
+        Some(pod.with_warning(warnings).summary_text())
+    }
+
+    fn reason(status: &Value) -> Option<String> {
+        reason_of_pod(&pod(status), &Objects::new())
+    }
+
+    #[test]
+    fn the_reason_of_a_pod_is_that_of_its_container() {
+        let waiting = json!({"phase": "Pending", "containerStatuses": [{"name": "web", "state":
+            {"waiting": {"reason": "ErrImageNeverPull", "message": "Container image \"web:1\" is not present"}}}]});
+        let expected = "pod web-1 on agent-1: container web is waiting: ErrImageNeverPull: Container image \"web:1\" is not present";
+        assert_eq!(reason(&waiting).unwrap(), expected);
+        let crashing = json!({"phase": "Running", "containerStatuses": [{"name": "web",
+            "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 3}}}]});
+        assert_eq!(
+            reason(&crashing).unwrap(),
+            "pod web-1 on agent-1: container web is in CrashLoopBackOff: it exited 3"
+        );
+        let mut killed = crashing;
+        killed["containerStatuses"][0]["lastState"]["terminated"] =
+            json!({"exitCode": 137, "reason": "OOMKilled", "message": "no room\n"});
+        assert_eq!(
+            reason(&killed).unwrap(),
+            "pod web-1 on agent-1: container web is in CrashLoopBackOff: it exited 137 (OOMKilled: no room)"
+        );
+        let init = json!({"initContainerStatuses": [{"name": "init", "state": {"terminated": {"exitCode": 1, "reason": "Error"}}}],
+            "containerStatuses": [{"name": "web", "state": {"waiting": {"reason": "PodInitializing"}}}]});
+        assert_eq!(reason(&init).unwrap(), "pod web-1 on agent-1: container init exited 1");
+    }
+
+    #[test]
+    fn running_and_completed_pods_are_not_stuck() {
+        assert_eq!(reason(&json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]})), None);
+        assert_eq!(reason(&json!({"phase": "Succeeded"})), None);
+        let mut ending = pod(&json!({"phase": "Running"}));
+        ending["metadata"]["deletionTimestamp"] = "2026-12-01T00:00:00Z".into();
+        assert_eq!(reason_of_pod(&ending, &Objects::new()), None);
+        let stuck = first_stuck_pod(&objects(&[pod(&json!({"phase": "Pending"}))]));
+        assert_eq!(stuck_pod_or_previous(&objects(&[ending]), stuck.as_ref()), stuck);
+        let running = pod(&json!({"conditions": [{"type": "Ready", "status": "True"}]}));
+        assert_eq!(stuck_pod_or_previous(&objects(&[running]), stuck.as_ref()), None);
+        // This is how the API marks pods whose node is unreachable.
+        let away = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False"}]});
+        assert_eq!(reason(&away).unwrap(), "pod web-1 on agent-1: it is not ready");
+        let unready = json!({"phase": "Running", "containerStatuses": [{"name": "web", "state": {"running": {}}}],
+            "conditions": [{"type": "Ready", "status": "False", "reason": "ContainersNotReady"}]});
+        assert_eq!(reason(&unready).unwrap(), "pod web-1 on agent-1: ContainersNotReady");
+    }
+
+    #[test]
+    fn a_failed_pod_does_not_hide_its_replacement() {
+        let named = |name: &str, status: Value| json!({"metadata": {"name": name}, "status": status});
+        let failed = named("a", json!({"phase": "Failed", "reason": "Evicted", "message": "no memory"}));
+        let initializing = json!({"phase": "Pending", "containerStatuses": [
+            {"name": "web", "state": {"waiting": {"reason": "PodInitializing"}}}],
+            "conditions": [{"type": "Ready", "status": "False", "reason": "ContainersNotReady"},
+                {"type": "Initialized", "status": "False", "reason": "ContainersNotInitialized", "message": "[init]"}]});
+        let of = |pods: &[Value]| first_stuck_pod(&objects(pods)).unwrap().summary_text();
+        assert_eq!(of(&[failed.clone(), named("b", initializing)]), "pod b: ContainersNotInitialized: [init]");
+        assert_eq!(of(&[failed]), "pod a: Evicted: no memory");
+    }
+
+    #[test]
+    fn an_unscheduled_pod_is_reported_without_a_node() {
+        let status = json!({"phase": "Pending", "conditions": [
+            {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/2 nodes are available"}]});
+        let pod = json!({"metadata": {"name": "web-1"}, "status": status});
+        let expected = "pod web-1: Unschedulable: 0/2 nodes are available";
+        assert_eq!(reason_of_pod(&pod, &Objects::new()).unwrap(), expected);
+    }
+
+    #[test]
+    fn the_newest_warning_explains_a_pending_container() {
+        let event = |name: &str, uid: &str, at: &str, message: &str| {
+            json!({"metadata": {"name": name}, "involvedObject": {"name": "web-1", "uid": uid}, "lastTimestamp": at,
+                "reason": "FailedCreatePodSandBox", "message": message})
+        };
+        let warnings = objects(&[
+            event("a", "1", "2026-12-01T00:00:09Z", "no network"),
+            event("b", "1", "2026-12-01T00:00:01Z", "old"),
+            event("c", "0", "2026-12-01T00:00:10Z", "an earlier pod with this name"),
+        ]);
+        let creating = pod(
+            &json!({"containerStatuses": [{"name": "web", "state": {"waiting": {"reason": "ContainerCreating"}}}]}),
+        );
+        let expected =
+            "pod web-1 on agent-1: container web is waiting: ContainerCreating; FailedCreatePodSandBox: no network";
+        assert_eq!(reason_of_pod(&creating, &warnings).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_waiting_container_has_the_image_of_the_spec() {
+        let mut pod = pod(&json!({"containerStatuses": [
+            {"name": "web", "image": "docker.io/library/web:1", "state": {"waiting": {"reason": "ErrImagePull"}}}]}));
+        pod["spec"]["containers"] = json!([{"name": "proxy", "image": "proxy:1"}, {"name": "web", "image": "web:2"}]);
+        let expected = Waiting { image: "web:2".to_owned(), has_failed: true, always_pulls: false };
+        assert_eq!(stuck_pod(&pod).unwrap().waiting, Some(expected));
+    }
+
+    #[test]
+    fn a_crash_is_found_at_every_point_of_its_loop() {
+        let is_previous = |state: Value, policy: &str| {
+            let last = json!({"terminated": {"exitCode": 0}});
+            let mut pod = pod(&json!({"containerStatuses": [{"ready": false, "state": state, "lastState": last}]}));
+            pod["spec"]["restartPolicy"] = policy.into();
+            stuck_pod(&pod).unwrap().crash.map(|crash| crash.is_previous)
+        };
+        assert_eq!(is_previous(json!({"waiting": {"reason": "CrashLoopBackOff"}}), "Always"), Some(true));
+        assert_eq!(is_previous(json!({"running": {}}), "Always"), Some(true));
+        assert_eq!(is_previous(json!({"terminated": {"exitCode": 0}}), "Always"), Some(false));
+        assert_eq!(is_previous(json!({"terminated": {"exitCode": 0}}), "OnFailure"), None);
+        assert_eq!(is_previous(json!({"waiting": {"reason": "ErrImagePull"}}), "Always"), None);
+    }
+
+    #[test]
+    fn a_crash_is_only_explained_by_warnings_about_that_run() {
+        let ended = json!({"terminated": {"exitCode": 137, "startedAt": "2026-12-01T00:00:05Z"}});
+        let crashed = stuck_pod(&pod(&json!({"containerStatuses": [{"name": "web", "state": ended}]}))).unwrap();
+        for (path, second, reason, message, explains) in [
+            ("spec.containers{web}", 9, "Unhealthy", "Liveness probe failed", true),
+            ("spec.containers{web}", 9, "Unhealthy", "Readiness probe failed", false),
+            ("spec.containers{web}", 9, "BackOff", "Back-off restarting failed container", false),
+            ("spec.containers{web}", 1, "Failed", "Failed to pull image", false),
+            ("spec.containers{proxy}", 9, "Unhealthy", "Liveness probe failed", false),
+            ("", 9, "MissingClusterDNS", "kubelet does not have ClusterDNS IP configured", false),
+        ] {
+            let event = json!({"involvedObject": {"fieldPath": path}, "reason": reason, "message": message,
+                "lastTimestamp": format!("2026-12-01T00:00:0{second}Z")});
+            assert_eq!(crashed.is_explained_by(&event), explains, "{event}");
+        }
+    }
+
+    #[test]
+    fn the_pods_of_an_object_are_found_by_its_selector() {
+        let kind = |kind: &str, plural: &str| ObjectQuery {
+            kind: ResourceKind::core(kind, plural, true),
+            namespace: "shop".to_owned(),
+            name: Some("web".to_owned()),
+            fields: None,
+            selector: None,
+        };
+        let selector = json!({"matchLabels": {"app": "web", "tier": "front"}});
+        let deployment = json!({"spec": {"selector": selector, "template": {}}});
+        let pods = pods_of(&kind("Deployment", "deployments"), &deployment).unwrap();
+        assert_eq!((pods.kind.plural.as_str(), pods.namespace.as_str()), ("pods", "shop"));
+        assert_eq!((pods.name, pods.selector.as_deref()), (None, Some("app=web,tier=front")));
+        assert_eq!(pods_of(&kind("Pod", "pods"), &json!({})).unwrap().name.as_deref(), Some("web"));
+        // A claim's selector matches volumes.
+        let claim = json!({"spec": {"selector": selector}});
+        assert_eq!(pods_of(&kind("PersistentVolumeClaim", "persistentvolumeclaims"), &claim), None);
+    }
+}

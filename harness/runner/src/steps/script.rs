@@ -1,0 +1,287 @@
+//! The `run` step: runs a script on nodes.
+//!
+//! The script is written to a file in the guest, so it needs no quoting. It is run by `bash -eo pipefail`, as in GitHub
+//! Actions, or by the program in its `#!` line. Background processes do not keep the step open. A script that times out
+//! is killed with all its descendants.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use guest::{Guest, GuestError, StdStream, StreamEnd, StreamItem, quote};
+use model::scenario::steps::Run;
+use record::exit::Blame;
+use record::failure::Failure;
+use support::text::{human_ms, millis};
+use tokio::time::{Instant, timeout_at};
+
+use super::output::Output;
+use super::{CurrentStep, Outcome, artifacts, tokens};
+use crate::formation::cluster_access::read_again;
+use crate::formation::context::PhaseResult;
+
+/// The path prefix of script files in a guest. The folder is in memory and always exists.
+const PATH_PREFIX: &str = "/run/harness-step-";
+/// The timeout for writing a file, and the delay before the script is run again.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const RERUN_DELAY: Duration = Duration::from_secs(1);
+/// Maximum size of a step's log on one node.
+const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
+
+/// Runs the script on every node of the step, at once.
+pub(super) async fn run(step: &CurrentStep<'_>, run: &Run) -> Result<(), Failure> {
+    let secrets = super::host::secrets(&step.steps.cx.record, &run.program_options.secrets)?;
+    let waits_for = if run.hold.is_some() { "the script to succeed again and again" } else { "the script to end" };
+    let parts = step.guests()?.into_iter().map(|guest| {
+        artifacts::part(step, Some(guest.node()), waits_for, on_node(step, run, &secrets, guest, waits_for))
+    });
+    join_all(parts).await.into_iter().collect()
+}
+
+async fn on_node(
+    step: &CurrentStep<'_>,
+    run: &Run,
+    secrets: &[(String, String)],
+    guest: &Guest,
+    waits_for: &str,
+) -> Outcome {
+    let mut output = None;
+    let work = async {
+        let script = Script::install(step, run, secrets, guest).await?;
+        script.run_until_success(step, run, guest, &mut output).await
+    };
+    let done = artifacts::until_deadline(step, waits_for, work).await;
+    let artifacts_note = artifacts::copy_from_guest(step, guest, &run.program_options.artifacts).await;
+    if done.is_err() {
+        artifacts::report_after_failure(step, Some(guest.node()), &artifacts_note);
+    }
+    match (done, output) {
+        (Ok((runs, note)), _) => Ok(PhaseResult::new((), format!("{note}{artifacts_note}")).after(runs)),
+        (Err(failure), Some(output)) if failure.timed_out => Err(output.with_last_lines(failure)),
+        (Err(failure), _) => Err(failure),
+    }
+}
+
+/// A script that has been written to a guest.
+struct Script {
+    command: String,
+}
+
+impl Script {
+    async fn install(
+        step: &CurrentStep<'_>,
+        run: &Run,
+        secrets: &[(String, String)],
+        guest: &Guest,
+    ) -> Result<Self, Failure> {
+        let number = step.plan.number;
+        let (script, variables) = (format!("{PATH_PREFIX}{number}"), format!("{PATH_PREFIX}{number}.env"));
+        let saved = step.saved();
+        let mut own = step.variables();
+        own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
+        let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
+        let all = all.chain(run.program_options.variables.iter().chain(secrets).map(|(name, value)| (name, value)));
+        let environment: String = all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
+        let write = async || {
+            let limit = step.limit(WRITE_TIMEOUT);
+            // The variables go into a file for root only: every process of the guest can read a command line.
+            guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
+            guest.write_file(&script, 0o700, run.script.as_bytes(), limit).await
+        };
+        retry_while_unreachable(step, guest.node(), "writing the script to the guest", step.until, write).await?;
+        let interpreter = if run.script.starts_with("#!") { "" } else { "bash --noprofile --norc -eo pipefail " };
+        Ok(Self { command: format!(". {variables}; cd /root; exec {interpreter}{script}") })
+    }
+
+    /// Runs the script repeatedly as `within` and `hold` require. Returns the number of attempts and the step's note.
+    /// The output of the last run is left in `last`.
+    async fn run_until_success(
+        &self,
+        step: &CurrentStep<'_>,
+        run: &Run,
+        guest: &Guest,
+        last: &mut Option<Output>,
+    ) -> Result<(u32, String), Failure> {
+        let record = &step.steps.cx.record;
+        let log = record.log(&format!("nodes/{}/step-{}.log", guest.node(), step.plan.number), LOG_MAX_BYTES);
+        let again = step.plan.step.within.is_some();
+        let mut runs = 0;
+        let mut good_since = None;
+        loop {
+            runs += 1;
+            let began = Instant::now();
+            let output = last.insert(Output::new(log.clone(), record.redactor(), &run.expect));
+            match self.run_once(step, run, guest, output).await {
+                Ok(()) => {
+                    let since = *good_since.get_or_insert(began);
+                    if run.hold.is_none_or(|hold| since.elapsed() >= hold) {
+                        if let Some(name) = &run.program_options.save_as {
+                            step.save(name, output.to_save(name)?)?;
+                        }
+                        return Ok(match run.hold {
+                            Some(_) => (1, format!("it succeeded {runs} times in a row")),
+                            None => (runs, "done".to_owned()),
+                        });
+                    }
+                }
+                // With `hold`, a failure after a success is final: the condition has not held.
+                Err(failure) if !again || good_since.is_some() => return Err(failure),
+                Err(failure) => step.progress(Some(guest.node()), format!("not yet: {}", failure.one_line())),
+            }
+            tokio::time::sleep(step.limit(RERUN_DELAY)).await;
+        }
+    }
+
+    /// Runs the script once, for at most its time limit.
+    async fn run_once(
+        &self,
+        step: &CurrentStep<'_>,
+        run: &Run,
+        guest: &Guest,
+        output: &mut Output,
+    ) -> Result<(), Failure> {
+        let end = async {
+            let mut stream = guest.stream(&self.command).await?;
+            while let Some(item) = stream.next().await {
+                match item {
+                    StreamItem::Line { source, bytes, cut } => {
+                        let is_stdout = source == StdStream::Stdout;
+                        tokens::learn_line(step, run.program_options.save_as.as_deref(), &bytes);
+                        output.line(is_stdout, &bytes);
+                        if cut {
+                            output.missing(is_stdout, format!("a line was cut after {} bytes", bytes.len()));
+                        }
+                    }
+                    StreamItem::Skipped(lines) => output.missing(true, format!("{lines} lines came too fast")),
+                    StreamItem::End(end) => return Ok(end),
+                }
+            }
+            Ok(StreamEnd::Lost { reason: "ended".to_owned() })
+        };
+        let limit = run.timeout.map(|timeout| step.limit(timeout));
+        let ended: Result<StreamEnd, GuestError> = match limit {
+            Some(limit) => match tokio::time::timeout(limit, end).await {
+                Ok(ended) => ended,
+                Err(_) => {
+                    let took = human_ms(millis(limit));
+                    return Err(output.failure(format!("it did not end within {took}, and was killed")));
+                }
+            },
+            None => end.await,
+        };
+        let ended = ended.map_err(|error| guest_failure(&error, "running the script"))?;
+        if let StreamEnd::Lost { reason } = &ended {
+            return Err(Failure::product("the connection to the node broke under the script").because(reason.clone()));
+        }
+        let success = matches!(ended, StreamEnd::Exited { status: Some(0), .. });
+        output.judge(&run.expect, success, &ended.to_string())
+    }
+}
+
+/// Runs an idempotent operation in a guest. Retries while the guest does not respond or its connection breaks, which is
+/// inconclusive on a busy host. If that lasts until `end`, the environment is blamed.
+pub(super) async fn retry_while_unreachable<T>(
+    step: &CurrentStep<'_>,
+    node: &str,
+    doing: &str,
+    end: Instant,
+    attempt: impl AsyncFn() -> Result<T, GuestError>,
+) -> Result<T, Failure> {
+    let mut last = None;
+    let is_transient = |error: &GuestError| {
+        let is_tried_again = error.is_transient() && !step.has_lost(node);
+        if is_tried_again {
+            step.progress(Some(node), format!("{doing} is tried again: {error}"));
+            last = Some(guest_failure(error, doing));
+        }
+        is_tried_again
+    };
+    let tried = timeout_at(end, read_again(attempt, is_transient)).await;
+    match tried {
+        Ok(done) => done.map_err(|error| guest_failure(&error, doing)),
+        Err(_) => Err(last.unwrap_or_else(|| Failure::environment(format!("{doing}: the guest does not answer")))),
+    }
+}
+
+/// Converts a guest error into a step failure. The product is blamed, since the guest worked before, unless the harness
+/// could not reach the guest or read the data to send.
+pub(super) fn guest_failure(error: &GuestError, doing: &str) -> Failure {
+    let blames_environment =
+        error.is_transient() || matches!(error, GuestError::Closed { .. } | GuestError::Local { .. });
+    let blame = if blames_environment { Blame::Environment } else { Blame::Product };
+    Failure::from_error(blame, doing, error)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use lab::Alarm;
+    use record::event::{EventKind, EventSink, Next};
+    use serde_json::json;
+
+    use super::*;
+    use crate::steps::tests::Bench;
+
+    fn away() -> GuestError {
+        let (node, during) = ("server-1".to_owned(), "under `cat`".to_owned());
+        GuestError::ConnectionLost { node, during, reason: String::new() }
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_guest_is_retried_until_the_deadline() {
+        let mut bench = Bench::new(json!([{"run": "true", "within": "10s"}])).await;
+        let mut events = std::mem::replace(&mut bench.events, EventSink::new().1);
+        let steps = bench.steps();
+        // Pause only now: the thread that writes the records uses real time.
+        tokio::time::pause();
+        let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.clone());
+        let refused = || GuestError::Failed {
+            node: "server-1".to_owned(),
+            command: "cat".to_owned(),
+            how: "exited 1".to_owned(),
+            status: Some(1),
+            stderr_tail: "no room".to_owned(),
+        };
+        let asked = async |answers: Vec<Result<u8, GuestError>>| {
+            let answers = RefCell::new(answers.into_iter());
+            let answer = async || answers.borrow_mut().next().unwrap_or_else(|| Err(away()));
+            let done = retry_while_unreachable(&step, "server-1", "writing", step.until, answer).await;
+            done.map_err(|failure| (failure.blame, failure.one_line()))
+        };
+        assert_eq!(asked(vec![Err(away()), Err(away()), Ok(7)]).await, Ok(7));
+        let mut reported = std::iter::from_fn(|| match events.try_next() {
+            Next::Event(event) => Some(event.event),
+            Next::Nothing | Next::Closed => None,
+        });
+        let why = "writing is tried again: server-1: ssh connection lost under `cat`";
+        assert!(
+            reported.any(|event| matches!(event, EventKind::PhaseProgress { message, .. } if message.starts_with(why)))
+        );
+        let no_room = "writing: server-1: `cat` exited 1: no room".to_owned();
+        assert_eq!(asked(vec![Err(away()), Err(refused()), Ok(7)]).await, Err((Blame::Product, no_room)));
+        let (blame, why) = asked(vec![Err(away())]).await.unwrap_err();
+        assert!(blame == Blame::Environment && why.starts_with("writing: server-1: ssh connection lost"), "{why}");
+        assert!(Instant::now() >= step.until);
+    }
+
+    #[tokio::test]
+    async fn an_alarm_about_another_machine_does_not_stop_retries() {
+        for (machine, answers) in [("server-2", true), ("server-1", false)] {
+            let bench = Bench::new(json!([{"run": "true"}])).await;
+            bench.bell.ring(Alarm::ended(machine.to_owned(), true, "QEMU exited 1".to_owned(), String::new()));
+            let steps = bench.steps();
+            let step = CurrentStep::new(&steps, &bench.cx.plan.steps[0], bench.cx.guard.after_failure());
+            let tries = RefCell::new([Err(away()), Ok(())].into_iter());
+            let attempt = async || tries.borrow_mut().next().unwrap();
+            let done = retry_while_unreachable(&step, "server-1", "writing", step.until, attempt).await;
+            assert_eq!(done.is_ok(), answers, "{machine}");
+        }
+    }
+
+    #[test]
+    fn a_script_that_cannot_be_started_is_no_fault_of_the_product() {
+        let (node, command, limit) = ("server-1".to_owned(), "bash".to_owned(), Duration::from_secs(20));
+        let not_started = GuestError::Deadline { node, command, limit, partial: Box::default() };
+        assert_eq!(guest_failure(&not_started, "running the script").blame, Blame::Environment);
+    }
+}

@@ -1,0 +1,363 @@
+//! `wait`: waits until a condition holds for objects in the Kubernetes API, or until the whole cluster is as planned.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use futures::future::select_all;
+use guest::cluster::{ClusterApi, ClusterError, Deleted, ObjectKey, ObjectQuery, is_built_in};
+use model::scenario::steps::{Condition, Object, ObjectWait, WaitTarget, resembles_built_in_kind};
+use record::exit::Blame;
+use record::failure::Failure;
+use serde_json::Value;
+use support::text::printable::printable;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
+
+use super::condition::{Check, Unmet};
+use super::pod_log::CrashLog;
+use super::pods::{self, StuckPod, pods_of, send_if_changed};
+use super::{CurrentStep, Outcome, Steps, artifacts, image_pull, lock, part};
+use crate::formation::context::PhaseResult;
+use crate::formation::wait_cluster::wait_healthy;
+
+/// Delay before retrying an API that did not respond.
+pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum length of a message about what blocks the wait.
+const MESSAGE_CHARS_MAX: usize = 2000;
+
+/// Waits until the step's condition holds.
+pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
+    match waited {
+        WaitTarget::Cluster => {
+            step.steps.cx.members().iter().try_for_each(|node| step.check_is_on(&node.name))?;
+            let waits_for =
+                "all nodes Ready, etcd members as planned, /readyz good on every server, and the cluster quiet";
+            step.part(None, waits_for.to_owned(), wait_for_healthy_cluster(step)).await
+        }
+        WaitTarget::Object(wait) => {
+            let waits_for = format!("{} to be {}{}", describe_target(wait), wait.condition, hold_suffix(step, wait));
+            artifacts::part(step, None, &waits_for, object(step, wait, &waits_for)).await
+        }
+    }
+}
+
+/// Waits until the cluster passes the checks of the verify and settle phases.
+pub(super) async fn wait_for_healthy_cluster(step: &CurrentStep<'_>) -> Outcome {
+    let Steps { cx, guests, .. } = step.steps;
+    let note = wait_healthy(cx, guests, step.steps.access()?, &part(step.plan, None)).await?;
+    Ok(PhaseResult::new((), note))
+}
+
+fn describe_target(wait: &ObjectWait) -> String {
+    match &wait.selector {
+        Some(all) if all.is_empty() => format!("all {}", wait.object),
+        Some(selector) => format!("{} with {selector}", wait.object),
+        None => wait.object.to_string(),
+    }
+}
+
+/// How long the condition has to hold on this host.
+fn hold_time(step: &CurrentStep<'_>, wait: &ObjectWait) -> Duration {
+    step.steps.cx.plan.timing.held(wait)
+}
+
+fn hold_suffix(step: &CurrentStep<'_>, wait: &ObjectWait) -> String {
+    let hold = hold_time(step, wait);
+    if hold.is_zero() { String::new() } else { format!(" for {} s", hold.as_secs()) }
+}
+
+/// Queries the APIs of all servers, and uses the first result: an earlier step may have switched a server off.
+async fn object(step: &CurrentStep<'_>, wait: &ObjectWait, waits_for: &str) -> Outcome {
+    let mut check = Check::new(&wait.condition)?;
+    check.has_selector = wait.selector.is_some();
+    let apis = step.apis()?;
+    let messages = Messages::new(step);
+    let each = apis.iter().map(|api| Box::pin(wait_on_api(wait, &check, api, &messages)));
+    match artifacts::until_deadline(step, waits_for, async { select_all(each).await.0 }).await {
+        Err(failure) if failure.timed_out => Err(messages.with_crash_log(failure, &apis).await),
+        done => done,
+    }
+}
+
+async fn wait_on_api(wait: &ObjectWait, check: &Check, api: &ClusterApi, messages: &Messages<'_>) -> Outcome {
+    let hold = hold_time(messages.step, wait);
+    let done = || Ok(PhaseResult::new((), format!("{}{}", wait.condition, hold_suffix(messages.step, wait))));
+    let mut lacking_since: Option<Instant> = None;
+    // A definition applied earlier may still create the kind. The step's deadline bounds this loop.
+    let query = loop {
+        let error = match query_for(api, &wait.object, wait.selector.clone()).await {
+            Ok(query) => break query,
+            Err(error) => error,
+        };
+        if can_lack_kind(wait) && api.lacks_kind(&wait.object.resource).await.unwrap_or(false) {
+            if lacking_since.get_or_insert_with(Instant::now).elapsed() >= hold {
+                return done();
+            }
+        } else {
+            lacking_since = None;
+            messages.silent(api.node(), retry_message(&error));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    };
+    until_met(&query, hold, check, api, messages).await?;
+    done()
+}
+
+/// Whether the condition holds if the objects' kind is undefined. Built-in kinds need no definition: if the API does
+/// not know one, it has just started, or the name is mistyped.
+fn can_lack_kind(wait: &ObjectWait) -> bool {
+    let resource = wait.object.resource.as_str();
+    let (word, group) = resource.split_once('.').unwrap_or((resource, ""));
+    wait.condition == Condition::Absent && !(is_built_in(&format!("{group}/")) && resembles_built_in_kind(word))
+}
+
+/// Waits until a deleted object is gone. Like [`object`], it uses the first result.
+pub(super) async fn wait_until_gone(
+    step: &CurrentStep<'_>,
+    apis: &[ClusterApi],
+    deleted: &Deleted,
+) -> Result<(), Failure> {
+    let (check, messages) = (Check::is_gone(deleted.uid.clone()), Messages::new(step));
+    let each = apis.iter().map(|api| Box::pin(until_met(&deleted.query, Duration::ZERO, &check, api, &messages)));
+    let (gone, _, _) = select_all(each).await;
+    gone
+}
+
+/// Waits until the condition has held for `hold` according to one API, and reports what blocks it.
+///
+/// # Errors
+/// Fails if the selector is invalid, if a Job that should complete has failed, or if a pod's image cannot be pulled.
+async fn until_met(
+    query: &ObjectQuery,
+    hold: Duration,
+    check: &Check,
+    api: &ClusterApi,
+    messages: &Messages<'_>,
+) -> Result<(), Failure> {
+    let (which_pods, pods) = watch::channel(None);
+    let is_job_query = query.kind.kind == "Job" && query.kind.version.starts_with("batch/");
+    let mut failed_job = None;
+    let mut is_done = |objects: &BTreeMap<ObjectKey, Value>| {
+        let failed = if is_job_query { check.failed_job(objects.values()) } else { None };
+        if let Some((job, why)) = failed {
+            failed_job = Some((why, pods_of(query, job)));
+            return true;
+        }
+        failed_job = None;
+        let unmet = check.first_unmet(objects.values());
+        send_if_changed(&which_pods, unmet.as_ref().and_then(|unmet| pods_of(query, unmet.object?)));
+        let done = unmet.is_none();
+        // A forgotten `namespace` only matters if nothing is found.
+        let place = if objects.is_empty() { in_namespace(query) } else { String::new() };
+        let object = unmet.as_ref().and_then(|unmet| unmet.object).filter(|_| check.needs_containers());
+        lock(&messages.seen).images = object.map(image_pull::images_of).unwrap_or_default();
+        messages.answered(api.node(), |now| now.object = unmet.map(|Unmet { reason, .. }| reason + &place));
+        done
+    };
+    let (reject, mut rejected) = mpsc::channel(1);
+    let mut on_error = |error: &ClusterError| match (error, &query.selector) {
+        (ClusterError::Answered { code: 400, message, .. }, Some(selector)) => {
+            let failure = Failure::new(Blame::Configuration, format!("invalid selector `{selector}`"));
+            // If the channel is full, the wait is about to end anyway.
+            let _ = reject.try_send(failure.because(message));
+        }
+        _ => messages.silent(api.node(), retry_message(error)),
+    };
+    let (stuck, mut changes) = watch::channel(None);
+    let on_changes = async {
+        while changes.changed().await.is_ok() {
+            let pod: Option<StuckPod> = changes.borrow_and_update().clone();
+            messages.answered(api.node(), |now| now.pod.clone_from(&pod));
+            let Some(pod) = pod else { continue };
+            // The log may be gone by the time the step fails: a Job deletes a pod that keeps restarting.
+            messages.read_crash_log(api, &pod).await;
+            let images = lock(&messages.seen).images.clone();
+            tokio::select! {
+                failure = image_pull::failure(messages.step, &pod, &images) => return Err(failure),
+                _ = changes.changed() => changes.mark_changed(),
+            }
+        }
+        Ok::<(), Failure>(())
+    };
+    tokio::select! {
+        () = api.wait_objects(query, hold, &mut is_done, &mut on_error) => {}
+        never = pods::follow(api, pods, &stuck) => match never {},
+        Err(failure) = on_changes => return Err(failure),
+        Some(failure) = rejected.recv() => return Err(failure),
+    }
+    match failed_job {
+        Some((why, pods)) => Err(messages.job_failure(api, &why, pods.as_ref()).await),
+        None => Ok(()),
+    }
+}
+
+/// What keeps the condition from holding.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Blockers {
+    /// The problem with the object itself; `None` if the condition holds.
+    object: Option<String>,
+    /// One of its pods that does not run.
+    pod: Option<StuckPod>,
+}
+
+/// Reports what blocks the wait whenever any of the APIs shows a change.
+struct Messages<'a> {
+    step: &'a CurrentStep<'a>,
+    seen: Mutex<WaitState>,
+}
+
+#[derive(Default)]
+struct WaitState {
+    blockers: Blockers,
+    /// The servers whose APIs answer.
+    answering: BTreeSet<String>,
+    /// The images that the object needs to meet the condition.
+    images: Vec<String>,
+    /// The log of the latest crash among the object's pods.
+    crash_log: Option<CrashLog>,
+}
+
+impl<'a> Messages<'a> {
+    fn new(step: &'a CurrentStep<'a>) -> Self {
+        Self { step, seen: Mutex::default() }
+    }
+
+    /// Records a response from a server's API.
+    fn answered(&self, server: &str, change: impl FnOnce(&mut Blockers)) {
+        let mut seen = lock(&self.seen);
+        // If so, the last report was that no API responds.
+        let was_silent = seen.answering.is_empty();
+        seen.answering.insert(server.to_owned());
+        let before = seen.blockers.clone();
+        change(&mut seen.blockers);
+        if seen.blockers == before && !was_silent {
+            return;
+        }
+        let Blockers { object: Some(object), pod } = &seen.blockers else { return };
+        // Why a pod is not running is more useful than the pod count.
+        let all: Vec<String> = pod.iter().map(StuckPod::summary_text).chain([object.clone()]).collect();
+        self.step.progress(None, self.format_line(&all.join("; ")));
+    }
+
+    /// Formats an API message as a single line of bounded length.
+    fn format_line(&self, text: &str) -> String {
+        // Redact before truncating: the redactor would not recognize a partial secret.
+        let clean = self.step.steps.cx.record.redactor().clean(text).into_owned();
+        let one_line = clean.split_whitespace().collect::<Vec<_>>().join(" ");
+        printable(&one_line).chars().take(MESSAGE_CHARS_MAX).collect()
+    }
+
+    /// Reads the log of the pod's crashed container, if it has one and that has not been read yet.
+    async fn read_crash_log(&self, api: &ClusterApi, pod: &StuckPod) {
+        let Some(crash) = &pod.crash else { return };
+        if lock(&self.seen).crash_log.as_ref().is_some_and(|log| log.is_current(pod)) {
+            return;
+        }
+        let log = CrashLog::read(self.step, api, pod, crash).await;
+        let mut seen = lock(&self.seen);
+        if seen.crash_log.as_ref().is_none_or(|earlier| log.replaces(earlier)) {
+            seen.crash_log = Some(log);
+        }
+    }
+
+    /// Adds what this pod printed before its latest crash, if it has crashed.
+    fn add_log_of(&self, pod: &StuckPod, failure: Failure) -> Failure {
+        match &lock(&self.seen).crash_log {
+            Some(log) if log.pod.uid == pod.uid => failure.because(log.cause()),
+            _ => failure,
+        }
+    }
+
+    /// Adds the stuck pod's last lines to a timeout, or the registry that it needs.
+    async fn with_crash_log(&self, failure: Failure, apis: &[ClusterApi]) -> Failure {
+        let Some(pod) = lock(&self.seen).blockers.pod.clone() else { return failure };
+        let answering = apis.iter().find(|api| lock(&self.seen).answering.contains(api.node()));
+        if let Some(api) = answering {
+            self.read_crash_log(api, &pod).await;
+        }
+        let unlisted = image_pull::unlisted(&pod, &lock(&self.seen).images, &self.step.steps.cx.plan.registries);
+        let hint = failure.hint.clone().or(unlisted.and_then(|unlisted| unlisted.hint));
+        self.add_log_of(&pod, Failure { hint, ..failure })
+    }
+
+    /// Builds the failure of a Job, with its pod's problem and last lines. The Job's own reason only counts the
+    /// attempts.
+    async fn job_failure(&self, api: &ClusterApi, why: &str, pods: Option<&ObjectQuery>) -> Failure {
+        let mut failure = Failure::product(self.format_line(why));
+        // The watch of the pods may lag behind that of the Job, or may not have begun.
+        let listed = match pods {
+            Some(pods) => pods::find_stuck(api, pods).await,
+            None => Ok(None),
+        };
+        let listed = listed.unwrap_or_else(|error| {
+            failure.chain.push(self.format_line(&format!("failed to look up its pods: {error}")));
+            None
+        });
+        if let Some(pod) = &listed {
+            self.read_crash_log(api, pod).await;
+        }
+        let seen_before = || {
+            let seen = lock(&self.seen);
+            seen.blockers.pod.clone().or_else(|| seen.crash_log.as_ref().map(|log| log.pod.clone()))
+        };
+        match listed.or_else(seen_before) {
+            Some(pod) => self.add_log_of(&pod, failure.because(self.format_line(&pod.summary_text()))),
+            None => failure,
+        }
+    }
+
+    /// Reports why a server's API does not respond, unless another server's does.
+    fn silent(&self, server: &str, why: String) {
+        let mut seen = lock(&self.seen);
+        seen.answering.remove(server);
+        if seen.answering.is_empty() {
+            self.step.progress(None, why);
+        }
+    }
+}
+
+/// Resolves an object as the user named it into an API query.
+pub(super) async fn query_for(
+    api: &ClusterApi,
+    object: &Object,
+    selector: Option<String>,
+) -> Result<ObjectQuery, ClusterError> {
+    let kind = api.kind_named(&object.resource).await?;
+    let namespace = object.namespace.clone().unwrap_or_else(|| "default".to_owned());
+    Ok(ObjectQuery { kind, namespace, name: object.name.clone(), fields: None, selector })
+}
+
+/// Returns a message suffix that names the query's namespace; empty for a cluster-scoped kind.
+pub(super) fn in_namespace(query: &ObjectQuery) -> String {
+    if query.kind.namespaced { format!(" in namespace {}", query.namespace) } else { String::new() }
+}
+
+/// Returns the progress message for a transient API error.
+pub(super) fn retry_message(error: &ClusterError) -> String {
+    format!("retrying: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use model::scenario::Step;
+    use model::scenario::steps::Action;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_kind_that_needs_a_definition_can_be_lacking() {
+        let can_lack_kind = |what: &str, condition: &str| {
+            let step: Step = serde_json::from_value(json!({"wait": what, "for": condition})).unwrap();
+            let Action::Wait(WaitTarget::Object(wait)) = step.action else { panic!("another action") };
+            can_lack_kind(&wait)
+        };
+        for what in ["widget/web", "widgets.example.com/web", "services.serving.knative.dev/web"] {
+            assert!(can_lack_kind(what, "Absent") && !can_lack_kind(what, "Ready"), "{what}");
+        }
+        for what in ["deployment/web", "deploymnt/web", "deploymnts.apps/web"] {
+            assert!(!can_lack_kind(what, "Absent"), "{what}");
+        }
+    }
+}
