@@ -18,7 +18,7 @@ use record::error::CommandError;
 use record::event::{Event, EventKind, PhaseOutcome};
 use record::exit::Blame;
 use record::origin::{Origin, Tested};
-use runner::formation::judge::before_plan;
+use runner::report_of_error;
 use serde_json::{Value, json};
 use verdict::{Classifier, Evidence, HostFacts, Source, UnitRestarts};
 
@@ -261,7 +261,7 @@ fn a_verdict_is_valid_with_evidence_and_without() {
     };
     let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
     let error = CommandError::plain(Blame::Environment, "no room").hint("make some");
-    let report = |classifier: &Classifier| before_plan(&header, &error, "/runs/x", classifier, 5);
+    let report = |classifier: &Classifier| report_of_error(&header, &error, "/runs/x", classifier, 5);
     valid(Document::Verdict, &serde_json::to_value(report(&classifier)).unwrap(), "a verdict without evidence");
 
     let text = "panic: bootstrap data already found and encrypted with different token";

@@ -20,12 +20,12 @@ use support::text::count_of;
 use crate::cli::common::find_run::{self, NamedRun};
 use crate::cli::common::open_history::failed;
 use crate::cli::common::redaction::redactor;
-use crate::cli::common::signals::Signals;
 use crate::cli::diagnose::size;
 use crate::cli::report::read;
 use crate::cli::{Global, block_on, print};
-use runner::formation::FrozenLab;
-use runner::formation::image::open_store;
+use runner::FrozenLab;
+use runner::image::open_store;
+use runner::signals::Signals;
 
 /// `harness bundle`
 #[derive(Debug, clap::Args)]

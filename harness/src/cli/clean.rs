@@ -14,7 +14,7 @@ use lab::inventory::living;
 use record::RecordError;
 use record::error::CommandError;
 use record::exit::Blame;
-use runner::formation::image::store_folder;
+use runner::image::store_folder;
 
 /// Time allowed for the owner of an expired lab to stop the lab itself.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,11 +8,11 @@ use camino::Utf8Path;
 
 use crate::cli::common::in_lab::{self, LogChoice, LogPlace};
 use crate::cli::common::output_filter::FilteredWriter;
-use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on};
 use lab::inventory::LivingLab;
 use record::error::CommandError;
 use record::exit::Blame;
+use runner::signals::Signals;
 
 /// How often the file of a followed console is read.
 const POLL: Duration = Duration::from_millis(100);

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use crate::cli::common::in_lab::{self, LabChoice};
 use crate::cli::common::out_file::OutFile;
-use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on};
 use guest::answers::output::GuestOutput;
 use guest::answers::path::PathKind;
@@ -16,6 +15,7 @@ use guest::{Guest, GuestError, StreamEnd, quote};
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
+use runner::signals::Signals;
 use tokio::io::{AsyncWriteExt as _, Empty};
 use tokio::net::UnixStream;
 
@@ -71,7 +71,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     };
     let (lab, node) = args.which.node(global, &node)?;
     block_on(async {
-        let guest = in_lab::connect(&lab, &node).await?;
+        let guest = runner::kept_lab::connect(&lab, &node).await?;
         let mut signals = Signals::open()?;
         let copied = tokio::select! {
             copied = copy.execute(&guest) => copied,

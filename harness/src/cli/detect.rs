@@ -25,7 +25,6 @@ use serde::Serialize;
 use support::stats::{Hypotheses, SeverityLimits};
 
 use crate::cli::common::run_options::Subject;
-use crate::cli::common::signals::Signals;
 use crate::cli::common::test_filter::project;
 use crate::cli::detect::attempt_lines::{AttemptLines, Expected};
 pub(super) use crate::cli::detect::command::command;
@@ -35,9 +34,9 @@ use crate::cli::diagnose::load_catalogue;
 use crate::cli::quarantine::{excuse, known_failures};
 use crate::cli::{Global, base, block_on, print, print_json, usage};
 use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
-use runner::formation;
 use runner::git::{Checkout, RefName, RepoUrl};
 use runner::origin::{self, variable};
+use runner::signals::Signals;
 
 /// Maximum number of attempts for a campaign that runs until it is confident, if `--runs` is not given.
 const RUNS_UNTIL_CONFIDENT: u32 = 100;
@@ -276,7 +275,7 @@ async fn campaign(
         report_result(args, &setup, &driven, conclude(&test, &driven.results, &rules), (rules, quarantine))
     });
     drop(stop_signal);
-    if let Err(left) = formation::remove(setup.scratch).await {
+    if let Err(left) = runner::remove_folders(setup.scratch).await {
         tracing::warn!("left behind: {left}");
     }
     ended

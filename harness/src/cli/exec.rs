@@ -3,11 +3,11 @@
 use std::io::Write as _;
 
 use crate::cli::common::in_lab::{self, LabChoice};
-use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on};
 use guest::quote;
 use record::error::CommandError;
 use record::exit::Blame;
+use runner::signals::Signals;
 
 /// `harness exec`
 #[derive(Debug, clap::Args)]
@@ -47,7 +47,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
 
 async fn exec_in_guest(global: &Global, args: Args) -> Result<u8, CommandError> {
     let (lab, node) = args.which.node(global, &args.node)?;
-    let guest = in_lab::connect(&lab, &node).await?;
+    let guest = runner::kept_lab::connect(&lab, &node).await?;
     let mut signals = Signals::open()?;
     let (mut stdout, mut stderr) =
         (in_lab::terminal_safe(&std::io::stdout())?, in_lab::terminal_safe(&std::io::stderr())?);

@@ -30,8 +30,8 @@ use record::exit::Blame;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::block_on;
-use crate::cli::common::signals::Signals;
 use crate::cli::keep;
+use runner::signals::Signals;
 
 /// The offset that a shell adds to the number of the signal that killed a program.
 const SIGNALLED: i32 = 128;

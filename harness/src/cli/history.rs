@@ -6,13 +6,12 @@ mod page;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::Utf8PathBuf;
 use history::{Bounds, Filter, Listed, Outcome, Store};
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
-use record::blocking::blocking;
-use record::error::{CommandError, chain_of};
+use record::error::CommandError;
 use record::exit::Blame;
 use support::text::{count_of, human_ms};
 use verdict::UNEXPLAINED;
@@ -21,9 +20,6 @@ use crate::cli::common::open_history::{failed, with_history};
 use crate::cli::common::table::Table;
 use crate::cli::common::unknown_names;
 use crate::cli::{Global, print, print_value};
-
-/// Timeout for adding a finished run to the index.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// `harness history`
 #[derive(Debug, clap::Args)]
@@ -180,22 +176,6 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
             lost(global, &which.filter(), price_per_minute, json)
         }
         Some(HistoryCommand::Page(args)) => page::run(global, args),
-    }
-}
-
-/// Adds a finished run to the history. Returns a warning if that fails; the run's result is not affected.
-pub(super) async fn record_run(run_dir: &Utf8Path) -> Option<String> {
-    let folder = run_dir.to_owned();
-    let written = blocking(move || {
-        let state = folder.parent().and_then(Utf8Path::parent).unwrap_or(&folder).to_owned();
-        let run = history::read_run(&folder)?;
-        Store::with(&state, |store| store.record(&run))
-    });
-    let lacks = "the history lacks this run until it is next asked for";
-    match tokio::time::timeout(RECORD_TIMEOUT, written).await {
-        Ok(Ok(((), note))) => note,
-        Ok(Err(error)) => Some(format!("{lacks}: {}", chain_of(&error).join(": "))),
-        Err(_) => Some(format!("{lacks}: it could not be written within {} s", RECORD_TIMEOUT.as_secs())),
     }
 }
 

@@ -13,14 +13,17 @@ use images::release_cache;
 use images::store::{GcReport, ImageInfo, Store};
 use kvm::Supervisor;
 
-use crate::cli::common::signals::Signals;
-use crate::cli::k3s::{K3sArgs, K3sRequest};
+use crate::cli::common::terminal::Terminal;
+use crate::cli::k3s::K3sArgs;
 use crate::cli::{Global, base, block_on, k3s, print, print_value, runtime, usage};
+use crate::reporter::Format;
 use lab::OwnedTools;
 use record::Folders;
 use record::error::CommandError;
 use record::exit::Blame;
-use runner::formation::image::{blame, describe_event, hint, store_folder};
+use runner::image::{blame, describe_event, hint, store_folder};
+use runner::k3s_binary::{K3sRequest, ResolvedK3s};
+use runner::signals::Signals;
 
 /// `harness image`
 #[derive(Debug, clap::Args)]
@@ -116,7 +119,9 @@ fn build(
     json: bool,
 ) -> Result<u8, CommandError> {
     let recipe = recipe_named(recipe)?;
-    let k3s::ResolvedK3s { binary: k3s, signals, runtime } = k3s::resolve(wanted, &folders.cache)?;
+    let options = &k3s::options_for(wanted.options.clone(), [wanted.source], wanted.airgap_images)?;
+    let ResolvedK3s { binary: k3s, signals, runtime } =
+        K3sRequest { options, ..*wanted }.resolve(folders, &Terminal::output(Format::Plain))?;
     let binaries = [k3s.guest_binary()];
     let built = runtime
         .block_on(with_tools(signals, async |tools, on_event| store.ensure(&recipe, &binaries, tools, on_event).await));

@@ -14,9 +14,9 @@ use record::error::CommandError;
 use record::exit::Blame;
 
 use crate::cli::common::in_lab::LabChoice;
-use crate::cli::common::signals::Signals;
-use crate::cli::{Global, block_on, step};
-use runner::steps::ApiPort;
+use crate::cli::{Global, block_on};
+use runner::ApiPort;
+use runner::signals::Signals;
 
 /// Where k3s writes the administrator's kubeconfig.
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
@@ -117,11 +117,11 @@ async fn read_admin(server: &Guest) -> Result<AdminIdentity, CommandError> {
 
 /// Forwards a local port to the API, and generates a kubeconfig for it.
 async fn forward_api(lab: &LivingLab) -> Result<(ApiPort, String), CommandError> {
-    let changes = step::changes_of(lab).await?;
+    let changes = runner::kept_lab::changes_of(lab).await?;
     let nodes = lab.record.nodes.iter().filter(|node| node.role == Role::Server && !node.is_without_api);
     let nodes = nodes.filter(|node| changes.may_lead_to_cluster(&node.name));
     let (off, on): (Vec<_>, Vec<_>) = nodes.partition(|node| changes.is_off(&node.name));
-    let servers = step::connect_any(lab, &on).await?;
+    let servers = runner::kept_lab::connect_any(lab, &on).await?;
     let what = if off.is_empty() { "has no server yet" } else { "has no server that is on" };
     let mut admin = Err(CommandError::plain(Blame::Environment, format!("lab {} {what}", lab.record.lab)));
     for server in &servers {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use crate::cli::common::in_lab::{self, LogChoice, LogPlace};
-use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on};
 use guest::{GuestError, StreamEnd, quote};
 use lab::inventory::{LivingLab, NodeEntry};
 use record::error::CommandError;
 use record::exit::Blame;
+use runner::signals::Signals;
 
 /// Time allowed for a lab to disappear after its first guest has stopped.
 const TEARDOWN_MAX: Duration = Duration::from_secs(10);
@@ -42,7 +42,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
 }
 
 async fn from_guest(args: &Args, (lab, node): (LivingLab, NodeEntry)) -> Result<u8, CommandError> {
-    let guest = in_lab::connect(&lab, &node).await?;
+    let guest = runner::kept_lab::connect(&lab, &node).await?;
     let mut signals = Signals::open()?;
     let mut stdout = in_lab::filtered(&std::io::stdout())?;
     let mut stderr = in_lab::filtered(&std::io::stderr())?;

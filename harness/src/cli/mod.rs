@@ -25,7 +25,6 @@ mod history;
 mod image;
 mod init;
 mod k3s;
-mod keep;
 mod kubectl;
 mod list;
 mod logs;
@@ -62,7 +61,8 @@ use record::exit::Blame;
 use support::text::printable::{printable, printable_json};
 
 use crate::reporter;
-use runner::secrets;
+use runner::runtime::{block_on, runtime};
+use runner::{Runner, keep, secrets};
 
 const EXIT_CODES: &str = "Exit codes:
     0  the run passed (or failed as the scenario expects, or as its quarantine names it)
@@ -99,6 +99,11 @@ struct Global {
 }
 
 impl Global {
+    fn runner(&self, format: reporter::Format) -> Result<Runner, CommandError> {
+        let output = common::terminal::Terminal::output(format);
+        Ok(Runner { folders: self.folders()?, project_folder: base(), redactor: redactor(), output })
+    }
+
     fn folders(&self) -> Result<Folders, CommandError> {
         Folders::find(self.state_dir.clone(), self.cache_dir.clone())
             .map_err(|error| CommandError::plain(Blame::Configuration, error.to_string()))
@@ -246,7 +251,7 @@ pub fn main() -> ExitCode {
         Command::Ps(args) => ps::run(&cli.global, args),
         Command::Shell(args) => shell::run(&cli.global, args),
         Command::Exec(args) => exec::run(&cli.global, args),
-        Command::Step(args) => step::run(&cli.global, &args),
+        Command::Step(args) => step::run(&cli.global, args),
         Command::Kubectl(args) => kubectl::kubectl(&cli.global, &args),
         Command::Kubeconfig(args) => kubectl::kubeconfig(&cli.global, &args),
         Command::Logs(args) => logs::run(&cli.global, args),
@@ -392,23 +397,6 @@ fn name(text: &str) -> Result<String, String> {
     } else {
         Err(format!("expected {}", model::scenario::NAME))
     }
-}
-
-/// Creates the runtime for async commands.
-fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .worker_threads(2)
-        .build()
-        .map_err(|error| CommandError::new(Blame::Environment, "starting the runtime", &error))
-}
-
-/// Runs `work` to completion. Does not wait for remaining blocking tasks, such as a read of standard input.
-fn block_on<T>(work: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
-    let runtime = runtime()?;
-    let result = runtime.block_on(work);
-    runtime.shutdown_background();
-    result
 }
 
 /// Builds a configuration error, such as for an invalid scenario, profile or recipe.

@@ -4,13 +4,13 @@ use images::K3sSource;
 use kvm::{AccelChoice, Calibration};
 
 use crate::cli::common::run_options::Subject;
-use crate::cli::k3s::{K3sRequest, options_for};
-use crate::cli::run::check_variables;
-use crate::cli::{base, k3s, print, print_value, quarantine, runtime, usage};
+use crate::cli::k3s::options_for;
+use crate::cli::{base, print, print_value, quarantine, runtime, usage};
 use model::plan::{Inputs, Paths, plan};
 use model::scenario::{Scenario, Step, load};
 use record::error::CommandError;
 use record::exit::Blame;
+use runner::{check_variables, k3s_binary};
 
 /// `harness plan`
 #[derive(Debug, clap::Args)]
@@ -48,8 +48,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         warnings.extend(refused.err().map(|error| format!("a run would be refused: {}", causes(error))));
     }
     warnings.extend(check_files(&source, scenario)?);
-    let (airgap_images, options) = (&scenario.airgap_images, &args.subject.options());
-    let options_for = |source| options_for(&K3sRequest { source, airgap_images, options });
+    let options_for = |source| options_for(args.subject.options(), [source], &scenario.airgap_images);
     for source in std::iter::once(&source).chain(scenario.upgrades()) {
         if let Some(why) = options_for(source)?.only_cached {
             let place = why.lines().next().unwrap_or_default();
@@ -87,10 +86,10 @@ fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, Comm
         match checked {
             Ok(()) => {}
             Err(error) if error.is_missing_file() => {
-                let hint = k3s::hint(&error).map_or_else(String::new, |hint| format!("; {hint}"));
+                let hint = k3s_binary::hint(&error).map_or_else(String::new, |hint| format!("; {hint}"));
                 warnings.push(format!("a run would fail: {error}{hint}"));
             }
-            Err(error) => return Err(k3s::command_error(&format!("getting {what} from {source}"), &error)),
+            Err(error) => return Err(k3s_binary::command_error(&format!("getting {what} from {source}"), &error)),
         }
     }
     for (number, step) in (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)) {

@@ -12,6 +12,7 @@ use record::run_result::{Quarantined, RunReport};
 use crate::cli::common::test_filter::{TestFilter, project_with_quarantine};
 use crate::cli::{Global, print, print_value, usage};
 use runner::origin;
+use runner::quarantine::quarantined;
 
 /// `harness quarantine`
 #[derive(Debug, clap::Args)]
@@ -117,25 +118,6 @@ pub(super) fn known_failures(test: &str, is_command: bool) -> Result<Vec<Quarant
     Ok(project.quarantine_in_force(test, is_command, today))
 }
 
-/// Excuses a run whose failure is in quarantine: it still has not passed, but its exit code is 0.
-pub(super) fn excused(quarantine: &[Quarantine], report: RunReport) -> RunReport {
-    // Harness failures and interruptions are not test failures.
-    if report.passed || matches!(report.blame, None | Some(Blame::Harness | Blame::Interrupted)) {
-        return report;
-    }
-    let is_of_test = End::of(report.blame) == End::Failed;
-    let Some(entry) = quarantine.iter().find(|entry| entry.covers(&report.scenario, report.mode(), is_of_test)) else {
-        return report;
-    };
-    RunReport { exit_code: 0, quarantined: Some(quarantined(entry)), ..report }
-}
-
-/// Converts an entry to its form in reports.
-fn quarantined(entry: &Quarantine) -> Quarantined {
-    let Quarantine { owner, reason, tracker, expires, .. } = entry.clone();
-    Quarantined { until: expires, owner, reason, tracker }
-}
-
 /// Converts an entry to its form in a campaign file.
 pub(super) fn to_campaign(entry: &Quarantine) -> KnownFailure {
     KnownFailure { test: entry.name().to_owned(), mode: entry.mode.clone(), entry: quarantined(entry) }
@@ -179,7 +161,7 @@ mod tests {
 
     use super::*;
     use crate::reporter::summary;
-    use runner::formation::judge::before_plan;
+    use runner::report_of_error;
 
     /// A run of `smoke` that FM-2 explains.
     fn failed(blame: Blame) -> RunReport {
@@ -187,7 +169,7 @@ mod tests {
         let text = "panic: bootstrap data already found and encrypted with different token";
         let _ = classifier.observe(&Evidence::new(Some("server-2"), Source::journal(), None, text));
         let error = CommandError::plain(blame, "k3s exited");
-        before_plan(&record::testing::header(), &error, "/runs/x", &classifier, 5_000)
+        report_of_error(&record::testing::header(), &error, "/runs/x", &classifier, 5_000)
     }
 
     fn entry(mode: Option<&str>) -> Quarantine {
@@ -204,7 +186,7 @@ mod tests {
 
     #[test]
     fn a_known_failure_is_reported_and_does_not_block() {
-        let report = excused(&[entry(Some("FM-2"))], failed(Blame::Product));
+        let report = runner::quarantine::apply(&[entry(Some("FM-2"))], failed(Blame::Product));
         assert_eq!((report.exit_code, report.passed, report.blame), (0, false, Some(Blame::Product)));
         let text = summary(&report);
         let lines: Vec<&str> =
@@ -221,7 +203,7 @@ mod tests {
 
     #[test]
     fn nothing_else_is_excused() {
-        let code = |entries: &[Quarantine], blame| excused(entries, failed(blame)).exit_code;
+        let code = |entries: &[Quarantine], blame| runner::quarantine::apply(entries, failed(blame)).exit_code;
         assert_eq!(code(&[entry(None)], Blame::Product), 0);
         assert_eq!(code(&[entry(Some("FM-1"))], Blame::Product), 1, "another mode");
         assert_eq!(code(&[entry(None)], Blame::Environment), 3, "the environment is not the test's");

@@ -14,8 +14,8 @@ use crate::cli::bundle::{Unpacked, unpack};
 use crate::cli::common::find_run::NamedRun;
 use crate::cli::common::open_history::with_history;
 use crate::cli::common::redaction::redactor;
-use crate::cli::common::telemetry;
 use crate::cli::{Global, write_out};
+use runner::telemetry;
 
 /// Maximum number of runs in one report.
 const RUNS_MAX: usize = 5000;

@@ -1,6 +1,7 @@
 //! `harness run --reruns`: repeats a run whose environment has failed. The product under test is never
 //! retried: a retry would hide its bugs.
 
+use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -10,20 +11,20 @@ use record::origin::Attempt;
 use record::run_result::RunReport;
 use support::text::human_ms;
 
-use crate::cli::common::signals::StopRequests;
 use crate::cli::detect::new_id;
 use crate::cli::run::{Args, once};
 use crate::cli::{Global, print};
 use crate::reporter::Format;
 use runner::attempts;
 use runner::origin;
+use runner::signals::StopRequests;
 
 /// How to count a run that failed because of its environment and passed on a rerun.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub(super) enum FlakyResult {
-    /// It passed
+    /// Count it as passed
     Pass,
-    /// It failed, as it did the first time, so that the environment gets fixed
+    /// Count it as failed, so that the environment gets fixed
     #[default]
     Fail,
 }
@@ -31,13 +32,13 @@ pub(super) enum FlakyResult {
 /// Options for rerunning a run.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct Reruns {
-    /// Rerun at most this many times if the environment failed; a failure of what is tested is final
+    /// Rerun at most this many times if the environment failed; product failures are never rerun
     #[arg(long = "reruns", alias = "rerun-fails", value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=10), conflicts_with_all = ["keep", "keep_on_failure"])]
     rerun_fails: u32,
     /// Stop rerunning after more than this many failures, which indicate an outage
     #[arg(long, value_name = "M", default_value_t = 10, requires = "rerun_fails")]
     rerun_fails_max_failures: u32,
-    /// Write what was rerun, and why, to this file
+    /// Write a summary of the reruns to this file
     #[arg(long, value_name = "FILE", requires = "rerun_fails")]
     rerun_fails_report: Option<Utf8PathBuf>,
     /// The result if a test failed first and passed on a rerun
@@ -67,7 +68,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
     let campaign = new_id("reruns");
     let first = given.unwrap_or_else(|| Attempt { campaign, number: 1, ..Attempt::default() });
     let tries = run_with_reruns(args, |rerun, stop_requests| {
-        once(global, args.clone(), Some(Attempt { rerun, ..first.clone() }), || stop_requests.any())
+        once(global, args, Some(Attempt { rerun, ..first.clone() }), || stop_requests.any())
     })?;
     let exit_code = exit_code(&tries, reruns.flaky_result);
     if tries.len() > 1 {
@@ -90,39 +91,32 @@ fn run_with_reruns(
 ) -> Result<Vec<Tried>, CommandError> {
     let Reruns { rerun_fails: each_max, rerun_fails_max_failures: all_max, .. } = args.reruns;
     let limits = attempts::Reruns { each_max, all_max };
-    let mut stop_requests = StopRequests::open()?;
-    let mut tries: Vec<Tried> = Vec::new();
-    loop {
-        let rerun = u32::try_from(tries.len()).unwrap_or(u32::MAX);
-        let ended = once(rerun, &mut stop_requests);
-        // Evaluated only after an environment failure, so that a stalled disk cannot delay a final result.
-        let mut again = || limits.allow(rerun, rerun) && !stop_requests.any() && args.has_k3s();
+    let stop_requests = RefCell::new(StopRequests::open()?);
+    let (mut tries, mut last_error) = (Vec::new(), None);
+    let attempt = async |rerun| once(rerun, &mut stop_requests.borrow_mut());
+    let wants_rerun = |ended: Result<RunReport, CommandError>, may_rerun| {
+        let tried = ended.as_ref().map_or_else(Tried::of_error, Tried::of_report);
+        // The last conditions are checked only after an environment failure, so that a stalled disk cannot delay a final
+        // result.
+        let again = tried.blame == Some(Blame::Environment)
+            && tried.exit_code != 0
+            && may_rerun
+            && !stop_requests.borrow_mut().any()
+            && args.has_k3s();
         match ended {
-            // Either nothing ran because the command line or the scenario is invalid, or there is no rerun.
-            Err(error) if error.blame != Blame::Environment || !again() => {
-                if tries.is_empty() || error.blame == Blame::Interrupted {
-                    return Err(error);
-                }
-                super::report(std::slice::from_ref(&error));
-                tries.push(Tried::of_error(&error));
-                return Ok(tries);
-            }
-            Err(error) => {
-                super::report(std::slice::from_ref(&error));
-                tries.push(Tried::of_error(&error));
-            }
-            Ok(report) => {
-                let is_environment_failure = report.blame == Some(Blame::Environment) && report.exit_code != 0;
-                tries.push(Tried::of_report(report));
-                if !is_environment_failure || !again() {
-                    return Ok(tries);
-                }
-            }
+            Err(error) if error.blame == Blame::Interrupted || !again && tries.is_empty() => last_error = Some(error),
+            Err(error) => drop(super::report(&[error])),
+            Ok(_) => {}
         }
-        if args.format != Format::Json {
-            print("the environment has failed: the run is repeated\n");
+        tries.push(tried);
+        if again && args.format != Format::Json {
+            print("the environment failed; rerunning\n");
         }
-    }
+        again
+    };
+    // Each run has its own runtime, so nothing here ever waits.
+    futures::executor::block_on(limits.repeat(&Cell::new(0), attempt, wants_rerun));
+    last_error.map_or(Ok(tries), Err)
 }
 
 impl Tried {
@@ -135,8 +129,8 @@ impl Tried {
         }
     }
 
-    fn of_report(report: RunReport) -> Self {
-        Self { blame: report.blame, exit_code: report.exit_code, message: report.cause(), report: Some(report) }
+    fn of_report(report: &RunReport) -> Self {
+        Self { blame: report.blame, exit_code: report.exit_code, message: report.cause(), report: Some(report.clone()) }
     }
 }
 
@@ -152,7 +146,7 @@ fn exit_code(tries: &[Tried], flaky: FlakyResult) -> u8 {
 }
 
 fn summary_text(tries: &[Tried], flaky: FlakyResult) -> String {
-    let mut text = format!("\nmade {} times:\n", tries.len());
+    let mut text = format!("\nran {} times:\n", tries.len());
     for (number, one) in (1..).zip(tries) {
         let blame = one.blame.map_or("passed", Blame::as_str);
         let run = one.report.as_ref().map_or_else(String::new, |report| {
@@ -163,8 +157,8 @@ fn summary_text(tries: &[Tried], flaky: FlakyResult) -> String {
     }
     if tries.last().is_some_and(|last| last.exit_code == 0) {
         text.push_str(match flaky {
-            FlakyResult::Pass => "flaky environment: it counts as passed\n",
-            FlakyResult::Fail => "flaky environment: it counts as failed (--flaky-result pass lets it pass)\n",
+            FlakyResult::Pass => "flaky environment: counted as passed\n",
+            FlakyResult::Fail => "flaky environment: counted as failed (use --flaky-result pass to allow it)\n",
         });
     }
     text
@@ -172,7 +166,7 @@ fn summary_text(tries: &[Tried], flaky: FlakyResult) -> String {
 
 fn save_report(path: &Utf8Path, text: &str) {
     if let Err(error) = std::fs::write(path, text.trim_start()) {
-        tracing::warn!(%path, %error, "the report of what was made again is not kept");
+        tracing::warn!(%path, %error, "failed to write the rerun report");
     }
 }
 
@@ -215,7 +209,7 @@ mod tests {
         assert_eq!(exit_code(&tries, FlakyResult::Pass), 0);
         assert!(
             summary_text(&tries, FlakyResult::Fail)
-                .ends_with("it counts as failed (--flaky-result pass lets it pass)\n")
+                .ends_with("counted as failed (use --flaky-result pass to allow it)\n")
         );
     }
 
@@ -242,8 +236,8 @@ mod tests {
         let text = summary_text(&tried(&[3, 0]), FlakyResult::Fail);
         assert_eq!(
             text,
-            "\nmade 2 times:\n  1. environment: QEMU was killed\n  2. passed\n\
-             flaky environment: it counts as failed (--flaky-result pass lets it pass)\n"
+            "\nran 2 times:\n  1. environment: QEMU was killed\n  2. passed\n\
+             flaky environment: counted as failed (use --flaky-result pass to allow it)\n"
         );
     }
 }

@@ -1,5 +1,6 @@
 //! Reporters: each turns the run's stream of events into output for one kind of reader.
 
+mod download;
 mod live;
 mod ndjson;
 mod plain;
@@ -11,18 +12,14 @@ pub(crate) mod testing;
 use std::io::IsTerminal;
 
 use model::plan::Phase;
-use record::event::{Event, EventKind, EventSink, Events};
+use record::event::EventKind;
 use support::text::redact::Redactor;
 use support::text::{count_of, human_ms};
 
-pub use ndjson::{NdjsonReporter, RecordReporter};
+pub(crate) use download::DownloadLines;
+pub use ndjson::NdjsonReporter;
+use runner::Reporter;
 pub use summary::summary;
-
-/// Turns events into output, one by one.
-pub trait Reporter: Send {
-    /// Handles the next event. Must not fail: losing a reader must not end the run.
-    fn event(&mut self, event: &Event);
-}
 
 /// The output format of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -67,34 +64,6 @@ pub fn for_format(format: Format, redactor: Redactor) -> Box<dyn Reporter> {
         }
         Format::Auto | Format::Plain => Box::new(plain::PlainReporter::new(Box::new(std::io::stdout()), redactor)),
     }
-}
-
-/// Feeds every event to the reporters until the run has finished.
-///
-/// `printer` writes the user-facing output on a separate thread, so that a stopped terminal or an idle pager blocks
-/// neither the run nor its records. That thread's queue is bounded like the event queue.
-pub async fn drive(mut events: Events, mut printer: Box<dyn Reporter>, mut recorders: Vec<Box<dyn Reporter>>) {
-    let (show, mut to_show) = EventSink::new();
-    let (finished, done) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || {
-        while let Some(event) = to_show.recv_blocking() {
-            printer.event(&event);
-        }
-        // The caller may have stopped waiting.
-        let _ = finished.send(());
-    });
-    while let Some(event) = events.recv().await {
-        for reporter in &mut recorders {
-            reporter.event(&event);
-        }
-        let last = matches!(event.event, EventKind::RunFinished { .. });
-        show.pass(event);
-        if last {
-            break;
-        }
-    }
-    drop(show);
-    let _ = done.await;
 }
 
 /// The node's name, or `lab` for the lab as a whole.

@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use super::Reporter;
-use record::RecordLog;
 use record::event::Event;
 use support::text::printable::printable_json;
 use support::text::redact::Redactor;
@@ -34,28 +33,6 @@ impl Reporter for NdjsonReporter {
         if let Err(error) = written {
             tracing::warn!(%error, "events are no longer written to one of their readers");
             self.out = None;
-        }
-    }
-}
-
-/// Records every event as one line of JSON in the run folder.
-pub struct RecordReporter {
-    log: RecordLog,
-}
-
-impl RecordReporter {
-    /// Creates a reporter that writes to a file in the run folder.
-    #[must_use]
-    pub fn new(log: RecordLog) -> Self {
-        Self { log }
-    }
-}
-
-impl Reporter for RecordReporter {
-    fn event(&mut self, event: &Event) {
-        match serde_json::to_string(event) {
-            Ok(line) => self.log.line(line),
-            Err(error) => tracing::warn!(%error, "an event cannot be encoded"),
         }
     }
 }

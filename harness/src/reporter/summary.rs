@@ -126,7 +126,7 @@ mod tests {
     use verdict::{Classifier, Evidence, Phase, Source};
 
     use super::*;
-    use runner::formation::judge::before_plan;
+    use runner::report_of_error;
 
     #[test]
     fn a_step_is_the_cause_and_later_failures_name_their_node() {
@@ -134,7 +134,7 @@ mod tests {
         let text = "panic: bootstrap data already found and encrypted with different token";
         let _ = classifier.observe(&Evidence::new(Some("server-2"), Source::journal(), None, text));
         let error = CommandError::plain(Blame::Product, "it exited 7");
-        let mut report = before_plan(&record::testing::header(), &error, "/runs/x", &classifier, 5_000);
+        let mut report = report_of_error(&record::testing::header(), &error, "/runs/x", &classifier, 5_000);
         assert_eq!(report.mode(), Some("FM-2"));
 
         let part = |step: &str, node: &str| PhaseRecord {
@@ -170,7 +170,7 @@ mod tests {
         let mut error = CommandError::plain(Blame::Product, "it exited 7");
         error.chain.push("curl: (7) Failed to connect\nexit status 7".to_owned());
         let mut report =
-            before_plan(&record::testing::header(), &error, "/runs/x", &Classifier::new(&catalogue), 5_000);
+            report_of_error(&record::testing::header(), &error, "/runs/x", &Classifier::new(&catalogue), 5_000);
         let diagnosed = |report: &RunReport| {
             let mut classifier = Classifier::new(&catalogue);
             verdict::scan_reader("job.log", summary(report).as_bytes(), &mut classifier).unwrap();
@@ -192,7 +192,7 @@ mod tests {
         let error = CommandError::plain(Blame::Interrupted, "interrupted by SIGTERM");
         let report = |classifier: &Classifier| {
             let header = record::testing::header();
-            before_plan(&header, &error, "/runs/x", classifier, 5_000)
+            report_of_error(&header, &error, "/runs/x", classifier, 5_000)
         };
         let printed = summary(&report(&classifier));
         assert!(printed.starts_with("\nINTERRUPTED smoke after 5.00 s\n"), "{printed}");

@@ -1,13 +1,15 @@
 //! Runs the attempts of a campaign in parallel until there are enough results.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures::{StreamExt as _, stream};
 use history::campaign::{AttemptResult, End, PlannedAttempt, Try};
 use record::origin::Tested;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
+use super::Reruns;
 use super::launch::{Attempted, Launcher};
 
 /// The limits of a campaign.
@@ -17,23 +19,6 @@ pub struct Limits {
     pub parallel: usize,
     /// Limits on reruns.
     pub reruns: Reruns,
-}
-
-/// Limits on rerunning attempts after an environment failure.
-#[derive(Debug, Clone, Copy)]
-pub struct Reruns {
-    /// Maximum reruns of a single attempt.
-    pub each_max: u32,
-    /// Maximum reruns of all attempts together. More failures than that indicate an outage.
-    pub all_max: u32,
-}
-
-impl Reruns {
-    /// Whether an attempt may be rerun, given `each` earlier reruns of it and `all` reruns in the whole campaign.
-    #[must_use]
-    pub const fn allow(self, each: u32, all: u32) -> bool {
-        each < self.each_max && all < self.all_max
-    }
 }
 
 /// A try that has ended, for the progress output.
@@ -132,46 +117,19 @@ pub async fn drive(
     launcher: &Launcher,
     units: Vec<PlannedAttempt>,
     policy: Limits,
-    mut enough: impl FnMut(&[AttemptResult]) -> bool,
-    mut on_try_ended: impl FnMut(TryEnded<'_>),
+    enough: impl Fn(&[AttemptResult]) -> bool,
+    on_try_ended: impl Fn(TryEnded<'_>),
     interrupted: impl Future<Output = String>,
 ) -> AttemptsMade {
     let (stop, stopping) = watch::channel(false);
-    let mut waiting: VecDeque<(PlannedAttempt, u32)> = units.into_iter().map(|unit| (unit, 0)).collect();
-    let (mut progress, mut reruns) = (Progress::default(), 0);
-    let mut running = JoinSet::new();
-    tokio::pin!(interrupted);
-    loop {
-        while !progress.done && running.len() < policy.parallel.max(1) {
-            let Some((unit, rerun)) = waiting.pop_front() else { break };
-            let (launcher, stopping) = (launcher.clone(), stopping.clone());
-            running.spawn(async move {
-                let attempted = launcher.launch(&unit, rerun, stopping).await;
-                (unit, rerun, attempted)
-            });
-        }
-        let ended = tokio::select! {
-            signal = &mut interrupted, if !progress.done => {
-                progress.end_early(EarlyEnd::Interrupted(signal));
-                let _ = stop.send(true);
-                continue;
-            }
-            ended = running.join_next() => ended,
-        };
-        // No attempt is running or waiting to run.
-        let Some(ended) = ended else { break };
-        // An attempt's task only waits, so it never panics and is never cancelled.
-        let Ok((unit, rerun, attempted)) = ended else { continue };
-        if let Some(one) = progress.accept_try(&unit, attempted) {
-            let again = one.end == End::SetAside && !progress.done && policy.reruns.allow(rerun, reruns);
+    let (progress, reruns_made) = (RefCell::new(Progress::default()), Cell::new(0));
+    let wants_rerun = |unit: &PlannedAttempt, attempted, may_rerun: bool| {
+        let (mut progress, mut again) = (progress.borrow_mut(), false);
+        if let Some(one) = progress.accept_try(unit, attempted) {
+            again = one.end == End::SetAside && !progress.done && may_rerun;
             progress.tries.entry(unit.clone()).or_default().push(one.clone());
             let results = progress.results();
-            on_try_ended(TryEnded { unit: &unit, ended: &one, results: &results, again });
-            if again {
-                reruns += 1;
-                // Results count in attempt order, so the rerun goes before attempts that have not started.
-                waiting.push_front((unit, rerun + 1));
-            }
+            on_try_ended(TryEnded { unit, ended: &one, results: &results, again });
             if is_outage(&results) {
                 progress.end_early(EarlyEnd::Outage);
             }
@@ -180,7 +138,25 @@ pub async fn drive(
         if progress.done {
             let _ = stop.send(true);
         }
+        again && !progress.done
+    };
+    let attempt = async |unit: PlannedAttempt| {
+        let launch = async |rerun| launcher.launch(&unit, rerun, stopping.clone()).await;
+        policy.reruns.repeat(&reruns_made, launch, |ended, may_rerun| wants_rerun(&unit, ended, may_rerun)).await;
+    };
+    let wanted = stream::iter(units.into_iter().take_while(|_| !progress.borrow().done));
+    let on_signal = async {
+        let signal = interrupted.await;
+        progress.borrow_mut().end_early(EarlyEnd::Interrupted(signal));
+        let _ = stop.send(true);
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        () = on_signal => {}
+        () = wanted.for_each_concurrent(policy.parallel.max(1), |unit| attempt(unit)) => {}
     }
+    let progress = progress.take();
     AttemptsMade { results: progress.results(), cut: progress.cut }
 }
 

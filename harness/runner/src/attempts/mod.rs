@@ -6,6 +6,8 @@
 
 mod drive;
 mod launch;
+mod reruns;
 
-pub use drive::{AttemptsMade, EarlyEnd, Limits, Reruns, TryEnded, drive, time_left};
+pub use drive::{AttemptsMade, EarlyEnd, Limits, TryEnded, drive, time_left};
 pub use launch::{Attempted, Launcher};
+pub use reruns::Reruns;

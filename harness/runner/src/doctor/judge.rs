@@ -3,7 +3,8 @@
 use images::k3s_properties::Slowest;
 
 use super::{Area, Diagnosis, Finding, FolderSeen, KvmDevice, Level, Purpose, SCHEMA_VERSION, Seen, ToolSeen, runner};
-use crate::formation::preflight::{DISK_MIB_PER_NODE, install_hint};
+use crate::context::DISK_MIB_PER_NODE;
+use crate::formation::preflight::install_hint;
 use lab::host_limits::{CLOCK, INOTIFY, LIMITS};
 use lab::ledger::{AdmissionPolicy, Claim, Decision, Host, Obstacle, decide};
 

@@ -17,10 +17,10 @@ use kvm::Vm;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
-use crate::formation::context::{Context, PhaseResult};
-use crate::formation::frozen_files;
-use crate::formation::ssh_keys::Keys;
-use crate::formation::warm_start::{self, Warm};
+use crate::context::ssh_keys::Keys;
+use crate::context::{Context, PhaseResult};
+use crate::warm_start::frozen_files::{self, disk_of, seed_of};
+use crate::warm_start::{self, Warm};
 use guest::{BootSignals, Guest, GuestError, KeyPair, Since, SshEventSink, SshTarget, fingerprint as fingerprint_of};
 use lab::early_hang::{EarlyHang, hangs_early};
 use lab::evidence::{EvidencePump, Stream};
@@ -29,7 +29,6 @@ use lab::load_sampler::VcpuThreads;
 use lab::{Lab, Machine, OwnedTools, Start, console};
 use model::plan::seedfiles::{self, NodeKeys};
 use model::plan::{NodePlan, Phase};
-use model::scenario::WarmStart;
 use record::blocking::{blocking, run_cancellable};
 use record::exit::Blame;
 use record::failure::Failure;
@@ -45,16 +44,16 @@ const CONNECTIONS_POLL: Duration = Duration::from_millis(100);
 const INVENTORY_MAX: Duration = Duration::from_secs(30);
 
 /// A node's keys, and the id of the seed that contains them.
-pub(super) struct NodeSeed {
+pub(crate) struct NodeSeed {
     /// The key the guest's sshd will show.
-    pub(super) host_key: KeyPair,
+    pub(crate) host_key: KeyPair,
     /// The seed's id.
-    pub(super) id: String,
+    pub(crate) id: String,
     files: Vec<SeedFile>,
 }
 
 /// The run's own key and every node's seed.
-pub(super) struct Seeds {
+pub(crate) struct Seeds {
     client_key: KeyPair,
     nodes: BTreeMap<String, NodeSeed>,
     /// Tells other processes, such as `harness shell`, how to reach the lab's guests. A run continues without it.
@@ -63,9 +62,9 @@ pub(super) struct Seeds {
 
 /// The folder of the VMs' disks, and the tools that make them.
 #[derive(Clone, Copy)]
-pub(super) struct Disks<'a> {
-    pub(super) folder: &'a Utf8Path,
-    pub(super) tools: &'a OwnedTools,
+pub(crate) struct Disks<'a> {
+    pub(crate) folder: &'a Utf8Path,
+    pub(crate) tools: &'a OwnedTools,
 }
 
 impl Seeds {
@@ -73,7 +72,7 @@ impl Seeds {
     ///
     /// # Errors
     /// A bug in the harness: a node without a key.
-    pub(super) fn make(cx: &Context, keys: &Keys) -> Result<Self, Failure> {
+    pub(crate) fn make(cx: &Context, keys: &Keys, warm: Option<&Warm>) -> Result<Self, Failure> {
         let client_key = keys.client.clone();
         let mut nodes = BTreeMap::new();
         for node in &cx.plan.nodes {
@@ -86,7 +85,7 @@ impl Seeds {
                 authorized: client_key.public_openssh.clone(),
             };
             let mut files = seedfiles::seed_files(&cx.plan, node, &keys);
-            if cx.warm.is_some() {
+            if warm.is_some() {
                 // Other attempts resume the same VMs, so this file is written on resume instead.
                 files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
             }
@@ -105,7 +104,7 @@ impl Seeds {
     ///
     /// # Errors
     /// A bug in the harness.
-    pub(super) fn node(&self, name: &str) -> Result<&NodeSeed, Failure> {
+    pub(crate) fn node(&self, name: &str) -> Result<&NodeSeed, Failure> {
         self.nodes.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no seed was made for {name}")))
     }
 
@@ -113,7 +112,7 @@ impl Seeds {
     ///
     /// # Errors
     /// Fails on timeout, or if the run is aborted.
-    pub(super) async fn list(&mut self, cx: &Context, disks: &Utf8Path) -> Result<(), Failure> {
+    pub(crate) async fn list(&mut self, cx: &Context, disks: &Utf8Path) -> Result<(), Failure> {
         let (disks, plan, run_dir) = (disks.to_owned(), cx.plan.clone(), cx.record.path().to_owned());
         let client_key = self.client_key.private_openssh.clone();
         let begun = async { Ok(blocking(move || Inventory::begin(&disks, &plan, &run_dir, &client_key)).await) };
@@ -126,27 +125,18 @@ impl Seeds {
     }
 }
 
-/// The name of a node's seed in the lab's folder.
-pub(super) fn seed_of(node: &str) -> String {
-    format!("{node}.seed")
-}
-
-/// The name of a node's own disk in the lab's folder, and among frozen files.
-pub(super) fn disk_of(node: &str) -> String {
-    format!("{node}.qcow2")
-}
-
 /// Writes every node's seed and its disk: an overlay on the base image, or a copy of a frozen disk.
 ///
 /// # Errors
 /// The environment's failure.
-pub(super) async fn create_disks(
+pub(crate) async fn create_disks(
     cx: &Context,
     disks: Disks<'_>,
     seeds: &Seeds,
     base: &Utf8Path,
+    warm: Option<&Warm>,
 ) -> Result<(), Failure> {
-    let (nodes, frozen) = (&cx.plan.nodes, cx.warm.as_ref().and_then(Warm::frozen));
+    let (nodes, frozen) = (&cx.plan.nodes, warm.and_then(Warm::frozen));
     let more = frozen_files::copying_max(&cx.plan, frozen);
     cx.longer_phase(Phase::Boot, more, "seeds written and overlays laid", async {
         try_join_all(nodes.iter().map(|node| write_seed(node, seeds, disks.folder))).await?;
@@ -181,11 +171,11 @@ async fn create_overlay(node: &NodePlan, disks: Disks<'_>, base: &Utf8Path) -> R
 /// # Errors
 /// An environment failure; a wrong host key is never retried. If `prepare` fails for one guest, the others are not
 /// awaited.
-pub(super) async fn boot<P>(
+pub(crate) async fn boot<P>(
     cx: &Context,
     lab: &mut Lab,
     pump: &mut EvidencePump,
-    seeds: &Seeds,
+    (seeds, warm): (&Seeds, Option<&Warm>),
     guests: &mut BTreeMap<String, Guest>,
     prepare: impl Fn(Guest, Arc<Vm>) -> P,
 ) -> Result<(), Failure>
@@ -193,7 +183,7 @@ where
     P: Future<Output = Result<(), Failure>>,
 {
     // A frozen VM only counts as started once QEMU has loaded its memory.
-    let more = frozen_files::reading_max(&cx.plan, cx.warm.as_ref().and_then(Warm::frozen));
+    let more = frozen_files::reading_max(&cx.plan, warm.and_then(Warm::frozen));
     let machines = cx
         .longer_phase(Phase::Boot, more, "QEMU to start", async {
             for node in &cx.plan.nodes {
@@ -206,17 +196,17 @@ where
             }
             let machine = |node: &NodePlan| Machine {
                 spec: node.vm.clone(),
-                start: cx.warm.as_ref().map_or(Start::Boot, |warm| warm.start_of(&node.name)),
-                is_off: is_off(cx, node),
+                start: warm.map_or(Start::Boot, |warm| warm.start_of(&node.name)),
+                is_off: is_off(warm, node),
             };
             let vms = lab.add_vms(cx.plan.nodes.iter().map(machine).collect()).await?;
-            cx.warm.iter().for_each(Warm::note_resumed);
+            warm.into_iter().for_each(Warm::note_resumed);
             let count = support::text::count_of(vms.len(), "machine");
             let mut note = format!("{count}, QEMU {}", kvm::Confinement::here());
             let mut machines = Vec::new();
             for (node, vm) in cx.plan.nodes.iter().zip(vms) {
                 watch_vcpus(pump, &node.name, &vm).await;
-                if is_off(cx, node) {
+                if is_off(warm, node) {
                     list(cx, node, &vm, seeds).await?;
                     let _ = write!(note, "; {} stays off, as a step has left it", node.name);
                 } else {
@@ -228,13 +218,13 @@ where
         .await?;
     let recorder = pump.recorder();
     let booting = machines.into_iter().map(|(node, vm)| async {
-        let guest = boot_one(cx, node, &vm, seeds, recorder.ssh_events(&node.name)).await?;
+        let guest = boot_one(cx, node, &vm, seeds, warm, recorder.ssh_events(&node.name)).await?;
         Ok::<_, Failure>((guest, vm))
     });
     each_prepared(booting, |(guest, vm): (Guest, Arc<Vm>)| {
         // The preparation owns `under_way`. Dropping it, on success or failure, completes `over`.
         let (under_way, over) = oneshot::channel::<Infallible>();
-        let since = cx.warm.as_ref().map_or(Since::Boot, |warm| warm.journal_start(guest.node()));
+        let since = warm.map_or(Since::Boot, |warm| warm.journal_start(guest.node()));
         pump.follow_journal(guest.clone(), since, over.map(drop));
         let prepared = prepare(guest.clone(), vm);
         guests.insert(guest.node().to_owned(), guest);
@@ -290,8 +280,8 @@ async fn watch_vcpus(pump: &EvidencePump, node: &str, vm: &Vm) {
 }
 
 /// Whether a machine that was frozen stays off.
-fn is_off(cx: &Context, node: &NodePlan) -> bool {
-    cx.warm.as_ref().is_some_and(|warm| warm.is_off(&node.name))
+fn is_off(warm: Option<&Warm>, node: &NodePlan) -> bool {
+    warm.is_some_and(|warm| warm.is_off(&node.name))
 }
 
 /// Finds the host port that is forwarded to a guest's SSH server, and adds the guest to the inventory.
@@ -313,6 +303,7 @@ async fn boot_one(
     node: &NodePlan,
     vm: &Vm,
     seeds: &Seeds,
+    warm: Option<&Warm>,
     events: SshEventSink,
 ) -> Result<Guest, Failure> {
     cx.phase(Phase::Boot, Some(&node.name), "the guest to answer over SSH with its own host key", async {
@@ -332,17 +323,18 @@ async fn boot_one(
         // result.
         let limit = cx.deadline(Phase::Boot).mul_f64(0.99);
         let seen = BootSignals::default();
+        let resumed = warm.filter(|warm| warm.frozen().is_some());
         let connected = tokio::select! {
             connected = Guest::connect_with_signals(target, limit, &seen) => connected,
             never = watch_from_outside(vm, &node.mgmt.interface, &seen) => match never {},
             // A resumed guest booted long ago. It may be idle, which would look like a hang.
-            hang = hangs_early(vm, cx.slowdown), if cx.resumed_from() == WarmStart::No => {
+            hang = hangs_early(vm, cx.slowdown), if resumed.is_none() => {
                 return Err(hung_early(cx, node, &hang).await);
             }
         };
         match connected {
-            Ok(guest) if cx.resumed_from() != WarmStart::No => {
-                let behind = warm_start::prepare_resumed_guest(cx, &guest).await?;
+            Ok(guest) if let Some(warm) = resumed => {
+                let behind = warm_start::prepare_resumed_guest(cx, warm, &guest).await?;
                 Ok(PhaseResult::new(
                     guest,
                     format!("answers over SSH; its clock was set, which was {behind:.1} s behind"),

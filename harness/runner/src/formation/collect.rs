@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use crate::formation::context::Context;
+use crate::context::Context;
 use guest::{Guest, GuestError};
 use lab::{Alarm, Lab};
 use model::plan::Phase;
@@ -78,7 +78,7 @@ const AFTER_DEATH: Duration = Duration::from_secs(3);
 const SILENT_MAX: u32 = 2;
 
 /// Collects the items from every node that was reached, after a run has failed.
-pub(super) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) {
+pub(crate) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) {
     if guests.is_empty() {
         cx.skip(Phase::Collect, "no guest was reached");
         return;

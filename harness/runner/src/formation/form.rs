@@ -8,17 +8,20 @@ use model::plan::{NodePlan, Phase};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use crate::formation::cluster_access::Access;
-use crate::formation::context::Context;
-use crate::formation::k3s_unit::{self, UnitWatch};
-use crate::formation::settle::{QuietFor, settle};
-use crate::formation::{join, prewarm, primary, verify};
+use crate::cluster::access::Access;
+use crate::cluster::k3s_unit::{self, UnitWatch};
+use crate::cluster::prewarm;
+use crate::cluster::settle::{QuietFor, settle};
+use crate::cluster::verify;
+use crate::context::Context;
+use crate::formation::join;
+use crate::formation::primary;
 
 /// Forms the cluster, from the first start of k3s to the verify phase.
 ///
 /// # Errors
 /// The failure of the first phase that fails.
-pub(super) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
+pub(crate) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
     let mut started = start_first(cx, guests).await?;
     let first = cx.first_server()?;
     let guest = guest_of(guests, first)?;

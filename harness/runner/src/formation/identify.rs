@@ -1,6 +1,6 @@
 //! The identify phase: checks that each guest is the node that the plan says it is (FM-3).
 
-use crate::formation::context::{Context, PhaseResult};
+use crate::context::{Context, PhaseResult};
 use guest::answers::network::{GuestIdentity, Hostname, Id};
 use model::plan::{NodePlan, Phase};
 use record::exit::Blame;
@@ -8,16 +8,16 @@ use record::failure::Failure;
 
 /// The identity that a guest has to report.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
     /// The seed's id, from the plan's files.
-    pub(super) seed: String,
+    pub(crate) seed: String,
     /// The image's id.
-    pub(super) image: String,
+    pub(crate) image: String,
 }
 
 /// A script that prints a guest's identity, using only shell built-ins. It expects the output of `ip -o addr show` in
 /// `$addresses`.
-pub(super) const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; echo \"$1 $line\"; }\n\
+pub(crate) const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; echo \"$1 $line\"; }\n\
     say hostname /proc/sys/kernel/hostname; say seed /etc/harness/seed; say image /etc/harness/image\n\
     while read -r _ dev _ addr _; do echo \"addr $dev $addr\"; done <<END\n$addresses\nEND\n";
 
@@ -25,7 +25,7 @@ pub(super) const IDENTITY_SCRIPT: &str = "say() { line=; read -r line <\"$2\"; e
 ///
 /// # Errors
 /// Every difference, worded `identify: NODE: FIELD is "…", plan says "…"`.
-pub(super) async fn identify(
+pub(crate) async fn identify(
     cx: &Context,
     who: &GuestIdentity,
     node: &NodePlan,

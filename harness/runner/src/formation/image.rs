@@ -6,7 +6,7 @@ use images::k3s::K3sBinary;
 use images::recipe::Recipe;
 use images::store::{Image, Store};
 
-use crate::formation::context::{Context, PhaseResult};
+use crate::context::{Context, PhaseResult};
 use lab::OwnedTools;
 use model::plan::Phase;
 use record::Folders;
@@ -37,7 +37,7 @@ pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
 ///
 /// # Errors
 /// A configuration failure where the recipe or the k3s is at fault, else the environment's.
-pub async fn image(
+pub(crate) async fn image(
     cx: &Context,
     store: &Store,
     tools: &OwnedTools,

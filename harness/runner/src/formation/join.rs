@@ -1,9 +1,9 @@
 //! The join phase: starts k3s on one further node, and waits until the node is Ready. Nodes join one after the other.
 
-use crate::formation::cluster_access::{Cluster, Server};
-use crate::formation::context::{Context, PhaseResult};
-use crate::formation::k3s_unit::UnitWatch;
-use crate::formation::ready_nodes::{describe, expected, wait_ready};
+use crate::cluster::access::{Cluster, Server};
+use crate::cluster::k3s_unit::UnitWatch;
+use crate::cluster::ready_nodes::{describe, expected, wait_ready};
+use crate::context::{Context, PhaseResult};
 use guest::Guest;
 use model::plan::{NodePlan, Phase};
 use model::scenario::Role;
@@ -15,7 +15,7 @@ use record::failure::Failure;
 ///
 /// # Errors
 /// The product's or the environment's failure.
-pub(super) async fn join<'a>(
+pub(crate) async fn join<'a>(
     cx: &Context,
     guest: &Guest,
     node: &'a NodePlan,

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use kvm::Mac;
 use tokio::time::Instant;
 
-use crate::formation::context::{Context, PhaseResult, guest_failure};
+use crate::context::{Context, PhaseResult, guest_failure};
 use crate::formation::identify::IDENTITY_SCRIPT;
 use crate::formation::network_repair;
 use guest::answers::network::{Answer, GuestIdentity};
@@ -33,7 +33,7 @@ const SSH_PORT: u16 = 22;
 ///
 /// # Errors
 /// The environment's failure.
-pub(super) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Leases>, Failure> {
+pub(crate) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Leases>, Failure> {
     let plan = &cx.plan;
     cx.phase(Phase::Network, None, "the switches and their VLAN trunks", async {
         for switch in &plan.switches {
@@ -80,7 +80,7 @@ fn count(how_many: usize, one: &str, more: &str) -> Option<String> {
 /// # Errors
 /// Fails with what still differs from the plan at the deadline. Unless the scenario has injected a fault, the guest's
 /// network is set up a second time before that, with a warning.
-pub(super) async fn check_interfaces(
+pub(crate) async fn check_interfaces(
     cx: &Context,
     guest: &Guest,
     node: &NodePlan,
@@ -155,7 +155,7 @@ async fn observe(
 ///
 /// # Errors
 /// An environment failure, or a product failure for a malformed answer.
-pub(super) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
+pub(crate) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Duration) -> Result<Answer, Failure> {
     run_wait_script(guest, node, limit, limit).await
 }
 
@@ -214,7 +214,7 @@ fn no_lease(node: &NodePlan, leases: &Leases, mac: Mac) -> Failure {
 ///
 /// # Errors
 /// The first path that does not carry traffic.
-pub(super) async fn check_paths(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
+pub(crate) async fn check_paths(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
     let paths = paths(cx, guests);
     let count = paths.iter().map(|(_, own)| own.len()).sum::<usize>();
     if count == 0 {
@@ -229,7 +229,7 @@ pub(super) async fn check_paths(cx: &Context, guests: &BTreeMap<String, Guest>) 
 }
 
 /// The paths from each guest to the others, as pairs of an address and the message to report if it does not answer.
-pub(super) fn paths<'a>(cx: &Context, guests: &'a BTreeMap<String, Guest>) -> Vec<(&'a Guest, Vec<(IpAddr, String)>)> {
+pub(crate) fn paths<'a>(cx: &Context, guests: &'a BTreeMap<String, Guest>) -> Vec<(&'a Guest, Vec<(IpAddr, String)>)> {
     let is_there =
         |check: &&GuestCheck| matches!(check, GuestCheck::Reach { node, .. } if guests.contains_key(node.as_str()));
     let of_node = |node: &NodePlan| {
@@ -243,7 +243,7 @@ pub(super) fn paths<'a>(cx: &Context, guests: &'a BTreeMap<String, Guest>) -> Ve
 ///
 /// # Errors
 /// The first path that does not carry traffic.
-pub(super) async fn check_paths_of(cx: &Context, guest: &Guest, own: Vec<(IpAddr, String)>) -> Result<u32, Failure> {
+pub(crate) async fn check_paths_of(cx: &Context, guest: &Guest, own: Vec<(IpAddr, String)>) -> Result<u32, Failure> {
     let mut attempts = 1;
     for (address, message) in own {
         attempts = attempts.max(check_path(cx, guest, address, message).await?);

@@ -8,7 +8,7 @@ use model::plan::{NodePlan, Plan};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use crate::formation::context::{Context, guest_failure};
+use crate::context::{Context, guest_failure};
 
 /// systemd-networkd does not repeat a request that has failed, and ignores links that udev has not announced. The
 /// management NIC keeps its address during the restart.
@@ -19,7 +19,7 @@ const RESTART_SCRIPT: &str = "udevadm trigger --action=add --subsystem-match=net
 const NETWORK_FOLDERS: [&str; 5] = ["/systemd/", "/udev/", "/modprobe.d/", "/modules-load.d/", "/sysctl.d/"];
 
 /// Whether the scenario has unplugged a NIC of this node, or has given it a VLAN that its switch ports do not carry.
-pub(super) fn has_injected_fault(plan: &Plan, node: &NodePlan) -> bool {
+pub(crate) fn has_injected_fault(plan: &Plan, node: &NodePlan) -> bool {
     let is_carried = |vlan: u16| {
         node.nics.iter().any(|nic| {
             let ports =
@@ -34,7 +34,7 @@ pub(super) fn has_injected_fault(plan: &Plan, node: &NodePlan) -> bool {
 ///
 /// # Errors
 /// The guest cannot be reached. A restart that fails shows as a network that stays incomplete.
-pub(super) async fn restart(cx: &Context, guest: &Guest, incomplete: &Failure, limit: Duration) -> Result<(), Failure> {
+pub(crate) async fn restart(cx: &Context, guest: &Guest, incomplete: &Failure, limit: Duration) -> Result<(), Failure> {
     cx.sink.warn(format!("restarting systemd-networkd on {}: {}", guest.node(), incomplete.one_line()));
     let restarted = guest.exec(RESTART_SCRIPT, limit).await;
     restarted.map(drop).map_err(|error| guest_failure("restarting systemd-networkd", &error))
@@ -42,7 +42,7 @@ pub(super) async fn restart(cx: &Context, guest: &Guest, incomplete: &Failure, l
 
 /// Assigns the blame for a network that stays `incomplete`. The harness has generated all of its configuration, so the
 /// harness is to blame unless the scenario has changed the network or the guest.
-pub(super) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failure {
+pub(crate) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failure {
     if has_injected_fault(plan, node) {
         return incomplete;
     }

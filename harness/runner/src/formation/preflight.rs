@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use camino::Utf8Path;
 
-use crate::formation::context::{Context, PhaseResult};
+use crate::context::{Context, DISK_MIB_PER_NODE, PhaseResult};
 use lab::OwnedTools;
 use lab::host_limits::HostLimits;
-use lab::ledger::{Admission, Claim, ClaimProgress, Host, Ticket};
+use lab::ledger::{AdmissionPolicy, Claim, ClaimProgress, Host, Ledger, Ticket};
 use model::plan::Phase;
 use record::blocking::run_cancellable;
 use record::error::NO_SPACE_HINT;
@@ -17,11 +17,8 @@ use record::failure::Failure;
 use support::text::{human_ms, millis};
 
 /// Tools every run needs, and the Debian package each is in.
-pub const RUN_TOOLS: [(&str, &str); 3] =
+pub(crate) const RUN_TOOLS: [(&str, &str); 3] =
     [("qemu-system-x86_64", "qemu-system-x86"), ("qemu-img", "qemu-utils"), ("vde_switch", "vde2")];
-
-/// Disk space a node's overlay, seed and records may come to need.
-pub const DISK_MIB_PER_NODE: u64 = 1024;
 
 /// Timeout for the host checks. The rest of the phase's deadline is for waiting on other labs.
 const CHECKS_DEADLINE: Duration = Duration::from_secs(30);
@@ -31,12 +28,12 @@ const CHECKS_DEADLINE: Duration = Duration::from_secs(30);
 /// # Errors
 /// Fails on missing tools (with the command that installs them), an unusable folder, a full disk, or if other labs
 /// leave too little capacity.
-pub async fn preflight(
+pub(crate) async fn preflight(
     cx: &Context,
     tools: &OwnedTools,
     disks: &Utf8Path,
     cache: &Utf8Path,
-    admission: &Admission,
+    wait_max: Duration,
 ) -> Result<Ticket, Failure> {
     for warning in cx.plan.caveats.iter().chain(&cx.plan.warnings) {
         cx.sink.warn(warning.clone());
@@ -49,7 +46,7 @@ pub async fn preflight(
         let (disks, cache) = (disks.to_owned(), cache.to_owned());
         let checks = run_cancellable(move || async move { host_checks(nodes, &tools, &disks, &cache).await });
         let free_mib = cx.guard.race("tools, folders and disk space", CHECKS_DEADLINE, checks).await?;
-        let ticket = claim(cx, admission).await?;
+        let ticket = claim(cx, wait_max).await?;
         let claimed = ticket.claim();
         let how = if ticket.is_entered() { "claimed" } else { "wanted, unseen by other labs" };
         let vcpus = support::text::count_of(claimed.vcpus, "vCPU");
@@ -79,7 +76,7 @@ async fn host_checks(nodes: u64, tools: &OwnedTools, disks: &Utf8Path, cache: &U
 }
 
 /// Claims the lab's vCPUs and memory in the ledger that all harnesses share, and reports which labs it waits for.
-async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
+async fn claim(cx: &Context, wait_max: Duration) -> Result<Ticket, Failure> {
     let plan = &cx.plan;
     let claim = Claim {
         lab: plan.lab.clone(),
@@ -87,7 +84,7 @@ async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
         vcpus: plan.oversubscription.vcpus,
         memory_mib: plan.nodes.iter().map(|node| u64::from(node.memory_mib)).sum(),
     };
-    let policy = admission.policy;
+    let policy = AdmissionPolicy { wait_max, ..AdmissionPolicy::default() };
     let wait_max = human_ms(millis(policy.wait_max));
     let report = |progress: ClaimProgress<'_>| match progress {
         ClaimProgress::Waiting(obstacle) => {
@@ -98,14 +95,14 @@ async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
         }
         ClaimProgress::Warning(warning) => cx.sink.warn(warning),
     };
-    admission.ledger.admit(claim, policy, Host::now, report).await.map_err(|error| error.to_failure())
+    Ledger::host_wide().admit(claim, policy, Host::now, report).await.map_err(|error| error.to_failure())
 }
 
 /// Checks that these tools are installed.
 ///
 /// # Errors
 /// Names all missing tools, with the command that installs them.
-pub fn missing_tools(tools: &[(&str, &str)]) -> Result<(), Failure> {
+pub(crate) fn missing_tools(tools: &[(&str, &str)]) -> Result<(), Failure> {
     let missing = tools.iter().filter(|(tool, _)| which::which(tool).is_err()).collect::<Vec<_>>();
     if missing.is_empty() {
         return Ok(());
@@ -120,13 +117,13 @@ pub fn missing_tools(tools: &[(&str, &str)]) -> Result<(), Failure> {
 
 /// Whether `apt-get` installs packages on this machine.
 #[must_use]
-pub fn has_apt() -> bool {
+pub(crate) fn has_apt() -> bool {
     Utf8Path::new("/usr/bin/apt-get").exists()
 }
 
 /// A hint for installing missing Debian packages. Other distributions use different package names.
 #[must_use]
-pub fn install_hint(packages: &str, has_apt: bool) -> String {
+pub(crate) fn install_hint(packages: &str, has_apt: bool) -> String {
     if has_apt { format!("apt-get install {packages}") } else { format!("install what Debian calls {packages}") }
 }
 

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use tokio::sync::broadcast;
 
-use crate::formation::cluster_access::{Cluster, Server, read_access, read_token};
-use crate::formation::context::{Context, PhaseResult};
-use crate::formation::k3s_unit::UnitWatch;
-use crate::formation::ready_nodes::{describe, expected, wait_ready};
-use crate::formation::{abandoned_leases, k3s_unit};
+use crate::cluster::abandoned_leases;
+use crate::cluster::access::{Cluster, Server, read_access, read_token};
+use crate::cluster::k3s_unit;
+use crate::cluster::k3s_unit::UnitWatch;
+use crate::cluster::ready_nodes::{describe, expected, wait_ready};
+use crate::context::{Context, PhaseResult};
 use guest::Guest;
 use guest::answers::token::JoinToken;
 use lab::evidence::NodeJournalEntry;
@@ -17,7 +18,7 @@ use record::event::Part;
 use record::failure::Failure;
 
 /// A first server that runs etcd only. Its node registers when another server has brought the API.
-pub(super) struct EtcdServer<'a> {
+pub(crate) struct EtcdServer<'a> {
     guest: &'a Guest,
     node: &'a NodePlan,
     token: JoinToken,
@@ -30,7 +31,7 @@ pub(super) struct EtcdServer<'a> {
 ///
 /// # Errors
 /// The product's or the environment's failure.
-pub(super) async fn begin<'a>(
+pub(crate) async fn begin<'a>(
     cx: &'a Context,
     (guest, node): (&Guest, &'a NodePlan),
     etcd: Option<EtcdServer<'a>>,
@@ -79,7 +80,7 @@ async fn failed_for_good(watch: Option<UnitWatch<'_>>) -> Failure {
 ///
 /// # Errors
 /// The product's or the environment's failure.
-pub(super) async fn begin_etcd<'a>(
+pub(crate) async fn begin_etcd<'a>(
     cx: &'a Context,
     guest: &'a Guest,
     node: &'a NodePlan,
@@ -100,7 +101,7 @@ pub(super) async fn begin_etcd<'a>(
 ///
 /// # Errors
 /// Fails if the unit cannot be configured or started.
-pub(super) async fn start_first<'a>(
+pub(crate) async fn start_first<'a>(
     cx: &'a Context,
     guest: &'a Guest,
     node: &'a NodePlan,

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::formation::context::{Context, PhaseResult, guest_failure};
+use crate::context::{Context, PhaseResult, guest_failure};
 use guest::answers::sanitize::Cleaned;
 use guest::{Guest, GuestError};
 use model::plan::Phase;
@@ -82,7 +82,7 @@ echo done
 ///
 /// # Errors
 /// Fails if something remains, or the node cannot be cleaned.
-pub(super) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure> {
+pub(crate) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     cx.phase(Phase::Sanitize, Some(guest.node()), "no k3s process and no k3s state", async {
         Ok(PhaseResult::new((), note(&clean(cx, guest).await?)))
     })

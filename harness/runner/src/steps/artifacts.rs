@@ -18,7 +18,7 @@ use support::text::count_of;
 use tokio::time::{Instant, timeout_at};
 
 use super::{CurrentStep, Outcome, lock};
-use crate::formation::context::Limits;
+use crate::context::Limits;
 
 /// Maximum number of files kept per step and machine, and maximum size of each.
 const FILES_MAX: usize = 50;

@@ -1,103 +1,18 @@
-//! State that steps change and later steps need: saved values, k3s's arguments and tokens, and the nodes that are down.
-//! It is stored in the lab's folder, so that `harness step` on a kept lab can read it.
+//! Records the [`Changes`] that steps make.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::{self, Write as _};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use camino::{Utf8Path, Utf8PathBuf};
-use guest::answers::token::JoinToken;
 use model::plan::NodePlan;
 use model::scenario::steps::Members;
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
-use record::private_file;
-use serde::{Deserialize, Serialize};
 
 use super::{Steps, lock};
-use crate::formation::context::Context;
+use crate::context::changes::{Changes, Down, FILE, write};
 
-/// The state file in the lab's folder. It contains tokens.
-pub const FILE: &str = "step-changes.json";
-/// Timeout for writing the file.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The changes that steps have made so far.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Changes {
-    /// Values saved by steps, by variable name.
-    pub(super) saved: BTreeMap<String, String>,
-    /// k3s's arguments, by node, if steps have changed them.
-    pub(super) k3s_args: BTreeMap<String, Vec<String>>,
-    /// Tokens that steps have given k3s instead of the cluster's token, by node.
-    #[serde(with = "join_tokens")]
-    pub(super) tokens: BTreeMap<String, JoinToken>,
-    /// The cluster's members, used when its API does not respond. `None` if they are still the initial members.
-    pub(super) members: Option<BTreeSet<String>>,
-    /// Whether the cluster has migrated from its initial datastore to etcd.
-    pub(super) has_begun_etcd: bool,
-    /// The cluster's members, if it was restored from a snapshot on a machine outside the original cluster. Servers of
-    /// the original cluster may still be running.
-    pub(super) new_cluster: Option<BTreeSet<String>>,
-    /// Nodes that steps have taken down and not brought back up.
-    pub(super) down: BTreeMap<String, Down>,
-}
-
-/// The state of a node that a step has taken down.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Down {
-    /// Its k3s is stopped.
-    Stopped,
-    /// Its machine is off.
-    Off {
-        /// Whether k3s starts when the machine boots.
-        starts_k3s: bool,
-    },
-}
-
-impl Changes {
-    /// Loads the changes of earlier steps in this lab. They are empty if there are none, or if an older version of the
-    /// harness ran the steps.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read or parsed.
-    pub fn of_lab(folder: &Utf8Path) -> io::Result<Self> {
-        match fs::read(folder.join(FILE)) {
-            Ok(text) => Ok(serde_json::from_slice(&text)?),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Whether this server may belong to the current cluster. Other servers may still run an abandoned one.
-    pub fn may_lead_to_cluster(&self, server: &str) -> bool {
-        self.new_cluster.as_ref().is_none_or(|members| members.contains(server))
-    }
-
-    /// Restores the cluster membership that was recorded after the last step.
-    pub fn restore_members(&self, cx: &Context) {
-        let Some(names) = &self.members else { return };
-        let nodes = cx.plan.nodes.iter();
-        cx.with_members(|members| nodes.for_each(|node| members.set(&node.name, names.contains(&node.name))));
-    }
-
-    /// Whether a step has switched this machine off.
-    pub fn is_off(&self, node: &str) -> bool {
-        matches!(self.down.get(node), Some(Down::Off { .. }))
-    }
-}
-
-/// Replaces the file atomically.
-fn write(folder: &Utf8Path, text: &[u8]) -> io::Result<()> {
-    let path = folder.join(FILE);
-    let staged = Utf8PathBuf::from(format!("{path}.part"));
-    private_file(&staged)?.write_all(text)?;
-    fs::rename(&staged, &path)
-}
 
 impl Steps<'_> {
     /// Runs `access` with the changes locked.
@@ -183,52 +98,5 @@ impl Steps<'_> {
             let announce = || self.cx.recorder.announce_disturbance_of(&node.name, node.role);
             outages.entry(node.name.clone()).or_insert_with(announce);
         }
-    }
-}
-
-/// Serializes tokens as plain text. Only for the state file.
-mod join_tokens {
-    use std::collections::BTreeMap;
-
-    use guest::answers::token::JoinToken;
-    use serde::de::Error as _;
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(tokens: &BTreeMap<String, JoinToken>, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(tokens.iter().map(|(node, token)| (node, token.expose())))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, JoinToken>, D::Error> {
-        let texts = BTreeMap::<String, String>::deserialize(from)?;
-        let read = |(node, text): (String, String)| Ok((node, JoinToken::parse_any(&text).map_err(D::Error::custom)?));
-        texts.into_iter().map(read).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use super::*;
-
-    #[test]
-    fn changes_round_trip_through_a_private_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = Utf8Path::from_path(folder.path()).unwrap();
-        assert!(Changes::of_lab(folder).unwrap().saved.is_empty(), "an earlier harness has written nothing");
-        let mut changes = Changes::default();
-        changes.saved.insert("IPS".to_owned(), "10.42.0.2 10.42.0.3".to_owned());
-        changes.k3s_args.insert("agent-1".to_owned(), vec!["--server".to_owned(), "https://b:6443".to_owned()]);
-        changes.tokens.insert("agent-1".to_owned(), JoinToken::parse_any("secret").unwrap());
-        changes.down.insert("server-1".to_owned(), Down::Off { starts_k3s: true });
-        changes.down.insert("server-2".to_owned(), Down::Stopped);
-        write(folder, &serde_json::to_vec(&changes).unwrap()).unwrap();
-        let mode = folder.join(FILE).metadata().unwrap().permissions().mode();
-        assert_eq!(mode & 0o777, 0o600);
-        let read = Changes::of_lab(folder).unwrap();
-        assert_eq!((&read.saved, &read.k3s_args, &read.down), (&changes.saved, &changes.k3s_args, &changes.down));
-        assert_eq!(read.tokens["agent-1"].expose(), "secret");
-        fs::write(folder.join(FILE), "{").unwrap();
-        assert!(Changes::of_lab(folder).is_err(), "what cannot be read is not taken for nothing");
     }
 }

@@ -20,7 +20,7 @@ use tokio::net::unix::pipe::Receiver;
 
 use super::CurrentStep;
 use super::script::{guest_failure, retry_while_unreachable};
-use crate::formation::context::PhaseResult;
+use crate::context::PhaseResult;
 
 /// Timeout on hardware for writing a small file.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

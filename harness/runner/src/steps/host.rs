@@ -26,7 +26,7 @@ use support::text::redact::Secret;
 use super::api_port::ApiPort;
 use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
 use super::{CurrentStep, Outcome, artifacts, junit_report, lock, tokens};
-use crate::formation::context::PhaseResult;
+use crate::context::PhaseResult;
 
 /// Maximum size of a program's log.
 const LOG_MAX_BYTES: u64 = 64 * 1024 * 1024;

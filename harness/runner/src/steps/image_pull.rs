@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::CurrentStep;
 use super::pods::StuckPod;
-use crate::formation::registries;
+use crate::context::registries;
 
 /// What precedes the name of the `pause` image in containerd's error.
 const SANDBOX_IMAGE: &str = "sandbox image \"";

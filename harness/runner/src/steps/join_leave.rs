@@ -21,13 +21,13 @@ use super::k3s::{command, names, start, stop, write_unit_env};
 use super::manifests::{delete_and_wait, with_any_api};
 use super::refused_start::{Refusal, expect_start_refused};
 use super::{CurrentStep, Outcome, Steps, part, tokens};
-use crate::formation::abandoned_leases;
-use crate::formation::cluster_access::etcd_peer;
-use crate::formation::context::PhaseResult;
-use crate::formation::k3s_unit::environment_path;
-use crate::formation::kubelet_report::last_start;
-use crate::formation::prewarm::warm;
-use crate::formation::wait_cluster::wait_joined;
+use crate::cluster::abandoned_leases;
+use crate::cluster::access::etcd_peer;
+use crate::cluster::k3s_unit::environment_path;
+use crate::cluster::kubelet_report::last_start;
+use crate::cluster::prewarm::warm;
+use crate::cluster::wait_cluster::wait_joined;
+use crate::context::PhaseResult;
 
 /// The annotation that makes k3s remove a server from etcd.
 const LEAVE_ETCD: &str = "etcd.k3s.cattle.io/remove";

@@ -14,7 +14,7 @@ use super::CurrentStep;
 
 mod cases;
 
-pub use cases::{Case, cases};
+pub(crate) use cases::{Case, cases};
 
 /// Maximum number of test cases kept.
 const TESTS_MAX: usize = 5_000;

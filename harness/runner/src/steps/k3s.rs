@@ -24,16 +24,17 @@ use model::scenario::{K3sConfig, Role};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use super::changes::Down;
 use super::files::{IMPORT, import, upload};
 use super::join_leave::{expect_join_refused, join, leave, rejoin, wait_for_etcd_leader};
 use super::refused_start::{Refusal, expect_start_refused};
 use super::script::guest_failure;
 use super::snapshots::{restore, snapshot};
 use super::{CurrentStep, Outcome, part, tokens};
-use crate::formation::context::PhaseResult;
-use crate::formation::kubelet_report::wait_for_report;
-use crate::formation::{abandoned_leases, k3s_unit};
+use crate::cluster::abandoned_leases;
+use crate::cluster::k3s_unit;
+use crate::cluster::kubelet_report::wait_for_report;
+use crate::context::PhaseResult;
+use crate::context::changes::Down;
 
 /// The binary in every guest.
 const BINARY: &str = "/usr/local/bin/k3s";

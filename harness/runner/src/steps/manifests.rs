@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::wait::{RETRY_DELAY, in_namespace, query_for, retry_message, wait_until_gone};
 use super::{CurrentStep, Outcome, kustomize};
-use crate::formation::context::PhaseResult;
+use crate::context::PhaseResult;
 
 /// How the API's messages start, with status 500, for an object that does not match its kind's schema: it has an unknown
 /// field, or a malformed value.

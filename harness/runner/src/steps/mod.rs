@@ -28,7 +28,7 @@ mod files;
 mod host;
 mod image_pull;
 mod join_leave;
-pub mod junit_report;
+pub(crate) mod junit_report;
 mod k3s;
 mod kustomize;
 mod manifests;
@@ -42,7 +42,7 @@ mod slow;
 mod snapshots;
 mod target_nodes;
 #[cfg(test)]
-pub mod tests;
+pub(crate) mod tests;
 mod tokens;
 mod wait;
 
@@ -68,24 +68,24 @@ use record::failure::Failure;
 use record::run_result::TestRecord;
 use tokio::time::Instant;
 
-use crate::formation::cluster_access::Access;
-use crate::formation::context::{Context, Limits, PhaseResult};
+use crate::cluster::access::Access;
+use crate::context::changes::Changes;
+use crate::context::{Context, Limits, PhaseResult};
 pub use api_port::ApiPort;
-pub use changes::{Changes, FILE as CHANGES};
-pub use kustomize::check_kubectl;
+pub(crate) use kustomize::check_kubectl;
 
 /// Maximum size of a value that a step saves for later steps.
 const VALUE_MAX_BYTES: usize = 64 * 1024;
 
 /// State shared by the steps of a run.
-pub struct Steps<'a> {
-    pub cx: &'a Context,
+pub(crate) struct Steps<'a> {
+    pub(crate) cx: &'a Context,
     /// The lab's machines; `None` if another process owns the lab.
-    pub lab: Option<&'a Lab>,
-    pub guests: &'a BTreeMap<String, Guest>,
+    pub(crate) lab: Option<&'a Lab>,
+    pub(crate) guests: &'a BTreeMap<String, Guest>,
     /// Empty until the cluster has formed.
-    pub access: OnceLock<Arc<Access>>,
-    pub host_context: &'a HostContext,
+    pub(crate) access: OnceLock<Arc<Access>>,
+    pub(crate) host_context: &'a HostContext,
     /// The changes that steps have made so far.
     changes: Mutex<Changes>,
     /// The serialized changes, as last written to the lab's folder.
@@ -102,7 +102,7 @@ pub struct Steps<'a> {
 
 impl<'a> Steps<'a> {
     /// Creates the shared state for a run, or for a lab in which earlier steps have made `changes`.
-    pub fn new(
+    pub(crate) fn new(
         cx: &'a Context,
         lab: Option<&'a Lab>,
         guests: &'a BTreeMap<String, Guest>,
@@ -134,7 +134,7 @@ impl<'a> Steps<'a> {
     ///
     /// # Errors
     /// Fails only on a bug in the harness: steps that need a cluster are rejected before it has formed.
-    pub fn access(&self) -> Result<&Arc<Access>, Failure> {
+    pub(crate) fn access(&self) -> Result<&Arc<Access>, Failure> {
         self.access.get().ok_or_else(|| Failure::new(Blame::Harness, "there is no cluster yet"))
     }
 
@@ -157,19 +157,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The context needed to run programs on the host.
 #[derive(Clone)]
-pub struct HostContext {
+pub(crate) struct HostContext {
     /// Starts and terminates the programs.
-    pub supervisor: Supervisor,
+    pub(crate) supervisor: Supervisor,
     /// The lab's own folder, which is removed with the lab.
-    pub lab_folder: Utf8PathBuf,
+    pub(crate) lab_folder: Utf8PathBuf,
     /// The scenario's folder, in which programs are started.
-    pub folder: Utf8PathBuf,
+    pub(crate) folder: Utf8PathBuf,
 }
 
 /// A step that is running.
-pub struct CurrentStep<'a> {
-    pub steps: &'a Steps<'a>,
-    pub plan: &'a StepPlan,
+pub(crate) struct CurrentStep<'a> {
+    pub(crate) steps: &'a Steps<'a>,
+    pub(crate) plan: &'a StepPlan,
     /// Cancels the step's waits.
     guard: Guard,
     /// The step's deadline.
@@ -184,7 +184,7 @@ pub struct CurrentStep<'a> {
 ///
 /// # Errors
 /// Returns the name of the first variable that is not set.
-pub fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), String> {
+pub(crate) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), String> {
     let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
     let wanted = steps.filter(|(number, _)| is_wanted(*number)).flat_map(|(_, step)| step.with_inner());
     let named = wanted.flat_map(|step| match &step.action {
@@ -202,7 +202,11 @@ type Outcome = Result<PhaseResult<()>, Failure>;
 ///
 /// # Errors
 /// Returns the first failure, which may be `earlier`. Later failures are only recorded.
-pub async fn run(steps: &Steps<'_>, which: RangeInclusive<usize>, earlier: Option<Failure>) -> Result<(), Failure> {
+pub(crate) async fn run(
+    steps: &Steps<'_>,
+    which: RangeInclusive<usize>,
+    earlier: Option<Failure>,
+) -> Result<(), Failure> {
     let mut first_failure = earlier;
     steps.update_outages();
     for plan in steps.cx.plan.steps.iter().filter(|step| which.contains(&step.number)) {

@@ -18,13 +18,13 @@ use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::{Value, json};
 
-use super::changes::Down;
 use super::join_leave::wipe_node;
 use super::k3s::{names, until_up, wait_for_kubelet, write_unit_env};
 use super::script::retry_while_unreachable;
 use super::slow::slow_again;
 use super::{CurrentStep, Outcome, lock};
-use crate::formation::context::PhaseResult;
+use crate::context::PhaseResult;
+use crate::context::changes::Down;
 
 /// On hardware: the timeout for a short command, and the interval for polling a booting node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);

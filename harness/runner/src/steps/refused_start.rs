@@ -9,7 +9,7 @@ use record::failure::Failure;
 
 use super::k3s::{start, stop, wait_for_kubelet, write_unit_env};
 use super::{CurrentStep, tokens};
-use crate::formation::k3s_unit::{self, UnitWatch};
+use crate::cluster::k3s_unit::{self, UnitWatch};
 
 /// How long k3s may take, on hardware, to come up or exit.
 const START_TIMEOUT: Duration = Duration::from_secs(90);

@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::output::Output;
 use super::{CurrentStep, Outcome, artifacts, tokens};
-use crate::formation::cluster_access::read_again;
-use crate::formation::context::PhaseResult;
+use crate::cluster::access::read_again;
+use crate::context::PhaseResult;
 
 /// The path prefix of script files in a guest. The folder is in memory and always exists.
 const PATH_PREFIX: &str = "/run/harness-step-";

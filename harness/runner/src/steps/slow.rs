@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::k3s::names;
 use super::script::retry_while_unreachable;
 use super::{CurrentStep, lock};
-use crate::formation::context::PhaseResult;
+use crate::context::PhaseResult;
 
 /// How long a command may take on hardware.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);

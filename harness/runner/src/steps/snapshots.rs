@@ -20,8 +20,8 @@ use record::failure::Failure;
 use super::join_leave::{WIPE_CLUSTER_STATE, delete_stale_nodes, init_flags, join_flags, own_args, wipe_node};
 use super::k3s::{COMMAND, command, names, start, stop, write_unit_env};
 use super::{CurrentStep, Outcome, tokens};
-use crate::formation::context::PhaseResult;
-use crate::formation::k3s_unit::environment_path;
+use crate::cluster::k3s_unit::environment_path;
+use crate::context::PhaseResult;
 
 /// k3s's default snapshot folder.
 const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";

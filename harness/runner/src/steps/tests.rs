@@ -15,8 +15,8 @@ use record::testing::{run_dir_with_events, warnings};
 use serde_json::{Value, json};
 use verdict::{Classifier, Evidence, Source};
 
-use super::changes::Down;
 use super::*;
+use crate::context::changes::Down;
 
 /// A run of the `simple` scenario with these steps, whose cluster has not formed.
 pub(crate) struct Bench {

@@ -6,8 +6,8 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::{Changes, CurrentStep};
-use crate::formation::cluster_access::learn_token;
-use crate::formation::context::Context;
+use crate::cluster::access::learn_token;
+use crate::context::Context;
 
 /// Registers a node's output for redaction, if it can be a token.
 fn learn_printed(cx: &Context, text: &str) {

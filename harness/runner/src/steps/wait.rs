@@ -18,8 +18,8 @@ use super::condition::{Check, Unmet};
 use super::pod_log::CrashLog;
 use super::pods::{self, StuckPod, pods_of, send_if_changed};
 use super::{CurrentStep, Outcome, Steps, artifacts, image_pull, lock, part};
-use crate::formation::context::PhaseResult;
-use crate::formation::wait_cluster::wait_healthy;
+use crate::cluster::wait_cluster::wait_healthy;
+use crate::context::PhaseResult;
 
 /// Delay before retrying an API that did not respond.
 pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);

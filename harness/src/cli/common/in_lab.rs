@@ -1,61 +1,23 @@
-//! Shared code of the commands that work inside a lab: finding the lab, connecting to its guests, and standard streams.
+//! Shared code of the commands that work inside a lab: finding the lab, and standard streams.
 
 use std::io::{IsTerminal, Write as _};
-use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::sync::Arc;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use jiff::Timestamp;
-use model::plan::Plan;
+use guest::{GuestError, StreamEnd};
+use lab::inventory::{self, InventoryError, LivingLab, NodeEntry};
+use record::Folders;
+use record::error::CommandError;
+use record::exit::Blame;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::cli::common::find_run::{NamedRun, logs_removed};
 use crate::cli::common::output_filter::{FilteredStream, FilteredWriter};
 use crate::cli::{Global, redactor};
-use guest::{Guest, GuestError, SshEventSink, SshTarget, StreamEnd, parse_private, parse_public};
-use lab::inventory::{self, InventoryError, LivingLab, NodeEntry};
-use record::error::CommandError;
-use record::event::EventSink;
-use record::exit::Blame;
-use record::origin::{Origin, Tested};
-use record::{Folders, RunDir, RunHeader};
 
-/// Connection timeout for a guest of a live lab, before scaling for slow hosts. The guest may still be booting.
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// Timeout for flushing the remaining output.
 const FLUSH_LIMIT: Duration = Duration::from_secs(1);
-
-/// Creates records for work on a lab after its run. They are stored in the lab's folder and removed with it.
-///
-/// # Errors
-/// Fails if the folder cannot be created.
-pub(in crate::cli) async fn records(
-    folder: &Utf8Path,
-    what: &str,
-    plan: &Plan,
-    sink: &EventSink,
-) -> Result<RunDir, CommandError> {
-    let started = Timestamp::now();
-    let header = RunHeader {
-        schema_version: 1,
-        run: format!("{what}-{}", started.strftime("%Y%m%dT%H%M%SZ")),
-        lab: plan.lab.clone(),
-        scenario: plan.scenario.clone(),
-        k3s: plan.k3s.clone(),
-        started,
-        command: std::env::args().collect(),
-        options: Vec::new(),
-        harness_version: env!("CARGO_PKG_VERSION").to_owned(),
-        pid: std::process::id(),
-        tested: Tested::default(),
-        origin: Origin::default(),
-        attempt: None,
-    };
-    let created = RunDir::create(folder, &header, redactor(), sink).await;
-    created.map_err(|error| CommandError::new(Blame::Environment, "making the folder of records", &error))
-}
 
 /// The option that selects one of several live labs.
 #[derive(Debug, Clone, clap::Args)]
@@ -143,13 +105,13 @@ impl LogChoice {
         let named = self.run.as_deref().map(|run| NamedRun::find(global, run)).transpose()?;
         let dir = find_run_folder(&folders, named.as_ref().map(|named| named.folder.as_path()), &self.node)?;
         if self.follow {
-            let message = format!("no lab with a node {} lives to be followed", self.node);
+            let message = format!("cannot follow {}: no running lab has this node", self.node);
             return Err(CommandError::plain(Blame::Configuration, message));
         }
         if self.run.is_none() {
             let run = dir.file_name().unwrap_or_default();
             // Standard error may be closed.
-            let _ = writeln!(std::io::stderr(), "no running lab has this node: the {what} is from run {run}");
+            let _ = writeln!(std::io::stderr(), "no running lab has this node; showing the {what} from run {run}");
         }
         Ok(LogPlace::Records(dir.join("nodes").join(&self.node), named))
     }
@@ -161,7 +123,7 @@ impl LogChoice {
 /// Fails if the file cannot be read.
 pub(in crate::cli) fn print_file(path: &Utf8Path) -> Result<u8, CommandError> {
     let reading = |error: &(dyn std::error::Error + 'static)| {
-        CommandError::new(Blame::Environment, format!("reading {path}"), error)
+        CommandError::new(Blame::Environment, format!("failed to read {path}"), error)
     };
     let mut file = std::fs::File::open(path).map_err(|error| reading(&error))?;
     let mut out = FilteredWriter::new(std::io::stdout().lock(), redactor().clone());
@@ -175,15 +137,12 @@ pub(in crate::cli) fn print_file(path: &Utf8Path) -> Result<u8, CommandError> {
 pub(in crate::cli) fn lookup(error: &InventoryError) -> CommandError {
     let (blame, hint) = match error {
         InventoryError::SeveralLabs { .. } | InventoryError::SeveralNodes { .. } => {
-            (Blame::Configuration, Some("name one with --lab ID; `harness ps` lists them"))
+            (Blame::Configuration, Some("choose one with --lab ID; `harness ps` lists them"))
         }
-        InventoryError::NoLab { .. } => {
-            (Blame::Configuration, Some("`harness run SCENARIO --keep` leaves one to look into"))
+        InventoryError::NoLab { .. } => (Blame::Configuration, Some("start one with `harness run SCENARIO --keep`")),
+        InventoryError::NoMachine { .. } => {
+            (Blame::Configuration, Some("the lab is still starting; `harness ps` lists its nodes once they are up"))
         }
-        InventoryError::NoMachine { .. } => (
-            Blame::Configuration,
-            Some("its run is still preparing it; `harness ps` lists its nodes once they are started"),
-        ),
         InventoryError::UnknownLab { .. } | InventoryError::UnknownNode { .. } => (Blame::Configuration, None),
         InventoryError::Io { .. } | InventoryError::Signal { .. } => (Blame::Environment, None),
     };
@@ -192,45 +151,6 @@ pub(in crate::cli) fn lookup(error: &InventoryError) -> CommandError {
     command_error.chain.extend(parts);
     command_error.hint = hint.map(str::to_owned);
     command_error
-}
-
-fn unreachable_error(lab: &LivingLab, node: &NodeEntry, error: &(dyn std::error::Error + 'static)) -> CommandError {
-    CommandError::new(Blame::Environment, format!("reaching {} of lab {}", node.name, lab.record.lab), error)
-}
-
-/// Returns the SSH address and keys for a guest of a live lab.
-///
-/// # Errors
-/// Fails, blaming the environment, if the lab has no usable keys.
-pub(in crate::cli) fn target(lab: &LivingLab, node: &NodeEntry) -> Result<SshTarget, CommandError> {
-    let key = std::fs::read_to_string(lab.client_key()).map_err(|error| unreachable_error(lab, node, &error))?;
-    Ok(SshTarget {
-        node: node.name.clone(),
-        addr: SocketAddr::from((Ipv4Addr::LOCALHOST, node.ssh_port)),
-        user: node.user.clone(),
-        host_key: parse_public(&node.host_key).map_err(|error| unreachable_error(lab, node, &error))?,
-        identity: Arc::new(parse_private(&key).map_err(|error| unreachable_error(lab, node, &error))?),
-        slowdown: lab.record.slowdown,
-        events: SshEventSink::none(),
-    })
-}
-
-/// Opens a new SSH connection to a guest of a live lab.
-///
-/// # Errors
-/// Fails, blaming the environment, if the guest does not answer at the recorded address with the recorded key.
-pub(in crate::cli) async fn connect(lab: &LivingLab, node: &NodeEntry) -> Result<Guest, CommandError> {
-    let target = target(lab, node)?;
-    let limit = target.scaled(CONNECT_LIMIT);
-    tokio::select! {
-        biased;
-        guest = Guest::connect(target, limit) => guest.map_err(|error| unreachable_error(lab, node, &error)),
-        // A refused connection does not distinguish a stopped guest from a booting one.
-        () = lab.ended() => {
-            let message = format!("lab {} ended before {} was reached", lab.record.lab, node.name);
-            Err(CommandError::plain(Blame::Environment, message))
-        }
-    }
 }
 
 /// Returns the exit code for a remote command: its own, or 128 plus the number of the signal that killed it.
@@ -250,21 +170,15 @@ pub(in crate::cli) fn is_broken_pipe(error: &GuestError) -> bool {
 }
 
 /// Returns an unbuffered handle to one of this process's standard streams.
-///
-/// # Errors
-/// Returns the underlying I/O error.
 pub(in crate::cli) fn stream(of: &impl AsFd) -> Result<tokio::fs::File, CommandError> {
     fn duplicate(fd: BorrowedFd<'_>) -> std::io::Result<tokio::fs::File> {
         Ok(tokio::fs::File::from_std(std::fs::File::from(fd.try_clone_to_owned()?)))
     }
     duplicate(of.as_fd())
-        .map_err(|error| CommandError::new(Blame::Environment, "using a standard stream of this process", &error))
+        .map_err(|error| CommandError::new(Blame::Environment, "failed to open a standard stream", &error))
 }
 
 /// Wraps a standard stream for a guest's output. On a terminal, secrets and control sequences are removed.
-///
-/// # Errors
-/// Returns the underlying I/O error.
 pub(in crate::cli) fn terminal_safe(
     of: &(impl AsFd + IsTerminal),
 ) -> Result<FilteredStream<tokio::fs::File>, CommandError> {
@@ -272,9 +186,6 @@ pub(in crate::cli) fn terminal_safe(
 }
 
 /// Like [`terminal_safe`], but always removes secrets and commands to a terminal or a CI runner.
-///
-/// # Errors
-/// Returns the underlying I/O error.
 pub(in crate::cli) fn filtered(of: &(impl AsFd + IsTerminal)) -> Result<FilteredStream<tokio::fs::File>, CommandError> {
     Ok(FilteredStream::filtered(stream(of)?, of.is_terminal(), redactor().clone()))
 }
@@ -293,12 +204,12 @@ fn find_run_folder(folders: &Folders, run: Option<&Utf8Path>, node: &str) -> Res
     let none = |message: String| CommandError::plain(Blame::Configuration, message);
     let plain = |name: &str| !name.is_empty() && !name.contains('/') && !name.starts_with('.');
     if !plain(node) {
-        return Err(none(format!("{node:?} is no name of a node")));
+        return Err(none(format!("invalid node name {node:?}")));
     }
     let runs = folders.state.join("runs");
     let has_node = |run: &Utf8Path| run.join("nodes").join(node).is_dir();
     if let Some(run) = run {
-        let lacks = || none(format!("the run in {run} has no records of a node {node}"));
+        let lacks = || none(format!("the run in {run} has no records of node {node}"));
         let lacks = || logs_removed(run).unwrap_or_else(lacks);
         return if has_node(run) { Ok(run.to_owned()) } else { Err(lacks()) };
     }
@@ -308,7 +219,7 @@ fn find_run_folder(folders: &Folders, run: Option<&Utf8Path>, node: &str) -> Res
         .map(|entry| entry.into_path())
         .filter(|dir| has_node(dir))
         .max()
-        .ok_or_else(|| none(format!("no lab with a node {node} lives, and no run under {runs} has records of one")))
+        .ok_or_else(|| none(format!("node {node} not found in any running lab, or in the runs under {runs}")))
 }
 
 #[cfg(test)]

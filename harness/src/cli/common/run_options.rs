@@ -25,7 +25,7 @@ pub(in crate::cli) struct Subject {
     k3s_args: K3sArgs,
     #[command(flatten)]
     pub(in crate::cli) mirrors: RegistryMirrors,
-    /// The recipe of the guests' image [default: the scenario's]
+    /// The recipe for the guest image [default: the scenario's]
     #[arg(long, value_name = "NAME", value_parser = crate::cli::name, env = "HARNESS_IMAGE")]
     image: Option<String>,
     #[command(flatten)]
@@ -77,9 +77,9 @@ impl Subject {
             RecipeError::NotFound { ref name, searched: Some(ref folder), .. }
                 if self.image.is_none() && name == image =>
             {
-                usage("reading the scenario", &loaded.unknown_image(&recipes.names(), folder))
+                usage("failed to read the scenario", &loaded.unknown_image(&recipes.names(), folder))
             }
-            error => usage("reading the recipe", &error),
+            error => usage("failed to read the recipe", &error),
         })
     }
 
@@ -104,7 +104,7 @@ impl Subject {
             scenario.image.clone_from(image);
         }
         self.tuning.apply(scenario);
-        let warnings = loaded.check_for(&source).map_err(|error| usage("reading the scenario", &error))?;
+        let warnings = loaded.check_for(&source).map_err(|error| usage("failed to read the scenario", &error))?;
         Ok((source, warnings))
     }
 

@@ -13,14 +13,13 @@ use record::exit::Blame;
 use support::text::count_of;
 
 use super::{AttemptOptions, CampaignSetup, attempt_args, attempt_env, changed, refused};
-use crate::cli::common::signals::Signals;
 use crate::cli::detect::attempt_lines::{AttemptLines, Expected};
 use crate::cli::detect::stop_signal::StopSignal;
 use crate::cli::shards::read_manifest;
 use crate::cli::{Global, base, block_on, print, usage};
 use runner::attempts::{AttemptsMade, EarlyEnd, Launcher, Limits, Reruns, drive};
-use runner::formation;
 use runner::origin;
+use runner::signals::Signals;
 
 /// The variable that numbers the pods of a Kubernetes Indexed Job, from 0.
 const INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
@@ -146,7 +145,7 @@ async fn run_shard(
     // Write the pack before removing the folders, so that a signal during the removal cannot lose records.
     let written = write_pack(&path, folders, manifest, shard, &driven.results);
     drop(stop_signal);
-    if let Err(left) = formation::remove(setup.scratch).await {
+    if let Err(left) = runner::remove_folders(setup.scratch).await {
         tracing::warn!("left behind: {left}");
     }
     print(&records_text(&path, &written?));

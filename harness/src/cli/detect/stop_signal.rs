@@ -4,7 +4,7 @@ use kvm::Supervisor;
 use record::exit::Blame;
 use tokio::sync::watch;
 
-use crate::cli::common::signals::Signals;
+use runner::signals::Signals;
 
 /// The first signal asks the campaign to stop. The second kills every child process; the results so far are still
 /// reported. The third exits this process, which may be blocked on a disk. Once the last clone is dropped, any signal

@@ -19,13 +19,13 @@ const REPORT_MAX_BYTES: u64 = 32 * 1024 * 1024;
 
 /// A test case.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Case {
+pub(crate) struct Case {
     /// Its class, if it has one, and its name.
-    pub name: String,
-    pub outcome: PhaseOutcome,
-    pub elapsed: Duration,
+    pub(crate) name: String,
+    pub(crate) outcome: PhaseOutcome,
+    pub(crate) elapsed: Duration,
     /// Why it failed or was skipped.
-    pub message: String,
+    pub(crate) message: String,
 }
 
 /// Reads the test cases of a report. `whose` names its producer in errors: a program or a command. A report older than
@@ -33,7 +33,7 @@ pub struct Case {
 ///
 /// # Errors
 /// Returns a message that explains why the report cannot be read.
-pub fn cases(path: &Utf8Path, since: SystemTime, whose: &str) -> Result<Vec<Case>, String> {
+pub(crate) fn cases(path: &Utf8Path, since: SystemTime, whose: &str) -> Result<Vec<Case>, String> {
     let file = File::open(path).map_err(|error| format!("the JUnit report {path} cannot be opened: {error}"))?;
     let modified = file.metadata().and_then(|meta| meta.modified());
     // Some file systems have one-second resolution.

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::Bench;
-use crate::formation::cluster_access::Access;
+use crate::cluster::access::Access;
 use crate::steps::CurrentStep;
 use control_plane::ControlPlane;
 

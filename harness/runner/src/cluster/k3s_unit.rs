@@ -1,0 +1,436 @@
+//! Configures and starts the systemd unit of k3s on a node, and follows its start in the node's journal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use guest::answers::journal::Exits;
+use guest::answers::token::JoinToken;
+use guest::answers::units::{ActiveState, UnitState};
+use guest::{ExecOutput, Guest, GuestError};
+use jiff::Timestamp;
+use lab::evidence::NodeJournalEntry;
+use model::plan::{DATASTORE_PLACEHOLDER, NodePlan, TOKEN_PLACEHOLDER};
+use model::scenario::{Role, Token, is_safe_for_unit};
+use record::exit::Blame;
+use record::failure::Failure;
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::RecvError;
+
+use crate::cluster::kubelet_restart::Kubelet;
+use crate::context::{Context, guest_failure};
+
+/// How often systemd is asked for the unit's state while the journal is silent.
+const ASK_EVERY: Duration = Duration::from_secs(15);
+/// How long a file and a short command may take.
+const WRITE_MAX: Duration = Duration::from_secs(10);
+/// How long a k3s may take to stop: systemd kills it after 90 seconds.
+pub(crate) const STOP_MAX: Duration = Duration::from_secs(100);
+/// Resolution of a guest's uptime, which is rounded down.
+const UPTIME_UNIT: Duration = Duration::from_millis(10);
+
+/// A started k3s unit, watched through the journal until its node is Ready.
+pub(crate) struct UnitWatch<'a> {
+    cx: &'a Context,
+    guest: &'a Guest,
+    unit: &'a str,
+    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+    /// Entries before this guest uptime belong to an earlier start.
+    started_at_us: u64,
+    /// Exits so far; each was followed by a restart.
+    exits: u32,
+    exit_tracker: Exits,
+    /// When the previous k3s process exited.
+    last_end: Timestamp,
+    kubelet: Kubelet,
+}
+
+/// Writes the unit's environment file, stops a k3s that runs, and enqueues the start of the next one.
+///
+/// # Errors
+/// Fails if the file cannot be written, or the unit cannot be started.
+pub(crate) async fn start<'a>(
+    cx: &'a Context,
+    guest: &'a Guest,
+    node: &'a NodePlan,
+    token: Option<&JoinToken>,
+    entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
+) -> Result<UnitWatch<'a>, Failure> {
+    // If sanitize was skipped, the image may have started the unit already, with another configuration.
+    let start = restart_command(&node.k3s_unit);
+    let output = write_environment(cx, guest, node, token, (&start, WRITE_MAX + STOP_MAX)).await?;
+    let started_at_us = started(cx, guest, &node.k3s_unit, &start, &output.stdout)?;
+    let (unit, kubelet, last_end) = (&node.k3s_unit, Kubelet::default(), Timestamp::now());
+    let exit_tracker = Exits::default();
+    Ok(UnitWatch { cx, guest, unit, entries, started_at_us, exits: 0, exit_tracker, last_end, kubelet })
+}
+
+/// Writes the unit's environment file, which takes effect at its next start.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub(crate) async fn configure(
+    cx: &Context,
+    guest: &Guest,
+    node: &NodePlan,
+    token: Option<&JoinToken>,
+) -> Result<(), Failure> {
+    write_environment(cx, guest, node, token, ("true", WRITE_MAX)).await.map(drop)
+}
+
+/// Adds the registry mirror to k3s's configuration. Then writes the unit's environment file and runs a command; the
+/// timeout covers both.
+///
+/// # Errors
+/// Fails if the file cannot be written, or the command fails.
+async fn write_environment(
+    cx: &Context,
+    guest: &Guest,
+    node: &NodePlan,
+    token: Option<&JoinToken>,
+    (then, within): (&str, Duration),
+) -> Result<ExecOutput, Failure> {
+    let hidden = |placeholder: &str| match placeholder {
+        TOKEN_PLACEHOLDER => token.map(JoinToken::expose).or(cx.plan.token.as_ref().map(Token::expose)),
+        DATASTORE_PLACEHOLDER => cx.plan.datastore.endpoint(),
+        _ => None,
+    };
+    let env = environment(&node.k3s_args, hidden).map_err(|arg| {
+        // `{arg:?}` escapes the argument, which may contain any character.
+        Failure::new(
+            Blame::Configuration,
+            format!("the argument {arg:?} of {} cannot be passed to its unit", node.k3s_unit),
+        )
+    })?;
+    crate::context::registries::configure(cx, guest, node).await?;
+    let limit = cx.limit(within);
+    // The file contains the token, so only root can read it, and its content is never on a command line.
+    guest.write_file_then(environment_path(node.role), 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
+        Failure::from_error(Blame::Environment, format!("configuring and starting {}", node.k3s_unit), &error)
+    })
+}
+
+/// The path of the unit's environment file for this role.
+pub(crate) fn environment_path(role: Role) -> &'static str {
+    if role == Role::Server { images::contract::SERVER_ENV_PATH } else { images::contract::AGENT_ENV_PATH }
+}
+
+/// A command that stops a unit, enqueues its next start, and prints when that was, as the guest's time since boot.
+///
+/// The time is read once the unit has stopped, so that its end does not count as an exit of the next k3s. Nothing is printed before
+/// the start, so that a lost connection cannot keep the unit from being started.
+fn restart_command(unit: &str) -> String {
+    format!("systemctl stop {unit}; read -r up _ </proc/uptime; systemctl start --no-block {unit} && echo $up")
+}
+
+/// Parses the uptime at which a unit was started, and tells the recorder to watch its starts from then on.
+fn started(
+    cx: &Context,
+    guest: &Guest,
+    unit: &str,
+    command: &str,
+    output: &guest::answers::output::GuestOutput,
+) -> Result<u64, Failure> {
+    let started_at = guest::answers::clock::uptime(output).map_err(|refused| {
+        let error = GuestError::malformed(guest.node(), format!("`{command}`"), &refused);
+        guest_failure(format!("starting {unit}"), &error)
+    })?;
+    let started_at_us = u64::try_from((started_at + UPTIME_UNIT).as_micros()).unwrap_or(u64::MAX);
+    cx.recorder.expect_k3s(guest.node(), unit, started_at_us);
+    Ok(started_at_us)
+}
+
+/// Flags whose values a plan does not show, each with its placeholder in the plan and the environment variable from which k3s reads
+/// the value instead. A process list does not show variables.
+const HIDDEN: [(&str, &str, &str); 2] = [
+    ("--token", TOKEN_PLACEHOLDER, "K3S_TOKEN"),
+    ("--datastore-endpoint", DATASTORE_PLACEHOLDER, "K3S_DATASTORE_ENDPOINT"),
+];
+
+/// The content of the environment file. systemd reads a value between double quotes, and splits `$K3S_ARGS` at spaces that are
+/// not in quotes. `hidden` returns the value that a placeholder stands for.
+///
+/// Quotes, backslashes, `$` and line ends have a meaning in one of these two steps, so an argument that has any is refused. A
+/// hidden value only goes through the first step, and its type excludes such characters.
+///
+/// # Errors
+/// Returns the unsafe argument, or a placeholder without a value.
+fn environment<'a>(args: &'a [String], hidden: impl Fn(&str) -> Option<&'a str>) -> Result<String, &'a str> {
+    let (mut plain_args, mut variables) = (Vec::new(), String::new());
+    let mut rest = args.iter().map(String::as_str).peekable();
+    while let Some(arg) = rest.next() {
+        let flag = HIDDEN.iter().find(|(flag, placeholder, _)| *flag == arg && rest.peek() == Some(placeholder));
+        if let Some((_, placeholder, variable)) = flag {
+            let value = hidden(placeholder).ok_or(*placeholder)?;
+            variables.push_str(&format!("{variable}=\"{value}\"\n"));
+            rest.next();
+        } else if is_safe_for_unit(arg) {
+            plain_args.push(if arg.contains(' ') { format!("'{arg}'") } else { arg.to_owned() });
+        } else {
+            return Err(arg);
+        }
+    }
+    Ok(format!("K3S_ARGS=\"{}\"\n{variables}", plain_args.join(" ")))
+}
+
+/// What a line of the journal means for the wait.
+enum UnitNote {
+    Started,
+    Nothing,
+}
+
+impl UnitWatch<'_> {
+    /// Completes when systemd says that the unit has started (for `Type=notify`: when k3s says it is up).
+    ///
+    /// # Errors
+    /// See [`UnitWatch::next`].
+    pub(crate) async fn started(&mut self) -> Result<(), Failure> {
+        while !matches!(self.next().await?, UnitNote::Started) {}
+        Ok(())
+    }
+
+    /// Completes with `true` when k3s has exited before it was up, with `false` when it is up.
+    ///
+    /// # Errors
+    /// See [`UnitWatch::next`].
+    pub(crate) async fn exits_before_start(&mut self) -> Result<bool, Failure> {
+        let exits = self.exits;
+        while self.exits == exits {
+            if matches!(self.next().await?, UnitNote::Started) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Completes when k3s exits, whether it was up or not.
+    ///
+    /// # Errors
+    /// See [`UnitWatch::next`].
+    pub(crate) async fn exits(&mut self) -> Result<(), Failure> {
+        let exits = self.exits;
+        while self.exits == exits {
+            self.next().await?;
+        }
+        Ok(())
+    }
+
+    /// Completes only when the unit has failed permanently. Race it against whatever follows the start.
+    pub(crate) async fn failed_for_good(&mut self) -> Failure {
+        loop {
+            if let Err(failure) = self.next().await {
+                return failure;
+            }
+        }
+    }
+
+    /// Waits for the next update on the unit, from the journal or from systemd itself.
+    ///
+    /// An exit after which systemd restarts k3s is not a failure. A k3s that makes no progress across restarts raises
+    /// the alarm, unless a step is disturbing the cluster ([`lab::evidence::Recorder::k3s_is_stuck`]).
+    ///
+    /// # Errors
+    /// A product failure if the unit has failed permanently; an environment failure if the kubelet gave up at every
+    /// start.
+    async fn next(&mut self) -> Result<UnitNote, Failure> {
+        let due = self.kubelet.due_in();
+        if due.is_some_and(|due| due.is_zero()) {
+            return self.start_again().await;
+        }
+        let wait = due.unwrap_or(self.cx.limit(ASK_EVERY));
+        let entry = entry_of(&mut self.entries, self.guest.node(), self.started_at_us);
+        let received = tokio::time::timeout(wait, entry).await;
+        let has_exited = matches!(&received, Ok(Ok(entry)) if self.exit_tracker.observe(&entry.entry, self.unit));
+        let should_poll = match received {
+            Ok(Ok(entry)) if entry.entry.unit_started(self.unit) => {
+                self.kubelet.k3s_is_up();
+                return Ok(UnitNote::Started);
+            }
+            Ok(Ok(_)) if has_exited => {
+                self.kubelet.k3s_has_exited();
+                self.exits += 1;
+                self.last_end = Timestamp::now();
+                false
+            }
+            Ok(Ok(entry)) if entry.entry.kubelet_gave_up() => {
+                self.kubelet.gave_up();
+                false
+            }
+            Err(_) if due.is_some() => false,
+            Ok(Ok(entry)) => entry.entry.unit_failed(self.unit),
+            Ok(Err(RecvError::Closed)) => std::future::pending().await,
+            // Entries were missed, or there were none for a while, so systemd itself is asked.
+            Ok(Err(RecvError::Lagged(_))) | Err(_) => true,
+        };
+        if !should_poll {
+            return Ok(UnitNote::Nothing);
+        }
+        let note = self.ask().await?;
+        if matches!(note, UnitNote::Started) {
+            self.kubelet.k3s_is_up();
+        }
+        Ok(note)
+    }
+
+    /// Restarts k3s after its kubelet has given up on the node.
+    ///
+    /// # Errors
+    /// An environment failure if earlier restarts have not helped.
+    async fn start_again(&mut self) -> Result<UnitNote, Failure> {
+        let (node, unit) = (self.guest.node(), self.unit);
+        let why = "the kubelet within k3s gave up on its node, which the API server did not register in time";
+        if !self.kubelet.may_start_again() {
+            return Err(Failure::environment(format!("{why}, at each of {} starts of {unit}", self.starts())));
+        }
+        let start = restart_command(unit);
+        let output = match self.guest.exec(&start, self.cx.limit(STOP_MAX)).await {
+            Ok(output) if output.success() => output,
+            Ok(_) | Err(_) => {
+                self.kubelet.not_started_again();
+                return Ok(UnitNote::Nothing);
+            }
+        };
+        self.started_at_us = started(self.cx, self.guest, unit, &start, &output.stdout)?;
+        self.last_end = Timestamp::now();
+        self.kubelet.started_again();
+        self.cx.sink.warn(format!("{node}: {why}: {unit} is started again"));
+        Ok(UnitNote::Nothing)
+    }
+
+    /// How often the harness has started k3s.
+    pub(crate) fn starts(&self) -> u32 {
+        self.kubelet.again() + 1
+    }
+
+    /// When the previous k3s process exited, by the host's clock.
+    pub(crate) fn last_end(&self) -> Timestamp {
+        self.last_end
+    }
+
+    /// Whether k3s has exited or been restarted since the harness first started it.
+    pub(crate) fn has_ended_before(&self) -> bool {
+        self.exits > 0 || self.starts() > 1
+    }
+
+    /// A suffix for the phase's note that says how often k3s exited or was restarted.
+    pub(crate) fn note(&self) -> String {
+        let again = match self.kubelet.again() {
+            0 => "",
+            1 => "; k3s was started again once, as its kubelet had given up on the node",
+            _ => "; k3s was started again more than once, as its kubelet had given up on the node",
+        };
+        format!("{}{again}", exits_note(self.exits))
+    }
+
+    /// Asks systemd once for the unit's state.
+    async fn ask(&self) -> Result<UnitNote, Failure> {
+        let ask = format!("{} {}", guest::answers::units::SHOW, self.unit);
+        let output = match self.guest.exec(&ask, self.cx.limit(Duration::from_secs(10))).await {
+            Ok(output) if output.success() => output,
+            // No answer from a busy guest says nothing about the unit's state.
+            Ok(_) | Err(_) => return Ok(UnitNote::Nothing),
+        };
+        let state = UnitState::read(&output.stdout).map_err(|refused| {
+            let error = GuestError::malformed(self.guest.node(), format!("`{ask}`"), &refused);
+            guest_failure(format!("asking systemd for {}", self.unit), &error)
+        })?;
+        match state.active {
+            ActiveState::Active => Ok(UnitNote::Started),
+            ActiveState::Failed => Err(Failure::product(format!(
+                "{} has failed (result {}) and systemd does not start it again",
+                self.unit, state.result
+            ))),
+            ActiveState::Other => Ok(UnitNote::Nothing),
+        }
+    }
+}
+
+/// The next entry of a node's journal from uptime `since_us` on. Entries of other nodes are skipped here, so that they
+/// do not delay polling systemd.
+async fn entry_of(
+    entries: &mut broadcast::Receiver<Arc<NodeJournalEntry>>,
+    node: &str,
+    since_us: u64,
+) -> Result<Arc<NodeJournalEntry>, RecvError> {
+    loop {
+        let entry = entries.recv().await?;
+        if entry.node == node && entry.entry.monotonic_us >= since_us {
+            return Ok(entry);
+        }
+    }
+}
+
+/// `; k3s exited N times on the way`, or empty if it never exited.
+fn exits_note(exits: u32) -> String {
+    match exits {
+        0 => String::new(),
+        1 => "; k3s exited once on the way and recovered".to_owned(),
+        n => format!("; k3s exited {n} times on the way and recovered"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use guest::answers::journal::JournalEntry;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_of_other_nodes_do_not_delay_polling_systemd() {
+        let (log, mut entries) = broadcast::channel(8);
+        let entry = |node: &str, monotonic_us| {
+            let mut entry = JournalEntry::default();
+            entry.monotonic_us = monotonic_us;
+            log.send(Arc::new(NodeJournalEntry { node: node.to_owned(), entry })).unwrap();
+        };
+        let others = async {
+            for _ in 0..3 {
+                tokio::time::sleep(ASK_EVERY / 2).await;
+                entry("server-2", 9);
+                entry("server-1", 4);
+            }
+        };
+        let waited = tokio::time::timeout(ASK_EVERY, entry_of(&mut entries, "server-1", 5));
+        let (waited, ()) = tokio::join!(waited, others);
+        assert!(waited.is_err(), "an entry of another node, or of an earlier k3s, was taken");
+        entry("server-1", 5);
+        assert_eq!(entry_of(&mut entries, "server-1", 5).await.unwrap().entry.monotonic_us, 5);
+    }
+
+    #[test]
+    fn start_time_is_read_after_the_previous_k3s_has_stopped() {
+        // It takes a while to stop, as k3s does.
+        let systemctl = r#"systemctl() { [ "$1" != stop ] || { sleep 0.3; read -r ended _ </proc/uptime; }; }"#;
+        let script = format!("{systemctl}; {}; echo $ended", restart_command("k3s-server.service"));
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        let times: Vec<f64> = text.lines().map(|line| line.parse().unwrap()).collect();
+        assert!(times.len() == 2 && times[0] >= times[1], "started at {}, ended at {}", times[0], times[1]);
+    }
+
+    #[test]
+    fn the_token_is_in_the_environment_not_among_the_arguments() {
+        let args = ["--debug", "--token", TOKEN_PLACEHOLDER, "--datastore-endpoint", DATASTORE_PLACEHOLDER, "--v=1"];
+        let args = args.map(str::to_owned);
+        let hidden = |placeholder: &str| Some(if placeholder == TOKEN_PLACEHOLDER { "K10" } else { "http://a" });
+        assert_eq!(
+            environment(&args, hidden).unwrap(),
+            "K3S_ARGS=\"--debug --v=1\"\nK3S_TOKEN=\"K10\"\nK3S_DATASTORE_ENDPOINT=\"http://a\"\n"
+        );
+        assert_eq!(environment(&args[..1], |_| None).unwrap(), "K3S_ARGS=\"--debug\"\n");
+        let schedule = ["--etcd-snapshot-schedule-cron=0 */12 * * *".to_owned()];
+        let written = "K3S_ARGS=\"'--etcd-snapshot-schedule-cron=0 */12 * * *'\"\n";
+        assert_eq!(environment(&schedule, |_| None).unwrap(), written);
+        assert_eq!(environment(&args, |_| None), Err(TOKEN_PLACEHOLDER));
+    }
+
+    #[test]
+    fn an_argument_that_systemd_would_act_on_is_refused() {
+        for arg in ["", "a\"b", "a'b", "a\\", "a\nK3S_TOKEN=x", "$(id)", "${HOME}", "`id`", "a\tb", "ü", "a;b", "#"] {
+            let args = ["--disable".to_owned(), arg.to_owned()];
+            assert_eq!(environment(&args, |_| None), Err(arg));
+        }
+        // After any other flag, the placeholder is refused.
+        let args = ["--node-name".to_owned(), TOKEN_PLACEHOLDER.to_owned()];
+        assert_eq!(environment(&args, |_| None), Err(TOKEN_PLACEHOLDER));
+    }
+}

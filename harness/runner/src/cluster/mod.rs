@@ -1,0 +1,13 @@
+//! Operations on k3s that formation, steps and warm starts share.
+
+pub(crate) mod abandoned_leases;
+pub(crate) mod access;
+pub(crate) mod k3s_unit;
+pub(crate) mod kubelet_report;
+mod kubelet_restart;
+pub(crate) mod prewarm;
+pub(crate) mod ready_nodes;
+pub(crate) mod reconnect;
+pub(crate) mod settle;
+pub(crate) mod verify;
+pub(crate) mod wait_cluster;

@@ -1,0 +1,212 @@
+//! The prewarm phase: opens TCP and TLS connections from a joiner to its server before its k3s needs them, as
+//! the first one may be slow (FM-4).
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use support::retry::{Class, Policy, retry};
+use tokio::time::{Instant, timeout_at};
+
+use crate::context::{Context, Limits, PhaseResult};
+use guest::Guest;
+use guest::cluster::{PrewarmError, PrewarmSample, prewarm as probe};
+use model::plan::{NodePlan, Phase};
+use model::scenario::Role;
+use record::event::{EventKind, Part};
+use record::exit::Blame;
+use record::failure::Failure;
+
+/// The path that a joining k3s requests first.
+const PATH: &str = "/cacerts";
+/// Extra time after the phase's deadline, by which the last attempt ends, to report the results of the attempts.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// Why a probe failed.
+#[derive(Debug, thiserror::Error)]
+enum ProbeFailure {
+    #[error(transparent)]
+    Guest(#[from] guest::GuestError),
+    #[error("{message}")]
+    Probe { kind: PrewarmError, message: String },
+}
+
+impl ProbeFailure {
+    fn class(&self) -> Class {
+        match self {
+            // The slow first handshake this phase is for, or a server that is just coming back.
+            Self::Probe { kind: PrewarmError::Timeout | PrewarmError::Refused | PrewarmError::Tls, .. } => {
+                Class::Transient
+            }
+            // No route: a retry would only hide a missing VLAN or link.
+            Self::Probe { kind: PrewarmError::NoRoute | PrewarmError::Other, .. } | Self::Guest(_) => Class::Permanent,
+        }
+    }
+
+    fn blame(&self) -> Blame {
+        match self {
+            Self::Probe { kind: PrewarmError::NoRoute, .. } => Blame::Configuration,
+            Self::Probe { kind: PrewarmError::Refused | PrewarmError::Tls, .. } => Blame::Product,
+            Self::Probe { kind: PrewarmError::Timeout | PrewarmError::Other, .. } | Self::Guest(_) => {
+                Blame::Environment
+            }
+        }
+    }
+}
+
+/// Warms a joiner's path, and measures it a second time once it is warm.
+///
+/// # Errors
+/// The last attempt's failure.
+pub(crate) async fn prewarm(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
+    let server = if node.role == Role::Agent { cx.first_api()? } else { cx.first_server()? };
+    let waits_for = format!("TCP and TLS to {}", server.name);
+    let part = Part::of(Phase::Prewarm, Some(guest.node()));
+    let limits = Limits { guard: &cx.guard, deadline: cx.deadline(Phase::Prewarm), grace: GRACE, tests: None };
+    cx.part(part.clone(), limits, waits_for, warm(cx, guest, server, &part)).await
+}
+
+/// Like [`prewarm`], for any server that is joined and within any part of a run.
+///
+/// # Errors
+/// The last attempt's failure.
+pub(crate) async fn warm(
+    cx: &Context,
+    guest: &Guest,
+    server: &NodePlan,
+    part: &Part,
+) -> Result<PhaseResult<()>, Failure> {
+    let address = SocketAddr::new(server.cluster_ip, server.join_port());
+    let url = format!("https://{address}{PATH}");
+    let planned = &cx.plan.prewarm;
+    let policy = Policy::Constant { interval: Duration::from_millis(planned.pause_ms), max_attempts: planned.attempts };
+    let limit = Duration::from_millis(planned.attempt_timeout_ms);
+    let until = Instant::now() + cx.deadline(Phase::Prewarm);
+    let samples = RefCell::new(Vec::new());
+    let ask = |_| async {
+        let sample = probe(guest, address, PATH, limit).await?;
+        samples.borrow_mut().push(sample.clone());
+        match sample.error {
+            None => Ok(sample),
+            Some(kind) => Err(ProbeFailure::Probe { kind, message: sample.message }),
+        }
+    };
+    let report = |attempt: u32, error: &ProbeFailure, _: Duration| {
+        cx.part_progress(part, format!("attempt {attempt} failed: {error}"));
+    };
+    let warmed = retry(&policy, ProbeFailure::class, report, ask).await;
+    if warmed.is_ok() {
+        // A second measurement distinguishes a slow first connection from a slow path. It gets the remaining time, and
+        // may fail.
+        let _ = timeout_at(until, ask(0)).await;
+    }
+    let samples = samples.into_inner();
+    emit(cx, guest.node(), &samples);
+    match warmed {
+        Ok(warmed) => Ok(PhaseResult::new((), note(&samples)).after(warmed.attempts)),
+        Err(last) => Err(Failure::from_error(
+            last.error.blame(),
+            format!("{} does not get TCP and TLS to {url} in {} attempts", guest.node(), last.attempts),
+            &last.error,
+        )),
+    }
+}
+
+fn emit(cx: &Context, node: &str, samples: &[PrewarmSample]) {
+    cx.sink.emit(EventKind::PrewarmMeasured {
+        node: node.to_owned(),
+        tcp_ms: samples.iter().map(|sample| sample.ok.then_some(sample.connect_ms)).collect(),
+        tls_ms: samples.iter().map(|sample| sample.ok.then_some(sample.tls_ms)).collect(),
+    });
+}
+
+fn note(samples: &[PrewarmSample]) -> String {
+    let one = |sample: &PrewarmSample| format!("tcp {:.0} ms, tls {:.0} ms", sample.connect_ms, sample.tls_ms);
+    let mut good = samples.iter().filter(|sample| sample.ok);
+    match (good.next(), good.next()) {
+        (Some(first), Some(second)) => format!("first {}; then {}", one(first), one(second)),
+        (Some(first), None) => one(first),
+        (None, _) => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+    use std::net::{Ipv4Addr, TcpListener};
+    use std::sync::Arc;
+
+    use guest::testing::Sshd;
+    use model::plan::PrewarmPlan;
+    use record::event::Next;
+    use serde_json::json;
+
+    use super::*;
+    use crate::steps::tests::Bench;
+
+    /// Prewarms the path to a server on this machine. The phase has exactly the time of its attempts, as in every plan. Also returns what
+    /// was measured.
+    async fn prewarmed(
+        server: &TcpListener,
+        attempts: u32,
+        attempt_timeout_ms: u64,
+    ) -> (Result<(), Failure>, Vec<Option<f64>>) {
+        let sshd = Sshd::start();
+        let mut bench = Bench::new(json!([{"run": "true"}])).await;
+        let plan = &mut bench.cx.plan;
+        plan.prewarm = PrewarmPlan { attempts, attempt_timeout_ms, pause_ms: 0 };
+        let phase = plan.phases.iter_mut().find(|planned| planned.phase == Phase::Prewarm).unwrap();
+        phase.deadline_ms = u64::from(attempts) * attempt_timeout_ms;
+        plan.nodes[0].cluster_ip = Ipv4Addr::LOCALHOST.into();
+        plan.nodes[0].k3s_args.push(format!("--supervisor-port={}", server.local_addr().unwrap().port()));
+        let done = prewarm(&bench.cx, &sshd.guest().await, &bench.cx.plan.nodes[1]).await;
+        while let Next::Event(event) = bench.events.try_next() {
+            if let EventKind::PrewarmMeasured { tls_ms, .. } = event.event {
+                return (done, tls_ms);
+            }
+        }
+        panic!("nothing was measured: {done:?}");
+    }
+
+    /// A server that answers its first connection only.
+    fn answers_once() -> TcpListener {
+        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        let key = rustls::pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+        let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![made.cert.der().clone()], key)
+            .unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let accepting = listener.try_clone().unwrap();
+        std::thread::spawn(move || {
+            let (stream, _) = accepting.accept().unwrap();
+            let tls = rustls::StreamOwned::new(rustls::ServerConnection::new(Arc::new(config)).unwrap(), stream);
+            let mut tls = BufReader::new(tls);
+            tls.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).for_each(drop);
+            tls.get_mut().write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").unwrap();
+            tls.get_mut().conn.send_close_notify();
+            let _ = tls.get_mut().flush();
+        });
+        listener
+    }
+
+    #[tokio::test]
+    async fn attempts_that_use_up_the_deadline_are_reported() {
+        // The kernel accepts the connection, but no process answers.
+        let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (done, measured) = prewarmed(&silent, 2, 1_000).await;
+        let url = format!("https://{}/cacerts", silent.local_addr().unwrap());
+        let summary = format!("server-1 does not get TCP and TLS to {url} in 2 attempts");
+        assert_eq!(done.unwrap_err().chain, [summary, "timed out after 1 s".to_owned()]);
+        assert_eq!(measured, [None, None]);
+    }
+
+    #[tokio::test]
+    async fn the_second_measurement_fails_no_phase() {
+        let (done, measured) = prewarmed(&answers_once(), 1, 4_000).await;
+        done.unwrap();
+        assert!(matches!(measured[..], [Some(_)]), "{measured:?}");
+    }
+}

@@ -1,0 +1,66 @@
+//! Waits until nodes are Ready with their roles, and describes them in a few words.
+
+use crate::context::Context;
+use guest::cluster::{ClusterApi, ExpectedNode, NodeState, WatchNote};
+use model::plan::NodePlan;
+use record::event::Part;
+
+/// Limits on the description of nodes, in nodes and in characters: an API's answer may be long, and it is reported often.
+const DESCRIBED_MAX: usize = 12;
+
+const DESCRIBED_CHARS: usize = 2_000;
+
+/// Waits by list and watch until the nodes are Ready with their roles. Reports as progress what is missing.
+pub(crate) async fn wait_ready(cx: &Context, part: &Part, api: &ClusterApi, wanted: &[ExpectedNode]) -> Vec<NodeState> {
+    api.wait_nodes_ready(wanted, |note| {
+        let message = match note {
+            WatchNote::Nodes(nodes) => format!("{}{}", describe(nodes), missing_roles(wanted, nodes)),
+            WatchNote::ApiError(error) => format!("the API is away and asked again: {error}"),
+        };
+        cx.part_progress(part, cx.record.redactor().clean(&message));
+    })
+    .await
+}
+
+/// Describes the role labels that Ready nodes still lack.
+fn missing_roles(wanted: &[ExpectedNode], nodes: &[NodeState]) -> String {
+    let missing = |node: &NodeState| {
+        let expected = wanted.iter().find(|expected| expected.name == node.name)?;
+        let role = expected.roles.iter().find(|role| !node.roles.contains(*role))?;
+        Some(format!("; {} has no label for its role {role} yet", node.name))
+    };
+    nodes.iter().filter(|node| node.ready).filter_map(missing).collect()
+}
+
+/// The node object that the API has to show for a node of the plan.
+#[must_use]
+pub(crate) fn expected(cx: &Context, node: &NodePlan) -> ExpectedNode {
+    ExpectedNode { name: node.name.clone(), roles: node.roles(cx.has_etcd()).into_iter().map(str::to_owned).collect() }
+}
+
+/// Nodes in a few words: `server-1 Ready (control-plane, etcd), server-2 NotReady: …`.
+#[must_use]
+pub(crate) fn describe(nodes: &[NodeState]) -> String {
+    if nodes.is_empty() {
+        return "no node has registered yet".to_owned();
+    }
+    let one = |node: &NodeState| {
+        let roles = node.roles.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        if node.ready && roles.is_empty() {
+            format!("{} Ready", node.name)
+        } else if node.ready {
+            format!("{} Ready ({roles})", node.name)
+        } else {
+            format!("{} NotReady: {}", node.name, node.reason)
+        }
+    };
+    let mut summary = nodes.iter().take(DESCRIBED_MAX).map(one).collect::<Vec<_>>().join("; ");
+    if let Some((end, _)) = summary.char_indices().nth(DESCRIBED_CHARS) {
+        summary.truncate(end);
+        summary.push('…');
+    }
+    match nodes.len().saturating_sub(DESCRIBED_MAX) {
+        0 => summary,
+        more => format!("{summary}; and {more} more"),
+    }
+}

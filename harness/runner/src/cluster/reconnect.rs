@@ -1,0 +1,95 @@
+//! Finds the cluster of a kept or thawed lab, which steps may have changed.
+
+use std::collections::BTreeMap;
+
+use guest::Guest;
+use guest::cluster::{ClusterApi, ClusterError, NodeState};
+use model::plan::NodePlan;
+use record::exit::Blame;
+use record::failure::Failure;
+
+use crate::cluster::access::{Access, read_access};
+use crate::context::Context;
+use crate::context::changes::Changes;
+
+/// Reads the credentials of a cluster that steps have changed, and which nodes are in it now.
+///
+/// # Errors
+/// The last server's failure, if no server has credentials.
+pub(crate) async fn read_access_and_members(
+    cx: &Context,
+    guests: &BTreeMap<String, Guest>,
+    changes: &Changes,
+) -> Result<Access, Failure> {
+    let mut found = None;
+    let leads = |node: &&NodePlan| node.parts().control_plane && changes.may_lead_to_cluster(&node.name);
+    let servers: Vec<&NodePlan> = cx.plan.nodes.iter().filter(leads).collect();
+    let mut last = if servers.iter().all(|server| changes.is_off(&server.name)) {
+        Failure::new(Blame::Configuration, "all servers of the cluster are switched off")
+            .hint("only `harness run` can switch them on, by the step `node: on`")
+    } else {
+        Failure::environment("no server of the cluster answers")
+    };
+    for server in servers {
+        let Some(guest) = guests.get(&server.name) else { continue };
+        let access = match read_access(cx, guest).await {
+            Ok(access) => access,
+            // A server that has left the cluster has no credentials any more.
+            Err(failure) => {
+                last = failure;
+                continue;
+            }
+        };
+        match nodes_by(guest, &access).await {
+            Ok(nodes) => {
+                update_members(cx, &nodes);
+                return Ok(access);
+            }
+            Err(error) => drop(found.get_or_insert((access, error.to_string()))),
+        }
+    }
+    let (access, why) = found.ok_or(last)?;
+    changes.restore_members(cx);
+    cx.sink.warn(format!(
+        "the nodes are taken to be those that were in the cluster after the last step, since its API does not tell: {why}"
+    ));
+    Ok(access)
+}
+
+async fn nodes_by(guest: &Guest, access: &Access) -> Result<Vec<NodeState>, ClusterError> {
+    ClusterApi::new(guest, &access.admin)?.nodes().await
+}
+
+fn update_members(cx: &Context, nodes: &[NodeState]) {
+    cx.with_members(|members| {
+        for node in &cx.plan.nodes {
+            members.set(&node.name, nodes.iter().any(|seen| seen.name == node.name));
+        }
+        if nodes.iter().any(|node| node.roles.iter().any(|role| role == "etcd")) {
+            members.begin_etcd();
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::steps::tests::Bench;
+
+    #[tokio::test]
+    async fn a_server_that_does_not_answer_is_not_called_switched_off() {
+        let bench = Bench::new(json!([])).await;
+        let why = async |down: Value| {
+            let changes: Changes = serde_json::from_value(json!({ "down": down })).unwrap();
+            let failure = read_access_and_members(&bench.cx, &BTreeMap::new(), &changes).await.unwrap_err();
+            (failure.blame, failure.chain)
+        };
+        let off = json!({"off": {"starts_k3s": true}});
+        let (blame, chain) = why(json!({"server-1": off})).await;
+        assert_eq!((blame, chain.join(": ").as_str()), (Blame::Environment, "no server of the cluster answers"));
+        let (blame, chain) = why(json!({"server-1": off, "server-2": off})).await;
+        assert_eq!(blame, Blame::Configuration, "{chain:?}");
+    }
+}

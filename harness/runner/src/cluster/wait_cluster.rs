@@ -1,0 +1,73 @@
+//! Waits until a cluster that a step has changed is as planned and quiet again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::join_all;
+use guest::Guest;
+use model::plan::{NodePlan, Phase};
+use model::scenario::Role;
+use record::event::Part;
+use record::failure::Failure;
+
+use crate::cluster::access::{Access, Cluster, Server};
+use crate::cluster::kubelet_report::wait_for_report;
+use crate::cluster::ready_nodes::{describe, expected, wait_ready};
+use crate::cluster::settle::{QuietFor, quiet};
+use crate::cluster::verify::{as_planned, verify_server};
+use crate::context::Context;
+
+/// Waits until a joined node is a full member: it is Ready, a server is in etcd, and the servers are quiet. `through`
+/// lists the servers that it joined through, one of which serves the API.
+///
+/// # Errors
+/// A connection to a server that cannot be opened.
+pub(crate) async fn wait_joined(
+    cx: &Context,
+    guests: &BTreeMap<String, Guest>,
+    access: &Arc<Access>,
+    through: &[&NodePlan],
+    node: &NodePlan,
+    part: &Part,
+) -> Result<String, Failure> {
+    let mut servers = Vec::new();
+    for server in through.iter().chain([&node]).filter(|node| node.role == Role::Server) {
+        if let Some(guest) = guests.get(&server.name) {
+            servers.push(Server::open(cx, guest, server, access).await?);
+        }
+    }
+    let cluster = Cluster { access: Arc::clone(access), servers };
+    let nodes = wait_ready(cx, part, cluster.api(), &[expected(cx, node)]).await;
+    join_all(cluster.servers.iter().map(|server| verify_server(cx, server, part))).await;
+    if !cx.plan.without.contains(&Phase::Settle) {
+        quiet(cx, &cluster, part, QuietFor::Idle).await;
+    }
+    Ok(describe(&nodes))
+}
+
+/// Waits until the cluster passes the checks of the phases verify and settle, and describes it. Progress is
+/// reported for `part` of the run.
+///
+/// # Errors
+/// A difference from the plan that waiting longer cannot change, such as a node that the plan does not have.
+pub(crate) async fn wait_healthy(
+    cx: &Context,
+    guests: &BTreeMap<String, Guest>,
+    access: &Arc<Access>,
+    part: &Part,
+) -> Result<String, Failure> {
+    let mut servers = Vec::new();
+    for node in cx.servers() {
+        // Reconnect: etcd's certificates may have been renewed.
+        if let Some(guest) = guests.get(&node.name) {
+            servers.push(Server::open(cx, guest, node, access).await?);
+        }
+    }
+    let cluster = Cluster { access: Arc::clone(access), servers };
+    let members = cx.members().into_iter().filter_map(|node| Some((node, guests.get(&node.name)?)));
+    let apis = std::slice::from_ref(cluster.api());
+    join_all(members.map(|(node, guest)| wait_for_report(cx, apis, guest, &node.k3s_unit, part))).await;
+    let note = as_planned(cx, &cluster, part).await?;
+    quiet(cx, &cluster, part, QuietFor::Idle).await;
+    Ok(note)
+}

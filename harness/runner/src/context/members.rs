@@ -1,0 +1,66 @@
+//! Tracks which nodes are in the cluster: initially those that formed it, then as steps make nodes join or leave.
+
+use std::sync::PoisonError;
+
+use model::plan::NodePlan;
+use model::scenario::Role;
+use model::scenario::steps::Members;
+use record::exit::Blame;
+use record::failure::Failure;
+
+use super::Context;
+
+impl Context {
+    /// Reads or changes which nodes are in the cluster.
+    pub(crate) fn with_members<T>(&self, action: impl FnOnce(&mut Members) -> T) -> T {
+        action(&mut self.members.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The nodes of the cluster, in the plan's order.
+    pub(crate) fn members(&self) -> Vec<&NodePlan> {
+        self.with_members(|members| self.plan.nodes.iter().filter(|node| members.is_in(&node.name)).collect())
+    }
+
+    /// The servers of the cluster.
+    pub(crate) fn servers(&self) -> Vec<&NodePlan> {
+        self.members().into_iter().filter(|node| node.role == Role::Server).collect()
+    }
+
+    /// The servers of the cluster that serve the API.
+    pub(crate) fn api_servers(&self) -> Vec<&NodePlan> {
+        self.servers().into_iter().filter(|node| node.parts().control_plane).collect()
+    }
+
+    /// The servers that are members of the cluster's etcd, if it has one.
+    pub(crate) fn etcd_members(&self) -> Vec<&NodePlan> {
+        self.servers().into_iter().filter(|node| self.is_etcd_member(node)).collect()
+    }
+
+    /// Whether a node is a member of the cluster's etcd when it is in the cluster.
+    pub(crate) fn is_etcd_member(&self, node: &NodePlan) -> bool {
+        self.has_etcd() && node.parts().etcd
+    }
+
+    /// The first server of the cluster, which others join.
+    ///
+    /// # Errors
+    /// A harness bug: scenarios that need a server but have none are rejected earlier.
+    pub(crate) fn first_server(&self) -> Result<&NodePlan, Failure> {
+        let first = self.servers().into_iter().next();
+        first.ok_or_else(|| Failure::new(Blame::Harness, "the cluster has no server"))
+    }
+
+    /// The first server of the cluster that serves the API. Agents join through it.
+    ///
+    /// # Errors
+    /// As for [`Context::first_server`].
+    pub(crate) fn first_api(&self) -> Result<&NodePlan, Failure> {
+        let first = self.api_servers().into_iter().next();
+        first.ok_or_else(|| Failure::new(Blame::Harness, "no server of the cluster has the control plane"))
+    }
+
+    /// Whether the cluster's datastore is the etcd of its own servers.
+    pub(crate) fn has_etcd(&self) -> bool {
+        self.with_members(|members| members.has_etcd())
+    }
+}

@@ -1,0 +1,362 @@
+//! The context that every phase gets: the plan, the guard, the event sink, the run folder, and the methods that run and record a phase.
+
+pub(crate) mod changes;
+mod members;
+mod progress;
+pub(crate) mod registries;
+pub(crate) mod ssh_keys;
+
+use std::future::Future;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use guest::GuestError;
+use lab::evidence::restarted_since;
+use lab::{Guard, Recorder};
+use model::plan::{Phase, Plan};
+use model::scenario::steps::Members;
+use record::RunDir;
+use record::blocking::blocking;
+use record::error::NO_SPACE_HINT;
+use record::event::{EventKind, EventSink, Part, PhaseOutcome};
+use record::exit::Blame;
+use record::failure::Failure;
+use record::run_result::{PhaseRecord, TestRecord};
+use support::text::millis;
+use verdict::UnitRestarts;
+
+use crate::context::progress::Progress;
+use crate::context::registries::LabMirror;
+
+/// Disk space that a node's overlay, seed and records may need.
+pub(crate) const DISK_MIB_PER_NODE: u64 = 1024;
+/// Timeout for querying the free space of a full disk.
+const FREE_SPACE_QUERY_MAX: Duration = Duration::from_millis(250);
+
+/// The failure of a command that the harness itself has run in a guest. A malformed answer is blamed on the product,
+/// anything else on the environment.
+pub(crate) fn guest_failure(context: impl Into<String>, error: &GuestError) -> Failure {
+    let blame = if matches!(error, GuestError::Malformed { .. }) { Blame::Product } else { Blame::Environment };
+    Failure::from_error(blame, context, error)
+}
+
+/// The result of a phase: a value for later phases, a human-readable note, and the number of attempts.
+#[derive(Debug)]
+pub(crate) struct PhaseResult<T> {
+    value: T,
+    note: String,
+    attempts: u32,
+}
+
+impl<T> PhaseResult<T> {
+    /// A result reached at the first attempt.
+    pub(crate) fn new(value: T, note: impl Into<String>) -> Self {
+        Self { value, note: note.into(), attempts: 1 }
+    }
+
+    /// Sets the number of attempts.
+    #[must_use]
+    pub(crate) fn after(mut self, attempts: u32) -> Self {
+        self.attempts = attempts;
+        self
+    }
+}
+
+/// What all phases of a run share.
+pub(crate) struct Context {
+    pub(crate) plan: Plan,
+    pub(crate) sink: EventSink,
+    /// Aborts every wait when the alarm is raised or its deadline passes.
+    pub(crate) guard: Guard,
+    pub(crate) record: RunDir,
+    pub(crate) recorder: Recorder,
+    /// How much slower guests are than on the reference host. Scales the timeouts of single guest commands.
+    pub(crate) slowdown: f64,
+    /// The registry mirror; `None` if the plan lists no registry, or another process owns the lab.
+    pub(crate) mirror: Option<LabMirror>,
+    /// Which nodes are in the cluster.
+    pub(crate) members: Mutex<Members>,
+    records: Records,
+    progress: Mutex<Progress>,
+}
+
+/// The limits of one part of a run, and where its test cases are collected.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits<'a> {
+    /// Aborts the part when the alarm is raised.
+    pub(crate) guard: &'a Guard,
+    /// How long the part may take.
+    pub(crate) deadline: Duration,
+    /// Extra time for a part that enforces the deadline itself and has work to do afterwards.
+    pub(crate) grace: Duration,
+    /// Test cases that the part has produced so far, for its record.
+    pub(crate) tests: Option<&'a Mutex<Vec<TestRecord>>>,
+}
+
+/// The records of the phases that have finished so far, shared during the run.
+pub(crate) type Records = Arc<Mutex<Vec<PhaseRecord>>>;
+
+/// When a phase began, and how often units had been restarted by then.
+pub(crate) struct PhaseStart {
+    at: Instant,
+    restarts: Vec<UnitRestarts>,
+}
+
+impl Context {
+    #[must_use]
+    pub(crate) fn new(plan: Plan, sink: EventSink, guard: Guard, record: RunDir, recorder: Recorder) -> Self {
+        let slowdown = plan.host.slowdown;
+        let members = Mutex::new(plan.formed());
+        Self {
+            plan,
+            sink,
+            guard,
+            record,
+            recorder,
+            slowdown,
+            mirror: None,
+            members,
+            records: Records::default(),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// The deadline of a phase.
+    #[must_use]
+    pub(crate) fn deadline(&self, phase: Phase) -> Duration {
+        let ms = self
+            .plan
+            .phases
+            .iter()
+            .find(|planned| planned.phase == phase)
+            .map_or(60_000, |planned| planned.deadline_ms);
+        Duration::from_millis(ms)
+    }
+
+    /// A limit for one command in a guest, scaled by the host's speed.
+    #[must_use]
+    pub(crate) fn limit(&self, on_reference: Duration) -> Duration {
+        on_reference.mul_f64(self.slowdown)
+    }
+
+    /// Runs a phase, or a node's part of one: announces it, races it against the alarm and its deadline, and
+    /// records how it went.
+    ///
+    /// # Errors
+    /// The failure that ended the phase, with the phase (and node) named.
+    pub(crate) async fn phase<T>(
+        &self,
+        phase: Phase,
+        node: Option<&str>,
+        waits_for: impl Into<String>,
+        work: impl Future<Output = Result<PhaseResult<T>, Failure>>,
+    ) -> Result<T, Failure> {
+        let limits = Limits { guard: &self.guard, deadline: self.deadline(phase), grace: Duration::ZERO, tests: None };
+        self.part(Part::of(phase, node), limits, waits_for, work).await
+    }
+
+    /// Like [`Context::phase`] for the whole lab, with the deadline extended by `more`.
+    pub(crate) async fn longer_phase<T>(
+        &self,
+        phase: Phase,
+        more: Duration,
+        waits_for: impl Into<String>,
+        work: impl Future<Output = Result<PhaseResult<T>, Failure>>,
+    ) -> Result<T, Failure> {
+        let deadline = self.deadline(phase) + more;
+        let limits = Limits { guard: &self.guard, deadline, grace: Duration::ZERO, tests: None };
+        self.part(Part::of(phase, None), limits, waits_for, work).await
+    }
+
+    /// Like [`Context::phase`], for any part of a run. The part has its own limits, and may continue after an alarm.
+    pub(crate) async fn part<T>(
+        &self,
+        part: Part,
+        limits: Limits<'_>,
+        waits_for: impl Into<String>,
+        work: impl Future<Output = Result<PhaseResult<T>, Failure>>,
+    ) -> Result<T, Failure> {
+        let Limits { guard, deadline, grace, tests } = limits;
+        let waits_for = waits_for.into();
+        self.announce(&part, deadline, &waits_for);
+        let mut open = OpenPhase { cx: self, part: part.clone(), tests, began: Some(self.began()) };
+        let result = match guard.race(&waits_for, deadline + grace, work).await {
+            Ok(done) => Ok(done),
+            Err(failure) => {
+                let mut failure = self.with_free_space(self.judge_deadline(failure.in_phase(part.phase), &part)).await;
+                failure.step = failure.step.or(part.step);
+                Err(match part.node {
+                    Some(node) => failure.on(&node),
+                    None => failure,
+                })
+            }
+        };
+        match &result {
+            Ok(done) => open.close(PhaseOutcome::Ok, done.attempts, done.note.clone()),
+            Err(failure) => {
+                let interrupted = failure.blame == Blame::Interrupted;
+                let outcome = if interrupted { PhaseOutcome::Interrupted } else { PhaseOutcome::Failed };
+                open.close(outcome, 1, failure.one_line());
+            }
+        }
+        result.map(|done| done.value)
+    }
+
+    /// Reports the progress of a phase. On timeout, the last message is added to the failure.
+    pub(crate) fn progress(&self, phase: Phase, node: Option<&str>, message: impl Into<String>) {
+        self.part_progress(&Part::of(phase, node), message);
+    }
+
+    /// Like [`Context::progress`], for any part of a run.
+    pub(crate) fn part_progress(&self, part: &Part, message: impl Into<String>) {
+        // Redact before truncating: the redactor would not recognize a partial secret.
+        let message = self.record.redactor().clean(&message.into()).into_owned();
+        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(line) = progress.note_message(part.clone(), &message, tokio::time::Instant::now()) {
+            self.sink.progress(part.clone(), line);
+        }
+    }
+
+    /// Adds the last progress message to a timeout failure. If a phase that waits for k3s had made progress by then,
+    /// the product is to blame, unless the evidence shows otherwise.
+    fn judge_deadline(&self, mut failure: Failure, part: &Part) -> Failure {
+        if !failure.timed_out {
+            return failure;
+        }
+        if part.step.is_some() {
+            // A step waits for something that the product should do.
+            failure.blame = Blame::Product;
+        }
+        let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = progress.last(part, tokio::time::Instant::now());
+        let Some(last) = last else { return failure };
+        if matches!(part.phase, Phase::Primary | Phase::Join | Phase::Settle | Phase::Verify) {
+            failure.blame = Blame::Product;
+        }
+        failure.because(format!("last seen: {last}"))
+    }
+
+    /// Adds the host's free space and the lab's estimated need to a disk-full failure. If the host has enough space, a
+    /// guest's own disk was full, and nothing is added.
+    async fn with_free_space(&self, failure: Failure) -> Failure {
+        let Some(disks) = self.plan.nodes.first().and_then(|node| node.vm.disks.first()?.path.parent()) else {
+            return failure;
+        };
+        if !failure.is_no_space() {
+            return failure;
+        }
+        let asked = disks.to_owned();
+        let free = blocking(move || images::file_system::free_mib(&asked));
+        let Ok(Ok(free_mib)) = tokio::time::timeout(FREE_SPACE_QUERY_MAX, free).await else { return failure };
+        let wanted_mib = self.plan.nodes.len() as u64 * DISK_MIB_PER_NODE;
+        if free_mib >= wanted_mib {
+            return failure;
+        }
+        let failure =
+            failure.because(format!("{disks} has {free_mib} MiB free, but the lab may need {wanted_mib} MiB"));
+        if failure.hint.is_some() { failure } else { failure.hint(NO_SPACE_HINT) }
+    }
+
+    /// Announces a phase that runs after the alarm may have been raised, and so cannot be raced against it.
+    pub(crate) fn begin(&self, phase: Phase, waits_for: &str) -> PhaseStart {
+        self.announce(&Part::of(phase, None), self.deadline(phase), waits_for);
+        self.began()
+    }
+
+    fn announce(&self, part: &Part, deadline: Duration, waits_for: &str) {
+        let Part { phase, node, step } = part.clone();
+        let (deadline_ms, waits_for) = (millis(deadline), waits_for.to_owned());
+        self.sink.emit(EventKind::PhaseStarted { phase, node, step, deadline_ms, waits_for });
+    }
+
+    fn began(&self) -> PhaseStart {
+        PhaseStart { at: Instant::now(), restarts: self.recorder.restarts() }
+    }
+
+    /// Records the end of a phase announced by [`Context::begin`].
+    pub(crate) fn end(&self, phase: Phase, began: PhaseStart, good: bool, note: impl Into<String>) {
+        let outcome = if good { PhaseOutcome::Ok } else { PhaseOutcome::Failed };
+        OpenPhase { cx: self, part: Part::of(phase, None), tests: None, began: Some(began) }.close(
+            outcome,
+            1,
+            note.into(),
+        );
+    }
+
+    /// Whether the scenario omits a phase. If so, the phase is recorded as skipped.
+    pub(crate) fn skip_if_left_out(&self, phase: Phase) -> bool {
+        let without = self.plan.without.contains(&phase);
+        if without {
+            self.skip(phase, "disabled by the scenario");
+        }
+        without
+    }
+
+    /// Records a phase as skipped.
+    pub(crate) fn skip(&self, phase: Phase, why: &str) {
+        self.skip_part(Part::of(phase, None), why);
+    }
+
+    /// Records a part of the run as skipped.
+    pub(crate) fn skip_part(&self, part: Part, why: &str) {
+        let Part { phase, node, step } = part;
+        let (outcome, note) = (PhaseOutcome::Skipped, why.to_owned());
+        let (restarts, tests) = (Vec::new(), Vec::new());
+        self.close(PhaseRecord { phase, node, step, outcome, elapsed_ms: 0, attempts: 0, note, restarts, tests });
+    }
+
+    fn close(&self, record: PhaseRecord) {
+        let PhaseRecord { phase, node, step, outcome, elapsed_ms, attempts, note, restarts, tests } = record.clone();
+        self.sink.emit(EventKind::PhaseFinished {
+            phase,
+            node,
+            step,
+            outcome,
+            phase_elapsed_ms: elapsed_ms,
+            attempts,
+            note,
+            restarts,
+            tests,
+        });
+        self.records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
+    }
+
+    /// A shared handle to the phase records, which grow during the run.
+    pub(crate) fn live_records(&self) -> Records {
+        Arc::clone(&self.records)
+    }
+
+    /// The records of the phases that have ended so far.
+    #[must_use]
+    pub(crate) fn records(&self) -> Vec<PhaseRecord> {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// A phase that is under way. If its future is dropped because another part of the run has failed, dropping this records the phase
+/// as interrupted, so that no phase stays open.
+struct OpenPhase<'a> {
+    cx: &'a Context,
+    part: Part,
+    tests: Option<&'a Mutex<Vec<TestRecord>>>,
+    /// `None` once the phase is closed.
+    began: Option<PhaseStart>,
+}
+
+impl OpenPhase<'_> {
+    fn close(&mut self, outcome: PhaseOutcome, attempts: u32, note: String) {
+        let Some(PhaseStart { at, restarts }) = self.began.take() else { return };
+        let Part { phase, node, step } = self.part.clone();
+        let restarts = restarted_since(&restarts, self.cx.recorder.restarts());
+        let elapsed_ms = millis(at.elapsed());
+        let tests = self.tests.map(|tests| std::mem::take(&mut *tests.lock().unwrap_or_else(PoisonError::into_inner)));
+        let tests = tests.unwrap_or_default();
+        self.cx.close(PhaseRecord { phase, node, step, outcome, elapsed_ms, attempts, note, restarts, tests });
+    }
+}
+
+impl Drop for OpenPhase<'_> {
+    fn drop(&mut self) {
+        self.close(PhaseOutcome::Interrupted, 1, "cancelled because another part of the run failed".to_owned());
+    }
+}

@@ -1,0 +1,226 @@
+//! Gives the nodes their container images: runs the lab's registry mirror, opens a port for it in every guest, and adds
+//! it to k3s's `registries.yaml`.
+//!
+//! The mirror lives as long as the lab. Steps ask it over a unix socket why a pull has failed, because `harness step`
+//! runs them in another process.
+
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use guest::answers::registries::RegistriesFile;
+use guest::{Guest, quote};
+use images::registry::{ImageName, Mirror, MirrorEvent, PullFailure, Pulls, RegistryMirror, Settings, auth_files};
+use lab::OwnedTools;
+use model::plan::{MIRROR_PORT, NodePlan, Phase, Plan, last_value};
+use record::exit::Blame;
+use record::failure::Failure;
+use record::run_result::{PulledImage, PulledImages};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::{Handle, Runtime};
+use tokio::sync::{Semaphore, mpsc, watch};
+
+use crate::context::{Context, guest_failure};
+
+/// Where k3s reads its mirrors, unless `--private-registry` names another file.
+const REGISTRIES_FILE: &str = "/etc/rancher/k3s/registries.yaml";
+/// How many connections of one node are served at once. As many again may wait.
+const CONNECTIONS_MAX: usize = 32;
+/// How long a guest may take to open the mirror's port, or to read or write a file, on hardware.
+const GUEST_MAX: Duration = Duration::from_secs(15);
+/// Size limit of a question to the mirror, and of its answer.
+const LINE_BYTES_MAX: u64 = 16 * 1024;
+
+/// The registry mirror of a lab. It stops when this is dropped.
+pub(crate) struct LabMirror {
+    mirror: Mirror,
+    /// The mirror has its own thread, so that a slow disk under its cache holds up nothing else.
+    runtime: Option<Runtime>,
+    handle: Handle,
+}
+
+impl Drop for LabMirror {
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+impl LabMirror {
+    /// Starts the mirror; `None` if the plan lists no registry.
+    pub(crate) fn start(
+        cx: &Context,
+        mirrors: Vec<RegistryMirror>,
+        cache: &Utf8Path,
+        tools: &OwnedTools,
+    ) -> Result<Option<Self>, Failure> {
+        if cx.plan.registries.is_empty() {
+            return Ok(None);
+        }
+        let failed = |error: &(dyn std::error::Error + 'static)| {
+            Failure::from_error(Blame::Environment, "starting the registry mirror", error).in_phase(Phase::Network)
+        };
+        let settings = Settings {
+            registries: cx.plan.registries.clone(),
+            mirrors,
+            cache: cache.to_owned(),
+            auth_files: auth_files(|name| std::env::var(name).ok()),
+            download: images::download::Options::from_env(),
+        };
+        let (sink, record) = (cx.sink.clone(), cx.record.clone());
+        let on_event = move |event| match event {
+            MirrorEvent::Pulled(pulls) => record.write_json_detached("images.json", &recorded(pulls)),
+            MirrorEvent::Warning(warning) => sink.warn(warning),
+        };
+        on_event(MirrorEvent::Pulled(Pulls::default()));
+        let mirror = Mirror::new(settings, Box::new(tools.clone()), on_event).map_err(|error| failed(&error))?;
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        let runtime =
+            builder.worker_threads(1).thread_name("mirror").enable_all().build().map_err(|error| failed(&error))?;
+        let started = Self { mirror, handle: runtime.handle().clone(), runtime: Some(runtime) };
+        started.answer_on(&socket(&cx.plan)).map_err(|error| failed(&error))?;
+        Ok(Some(started))
+    }
+
+    /// The images that the nodes have pulled so far.
+    pub(crate) fn images(&self) -> Vec<PulledImage> {
+        recorded(self.mirror.pulls()).images
+    }
+
+    /// Opens the mirror's port in a guest, and keeps it open from then on.
+    async fn serve(&self, cx: &Context, guest: &Guest) -> Result<(), Failure> {
+        let (accepted, mut connections) = mpsc::channel(CONNECTIONS_MAX);
+        let (states, mut state) = watch::channel(Err("no SSH connection yet".to_owned()));
+        let listening = guest.clone();
+        self.handle.spawn(async move {
+            let on_state =
+                |now: Result<(), guest::GuestError>| drop(states.send_replace(now.map_err(|error| error.to_string())));
+            listening.listen(MIRROR_PORT, accepted, on_state).await
+        });
+        let (mirror, slots) = (self.mirror.clone(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+        self.handle.spawn(async move {
+            while let (Ok(slot), Some(connection)) =
+                (Arc::clone(&slots).acquire_owned().await, connections.recv().await)
+            {
+                let served = mirror.clone().serve(connection);
+                tokio::spawn(async move {
+                    served.await;
+                    drop(slot);
+                });
+            }
+        });
+        let open = async { Ok(state.wait_for(Result::is_ok).await.map(drop)) };
+        let opened = cx.guard.race("the registry mirror's port to be open", cx.limit(GUEST_MAX), open).await;
+        opened.map(drop).map_err(|failure| {
+            let failure = failure.in_phase(Phase::Network).on(guest.node());
+            match state.borrow().clone() {
+                Err(why) if failure.timed_out => failure.because(why),
+                _ => failure,
+            }
+        })
+    }
+
+    /// Listens for [`failure_of`].
+    fn answer_on(&self, socket: &Utf8Path) -> io::Result<()> {
+        let _inside = self.handle.enter();
+        let listener = UnixListener::bind(socket)?;
+        std::fs::set_permissions(socket, std::fs::Permissions::from_mode(0o600))?;
+        let mirror = self.mirror.clone();
+        self.handle.spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(answer(mirror.clone(), stream));
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Opens the mirror's port in a guest, if the lab has a mirror.
+pub(crate) async fn serve(cx: &Context, guest: Guest) -> Result<(), Failure> {
+    match &cx.mirror {
+        Some(mirror) => mirror.serve(cx, &guest).await,
+        None => Ok(()),
+    }
+}
+
+fn recorded(pulls: Pulls) -> PulledImages {
+    let images = pulls.digests.into_iter().map(|(name, digest)| PulledImage { name, digest }).collect();
+    PulledImages { images, downloaded_bytes: pulls.downloaded_bytes }
+}
+
+/// The mirror's socket, beside those of the VMs. The dot keeps it apart from every node's.
+fn socket(plan: &Plan) -> Utf8PathBuf {
+    plan.nodes.first().map(|node| node.vm.qmp_socket.with_file_name(".mirror")).unwrap_or_default()
+}
+
+/// Reads an image's name, and writes why its pull has failed as soon as it has.
+async fn answer(mirror: Mirror, mut stream: UnixStream) -> io::Result<()> {
+    let (reader, mut writer) = stream.split();
+    let (mut reader, mut line) = (BufReader::new(reader.take(LINE_BYTES_MAX)), String::new());
+    reader.read_line(&mut line).await?;
+    let image: ImageName = line.trim_end().parse().map_err(io::Error::other)?;
+    tokio::select! {
+        failure = mirror.failure_of(&image) => writer.write_all(&serde_json::to_vec(&failure)?).await,
+        // The step is over.
+        _ = reader.read_u8() => Ok(()),
+    }
+}
+
+/// Waits until the lab's mirror has failed to get an image for a node, and returns why.
+///
+/// # Errors
+/// Fails if the mirror cannot be asked.
+pub(crate) async fn failure_of(plan: &Plan, image: &ImageName) -> io::Result<PullFailure> {
+    let mut stream = UnixStream::connect(socket(plan)).await?;
+    stream.write_all(format!("{image}\n").as_bytes()).await?;
+    let mut answer = Vec::new();
+    stream.take(LINE_BYTES_MAX).read_to_end(&mut answer).await?;
+    Ok(serde_json::from_slice(&answer)?)
+}
+
+/// The URL of the mirror in every guest.
+fn endpoint() -> String {
+    format!("http://127.0.0.1:{MIRROR_PORT}")
+}
+
+fn file_of(node: &NodePlan) -> &str {
+    last_value(&node.k3s_args, "--private-registry").unwrap_or(REGISTRIES_FILE)
+}
+
+/// Reads a node's `registries.yaml`. It may come from the image, the scenario or a step, or not exist.
+async fn read(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<RegistriesFile, Failure> {
+    let path = quote(file_of(node));
+    let context = format!("reading {}", file_of(node));
+    let command = format!("if [ -e {path} ]; then cat {path}; else mkdir -p \"$(dirname {path})\"; fi");
+    let output = guest.exec_ok(&command, cx.limit(GUEST_MAX)).await.map_err(|error| guest_failure(&context, &error))?;
+    RegistriesFile::read(&output.stdout).map_err(|error| Failure::from_error(Blame::Configuration, context, &error))
+}
+
+/// Adds the mirror to a node's `registries.yaml`, for the registries that have no mirror of the user's there.
+pub(crate) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
+    if cx.plan.registries.is_empty() {
+        return Ok(());
+    }
+    let registries = cx.plan.registries.iter().map(ToString::to_string);
+    let Some(text) = read(cx, guest, node).await?.with_mirror(registries, &endpoint()) else { return Ok(()) };
+    let written = guest.write_file(file_of(node), 0o600, text.as_bytes(), cx.limit(GUEST_MAX)).await;
+    written.map_err(|error| guest_failure(format!("writing {}", file_of(node)), &error))
+}
+
+/// The ways in which a node can get an image without the lab's mirror.
+pub(crate) struct OtherSources {
+    /// A mirror of the user's.
+    pub(crate) mirror: bool,
+    /// A copy that the node already has.
+    pub(crate) copy: bool,
+}
+
+/// Asks a node for its other sources of an image. `None` if it cannot be asked.
+pub(crate) async fn other_sources(cx: &Context, guest: &Guest, image: &ImageName) -> Option<OtherSources> {
+    let file = read(cx, guest, cx.plan.node(guest.node())?).await.ok()?;
+    let command = format!("k3s ctr images ls -q | grep -qxF {}", quote(&image.to_string()));
+    let copy = guest.exec(&command, cx.limit(GUEST_MAX)).await.ok()?.success();
+    Some(OtherSources { mirror: file.has_other_mirror(&image.registry.to_string(), &endpoint()), copy })
+}

@@ -1,0 +1,216 @@
+//! Judges a run: turns its failure and its evidence into the report that is written as `verdict.json`.
+
+use std::sync::PoisonError;
+
+use lab::Recorder;
+use lab::evidence::EvidenceSoFar;
+use lab::load_sampler::HostSummary;
+use model::plan::{Phase, Plan};
+use model::scenario::{Expect, ExpectedOutcome};
+use record::RunHeader;
+use record::error::CommandError;
+use record::event::PhaseOutcome;
+use record::exit::Blame;
+use record::failure::Failure;
+use record::run_result::{PhaseRecord, RunReport, SCHEMA_VERSION};
+use verdict::{Classifier, Health, Verdict};
+
+use super::teardown::Leftovers;
+use crate::context::{Context, Records};
+
+/// What is known of a run when its phases are over.
+pub(super) struct Findings<'a> {
+    /// `None` for a command, and for a run that ended before it had a plan.
+    pub(super) plan: Option<&'a Plan>,
+    /// The first thing that went wrong.
+    pub(super) failure: Option<Failure>,
+    /// Whether a journal had the message that the scenario expects with its failure.
+    pub(super) message_was_logged: bool,
+    pub(super) evidence: EvidenceSoFar,
+    pub(super) phases: Vec<PhaseRecord>,
+}
+
+impl Findings<'_> {
+    pub(super) fn without_lab(failure: Option<Failure>, classifier: Classifier) -> Self {
+        let evidence = EvidenceSoFar { classifier, restarts: Vec::new(), host: HostSummary::default() };
+        Self { plan: None, failure, message_was_logged: false, evidence, phases: Vec::new() }
+    }
+}
+
+/// The findings of a run that is under way.
+pub(super) struct LiveFindings {
+    plan: Plan,
+    recorder: Recorder,
+    phases: Records,
+}
+
+impl LiveFindings {
+    pub(super) fn of(cx: &Context) -> Self {
+        Self { plan: cx.plan.clone(), recorder: cx.recorder.clone(), phases: cx.live_records() }
+    }
+
+    /// The findings if the run ended now with this failure.
+    pub(super) fn ended_by(&self, mut failure: Failure) -> Findings<'_> {
+        let phases = self.phases.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        // An interruption closes the phase in which it came, and that is the phase of the failure.
+        if let Some(cut) = phases.iter().find(|phase| phase.outcome == PhaseOutcome::Interrupted) {
+            failure = failure.in_phase(cut.phase);
+            failure.node = failure.node.or_else(|| cut.node.clone());
+        }
+        let evidence = self.recorder.so_far();
+        Findings { plan: Some(&self.plan), failure: Some(failure), message_was_logged: false, evidence, phases }
+    }
+}
+
+pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, elapsed_ms: u64) -> RunReport {
+    let Findings { plan, mut failure, message_was_logged, evidence, phases } = findings;
+    let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
+    let context = context(plan, failure.as_ref(), &evidence);
+    let verdict = evidence.classifier.conclude(&context);
+    let blame = match plan {
+        Some(plan) => blame(&plan.expect, failure.as_ref(), has_message, &verdict),
+        None => failure.as_ref().map(|failure| failure.blame),
+    };
+    RunReport {
+        schema_version: SCHEMA_VERSION,
+        run: header.run.clone(),
+        scenario: header.scenario.clone(),
+        k3s: header.k3s.clone(),
+        caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
+        passed: blame.is_none(),
+        failure_expected: plan.is_some_and(|plan| plan.expect.outcome == ExpectedOutcome::Failure),
+        exit_code: blame.map_or(0, Blame::exit_code),
+        blame,
+        quarantined: None,
+        failure,
+        verdict,
+        context,
+        restarts: evidence.restarts,
+        leftovers: Vec::new(),
+        abandoned: Vec::new(),
+        records_lost: None,
+        phases,
+        elapsed_ms,
+        image: None,
+        pulled_images: Vec::new(),
+        slowdown: plan.map(|plan| plan.host.slowdown),
+        run_dir: run_dir.to_owned(),
+    }
+}
+
+/// The report of a run that ended before it had a plan.
+#[must_use]
+pub fn report_of_error(
+    header: &RunHeader,
+    error: &CommandError,
+    run_dir: &str,
+    classifier: &Classifier,
+    elapsed_ms: u64,
+) -> RunReport {
+    let (chain, hint) = (error.chain.clone(), error.hint.clone());
+    let failure = Failure { phase: Some(Phase::Preflight), chain, hint, ..Failure::new(error.blame, "") };
+    judge(header, run_dir, Findings::without_lab(Some(failure), classifier.clone()), elapsed_ms)
+}
+
+/// Adds the result of teardown. A process that outlives the run is the harness's fault, whatever the run's outcome.
+pub(super) fn add_leftovers(report: &mut RunReport, Leftovers { leftovers, abandoned }: Leftovers) {
+    if !leftovers.is_empty() && report.blame != Some(Blame::Interrupted) {
+        (report.passed, report.blame, report.exit_code) = (false, Some(Blame::Harness), Blame::Harness.exit_code());
+    }
+    (report.leftovers, report.abandoned) = (leftovers, abandoned);
+}
+
+/// Whether a failure came with the message that the scenario expects: in a journal (`was_logged`), or among the
+/// failure's causes. If not, that is added to the causes.
+fn check_expected_message(expected: &Expect, was_logged: bool, failure: &mut Option<Failure>) -> bool {
+    let (Some(message), Some(failure)) = (&expected.message, failure) else { return true };
+    let is_found = was_logged || failure.chain.iter().any(|cause| cause.contains(message));
+    if !is_found && failure.blame != Blame::Interrupted {
+        failure.chain.push(format!("the scenario expects the message {message:?}, which was not logged"));
+    }
+    is_found
+}
+
+/// Who is to blame; `None` if the run passed.
+fn blame(expected: &Expect, failure: Option<&Failure>, has_message: bool, verdict: &Verdict) -> Option<Blame> {
+    match failure {
+        Some(failure) if failure.blame == Blame::Interrupted => Some(Blame::Interrupted),
+        None if expected.outcome == ExpectedOutcome::Failure => Some(Blame::Product),
+        None => None,
+        Some(failure) => {
+            // The verdict already takes the failure's own blame into account. A step of the scenario knows what it has
+            // tested, so its blame stays: the evidence explains its failure, and does not replace it.
+            let weighed = verdict.attribution.filter(|_| failure.step.is_none());
+            let blame = weighed.unwrap_or(failure.blame);
+            let expected_here = expected.outcome == ExpectedOutcome::Failure
+                && expected.phase.is_none_or(|phase| failure.phase == Some(phase))
+                && has_message
+                // A switch that dies or a starved host is never what a scenario expects.
+                && matches!(blame, Blame::Product | Blame::Configuration);
+            (!expected_here).then_some(blame)
+        }
+    }
+}
+
+fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSoFar) -> verdict::Context {
+    let host = &evidence.host;
+    verdict::Context {
+        health: match failure {
+            None => Health::Passed,
+            Some(failure) if failure.blame == Blame::Interrupted => Health::Interrupted,
+            Some(_) => Health::Failed,
+        },
+        phase: failure.and_then(|failure| failure.phase),
+        node: failure.and_then(|failure| failure.node.clone()),
+        blame: failure.and_then(|failure| failure.blame.unless_interrupted()),
+        answered: failure.is_some_and(|failure| failure.answered),
+        errors: failure.map_or_else(Vec::new, |failure| failure.chain.clone()),
+        host: plan.map(|plan| verdict::HostFacts {
+            cores: Some(plan.host.cores),
+            vcpus_asked: Some(plan.oversubscription.vcpus),
+            cpu_pressure_some_avg10: host.cpu_pressure_some_avg10,
+            load_1m: host.load_1m,
+            memory_available_mib: host.memory_available_mib.or(Some(plan.host.memory_available_mib)),
+            accel: Some(plan.host.accel.to_string()),
+            too_slow: plan.host.too_slow.clone(),
+            timeouts_factor: Some(plan.timing.factor),
+        }),
+        vms: host.vms.clone(),
+        restarts: evidence.restarts.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expected_failure_comes_with_its_message() {
+        let expected = |message: &str| Expect { message: Some(message.to_owned()), ..Expect::default() };
+        let failure = || Some(Failure::product("k3s left 3 times").because("invalid token format"));
+        assert!(check_expected_message(&Expect::default(), false, &mut failure()));
+        assert!(check_expected_message(&expected("token format"), false, &mut failure()));
+        assert!(check_expected_message(&expected("another"), true, &mut failure()));
+        let mut unsaid = failure();
+        assert!(!check_expected_message(&expected("another"), false, &mut unsaid));
+        assert!(
+            unsaid.unwrap().one_line().ends_with("the scenario expects the message \"another\", which was not logged")
+        );
+    }
+
+    #[test]
+    fn leftovers_are_blamed_on_the_harness_unless_the_run_was_interrupted() {
+        let classifier = Classifier::new(&verdict::Catalogue::from_modes(Vec::new()).unwrap());
+        let after_teardown = |blame: Option<Blame>, leftovers: &[&str]| {
+            let findings = Findings::without_lab(blame.map(|blame| Failure::new(blame, "why")), classifier.clone());
+            let mut report = judge(&record::testing::header(), "/runs/x", findings, 1);
+            let leftovers = leftovers.iter().map(|one| (*one).to_owned()).collect();
+            add_leftovers(&mut report, Leftovers { leftovers, abandoned: vec!["a folder".to_owned()] });
+            (report.passed, report.exit_code)
+        };
+        assert_eq!(after_teardown(None, &[]), (true, 0));
+        assert_eq!(after_teardown(None, &["qemu"]), (false, 4));
+        assert_eq!(after_teardown(Some(Blame::Product), &["qemu"]), (false, 4));
+        assert_eq!(after_teardown(Some(Blame::Interrupted), &["qemu"]), (false, 130));
+    }
+}

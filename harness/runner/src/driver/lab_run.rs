@@ -1,0 +1,183 @@
+//! Carries out a plan, from preflight to teardown.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use images::K3sBinary;
+use images::store::{Image, Store};
+use lab::evidence::EvidencePump;
+use lab::{LabDirs, OwnedTools};
+use model::plan::{Phase, Plan};
+use record::RecordError;
+use record::blocking::blocking;
+use record::exit::Blame;
+use record::failure::Failure;
+use record::run_result::RunReport;
+use verdict::Classifier;
+
+use super::frozen_lab::{self, Freezer};
+use super::judge::{self, Findings, LiveFindings};
+use super::recorded_run::RecordedRun;
+use super::started_lab::StartedLab;
+use super::{Keep, LabFate, RunRequest, teardown};
+use crate::context::Context;
+use crate::context::changes::Changes;
+use crate::context::registries::LabMirror;
+use crate::context::ssh_keys::Keys;
+use crate::formation::boot::Disks;
+use crate::formation::{self, Formation, collect, image, preflight};
+use crate::steps::{self, HostContext, Steps};
+use crate::warm_start::{self, Warm};
+
+/// Timeout for opening the image store, which creates a few folders.
+const STORE_OPEN_MAX: Duration = Duration::from_secs(30);
+/// How long a run waits for its plan to be written. After that it continues, and the plan is written when the disk
+/// responds.
+const PLAN_WRITE_MAX: Duration = Duration::from_secs(3);
+
+pub(super) struct Ended {
+    pub(super) report: RunReport,
+    pub(super) kept_lab: Option<StartedLab>,
+    pub(super) frozen_as: Option<String>,
+}
+
+/// What the VMs are started from. The image is locked, so that no other process removes it.
+struct Prepared {
+    image: Image,
+    store: Store,
+    keys: Arc<Keys>,
+    warm: Option<Warm>,
+}
+
+/// Runs the plan until it passes or fails, judges it, and then keeps, freezes or tears down the lab. `live` is set
+/// first, for the report of a run that is aborted.
+pub(super) async fn run(
+    run: &RecordedRun,
+    request: &RunRequest,
+    k3s: &K3sBinary,
+    (plan, dirs): (Plan, LabDirs),
+    classifier: Classifier,
+    live: &OnceLock<LiveFindings>,
+) -> Ended {
+    let (mut cx, mut pump, mut lab) = StartedLab::open(&run.session, &run.record, plan, dirs, classifier).await;
+    live.get_or_init(|| LiveFindings::of(&cx));
+    let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
+    let tools = OwnedTools::new(run.session.supervisor.clone());
+    let (prepared, worked) = match prepare(&mut cx, &mut lab, &tools, request, k3s).await {
+        Ok(prepared) => {
+            let worked = work(&cx, &mut lab, &mut pump, &tools, request, &prepared).await;
+            (Some(prepared), worked)
+        }
+        Err(failure) => (None, Err(failure)),
+    };
+    // The alarm may have been raised after the last phase. A run in which a machine died does not pass.
+    let failure = worked.err().or_else(|| Some(cx.guard.alarm()?.to_failure().in_phase(Phase::Verify)));
+    match &failure {
+        None => cx.skip(Phase::Collect, "nothing failed"),
+        Some(failure) if failure.blame == Blame::Interrupted => cx.skip(Phase::Collect, "interrupted"),
+        Some(_) => {
+            cx.recorder.measure_clocks_at_once();
+            collect::collect(&cx, &lab.lab, &lab.guests).await;
+        }
+    }
+    let evidence = pump.finish().await;
+    let message_was_logged = message.is_some_and(|listener| listener.was_logged());
+    let findings = Findings { plan: Some(&cx.plan), failure, message_was_logged, evidence, phases: cx.records() };
+    let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
+    lab.mirror = cx.mirror.take();
+    report.pulled_images = lab.mirror.as_ref().map(LabMirror::images).unwrap_or_default();
+    let name = if let Keep::FrozenAs(name) = &request.keep { name } else { &run.header.run };
+    if let Some(Prepared { image, store, keys, warm }) = prepared {
+        report.image = Some(image.id.clone());
+        report.caveats.extend(warm.as_ref().and_then(Warm::caveat));
+        lab.shared_ram = warm.and_then(|warm| warm.shared_ram(&cx.plan).cloned());
+        lab.freezer = Some(Freezer::new(name.clone(), &cx, (image, store), keys, tools));
+    }
+    if cx.guard.interrupted() {
+        // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
+        run.record.write_json_detached("verdict.json", &report);
+    }
+    let fate = request.keep.lab_fate(report.passed, cx.guard.interrupted());
+    let fate = if lab.lab.has_machines() { fate } else { LabFate::Gone };
+    let is_frozen = fate == LabFate::Frozen && frozen_lab::freeze(&cx, &lab, report.failure.is_none()).await;
+    let kept_lab = if fate == LabFate::Kept {
+        teardown::record_kept(&cx, lab.guests.keys());
+        Some(lab)
+    } else {
+        judge::add_leftovers(&mut report, teardown::teardown(&cx, lab).await);
+        None
+    };
+    let report = RunReport { phases: cx.records(), elapsed_ms: run.elapsed_ms(), ..report };
+    Ended { report, kept_lab, frozen_as: is_frozen.then(|| name.clone()) }
+}
+
+/// Writes the plan, checks the host, finds or builds the image, and starts the registry mirror.
+async fn prepare(
+    cx: &mut Context,
+    lab: &mut StartedLab,
+    tools: &OwnedTools,
+    request: &RunRequest,
+    k3s: &K3sBinary,
+) -> Result<Prepared, Failure> {
+    write_plan(cx).await;
+    let folders = lab.session.runner.folders.clone();
+    let cache = folders.cache.clone();
+    let open = blocking(move || image::open_store(&folders));
+    let store = cx.guard.race("the image store to open", STORE_OPEN_MAX, open).await;
+    let store = store.map_err(|failure| failure.in_phase(Phase::Image))?;
+    lab.ticket = Some(preflight::preflight(cx, tools, lab.dir(), &cache, request.wait_for_host).await?);
+    let image = image::image(cx, &store, tools, &request.recipe, k3s).await?;
+    let warm = match warm_start::is_possible(cx, request.warm) {
+        true => Some(Warm::find(cx, request.warm, store.clone(), tools, &image).await?),
+        false => None,
+    };
+    let keys = warm.as_ref().map_or_else(|| Keys::new(&cx.plan).map(Arc::new), |warm| Ok(warm.keys()))?;
+    cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools)?;
+    Ok(Prepared { image, store, keys, warm })
+}
+
+async fn write_plan(cx: &Context) {
+    let write = async {
+        match cx.record.write_json("plan.json", &cx.plan).await {
+            Err(stalled @ RecordError::Stalled { .. }) => Err(Failure::environment(stalled.to_string())),
+            // The writer itself has reported any other error.
+            _ => Ok(()),
+        }
+    };
+    // If the alarm was raised, the next wait ends with it.
+    if let Err(failure) = cx.guard.race("plan.json to be written", PLAN_WRITE_MAX, write).await
+        && cx.guard.alarm().is_none()
+    {
+        cx.sink.warn(format!("the plan has not been saved yet: {}", failure.one_line()));
+    }
+}
+
+/// Starts the machines, forms the cluster, and runs the scenario's steps before and after that. Steps with `always`
+/// run even if the cluster does not form.
+async fn work(
+    cx: &Context,
+    lab: &mut StartedLab,
+    pump: &mut EvidencePump,
+    tools: &OwnedTools,
+    request: &RunRequest,
+    Prepared { image, keys, warm, .. }: &Prepared,
+) -> Result<(), Failure> {
+    let StartedLab { lab, guests, dirs, session, .. } = lab;
+    let (warm, disks) = (warm.as_ref(), Disks { folder: dirs.disks(), tools });
+    if let Err(failure) = (Formation { cx, disks, image, keys, warm }).start_machines(lab, pump, guests).await {
+        return Err(warm_start::discard_frozen(cx, warm, failure).await);
+    }
+    let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());
+    let host_context = HostContext { supervisor, lab_folder, folder: request.loaded.folder() };
+    let steps = Steps::new(cx, Some(lab), guests, &host_context, Changes::default());
+    let before = cx.plan.steps_before_k3s();
+    let formed = async {
+        steps::run(&steps, 1..=before, None).await?;
+        if let Some(access) = formation::form_or_resume(cx, warm, lab, guests).await? {
+            steps.access.get_or_init(|| access);
+        }
+        Ok(())
+    };
+    let failure = formed.await.err();
+    steps::run(&steps, before + 1..=usize::MAX, failure).await
+}

@@ -1,0 +1,43 @@
+//! The entry points: each takes a request, and drives formation and steps from start to end.
+
+mod command;
+pub mod freeze_requests;
+mod frozen_lab;
+mod judge;
+pub mod keep;
+pub mod kept_lab;
+mod lab_run;
+pub mod quarantine;
+mod recorded_run;
+mod request;
+mod run;
+mod session;
+mod started_lab;
+mod teardown;
+pub mod telemetry;
+mod thaw;
+
+use std::sync::Arc;
+
+use camino::Utf8PathBuf;
+use record::Folders;
+use support::text::redact::Redactor;
+
+use crate::Output;
+pub use command::CommandRequest;
+pub use frozen_lab::FrozenLab;
+pub use judge::report_of_error;
+pub use kept_lab::StepsRequest;
+pub use request::{Keep, LabFate, RunRequest, StepRange, check_variables};
+pub use teardown::remove_folders;
+pub use thaw::ThawRequest;
+
+/// What all runs of a process share.
+#[derive(Clone)]
+pub struct Runner {
+    pub folders: Folders,
+    /// The project's folder. Runs record the state of its git repository.
+    pub project_folder: Utf8PathBuf,
+    pub redactor: &'static Redactor,
+    pub output: Arc<dyn Output>,
+}

@@ -1,0 +1,270 @@
+//! Takes a run from its request to its report: fetch k3s → create the records → measure → plan → lab → verdict.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use images::{ImageFiles, K3sBinary, Store};
+use lab::{Guard, LabDirs};
+use model::plan::{Inputs, Paths, Plan, PlanError, plan};
+use record::RunHeader;
+use record::blocking::blocking;
+use record::error::CommandError;
+use record::event::EventKind;
+use record::exit::Blame;
+use record::failure::Failure;
+use record::run_result::RunReport;
+use tokio::task::JoinHandle;
+use verdict::Classifier;
+
+use super::judge::{self, LiveFindings, report_of_error};
+use super::keep::{self, RelayLink};
+use super::lab_run::{self, Ended};
+use super::recorded_run::RecordedRun;
+use super::session::{self, Session};
+use super::{Keep, RunRequest, Runner, StepRange, quarantine, remove_folders, telemetry};
+use crate::formation::image::store_folder;
+use crate::formation::preflight::{has_apt, install_hint};
+use crate::k3s_binary::{K3sRequest, ResolvedK3s};
+use crate::output::on_thread;
+use crate::signals::Signals;
+use crate::{Finished, origin};
+
+/// Time allowed for showing the result after a signal.
+const SUMMARY_TIMEOUT: Duration = Duration::from_millis(200);
+
+impl Runner {
+    /// Runs a scenario. If its lab is kept, this returns when the lab has ended. `is_stopped` returns whether a signal
+    /// arrived before the run installed its own handlers.
+    ///
+    /// # Errors
+    /// Fails if the run ends before it has a plan, or its lab cannot be kept as requested. All other failures are in
+    /// the report.
+    pub fn run(&self, mut request: RunRequest, is_stopped: impl FnOnce() -> bool) -> Result<RunReport, CommandError> {
+        let RunRequest { loaded, steps, k3s: source, downloads: options, recipe, .. } = &mut request;
+        let before_k3s = loaded.scenario.before_k3s.len();
+        let _leases = self.provide_for_steps(&mut loaded.scenario, |step| steps.includes(step, before_k3s), options)?;
+        let wanted = K3sRequest { source, airgap_images: &loaded.scenario.airgap_images, options };
+        let ResolvedK3s { binary, signals, runtime } = wanted.resolve(&self.folders, &self.output)?;
+        if is_stopped() {
+            return Err(CommandError::plain(Blame::Interrupted, "interrupted before anything was started"));
+        }
+        let image = Store::files_of(&store_folder(&self.folders), recipe, &[binary.guest_binary()])
+            .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))?;
+        let ended = runtime.block_on(self.run_with(request, &binary, image, signals));
+        // Do not wait for a thread that hangs in a write.
+        runtime.shutdown_background();
+        ended
+    }
+
+    async fn run_with(
+        &self,
+        mut request: RunRequest,
+        k3s: &K3sBinary,
+        image: ImageFiles,
+        mut signals: Signals,
+    ) -> Result<RunReport, CommandError> {
+        let session = Session::open(self)?;
+        let header = tokio::select! {
+            header = header(&request, k3s) => header,
+            interrupted = signals.interruption() => return Err(interrupted),
+        };
+        if let Some(attempt) = &request.attempt {
+            origin::pass_attempt_to_guests(&mut request.loaded.scenario, attempt, request.warm);
+        }
+        let (run, dirs) = RecordedRun::begin(session, header, &mut signals).await?;
+        // From here on, an interrupted run gets a verdict.
+        let (classifier, live) = (Classifier::new(&request.catalogue), Arc::new(OnceLock::new()));
+        let listener = run.session.handle_signals(signals, {
+            let (run, classifier, live) = (run.clone(), classifier.clone(), Arc::clone(&live));
+            move |first, second| async move { report_abort(&run, &classifier, live.get(), [first, second]).await }
+        });
+        // If the lab may be kept, this process is already the one that owns it.
+        let relay = request.keep.needs_owner().then(|| RelayLink::take(&run.session)).transpose()?;
+        let nodes = request.loaded.scenario.nodes.iter().map(|node| node.name.clone());
+        run.announce(request.loaded.profile.name.clone(), nodes.collect());
+        let planned = tokio::select! {
+            biased;
+            plan = measure_and_plan(&run.session, &request, k3s, image, &dirs) => plan,
+            alarm = run.session.guard.wait_for_alarm() => Err(alarm.to_failure().into()),
+        };
+        match planned {
+            Ok(plan) => {
+                let ended = lab_run::run(&run, &request, k3s, (plan, dirs), classifier, &live).await;
+                close(&run, &request, ended, listener, relay).await
+            }
+            Err(error) => Err(close_without_plan(&run, error, dirs, &classifier, listener).await),
+        }
+    }
+}
+
+/// Describes what the run tests.
+async fn header(request: &RunRequest, k3s: &K3sBinary) -> RunHeader {
+    let (loaded, recipe, binary) = (request.loaded.clone(), request.recipe.clone(), k3s.clone());
+    // This reads the steps' files, possibly from a slow disk.
+    let mut tested = blocking(move || origin::tested(&loaded, &recipe, &binary)).await;
+    let StepRange { from, until } = request.steps;
+    if from.is_some() || until.is_some() {
+        // A subset of the steps is a different test: its result says nothing about the full scenario.
+        tested.digest = origin::digest(&[tested.digest.as_bytes(), format!("{from:?} {until:?}").as_bytes()]);
+        tested = tested.only_steps(from, until);
+    }
+    let (options, attempt) = (request.options.clone(), request.attempt.clone());
+    RunHeader { tested, options, attempt, ..session::header(&request.loaded.scenario.name, &k3s.label) }
+}
+
+/// Chooses the acceleration, measures the host and plans the run.
+async fn measure_and_plan(
+    session: &Session,
+    request: &RunRequest,
+    k3s: &K3sBinary,
+    ImageFiles { root, kernel, initrd }: ImageFiles,
+    dirs: &LabDirs,
+) -> Result<Plan, CommandError> {
+    let accel = kvm::resolve(request.accel).await.map_err(|error| {
+        CommandError::new(Blame::Environment, format!("cannot use --accel {}", request.accel), &error)
+            .hint("use --accel auto to fall back to emulation (TCG)")
+    })?;
+    let (accel, calibration) = kvm::measure(accel, &session.supervisor).await;
+    let inputs = Inputs {
+        lab: dirs.id().to_owned(),
+        warm: request.warm,
+        k3s: k3s.label.clone(),
+        properties: k3s.properties,
+        host: kvm::host_facts(),
+        calibration: calibration.map_err(|error| calibration_error(&error))?,
+        paths: Paths { disks: dirs.disks().to_owned(), sockets: dirs.sockets().to_owned(), root, kernel, initrd },
+    };
+    let scenario = &request.loaded.scenario;
+    let mut plan = plan(scenario, &request.loaded.profile, &inputs)
+        .and_then(|plan| plan.only_steps(request.steps.from, request.steps.until, scenario))
+        .map_err(|error| planning_error(&error))?
+        .wait_for_host(request.wait_for_host);
+    plan.warnings.extend(request.warnings.iter().cloned());
+    session.sink.emit(EventKind::HostMeasured {
+        accel: plan.host.accel.to_string(),
+        reason: accel.reason,
+        slowdown: plan.host.slowdown,
+        cores: plan.host.cores,
+        vcpus: plan.nodes.iter().map(|node| node.vcpus).sum(),
+    });
+    Ok(plan)
+}
+
+fn calibration_error(error: &kvm::Error) -> CommandError {
+    let hint = match error {
+        kvm::Error::Calibration { accel: kvm::Accel::Kvm, .. } => Some("try --accel tcg to emulate the guests".into()),
+        kvm::Error::ProgramNotFound { .. } => {
+            Some(install_hint("qemu-system-x86 qemu-utils vde2 mmdebstrap", has_apt()))
+        }
+        _ => error.remedy().map(str::to_owned),
+    };
+    let failed = CommandError::new(Blame::Environment, "failed to measure guest speed", error);
+    CommandError { hint: hint.or_else(|| failed.hint.clone()), ..failed }
+}
+
+/// The scenario is to blame, unless the socket folder's path is the cause.
+fn planning_error(error: &PlanError) -> CommandError {
+    let failed = |blame| CommandError::new(blame, "failed to plan the run", error);
+    if error.is_socket_folder_error() {
+        return failed(Blame::Environment).hint("set XDG_RUNTIME_DIR to a shorter path without spaces or brackets");
+    }
+    failed(Blame::Configuration)
+}
+
+/// Writes the verdict and shows the result. If the lab is kept, holds it until it is stopped or expires.
+async fn close(
+    run: &RecordedRun,
+    request: &RunRequest,
+    Ended { report, kept_lab, frozen_as }: Ended,
+    listener: JoinHandle<()>,
+    relay: Option<RelayLink>,
+) -> Result<RunReport, CommandError> {
+    // Listen before writing the verdict: a process that sees the verdict may signal this one, and by then the run's own
+    // listener is gone.
+    let mut signals = Signals::open()?;
+    let (report, save_error) = run.finish(quarantine::apply(&request.quarantine, report), || listener.abort()).await;
+    let failed_to_freeze = matches!(request.keep, Keep::FrozenAs(_)) && report.passed && frozen_as.is_none();
+    let (runner, finished) = (&run.session.runner, Finished { report: report.clone(), save_error, frozen_as });
+    let output = Arc::clone(&runner.output);
+    let show = move || output.finished(&finished);
+    let show_and_hold = async {
+        if let Some((lab, relay)) = kept_lab.zip(relay) {
+            let held = keep::hold(lab, relay, request.keep_for, signals, (show, report.exit_code)).await;
+            let _ = run.record.flush().await;
+            return held;
+        }
+        let mut shown = std::pin::pin!(on_thread(show));
+        tokio::select! {
+            () = &mut shown => {}
+            // A terminal that is not blocked accepts the text immediately.
+            _ = signals.next() => drop(tokio::time::timeout(SUMMARY_TIMEOUT, shown).await),
+        }
+        if failed_to_freeze { Err(not_frozen(&run.session.guard)) } else { Ok(()) }
+    };
+    // Run both concurrently, so that the summary does not wait for the collector.
+    tokio::join!(show_and_hold, telemetry::send(run.record.path(), runner.redactor)).0.map(|()| report)
+}
+
+/// Records the error of a run that has no plan, and returns it. The quarantine does not apply: nothing was tested.
+async fn close_without_plan(
+    run: &RecordedRun,
+    error: CommandError,
+    dirs: LabDirs,
+    classifier: &Classifier,
+    listener: JoinHandle<()>,
+) -> CommandError {
+    run.session.supervisor.shutdown(Duration::from_secs(1)).await;
+    let abandoned: Vec<String> = remove_folders(dirs).await.err().into_iter().collect();
+    for folder in &abandoned {
+        run.session.sink.warn(format!("left behind: {folder}"));
+    }
+    let report = report_of_error(&run.header, &error, run.record.path().as_str(), classifier, run.elapsed_ms());
+    run.finish(RunReport { abandoned, ..report }, || listener.abort()).await;
+    telemetry::send(run.record.path(), run.session.runner.redactor).await;
+    error
+}
+
+/// The error of `harness freeze` if the cluster formed but was not frozen.
+fn not_frozen(guard: &Guard) -> CommandError {
+    let why = "the cluster formed, but could not be frozen; see the warning above";
+    guard.interrupted_failure().map_or_else(|| CommandError::plain(Blame::Environment, why), CommandError::from)
+}
+
+/// Reports what is known about a run when a second signal aborts it.
+async fn report_abort(run: &RecordedRun, classifier: &Classifier, live: Option<&LiveFindings>, signals: [String; 2]) {
+    let [first, second] = signals;
+    let failure = Failure::new(Blame::Interrupted, format!("interrupted by {first}"))
+        .because(format!("aborted by a second signal ({second})"));
+    let (run_dir, elapsed_ms) = (run.record.path().as_str(), run.elapsed_ms());
+    let report = match live {
+        Some(live) => judge::judge(&run.header, run_dir, live.ended_by(failure), elapsed_ms),
+        None => report_of_error(&run.header, &failure.into(), run_dir, classifier, elapsed_ms),
+    };
+    let written = report.clone();
+    // An existing verdict is not overwritten. Errors are ignored because the process is about to exit.
+    let verdict = run.record.write_verdict(true, move |records_lost| RunReport { records_lost, ..written });
+    let output = Arc::clone(&run.session.runner.output);
+    let last_output = async {
+        run.session.sink.emit(report.finished());
+        run.delivered.clone().await;
+        on_thread(move || output.finished(&Finished { report, save_error: None, frozen_as: None })).await;
+    };
+    let _ = tokio::join!(verdict, last_output);
+    let _ = run.record.flush().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use lab::{Alarm, alarm};
+
+    use super::*;
+
+    #[test]
+    fn an_interrupted_freeze_is_not_blamed_on_the_environment() {
+        let (bell, guard) = alarm::alarm();
+        assert_eq!(not_frozen(&guard).blame, Blame::Environment);
+        bell.ring(Alarm::Interrupted { signal: "SIGINT".to_owned() });
+        let error = not_frozen(&guard);
+        assert_eq!((error.blame, error.chain), (Blame::Interrupted, vec!["interrupted by SIGINT".to_owned()]));
+    }
+}

@@ -1,0 +1,91 @@
+//! Finds or downloads the k3s that a command needs.
+
+use std::sync::Arc;
+
+use images::airgap::AirgapImages;
+use images::download::Options;
+use images::elf::ElfError;
+use images::k3s::{K3sBinary, K3sError, K3sSource};
+use record::Folders;
+use record::blocking::run_cancellable;
+use record::error::CommandError;
+use record::exit::Blame;
+
+use crate::Output;
+use crate::runtime::runtime;
+use crate::signals::Signals;
+
+/// The k3s and the air-gap images that a command needs, and how they are fetched.
+#[derive(Debug)]
+pub struct K3sRequest<'a> {
+    pub source: &'a K3sSource,
+    pub airgap_images: &'a AirgapImages,
+    pub options: &'a Options,
+}
+
+/// A command's k3s binary, plus the signal listener and the runtime that the command continues with.
+pub struct ResolvedK3s {
+    pub binary: K3sBinary,
+    /// Opened before the binary was resolved, so that no signal is lost between that and the command's own work.
+    pub signals: Signals,
+    /// The runtime that the signals belong to.
+    pub runtime: tokio::runtime::Runtime,
+}
+
+impl K3sRequest<'_> {
+    /// Finds the binary, or downloads it into the cache. Nothing else has been started yet, so SIGINT, SIGTERM and
+    /// SIGHUP abort this immediately.
+    pub fn resolve(&self, folders: &Folders, output: &Arc<dyn Output>) -> Result<ResolvedK3s, CommandError> {
+        let (source, airgap_images, options) = (self.source.clone(), self.airgap_images.clone(), self.options.clone());
+        let (cache, output, runtime) = (folders.cache.clone(), Arc::clone(output), runtime()?);
+        let resolved = runtime.block_on(async {
+            let mut signals = Signals::open()?;
+            // The cache's disk may stall. A separate thread keeps that from blocking signal handling.
+            let resolved = run_cancellable(move || async move {
+                let on_event = |event| output.download(&event);
+                let binary = source.resolve_with(&airgap_images, &cache, &options, &on_event).await;
+                binary.map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))
+            });
+            let binary = tokio::select! {
+                binary = resolved => binary?,
+                interrupted = signals.interruption() => return Err(interrupted),
+            };
+            Ok((binary, signals))
+        });
+        match resolved {
+            Ok((binary, signals)) => Ok(ResolvedK3s { binary, signals, runtime }),
+            Err(error) => {
+                // A DNS lookup may still be running, and waiting for it would delay an interrupted command.
+                runtime.shutdown_background();
+                Err(error)
+            }
+        }
+    }
+}
+
+pub fn command_error(context: &str, error: &K3sError) -> CommandError {
+    let blame = match error {
+        K3sError::Syntax { .. } | K3sError::Version { .. } | K3sError::AirgapNoRelease { .. } => Blame::Configuration,
+        _ if error.is_only_cached() => Blame::Configuration,
+        K3sError::Interrupted => Blame::Interrupted,
+        _ => Blame::Environment,
+    };
+    let without_hint = CommandError::new(blame, context, error);
+    match hint(error) {
+        Some(hint) => without_hint.hint(hint),
+        None => without_hint,
+    }
+}
+
+/// Returns a hint for fixing the error.
+pub fn hint(error: &K3sError) -> Option<String> {
+    let (K3sError::Read { path, .. } | K3sError::Elf(ElfError::Read { path, .. })) = error else { return error.hint() };
+    let mut parts = path.components();
+    if parts.any(|part| part.as_str() == "~") {
+        let home = std::env::var("HOME").unwrap_or_else(|_| "$HOME".to_owned());
+        return Some(format!("the shell does not expand `~` after `file:`; try file:{home}/{}", parts.as_path()));
+    }
+    let is_missing_here = error.is_missing_file() && path.is_relative();
+    let here = || std::env::current_dir().unwrap_or_else(|_| ".".into());
+    is_missing_here.then(|| format!("the path is relative to the working folder, {}", here().display()))
+}

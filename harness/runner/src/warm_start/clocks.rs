@@ -1,0 +1,117 @@
+//! The clocks of frozen guests, which stop while frozen and are set on resume.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use guest::{Guest, GuestError};
+use jiff::{SignedDuration, Timestamp};
+use record::exit::Blame;
+use record::failure::Failure;
+
+use super::Warm;
+use crate::context::Context;
+
+/// Timeout, on hardware, for switching a guest's clock source.
+const CHOOSE_MAX: Duration = Duration::from_secs(10);
+/// The file that selects Linux's clock source.
+const CLOCK_SOURCE: &str = "/sys/devices/system/clocksource/clocksource0/current_clocksource";
+
+/// What the clocks of frozen guests showed on resume.
+#[derive(Debug, Default)]
+pub(super) struct Clocks {
+    /// When the VMs resumed, by the host's clock.
+    resumed: OnceLock<Timestamp>,
+    guests: Mutex<BTreeMap<String, Timestamp>>,
+}
+
+impl Clocks {
+    /// Records that the VMs resume now.
+    pub(super) fn note_resumed(&self) {
+        self.resumed.get_or_init(Timestamp::now);
+    }
+
+    /// Whether the VMs have resumed.
+    pub(super) fn has_resumed(&self) -> bool {
+        self.resumed.get().is_some()
+    }
+
+    /// Notes how far the clock of a guest was behind the host's, before it was set.
+    pub(super) fn note(&self, guest: &str, behind: SignedDuration) {
+        if let Some(showed) = self.resumed.get().and_then(|at| at.checked_sub(behind).ok()) {
+            self.guests.lock().unwrap_or_else(PoisonError::into_inner).insert(guest.to_owned(), showed);
+        }
+    }
+
+    /// What a guest's clock showed when it was frozen; `None` for a guest that has booted, or has not answered yet.
+    pub(super) fn frozen_at(&self, guest: &str) -> Option<Timestamp> {
+        self.guests.lock().unwrap_or_else(PoisonError::into_inner).get(guest).copied()
+    }
+
+    /// Whether a node has renewed its heartbeat since it resumed. Its clock may not have been set by then.
+    pub(super) fn is_later(&self, guest: &str, heartbeat: Timestamp) -> bool {
+        self.frozen_at(guest).is_some_and(|frozen| heartbeat >= frozen)
+    }
+}
+
+/// Sets the guests' clocks, which have stood still.
+///
+/// # Errors
+/// Fails if a guest's clock cannot be set.
+pub(super) async fn set_clocks(guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
+    try_join_all(guests.values().map(set_clock)).await.map(drop)
+}
+
+/// Switches a guest's clock source to QEMU's HPET if this host's time stamp counter has a different frequency.
+///
+/// # Errors
+/// Fails if the guest cannot switch.
+pub(super) async fn choose_clock(cx: &Context, warm: &Warm, guest: &Guest) -> Result<(), Failure> {
+    if !warm.tsc_differs {
+        return Ok(());
+    }
+    let chosen = guest.exec_ok(&format!("echo hpet > {CLOCK_SOURCE}"), cx.limit(CHOOSE_MAX)).await;
+    chosen.map(drop).map_err(|error| clock_failure(guest.node(), &error))
+}
+
+/// Sets a guest's clock. Returns how far it was behind.
+///
+/// # Errors
+/// Fails if the guest's clock cannot be set.
+pub(super) async fn set_clock(guest: &Guest) -> Result<SignedDuration, Failure> {
+    guest.set_clock().await.map_err(|error| clock_failure(guest.node(), &error))
+}
+
+/// The failure to correct a guest's clock. The harness had stopped the clock, so k3s is not to blame, whatever the
+/// guest answers.
+fn clock_failure(node: &str, error: &GuestError) -> Failure {
+    Failure::from_error(Blame::Environment, "setting the guest's clock", error).on(node)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_failure_is_not_blamed_on_the_product() {
+        let (what, reason) = ("the guest's clocks".to_owned(), "it does not stay where it is set".to_owned());
+        let failure = clock_failure("a", &GuestError::Malformed { node: "a".to_owned(), what, reason });
+        assert_eq!((failure.blame, failure.node.as_deref()), (Blame::Environment, Some("a")));
+    }
+
+    #[test]
+    fn renewal_before_the_clock_is_set_counts_as_after_the_freeze() {
+        let clocks = Clocks::default();
+        assert!(!clocks.has_resumed());
+        clocks.note_resumed();
+        let resumed = *clocks.resumed.get().unwrap();
+        let an_hour = SignedDuration::from_hours(1);
+        clocks.note("a", an_hour);
+        let frozen = resumed - an_hour;
+        assert!(!clocks.is_later("a", frozen - SignedDuration::from_millis(1)), "it was written before the freezing");
+        assert!(clocks.is_later("a", frozen + SignedDuration::from_secs(1)), "its clock is an hour behind");
+        assert!(clocks.is_later("a", resumed + SignedDuration::from_secs(9)), "its clock is right");
+        assert!(!clocks.is_later("b", resumed), "it does not answer");
+    }
+}

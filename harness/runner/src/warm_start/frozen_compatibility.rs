@@ -1,0 +1,227 @@
+//! Compatibility checks for resuming frozen VMs. A run needs the same guests, image and QEMU, and under KVM the same
+//! CPU. A frozen lab needs the same QEMU release and CPU.
+
+use std::time::Duration;
+
+use images::store::ImageInfo;
+use images::{Image, ToolCommand, ToolRunner as _};
+use kvm::Accel;
+use lab::OwnedTools;
+use model::plan::Plan;
+use model::scenario::WarmStart;
+use record::exit::Blame;
+use record::failure::Failure;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use crate::warm_start::ID_DIGITS;
+
+/// Version of the storage format. Increase it when clusters frozen by an earlier harness become unusable.
+const FROZEN_VERSION: u32 = 2;
+/// How long QEMU may take to print its version or its options.
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+
+/// Everything that must match for a frozen VM to resume. It is stored with the VMs, so that differences can be
+/// reported.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fit {
+    /// The digest of the image's content: an image that was removed and built again has the same identifier, and may have newer
+    /// packages.
+    image: String,
+    /// QEMU's version, as it prints it.
+    qemu: String,
+    /// The host's CPU; empty if VMs are emulated.
+    cpu: String,
+    /// The digest of the guests' plans.
+    guests: String,
+}
+
+impl Fit {
+    pub(crate) async fn of(plan: &Plan, start: WarmStart, image: &Image, tools: &OwnedTools) -> Result<Self, Failure> {
+        let (image, qemu) = (image.root_sha256.clone(), version(tools).await?);
+        Ok(Self { image, qemu, cpu: cpu_for(plan), guests: plan.guests_digest(start) })
+    }
+
+    /// The identifier shared by all compatible frozen VMs.
+    pub(crate) fn id(&self) -> String {
+        let Self { image, qemu, cpu, guests } = self;
+        let parts = format!("{FROZEN_VERSION}\n{image}\n{qemu}\n{cpu}\n{guests}");
+        support::text::hex(&Sha256::digest(parts)).chars().take(ID_DIGITS).collect()
+    }
+
+    /// Explains why the newest frozen VMs of the same scenario are incompatible. `others` lists all frozen VMs of the
+    /// scenario, newest first, each with its stored [`Fit`].
+    pub(crate) fn explain_mismatch(&self, k3s: &str, others: &[(ImageInfo, Option<String>)]) -> String {
+        let Some((newest, fit)) = others.first() else { return "there are none".to_owned() };
+        let there: Option<Self> = fit.as_deref().and_then(|text| serde_json::from_str(text).ok());
+        let mut differs = Vec::new();
+        // The image contains k3s, so compare images first: the same k3s may have been given by another path.
+        if there.as_ref().is_none_or(|there| there.image != self.image) {
+            if newest.k3s != k3s {
+                differs.push(format!("k3s ({})", newest.k3s));
+            } else if there.is_some() {
+                differs.push("image".to_owned());
+            }
+        }
+        if let Some(there) = there {
+            if there.qemu != self.qemu {
+                differs.push(format!("QEMU ({})", there.qemu));
+            }
+            if there.cpu != self.cpu {
+                differs.push("CPU".to_owned());
+            }
+            if there.guests != self.guests {
+                differs.push("guests (nodes, their files, variables or flags, or networks)".to_owned());
+            }
+        }
+        let why = if differs.is_empty() {
+            "an earlier harness has frozen them, which did not note what they need".to_owned()
+        } else {
+            format!("they differ in {}", differs.join(", "))
+        };
+        format!("those of {} do not fit ({why})", newest.created)
+    }
+}
+
+/// The host properties that must match on resume: saved memory only works with the QEMU and CPU it was saved with.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FrozenOn {
+    /// QEMU's version, as it prints it.
+    qemu: String,
+    /// Under KVM, the CPU of the host.
+    cpu: String,
+}
+
+impl FrozenOn {
+    pub(crate) async fn this_machine(plan: &Plan, tools: &OwnedTools) -> Result<Self, Failure> {
+        Ok(Self { qemu: version(tools).await?, cpu: cpu_for(plan) })
+    }
+
+    /// Checks that VMs frozen on `self` can resume on `here`.
+    pub(crate) fn check(&self, here: &Self) -> Result<(), Failure> {
+        let refused = |what: &str, there: &str, here: &str| {
+            let message = format!("the lab was frozen with another {what}: {there}; here it is {here}");
+            Err(Failure::new(Blame::Environment, message))
+        };
+        if release(&self.qemu) != release(&here.qemu) {
+            return refused("QEMU", &self.qemu, &here.qemu);
+        }
+        // Earlier versions stored more or fewer details than matter. So this CPU may have more flags, but not fewer.
+        let (there, here) = (kvm::host::cpu_of(&self.cpu), kvm::host::cpu_of(&here.cpu));
+        let lacks = lacking_flags(&here, &there);
+        if lacks.is_empty() && without_flags(&there).eq(without_flags(&here)) {
+            return Ok(());
+        }
+        let without = if lacks.is_empty() { String::new() } else { format!(" without {}", lacks.join(" ")) };
+        refused("CPU", name_of(&there), &format!("{}{without}", name_of(&here)))
+    }
+}
+
+/// The value of the named field in a CPU description.
+fn field<'a>(cpu: &'a str, name: &str) -> Option<&'a str> {
+    cpu.lines().find_map(|line| Some(line.strip_prefix(name)?.split_once(": ")?.1))
+}
+
+fn name_of(cpu: &str) -> &str {
+    field(cpu, "model name").unwrap_or("none, since KVM is not used")
+}
+
+fn without_flags(cpu: &str) -> impl Iterator<Item = &str> {
+    cpu.lines().filter(|line| !line.starts_with("flags"))
+}
+
+/// The flags that `other` has and `cpu` lacks.
+fn lacking_flags<'a>(cpu: &str, other: &'a str) -> Vec<&'a str> {
+    let own: Vec<&str> = field(cpu, "flags").unwrap_or_default().split(' ').collect();
+    field(other, "flags").unwrap_or_default().split(' ').filter(|flag| !own.contains(flag)).collect()
+}
+
+/// Cuts a QEMU version after the minor number, which determines the format of saved VMs: `QEMU emulator version 7.2`.
+fn release(version: &str) -> &str {
+    version.match_indices('.').nth(1).map_or(version, |(end, _)| &version[..end])
+}
+
+/// The first line of what QEMU prints as its version.
+async fn version(tools: &OwnedTools) -> Result<String, Failure> {
+    Ok(ask_qemu(tools, "version", &["--version"]).await?.lines().next().unwrap_or_default().to_owned())
+}
+
+/// Whether this host's QEMU can start clones, which share their RAM.
+pub(crate) async fn qemu_supports_clones(tools: &OwnedTools) -> Result<bool, Failure> {
+    Ok(kvm::supports_clones(&ask_qemu(tools, "options", &kvm::CLONES_PROBE).await?))
+}
+
+/// What QEMU prints for these arguments. `topic` names it in messages.
+async fn ask_qemu(tools: &OwnedTools, topic: &str, args: &[&str]) -> Result<String, Failure> {
+    let command = ToolCommand::new(format!("QEMU's {topic}"), kvm::spec::QEMU).args(args.iter().copied());
+    let exit = tools.run(command.deadline(ANSWER_MAX)).await;
+    let failed = |error| Failure::from_error(Blame::Environment, format!("asking QEMU for its {topic}"), &error);
+    Ok(exit.map_err(failed)?.output_tail)
+}
+
+/// The host's CPU if the plan's VMs use KVM; otherwise empty.
+fn cpu_for(plan: &Plan) -> String {
+    if plan.nodes.iter().any(|node| node.vm.accel == Accel::Kvm) { kvm::host::cpu() } else { String::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn incompatibilities_are_named() {
+        let here = Fit { image: "i".into(), qemu: "7.2".into(), cpu: "c".into(), guests: "g".into() };
+        let found = |k3s: &str, fit: Option<&Fit>| {
+            let info = ImageInfo {
+                id: "ab".repeat(16),
+                name: "mine".to_owned(),
+                k3s: k3s.to_owned(),
+                created: "today".to_owned(),
+                last_used: String::new(),
+                disk_bytes: 0,
+                fault: None,
+            };
+            here.explain_mismatch("v2", &[(info, fit.map(|fit| serde_json::to_string(fit).unwrap()))])
+        };
+        assert_eq!(here.explain_mismatch("v2", &[]), "there are none");
+        let other = Fit { image: "j".into(), qemu: "10.0".into(), ..here.clone() };
+        assert_ne!(here.id(), other.id());
+        assert_eq!(found("v2", Some(&other)), "those of today do not fit (they differ in image, QEMU (10.0))");
+        assert_eq!(found("v1", Some(&other)), "those of today do not fit (they differ in k3s (v1), QEMU (10.0))");
+        let other = Fit { cpu: "d".into(), guests: "h".into(), ..here.clone() };
+        assert!(found("v2", Some(&other)).contains("differ in CPU, guests (nodes"));
+        assert!(found("v2 by another path", Some(&other)).contains("differ in CPU, guests (nodes"));
+        assert!(found("v2", None).contains("an earlier harness has frozen them"));
+        assert!(found("v1", None).contains("differ in k3s (v1)"));
+    }
+
+    #[test]
+    fn resuming_requires_the_same_qemu_and_cpu() {
+        let on = |qemu: &str, cpu: &str| FrozenOn {
+            qemu: format!("QEMU emulator version {qemu}"),
+            cpu: if cpu.is_empty() {
+                String::new()
+            } else {
+                format!("model\t\t: 85\nmodel name\t: {cpu}\nflags\t\t: fpu")
+            },
+        };
+        on("7.2.15 (Debian 1)", "").check(&on("7.2.19 (Debian 2)", "")).unwrap();
+        let refused = on("7.2.15", "").check(&on("10.0.2", "")).unwrap_err().one_line();
+        assert!(
+            refused.starts_with("the lab was frozen with another QEMU: QEMU emulator version 7.2.15; here it is "),
+            "{refused}"
+        );
+        let refused = on("7.2.15", "Xeon").check(&on("7.2.15", "EPYC")).unwrap_err().one_line();
+        assert_eq!(refused, "the lab was frozen with another CPU: Xeon; here it is EPYC");
+
+        let with = |flags: &str| {
+            let one = on("7.2.15", "Xeon");
+            FrozenOn { cpu: one.cpu.replace("fpu", flags), ..one }
+        };
+        with("fpu avx2 pti").check(&with("avx2 user_shstk")).unwrap();
+        // Earlier versions did not record erms.
+        with("avx2").check(&with("avx2 erms")).unwrap();
+        let refused = with("fpu aes avx2").check(&with("aes")).unwrap_err().one_line();
+        assert_eq!(refused, "the lab was frozen with another CPU: Xeon; here it is Xeon without avx2");
+    }
+}
