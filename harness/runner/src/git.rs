@@ -70,13 +70,13 @@ pub async fn git(
     spec.env = quiet.iter().chain(env).map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let process = supervisor.spawn(spec).await.map_err(|error| error.to_string())?;
     let exit = tokio::time::timeout(limit, process.exited()).await;
-    let exit = exit.map_err(|_| format!("git did not end within {} s", limit.as_secs()))?;
+    let exit = exit.map_err(|_| format!("git timed out after {} s", limit.as_secs()))?;
     let text = process.stdout_tail();
     if !exit.success() {
         let stderr = process.stderr_tail();
         return Err(stderr.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("git failed").to_owned());
     }
-    if text.len() >= OUTPUT_BYTES_MAX { Err("the output of git is too long".to_owned()) } else { Ok(text) }
+    if text.len() >= OUTPUT_BYTES_MAX { Err("git's output is too long".to_owned()) } else { Ok(text) }
 }
 
 /// Where a repository is fetched from: `https://…`, `ssh://…` or `user@host:path`, without a password in it.
@@ -104,7 +104,7 @@ impl std::str::FromStr for RepoUrl {
             return Err("expected https://HOST/PATH, ssh://HOST/PATH or USER@HOST:PATH");
         }
         if user.is_some_and(|user| user.contains(':') || (!is_scp && text.starts_with("https://"))) {
-            return Err("a secret does not belong into a URL: set HARNESS_GIT_TOKEN");
+            return Err("the URL must not contain credentials; set HARNESS_GIT_TOKEN instead");
         }
         Ok(Self(text.to_owned()))
     }
@@ -121,7 +121,7 @@ impl std::str::FromStr for RefName {
         // Neither an option nor a refspec: git-check-ref-format(1).
         let fine = |c: char| c.is_alphanumeric() || "._/-#@=".contains(c);
         let ok = !text.is_empty() && text.chars().all(fine) && !text.starts_with(['-', '/']) && !text.contains("..");
-        if ok { Ok(Self(text.to_owned())) } else { Err("expected a branch, a tag or a commit") }
+        if ok { Ok(Self(text.to_owned())) } else { Err("expected a branch, tag or commit, such as `main`") }
     }
 }
 
@@ -131,7 +131,6 @@ pub struct Checkout {
     supervisor: Supervisor,
     /// The repository, without a work tree.
     repository: Utf8PathBuf,
-    /// The commit.
     commit: String,
 }
 
@@ -153,7 +152,7 @@ impl Checkout {
             Ok((Askpass::listen(sockets, host.to_owned(), token)?, this_program))
         });
         let listening = listening.transpose().map_err(|error: std::io::Error| {
-            CommandError::new(Blame::Environment, "preparing to answer git with the token", &error)
+            CommandError::new(Blame::Environment, "failed to set up token authentication for git", &error)
         })?;
         let mut env = vec![("GIT_ALLOW_PROTOCOL", "https:ssh"), ("GIT_SSH_COMMAND", "ssh -o BatchMode=yes")];
         if let Some((askpass, this_program)) = &listening {
@@ -188,7 +187,9 @@ impl Checkout {
             match find_redirect(supervisor, folder, &url, env).await {
                 Some(there) if redirects < REDIRECTS_MAX && is_same_host(&url, &there) => url = there,
                 Some(there) => {
-                    return Err(format!("{why}: it redirects to {there}, which is not followed; name that URL"));
+                    return Err(format!(
+                        "{why}: the server redirects to {there}, which is not followed; use that URL directly"
+                    ));
                 }
                 None => return Err(why),
             }
@@ -212,11 +213,15 @@ fn fetch_error((url, reference): (&str, &str), why: String) -> CommandError {
     // A server only reports this to clients that may read the repository.
     let is_unknown = ["couldn't find remote ref", "not our ref"].iter().any(|phrase| why.contains(phrase));
     let (blame, hint) = if is_unknown {
-        (Blame::Configuration, "--ref takes a branch, a tag, or all 40 digits of a commit")
+        (Blame::Configuration, "--ref takes a branch, a tag or a full 40-digit commit hash")
     } else {
-        (Blame::Environment, "a private repository needs a token in HARNESS_GIT_TOKEN, or a key of ssh-agent's")
+        (Blame::Environment, "for a private repository, set HARNESS_GIT_TOKEN or add a key to ssh-agent")
     };
-    CommandError { blame, chain: vec![format!("fetching {reference} of {url}"), why], hint: Some(hint.to_owned()) }
+    CommandError {
+        blame,
+        chain: vec![format!("failed to fetch {reference} from {url}"), why],
+        hint: Some(hint.to_owned()),
+    }
 }
 
 /// Turns off redirects: git would follow one to any host, and treat what it finds there as the requested repository.

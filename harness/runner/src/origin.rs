@@ -32,15 +32,11 @@ const VALUE_CHARS_MAX: usize = 256;
 
 /// Environment variables that `harness detect` sets for each attempt. Users may set the seed themselves.
 pub mod variable {
-    /// The campaign.
     pub const CAMPAIGN: &str = "HARNESS_CAMPAIGN";
-    /// The attempt's number.
     pub const ATTEMPT: &str = "HARNESS_ATTEMPT";
-    /// The attempt's seed.
     pub const SEED: &str = "HARNESS_SEED";
     /// How many times the attempt has been rerun.
     pub const RERUN: &str = "HARNESS_RERUN";
-    /// The shard.
     pub const SHARD: &str = "HARNESS_SHARD";
     /// The sources of a campaign's attempts, as JSON. They are inspected once, before the first attempt writes
     /// anything.

@@ -10,12 +10,10 @@ use tokio::task::JoinSet;
 
 use super::launch::{Attempted, Launcher};
 
-/// The limits of a campaign.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum number of parallel attempts. The host's ledger may admit fewer.
     pub parallel: usize,
-    /// Limits on reruns.
     pub reruns: Reruns,
 }
 
@@ -39,9 +37,7 @@ impl Reruns {
 /// A try that has ended, for the progress output.
 #[derive(Debug)]
 pub struct TryEnded<'a> {
-    /// The attempt.
     pub unit: &'a PlannedAttempt,
-    /// The outcome of the try.
     pub ended: &'a Try,
     /// All attempts with a result so far, including this one.
     pub results: &'a [AttemptResult],
@@ -49,7 +45,6 @@ pub struct TryEnded<'a> {
     pub again: bool,
 }
 
-/// The results of all attempts.
 #[derive(Debug)]
 pub struct AttemptsMade {
     /// The attempts that were tried, sorted by number.
@@ -114,11 +109,11 @@ impl Progress {
         let (first, before) = self.tested.entry(unit.test.clone()).or_insert_with(|| (unit.number, tested.clone()));
         let what = match (before.digest == tested.digest, before.k3s_sha256 == tested.k3s_sha256) {
             (true, true) => return None,
-            (true, false) => "another k3s binary",
-            (false, true) => "another version of the scenario, or of a file that it uses",
-            (false, false) => "another k3s binary and another version of the scenario",
+            (true, false) => "a different k3s binary",
+            (false, true) => "a different version of the scenario or its files",
+            (false, false) => "a different k3s binary and scenario version",
         };
-        Some(format!("attempt {} of {} had {what} than attempt {first}", unit.number, unit.test))
+        Some(format!("attempt {} of {} used {what} than attempt {first}", unit.number, unit.test))
     }
 
     fn results(&self) -> Vec<AttemptResult> {
@@ -219,15 +214,14 @@ mod tests {
 
     #[test]
     fn changed_inputs_end_the_campaign_and_do_not_count() {
-        for (digest, k3s, what) in [
-            ("d1", "k2", "another k3s binary"),
-            ("d2", "k1", "another version of the scenario, or of a file that it uses"),
-        ] {
+        for (digest, k3s, what) in
+            [("d1", "k2", "a different k3s binary"), ("d2", "k1", "a different version of the scenario or its files")]
+        {
             let mut progress = Progress::default();
             assert!(progress.accept_try(&unit(2), ended(End::Passed, "d1", "k1")).is_some());
             assert!(progress.accept_try(&unit(1), ended(End::Failed, "d1", "k1")).is_some());
             assert_eq!(progress.accept_try(&unit(3), ended(End::Failed, digest, k3s)), None);
-            assert_eq!(progress.cut, Some(EarlyEnd::Changed(format!("attempt 3 of mine had {what} than attempt 2"))));
+            assert_eq!(progress.cut, Some(EarlyEnd::Changed(format!("attempt 3 of mine used {what} than attempt 2"))));
             // Attempts that started before the change still count.
             assert!(progress.accept_try(&unit(4), ended(End::Passed, "d1", "k1")).is_some());
             let other = PlannedAttempt { test: "other".to_owned(), ..unit(1) };

@@ -26,7 +26,6 @@ const EVENTS_BYTES: u64 = 64 * 1024;
 /// How much of a run's standard error is kept.
 const STDERR_BYTES: usize = 4 * 1024;
 
-/// Starts attempts.
 #[derive(Debug, Clone)]
 pub struct Launcher {
     /// Starts the attempts, and terminates them when this process exits.
@@ -35,7 +34,6 @@ pub struct Launcher {
     pub args: BTreeMap<String, Vec<String>>,
     /// Environment variables shared by all attempts.
     pub env: Vec<(String, String)>,
-    /// The campaign's id.
     pub campaign: String,
     /// The shard, such as `3/10`.
     pub shard: Option<String>,
@@ -45,7 +43,6 @@ pub struct Launcher {
     pub checkout: Option<Checkout>,
 }
 
-/// The outcome of a try.
 #[derive(Debug, Clone)]
 pub enum Attempted {
     /// Counts as a try, even if it left no run. If it left one, this includes what the records say was tested.
@@ -63,14 +60,19 @@ impl Launcher {
         if let Some(checkout) = &self.checkout {
             match checkout.work_tree(&format!("{}-{}-{rerun}", unit.test, unit.number)).await {
                 Ok(tree) => spec.cwd = Some(tree),
-                Err(why) => return Attempted::Ended(set_aside_try(format!("making a work tree: {why}"), began), None),
+                Err(why) => {
+                    return Attempted::Ended(
+                        set_aside_try(format!("failed to create a work tree: {why}"), began),
+                        None,
+                    );
+                }
             }
         }
         let tree = spec.cwd.clone();
         let process = match self.supervisor.spawn(spec).await {
             Ok(process) => process,
             Err(error) => {
-                return Attempted::Ended(set_aside_try(format!("it could not be started: {error}"), began), None);
+                return Attempted::Ended(set_aside_try(format!("failed to start the attempt: {error}"), began), None);
             }
         };
         let asked_to_end = async {
@@ -81,7 +83,7 @@ impl Launcher {
             _ = process.exited() => {}
             () = asked_to_end => {
                 if let Err(survivor) = process.terminate(SHUTDOWN_TIMEOUT).await {
-                    tracing::error!(%survivor, "an attempt is left behind");
+                    tracing::error!(%survivor, "failed to terminate an attempt");
                 }
             }
         }
@@ -137,8 +139,9 @@ impl Launcher {
             }
             // Without a verdict the test result is unknown, whatever the process printed.
             Some(RunRecords { run, k3s, tested, report: None }) => {
-                let how =
-                    exit.signal.map_or_else(|| "it left no verdict".to_owned(), |n| format!("killed by signal {n}"));
+                let how = exit
+                    .signal
+                    .map_or_else(|| "the run exited without a verdict".to_owned(), |n| format!("killed by signal {n}"));
                 Attempted::Ended(Try { run: Some(run), k3s, ..set_aside_try(how, began) }, tested)
             }
             None if exit.code == Some(i32::from(Blame::Configuration.exit_code())) => Attempted::Refused(stderr),
@@ -159,7 +162,7 @@ impl Launcher {
 fn error_line(stderr: &str) -> String {
     let mut lines = stderr.lines().skip_while(|line| !line.starts_with("error: "));
     let Some(error) = lines.next() else {
-        return stderr.lines().next().unwrap_or("it said nothing").to_owned();
+        return stderr.lines().next().unwrap_or("the attempt exited without any output").to_owned();
     };
     let causes = lines.map_while(|line| line.strip_prefix("  caused by: "));
     std::iter::once(&error["error: ".len()..]).chain(causes).collect::<Vec<_>>().join(": ")
@@ -178,7 +181,6 @@ struct RunRecords {
     k3s: Option<String>,
     /// What was tested, according to `run.json`.
     tested: Option<Tested>,
-    /// The verdict, if there is one.
     report: Option<RunReport>,
 }
 

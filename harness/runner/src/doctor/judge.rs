@@ -46,12 +46,9 @@ pub fn diagnose(seen: Seen) -> Diagnosis {
 /// The severity and consequence of not being able to build images. Runs can still use images in the store.
 fn build_level(seen: &Seen) -> (Level, String) {
     if seen.images > 0 {
-        (
-            Level::Warning,
-            format!("no image can be built; runs on the images in the store ({}) are possible", seen.images),
-        )
+        (Level::Warning, format!("cannot build images; runs can still use those in the store ({})", seen.images))
     } else {
-        (Level::Problem, "no image can be built, and the store has none".to_owned())
+        (Level::Problem, "cannot build images, and the image store is empty".to_owned())
     }
 }
 
@@ -67,19 +64,19 @@ fn install(seen: &Seen, packages: &str) -> String {
 
 fn tool_finding(tool: &ToolSeen, seen: &Seen) -> Finding {
     let (area, (level, consequence)) = match tool.tool.purpose {
-        Purpose::Run => (Area::RunTools, (Level::Problem, "every run needs it".to_owned())),
+        Purpose::Run => (Area::RunTools, (Level::Problem, "required for every run".to_owned())),
         Purpose::Build => (Area::BuildTools, build_level(seen)),
     };
     let fix = install(seen, tool.tool.package);
     let Some(path) = &tool.path else {
-        let mut finding = Finding::ok(area, tool.tool.name, "not on this machine").bad(level, consequence, fix);
+        let mut finding = Finding::ok(area, tool.tool.name, "not installed").bad(level, consequence, fix);
         finding.package = Some(tool.tool.package.to_owned());
         return finding;
     };
     match (&tool.fault, &tool.version) {
         (Some(fault), _) => Finding::ok(area, tool.tool.name, format!("{path}: {fault}")).bad(
             level,
-            "it is there and cannot be run",
+            "installed, but fails to run",
             sudo(seen, &format!("apt-get install --reinstall {}", tool.tool.package)),
         ),
         (None, Some(version)) => Finding::ok(area, tool.tool.name, format!("{version} ({path})")),
@@ -95,7 +92,7 @@ fn archive_keys(seen: &Seen) -> Finding {
         return Finding::ok(area, name, path.as_str());
     }
     let (level, consequence) = build_level(seen);
-    let mut finding = Finding::ok(area, name, "not on this machine").bad(level, consequence, install(seen, PACKAGE));
+    let mut finding = Finding::ok(area, name, "not installed").bad(level, consequence, install(seen, PACKAGE));
     finding.package = Some(PACKAGE.to_owned());
     finding
 }
@@ -109,7 +106,7 @@ fn containment(seen: &Seen) -> Finding {
     };
     let has = |name: &str| seen.tools.iter().any(|tool| tool.tool.name == name && tool.path.is_some());
     if seen.root && has("unshare") {
-        return Finding::ok(area, name, format!("images can be built {who}, without any: {}", one_line(fault)));
+        return Finding::ok(area, name, format!("images can be built {who}, without namespaces: {}", one_line(fault)));
     }
     let (level, consequence) = build_level(seen);
     let finding = Finding::ok(area, name, one_line(fault));
@@ -119,7 +116,7 @@ fn containment(seen: &Seen) -> Finding {
         let cache = seen.folders.iter().find(|folder| folder.chosen_by == "--cache-dir");
         let cache = cache.map_or("CACHE", |folder| folder.path.as_str());
         let build = format!("sudo \"$(command -v harness)\" image build --k3s SOURCE --cache-dir {cache}");
-        format!("build each image as root, and take it over: `{build} && sudo chown -R {}: {cache}`", seen.user)
+        format!("build each image as root, then change its owner: `{build} && sudo chown -R {}: {cache}`", seen.user)
     };
     let fix = if !has("unshare") {
         install(seen, "util-linux")
@@ -138,7 +135,7 @@ fn containment(seen: &Seen) -> Finding {
     } else {
         by_root()
     };
-    let why = if lacks_map_auto { ": that takes util-linux 2.38 or later" } else { "" };
+    let why = if lacks_map_auto { ": requires util-linux 2.38 or later" } else { "" };
     finding.bad(level, format!("{consequence} ({who}){why}"), fix)
 }
 
@@ -148,32 +145,32 @@ fn guests(seen: &Seen) -> Vec<Finding> {
         Some(report) if report.kvm.usable => Finding::ok(Area::Guests, "KVM", format!("usable: {}", report.kvm.reason)),
         other => {
             let reason = other.as_ref().map(|report| report.kvm.reason.as_str());
-            let reason = reason.or(accel.report_fault.as_deref()).unwrap_or("not known");
+            let reason = reason.or(accel.report_fault.as_deref()).unwrap_or("unknown");
             let fix = match accel.device {
                 KvmDevice::Absent => {
-                    "modprobe kvm_intel (or kvm_amd); on a real machine switch on virtualisation in its firmware, \
-                     on a virtual one nested virtualisation"
+                    "run `modprobe kvm_intel` (or kvm_amd); enable virtualisation in the firmware or, in a VM, \
+                     enable nested virtualisation"
                 }
-                KvmDevice::Forbidden => "sudo usermod -aG kvm $USER, and log in again",
+                KvmDevice::Forbidden => "run `sudo usermod -aG kvm $USER`, then log in again",
                 KvmDevice::Accessible if reason.contains("resource busy") => {
-                    "another hypervisor has the processor's virtualisation: end the VMs of VirtualBox or VMware"
+                    "another hypervisor is using hardware virtualisation: stop any VirtualBox or VMware VMs"
                 }
                 KvmDevice::Accessible if reason.contains("QEMU cannot use it") => {
-                    "another release of QEMU, or in a VM, the processor's performance counters passed on to it"
+                    "try a different QEMU version or, in a VM, enable passthrough of the CPU's performance counters"
                 }
                 KvmDevice::Accessible => {
-                    "nothing on this machine: take one with hardware virtualisation, or with nested virtualisation in \
-                     hardware (this one emulates its guests' guests)"
+                    "use a machine with hardware virtualisation, or with hardware-assisted nested virtualisation \
+                     (this one emulates nested guests)"
                 }
             };
             Finding::ok(Area::Guests, "KVM", format!("not usable: {reason}"))
-                .warning("guests are emulated (TCG); deadlines for work in guests are lengthened to suit", fix)
+                .warning("guests are emulated (TCG), and timeouts are extended to match", fix)
         }
     };
     let speed = match (&accel.calibration, &accel.calibration_fault) {
         (Some(speed), _) => {
             let figures = format!(
-                "{:.1} million loop iterations a second under {}, {:.1} times slower than hardware",
+                "{:.1} million loop iterations per second under {}, {:.1} times slower than hardware",
                 speed.iterations_per_s / 1e6,
                 speed.accel,
                 speed.slowdown
@@ -181,16 +178,18 @@ fn guests(seen: &Seen) -> Vec<Finding> {
             let finding = Finding::ok(Area::Guests, "speed", figures);
             if speed.accel == kvm::Accel::Kvm && speed.slowdown > kvm::SLOWDOWN_FINE {
                 finding.warning(
-                    "something else uses the CPUs, or the KVM of this machine is itself virtual",
-                    "see what else runs: `top`; compare with --accel tcg",
+                    "other processes are using the CPUs, or KVM is nested on this machine",
+                    "check for other load with `top`, and compare with --accel tcg",
                 )
             } else if speed.slowdown > f64::from(Slowest::REAL.more_servers) {
                 finding.warning(
                     format!(
-                        "too slow for more than one k3s server: such clusters have formed dependably only up to {} times",
+                        "too slow for more than one k3s server: such clusters form reliably only with guests up to \
+                         {} times slower than hardware",
                         Slowest::REAL.more_servers
                     ),
-                    "a machine with hardware virtualisation, or a faster one; one server, or the stand-in (--k3s standin)",
+                    "use a faster machine or one with hardware virtualisation, a single server, or the stand-in \
+                     (--k3s standin)",
                 )
             } else {
                 finding
@@ -201,10 +200,10 @@ fn guests(seen: &Seen) -> Vec<Finding> {
             let qemu = seen.tools.iter().find(|tool| tool.tool.name == "qemu-system-x86_64");
             let finding = Finding::ok(Area::Guests, "speed", format!("not measured: {}", one_line(fault)));
             if qemu.is_some_and(|qemu| qemu.path.is_some()) {
-                let fix = accel.calibration_mend.as_deref().unwrap_or("see what QEMU said above");
-                finding.problem("no guest runs here, not even one of a few instructions", fix)
+                let fix = accel.calibration_mend.as_deref().unwrap_or("see QEMU's error above");
+                finding.problem("QEMU cannot run even a minimal guest", fix)
             } else {
-                finding.problem("there is no QEMU to measure it with", install(seen, "qemu-system-x86"))
+                finding.problem("QEMU is required to measure guest speed", install(seen, "qemu-system-x86"))
             }
         }
     };
@@ -220,8 +219,11 @@ fn host(seen: &Seen) -> Vec<Finding> {
     let cores = Finding::ok(Area::Host, "cores", format!("{} (kernel {})", host.cores, seen.kernel));
     findings.push(if most_vcpus > host.cores {
         cores.warning(
-            format!("the largest scenario asks for {most_vcpus} vCPUs: oversubscribed (FM-5), and etcd may lose its leader (FM-1)"),
-            "a machine with more cores, or a smaller scenario",
+            format!(
+                "the largest scenario needs {most_vcpus} vCPUs: the host is oversubscribed (FM-5), and etcd may lose \
+                 its leader (FM-1)"
+            ),
+            "use a machine with more cores, or a smaller scenario",
         )
     } else {
         cores
@@ -229,14 +231,14 @@ fn host(seen: &Seen) -> Vec<Finding> {
 
     let load = format!("load {:.2}", host.load_1m);
     findings.push(match host.cpu_pressure_some_avg10 {
-        None => Finding::ok(Area::Host, "CPU pressure", format!("not told by this kernel; {load}")),
+        None => Finding::ok(Area::Host, "CPU pressure", format!("not reported by this kernel; {load}")),
         Some(pressure) => {
-            let text = format!("tasks waited for a CPU in {pressure:.0} % of the last 10 s; {load}");
+            let text = format!("tasks were waiting for a CPU for {pressure:.0} % of the last 10 s; {load}");
             let finding = Finding::ok(Area::Host, "CPU pressure", text);
             if pressure > CPU_PRESSURE_HIGH {
                 finding.warning(
-                    "guests will miss their turns: slow boots, lost etcd leases (FM-1)",
-                    "end what else runs: `top` or `systemd-cgtop` shows it",
+                    "guests will be starved of CPU time: expect slow boots and lost etcd leases (FM-1)",
+                    "stop other workloads; find them with `top` or `systemd-cgtop`",
                 )
             } else {
                 finding
@@ -248,18 +250,20 @@ fn host(seen: &Seen) -> Vec<Finding> {
 
     findings.push(if let Some(fault) = &seen.labs_fault {
         Finding::ok(Area::Host, "labs", one_line(fault)).warning(
-            "a run cannot tell what other labs have taken of this machine, and goes on alone",
-            "where a lock is kept, `fuser -v` on that folder's `lock` says by whom; HARNESS_LEDGER_DIR names another folder",
+            "runs cannot see which resources other labs are using, and will ignore them",
+            "if the ledger is locked, run `fuser -v` on its `lock` file to find the holder, or set \
+             HARNESS_LEDGER_DIR to another folder",
         )
     } else {
         let labs = seen.labs.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        let finding = Finding::ok(Area::Host, "labs", if labs.is_empty() { "none lives".to_owned() } else { labs });
+        let finding = Finding::ok(Area::Host, "labs", if labs.is_empty() { "none running".to_owned() } else { labs });
         if seen.labs_warnings.is_empty() {
             finding
         } else {
             finding.warning(
                 one_line(&seen.labs_warnings.join("; ")),
-                "nothing, unless those labs are to be counted; HARNESS_LEDGER_DIR names another folder",
+                "none needed unless those labs should be counted; in that case, set HARNESS_LEDGER_DIR to another \
+                 folder",
             )
         }
     });
@@ -269,7 +273,7 @@ fn host(seen: &Seen) -> Vec<Finding> {
 fn memory(seen: &Seen) -> Finding {
     let host = &seen.host;
     if host.memory_available_mib == 0 {
-        return Finding::ok(Area::Host, "memory", "not told by this kernel");
+        return Finding::ok(Area::Host, "memory", "not reported by this kernel");
     }
     let text = format!("{} MiB available of {} MiB", host.memory_available_mib, host.memory_total_mib);
     let finding = Finding::ok(Area::Host, "memory", text);
@@ -292,21 +296,20 @@ fn memory(seen: &Seen) -> Finding {
     }
     let mut consequences = Vec::new();
     if !too_large.is_empty() {
-        consequences.push(format!("no room for {}", too_large.join(", ")));
+        consequences.push(format!("not enough memory for {}", too_large.join(", ")));
     }
     if !waiting.is_empty() {
-        consequences
-            .push(format!("other labs have the memory for now, and a run waits for them: {}", waiting.join(", ")));
+        consequences.push(format!("these scenarios will wait until other labs release memory: {}", waiting.join(", ")));
     }
     if consequences.is_empty() {
         return finding;
     }
     if too_large.is_empty() {
-        return finding.warning(consequences.join("; "), "wait, or end labs of yours: `harness ps` shows them");
+        return finding.warning(consequences.join("; "), "wait, or stop some of your labs (see `harness ps`)");
     }
-    let fix = "end what else runs, or lower memory_mib in a scenario of your own";
+    let fix = "stop other workloads, or lower memory_mib in your scenario";
     if too_large.len() == planned {
-        finding.problem("no scenario has room", fix)
+        finding.problem("not enough memory for any scenario", fix)
     } else {
         finding.warning(consequences.join("; "), fix)
     }
@@ -330,16 +333,16 @@ fn limits(seen: &Seen) -> Vec<Finding> {
         }
     };
     let set = match limits.clock_synchronised {
-        Some(true) => ", set by a time server",
-        Some(false) => ", not set by a time server yet",
+        Some(true) => ", synchronised with a time server",
+        Some(false) => ", not yet synchronised with a time server",
         None => "",
     };
     let time =
         jiff::Timestamp::from_second(limits.clock_s).map_or_else(|_| "out of range".to_owned(), |at| at.to_string());
     let controller = match limits.memory_controller {
-        Some(true) => "the memory controller is there",
-        Some(false) => "no memory controller: k3s runs in VMs here and in no container (k3d)",
-        None => "not told by this kernel",
+        Some(true) => "memory controller available",
+        Some(false) => "no memory controller: k3s can run in VMs here, but not in containers (k3d)",
+        None => "not reported by this kernel",
     };
     vec![
         finding(
@@ -353,7 +356,7 @@ fn limits(seen: &Seen) -> Vec<Finding> {
         finding(
             INOTIFY,
             format!(
-                "{} instances, {} watches for each user",
+                "{} instances, {} watches per user",
                 figure_text(limits.inotify_instances),
                 figure_text(limits.inotify_watches)
             ),
@@ -365,7 +368,7 @@ fn limits(seen: &Seen) -> Vec<Finding> {
 
 fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
     let free = folder.free_mib.map_or_else(String::new, |mib| format!(", {mib} MiB free"));
-    let sync = folder.sync_ms.map_or_else(String::new, |ms| format!(", a sync takes {ms} ms"));
+    let sync = folder.sync_ms.map_or_else(String::new, |ms| format!(", sync takes {ms} ms"));
     let text = format!("{} on {}{free}{sync}", folder.path, folder.file_system);
     let finding = Finding::ok(Area::Folders, folder.holds, text);
     let choose = match folder.chosen_by {
@@ -376,14 +379,14 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
         // The file system is probed with the `sync` program. If that is missing, nothing is known about the folder.
         let sync_missing = seen.tools.iter().any(|tool| tool.tool.name == "sync" && tool.path.is_none());
         if sync_missing && fault.contains("not found") {
-            return finding.warning("its file system could not be tried", install(seen, "coreutils"));
+            return finding.warning("cannot check the file system without `sync`", install(seen, "coreutils"));
         }
     }
     if let Some(fault) = &folder.file_system_fault {
         return finding.problem(one_line(fault), choose);
     }
     if let Some(fault) = &folder.write_fault {
-        return finding.problem(format!("{} cannot be written to: {fault}", folder.looked_at), choose);
+        return finding.problem(format!("{} is not writable: {fault}", folder.looked_at), choose);
     }
     if folder.disks
         && let Some(free_mib) = folder.free_mib
@@ -393,13 +396,13 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
             let least = if seen.images == 0 { BUILD_DISK_MIB } else { 0 };
             (least, BUILD_DISK_MIB, "an image build".to_owned())
         } else {
-            (DISK_MIB_PER_NODE, largest * DISK_MIB_PER_NODE, format!("a run of {largest} nodes"))
+            (DISK_MIB_PER_NODE, largest * DISK_MIB_PER_NODE, format!("a run with {largest} nodes"))
         };
         if free_mib < wanted {
             let consequence = format!("{what} may need {wanted} MiB");
             let fix = format!(
-                "free some space (`harness image gc --unused-days 0` removes all images and frozen labs that no run uses, \
-                 `harness history gc --max-gib 1` old records), or {choose}"
+                "free some space (`harness image gc --unused-days 0` removes unused images and frozen labs; `harness \
+                 history gc --max-gib 1` removes old records), or {choose}"
             );
             return if free_mib < least {
                 finding.problem(consequence, fix)
@@ -411,13 +414,13 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
     let slow = match (&folder.sync_fault, folder.sync_ms) {
         (Some(fault), _) => Some(one_line(fault)),
         (None, Some(ms)) if ms > SYNC_SLOW_MS => {
-            Some("a slow disk: etcd waits for it at every write (FM-1)".to_owned())
+            Some("the disk is slow, which delays every etcd write (FM-1)".to_owned())
         }
         _ => None,
     };
     match slow {
         Some(consequence) if folder.disks => {
-            finding.warning(consequence, format!("see what else writes (`iotop`), or {choose}"))
+            finding.warning(consequence, format!("check for other disk activity with `iotop`, or {choose}"))
         }
         _ => finding,
     }
@@ -425,7 +428,7 @@ fn folder_finding(folder: &FolderSeen, seen: &Seen) -> Finding {
 
 fn socket_names(seen: &Seen) -> Finding {
     let room = kvm::UNIX_PATH_MAX_BYTES.saturating_sub(seen.socket_folder_bytes + 1);
-    let text = format!("{room} of {} bytes are left for a socket's name", kvm::UNIX_PATH_MAX_BYTES);
+    let text = format!("{room} of {} bytes left for socket names", kvm::UNIX_PATH_MAX_BYTES);
     let finding = Finding::ok(Area::Folders, "socket paths", text);
     let fix = "set XDG_RUNTIME_DIR to a shorter path";
     let unplanned: Vec<String> = (seen.needs.iter())
@@ -434,10 +437,10 @@ fn socket_names(seen: &Seen) -> Finding {
     if !unplanned.is_empty() {
         let level = if unplanned.len() == seen.needs.len() { Level::Problem } else { Level::Warning };
         let is_of_machine = seen.needs.iter().any(|need| need.is_of_machine);
-        let fix = if is_of_machine { fix } else { "correct the scenario: `harness plan` says where it is wrong" };
-        finding.bad(level, format!("no plan for {}", unplanned.join("; ")), fix)
+        let fix = if is_of_machine { fix } else { "fix the scenario; `harness plan` shows the error" };
+        finding.bad(level, format!("failed to plan {}", unplanned.join("; ")), fix)
     } else if room < SOCKET_NAME_BYTES {
-        finding.warning("scenarios with long names of nodes or switches have no room", fix)
+        finding.warning("long node or switch names may exceed the limit on socket paths", fix)
     } else {
         finding
     }
@@ -448,12 +451,12 @@ fn k3s(seen: &Seen) -> Finding {
         (Some(path), _) => Finding::ok(Area::K3s, "stand-in", format!("{path} (--k3s standin; NOT real k3s)")),
         (None, Some(fault)) if seen.standin_named => Finding::ok(Area::K3s, "stand-in", one_line(fault)).warning(
             "`--k3s standin` will not work; `--k3s file:/path/to/k3s` does not need it",
-            format!("set {} to the stand-in's file, or unset it", images::k3s::STANDIN_ENV),
+            format!("set {} to the path of the stand-in, or unset it", images::k3s::STANDIN_ENV),
         ),
         (None, _) => Finding::ok(
             Area::K3s,
             "stand-in",
-            "not here; only `--k3s standin` needs it, and says where it is to be had",
+            "not installed; only needed for `--k3s standin`, which explains how to get it",
         ),
     }
 }

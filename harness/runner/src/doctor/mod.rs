@@ -25,7 +25,6 @@ pub use tools::{Purpose, Tool, ToolSeen};
 /// Version of [`Diagnosis`]'s JSON form.
 pub const SCHEMA_VERSION: u32 = 1;
 
-/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Level {
@@ -60,25 +59,22 @@ pub enum Area {
 impl fmt::Display for Area {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::RunTools => "tools of a run",
-            Self::BuildTools => "tools of an image build",
+            Self::RunTools => "tools for runs",
+            Self::BuildTools => "tools for image builds",
             Self::Guests => "guests",
             Self::Host => "this machine",
             Self::Folders => "folders",
             Self::K3s => "k3s",
-            Self::Runner => "as a runner for CI",
+            Self::Runner => "CI runner",
         })
     }
 }
 
-/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// What the finding is about.
     pub area: Area,
     /// What was checked, in a word or two.
     pub name: String,
-    /// The severity.
     pub level: Level,
     /// What was observed, with figures.
     pub seen: String,
@@ -111,14 +107,12 @@ impl Finding {
     }
 }
 
-/// All findings, and what follows from them.
 #[derive(Debug, Clone, Serialize)]
 pub struct Diagnosis {
     /// Version of the JSON format.
     pub schema_version: u32,
     /// Whether a run is possible: no finding is a problem.
     pub run_possible: bool,
-    /// The findings, in report order.
     pub findings: Vec<Finding>,
     /// One command that installs all missing packages, then those that fix other problems or set up a runner. Fixes for
     /// other warnings are only listed with their findings.

@@ -25,18 +25,15 @@ use record::Folders;
 /// How long reading the ledger of labs may take.
 const LEDGER_DEADLINE: Duration = Duration::from_secs(5);
 
-/// All probe results.
 #[derive(Debug, Clone, Serialize)]
 pub struct Seen {
     /// Whether the harness runs as root.
     pub root: bool,
-    /// The user's name.
     pub user: String,
     /// The kernel release, as `uname -r` prints it.
     pub kernel: String,
     /// The programs a run and an image build start.
     pub tools: Vec<ToolSeen>,
-    /// How guests are run here.
     pub accel: AccelSeen,
     /// Whether `apt-get` installs packages here.
     pub has_apt: bool,
@@ -59,13 +56,11 @@ pub struct Seen {
     pub labs_fault: Option<String>,
     /// Which claims of other users' labs were ignored.
     pub labs_warnings: Vec<String>,
-    /// The folders the harness works in.
     pub folders: Vec<FolderSeen>,
     /// The length in bytes of a lab's socket folder, which counts towards the limit on socket paths.
     pub socket_folder_bytes: usize,
     /// How many usable images are in the store.
     pub images: usize,
-    /// The resources that the scenarios need.
     pub needs: Vec<Need>,
     /// The stand-in's file.
     pub standin: Option<StandinPlace>,
@@ -78,7 +73,6 @@ pub struct Seen {
     pub runner: Option<RunnerSeen>,
 }
 
-/// How guests are run here.
 #[derive(Debug, Clone, Serialize)]
 pub struct AccelSeen {
     /// Whether KVM is usable, and which acceleration follows from that.
@@ -120,14 +114,12 @@ pub struct UserNamespaces {
     pub subordinate_ids: bool,
 }
 
-/// A folder the harness works in.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct FolderSeen {
     /// What is kept in the folder.
     pub holds: &'static str,
     /// The option or variable that chooses another folder.
     pub chosen_by: &'static str,
-    /// The folder.
     pub path: Utf8PathBuf,
     /// The folder itself, or its nearest existing ancestor.
     pub looked_at: Utf8PathBuf,
@@ -151,9 +143,7 @@ pub struct FolderSeen {
 /// The resources that a scenario needs on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Need {
-    /// The scenario.
     pub scenario: String,
-    /// How many nodes it has.
     pub nodes: usize,
     /// Total vCPUs of all nodes.
     pub vcpus: u32,
@@ -218,7 +208,7 @@ pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Erro
     for survivor in
         supervisor.shutdown(Duration::from_secs(2)).await.iter().filter(|survivor| !survivor.is_uninterruptible())
     {
-        tracing::error!(%survivor, "a tool is left behind");
+        tracing::error!(%survivor, "failed to terminate a tool");
     }
     Ok(seen)
 }
@@ -251,7 +241,7 @@ async fn accel(supervisor: &Supervisor) -> AccelSeen {
             let (report, calibrated) = kvm::measure(report, supervisor).await;
             (Ok(report), calibrated.map_err(|error| (error.to_string(), error.remedy().map(str::to_owned))))
         }
-        Err(error) => (Err(error.to_string()), Err(("there is no acceleration to measure".to_owned(), None))),
+        Err(error) => (Err(error.to_string()), Err(("no accelerator is available".to_owned(), None))),
     };
     AccelSeen {
         device,
@@ -264,13 +254,13 @@ async fn accel(supervisor: &Supervisor) -> AccelSeen {
 }
 
 async fn containment(runner: &dyn ToolRunner) -> Result<(), String> {
-    let scratch = tempfile::tempdir().map_err(|error| format!("no folder to try it in: {error}"))?;
-    let path = Utf8Path::from_path(scratch.path()).ok_or("the folder for temporary files has no UTF-8 name")?;
+    let scratch = tempfile::tempdir().map_err(|error| format!("failed to create a temporary folder: {error}"))?;
+    let path = Utf8Path::from_path(scratch.path()).ok_or("the path of the temporary folder is not valid UTF-8")?;
     match runner.run(images::namespaces::probe_command(path)).await {
         Ok(exit) if exit.success() => Ok(()),
         Ok(exit) => Err(format!("unshare {exit}: {}", exit.output_tail.trim())),
         Err(ToolError::DeadlineExceeded { deadline, .. }) => {
-            Err(format!("unshare was not done after {} s", deadline.as_secs()))
+            Err(format!("unshare timed out after {} s", deadline.as_secs()))
         }
         Err(error) => Err(error.to_string()),
     }

@@ -8,7 +8,9 @@ use super::{Diagnosis, Level};
 #[must_use]
 pub fn render(diagnosis: &Diagnosis) -> String {
     let (problems, warnings) = (diagnosis.count(Level::Problem), diagnosis.count(Level::Warning));
-    let mut out = if diagnosis.run_possible { "A run is possible here" } else { "No run is possible here" }.to_owned();
+    let mut out =
+        if diagnosis.run_possible { "This machine can run scenarios" } else { "This machine cannot run scenarios" }
+            .to_owned();
     let counted = [counted(problems, "problem"), counted(warnings, "warning")];
     let counted: Vec<String> = counted.into_iter().flatten().collect();
     if counted.is_empty() {
@@ -29,7 +31,7 @@ pub fn render(diagnosis: &Diagnosis) -> String {
             Level::Problem => "PROBLEM",
         };
         let _ = writeln!(out, "  {level:7}  {:width$}  {}", finding.name, finding.seen);
-        for (lead, text) in [("means", &finding.means), ("mend", &finding.mend)] {
+        for (lead, text) in [("means", &finding.means), ("fix", &finding.mend)] {
             if let Some(text) = text {
                 let _ = writeln!(out, "  {:7}  {:width$}  {lead}: {text}", "", "");
             }

@@ -12,10 +12,10 @@ pub(super) fn findings(seen: &Seen) -> Vec<Finding> {
     let setup = setup(seen, runner);
     let program = match &runner.harness {
         Some(path) => ok("harness", path.as_str()),
-        None => ok("harness", "not on the PATH").warning("a job finds no `harness`", &setup),
+        None => ok("harness", "not on the PATH").warning("jobs will not find `harness`", &setup),
     };
     if runner.hosted {
-        return vec![program, ok("machine", "goes with its job: nothing has to be cleaned up or shared")];
+        return vec![program, ok("machine", "hosted runner, discarded after each job: no cleanup or sharing needed")];
     }
     vec![
         program,
@@ -63,18 +63,20 @@ fn ok(name: &str, text: impl Into<String>) -> Finding {
 fn group(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
     let name = "group kvm";
     if seen.root {
-        return ok(name, "root needs none");
+        return ok(name, "not needed for root");
     }
     match (runner.in_kvm_group, seen.accel.device) {
-        (Some(true), KvmDevice::Forbidden) => ok(name, format!("{} is in it, and /dev/kvm is closed", seen.user))
-            .warning("this process is older than that, or /dev/kvm has another group", setup),
-        (Some(true), _) => ok(name, format!("{} is in it", seen.user)),
+        (Some(true), KvmDevice::Forbidden) => {
+            ok(name, format!("{} is a member, but cannot access /dev/kvm", seen.user))
+                .warning("this process started before the user was added, or /dev/kvm belongs to another group", setup)
+        }
+        (Some(true), _) => ok(name, format!("{} is a member", seen.user)),
         (_, device) => {
             let consequence = match device {
-                KvmDevice::Accessible => "/dev/kvm is open now, and may be closed after the next start",
-                KvmDevice::Absent | KvmDevice::Forbidden => "guests are emulated, many times slower",
+                KvmDevice::Accessible => "/dev/kvm is accessible now, but may not be after a reboot",
+                KvmDevice::Absent | KvmDevice::Forbidden => "guests are emulated, which is many times slower",
             };
-            ok(name, format!("{} is not in it", seen.user)).warning(consequence, setup)
+            ok(name, format!("{} is not a member", seen.user)).warning(consequence, setup)
         }
     }
 }
@@ -82,22 +84,22 @@ fn group(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
 fn services(runner: &RunnerSeen, setup: &str) -> Finding {
     let name = "services";
     if runner.plain_services.is_empty() {
-        return ok(name, "each runner's has its limits");
+        return ok(name, "limits are set for all runner services");
     }
-    ok(name, format!("nothing is set for {}", runner.plain_services.join(", ")))
-        .warning("its jobs may open few files, and may not see the labs of other runners", setup)
+    ok(name, format!("no limits are set for {}", runner.plain_services.join(", ")))
+        .warning("jobs have a low limit on open files, and may not see other runners' labs", setup)
 }
 
 fn ledger(runner: &RunnerSeen, setup: &str) -> Finding {
     let name = "shared ledger";
     if runner.private_tmp {
-        ok(name, "/tmp is this service's own")
-            .warning("labs of other runners are not seen: together they take more than the machine has (FM-5)", setup)
+        ok(name, "this service has a private /tmp")
+            .warning("other runners' labs are not visible, so together they can overload the machine (FM-5)", setup)
     } else if runner.ledger_kept {
-        ok(name, "in the /tmp of all, and left alone")
+        ok(name, "in the shared /tmp, exempt from cleanup")
     } else {
-        ok(name, "in the /tmp of all, which may be tidied up")
-            .warning("a lab that runs for days may be forgotten", setup)
+        ok(name, "in the shared /tmp, not exempt from cleanup")
+            .warning("a lab that runs for days may be dropped from the ledger", setup)
     }
 }
 
@@ -106,19 +108,19 @@ fn cleaning(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
         ok("cleaning", "every hour")
     } else {
         ok("cleaning", format!("no timer for {}", seen.user))
-            .warning("what killed jobs leave, old records and images stay until the disk is full", setup)
+            .warning("old records, images and leftovers of killed jobs will fill the disk", setup)
     }
 }
 
 fn disk_space(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
-    let Some(free_mib) = free_mib(seen) else { return ok("room", "not known") };
+    let Some(free_mib) = free_mib(seen) else { return ok("room", "unknown") };
     let disk_space = ok("room", format!("{free_mib} MiB free for records"));
     if lower_keep_gib(seen, runner).is_none() {
         return disk_space;
     }
     let limit_mib = keep_gib(runner) * 1024;
     disk_space.warning(
-        format!("records are removed only when they take more than {limit_mib} MiB: the disk is full before"),
+        format!("records are only removed once they exceed {limit_mib} MiB, so the disk will fill up first"),
         setup,
     )
 }

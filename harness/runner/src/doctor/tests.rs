@@ -325,7 +325,10 @@ fn the_json_form_has_what_a_script_needs() {
     assert_eq!(value["figures"]["host"]["cores"], 2);
     assert_eq!(value["mend"][0], "sudo apt-get install debian-archive-keyring uidmap vde2");
     let elsewhere = diagnose(Seen { has_apt: false, ..bad() });
-    assert_eq!(elsewhere.mend[0], "install what Debian calls debian-archive-keyring uidmap vde2");
+    assert_eq!(
+        elsewhere.mend[0],
+        "install your distribution's equivalent of these Debian packages: debian-archive-keyring uidmap vde2"
+    );
     let path: Utf8PathBuf = serde_json::from_value(value["figures"]["folders"][0]["path"].clone()).unwrap();
     assert!(path.is_absolute());
 }

@@ -30,7 +30,6 @@ const BUILD_TOOLS: [(&str, &str); 6] = [
 /// Additional programs that an unprivileged user needs to build an image.
 const USER_BUILD_TOOLS: [(&str, &str); 2] = [("newuidmap", "uidmap"), ("newgidmap", "uidmap")];
 
-/// What a program is needed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Purpose {
@@ -40,21 +39,16 @@ pub enum Purpose {
     Build,
 }
 
-/// A program that is needed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Tool {
-    /// The program.
     pub name: &'static str,
     /// The Debian package it is in.
     pub package: &'static str,
-    /// What it is needed for.
     pub purpose: Purpose,
 }
 
-/// The result of looking for a program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ToolSeen {
-    /// The program.
     pub tool: Tool,
     /// Its path, or `None` if it was not found.
     pub path: Option<Utf8PathBuf>,
@@ -113,7 +107,7 @@ async fn query_version(
         Ok(exit) if exit.success() => Ok(first_line(&exit.output_tail)),
         Ok(exit) => Err(format!("`{name} {option}` {exit}: {}", first_line(&exit.output_tail))),
         Err(ToolError::DeadlineExceeded { deadline, .. }) => {
-            Err(format!("`{name} {option}` was not done after {} s", deadline.as_secs()))
+            Err(format!("`{name} {option}` timed out after {} s", deadline.as_secs()))
         }
         Err(error) => Err(error.to_string()),
     }

@@ -23,7 +23,7 @@ pub(crate) async fn remove_abandoned(cx: &Context, api: &ClusterApi, node: &str,
         Ok::<_, guest::cluster::ClusterError>(())
     };
     if let Err(error) = removed.await {
-        cx.sink.warn(format!("the controllers of k3s may wait for minutes for those before them: {error}"));
+        cx.sink.warn(format!("failed to remove stale leases, so k3s's controllers may take minutes to start: {error}"));
     }
 }
 

@@ -48,7 +48,6 @@ const INVENTORY_MAX: Duration = Duration::from_secs(30);
 pub(super) struct NodeSeed {
     /// The key the guest's sshd will show.
     pub(super) host_key: KeyPair,
-    /// The seed's id.
     pub(super) id: String,
     files: Vec<SeedFile>,
 }
@@ -102,11 +101,8 @@ impl Seeds {
     }
 
     /// A node's seed.
-    ///
-    /// # Errors
-    /// A bug in the harness.
     pub(super) fn node(&self, name: &str) -> Result<&NodeSeed, Failure> {
-        self.nodes.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no seed was made for {name}")))
+        self.nodes.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no seed was generated for {name}")))
     }
 
     /// Creates the lab's inventory.
@@ -117,7 +113,7 @@ impl Seeds {
         let (disks, plan, run_dir) = (disks.to_owned(), cx.plan.clone(), cx.record.path().to_owned());
         let client_key = self.client_key.private_openssh.clone();
         let begun = async { Ok(blocking(move || Inventory::begin(&disks, &plan, &run_dir, &client_key)).await) };
-        let begun = cx.guard.race("the lab's record", INVENTORY_MAX, begun).await;
+        let begun = cx.guard.race("the lab's inventory to be written", INVENTORY_MAX, begun).await;
         match begun.map_err(|failure| failure.in_phase(Phase::Boot))? {
             Ok(inventory) => self.inventory = Some(Arc::new(inventory)),
             Err(error) => warn_not_in_inventory(cx, &error),
@@ -137,9 +133,6 @@ pub(super) fn disk_of(node: &str) -> String {
 }
 
 /// Writes every node's seed and its disk: an overlay on the base image, or a copy of a frozen disk.
-///
-/// # Errors
-/// The environment's failure.
 pub(super) async fn create_disks(
     cx: &Context,
     disks: Disks<'_>,
@@ -148,7 +141,7 @@ pub(super) async fn create_disks(
 ) -> Result<(), Failure> {
     let (nodes, frozen) = (&cx.plan.nodes, cx.warm.as_ref().and_then(Warm::frozen));
     let more = frozen_files::copying_max(&cx.plan, frozen);
-    cx.longer_phase(Phase::Boot, more, "seeds written and overlays laid", async {
+    cx.longer_phase(Phase::Boot, more, "disks and seeds to be created", async {
         try_join_all(nodes.iter().map(|node| write_seed(node, seeds, disks.folder))).await?;
         if let Some(frozen) = frozen {
             let files = nodes.iter().map(|node| (node.name.as_str(), disk_of(&node.name))).collect();
@@ -156,7 +149,7 @@ pub(super) async fn create_disks(
         } else {
             try_join_all(nodes.iter().map(|node| create_overlay(node, disks, base))).await?;
         }
-        Ok(PhaseResult::new((), "a disk and a seed for each node"))
+        Ok(PhaseResult::new((), "disks and seeds created"))
     })
     .await
 }
@@ -165,13 +158,15 @@ async fn write_seed(node: &NodePlan, seeds: &Seeds, folder: &Utf8Path) -> Result
     let seed = seeds.node(node.seed_of.as_deref().unwrap_or(&node.name))?;
     let (files, id, path) = (seed.files.clone(), seed.id.clone(), folder.join(seed_of(&node.name)));
     let written = blocking(move || images::seed::write(&files, &id, &path)).await;
-    written.map_err(|error| Failure::from_error(Blame::Environment, "writing a seed", &error).on(&node.name))
+    written.map_err(|error| Failure::from_error(Blame::Environment, "failed to write the seed", &error).on(&node.name))
 }
 
 async fn create_overlay(node: &NodePlan, disks: Disks<'_>, base: &Utf8Path) -> Result<(), Failure> {
     let (base, tools, overlay) = (base.to_owned(), disks.tools.clone(), disks.folder.join(disk_of(&node.name)));
     let created = run_cancellable(move || async move { images::overlay::create(&base, &overlay, &tools).await }).await;
-    created.map_err(|error| Failure::from_error(Blame::Environment, "making an overlay", &error).on(&node.name))
+    created.map_err(|error| {
+        Failure::from_error(Blame::Environment, "failed to create the disk overlay", &error).on(&node.name)
+    })
 }
 
 /// Starts all VMs and waits until each answers over SSH, except those that stay off. A guest is added to `guests` as
@@ -198,7 +193,7 @@ where
         .longer_phase(Phase::Boot, more, "QEMU to start", async {
             for node in &cx.plan.nodes {
                 cx.record.make_node(&node.name).await.map_err(|error| {
-                    Failure::from_error(Blame::Environment, "making the folder of a node's records", &error)
+                    Failure::from_error(Blame::Environment, "failed to create a folder for the node's records", &error)
                 })?;
                 // Followed before QEMU is started: the output of a QEMU that does not start is evidence, too.
                 pump.follow_console(&node.name, node.vm.console_log.clone(), SEED_FAILED_MARK);
@@ -218,7 +213,7 @@ where
                 watch_vcpus(pump, &node.name, &vm).await;
                 if is_off(cx, node) {
                     list(cx, node, &vm, seeds).await?;
-                    let _ = write!(note, "; {} stays off, as a step has left it", node.name);
+                    let _ = write!(note, "; {} stays off (switched off by a step)", node.name);
                 } else {
                     machines.push((node, vm));
                 }
@@ -275,16 +270,16 @@ async fn each_prepared<T, P: Future<Output = Result<(), Failure>>>(
 
 /// The failure of a guest that shows another node's host key: it was given that node's seed.
 fn wrong_node_failure(node: &str, other: &str) -> Failure {
-    Failure::new(Blame::Harness, format!("{node} is not the node the plan says (FM-3)"))
-        .because(format!("identify: {node}: the SSH host key is that of {other:?}, plan says {node:?}"))
-        .hint("a seed was mixed up between nodes: look at the seeds in plan.json")
+    Failure::new(Blame::Harness, format!("{node} is not the node the plan says it is (FM-3)"))
+        .because(format!("identify: {node}: the SSH host key belongs to {other:?}, plan says {node:?}"))
+        .hint("the node was given another node's seed; check the seeds in plan.json")
         .in_phase(Phase::Identify)
 }
 
 /// Starts sampling the CPU time of the VM's vCPU threads. If that fails, the run continues.
 async fn watch_vcpus(pump: &EvidencePump, node: &str, vm: &Vm) {
     match VcpuThreads::of(vm).await {
-        Err(error) => tracing::warn!(node, %error, "what the VM gets of the host's CPUs is not sampled"),
+        Err(error) => tracing::warn!(node, %error, "failed to sample the VM's CPU usage"),
         Ok(threads) => pump.watch_vcpus(threads),
     }
 }
@@ -297,8 +292,9 @@ fn is_off(cx: &Context, node: &NodePlan) -> bool {
 /// Finds the host port that is forwarded to a guest's SSH server, and adds the guest to the inventory.
 async fn list(cx: &Context, node: &NodePlan, vm: &Vm, seeds: &Seeds) -> Result<u16, Failure> {
     let port = vm.ssh_port().await;
-    let port = port
-        .map_err(|error| Failure::from_error(Blame::Environment, "finding the guest's forwarded SSH port", &error))?;
+    let port = port.map_err(|error| {
+        Failure::from_error(Blame::Environment, "failed to find the guest's forwarded SSH port", &error)
+    })?;
     if let Some(inventory) = &seeds.inventory {
         let (inventory, node) = (Arc::clone(inventory), node.clone());
         let host_key = seeds.node(&node.name)?.host_key.public_openssh.clone();
@@ -315,10 +311,10 @@ async fn boot_one(
     seeds: &Seeds,
     events: SshEventSink,
 ) -> Result<Guest, Failure> {
-    cx.phase(Phase::Boot, Some(&node.name), "the guest to answer over SSH with its own host key", async {
+    cx.phase(Phase::Boot, Some(&node.name), "the guest to accept SSH connections with the expected host key", async {
         let port = list(cx, node, vm, seeds).await?;
         let seed = seeds.node(&node.name)?;
-        let key_error = |error: GuestError| Failure::from_error(Blame::Harness, "reading an SSH key", &error);
+        let key_error = |error: GuestError| Failure::from_error(Blame::Harness, "failed to read an SSH key", &error);
         let target = SshTarget {
             node: node.name.clone(),
             addr: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
@@ -343,17 +339,14 @@ async fn boot_one(
         match connected {
             Ok(guest) if cx.resumed_from() != WarmStart::No => {
                 let behind = warm_start::prepare_resumed_guest(cx, &guest).await?;
-                Ok(PhaseResult::new(
-                    guest,
-                    format!("answers over SSH; its clock was set, which was {behind:.1} s behind"),
-                ))
+                Ok(PhaseResult::new(guest, format!("reachable over SSH; clock corrected (was {behind:.1} s behind)")))
             }
-            Ok(guest) => Ok(PhaseResult::new(guest, "answers over SSH")),
+            Ok(guest) => Ok(PhaseResult::new(guest, "reachable over SSH")),
             Err(error) => Err(match &error {
                 GuestError::HostKeyMismatch { offered, .. } => match seeds.owner_of(offered) {
                     Some(other) => wrong_node_failure(&node.name, other),
-                    None => Failure::from_error(Blame::Environment, "another host key than the seed's", &error)
-                        .hint("whoever answers on the forwarded port is not the guest this run has seeded"),
+                    None => Failure::from_error(Blame::Environment, "the SSH host key does not match the seed", &error)
+                        .hint("something other than this run's guest is listening on the forwarded port"),
                 },
                 _ => no_answer_failure(node, &error).await,
             }),
@@ -368,7 +361,7 @@ async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallib
     match vm.interface_up(mgmt).await {
         Ok(()) => seen.up(),
         Err(error) => {
-            tracing::debug!(%error, "QEMU does not tell when the guest's network is up");
+            tracing::debug!(%error, "failed to query QEMU for the guest's network state");
             seen.connect_now();
         }
     }
@@ -382,7 +375,7 @@ async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallib
             // The connection attempts continue without this signal, one at a time. If QEMU has exited, the alarm aborts
             // them.
             Err(error) => {
-                tracing::debug!(%error, "QEMU does not tell of connections");
+                tracing::debug!(%error, "failed to query QEMU for connections");
                 break seen.accepted();
             }
         }
@@ -394,33 +387,36 @@ async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallib
 async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure {
     // Also noted in the evidence, so that the run folder shows it.
     cx.recorder.note(&Stream::qmp(&node.name), "hang", &format!("the guest shows {hang}"));
-    let failure = Failure::environment("the guest hung before it could say why").because(hang.to_string());
+    let failure =
+        Failure::environment("the guest hung early in boot, without logging an error").because(hang.to_string());
     let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
     let failure = if last_lines.is_empty() {
         failure
     } else {
-        failure.because(format!("the last it said on its console:\n{}", last_lines.join("\n")))
+        failure.because(format!("last console output:\n{}", last_lines.join("\n")))
     };
-    failure
-        .hint("another version of QEMU, or another kernel: these two are incompatible (`harness doctor` names QEMU's)")
+    failure.hint(
+        "this QEMU and this guest kernel are incompatible; try another version of either (`harness doctor` shows \
+             the QEMU version)",
+    )
 }
 
 /// The failure of a guest that did not answer: what was tried, and the last lines of its console.
 async fn no_answer_failure(node: &NodePlan, error: &GuestError) -> Failure {
-    let mut failure = Failure::from_error(Blame::Environment, "the guest did not answer over SSH", error);
+    let mut failure = Failure::from_error(Blame::Environment, "the guest did not respond over SSH", error);
     let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
     failure = failure.because(if last_lines.is_empty() {
-        "it has said nothing on its console".to_owned()
+        "the guest printed nothing on its console".to_owned()
     } else {
-        format!("the last it said on its console:\n{}", last_lines.join("\n"))
+        format!("last console output:\n{}", last_lines.join("\n"))
     });
     failure.timed_out = matches!(error, GuestError::Unreachable { .. });
-    failure.hint(format!("nodes/{}/console.log in the run folder shows how far the guest came", node.name))
+    failure.hint(format!("see nodes/{}/console.log in the run folder for how far the guest booted", node.name))
 }
 
 fn warn_not_in_inventory(cx: &Context, error: &InventoryError) {
     let why = record::error::chain_of(error).join(": ");
-    cx.sink.warn(format!("`harness ps` and the commands that look inside will not know this lab: {why}"));
+    cx.sink.warn(format!("failed to register the lab, so `harness ps` and related commands will not find it: {why}"));
 }
 
 #[cfg(test)]

@@ -53,8 +53,9 @@ impl Access {
         if let Some(api) = apis.get(server.node()) {
             return Ok(api.clone());
         }
-        let api = ClusterApi::new(server, &self.admin)
-            .map_err(|error| Failure::from_error(Blame::Product, "using the kubeconfig k3s wrote", &error))?;
+        let api = ClusterApi::new(server, &self.admin).map_err(|error| {
+            Failure::from_error(Blame::Product, "failed to use the kubeconfig written by k3s", &error)
+        })?;
         apis.insert(server.node().to_owned(), api.clone());
         Ok(api)
     }
@@ -112,7 +113,7 @@ pub(crate) async fn etcd_peer(cx: &Context, guest: &Guest) -> Result<EtcdPeer, F
     let load = || EtcdPeer::load(guest, cx.limit(Duration::from_secs(10)));
     let is_transient = |error: &EtcdError| matches!(error, EtcdError::Guest(error) if error.is_transient());
     let loaded = read_again(load, is_transient).await;
-    loaded.map_err(|error| Failure::from_error(Blame::Product, "reading the certificates of etcd", &error))
+    loaded.map_err(|error| Failure::from_error(Blame::Product, "failed to read the etcd certificates", &error))
 }
 
 /// Retries a read, or another idempotent operation, while the guest does not answer or its connection breaks. A guest
@@ -124,7 +125,7 @@ pub(crate) async fn read_again<T, E: std::error::Error>(
     loop {
         match read().await {
             Err(error) if is_transient(&error) => {
-                tracing::debug!(%error, "read again");
+                tracing::debug!(%error, "retrying read");
                 tokio::time::sleep(ASK_AGAIN).await;
             }
             done => return done,
@@ -133,9 +134,6 @@ pub(crate) async fn read_again<T, E: std::error::Error>(
 }
 
 /// Reads the join token that a server's k3s has written. A server without the control plane may have no kubeconfig.
-///
-/// # Errors
-/// As for [`read_access`].
 pub(super) async fn read_token(cx: &Context, guest: &Guest) -> Result<JoinToken, Failure> {
     let [token] = read_files(cx, guest, [(TOKEN, TOKEN_FILE_MAX_BYTES)]).await?;
     let token = JoinToken::parse(&token).map_err(|refused| malformed_file_failure(TOKEN, &refused))?;
@@ -165,12 +163,12 @@ async fn read_files<const N: usize>(
     let read = || guest.read_texts(&files, cx.limit(Duration::from_secs(10)));
     read_again(read, GuestError::is_transient).await.map_err(|error| {
         let blame = if error.is_connection() { Blame::Environment } else { Blame::Product };
-        Failure::from_error(blame, "reading what k3s leaves for joiners", &error)
+        Failure::from_error(blame, "failed to read the cluster's credentials", &error)
     })
 }
 
 fn malformed_file_failure(path: &str, refused: &Refused) -> Failure {
-    Failure::from_error(Blame::Product, format!("{path} is not as k3s writes it"), refused)
+    Failure::from_error(Blame::Product, format!("{path} is malformed"), refused)
 }
 
 /// Registers the token and the administrator's key with the redactor, in every form that a guest may print them.
@@ -189,7 +187,7 @@ pub(crate) fn learn_token(cx: &Context, token: &JoinToken) {
 
 fn learn_secret(cx: &Context, secret: Secret) {
     if let Err(error) = cx.record.redactor().learn(secret.without_short_parts()) {
-        cx.sink.warn(format!("a secret of the cluster may be shown: {error}"));
+        cx.sink.warn(format!("a cluster secret may not be redacted: {error}"));
     }
 }
 

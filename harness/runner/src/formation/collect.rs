@@ -80,13 +80,13 @@ const SILENT_MAX: u32 = 2;
 /// Collects the items from every node that was reached, after a run has failed.
 pub(super) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, Guest>) {
     if guests.is_empty() {
-        cx.skip(Phase::Collect, "no guest was reached");
+        cx.skip(Phase::Collect, "no guest was reachable");
         return;
     }
     let deadline = cx.deadline(Phase::Collect);
     // Not raced against the alarm, which may be the very reason for the collection. Each item has a deadline.
     let began =
-        cx.begin(Phase::Collect, &format!("{} of {}", count_of(ITEMS.len(), "item"), count_of(guests.len(), "node")));
+        cx.begin(Phase::Collect, &format!("{} from {}", count_of(ITEMS.len(), "item"), count_of(guests.len(), "node")));
     let collect_one = async |guest: &Guest| {
         let node = cx.plan.node(guest.node());
         let has_k3s = node.is_some_and(|node| node.role.in_cluster());
@@ -100,10 +100,11 @@ pub(super) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, G
     };
     let missed = tokio::select! {
         missed = join_all(guests.values().map(collect_one)) => missed.concat(),
-        signal = cx.guard.interruption() => vec![format!("the rest, interrupted by {signal}")],
-        () = timeout_after_vm_death(cx) => vec![format!("what took longer than {} s", AFTER_DEATH.as_secs())],
+        signal = cx.guard.interruption() => vec![format!("the remaining items (interrupted by {signal})")],
+        () = timeout_after_vm_death(cx) => vec![format!("the remaining items (timed out after {} s)", AFTER_DEATH.as_secs())],
     };
-    let note = if missed.is_empty() { "complete".to_owned() } else { format!("without {}", missed.join(", ")) };
+    let note =
+        if missed.is_empty() { "complete".to_owned() } else { format!("failed to collect {}", missed.join(", ")) };
     cx.end(Phase::Collect, began, missed.is_empty(), note);
 }
 
@@ -139,7 +140,7 @@ async fn collect_node(record: &RunDir, guest: &Guest, items: &[(&str, &str)], de
     let mut silent = 0;
     for (file, command) in items {
         if silent >= SILENT_MAX {
-            missed.push(format!("{}/{file} and what follows (it does not answer any more)", guest.node()));
+            missed.push(format!("{}/{file} and later items (guest not responding)", guest.node()));
             break;
         }
         let name = format!("{}/{file}", guest.node());
@@ -152,7 +153,7 @@ async fn collect_node(record: &RunDir, guest: &Guest, items: &[(&str, &str)], de
         silent = if is_silent { silent + 1 } else { 0 };
         let (output, trouble) = match answer {
             Ok(Ok(output)) => (output, None),
-            Ok(Err(GuestError::Deadline { partial, .. })) => (*partial, Some("cut at its deadline".to_owned())),
+            Ok(Err(GuestError::Deadline { partial, .. })) => (*partial, Some("timed out, output truncated".to_owned())),
             Ok(Err(error)) if error.is_connection() => {
                 missed.push(format!("{} ({error})", guest.node()));
                 break;
@@ -162,7 +163,7 @@ async fn collect_node(record: &RunDir, guest: &Guest, items: &[(&str, &str)], de
                 continue;
             }
             Err(_) => {
-                missed.push(format!("{name} (no answer)"));
+                missed.push(format!("{name} (no response)"));
                 continue;
             }
         };
@@ -202,7 +203,7 @@ mod tests {
         let began = Instant::now();
         let missed = collect_node(&record, &guest, &items, Duration::from_secs(6)).await;
         assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
-        assert_eq!(missed, ["server-1/hangs.txt (cut at its deadline)"]);
+        assert_eq!(missed, ["server-1/hangs.txt (timed out, output truncated)"]);
         record.drain().await.unwrap();
         let read = |file: &str| std::fs::read_to_string(record.path().join("nodes/server-1").join(file)).unwrap();
         assert_eq!((read("a.txt").as_str(), read("hangs.txt").as_str()), ("first\n", "begun\n"));
@@ -235,10 +236,10 @@ mod tests {
         let (slow, quick) = ("exec sleep 1000", "echo here");
         let items = [("a.txt", slow), ("b.txt", quick), ("c.txt", slow), ("d.txt", quick)];
         let missed = collect_node(&record, &guest, &items, Duration::from_secs(8)).await;
-        assert_eq!(missed, ["a", "c"].map(|item| format!("server-1/{item}.txt (cut at its deadline)")));
+        assert_eq!(missed, ["a", "c"].map(|item| format!("server-1/{item}.txt (timed out, output truncated)")));
         let items = [("a.txt", slow), ("b.txt", slow), ("c.txt", quick)];
         let missed = collect_node(&record, &guest, &items, Duration::from_secs(1)).await;
-        assert_eq!(missed.last().unwrap(), "server-1/c.txt and what follows (it does not answer any more)");
+        assert_eq!(missed.last().unwrap(), "server-1/c.txt and later items (guest not responding)");
     }
 
     #[tokio::test]

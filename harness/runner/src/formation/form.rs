@@ -15,9 +15,6 @@ use crate::formation::settle::{QuietFor, settle};
 use crate::formation::{join, prewarm, primary, verify};
 
 /// Forms the cluster, from the first start of k3s to the verify phase.
-///
-/// # Errors
-/// The failure of the first phase that fails.
 pub(super) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
     let mut started = start_first(cx, guests).await?;
     let first = cx.first_server()?;
@@ -35,8 +32,8 @@ pub(super) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
     };
     let alone = cx.plan.joiners().next().is_none();
     if alone {
-        cx.skip(Phase::Prewarm, "a cluster of one");
-        cx.skip(Phase::Join, "a cluster of one");
+        cx.skip(Phase::Prewarm, "single-node cluster");
+        cx.skip(Phase::Join, "single-node cluster");
     }
     if !cx.skip_if_left_out(Phase::Settle) {
         // After a join, staying quiet is part of the test.
@@ -66,7 +63,7 @@ pub(super) async fn form(cx: &Context, guests: &BTreeMap<String, Guest>) -> Resu
 }
 
 fn guest_of<'a>(guests: &'a BTreeMap<String, Guest>, node: &NodePlan) -> Result<&'a Guest, Failure> {
-    guests.get(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("{} was never reached", node.name)))
+    guests.get(&node.name).ok_or_else(|| Failure::new(Blame::Harness, format!("no connection to {}", node.name)))
 }
 
 /// Starts k3s on the agents that must start before the first server.

@@ -52,7 +52,7 @@ impl Fit {
     /// Explains why the newest frozen VMs of the same scenario are incompatible. `others` lists all frozen VMs of the
     /// scenario, newest first, each with its stored [`Fit`].
     pub(super) fn explain_mismatch(&self, k3s: &str, others: &[(ImageInfo, Option<String>)]) -> String {
-        let Some((newest, fit)) = others.first() else { return "there are none".to_owned() };
+        let Some((newest, fit)) = others.first() else { return "no frozen machines found".to_owned() };
         let there: Option<Self> = fit.as_deref().and_then(|text| serde_json::from_str(text).ok());
         let mut differs = Vec::new();
         // The image contains k3s, so compare images first: the same k3s may have been given by another path.
@@ -71,15 +71,15 @@ impl Fit {
                 differs.push("CPU".to_owned());
             }
             if there.guests != self.guests {
-                differs.push("guests (nodes, their files, variables or flags, or networks)".to_owned());
+                differs.push("guest configuration (nodes, files, variables, flags or networks)".to_owned());
             }
         }
         let why = if differs.is_empty() {
-            "an earlier harness has frozen them, which did not note what they need".to_owned()
+            "an older harness version did not record their requirements".to_owned()
         } else {
             format!("they differ in {}", differs.join(", "))
         };
-        format!("those of {} do not fit ({why})", newest.created)
+        format!("the machines frozen at {} are incompatible ({why})", newest.created)
     }
 }
 
@@ -100,7 +100,7 @@ impl FrozenOn {
     /// Checks that VMs frozen on `self` can resume on `here`.
     pub(super) fn check(&self, here: &Self) -> Result<(), Failure> {
         let refused = |what: &str, there: &str, here: &str| {
-            let message = format!("the lab was frozen with another {what}: {there}; here it is {here}");
+            let message = format!("the lab was frozen with a different {what}: {there}; this host has {here}");
             Err(Failure::new(Blame::Environment, message))
         };
         if release(&self.qemu) != release(&here.qemu) {
@@ -123,7 +123,7 @@ fn field<'a>(cpu: &'a str, name: &str) -> Option<&'a str> {
 }
 
 fn name_of(cpu: &str) -> &str {
-    field(cpu, "model name").unwrap_or("none, since KVM is not used")
+    field(cpu, "model name").unwrap_or("none (KVM not in use)")
 }
 
 fn without_flags(cpu: &str) -> impl Iterator<Item = &str> {
@@ -153,9 +153,10 @@ pub(super) async fn qemu_supports_clones(tools: &OwnedTools) -> Result<bool, Fai
 
 /// What QEMU prints for these arguments. `topic` names it in messages.
 async fn ask_qemu(tools: &OwnedTools, topic: &str, args: &[&str]) -> Result<String, Failure> {
-    let command = ToolCommand::new(format!("QEMU's {topic}"), kvm::spec::QEMU).args(args.iter().copied());
+    let command = ToolCommand::new(format!("QEMU {topic}"), kvm::spec::QEMU).args(args.iter().copied());
     let exit = tools.run(command.deadline(ANSWER_MAX)).await;
-    let failed = |error| Failure::from_error(Blame::Environment, format!("asking QEMU for its {topic}"), &error);
+    let failed =
+        |error| Failure::from_error(Blame::Environment, format!("failed to query QEMU for its {topic}"), &error);
     Ok(exit.map_err(failed)?.output_tail)
 }
 
@@ -183,15 +184,21 @@ mod tests {
             };
             here.explain_mismatch("v2", &[(info, fit.map(|fit| serde_json::to_string(fit).unwrap()))])
         };
-        assert_eq!(here.explain_mismatch("v2", &[]), "there are none");
+        assert_eq!(here.explain_mismatch("v2", &[]), "no frozen machines found");
         let other = Fit { image: "j".into(), qemu: "10.0".into(), ..here.clone() };
         assert_ne!(here.id(), other.id());
-        assert_eq!(found("v2", Some(&other)), "those of today do not fit (they differ in image, QEMU (10.0))");
-        assert_eq!(found("v1", Some(&other)), "those of today do not fit (they differ in k3s (v1), QEMU (10.0))");
+        assert_eq!(
+            found("v2", Some(&other)),
+            "the machines frozen at today are incompatible (they differ in image, QEMU (10.0))"
+        );
+        assert_eq!(
+            found("v1", Some(&other)),
+            "the machines frozen at today are incompatible (they differ in k3s (v1), QEMU (10.0))"
+        );
         let other = Fit { cpu: "d".into(), guests: "h".into(), ..here.clone() };
-        assert!(found("v2", Some(&other)).contains("differ in CPU, guests (nodes"));
-        assert!(found("v2 by another path", Some(&other)).contains("differ in CPU, guests (nodes"));
-        assert!(found("v2", None).contains("an earlier harness has frozen them"));
+        assert!(found("v2", Some(&other)).contains("differ in CPU, guest configuration (nodes"));
+        assert!(found("v2 by another path", Some(&other)).contains("differ in CPU, guest configuration (nodes"));
+        assert!(found("v2", None).contains("an older harness version did not record"));
         assert!(found("v1", None).contains("differ in k3s (v1)"));
     }
 
@@ -208,11 +215,12 @@ mod tests {
         on("7.2.15 (Debian 1)", "").check(&on("7.2.19 (Debian 2)", "")).unwrap();
         let refused = on("7.2.15", "").check(&on("10.0.2", "")).unwrap_err().one_line();
         assert!(
-            refused.starts_with("the lab was frozen with another QEMU: QEMU emulator version 7.2.15; here it is "),
+            refused
+                .starts_with("the lab was frozen with a different QEMU: QEMU emulator version 7.2.15; this host has "),
             "{refused}"
         );
         let refused = on("7.2.15", "Xeon").check(&on("7.2.15", "EPYC")).unwrap_err().one_line();
-        assert_eq!(refused, "the lab was frozen with another CPU: Xeon; here it is EPYC");
+        assert_eq!(refused, "the lab was frozen with a different CPU: Xeon; this host has EPYC");
 
         let with = |flags: &str| {
             let one = on("7.2.15", "Xeon");
@@ -222,6 +230,6 @@ mod tests {
         // Earlier versions did not record erms.
         with("avx2").check(&with("avx2 erms")).unwrap();
         let refused = with("fpu aes avx2").check(&with("aes")).unwrap_err().one_line();
-        assert_eq!(refused, "the lab was frozen with another CPU: Xeon; here it is Xeon without avx2");
+        assert_eq!(refused, "the lab was frozen with a different CPU: Xeon; this host has Xeon without avx2");
     }
 }

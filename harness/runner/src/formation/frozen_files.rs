@@ -22,7 +22,7 @@ use crate::formation::ssh_keys::Keys;
 /// The file with the keys.
 const KEYS: &str = "keys.json";
 /// The error message if the VMs cannot be written to disk in time.
-pub(super) const TOO_SLOW: &str = "the disk took too long";
+pub(super) const TOO_SLOW: &str = "timed out writing to disk";
 /// How many MiB a slow disk reads or writes in a second.
 const SLOW_DISK_MIB_PER_S: u64 = 50;
 /// How long a disk may be busy with the I/O of other processes.
@@ -71,13 +71,15 @@ pub(super) async fn reserve(
     if let Some(place) = blocking(move || now.new_cluster(mib_max)).await.map_err(failed)? {
         return Ok(place);
     }
-    on_wait("waiting for another run that builds an image or freezes a cluster");
+    on_wait("waiting for another run to finish building an image or freezing a cluster");
     let in_turn = run_cancellable(move || async move { later.wait_new_cluster(mib_max).await });
     match timeout(wait_max, in_turn).await {
         Ok(place) => place.map_err(failed),
         Err(_) => {
             let waited = human_ms(millis(wait_max));
-            Err(format!("another run still builds an image or freezes a cluster after {waited}"))
+            Err(format!(
+                "timed out after {waited} waiting for another run to finish building an image or freezing a cluster"
+            ))
         }
     }
 }
@@ -112,11 +114,11 @@ pub(super) async fn write_within(
         };
         // Newer versions of QEMU report a full disk as "Input/output error".
         let is_full = blocking(move || free_mib(&folder)).await.is_ok_and(|mib| mib == 0);
-        Err(if is_full { format!("no space is left on the disk of the image store: {why}") } else { why })
+        Err(if is_full { format!("the image store's disk is full: {why}") } else { why })
     };
     let written = timeout(limit, explained).await.unwrap_or_else(|_| Err(TOO_SLOW.to_owned()));
     let place = written.map(|files| unfinished.0.take().map(|place| (place, files)))?;
-    place.ok_or_else(|| "its folder is gone".to_owned())
+    place.ok_or_else(|| "the folder for the frozen machines is missing".to_owned())
 }
 
 /// The keys that were frozen with a cluster.
@@ -139,17 +141,19 @@ pub(super) async fn save(lab: &Lab, into: &Utf8Path, keys: &Keys, ram: SavedRam)
     let write = lab.vms().map(async |vm| {
         let (mut files, disk) = (save_memory(vm, into, ram).await?, disk_of(vm.name()));
         let own = vm.spec().disks.iter().find(|disk| !disk.read_only);
-        let from = own.ok_or_else(|| format!("{} has no disk of its own", vm.name()))?.path.clone();
+        let from = own.ok_or_else(|| format!("{} has no writable disk", vm.name()))?.path.clone();
         let to = into.join(&disk);
         blocking(move || copy(&from, &to))
             .await
-            .map_err(|error| format!("copying the disk of {}: {error}", vm.name()))?;
+            .map_err(|error| format!("failed to copy the disk of {}: {error}", vm.name()))?;
         files.push(disk);
         Ok::<_, String>(files)
     });
     let mut files: Vec<String> = try_join_all(write).await?.into_iter().flatten().collect();
     let (path, text) = (into.join(KEYS), keys.text());
-    blocking(move || std::fs::write(path, text)).await.map_err(|error| format!("writing the keys: {error}"))?;
+    blocking(move || std::fs::write(path, text))
+        .await
+        .map_err(|error| format!("failed to write the SSH keys: {error}"))?;
     files.push(KEYS.to_owned());
     Ok(files)
 }
@@ -165,7 +169,7 @@ async fn save_memory(vm: &Vm, into: &Utf8Path, ram: SavedRam) -> Result<Vec<Stri
     vm.save_devices(&into.join(devices_of(node))).await.map_err(describe)?;
     let to = into.join(ram_of(node));
     let copied = blocking(move || images::sparse::copy(&file, &to)).await;
-    copied.map_err(|error| format!("copying the RAM of {node}: {error}"))?;
+    copied.map_err(|error| format!("failed to copy the RAM of {node}: {error}"))?;
     Ok(vec![devices_of(node), ram_of(node)])
 }
 
@@ -214,12 +218,12 @@ pub(super) async fn copy_into_lab(
         if is_shared { Ok(()) } else { require_free(&into, mib_of(paths.iter())) }
     });
     space_check.await.map_err(|error| {
-        Failure::from_error(Blame::Environment, "copying the frozen disks", &error).hint(NO_SPACE_HINT)
+        Failure::from_error(Blame::Environment, "failed to copy the frozen disks", &error).hint(NO_SPACE_HINT)
     })?;
     let copies = files.into_iter().map(async |(node, file)| {
         let (from, to) = (frozen.path(&file), folder.join(&file));
         blocking(move || copy(&from, &to)).await.map_err(|error| {
-            Failure::from_error(Blame::Environment, format!("copying {file}, which was frozen"), &error).on(node)
+            Failure::from_error(Blame::Environment, format!("failed to copy the frozen file {file}"), &error).on(node)
         })
     });
     // Wait for all copies: a thread that is still writing would interfere with removing the folder.
@@ -280,7 +284,10 @@ mod tests {
         let on_wait = |_: &str| waits.set(waits.get() + 1);
         let building = store.new_cluster(1).unwrap().unwrap();
         let why = reserve(&store, 1, Duration::from_millis(50), &on_wait).await.unwrap_err();
-        assert_eq!(why, "another run still builds an image or freezes a cluster after 0.05 s");
+        assert_eq!(
+            why,
+            "timed out after 0.05 s waiting for another run to finish building an image or freezing a cluster"
+        );
         assert_eq!(waits.get(), 1);
         drop(building);
         // The wait that timed out may still be making its last attempt, so this one may have to wait, too.

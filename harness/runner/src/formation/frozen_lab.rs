@@ -70,32 +70,30 @@ impl FrozenLab {
     pub fn find(store: Store, name: &str) -> Result<Self, CommandError> {
         let found = Self::find_unchecked(store, name)?;
         let checked = found.cluster.check();
-        checked.map_err(|error| CommandError::new(Blame::Environment, "reading the frozen lab", &error))?;
+        checked.map_err(|error| CommandError::new(Blame::Environment, "failed to read the frozen lab", &error))?;
         Ok(found)
     }
 
     /// As [`FrozenLab::find`], but compares only the sizes and times of its files.
-    ///
-    /// # Errors
-    /// As [`FrozenLab::find`].
     pub fn find_unchecked(store: Store, name: &str) -> Result<Self, CommandError> {
-        let failed = |error: images::Error| CommandError::new(Blame::Environment, "reading the frozen lab", &error);
+        let failed =
+            |error: images::Error| CommandError::new(Blame::Environment, "failed to read the frozen lab", &error);
         let missing = || {
-            CommandError::plain(Blame::Configuration, format!("run {name} has left no frozen lab")).hint(
-                "`harness run --keep-on-failure=frozen` leaves one where it fails; `harness image list` shows them",
+            CommandError::plain(Blame::Configuration, format!("no frozen lab found for {name}")).hint(
+                "list frozen labs with `harness image list`; to freeze the lab of a failed run, use `harness run \
+                 --keep-on-failure=frozen`",
             )
         };
         let cluster = store.cluster(&identifier(name)).map_err(failed)?.ok_or_else(missing)?;
         let (keys, text) = (frozen_files::keys_of(&cluster).map_err(failed)?, cluster.text(LAB).map_err(failed)?);
         let LabFile { plan, image, root_sha256, frozen_on } = serde_json::from_str(&text)
-            .map_err(|error| CommandError::new(Blame::Environment, "reading the frozen lab's plan", &error))?;
+            .map_err(|error| CommandError::new(Blame::Environment, "failed to read the frozen lab's plan", &error))?;
         // The guests may have rebooted since their memory was marked.
         let keys = Keys { mark: None, ..keys };
         check_plan(&plan, &cluster)?;
         let image = store.image_with_content(&image, &root_sha256).map_err(failed)?;
-        let image = image.ok_or_else(|| {
-            CommandError::plain(Blame::Environment, "the image that the lab's disks are laid over is gone")
-        })?;
+        let image = image
+            .ok_or_else(|| CommandError::plain(Blame::Environment, "the base image of the lab's disks is missing"))?;
         Ok(Self { name: name.to_owned(), cluster, store, keys, plan, image, frozen_on, tsc_differs: false })
     }
 
@@ -106,12 +104,10 @@ impl FrozenLab {
     }
 
     /// Exports the lab and its base image as an archive for another host.
-    ///
-    /// # Errors
-    /// Fails if the lab cannot be read, or `out` cannot be written.
     pub fn export(&self, out: impl Write) -> Result<(), images::Error> {
         if self.frozen_on.is_none() {
-            let why = "an earlier harness has frozen it: `harness thaw` and `harness freeze` freeze it again";
+            let why = "the lab was frozen by an older harness version; run `harness thaw`, then `harness freeze`, and try \
+                 again";
             return Err(images::Error::Archive(why.to_owned()));
         }
         self.store.export(&self.cluster, &self.image, out)
@@ -128,10 +124,10 @@ impl FrozenLab {
         let imported = store.import(archive, id_of).map_err(|error| {
             let blame =
                 if matches!(error, images::Error::Archive(_)) { Blame::Configuration } else { Blame::Environment };
-            CommandError::new(blame, "taking over the frozen lab", &error)
+            CommandError::new(blame, "failed to import the frozen lab", &error)
         })?;
-        let busy = || CommandError::plain(Blame::Environment, "another run builds an image or freezes a cluster");
-        imported.ok_or_else(|| busy().hint("try again when it is done"))
+        let busy = || CommandError::plain(Blame::Environment, "another run is building an image or freezing a cluster");
+        imported.ok_or_else(|| busy().hint("try again when it has finished"))
     }
 
     /// Records how fast guests run on this host.
@@ -150,16 +146,15 @@ impl FrozenLab {
 
 /// Validates the names and disks of a plan. A lab may come from another host, and must only access its own files.
 fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), CommandError> {
-    let refused =
-        |what: String| Err(CommandError::plain(Blame::Configuration, format!("the frozen lab is refused: {what}")));
+    let refused = |what: String| Err(CommandError::plain(Blame::Configuration, format!("invalid frozen lab: {what}")));
     for node in &plan.nodes {
         let has_base = |disk: &kvm::DiskSpec| disk.format == kvm::DiskFormat::Raw || disk.backing.is_some();
         if !model::scenario::is_name(&node.name) || node.vm.name != node.name || !node.vm.disks.iter().all(has_base) {
-            return refused(format!("{:?} is no machine of a plan", node.name));
+            return refused(format!("machine {:?} has an invalid name or disk", node.name));
         }
         let disk = cluster.path(&boot::disk_of(&node.name));
         if images::overlay::has_external_data_file(&disk).unwrap_or(true) {
-            return refused(format!("{disk} is no disk of the harness"));
+            return refused(format!("{disk} is not a disk created by the harness"));
         }
     }
     Ok(())
@@ -196,8 +191,8 @@ pub async fn thaw(frozen: FrozenLab, setup: LabSetup) -> Result<StartedLab, Fail
         let frozen = find_again(&cx, &store, &name).await?;
         let names = |plan: &Plan| plan.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
         if frozen.image.root_sha256 != image.root_sha256 || names(&frozen.plan) != names(&cx.plan) {
-            let message = "another lab was frozen under this name while this one waited for room";
-            return Err(Failure::environment(message).hint(format!("`harness thaw {name}` resumes that one")));
+            let message = "another lab was frozen under this name while this one was waiting for host resources";
+            return Err(Failure::environment(message).hint(format!("run `harness thaw {name}` to resume the new one")));
         }
         if let Some(there) = &frozen.frozen_on {
             there.check(&here)?;
@@ -244,7 +239,7 @@ fn tolerate_silent_guests(cx: &Context, started: Result<(), Failure>) -> Result<
     match started {
         Err(failure) if is_only_silent(&failure, cx.warm.as_ref(), cx.guard.alarm().as_ref()) => {
             cx.sink.warn(format!(
-                "the lab is kept anyway, so that it can be inspected from outside: {}",
+                "keeping the lab anyway, so that it can be inspected from the host: {}",
                 failure.one_line()
             ));
             Ok(())
@@ -280,17 +275,17 @@ async fn find_again(cx: &Context, store: &Store, name: &str) -> Result<FrozenLab
         let found = blocking(move || FrozenLab::find_unchecked(store, &name)).await;
         found.map_err(|CommandError { blame, chain, hint }| Failure { chain, hint, ..Failure::new(blame, "") })
     };
-    let found = cx.guard.race("the frozen lab to be found", cx.deadline(Phase::Image), found).await;
+    let found = cx.guard.race("the frozen lab to be loaded", cx.deadline(Phase::Image), found).await;
     found.map_err(|failure| failure.in_phase(Phase::Image))
 }
 
 /// Verifies every byte of a frozen lab, while its disks are being copied.
 async fn check(cx: &Context, cluster: &FrozenCluster) -> Result<(), Failure> {
     let more = frozen_files::copying_max(&cx.plan, Some(cluster));
-    cx.longer_phase(Phase::Image, more, "every byte of the frozen lab to be compared with what was written", async {
+    cx.longer_phase(Phase::Image, more, "the frozen lab's files to be verified", async {
         let own = cluster.clone();
         let checked = blocking(move || own.check()).await;
-        checked.map_err(|error| Failure::from_error(Blame::Environment, "reading the frozen lab", &error))?;
+        checked.map_err(|error| Failure::from_error(Blame::Environment, "failed to read the frozen lab", &error))?;
         Ok(PhaseResult::new((), format!("frozen at {}", cluster.created())))
     })
     .await
@@ -300,7 +295,7 @@ async fn check(cx: &Context, cluster: &FrozenCluster) -> Result<(), Failure> {
 /// changes.
 async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) -> Result<Changes, Failure> {
     let more = frozen_files::copying_max(&cx.plan, Some(cluster));
-    cx.longer_phase(Phase::Boot, more, "disks and seeds as they were", async {
+    cx.longer_phase(Phase::Boot, more, "the frozen disks and seeds to be copied", async {
         let files_of = |node: &NodePlan| [boot::seed_of(&node.name), boot::disk_of(&node.name)];
         let files = cx.plan.nodes.iter().flat_map(|node| files_of(node).map(|file| (node.name.as_str(), file)));
         frozen_files::copy_into_lab(cluster, files.collect(), folder).await?;
@@ -312,9 +307,9 @@ async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) 
             Changes::of_lab(&folder)
         });
         let changes = copied.await.map_err(|error| {
-            Failure::from_error(Blame::Environment, "copying what steps have changed in the lab", &error)
+            Failure::from_error(Blame::Environment, "failed to copy the changes recorded by steps", &error)
         })?;
-        Ok(PhaseResult::new(changes, "a disk and a seed for each node"))
+        Ok(PhaseResult::new(changes, "disks and seeds copied"))
     })
     .await
 }
@@ -383,7 +378,7 @@ mod tests {
         let client = guest::generate_ed25519("a").unwrap();
         let keys = Arc::new(Keys { client, hosts: BTreeMap::new(), mark: None });
         let warm = Warm::of_lab(store, cluster, keys, false, BTreeSet::new());
-        let silent = Failure::environment("the guest did not answer over SSH");
+        let silent = Failure::environment("the guest did not respond over SSH");
         assert!(!is_only_silent(&silent, Some(&warm), None), "its machines do not run yet");
         warm.note_resumed();
         assert!(is_only_silent(&silent, Some(&warm), None));

@@ -11,7 +11,6 @@ use record::failure::Failure;
 pub(super) struct Identity {
     /// The seed's id, from the plan's files.
     pub(super) seed: String,
-    /// The image's id.
     pub(super) image: String,
 }
 
@@ -31,13 +30,14 @@ pub(super) async fn identify(
     node: &NodePlan,
     expected: &Identity,
 ) -> Result<(), Failure> {
-    cx.phase(Phase::Identify, Some(&node.name), "hostname, seed, image and addresses of the plan", async {
+    cx.phase(Phase::Identify, Some(&node.name), "the hostname, seed, image and addresses to be verified", async {
         let differences = differences(who, node, expected);
         if differences.is_empty() {
             return Ok(PhaseResult::new((), format!("seed {}, image {}", expected.seed, short(&expected.image))));
         }
-        let mut failure = Failure::new(Blame::Harness, format!("{} is not the node the plan says (FM-3)", node.name))
-            .hint("a seed or an image was mixed up between nodes: look at seeds and digests in plan.json");
+        let mut failure =
+            Failure::new(Blame::Harness, format!("{} is not the node the plan says it is (FM-3)", node.name))
+                .hint("the node was given the wrong seed or image; check the seeds and digests in plan.json");
         for difference in differences {
             failure = failure.because(difference);
         }

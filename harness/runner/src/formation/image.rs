@@ -22,12 +22,9 @@ pub fn store_folder(folders: &Folders) -> Utf8PathBuf {
 }
 
 /// The store under the cache folder.
-///
-/// # Errors
-/// The environment's failure.
 pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
     Store::open(&store_folder(folders)).map_err(|error| {
-        Failure::from_error(Blame::Environment, "opening the image store", &error)
+        Failure::from_error(Blame::Environment, "failed to open the image store", &error)
             .in_phase(Phase::Image)
             .hint("choose another folder with --cache-dir")
     })
@@ -51,7 +48,8 @@ pub async fn image(
         let (wanted, binary) = (recipe.clone(), k3s.guest_binary());
         let ensured = run_cancellable(move || async move { store.ensure(&wanted, &[binary], &tools, &report).await });
         let image = ensured.await.map_err(|error| {
-            let failure = Failure::from_error(blame(&error), format!("preparing the image {}", recipe.name), &error);
+            let failure =
+                Failure::from_error(blame(&error), format!("failed to prepare the image {}", recipe.name), &error);
             Failure { hint: failure.hint.clone().or_else(|| hint(&error).map(str::to_owned)), ..failure }
         })?;
         let id = image.id.get(..12).unwrap_or(&image.id).to_owned();
@@ -75,10 +73,10 @@ pub fn blame(error: &images::Error) -> Blame {
 pub fn hint(error: &images::Error) -> Option<&'static str> {
     use images::Error::{TooLittleMemory, Tool, ToolFailed};
     match error {
-        TooLittleMemory { .. } => Some("end what else runs, or build the image on a machine with more memory"),
+        TooLittleMemory { .. } => Some("stop other workloads, or build the image on a machine with more memory"),
         // The phase knows the free space, and adds its own hint.
         ToolFailed { exit, .. } if exit.output_tail.contains("No space left on device") => None,
-        Tool { .. } | ToolFailed { .. } => Some("`harness doctor` says what this machine lacks to build images"),
+        Tool { .. } | ToolFailed { .. } => Some("run `harness doctor` to check the requirements for building images"),
         _ => None,
     }
 }
@@ -88,11 +86,11 @@ pub fn hint(error: &images::Error) -> Option<&'static str> {
 pub fn describe_event(event: &BuildEvent) -> String {
     let short = |id: &str| id.get(..12).unwrap_or(id).to_owned();
     match event {
-        BuildEvent::Hit { id } => format!("image {} is in the store", short(id)),
+        BuildEvent::Hit { id } => format!("using cached image {}", short(id)),
         BuildEvent::Discarded { id, reason } => {
-            format!("image {} cannot be used and is built anew: {reason}", short(id))
+            format!("rebuilding unusable image {}: {reason}", short(id))
         }
-        BuildEvent::Waiting => "waiting for another build to end".to_owned(),
+        BuildEvent::Waiting => "waiting for another build to finish".to_owned(),
         BuildEvent::Step { what } => what.clone(),
         BuildEvent::Built { id, elapsed_ms } => format!("image {} built in {}", short(id), human_ms(*elapsed_ms)),
     }

@@ -12,9 +12,6 @@ use record::failure::Failure;
 
 /// Starts k3s on a joining node by awaiting `start`, and waits until the first server sees the node Ready with its
 /// roles. Returns `None` for an agent.
-///
-/// # Errors
-/// The product's or the environment's failure.
 pub(super) async fn join<'a>(
     cx: &Context,
     guest: &Guest,
@@ -22,10 +19,10 @@ pub(super) async fn join<'a>(
     cluster: &Cluster<'_>,
     start: impl Future<Output = Result<UnitWatch<'_>, Failure>>,
 ) -> Result<Option<Server<'a>>, Failure> {
-    cx.phase(Phase::Join, Some(&node.name), format!("{} up and the node Ready", node.k3s_unit), async {
+    cx.phase(Phase::Join, Some(&node.name), format!("{} to start and the node to be Ready", node.k3s_unit), async {
         let mut watch = start.await?;
         watch.started().await?;
-        cx.progress(Phase::Join, Some(&node.name), "k3s says it is up; waiting for the node to be Ready");
+        cx.progress(Phase::Join, Some(&node.name), "k3s is up; waiting for the node to be Ready");
         let wanted = [expected(cx, node)];
         let part = Part::of(Phase::Join, Some(&node.name));
         let ready = async { Ok(wait_ready(cx, &part, cluster.api(), &wanted).await) };

@@ -45,9 +45,6 @@ pub(crate) struct UnitWatch<'a> {
 }
 
 /// Writes the unit's environment file, stops a k3s that runs, and enqueues the start of the next one.
-///
-/// # Errors
-/// Fails if the file cannot be written, or the unit cannot be started.
 pub(crate) async fn start<'a>(
     cx: &'a Context,
     guest: &'a Guest,
@@ -65,9 +62,6 @@ pub(crate) async fn start<'a>(
 }
 
 /// Writes the unit's environment file, which takes effect at its next start.
-///
-/// # Errors
-/// Fails if the file cannot be written.
 pub(crate) async fn configure(
     cx: &Context,
     guest: &Guest,
@@ -79,9 +73,6 @@ pub(crate) async fn configure(
 
 /// Adds the registry mirror to k3s's configuration. Then writes the unit's environment file and runs a command; the
 /// timeout covers both.
-///
-/// # Errors
-/// Fails if the file cannot be written, or the command fails.
 async fn write_environment(
     cx: &Context,
     guest: &Guest,
@@ -96,16 +87,13 @@ async fn write_environment(
     };
     let env = environment(&node.k3s_args, hidden).map_err(|arg| {
         // `{arg:?}` escapes the argument, which may contain any character.
-        Failure::new(
-            Blame::Configuration,
-            format!("the argument {arg:?} of {} cannot be passed to its unit", node.k3s_unit),
-        )
+        Failure::new(Blame::Configuration, format!("argument {arg:?} cannot be passed safely to {}", node.k3s_unit))
     })?;
     super::registries::configure(cx, guest, node).await?;
     let limit = cx.limit(within);
     // The file contains the token, so only root can read it, and its content is never on a command line.
     guest.write_file_then(environment_path(node.role), 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
-        Failure::from_error(Blame::Environment, format!("configuring and starting {}", node.k3s_unit), &error)
+        Failure::from_error(Blame::Environment, format!("failed to configure and start {}", node.k3s_unit), &error)
     })
 }
 
@@ -132,7 +120,7 @@ fn started(
 ) -> Result<u64, Failure> {
     let started_at = guest::answers::clock::uptime(output).map_err(|refused| {
         let error = GuestError::malformed(guest.node(), format!("`{command}`"), &refused);
-        guest_failure(format!("starting {unit}"), &error)
+        guest_failure(format!("failed to start {unit}"), &error)
     })?;
     let started_at_us = u64::try_from((started_at + UPTIME_UNIT).as_micros()).unwrap_or(u64::MAX);
     cx.recorder.expect_k3s(guest.node(), unit, started_at_us);
@@ -180,18 +168,12 @@ enum UnitNote {
 
 impl UnitWatch<'_> {
     /// Completes when systemd says that the unit has started (for `Type=notify`: when k3s says it is up).
-    ///
-    /// # Errors
-    /// See [`UnitWatch::next`].
     pub(crate) async fn started(&mut self) -> Result<(), Failure> {
         while !matches!(self.next().await?, UnitNote::Started) {}
         Ok(())
     }
 
     /// Completes with `true` when k3s has exited before it was up, with `false` when it is up.
-    ///
-    /// # Errors
-    /// See [`UnitWatch::next`].
     pub(crate) async fn exits_before_start(&mut self) -> Result<bool, Failure> {
         let exits = self.exits;
         while self.exits == exits {
@@ -203,9 +185,6 @@ impl UnitWatch<'_> {
     }
 
     /// Completes when k3s exits, whether it was up or not.
-    ///
-    /// # Errors
-    /// See [`UnitWatch::next`].
     pub(crate) async fn exits(&mut self) -> Result<(), Failure> {
         let exits = self.exits;
         while self.exits == exits {
@@ -277,9 +256,9 @@ impl UnitWatch<'_> {
     /// An environment failure if earlier restarts have not helped.
     async fn start_again(&mut self) -> Result<UnitNote, Failure> {
         let (node, unit) = (self.guest.node(), self.unit);
-        let why = "the kubelet within k3s gave up on its node, which the API server did not register in time";
+        let why = "k3s's embedded kubelet gave up because the API server did not register its node in time";
         if !self.kubelet.may_start_again() {
-            return Err(Failure::environment(format!("{why}, at each of {} starts of {unit}", self.starts())));
+            return Err(Failure::environment(format!("{why} (on all {} starts of {unit})", self.starts())));
         }
         let start = restart_command(unit);
         let output = match self.guest.exec(&start, self.cx.limit(STOP_MAX)).await {
@@ -292,7 +271,7 @@ impl UnitWatch<'_> {
         self.started_at_us = started(self.cx, self.guest, unit, &start, &output.stdout)?;
         self.last_end = Timestamp::now();
         self.kubelet.started_again();
-        self.cx.sink.warn(format!("{node}: {why}: {unit} is started again"));
+        self.cx.sink.warn(format!("{node}: {why}; restarting {unit}"));
         Ok(UnitNote::Nothing)
     }
 
@@ -315,8 +294,8 @@ impl UnitWatch<'_> {
     pub(super) fn note(&self) -> String {
         let again = match self.kubelet.again() {
             0 => "",
-            1 => "; k3s was started again once, as its kubelet had given up on the node",
-            _ => "; k3s was started again more than once, as its kubelet had given up on the node",
+            1 => "; k3s was restarted once because its kubelet gave up",
+            _ => "; k3s was restarted more than once because its kubelet gave up",
         };
         format!("{}{again}", exits_note(self.exits))
     }
@@ -331,12 +310,12 @@ impl UnitWatch<'_> {
         };
         let state = UnitState::read(&output.stdout).map_err(|refused| {
             let error = GuestError::malformed(self.guest.node(), format!("`{ask}`"), &refused);
-            guest_failure(format!("asking systemd for {}", self.unit), &error)
+            guest_failure(format!("failed to query systemd for the state of {}", self.unit), &error)
         })?;
         match state.active {
             ActiveState::Active => Ok(UnitNote::Started),
             ActiveState::Failed => Err(Failure::product(format!(
-                "{} has failed (result {}) and systemd does not start it again",
+                "{} failed (result {}) and systemd will not restart it",
                 self.unit, state.result
             ))),
             ActiveState::Other => Ok(UnitNote::Nothing),
@@ -363,8 +342,8 @@ async fn entry_of(
 fn exits_note(exits: u32) -> String {
     match exits {
         0 => String::new(),
-        1 => "; k3s exited once on the way and recovered".to_owned(),
-        n => format!("; k3s exited {n} times on the way and recovered"),
+        1 => "; k3s exited once during startup and recovered".to_owned(),
+        n => format!("; k3s exited {n} times during startup and recovered"),
     }
 }
 

@@ -49,7 +49,7 @@ async fn has_reported(
     earlier_start: &mut Option<Timestamp>,
 ) -> Result<(), String> {
     let node = guest.node();
-    let missing = || format!("{node}: its kubelet has not reported since {unit} started");
+    let missing = || format!("{node}: the kubelet has not reported since {unit} started");
     // No report since an earlier start implies none since the last start. Querying the start time runs a program in the
     // guest, so it is done only every other time. It must be repeated, since the guest's clock may have been set.
     if let Some(earlier) = earlier_start.take()
@@ -57,7 +57,7 @@ async fn has_reported(
     {
         return Err(missing());
     }
-    let start = last_start(cx, guest, unit).await?.ok_or_else(|| format!("{node}: {unit} is not up"))?;
+    let start = last_start(cx, guest, unit).await?.ok_or_else(|| format!("{node}: {unit} is not running"))?;
     *earlier_start = Some(start.at);
     match api.has_reported(node, start.at).await {
         Ok(true) => Ok(()),
@@ -67,11 +67,8 @@ async fn has_reported(
 }
 
 /// When a node's k3s unit last started; `None` if it is not up.
-///
-/// # Errors
-/// Returns the reason if the query fails.
 pub(crate) async fn last_start(cx: &Context, guest: &Guest, unit: &str) -> Result<Option<UnitStart>, String> {
     let output = guest.exec_ok(&format!("{ASK_START} {unit}"), cx.limit(ANSWER)).await;
     let start = UnitStart::read(&output.map_err(|error| error.to_string())?.stdout);
-    start.map_err(|refused| format!("{}: the start of {unit}: {refused}", guest.node()))
+    start.map_err(|refused| format!("{}: failed to read the start time of {unit}: {refused}", guest.node()))
 }

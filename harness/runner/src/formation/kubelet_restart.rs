@@ -25,7 +25,6 @@ pub(super) struct Kubelet {
 }
 
 impl Kubelet {
-    /// Records that systemd reports k3s as up.
     pub(super) fn k3s_is_up(&mut self) {
         self.up = true;
     }
@@ -35,7 +34,6 @@ impl Kubelet {
         (self.up, self.gave_up_at) = (false, None);
     }
 
-    /// Records that the kubelet has given up.
     pub(super) fn gave_up(&mut self) {
         self.gave_up_at.get_or_insert_with(Instant::now);
     }
@@ -52,7 +50,6 @@ impl Kubelet {
         self.again < AGAIN_MAX
     }
 
-    /// Records that the harness has restarted k3s.
     pub(super) fn started_again(&mut self) {
         self.k3s_has_exited();
         self.again += 1;

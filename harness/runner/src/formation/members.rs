@@ -56,12 +56,9 @@ impl Context {
     }
 
     /// The first server of the cluster that serves the API. Agents join through it.
-    ///
-    /// # Errors
-    /// As for [`Context::first_server`].
     pub(super) fn first_api(&self) -> Result<&NodePlan, Failure> {
         let first = self.api_servers().into_iter().next();
-        first.ok_or_else(|| Failure::new(Blame::Harness, "no server of the cluster has the control plane"))
+        first.ok_or_else(|| Failure::new(Blame::Harness, "no server in the cluster runs the control plane"))
     }
 
     /// Whether the cluster's datastore is the etcd of its own servers.
@@ -83,10 +80,10 @@ pub async fn read_access_and_members(
     let leads = |node: &&NodePlan| node.parts().control_plane && changes.may_lead_to_cluster(&node.name);
     let servers: Vec<&NodePlan> = cx.plan.nodes.iter().filter(leads).collect();
     let mut last = if servers.iter().all(|server| changes.is_off(&server.name)) {
-        Failure::new(Blame::Configuration, "all servers of the cluster are switched off")
-            .hint("only `harness run` can switch them on, by the step `node: on`")
+        Failure::new(Blame::Configuration, "all servers in the cluster are switched off")
+            .hint("only `harness run` can switch them on, with a `node: on` step")
     } else {
-        Failure::environment("no server of the cluster answers")
+        Failure::environment("no server in the cluster is responding")
     };
     for server in servers {
         let Some(guest) = guests.get(&server.name) else { continue };
@@ -109,7 +106,7 @@ pub async fn read_access_and_members(
     let (access, why) = found.ok_or(last)?;
     changes.restore_members(cx);
     cx.sink.warn(format!(
-        "the nodes are taken to be those that were in the cluster after the last step, since its API does not tell: {why}"
+        "failed to list the cluster's nodes, so assuming they have not changed since the last step: {why}"
     ));
     Ok(access)
 }
@@ -146,7 +143,7 @@ mod tests {
         };
         let off = json!({"off": {"starts_k3s": true}});
         let (blame, chain) = why(json!({"server-1": off})).await;
-        assert_eq!((blame, chain.join(": ").as_str()), (Blame::Environment, "no server of the cluster answers"));
+        assert_eq!((blame, chain.join(": ").as_str()), (Blame::Environment, "no server in the cluster is responding"));
         let (blame, chain) = why(json!({"server-1": off, "server-2": off})).await;
         assert_eq!(blame, Blame::Configuration, "{chain:?}");
     }

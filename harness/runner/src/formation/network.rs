@@ -25,17 +25,14 @@ const PATH_ATTEMPTS: u32 = 3;
 /// A port without a listener (discard, RFC 863): a refusal proves the path as well as a connection does.
 const QUIET_PORT: u16 = 9;
 /// The name in messages of the script that checks a guest's network, which is too long to be shown.
-const SCRIPT_NAME: &str = "the script that looks at the guest's network";
+const SCRIPT_NAME: &str = "the network check script";
 /// The port of the last attempt: an image may have a firewall that drops packets to other ports.
 const SSH_PORT: u16 = 22;
 
 /// Starts the plan's switches, links them, and plugs in the DHCP servers. Returns the leases of each server.
-///
-/// # Errors
-/// The environment's failure.
 pub(super) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Leases>, Failure> {
     let plan = &cx.plan;
-    cx.phase(Phase::Network, None, "the switches and their VLAN trunks", async {
+    cx.phase(Phase::Network, None, "the switches and VLAN trunks to be set up", async {
         for switch in &plan.switches {
             lab.add_switch(switch.clone()).await?;
         }
@@ -43,7 +40,7 @@ pub(super) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Le
             plan.switches
                 .iter()
                 .position(|switch| switch.name == name)
-                .ok_or_else(|| Failure::new(Blame::Harness, format!("the plan links an unknown switch {name}")))
+                .ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has a link to an unknown switch {name}")))
         };
         for link in &plan.links {
             lab.add_link((position(&link.a.switch)?, link.a.port), (position(&link.b.switch)?, link.b.port)).await?;
@@ -87,7 +84,7 @@ pub(super) async fn check_interfaces(
     leases: &[Leases],
     nics_up: impl Future<Output = ()>,
 ) -> Result<GuestIdentity, Failure> {
-    cx.phase(Phase::Network, Some(&node.name), "the profile's addresses, bond and VLAN links", async {
+    cx.phase(Phase::Network, Some(&node.name), "the addresses, bond and VLAN links to come up", async {
         let limit = cx.deadline(Phase::Network);
         let until = Instant::now() + limit;
         let left = || until.saturating_duration_since(Instant::now());
@@ -143,9 +140,10 @@ async fn observe(
     if answer.missing.is_empty() {
         return Ok(Ok((leased, answer)));
     }
-    let message = format!("the guest's network is not as planned: {}", answer.missing.join("; "));
+    let message = format!("the guest's network does not match the plan: {}", answer.missing.join("; "));
     Ok(Err(Failure::new(Blame::Configuration, message).hint(format!(
-        "nodes/{0}/ip.txt in the run folder shows the guest's links and bonds, nodes/{0}/journal.log systemd-networkd's reasons",
+        "in the run folder, see nodes/{0}/ip.txt for the guest's links and bonds, and nodes/{0}/journal.log for \
+         systemd-networkd's messages",
         node.name
     ))))
 }
@@ -160,13 +158,13 @@ pub(super) async fn probe_interfaces(guest: &Guest, node: &NodePlan, limit: Dura
 }
 
 async fn run_wait_script(guest: &Guest, node: &NodePlan, wait: Duration, limit: Duration) -> Result<Answer, Failure> {
-    let trouble = |error: GuestError| guest_failure("looking at the guest's network", &error);
+    let trouble = |error: GuestError| guest_failure("failed to check the guest's network", &error);
     let output = guest.exec(&wait_script(node, wait), limit).await.map_err(trouble)?;
     let answer = Answer::read(&output.stdout, &can_be_missing(node))
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), SCRIPT_NAME, &refused)))?;
     if !output.success() && answer.missing.is_empty() {
         return Err(Failure::environment(format!(
-            "{SCRIPT_NAME} {} but names nothing that is missing",
+            "{SCRIPT_NAME} {} without reporting a problem",
             output.describe_exit()
         )));
     }
@@ -201,7 +199,8 @@ fn no_lease(node: &NodePlan, leases: &Leases, mac: Mac) -> Failure {
         failure = failure.because(client);
     }
     failure.hint(format!(
-        "dhcp.log in the run folder has every DHCP message that reached the server, nodes/{}/journal.log what systemd-networkd says; compare the VLANs in plan.json",
+        "in the run folder, see dhcp.log for the DHCP messages the server received, nodes/{}/journal.log for \
+         systemd-networkd's messages, and plan.json for the VLANs",
         node.name
     ))
 }
@@ -220,10 +219,10 @@ pub(super) async fn check_paths(cx: &Context, guests: &BTreeMap<String, Guest>) 
     if count == 0 {
         return Ok(());
     }
-    cx.phase(Phase::Network, None, "every node to reach every other on every network", async {
+    cx.phase(Phase::Network, None, "all nodes to reach each other on every network", async {
         let tried = paths.into_iter().map(|(guest, own)| check_paths_of(cx, guest, own));
         let attempts = try_join_all(tried).await?.into_iter().max().unwrap_or(1);
-        Ok(PhaseResult::new((), format!("{count} paths carry TCP")).after(attempts))
+        Ok(PhaseResult::new((), format!("{count} paths verified over TCP")).after(attempts))
     })
     .await
 }
@@ -275,11 +274,12 @@ async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: Strin
         match tokio::time::timeout(limit, guest.tcp_answered(&address.to_string(), port)).await {
             Ok(Ok(())) => return Ok(attempt),
             Ok(Err(error)) => last = error.to_string(),
-            Err(_) => last = format!("no answer from {address} within {limit:.0?}"),
+            Err(_) => last = format!("no response from {address} within {limit:.0?}"),
         }
     }
     Err(Failure::new(Blame::Configuration, message).on(guest.node()).because(last).hint(
-        "compare the VLAN membership in plan.json with what the guests use: a tagged frame of a VLAN that is not on the trunk is dropped",
+        "compare the VLAN membership in plan.json with the VLANs the guests use; a switch drops tagged frames for \
+         VLANs that are not on the trunk",
     ))
 }
 
@@ -303,7 +303,7 @@ fn failure_message(check: &GuestCheck) -> Option<String> {
 }
 
 fn dead_leg(leg: &str, bond: &str) -> String {
-    format!("leg {leg} of {bond} is dead: it has no carrier")
+    format!("bond member {leg} of {bond} has no carrier")
 }
 
 /// Everything that [`wait_script`] can name as missing.

@@ -37,7 +37,7 @@ pub(super) fn has_injected_fault(plan: &Plan, node: &NodePlan) -> bool {
 pub(super) async fn restart(cx: &Context, guest: &Guest, incomplete: &Failure, limit: Duration) -> Result<(), Failure> {
     cx.sink.warn(format!("restarting systemd-networkd on {}: {}", guest.node(), incomplete.one_line()));
     let restarted = guest.exec(RESTART_SCRIPT, limit).await;
-    restarted.map(drop).map_err(|error| guest_failure("restarting systemd-networkd", &error))
+    restarted.map(drop).map_err(|error| guest_failure("failed to restart systemd-networkd", &error))
 }
 
 /// Assigns the blame for a network that stays `incomplete`. The harness has generated all of its configuration, so the
@@ -51,10 +51,9 @@ pub(super) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failur
         return incomplete.because(format!("the scenario writes {}, which may be the cause", file.path));
     }
     if !Recipes::default().names().contains(&plan.image) {
-        return incomplete.because(format!("the guest has the custom image {}, which may be the cause", plan.image));
+        return incomplete.because(format!("the guest uses the custom image {}, which may be the cause", plan.image));
     }
-    Failure { blame: Blame::Harness, ..incomplete }
-        .because("the scenario has changed neither the network nor the image")
+    Failure { blame: Blame::Harness, ..incomplete }.because("the scenario does not modify the network or the image")
 }
 
 #[cfg(test)]

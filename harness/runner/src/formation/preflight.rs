@@ -44,16 +44,16 @@ pub async fn preflight(
     for shortage in HostLimits::read().shortages() {
         cx.sink.warn(format!("this machine: {}; {}", shortage.consequence, shortage.remedy));
     }
-    cx.phase(Phase::Preflight, None, "tools, folders, disk space, and room beside other labs", async {
+    cx.phase(Phase::Preflight, None, "host checks and available resources", async {
         let (nodes, tools) = (cx.plan.nodes.len() as u64, tools.clone());
         let (disks, cache) = (disks.to_owned(), cache.to_owned());
         let checks = run_cancellable(move || async move { host_checks(nodes, &tools, &disks, &cache).await });
-        let free_mib = cx.guard.race("tools, folders and disk space", CHECKS_DEADLINE, checks).await?;
+        let free_mib = cx.guard.race("the checks of tools, folders and disk space", CHECKS_DEADLINE, checks).await?;
         let ticket = claim(cx, admission).await?;
         let claimed = ticket.claim();
-        let how = if ticket.is_entered() { "claimed" } else { "wanted, unseen by other labs" };
+        let how = if ticket.is_entered() { "reserved" } else { "requested (not visible to other labs)" };
         let vcpus = support::text::count_of(claimed.vcpus, "vCPU");
-        let note = format!("{free_mib} MiB of disk; {vcpus} and {} MiB of memory {how}", claimed.memory_mib);
+        let note = format!("{free_mib} MiB of disk free; {vcpus} and {} MiB of memory {how}", claimed.memory_mib);
         Ok(PhaseResult::new(ticket, note))
     })
     .await
@@ -62,16 +62,16 @@ pub async fn preflight(
 async fn host_checks(nodes: u64, tools: &OwnedTools, disks: &Utf8Path, cache: &Utf8Path) -> Result<u64, Failure> {
     missing_tools(&RUN_TOOLS)?;
     for folder in [disks, cache] {
-        images::file_system::probe_folder(folder, tools)
-            .await
-            .map_err(|error| Failure::from_error(Blame::Environment, format!("using the folder {folder}"), &error))?;
+        images::file_system::probe_folder(folder, tools).await.map_err(|error| {
+            Failure::from_error(Blame::Environment, format!("cannot use the folder {folder}"), &error)
+        })?;
     }
     let free_mib = free_mib(disks)?;
     let wanted_mib = nodes * DISK_MIB_PER_NODE;
     if free_mib < wanted_mib {
         let nodes = if nodes == 1 { "a node".to_owned() } else { format!("{nodes} nodes") };
         return Err(Failure::environment(format!(
-            "no space left for the lab: {free_mib} MiB are free in {disks}, {nodes} may need {wanted_mib} MiB"
+            "no space left for the lab: {disks} has {free_mib} MiB free, but {nodes} may need {wanted_mib} MiB"
         ))
         .hint(NO_SPACE_HINT));
     }
@@ -93,7 +93,7 @@ async fn claim(cx: &Context, admission: &Admission) -> Result<Ticket, Failure> {
         ClaimProgress::Waiting(obstacle) => {
             cx.sink.progress(
                 Part::of(Phase::Preflight, None),
-                format!("waiting for room, {wait_max} at most: {obstacle}"),
+                format!("waiting up to {wait_max} for host resources: {obstacle}"),
             );
         }
         ClaimProgress::Warning(warning) => cx.sink.warn(warning),
@@ -114,7 +114,7 @@ pub fn missing_tools(tools: &[(&str, &str)]) -> Result<(), Failure> {
     let mut packages = missing.iter().map(|(_, package)| *package).collect::<Vec<_>>();
     packages.sort_unstable();
     packages.dedup();
-    Err(Failure::environment(format!("missing on this machine: {names}"))
+    Err(Failure::environment(format!("required tools are missing: {names}"))
         .hint(install_hint(&packages.join(" "), has_apt())))
 }
 
@@ -127,11 +127,15 @@ pub fn has_apt() -> bool {
 /// A hint for installing missing Debian packages. Other distributions use different package names.
 #[must_use]
 pub fn install_hint(packages: &str, has_apt: bool) -> String {
-    if has_apt { format!("apt-get install {packages}") } else { format!("install what Debian calls {packages}") }
+    if has_apt {
+        format!("apt-get install {packages}")
+    } else {
+        format!("install your distribution's equivalent of these Debian packages: {packages}")
+    }
 }
 
 fn free_mib(path: &Utf8Path) -> Result<u64, Failure> {
     images::file_system::free_mib(path).map_err(|error| {
-        Failure::from_error(Blame::Environment, format!("asking for the free space of {path}"), &error)
+        Failure::from_error(Blame::Environment, format!("failed to get the free space of {path}"), &error)
     })
 }

@@ -27,9 +27,6 @@ pub(super) struct EtcdServer<'a> {
 /// Starts the first server with the control plane, and waits until its node is Ready with its roles. This is normally
 /// the primary phase. If an etcd-only server has initialised the cluster, this server joins it, and both nodes have to
 /// become Ready.
-///
-/// # Errors
-/// The product's or the environment's failure.
 pub(super) async fn begin<'a>(
     cx: &'a Context,
     (guest, node): (&Guest, &'a NodePlan),
@@ -37,11 +34,11 @@ pub(super) async fn begin<'a>(
     entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
 ) -> Result<Cluster<'a>, Failure> {
     let phase = if etcd.is_some() { Phase::Join } else { Phase::Primary };
-    let waits_for = format!("{} up and the node Ready", node.k3s_unit);
+    let waits_for = format!("{} to start and the node to be Ready", node.k3s_unit);
     cx.phase(phase, Some(&node.name), waits_for, async {
         let mut watch = k3s_unit::start(cx, guest, node, etcd.as_ref().map(|etcd| &etcd.token), entries).await?;
         watch.started().await?;
-        cx.progress(phase, Some(&node.name), "k3s says it is up; waiting for the node to be Ready");
+        cx.progress(phase, Some(&node.name), "k3s is up; waiting for the node to be Ready");
         let ended_before = watch.has_ended_before().then_some(watch.last_end());
         let (first, first_watch) = etcd.map(|etcd| ((etcd.guest, etcd.node), etcd.watch)).unzip();
         let ready = async {
@@ -76,20 +73,17 @@ async fn failed_for_good(watch: Option<UnitWatch<'_>>) -> Failure {
 }
 
 /// Starts a first server that has etcd only.
-///
-/// # Errors
-/// The product's or the environment's failure.
 pub(super) async fn begin_etcd<'a>(
     cx: &'a Context,
     guest: &'a Guest,
     node: &'a NodePlan,
     entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
 ) -> Result<EtcdServer<'a>, Failure> {
-    cx.phase(Phase::Primary, Some(&node.name), format!("{} up, with etcd only", node.k3s_unit), async {
+    cx.phase(Phase::Primary, Some(&node.name), format!("{} to start (etcd only)", node.k3s_unit), async {
         let mut watch = k3s_unit::start(cx, guest, node, None, entries).await?;
         watch.started().await?;
         let token = read_token(cx, guest).await?;
-        let note = format!("etcd is up; the API comes with the next server{}", watch.note());
+        let note = format!("etcd is up; the next server will provide the API{}", watch.note());
         let starts = watch.starts();
         Ok(PhaseResult::new(EtcdServer { guest, node, token, watch }, note).after(starts))
     })
@@ -97,18 +91,15 @@ pub(super) async fn begin_etcd<'a>(
 }
 
 /// Starts the k3s of an agent before there is a cluster that it could join.
-///
-/// # Errors
-/// Fails if the unit cannot be configured or started.
 pub(super) async fn start_first<'a>(
     cx: &'a Context,
     guest: &'a Guest,
     node: &'a NodePlan,
     entries: broadcast::Receiver<Arc<NodeJournalEntry>>,
 ) -> Result<UnitWatch<'a>, Failure> {
-    cx.phase(Phase::Primary, Some(&node.name), format!("{} started before the first server", node.k3s_unit), async {
+    cx.phase(Phase::Primary, Some(&node.name), format!("{} to start ahead of the first server", node.k3s_unit), async {
         let watch = k3s_unit::start(cx, guest, node, None, entries).await?;
-        Ok(PhaseResult::new(watch, "started; it tries until there is a cluster"))
+        Ok(PhaseResult::new(watch, "started; it will retry until the cluster is up"))
     })
     .await
 }

@@ -15,7 +15,7 @@ pub(super) async fn wait_ready(cx: &Context, part: &Part, api: &ClusterApi, want
     api.wait_nodes_ready(wanted, |note| {
         let message = match note {
             WatchNote::Nodes(nodes) => format!("{}{}", describe(nodes), missing_roles(wanted, nodes)),
-            WatchNote::ApiError(error) => format!("the API is away and asked again: {error}"),
+            WatchNote::ApiError(error) => format!("the API is unavailable, retrying: {error}"),
         };
         cx.part_progress(part, cx.record.redactor().clean(&message));
     })
@@ -27,7 +27,7 @@ fn missing_roles(wanted: &[ExpectedNode], nodes: &[NodeState]) -> String {
     let missing = |node: &NodeState| {
         let expected = wanted.iter().find(|expected| expected.name == node.name)?;
         let role = expected.roles.iter().find(|role| !node.roles.contains(*role))?;
-        Some(format!("; {} has no label for its role {role} yet", node.name))
+        Some(format!("; {} does not have the {role} role label yet", node.name))
     };
     nodes.iter().filter(|node| node.ready).filter_map(missing).collect()
 }

@@ -60,7 +60,8 @@ impl LabMirror {
             return Ok(None);
         }
         let failed = |error: &(dyn std::error::Error + 'static)| {
-            Failure::from_error(Blame::Environment, "starting the registry mirror", error).in_phase(Phase::Network)
+            Failure::from_error(Blame::Environment, "failed to start the registry mirror", error)
+                .in_phase(Phase::Network)
         };
         let settings = Settings {
             registries: cx.plan.registries.clone(),
@@ -112,7 +113,7 @@ impl LabMirror {
             }
         });
         let open = async { Ok(state.wait_for(Result::is_ok).await.map(drop)) };
-        let opened = cx.guard.race("the registry mirror's port to be open", cx.limit(GUEST_MAX), open).await;
+        let opened = cx.guard.race("the registry mirror's port to open", cx.limit(GUEST_MAX), open).await;
         opened.map(drop).map_err(|failure| {
             let failure = failure.in_phase(Phase::Network).on(guest.node());
             match state.borrow().clone() {
@@ -169,9 +170,6 @@ async fn answer(mirror: Mirror, mut stream: UnixStream) -> io::Result<()> {
 }
 
 /// Waits until the lab's mirror has failed to get an image for a node, and returns why.
-///
-/// # Errors
-/// Fails if the mirror cannot be asked.
 pub(crate) async fn failure_of(plan: &Plan, image: &ImageName) -> io::Result<PullFailure> {
     let mut stream = UnixStream::connect(socket(plan)).await?;
     stream.write_all(format!("{image}\n").as_bytes()).await?;
@@ -192,7 +190,7 @@ fn file_of(node: &NodePlan) -> &str {
 /// Reads a node's `registries.yaml`. It may come from the image, the scenario or a step, or not exist.
 async fn read(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<RegistriesFile, Failure> {
     let path = quote(file_of(node));
-    let context = format!("reading {}", file_of(node));
+    let context = format!("failed to read {}", file_of(node));
     let command = format!("if [ -e {path} ]; then cat {path}; else mkdir -p \"$(dirname {path})\"; fi");
     let output = guest.exec_ok(&command, cx.limit(GUEST_MAX)).await.map_err(|error| guest_failure(&context, &error))?;
     RegistriesFile::read(&output.stdout).map_err(|error| Failure::from_error(Blame::Configuration, context, &error))
@@ -206,7 +204,7 @@ pub(super) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> R
     let registries = cx.plan.registries.iter().map(ToString::to_string);
     let Some(text) = read(cx, guest, node).await?.with_mirror(registries, &endpoint()) else { return Ok(()) };
     let written = guest.write_file(file_of(node), 0o600, text.as_bytes(), cx.limit(GUEST_MAX)).await;
-    written.map_err(|error| guest_failure(format!("writing {}", file_of(node)), &error))
+    written.map_err(|error| guest_failure(format!("failed to write {}", file_of(node)), &error))
 }
 
 /// The ways in which a node can get an image without the lab's mirror.

@@ -79,31 +79,25 @@ echo done
 }
 
 /// Cleans one node and checks that it is clean.
-///
-/// # Errors
-/// Fails if something remains, or the node cannot be cleaned.
 pub(super) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure> {
-    cx.phase(Phase::Sanitize, Some(guest.node()), "no k3s process and no k3s state", async {
+    cx.phase(Phase::Sanitize, Some(guest.node()), "k3s processes and state to be removed", async {
         Ok(PhaseResult::new((), note(&clean(cx, guest).await?)))
     })
     .await
 }
 
 /// Stops k3s, removes its state, and checks that both are gone.
-///
-/// # Errors
-/// Fails if something remains, or the node cannot be cleaned.
 async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
-    let trouble = |error: GuestError| guest_failure("cleaning the node", &error);
+    let trouble = |error: GuestError| guest_failure("failed to clean the node", &error);
     let output = guest.exec_ok(&script(), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
     let cleaned = Cleaned::read(&output.stdout, &UNITS, &STATE)
-        .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the script that cleans the node", &refused)))?;
+        .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the cleanup script", &refused)))?;
     if !cleaned.finished {
-        return Err(Failure::environment("cleaning the node did not come to its end"));
+        return Err(Failure::environment("the cleanup script did not finish"));
     }
     if !cleaned.left.is_empty() {
-        return Err(Failure::product(format!("k3s state could not be removed: {}", listed(&cleaned.left)))
-            .hint("a datastore of an earlier start makes a join with another token panic (FM-2)"));
+        return Err(Failure::product(format!("failed to remove k3s state: {}", listed(&cleaned.left)))
+            .hint("a leftover datastore makes k3s panic when it joins with a different token (FM-2)"));
     }
     Ok(cleaned)
 }
@@ -115,7 +109,7 @@ fn note(cleaned: &Cleaned) -> String {
     let mut note = Vec::new();
     if !cleaned.was_running.is_empty() {
         note.push(format!(
-            "stopped {} (started by the image: an auto-start race prevented)",
+            "stopped {} (started by the image; prevented an auto-start race)",
             listed(&cleaned.was_running)
         ));
     }

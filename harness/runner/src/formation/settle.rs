@@ -65,8 +65,7 @@ pub(super) enum QuietFor {
 /// The last problem, once the deadline has passed.
 pub(super) async fn settle(cx: &Context, cluster: &Cluster<'_>, after: &str, until: QuietFor) -> Result<(), Failure> {
     let period = Duration::from_millis(cx.plan.settle_ms);
-    let waits_for =
-        format!("etcd, /readyz and leases good and the CPUs quiet for {} in a row", human_ms(millis(period)));
+    let waits_for = format!("etcd, /readyz, leases and CPU load to be stable for {}", human_ms(millis(period)));
     let part = Part::of(Phase::Settle, Some(after));
     cx.phase(Phase::Settle, Some(after), waits_for, async {
         let (note, disturbances) = quiet(cx, cluster, &part, until).await;
@@ -124,7 +123,6 @@ impl std::fmt::Display for Problem {
     }
 }
 
-/// The result of one check.
 #[derive(Debug)]
 enum Observation {
     /// The cluster does not work.
@@ -149,14 +147,15 @@ async fn look(cx: &Context, cluster: &Cluster<'_>, renewals: &mut Renewals, load
             Err(why) => return Observation::Wrong(Problem { what: format!("{name}: {}", why.what), ..why }),
         };
         if took > late {
-            let details = format!("{}, a quarter of the election time-out is {}", ms(took), ms(late));
-            strained.get_or_insert(Problem::new(format!("{name}: etcd answers late"), details));
+            let details =
+                format!("took {}, expected at most {} (a quarter of the election timeout)", ms(took), ms(late));
+            strained.get_or_insert(Problem::new(format!("{name}: etcd is responding slowly"), details));
         }
         let busy = cx.recorder.busy(name);
         if let Some(busy) = busy.filter(|busy| loads.is_busy(name, *busy, Instant::now())) {
             let details =
                 format!("{:.0} % of its {}", busy * 100.0, support::text::count_of(server.node.vcpus, "vCPU"));
-            strained.get_or_insert(Problem::new(format!("{name} is still at work"), details));
+            strained.get_or_insert(Problem::new(format!("{name} is still busy"), details));
         }
         idle &= took <= late / 5 && busy.is_some_and(|busy| busy < IDLE);
     }
@@ -166,7 +165,7 @@ async fn look(cx: &Context, cluster: &Cluster<'_>, renewals: &mut Renewals, load
                 strained.get_or_insert(problem);
             }
         }
-        Err(error) => return Observation::Wrong(Problem::new("the leases cannot be read", error.to_string())),
+        Err(error) => return Observation::Wrong(Problem::new("failed to read the leases", error.to_string())),
     }
     match strained {
         Some(problem) => Observation::Strained(problem),
@@ -186,7 +185,7 @@ async fn healthy(cx: &Context, server: &Server<'_>) -> Result<Duration, Problem>
         let asked = Instant::now();
         let health = guest::cluster::health(&server.guest, cx.limit(Duration::from_secs(3))).await;
         took = asked.elapsed();
-        let health = health.map_err(|error| Problem::new("etcd does not tell its health", error.to_string()))?;
+        let health = health.map_err(|error| Problem::new("failed to query etcd's health", error.to_string()))?;
         if !health.healthy {
             return Err(Problem::new("etcd is unhealthy", health.reason));
         }
@@ -195,22 +194,19 @@ async fn healthy(cx: &Context, server: &Server<'_>) -> Result<Duration, Problem>
         return Ok(took);
     }
     let readyz = server.api.readyz().await;
-    let readyz = readyz.map_err(|error| Problem::new("/readyz does not answer", error.to_string()))?;
+    let readyz = readyz.map_err(|error| Problem::new("/readyz is not responding", error.to_string()))?;
     if !readyz.ok {
         let named = readyz.failing.iter().take(3).map(String::as_str).collect::<Vec<_>>().join(", ");
         let more = match readyz.failing.len().saturating_sub(3) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };
-        return Err(Problem::new("/readyz fails", format!("{named}{more}")));
+        return Err(Problem::new("/readyz is failing", format!("{named}{more}")));
     }
     Ok(took)
 }
 
 /// Checks etcd and the API of one server once.
-///
-/// # Errors
-/// Returns a description of the problem.
 pub(super) async fn check_server(cx: &Context, server: &Server<'_>) -> Result<(), String> {
     healthy(cx, server).await.map(drop).map_err(|problem| problem.to_string())
 }
@@ -240,20 +236,20 @@ impl Renewals {
     fn note(&mut self, leases: Vec<Lease>, now: Instant) -> Option<Problem> {
         let mut problem = None;
         for lease in leases.into_iter().filter(|lease| VITAL_LEASES.contains(&lease.name.as_str())) {
-            let what = format!("the lease {}", lease.name);
+            let what = format!("lease {}", lease.name);
             let limit = Duration::from_secs(u64::from(lease.duration_s)) / 2;
             match self.0.get_mut(&lease.name) {
                 Some((last, since)) if last.renewed == lease.renewed => {
                     let age = now.duration_since(*since);
                     if age > limit {
-                        let details = format!("for {}, it lasts {} s", ms(age), lease.duration_s);
-                        problem.get_or_insert(Problem::new(format!("{what} is not renewed"), details));
+                        let details = format!("last renewed {} ago, expires after {} s", ms(age), lease.duration_s);
+                        problem.get_or_insert(Problem::new(format!("{what} is overdue"), details));
                     }
                 }
                 Some((last, since)) => {
                     if last.holder != lease.holder {
-                        let details = format!("{} has it, and not {}", lease.holder, last.holder);
-                        problem.get_or_insert(Problem::new(format!("{what} went to another holder"), details));
+                        let details = format!("now {}, was {}", lease.holder, last.holder);
+                        problem.get_or_insert(Problem::new(format!("{what} changed holder"), details));
                     }
                     (*last, *since) = (lease, now);
                 }
@@ -284,7 +280,6 @@ struct QuietJudge {
     disturbances: u32,
 }
 
-/// What follows from a check.
 #[derive(Debug)]
 struct Step {
     /// A progress message, if something has changed.
@@ -340,13 +335,13 @@ impl QuietJudge {
         let held = at.saturating_sub(since);
         let idle = self.until == QuietFor::Idle && self.idle_checks >= IDLE_CHECKS;
         if held >= self.period || idle {
-            let how = if idle && held < self.period { "idle" } else { "good" };
-            let though = self.accepted.as_ref().map_or_else(String::new, |problem| format!(", though {problem};"));
+            let how = if idle && held < self.period { "idle" } else { "stable" };
+            let though = self.accepted.as_ref().map_or_else(String::new, |problem| format!(" (although {problem})"));
             return Step { message: None, next: Next::Settled(format!("{how} for {}{though}", ms(held))) };
         }
         let message = self.last_reported.take().map(|_| match &self.accepted {
-            Some(problem) => format!("going on, though {problem}"),
-            None => "quiet now".to_owned(),
+            Some(problem) => format!("continuing, although {problem}"),
+            None => "stable now".to_owned(),
         });
         Step { message, next: Next::Poll { left: Some(self.period - held) } }
     }
@@ -359,11 +354,11 @@ mod tests {
     const S: Duration = Duration::from_secs(1);
 
     fn wrong(details: &str) -> Observation {
-        Observation::Wrong(Problem::new("/readyz fails", details))
+        Observation::Wrong(Problem::new("/readyz is failing", details))
     }
 
     fn busy(percent: u32) -> Observation {
-        Observation::Strained(Problem::new("server-1 is still at work", format!("{percent} % of its 2 vCPUs")))
+        Observation::Strained(Problem::new("server-1 is still busy", format!("{percent} % of its 2 vCPUs")))
     }
 
     /// Runs one check a second until the cluster is settled. Returns when that was, the final note, and the progress
@@ -394,8 +389,8 @@ mod tests {
     fn a_whole_period_has_to_be_good() {
         let mut calm = QuietJudge::new(S * 10, S * 100, QuietFor::WholePeriod);
         let (at, note, reported) = run(&mut calm, |second| if second == 7 { wrong("etcd") } else { Observation::Idle });
-        assert_eq!((at, note.as_str(), calm.disturbances), (18, "good for 10.0 s", 1));
-        assert_eq!(reported, ["not settled: /readyz fails: etcd", "quiet now"]);
+        assert_eq!((at, note.as_str(), calm.disturbances), (18, "stable for 10.0 s", 1));
+        assert_eq!(reported, ["not settled: /readyz is failing: etcd", "stable now"]);
     }
 
     #[test]
@@ -414,14 +409,14 @@ mod tests {
         let storm = |second| if second < 60 { busy(90 + second % 10) } else { Observation::Good };
         let (at, _, reported) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), storm);
         assert_eq!(at, 70);
-        assert_eq!(reported, ["not settled: server-1 is still at work: 90 % of its 2 vCPUs", "quiet now"]);
+        assert_eq!(reported, ["not settled: server-1 is still busy: 90 % of its 2 vCPUs", "stable now"]);
     }
 
     #[test]
     fn permanent_strain_does_not_fail_the_phase() {
         let (at, note, reported) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), |_| busy(99));
         assert_eq!(at, 110);
-        assert!(note.contains("though server-1 is still at work: 99 %"), "{note}");
+        assert!(note.contains("although server-1 is still busy: 99 %"), "{note}");
         assert_eq!(reported.len(), 2, "{reported:?}");
         // A cluster that does not work is never accepted.
         let mut calm = QuietJudge::new(S * 10, S * 100, QuietFor::Idle);
@@ -437,7 +432,7 @@ mod tests {
         });
         assert_eq!(
             reported,
-            ["not settled: /readyz fails: 0", "not settled: etcd is unhealthy: no leader", "quiet now"]
+            ["not settled: /readyz is failing: 0", "not settled: etcd is unhealthy: no leader", "stable now"]
         );
     }
 
@@ -457,9 +452,9 @@ mod tests {
         assert_eq!(at(0, lease("kube-scheduler", "a", 1)), None);
         assert_eq!(at(7, lease("kube-scheduler", "a", 1)), None);
         let late = at(8, lease("kube-scheduler", "a", 1)).unwrap();
-        assert_eq!(late, "the lease kube-scheduler is not renewed: for 8.00 s, it lasts 15 s");
+        assert_eq!(late, "lease kube-scheduler is overdue: last renewed 8.00 s ago, expires after 15 s");
         assert_eq!(at(9, lease("kube-scheduler", "a", 2)), None);
-        assert!(at(10, lease("kube-scheduler", "b", 3)).unwrap().contains("another holder"));
+        assert!(at(10, lease("kube-scheduler", "b", 3)).unwrap().contains("changed holder"));
         assert_eq!(at(11, lease("kube-scheduler", "b", 3)), None);
         // Leases of other programs do not count.
         assert_eq!(at(12, lease("cert-manager", "a", 1)), None);

@@ -17,7 +17,6 @@ pub(super) struct Keys {
     pub(super) mark: Option<String>,
 }
 
-/// The keys as they are stored.
 #[derive(Serialize, Deserialize)]
 struct StoredKeys {
     client: Pair,
@@ -38,22 +37,18 @@ impl Keys {
     /// # Errors
     /// A bug in the harness, or no entropy.
     pub(super) fn new(plan: &Plan) -> Result<Self, Failure> {
-        let failed = |error: GuestError| Failure::from_error(Blame::Harness, "making an SSH key", &error);
+        let failed = |error: GuestError| Failure::from_error(Blame::Harness, "failed to generate an SSH key", &error);
         let pair = |comment: &str| generate_ed25519(comment).map_err(failed);
         let hosts = plan.nodes.iter().map(|node| Ok((node.name.clone(), pair(&node.name)?)));
         let hosts = hosts.collect::<Result<_, Failure>>()?;
         Ok(Self { client: pair(&format!("harness-{}", plan.lab))?, hosts, mark: None })
     }
 
-    /// The same keys with a mark.
     pub(super) fn marked(&self, mark: String) -> Self {
         Self { client: self.client.clone(), hosts: self.hosts.clone(), mark: Some(mark) }
     }
 
     /// Reads a text that [`Keys::text`] has written.
-    ///
-    /// # Errors
-    /// Fails if the text is malformed.
     pub(super) fn read(text: &str) -> Result<Self, serde_json::Error> {
         let pair = |pair: Pair| KeyPair { private_openssh: pair.private, public_openssh: pair.public };
         let StoredKeys { client, hosts, mark } = serde_json::from_str(text)?;

@@ -47,17 +47,18 @@ async fn remove_for(dirs: LabDirs, run: Option<&RunDir>) -> Result<Result<(), Re
         removed = blocking(move || dirs.remove()) => Ok(removed),
         () = give_up => {
             let waited = began.elapsed().as_secs();
-            Err(format!("{folder}: its disk did not answer within {waited} s; the next run or `harness clean` removes it"))
+            Err(format!("{folder}: the disk did not respond within {waited} s; the next run or `harness clean` will remove \
+                 the folder"))
         }
     }
 }
 
 /// Takes the lab down. Returns what could not be removed.
 pub(super) async fn teardown(cx: &Context, started_lab: StartedLab) -> Leftovers {
-    let began = cx.begin(Phase::Teardown, "every process and file of the lab to be gone");
+    let began = cx.begin(Phase::Teardown, "the lab's processes and files to be removed");
     let remains = started_lab.teardown_for(Some(&cx.record)).await;
     let left: Vec<_> = remains.leftovers.iter().chain(&remains.abandoned).map(String::as_str).collect();
-    let note = if left.is_empty() { "nothing is left".to_owned() } else { left.join("; ") };
+    let note = if left.is_empty() { "everything removed".to_owned() } else { left.join("; ") };
     cx.end(Phase::Teardown, began, left.is_empty(), note);
     remains
 }
@@ -65,11 +66,12 @@ pub(super) async fn teardown(cx: &Context, started_lab: StartedLab) -> Leftovers
 /// Records that the lab is kept. Its guests keep logging, so each log in the run folder gets a last line that marks the
 /// end of the run.
 pub(super) fn record_kept<'a>(cx: &Context, nodes: impl Iterator<Item = &'a String>) {
-    cx.skip(Phase::Teardown, "the lab is kept");
+    cx.skip(Phase::Teardown, "keeping the lab");
     for node in nodes {
         for (file, what, command) in [("journal.log", "journal", "logs"), ("console.log", "console", "console")] {
             let line = format!(
-                "-- The run is over and this {what} with it; the lab is kept: `harness {command} {node} --lab {}` shows the rest. --",
+                "-- The run has ended, but the lab is still running. For the rest of this {what}, run `harness \
+                 {command} {node} --lab {}`. --",
                 cx.plan.lab
             );
             cx.record.log(&format!("nodes/{node}/{file}"), u64::MAX).line(line);
@@ -91,7 +93,7 @@ impl StartedLab {
             if survivor.is_uninterruptible() {
                 remains
                     .abandoned
-                    .push(format!("{survivor}: it waits for a disk that does not answer, and ends with that"));
+                    .push(format!("{survivor}: blocked on an unresponsive disk; it will exit when the disk responds"));
             } else {
                 remains.leftovers.push(survivor.to_string());
             }

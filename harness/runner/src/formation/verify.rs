@@ -19,7 +19,7 @@ use record::failure::Failure;
 /// # Errors
 /// What is not as planned.
 pub(super) async fn verify(cx: &Context, cluster: &Cluster<'_>) -> Result<(), Failure> {
-    cx.phase(Phase::Verify, None, "all nodes Ready, etcd members as planned, /readyz good on every server", async {
+    cx.phase(Phase::Verify, None, "the nodes, etcd members and /readyz to be verified", async {
         Ok(PhaseResult::new((), as_planned(cx, cluster, &Part::of(Phase::Verify, None)).await?))
     })
     .await
@@ -48,7 +48,7 @@ async fn verify_nodes(cx: &Context, cluster: &Cluster<'_>, part: &Part) -> Resul
     let nodes = wait_ready(cx, part, cluster.api(), &wanted).await;
     if let Some(stranger) = nodes.iter().find(|node| !wanted.iter().any(|member| member.name == node.name)) {
         let why =
-            if cx.plan.node(&stranger.name).is_some() { "that no step has joined" } else { "the plan does not know" };
+            if cx.plan.node(&stranger.name).is_some() { "that no step has added" } else { "that is not in the plan" };
         return Err(Failure::product(format!("the cluster has a node {why}: {}", stranger.name)));
     }
     for node in members {
@@ -87,8 +87,10 @@ async fn check_members(cx: &Context, server: &Server<'_>) -> Result<(), String> 
     let Some(etcd) = &server.etcd else { return Ok(()) };
     let node = server.node;
     let limit = cx.limit(Duration::from_secs(5));
-    let members =
-        etcd.members(node.cluster_ip, limit).await.map_err(|error| format!("listing the etcd members: {error}"))?;
+    let members = etcd
+        .members(node.cluster_ip, limit)
+        .await
+        .map_err(|error| format!("failed to list the etcd members: {error}"))?;
     let mut seen = members.iter().map(|member| (member.peer_urls.join(","), member.is_learner)).collect::<Vec<_>>();
     seen.sort();
     let planned = cx.etcd_members().into_iter();

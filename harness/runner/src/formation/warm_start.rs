@@ -91,7 +91,7 @@ impl Warm {
         tools: &OwnedTools,
         image: &Image,
     ) -> Result<Self, Failure> {
-        cx.phase(Phase::Image, None, "the search for frozen machines with the same guests", async {
+        cx.phase(Phase::Image, None, "the lookup of compatible frozen machines", async {
             let fit = Fit::of(&cx.plan, start, image, tools).await?;
             let name = ClusterName {
                 id: fit.id(),
@@ -106,12 +106,16 @@ impl Warm {
                 Ok((cluster, keys)) => {
                     let shared =
                         if frozen_files::has_shared_ram(&cluster, &cx.plan) { ", with shared RAM" } else { "" };
-                    let note = format!("resuming the machines that were frozen at {}{shared}", cluster.created());
+                    let note = format!("resuming machines frozen at {}{shared}", cluster.created());
                     (Machines::Frozen(cluster), keys, note)
                 }
                 Err(why) => {
                     let new = NewMachines { name, fit, cloneable: qemu_supports_clones(tools).await? };
-                    (Machines::New(new), Keys::new(&cx.plan)?, format!("{why}: this run freezes its own for the next"))
+                    (
+                        Machines::New(new),
+                        Keys::new(&cx.plan)?,
+                        format!("{why}; this run will freeze its machines for later runs"),
+                    )
                 }
             };
             let (keys, clocks, off) = (Arc::new(keys), Clocks::default(), BTreeSet::new());
@@ -174,9 +178,9 @@ impl Warm {
     pub(super) fn caveat(&self) -> Option<String> {
         let created = self.frozen()?.created();
         Some(match self.start {
-            WarmStart::Booted => format!("the boot of the machines is not tested: they were frozen at {created}"),
+            WarmStart::Booted => format!("booting is not tested: the machines were frozen at {created}"),
             WarmStart::No | WarmStart::Formed => {
-                format!("the forming of the cluster is not tested: it was frozen at {created}")
+                format!("cluster formation is not tested: the cluster was frozen at {created}")
             }
         })
     }
@@ -217,8 +221,8 @@ async fn usable(cx: &Context, store: &Store, name: &ClusterName, fit: &Fit) -> R
         }
         Err(error) => {
             let why = chain_of(&error).join(": ");
-            cx.sink.warn(format!("the frozen machines are not used, and new ones are started: {why}"));
-            "they were damaged".to_owned()
+            cx.sink.warn(format!("cannot use the frozen machines, so booting new ones: {why}"));
+            "the frozen machines were corrupt".to_owned()
         }
     };
     discard_unusable(cx, store, &name.id).await;
@@ -248,27 +252,24 @@ pub(super) fn is_possible(cx: &Context, start: WarmStart) -> bool {
         return start == WarmStart::Booted;
     }
     let why_not = if cx.plan.members().next().is_none() {
-        "nothing is frozen: the scenario has no cluster"
+        "nothing to freeze: the scenario has no cluster"
     } else if cx.plan.steps_before_k3s() > 0 {
-        "the cluster is formed again, and not frozen: the scenario has steps before k3s starts"
+        "the cluster cannot be frozen and is formed from scratch: the scenario has steps that run before k3s starts"
     } else {
         return true;
     };
-    cx.sink.warn(format!("{why_not} (`--warm=booted` is possible)"));
+    cx.sink.warn(format!("{why_not} (try `--warm=booted`)"));
     false
 }
 
 /// Waits until a cluster that was frozen is as good as one that has just formed.
-///
-/// # Errors
-/// The product's or the environment's failure.
 pub(super) async fn resume(cx: &Context, guests: &BTreeMap<String, Guest>) -> Result<Arc<Access>, Failure> {
     for phase in [Phase::Sanitize, Phase::Primary, Phase::Prewarm, Phase::Join, Phase::Settle] {
-        cx.skip(phase, "the cluster was frozen when it had formed");
+        cx.skip(phase, "resumed from a frozen cluster");
     }
     let live = cx.phase(Phase::Verify, None, "every node to renew its heartbeat", async {
         let guest = |name: &str| {
-            guests.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("{name} was never reached")))
+            guests.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no connection to {name}")))
         };
         let access = Arc::new(read_access(cx, guest(&cx.first_api()?.name)?).await?);
         let servers = cx.plan.members().filter(|node| node.role == Role::Server);
@@ -277,7 +278,7 @@ pub(super) async fn resume(cx: &Context, guests: &BTreeMap<String, Guest>) -> Re
         let part = Part::of(Phase::Verify, None);
         let nodes = cx.plan.members().map(|node| node.name.clone()).collect();
         wait_renewed(cx, cluster.api(), nodes, |why| cx.part_progress(&part, why)).await;
-        Ok(PhaseResult::new(cluster, "all nodes live"))
+        Ok(PhaseResult::new(cluster, "all nodes are live"))
     });
     let (cluster, ()) = tokio::try_join!(live, attempt::write_to_guests(cx, Phase::Verify, guests))?;
     // Until the nodes are live, the API may report their state from before the freezing.
@@ -291,7 +292,7 @@ pub(super) async fn resume(cx: &Context, guests: &BTreeMap<String, Guest>) -> Re
 /// A product failure if its kubeconfig is unusable.
 pub(super) fn api(cx: &Context, guests: &BTreeMap<String, Guest>, access: &Access) -> Result<ClusterApi, Failure> {
     let guest = cx.api_servers().into_iter().find_map(|node| guests.get(&node.name));
-    let guest = guest.ok_or_else(|| Failure::environment("no server of the cluster answers"))?;
+    let guest = guest.ok_or_else(|| Failure::environment("no server in the cluster is responding"))?;
     access.api(guest)
 }
 
@@ -305,14 +306,17 @@ pub(super) async fn discard_frozen(cx: &Context, failure: Failure) -> Failure {
     let (store, own) = (store.clone(), frozen.clone());
     let removed = async {
         let removed = blocking(move || store.discard_cluster(own.id(), Some(&own))).await;
-        removed.map_err(|error| Failure::from_error(Blame::Environment, "removing the frozen machines", &error))
+        removed.map_err(|error| Failure::from_error(Blame::Environment, "failed to remove the frozen machines", &error))
     };
     // The alarm may be why the run failed. It must not abort the removal.
     let guard = cx.guard.after_failure();
     let hint = match guard.race("the frozen machines to be removed", DISCARD_MAX, removed).await {
-        Ok(true) => "what was frozen is removed: run it again, and it starts new machines".to_owned(),
-        Ok(false) => "run it without --warm: what was frozen stays, as other runs use the image store".to_owned(),
-        Err(failure) => format!("run it without --warm: {}", failure.one_line()),
+        Ok(true) => "the frozen machines were removed; run again to start with new ones".to_owned(),
+        Ok(false) => {
+            "run without --warm; the frozen machines were not removed because other runs are using the image store"
+                .to_owned()
+        }
+        Err(failure) => format!("run without --warm: {}", failure.one_line()),
     };
     Failure { blame: Blame::Environment, ..failure }.hint(hint)
 }
@@ -329,7 +333,7 @@ fn may_be_caused_by_freezing(failure: &Failure, resumed: bool, alarm: Option<&Al
 async fn discard_unusable(cx: &Context, store: &Store, id: &str) {
     let (store, id) = (store.clone(), id.to_owned());
     if let Err(error) = blocking(move || store.discard_cluster(&id, None)).await {
-        cx.sink.warn(format!("the unusable frozen machines are not removed: {}", chain_of(&error).join(": ")));
+        cx.sink.warn(format!("failed to remove the unusable frozen machines: {}", chain_of(&error).join(": ")));
     }
 }
 
@@ -350,13 +354,13 @@ mod tests {
         assert!(!is_possible(&bench.cx, WarmStart::Formed));
         assert_eq!(
             warnings(&mut bench.events),
-            ["nothing is frozen: the scenario has no cluster (`--warm=booted` is possible)"]
+            ["nothing to freeze: the scenario has no cluster (try `--warm=booted`)"]
         );
     }
 
     #[test]
     fn frozen_vms_are_only_blamed_for_failures_they_can_cause() {
-        let silent = Failure::environment("the guest did not answer over SSH");
+        let silent = Failure::environment("the guest did not respond over SSH");
         let refused = Failure::environment("starting the VM of a").because(format!("QEMU {}", Vm::MEMORY_REFUSED));
         assert!(may_be_caused_by_freezing(&refused, false, None));
         assert!(

@@ -42,7 +42,6 @@ impl Askpass {
         Ok(Self { socket, server })
     }
 
-    /// The path of its socket.
     pub(super) fn socket(&self) -> &Utf8Path {
         &self.socket
     }
@@ -66,7 +65,7 @@ async fn answer_one(mut stream: UnixStream, host: &str, token: &str) -> io::Resu
     } else {
         tracing::warn!(
             question = question.trim(),
-            "git asked for a password that is not the repository's, and got none"
+            "ignored a git password prompt that is not for the repository's host"
         );
     }
     Ok(())
@@ -87,9 +86,6 @@ pub(super) fn host_of_url(url: &str) -> Option<&str> {
 }
 
 /// Answers the prompt that git passed to this program. Returns `None` if git did not start it.
-///
-/// # Errors
-/// Fails if there is no answer.
 #[must_use]
 pub fn answer() -> Option<io::Result<String>> {
     let socket = std::env::var_os(SOCKET_ENV)?;

@@ -32,7 +32,7 @@ pub struct ApiPort {
 impl ApiPort {
     pub async fn open(servers: Vec<Guest>) -> Result<Self, Failure> {
         let failed = |error: std::io::Error| {
-            Failure::from_error(Blame::Environment, "opening a port of the loopback interface", &error)
+            Failure::from_error(Blame::Environment, "failed to open a port on the loopback interface", &error)
         };
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.map_err(failed)?;
         let port = listener.local_addr().map_err(failed)?.port();

@@ -60,12 +60,12 @@ pub(super) async fn copy_from_guest(step: &CurrentStep<'_>, guest: &Guest, patte
         return String::new();
     }
     if step.has_lost(guest.node()) {
-        return "; its artifacts are lost with its machine".to_owned();
+        return "; artifacts were lost with the machine".to_owned();
     }
     let until = Instant::now() + step.limit(READ_ALL_TIMEOUT);
     let limit = || until.saturating_duration_since(Instant::now()).min(step.limit(READ_TIMEOUT));
     let Ok(listed) = guest.exec_ok(&list_command(patterns), limit()).await else {
-        return "; its artifacts cannot be read".to_owned();
+        return "; failed to list the artifacts".to_owned();
     };
     let pieces = listed.stdout.split_nul();
     let (names, mut copied) = select_files(pieces.iter().map(|name| String::from_utf8_lossy(name)));
@@ -86,10 +86,10 @@ pub(super) async fn copy_from_host(step: &CurrentStep<'_>, patterns: &[String]) 
     let mut spec = CommandSpec::new("artifacts", "bash").args(["--noprofile", "--norc", "-c", &list_command(patterns)]);
     (spec.stdout, spec.cwd) = (Sink::Tail { bytes: NAMES_MAX_BYTES }, Some(host_context.folder.clone()));
     let Ok(listing) = host_context.supervisor.spawn(spec).await else {
-        return "; its artifacts cannot be read".to_owned();
+        return "; failed to list the artifacts".to_owned();
     };
     if tokio::time::timeout(READ_TIMEOUT, listing.exited()).await.is_err() {
-        return "; its artifacts cannot be read".to_owned();
+        return "; failed to list the artifacts".to_owned();
     }
     let (names, mut copied) = select_files(listing.stdout_tail().split('\0').map(Cow::from));
     for name in names {
@@ -168,20 +168,19 @@ impl Copied {
         }
     }
 
-    /// Returns the suffix for the step's note.
     fn note(&self) -> String {
         let Self { kept, unread, binary, unwritten, too_large, too_many } = *self;
         if kept + unread + binary + unwritten + too_large + too_many == 0 {
-            return "; no artifact was found".to_owned();
+            return "; no artifacts found".to_owned();
         }
         let of = |count: u64, what: &str| (count > 0).then(|| format!("; {} {what}", count_of(count, "artifact")));
         let all = [
-            of(kept, "kept"),
-            of(unread, "not read"),
-            of(binary, "not kept: no text"),
-            of(unwritten, "not kept: writing to the disk failed"),
-            of(too_large, &format!("not kept: larger than {} MiB", FILE_MAX_BYTES >> 20)),
-            of(too_many, &format!("not kept: {FILES_MAX} are kept of one machine")),
+            of(kept, "saved"),
+            of(unread, "unreadable"),
+            of(binary, "skipped: not text"),
+            of(unwritten, "not saved: failed to write to disk"),
+            of(too_large, &format!("skipped: larger than {} MiB", FILE_MAX_BYTES >> 20)),
+            of(too_many, &format!("skipped: the limit is {FILES_MAX} per machine")),
         ];
         all.into_iter().flatten().collect()
     }
@@ -243,9 +242,9 @@ mod tests {
 
     #[test]
     fn the_note_counts_only_what_is_kept() {
-        assert_eq!(Copied::default().note(), "; no artifact was found");
+        assert_eq!(Copied::default().note(), "; no artifacts found");
         let copied = Copied { kept: 2, binary: 1, ..Copied::default() };
-        assert_eq!(copied.note(), "; 2 artifacts kept; 1 artifact not kept: no text");
+        assert_eq!(copied.note(), "; 2 artifacts saved; 1 artifact skipped: not text");
         assert!(
             is_text(&GuestOutput::from(b"caf\xe9\n".to_vec())) && !is_text(&GuestOutput::from(b"\x7fELF\0".to_vec()))
         );
@@ -262,7 +261,7 @@ mod tests {
         let (names, copied) = select_files(String::from_utf8(listed.stdout).unwrap().split('\0').map(Cow::from));
         assert_eq!(
             (names, copied.note().as_str()),
-            (vec!["a b.log".to_owned()], "; 1 artifact not kept: larger than 8 MiB")
+            (vec!["a b.log".to_owned()], "; 1 artifact skipped: larger than 8 MiB")
         );
         let (names, copied) = select_files((0..60).map(|n| format!("{FITS}{n}").into()));
         assert_eq!((names.len(), copied.too_many), (FILES_MAX, 10));

@@ -24,7 +24,6 @@ pub const FILE: &str = "step-changes.json";
 /// Timeout for writing the file.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The changes that steps have made so far.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Changes {
@@ -62,9 +61,6 @@ pub(super) enum Down {
 impl Changes {
     /// Loads the changes of earlier steps in this lab. They are empty if there are none, or if an older version of the
     /// harness ran the steps.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read or parsed.
     pub fn of_lab(folder: &Utf8Path) -> io::Result<Self> {
         match fs::read(folder.join(FILE)) {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
@@ -100,7 +96,6 @@ fn write(folder: &Utf8Path, text: &[u8]) -> io::Result<()> {
 }
 
 impl Steps<'_> {
-    /// Runs `access` with the changes locked.
     pub(super) fn with_changes<T>(&self, access: impl FnOnce(&mut Changes) -> T) -> T {
         access(&mut lock(&self.changes))
     }
@@ -117,27 +112,30 @@ impl Steps<'_> {
             serde_json::to_vec(changes)
         });
         let write = async {
-            let text = text.map_err(|error| Failure::from_error(Blame::Harness, "encoding them", &error))?;
+            let text =
+                text.map_err(|error| Failure::from_error(Blame::Harness, "failed to encode the changes", &error))?;
             if *lock(&self.written_changes) == text {
                 return Ok(());
             }
             let (folder, copy) = (self.host_context.lab_folder.clone(), text.clone());
             let written = blocking(move || write(&folder, &copy)).await;
-            written.map_err(|error| Failure::from_error(Blame::Environment, format!("writing {FILE}"), &error))?;
+            written
+                .map_err(|error| Failure::from_error(Blame::Environment, format!("failed to write {FILE}"), &error))?;
             *lock(&self.written_changes) = text;
             Ok(())
         };
         // Neither the alarm nor an interrupt cancels this: the lab may be kept anyway.
         let written = tokio::time::timeout(WRITE_TIMEOUT, write).await.unwrap_or_else(|_| {
-            Err(Failure::environment(format!("{FILE} is not written after {} s", WRITE_TIMEOUT.as_secs())))
+            Err(Failure::environment(format!("writing {FILE} timed out after {} s", WRITE_TIMEOUT.as_secs())))
         });
         if let Err(failure) = written {
             let why = failure.one_line();
-            self.cx.sink.warn(format!("`harness step` will not know what steps have changed so far: {why}"));
+            self.cx
+                .sink
+                .warn(format!("failed to save the changes made by steps, so `harness step` will not see them: {why}"));
         }
     }
 
-    /// Whether a step has switched this machine off.
     pub(super) fn is_off(&self, node: &str) -> bool {
         self.with_changes(|changes| changes.is_off(node))
     }
@@ -153,7 +151,6 @@ impl Steps<'_> {
         self.with_changes(|changes| matches!(changes.down.get(node), Some(Down::Off { starts_k3s: true })))
     }
 
-    /// Records that a step has taken a node down.
     pub(super) fn mark_down(&self, node: &str, how: Down) {
         self.with_changes(|changes| changes.down.insert(node.to_owned(), how));
     }
@@ -167,7 +164,6 @@ impl Steps<'_> {
         });
     }
 
-    /// Records that a node is up again.
     pub(super) fn mark_up(&self, node: &str) {
         self.with_changes(|changes| changes.down.remove(node));
     }

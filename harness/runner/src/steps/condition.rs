@@ -64,7 +64,7 @@ impl Check {
             is_one_left |= !has_completed(object);
         }
         let all_completed =
-            || Unmet { object: None, reason: "all its pods have completed, and none is ready".to_owned() };
+            || Unmet { object: None, reason: "all matching pods have completed, so none is ready".to_owned() };
         (!is_one_left).then(all_completed)
     }
 
@@ -148,7 +148,7 @@ fn has_completed(object: &Value) -> bool {
 fn outdated(object: &Value, condition: &Value) -> Option<String> {
     let generation = |value: &Value| value["observedGeneration"].as_u64();
     let seen = generation(condition).or_else(|| generation(&object["status"]))?;
-    (seen < object["metadata"]["generation"].as_u64()?).then(|| "its status is out of date".to_owned())
+    (seen < object["metadata"]["generation"].as_u64()?).then(|| "status is out of date".to_owned())
 }
 
 /// Finds the condition of this type, ignoring case like kubectl.
@@ -183,7 +183,7 @@ fn pending_rollout(object: &Value) -> Option<String> {
         let old = number(&status["replicas"]).saturating_sub(number(&status["updatedReplicas"]));
         // If all pods may be unavailable during a rollout, `Available` is true even with no pods.
         if number(&spec["replicas"]) > 0 && number(&status["availableReplicas"]) == 0 {
-            return Some("none of its pods is available".to_owned());
+            return Some("no pods are available".to_owned());
         }
         // A paused Deployment keeps its pods.
         return (old > 0 && spec["paused"] != true)
@@ -223,7 +223,7 @@ fn unready_pods(object: &Value) -> Option<String> {
         // An object also has no pods before its controller has observed it.
         0 if !was_seen => Some("0 of 0 pods are ready".to_owned()),
         // Usually its selector is wrong, or a node is not labelled yet.
-        0 if is_daemon => Some("no node matches it".to_owned()),
+        0 if is_daemon => Some("no matching nodes".to_owned()),
         0 => {
             let left = number(&status["replicas"]);
             (left > 0).then(|| format!("expected no pods, found {left}"))
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(unmet_reason(available(), &[deployment(1, "True")]), None);
         let described = "web: Available is False: MinimumReplicasUnavailable: no pods";
         assert_eq!(unmet_reason(available(), &[deployment(1, "False")]).unwrap(), described);
-        assert_eq!(unmet_reason(available(), &[deployment(2, "True")]).unwrap(), "web: its status is out of date");
+        assert_eq!(unmet_reason(available(), &[deployment(2, "True")]).unwrap(), "web: status is out of date");
         assert_eq!(unmet_reason(available(), &[]).unwrap(), "not found");
         assert_eq!(unmet_reason(Condition::Absent, &[]), None);
         assert_eq!(unmet_reason(Condition::Absent, &[deployment(1, "True")]).unwrap(), "still present: web");
@@ -355,7 +355,7 @@ mod tests {
             field_is(r#".status.conditions[?(@.type=="Programmed")].status"#, Some("True")),
             field_is(r#".status.parents[*].conditions[?(@.type=="Programmed")].status"#, Some("True")),
         ] {
-            assert_eq!(unmet_reason(condition.clone(), &[gateway(1)]).unwrap(), "web: its status is out of date");
+            assert_eq!(unmet_reason(condition.clone(), &[gateway(1)]).unwrap(), "web: status is out of date");
             assert_eq!(unmet_reason(condition, &[gateway(2)]), None);
         }
         let mut half_done = gateway(2);
@@ -391,7 +391,7 @@ mod tests {
         );
         let daemons =
             described(json!({}), json!({"observedGeneration": 2, "desiredNumberScheduled": 0, "numberReady": 0}));
-        assert_eq!(daemons.unwrap(), "db: no node matches it");
+        assert_eq!(daemons.unwrap(), "db: no matching nodes");
     }
 
     #[test]
@@ -425,7 +425,7 @@ mod tests {
         assert_eq!(deployment(old.clone(), false).unwrap(), "web: waiting for 1 old pod to terminate");
         assert_eq!(deployment(old, true), None);
         let new = |available: u64| json!({"replicas": 1, "updatedReplicas": 1, "availableReplicas": available});
-        assert_eq!(deployment(new(0), false).unwrap(), "web: none of its pods is available");
+        assert_eq!(deployment(new(0), false).unwrap(), "web: no pods are available");
         assert_eq!(deployment(new(1), false), None);
     }
 
@@ -458,7 +458,7 @@ mod tests {
         assert!(check.first_unmet([&pod("web", "Failed", "False")].into_iter()).is_some());
         assert_eq!(
             check.first_unmet(pods[..1].iter()).unwrap().reason,
-            "all its pods have completed, and none is ready"
+            "all matching pods have completed, so none is ready"
         );
         assert_eq!(
             unmet_reason(Condition::Ready, &pods[..1]).unwrap(),

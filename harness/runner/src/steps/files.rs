@@ -31,17 +31,18 @@ const STDERR_MAX_BYTES: u64 = 4096;
 
 /// Writes the files on every node of the step.
 pub(super) async fn files(step: &CurrentStep<'_>, files: &[NodeFile]) -> Result<(), Failure> {
-    step.each_of(step.guests()?, "the files to be in their place", |guest| async move {
+    step.each_of(step.guests()?, "the files to be written", |guest| async move {
         for file in files {
             let folder = Utf8Path::new(&file.path).parent().unwrap_or(Utf8Path::new("/"));
             let (line, limit) = (format!("mkdir -p -- {}", quote(folder.as_str())), step.limit(WRITE_TIMEOUT));
             let create_folder = async || guest.exec_ok(&line, limit).await;
-            retry_while_unreachable(step, guest.node(), "making the folder", step.until, create_folder).await?;
+            retry_while_unreachable(step, guest.node(), "failed to create the folder", step.until, create_folder)
+                .await?;
             match (&file.content, &file.from) {
                 (Some(content), _) => {
                     let (mode, content) = (file.mode_bits(), content.as_bytes());
                     let write = async || guest.write_file(&file.path, mode, content, limit).await;
-                    retry_while_unreachable(step, guest.node(), "writing the file", step.until, write).await?;
+                    retry_while_unreachable(step, guest.node(), "failed to write the file", step.until, write).await?;
                 }
                 (None, Some(from)) => upload(step, guest, from, &file.path, file.mode_bits()).await?,
                 (None, None) => {}
@@ -80,15 +81,17 @@ pub(super) async fn upload(
     );
     let copy = async || {
         let file = tokio::fs::File::open(from).await.map_err(|source| {
-            let (node, what) = (guest.node().to_owned(), format!("reading {from}"));
+            let (node, what) = (guest.node().to_owned(), format!("failed to read {from}"));
             GuestError::Local { node, what, source }
         })?;
         send(guest, &command, file).await
     };
-    match retry_while_unreachable(step, guest.node(), &format!("copying {from} to {to}"), step.until, copy).await? {
+    match retry_while_unreachable(step, guest.node(), &format!("failed to copy {from} to {to}"), step.until, copy)
+        .await?
+    {
         None => Ok(()),
         Some(error_output) => {
-            Err(Failure::product(format!("{from} could not be copied to {to}")).because(error_output.tail(500)))
+            Err(Failure::product(format!("failed to copy {from} to {to}")).because(error_output.tail(500)))
         }
     }
 }
@@ -109,11 +112,10 @@ pub(super) async fn import(
     let (sent, read) = tokio::join!(send(guest, command, input), blocking(move || unpack(&from, unpacked)));
     // Check this first: an unreadable tarball also fails the import in the guest, which would blame the product.
     read.map_err(unreadable)?;
-    match sent.map_err(|error| guest_failure(&error, "importing the images"))? {
+    match sent.map_err(|error| guest_failure(&error, "failed to import the images"))? {
         None => Ok(()),
         Some(error_output) => {
-            Err(Failure::product(format!("the images of {tarball} could not be imported"))
-                .because(error_output.tail(500)))
+            Err(Failure::product(format!("failed to import the images from {tarball}")).because(error_output.tail(500)))
         }
     }
 }
@@ -123,7 +125,7 @@ pub(super) async fn import(
 fn unreadable(file: &Utf8Path, error: &io::Error) -> Failure {
     let is_wrong = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData);
     let blame = if is_wrong { Blame::Configuration } else { Blame::Environment };
-    Failure::from_error(blame, format!("reading {file}"), error)
+    Failure::from_error(blame, format!("failed to read {file}"), error)
 }
 
 /// Writes a tarball into a pipe, decompressing gzip or zstd.

@@ -39,9 +39,8 @@ const GRACE: Duration = Duration::from_secs(5);
 const ON_MISSING: &str = "BASH_FUNC_command_not_found_handle%%";
 
 /// What the step waits for.
-const WAITS_FOR: &str = "the program to end";
+const WAITS_FOR: &str = "the command to finish";
 
-/// Runs the program.
 pub(super) async fn host(step: &CurrentStep<'_>, host: &Host) -> Result<(), Failure> {
     let secrets = secrets(&step.steps.cx.record, &host.program_options.secrets)?;
     artifacts::part(step, None, WAITS_FOR, run_program(step, host, secrets)).await
@@ -66,7 +65,8 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
     (spec.stdin, spec.stdout, spec.stderr) = (Stdin::HeldOpen, tail.clone(), tail);
     (spec.env, spec.cwd) = (env, Some(host_context.folder.clone()));
     let started = host_context.supervisor.spawn(spec).await;
-    let program = started.map_err(|error| Failure::from_error(Blame::Environment, "starting the program", &error))?;
+    let program =
+        started.map_err(|error| Failure::from_error(Blame::Environment, "failed to start the command", &error))?;
     let mut program = Program { process: Arc::new(program), position: OutputPosition::default() };
     let log = step.steps.cx.record.log(&format!("step-{}.log", step.plan.number), LOG_MAX_BYTES);
     let mut output = Output::new(log, step.steps.cx.record.redactor(), &host.expect);
@@ -102,11 +102,10 @@ async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, 
 /// Fails on the first variable that is not set.
 pub(super) fn secrets(record: &RunDir, names: &[String]) -> Result<Vec<(String, String)>, Failure> {
     let read = |name: &String| {
-        let value = std::env::var(name).map_err(|_| {
-            Failure::new(Blame::Configuration, format!("the step needs ${name}, which is not set here"))
-        })?;
+        let value = std::env::var(name)
+            .map_err(|_| Failure::new(Blame::Configuration, format!("the step needs ${name}, which is not set")))?;
         if record.redactor().learn(Secret::new(&value)).is_err() && !value.is_empty() {
-            tracing::warn!(name, "a value this short cannot be kept out of the records");
+            tracing::warn!(name, "the value is too short to be redacted from the records");
         }
         Ok((name.clone(), value))
     };
@@ -121,7 +120,8 @@ async fn environment(step: &CurrentStep<'_>, port: u16) -> Result<Vec<(String, S
     let kubeconfig =
         access.map(|access| access.admin.kubeconfig(&format!("https://127.0.0.1:{port}"))).unwrap_or_default();
     let written = blocking(move || write_files(&host_context.lab_folder, &kubeconfig)).await;
-    let files = written.map_err(|error| Failure::from_error(Blame::Environment, "writing the kubeconfig", &*error))?;
+    let files =
+        written.map_err(|error| Failure::from_error(Blame::Environment, "failed to write the kubeconfig", &*error))?;
     let mut variables = vec![
         ("KUBECONFIG".to_owned(), files[0].to_string()),
         ("HARNESS_SSH_CONFIG".to_owned(), files[1].to_string()),
@@ -177,7 +177,7 @@ impl Program {
     fn collect_new_output(&mut self, output: &mut Output, learn: &(dyn Fn(&str) + Sync)) {
         let NewOutput { lines, missed_bytes } = self.process.new_output(&mut self.position);
         if missed_bytes > 0 {
-            output.missing(false, format!("{missed_bytes} bytes came too fast and are not kept"));
+            output.missing(false, format!("{missed_bytes} bytes dropped: output was too fast"));
         }
         for line in &lines {
             learn(line);
@@ -194,10 +194,9 @@ impl Program {
         if tail.is_empty() || tail.lines().next() == lines.first().map(String::as_str) {
             return Ok(tail.into_bytes());
         }
-        Err(format!("it is longer than {STDOUT_MAX_BYTES} bytes"))
+        Err(format!("the output is longer than {STDOUT_MAX_BYTES} bytes"))
     }
 
-    /// Terminates the program and its descendants.
     async fn shut_down(&self) {
         shut_down(&self.process).await;
     }
@@ -205,7 +204,7 @@ impl Program {
 
 async fn shut_down(process: &Process) {
     if let Err(survivor) = process.terminate(GRACE).await {
-        tracing::error!(%survivor, "a program of a step is left behind");
+        tracing::error!(%survivor, "failed to terminate a step's command");
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) fn unlisted(pod: &StuckPod, wanted: &[String], listed: &[Registry]) -
     }
     let all: Vec<String> = listed.iter().chain([&image.registry]).map(Registry::to_string).collect();
     let message = format!("failed to pull {image}: the scenario does not list {} under `registries`", image.registry);
-    let hint = format!("put this line into the scenario: `registries: [{}]`", all.join(", "));
+    let hint = format!("add this line to the scenario: `registries: [{}]`", all.join(", "));
     Some(Failure::new(Blame::Configuration, message).hint(hint))
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn failure(step: &CurrentStep<'_>, pod: &StuckPod, wanted: &[St
         // If the node cannot be asked, the pod's status or the step's deadline tells what happened.
         let other = registries::other_sources(cx, guests.get(&pod.node)?, &image).await?;
         let always_pulls = pod.waiting.as_ref().is_some_and(|waiting| waiting.has_failed && waiting.always_pulls);
-        let failure = failure.because(format!("pod {} on {} needs it", pod.name, pod.node));
+        let failure = failure.because(format!("needed by pod {} on {}", pod.name, pod.node));
         match (other.mirror, other.copy) {
             (false, false) => Some(failure),
             (false, true) if always_pulls => Some(failure.hint(ALWAYS_HINT)),

@@ -94,7 +94,7 @@ pub(super) async fn rejoin(step: &CurrentStep<'_>, nodes: &[&NodePlan]) -> Outco
         };
         again.await.map_err(|failure| failure.on(&node.name))?;
     }
-    Ok(PhaseResult::new((), format!("{} joined again", names(nodes))))
+    Ok(PhaseResult::new((), format!("{} rejoined", names(nodes))))
 }
 
 /// Waits for a server with a ready API and a server with a healthy etcd, among the other servers that are on. Prefers
@@ -105,7 +105,7 @@ async fn wait_for_join_servers<'a>(step: &'a CurrentStep<'_>, node: &NodePlan) -
         servers.retain(|server| server.name != node.name);
         servers.sort_by_key(|server| (args.contains(&address(server)), !server.parts().has_all()));
         if servers.is_empty() {
-            let message = format!("no other server has the parts of k3s that {} has", node.name);
+            let message = format!("no other server runs the same k3s components as {}", node.name);
             return Err(Failure::new(Blame::Configuration, message));
         }
         step.only_on(servers)
@@ -122,7 +122,7 @@ async fn wait_for_join_servers<'a>(step: &'a CurrentStep<'_>, node: &NodePlan) -
         if let Some(api) = ready {
             break api;
         }
-        step.progress(None, format!("no API answers yet on {}", names(&apis)));
+        step.progress(None, format!("waiting for the API on {} to be ready", names(&apis)));
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     if !cx.has_etcd() || cx.is_etcd_member(api) {
@@ -139,12 +139,12 @@ async fn wait_for_join_servers<'a>(step: &'a CurrentStep<'_>, node: &NodePlan) -
 async fn join_one(step: &CurrentStep<'_>, node: &NodePlan, through: JoinServers<'_>) -> Result<(), Failure> {
     let Steps { cx, guests, .. } = step.steps;
     if step.is_member(node) {
-        return Err(Failure::new(Blame::Configuration, format!("{} is in the cluster already", node.name)));
+        return Err(Failure::new(Blame::Configuration, format!("{} is already in the cluster", node.name)));
     }
     let part = part(step.plan, None);
     wipe_node(step, node).await?;
     let server = through.joined_by(node);
-    step.progress(None, format!("{} joins through {}", node.name, server.name));
+    step.progress(None, format!("joining {} through {}", node.name, server.name));
     if !cx.plan.without.contains(&Phase::Prewarm) {
         warm(cx, step.guest(&node.name)?, server, &part).await?;
     }
@@ -260,7 +260,7 @@ async fn remove_from_cluster(step: &CurrentStep<'_>, node: &NodePlan, through: J
     let in_etcd = step.steps.cx.is_etcd_member(node);
     if in_etcd {
         wait_for_member_discovery(step, node).await?;
-        step.progress(None, format!("{} leaves etcd", node.name));
+        step.progress(None, format!("removing {} from etcd", node.name));
         let wanted = json!({
             "apiVersion": "v1", "kind": "Node", "metadata": {"name": node.name, "annotations": {LEAVE_ETCD: "true"}},
         });
@@ -294,7 +294,10 @@ async fn wait_for_member_discovery(step: &CurrentStep<'_>, leaving: &NodePlan) -
         loop {
             let pause = match last_start(step.steps.cx, guest, &node.k3s_unit).await {
                 Ok(Some(start)) if start.up_for < ETCD_DISCOVERY_TIME => {
-                    step.progress(None, format!("{} has just started: servers learn of etcd's members", node.name));
+                    step.progress(
+                        None,
+                        format!("{} has just started; waiting for the servers to discover the etcd members", node.name),
+                    );
                     ETCD_DISCOVERY_TIME - start.up_for
                 }
                 // A server that is not running discovers the members when it starts.
@@ -312,7 +315,7 @@ async fn wait_for_member_discovery(step: &CurrentStep<'_>, leaving: &NodePlan) -
 
 /// Deletes a Node object through a server's API, and waits until it is gone. The node's k3s is stopped or gone.
 async fn delete_node(step: &CurrentStep<'_>, node: &NodePlan, through: &NodePlan) -> Result<(), Failure> {
-    step.progress(None, format!("{} is deleted", object_name(node)));
+    step.progress(None, format!("deleting {}", object_name(node)));
     let api = step.api(&through.name)?;
     if node.role == Role::Server {
         // A controller on another server has to finalize the node, and must become leader first.
@@ -347,7 +350,7 @@ async fn wait_until_left_etcd(step: &CurrentStep<'_>, node: &NodePlan, through: 
         match peer.members(through.cluster_ip, limit).await {
             Ok(members) if !members.iter().any(|member| member.peer_urls.contains(&peer_url)) => return Ok(()),
             Ok(_) => step.progress(None, format!("{} is still a member of etcd", node.name)),
-            Err(error) => step.progress(None, format!("etcd is asked again: {error}")),
+            Err(error) => step.progress(None, format!("failed to query etcd, retrying: {error}")),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -360,7 +363,7 @@ pub(super) async fn wait_for_etcd_leader(step: &CurrentStep<'_>, server: &NodePl
         match guest::cluster::health(guest, step.limit(ETCD_TIMEOUT)).await {
             Ok(health) if health.healthy => return Ok(()),
             Ok(health) => step.progress(None, format!("etcd on {} is not healthy yet: {}", server.name, health.reason)),
-            Err(error) => step.progress(None, format!("etcd is asked again: {error}")),
+            Err(error) => step.progress(None, format!("failed to query etcd, retrying: {error}")),
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -27,7 +27,6 @@ const NAMED_MAX: usize = 5;
 const NAMES_MAX_BYTES: usize = 1024 * 1024;
 const MESSAGES_MAX_BYTES: usize = 256 * 1024;
 
-/// The test cases of a report.
 #[derive(Debug, Default)]
 pub(super) struct Tests {
     /// The test cases that are kept.
@@ -119,11 +118,11 @@ impl Tests {
         let (cases, messages) = (self.count - self.all.len(), self.cut_messages);
         let mut out = String::new();
         if cases > 0 {
-            out.push_str(&format!("; {cases} of them are not in the records"));
+            out.push_str(&format!("; {cases} omitted from the records"));
         }
         if messages > 0 {
             out.push_str(&format!(
-                "; {} shortened in the records",
+                "; {} truncated in the records",
                 support::text::count_of(messages as u64, "message")
             ));
         }
@@ -217,7 +216,7 @@ mod tests {
         let names: Vec<&str> = tests.all.iter().map(|test| test.name.as_str()).collect();
         assert_eq!((names.len(), &names[..3]), (TESTS_MAX, &["test 7000", "test 0", "test 1"][..]));
         let failure = tests.explain(Failure::product("it exited 1"));
-        assert_eq!(failure.chain[1], "1 of 7001 tests failed: test 7000; 2001 of them are not in the records");
+        assert_eq!(failure.chain[1], "1 of 7001 tests failed: test 7000; 2001 omitted from the records");
     }
 
     #[test]
@@ -235,7 +234,7 @@ mod tests {
         assert!(bytes < 2 * 1024 * 1024, "{bytes} bytes, and a reader of events takes 2 MiB");
         let left_out = TESTS_MAX - tests.all.len();
         let expected = format!(
-            "done: 5000 tests, 5000 of them failed; {left_out} of them are not in the records; {} ",
+            "done: 5000 tests, 5000 of them failed; {left_out} omitted from the records; {} ",
             tests.cut_messages
         );
         assert!(tests.note().starts_with(&expected) && left_out > 0 && tests.cut_messages > 0, "{}", tests.note());

@@ -42,7 +42,6 @@ pub(super) const COMMAND: Duration = Duration::from_secs(90);
 /// How often a server is polled for readiness.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the step's action on its nodes.
 pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Failure> {
     let waits_for = format!("{} on {}", k3s.action.as_str(), step.plan.nodes.join(", "));
     let done = step.part(None, waits_for, async {
@@ -84,8 +83,8 @@ pub(super) async fn k3s(step: &CurrentStep<'_>, k3s: &K3sStep) -> Result<(), Fai
 async fn revert_flags(step: &CurrentStep<'_>) {
     let nodes = step.nodes().into_iter().filter(|node| !step.steps.is_off(&node.name));
     let reverted = async { try_join_all(nodes.map(|node| write_unit_env(step, node))).await.map(drop) };
-    if let Err(failure) = step.guard.race("k3s's flags to be as before", step.limit(COMMAND), reverted).await {
-        step.steps.cx.sink.warn(format!("k3s may keep flags that it has refused: {}", failure.one_line()));
+    if let Err(failure) = step.guard.race("k3s's previous flags to be restored", step.limit(COMMAND), reverted).await {
+        step.steps.cx.sink.warn(format!("failed to restore k3s's previous flags: {}", failure.one_line()));
     }
 }
 
@@ -160,11 +159,13 @@ pub(super) async fn command(
     let guest = step.guest(node)?;
     let failed = |error: GuestError| match error {
         // k3s has used up its time limit.
-        GuestError::Deadline { .. } => Failure::from_error(Blame::Product, "asking k3s", &error),
-        _ => guest_failure(&error, "asking k3s"),
+        GuestError::Deadline { .. } => Failure::from_error(Blame::Product, "failed to run a k3s command", &error),
+        _ => guest_failure(&error, "failed to run a k3s command"),
     };
     let output = guest.exec_ok(line, step.limit(on_hardware)).await.map_err(failed)?;
-    let refused = |refused| guest_failure(&GuestError::malformed(node, "the command of k3s", &refused), "asking k3s");
+    let refused = |refused| {
+        guest_failure(&GuestError::malformed(node, "the k3s command", &refused), "failed to run a k3s command")
+    };
     output.stdout.plain_line().map_err(refused)
 }
 
@@ -301,7 +302,7 @@ async fn start_all(step: &CurrentStep<'_>) -> Outcome {
         until_up(step, &node.name, wait_for_kubelet(step, node, None)).await
     });
     try_join_all(started).await?;
-    Ok(PhaseResult::new((), format!("up on {}", names(&nodes))))
+    Ok(PhaseResult::new((), format!("started on {}", names(&nodes))))
 }
 
 /// Whether systemd reports k3s as active on a node.
@@ -329,7 +330,12 @@ async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         let flags = flags_for(step, &k3s.config, node);
         let missing: Vec<&str> = all.iter().filter(|flag| !flags.contains(flag)).map(String::as_str).collect();
         if !missing.is_empty() {
-            note.push_str(&format!("; {} is not given {}, which no {} has", node.name, missing.join(" "), node.role));
+            note.push_str(&format!(
+                "; {} did not get {} (not supported on {}s)",
+                node.name,
+                missing.join(" "),
+                node.role
+            ));
         }
     }
     one_by_one(step, async |node| {
@@ -359,7 +365,7 @@ async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<
 
 async fn upgrade(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let Some(K3sSource::File(binary)) = &k3s.to else {
-        return Err(Failure::new(Blame::Harness, "the k3s to upgrade to was not fetched before the run"));
+        return Err(Failure::new(Blame::Harness, "the k3s binary for the upgrade was not fetched before the run"));
     };
     let nodes = step.steps.cx.plan.nodes.iter().filter(|node| node.role.in_cluster() && !step.steps.is_off(&node.name));
     let installs = nodes.map(|node| async move {
@@ -400,7 +406,7 @@ async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan)
     }
     // `k3s version v1.35.0+k3s1 (0a1b2c3d)`
     let Some(version) = version.split_whitespace().nth(2).map(str::to_owned) else {
-        return Err(Failure::product(format!("{binary} does not say its version")));
+        return Err(Failure::product(format!("{binary} did not print its version")));
     };
     start(step, node).await?;
     let apis = step.apis()?;
@@ -410,7 +416,9 @@ async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan)
             let node_version = nodes.into_iter().find(|one| one.name == node.name).and_then(|one| one.version);
             match node_version {
                 Some(node_version) if node_version == version => return Ok(()),
-                Some(other) => step.progress(None, format!("the API shows {other} for {}, not {version}", node.name)),
+                Some(other) => {
+                    step.progress(None, format!("the API reports {other} for {}, expected {version}", node.name))
+                }
                 None => {}
             }
         }

@@ -24,9 +24,6 @@ const OFFLINE: [(&str, &str); 5] = [
 ];
 
 /// Checks that kubectl is installed if these steps need it. A `host` step may install it for the steps after it.
-///
-/// # Errors
-/// An environment failure.
 pub fn check_kubectl<'a>(steps: impl Iterator<Item = &'a Step>) -> Result<(), Failure> {
     let mut before_host = steps.flat_map(Step::with_inner).take_while(|step| !matches!(step.action, Action::Host(_)));
     if before_host.any(Step::has_kustomization) { find_kubectl().map(drop) } else { Ok(()) }

@@ -25,7 +25,6 @@ const SCHEMA_MISMATCH_MAX: Duration = Duration::from_secs(10);
 /// Kinds whose objects are not removed while they are in use.
 const STAY_IN_USE: [&str; 2] = ["PersistentVolumeClaim", "PersistentVolume"];
 
-/// Applies the objects of the step.
 pub(super) async fn apply(step: &CurrentStep<'_>) -> Result<(), Failure> {
     step.part(None, "the objects to be applied".to_owned(), apply_all(step)).await
 }
@@ -160,7 +159,7 @@ pub(super) async fn delete(step: &CurrentStep<'_>, removal: &Removal) -> Result<
                 };
                 let until_gone = async |deleted: &Deleted| wait_until_gone(step, &apis, deleted).await;
                 delete_all(&manifests, delete, until_gone).await?;
-                Ok(PhaseResult::new((), format!("{} gone", count_of(manifests.len() as u64, "object"))))
+                Ok(PhaseResult::new((), format!("{} deleted", count_of(manifests.len() as u64, "object"))))
             }
         }
     };
@@ -246,7 +245,7 @@ mod tests {
             let object = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}";
             std::fs::write(dir.path().join("made.yaml"), object).unwrap();
             // There are no guests.
-            assert_eq!(failed(number).await.chain, ["server-1 was never reached"]);
+            assert_eq!(failed(number).await.chain, ["no connection to server-1"]);
         }
     }
 

@@ -86,7 +86,6 @@ pub struct Steps<'a> {
     /// Empty until the cluster has formed.
     pub access: OnceLock<Arc<Access>>,
     pub host_context: &'a HostContext,
-    /// The changes that steps have made so far.
     changes: Mutex<Changes>,
     /// The serialized changes, as last written to the lab's folder.
     written_changes: Mutex<Vec<u8>>,
@@ -135,7 +134,7 @@ impl<'a> Steps<'a> {
     /// # Errors
     /// Fails only on a bug in the harness: steps that need a cluster are rejected before it has formed.
     pub fn access(&self) -> Result<&Arc<Access>, Failure> {
-        self.access.get().ok_or_else(|| Failure::new(Blame::Harness, "there is no cluster yet"))
+        self.access.get().ok_or_else(|| Failure::new(Blame::Harness, "the cluster has not formed yet"))
     }
 
     /// Whether a step needs a cluster that never formed, and so would wait in vain.
@@ -166,7 +165,6 @@ pub struct HostContext {
     pub folder: Utf8PathBuf,
 }
 
-/// A step that is running.
 pub struct CurrentStep<'a> {
     pub steps: &'a Steps<'a>,
     pub plan: &'a StepPlan,
@@ -214,7 +212,7 @@ pub async fn run(steps: &Steps<'_>, which: RangeInclusive<usize>, earlier: Optio
                 steps.cx.guard.after_failure()
             }
             Some(failure) => {
-                let why = if failure.step.is_some() { "an earlier step has failed" } else { "no cluster has formed" };
+                let why = if failure.step.is_some() { "an earlier step failed" } else { "the cluster did not form" };
                 steps.cx.skip_part(part(plan, None), why);
                 continue;
             }
@@ -266,7 +264,7 @@ impl<'a> CurrentStep<'a> {
         match done {
             // The step was rejected before any part began. The records and later steps still need to see the failure.
             Err(refused) if refused.step.is_none() => {
-                self.part(None, "the step to begin".to_owned(), async { Err(refused) }).await
+                self.part(None, "the step to start".to_owned(), async { Err(refused) }).await
             }
             done => done,
         }
@@ -287,7 +285,7 @@ impl<'a> CurrentStep<'a> {
             Action::Unplug(nics) => Box::pin(node::unplug(self, nics)).await,
             Action::Slow(slow) => Box::pin(slow::slow(self, slow)).await,
             Action::Include(path) => {
-                Err(Failure::new(Blame::Harness, format!("the steps of {path} were not read before the run")))
+                Err(Failure::new(Blame::Harness, format!("the steps in {path} were not loaded before the run")))
             }
         }
     }
@@ -329,7 +327,6 @@ impl<'a> CurrentStep<'a> {
         join_all(parts).await.into_iter().collect()
     }
 
-    /// Reports the progress of the step.
     fn progress(&self, node: Option<&str>, message: impl Into<String>) {
         self.steps.cx.part_progress(&part(self.plan, node), message);
     }
@@ -357,17 +354,16 @@ impl<'a> CurrentStep<'a> {
 
     fn guest_on_or_off(&self, node: &str) -> Result<&Guest, Failure> {
         let guest = self.steps.guests.get(node);
-        guest.ok_or_else(|| Failure::new(Blame::Harness, format!("{node} was never reached")))
+        guest.ok_or_else(|| Failure::new(Blame::Harness, format!("no connection to {node}")))
     }
 
-    /// Fails if the node's machine is off.
     fn check_is_on(&self, node: &str) -> Result<(), Failure> {
         if !self.steps.is_off(node) {
             return Ok(());
         }
         let hint = match self.steps.lab {
-            Some(_) => "the step `node: on` switches it on",
-            None => "only `harness run` can switch it on, by the step `node: on`",
+            Some(_) => "switch it on with a `node: on` step",
+            None => "only `harness run` can switch it on, with a `node: on` step",
         };
         Err(Failure::new(Blame::Configuration, format!("{node} is switched off")).hint(hint))
     }
@@ -387,7 +383,6 @@ impl<'a> CurrentStep<'a> {
         servers.into_iter().map(|server| self.api(&server.name)).collect()
     }
 
-    /// The API of a server.
     fn api(&self, server: &str) -> Result<ClusterApi, Failure> {
         let guest = self.guest(server)?;
         self.steps.access()?.api(guest)
@@ -417,25 +412,27 @@ impl<'a> CurrentStep<'a> {
         let text = String::from_utf8_lossy(printed).trim_end_matches('\n').to_owned();
         if text.len() > VALUE_MAX_BYTES || text.contains('\0') {
             return Err(Failure::product(format!(
-                "what was printed does not fit into ${name}: {} bytes, of which at most {VALUE_MAX_BYTES} and no NUL can be saved",
+                "cannot save the output as ${name}: expected at most {VALUE_MAX_BYTES} bytes and no NUL, found {} \
+                 bytes",
                 text.len()
             )));
         }
         if name == "PATH" && !text.split(':').any(|folder| folder.ends_with("/bin")) {
-            let message = "what was printed names no folder of programs, and later scripts look for theirs in $PATH";
+            let message = "cannot save the output as $PATH: it contains no bin folder, so later scripts would not find their \
+                 commands";
             return Err(Failure::new(Blame::Configuration, message).hint("save it under another name"));
         }
         let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);
         if printed.as_ref().is_some_and(|other| *other != text) {
-            let message = format!("the nodes have not printed the same for ${name}");
-            return Err(Failure::new(Blame::Configuration, message).hint("`on: server-1` takes what that node prints"));
+            let message = format!("cannot save ${name}: the nodes printed different output");
+            return Err(Failure::new(Blame::Configuration, message)
+                .hint("run the step on a single node, for example with `on: server-1`"));
         }
         self.steps.with_changes(|changes| changes.saved.insert(name.to_owned(), text.clone()));
         *printed = Some(text);
         Ok(())
     }
 
-    /// Stores the test cases of a program.
     fn store_tests(&self, tests: &junit_report::Tests) {
         self.tests.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&tests.all);
     }
@@ -457,7 +454,7 @@ impl<'a> CurrentStep<'a> {
 
     /// The value that an earlier step saved under this name.
     fn saved_as(&self, name: &str) -> Result<String, Failure> {
-        let missing = || Failure::new(Blame::Configuration, format!("no step before this one has saved ${name}"));
+        let missing = || Failure::new(Blame::Configuration, format!("${name} was not saved by an earlier step"));
         self.saved().remove(name).ok_or_else(missing)
     }
 }

@@ -37,9 +37,9 @@ const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 /// Reboots the nodes of the step, or switches them off or on; all at once.
 pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(), Failure> {
     let waits_for = match action {
-        NodeAction::Reboot => "the node and its k3s to be back",
-        NodeAction::Off => "the node to be off",
-        NodeAction::On => "the node to boot, and its k3s to be up",
+        NodeAction::Reboot => "the node to reboot and k3s to start",
+        NodeAction::Off => "the node to switch off",
+        NodeAction::On => "the node to boot and k3s to start",
     };
     let guests = match action {
         NodeAction::Reboot => step.guests()?,
@@ -81,7 +81,7 @@ async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<bool, Failu
         node.k3s_unit
     );
     let enable = async || guest.exec_ok(&line, step.limit(COMMAND_TIMEOUT)).await;
-    retry_while_unreachable(step, guest.node(), "having k3s started at boot", step.until, enable).await?;
+    retry_while_unreachable(step, guest.node(), "failed to enable k3s at boot", step.until, enable).await?;
     Ok(true)
 }
 
@@ -124,9 +124,9 @@ async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
     if !step.is_member(node) {
         step.steps.mark_up(guest.node());
-        return Ok(PhaseResult::new((), "back"));
+        return Ok(PhaseResult::new((), "booted"));
     }
-    step.progress(Some(guest.node()), "it has booted; waiting for its k3s");
+    step.progress(Some(guest.node()), "booted; waiting for k3s");
     let ask = format!("systemctl is-active --quiet {}", node.k3s_unit);
     let up = async {
         while !guest.exec(&ask, step.limit(COMMAND_TIMEOUT)).await.is_ok_and(|answer| answer.success()) {
@@ -136,14 +136,14 @@ async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     };
     step.steps.cx.recorder.expect_k3s(guest.node(), &node.k3s_unit, 0);
     until_up(step, guest.node(), up).await?;
-    Ok(PhaseResult::new((), "back, and its k3s is up"))
+    Ok(PhaseResult::new((), "booted, k3s is up"))
 }
 
 /// The VM of a node. Only the lab's owner has it.
 fn vm<'a>(step: &CurrentStep<'a>, node: &str) -> Result<&'a Arc<Vm>, Failure> {
     step.steps.lab.and_then(|lab| lab.vm(node)).ok_or_else(|| {
-        let message = format!("the machine of {node} belongs to the process that keeps the lab");
-        Failure::new(Blame::Configuration, message).hint("such a step is carried out by `harness run` only")
+        let message = format!("the VM of {node} is controlled by the process that owns the lab");
+        Failure::new(Blame::Configuration, message).hint("this step only works in `harness run`")
     })
 }
 
@@ -151,13 +151,13 @@ fn vm<'a>(step: &CurrentStep<'a>, node: &str) -> Result<&'a Arc<Vm>, Failure> {
 async fn ask_qemu(step: &CurrentStep<'_>, node: &str, command: &str, arguments: Value) -> Result<(), Failure> {
     let done = vm(step, node)?.execute(command, arguments).await;
     done.map(drop)
-        .map_err(|error| Failure::from_error(Blame::Environment, format!("asking QEMU for {command}"), &error))
+        .map_err(|error| Failure::from_error(Blame::Environment, format!("QEMU command {command} failed"), &error))
 }
 
 async fn switch_off(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = guest.node();
     if step.steps.is_off(node) {
-        return Ok(PhaseResult::new((), "it was off before"));
+        return Ok(PhaseResult::new((), "already off"));
     }
     let starts_k3s = enable_k3s(step, guest).await?;
     // The machine is paused before it is reset, so that nothing runs on it from now on.
@@ -218,7 +218,7 @@ async fn switch_on_clean(step: &CurrentStep<'_>, guest: &Guest, node: &NodePlan)
     let cleaned = cleaned.await;
     let replugged = plug(step, &node.name, &cables, true).await;
     cleaned.and(replugged)?;
-    Ok(PhaseResult::new((), "back, and clean: it has left the cluster while it was off"))
+    Ok(PhaseResult::new((), "booted and wiped, because it left the cluster while it was off"))
 }
 
 /// Unplugs the cables, runs the steps under `during`, and plugs the cables back in, even after a failure.
@@ -246,8 +246,8 @@ async fn plug(step: &CurrentStep<'_>, node: &str, nics: &[impl AsRef<str>], up: 
 
 /// Plugs or unplugs the NICs on every node of the step.
 async fn set_links(step: &CurrentStep<'_>, nics: &[String], up: bool) -> Result<(), Failure> {
-    let state = if up { "plugged in again" } else { "unplugged" };
-    let cables = format!("{} of {}", nics.join(", "), names(&step.nodes()));
+    let state = if up { "plugged back in" } else { "unplugged" };
+    let cables = format!("{} on {}", nics.join(", "), names(&step.nodes()));
     let set = join_all(step.nodes().into_iter().map(|node| plug(step, &node.name, nics, up)));
     let work = async {
         set.await.into_iter().collect::<Result<(), _>>()?;

@@ -25,7 +25,6 @@ pub(super) const MISSING_ON_HOST: &str = "command not found on this machine";
 /// A shell's exit code for a command that is not found.
 const NOT_FOUND: i32 = 127;
 
-/// The output of one run of a program.
 pub(super) struct Output {
     log: RecordLog,
     redactor: Redactor,
@@ -75,7 +74,7 @@ impl Output {
             stdout.extend_from_slice(bytes);
             stdout.push(b'\n');
             if stdout.len() > STDOUT_MAX_BYTES {
-                self.stdout = Err(format!("it is longer than {STDOUT_MAX_BYTES} bytes"));
+                self.stdout = Err(format!("the output is longer than {STDOUT_MAX_BYTES} bytes"));
             }
         }
         self.show(&String::from_utf8_lossy(bytes));
@@ -109,13 +108,10 @@ impl Output {
     }
 
     /// Returns the program's standard output, for saving as a variable.
-    ///
-    /// # Errors
-    /// Fails if the output is incomplete.
     pub(super) fn to_save(&self, name: &str) -> Result<&[u8], Failure> {
-        self.stdout.as_deref().map_err(|missing| {
-            Failure::product(format!("what was printed cannot be saved as ${name}")).because(missing.as_str())
-        })
+        self.stdout
+            .as_deref()
+            .map_err(|missing| Failure::product(format!("cannot save the output as ${name}")).because(missing.as_str()))
     }
 
     /// Checks that the program ended as expected. `how` describes how it ended.
@@ -124,14 +120,16 @@ impl Output {
     /// Returns the mismatch, with the last lines of output.
     pub(super) fn judge(&self, expected: &ExpectedOutput, success: bool, how: &str) -> Result<(), Failure> {
         let problem = match expected {
-            ExpectedOutput { failure: Some(_), .. } if success => "it succeeded, and has to fail".to_owned(),
+            ExpectedOutput { failure: Some(_), .. } if success => {
+                "command succeeded, but was expected to fail".to_owned()
+            }
             ExpectedOutput { failure: Some(text), .. } if !self.expected.found => {
-                return Err(self.not_found(format!("it failed as it has to, but without saying {text:?}")));
+                return Err(self.not_found(format!("command failed as expected, but did not print {text:?}")));
             }
             ExpectedOutput { failure: Some(_), .. } => return Ok(()),
-            _ if !success => format!("it {how}"),
+            _ if !success => format!("command {how}"),
             ExpectedOutput { output: Some(text), .. } if !self.expected.found => {
-                return Err(self.not_found(format!("it did not print {text:?}")));
+                return Err(self.not_found(format!("command did not print {text:?}")));
             }
             _ => return Ok(()),
         };
@@ -147,8 +145,8 @@ impl Output {
         if is_expected || !is_missing {
             return judged;
         }
-        let failure = Failure::environment("this machine lacks a program that the step needs");
-        Err(self.with_last_lines(failure).hint("install it where the harness runs"))
+        let failure = Failure::environment("a command that the step needs is not installed on this machine");
+        Err(self.with_last_lines(failure).hint("install it on the machine that runs the harness"))
     }
 
     /// Builds the failure for expected text that was not found. The program is only blamed if all output was read.
@@ -156,8 +154,9 @@ impl Output {
         match &self.unread {
             None => Failure { answered: true, ..self.failure(problem) },
             Some(unread) => {
-                let problem = format!("{problem}, as far as the harness could read its output: {unread}");
-                Failure { blame: Blame::Harness, ..self.failure(problem) }.hint("have it print less, or into a file")
+                let problem = format!("{problem}, but the harness could not read all of its output: {unread}");
+                Failure { blame: Blame::Harness, ..self.failure(problem) }
+                    .hint("make the command print less, or redirect its output to a file")
             }
         }
     }
@@ -165,7 +164,7 @@ impl Output {
     /// Builds a failure of the program, with its last lines of output.
     pub(super) fn failure(&self, problem: String) -> Failure {
         let failure = Failure::product(problem);
-        if self.last.is_empty() { failure.because("it has printed nothing") } else { self.with_last_lines(failure) }
+        if self.last.is_empty() { failure.because("no output") } else { self.with_last_lines(failure) }
     }
 
     /// Adds the program's last lines of output, if any.
@@ -185,7 +184,7 @@ pub(super) fn quote_last_lines<'a>(lines: impl DoubleEndedIterator<Item = &'a st
     lines.reverse();
     // The last line usually gives the reason. It comes first, because summaries show one line per cause.
     let last = lines.pop()?;
-    Some(if lines.is_empty() { last } else { format!("{last}\nthe lines before that:\n{}", lines.join("\n")) })
+    Some(if lines.is_empty() { last } else { format!("{last}\npreceding lines:\n{}", lines.join("\n")) })
 }
 
 #[cfg(test)]
@@ -227,9 +226,9 @@ mod tests {
         assert_eq!(judge(expected(None, Some("no such flag")), false).await, Ok(()));
         assert_eq!(judge(expected(None, Some("")), false).await, Ok(()));
         let failure_chain =
-            |problem: &str| Err([problem, "no such flag\nthe lines before that:\none"].map(str::to_owned).to_vec());
-        assert_eq!(judge(expected(None, None), false).await, failure_chain("it exited 1"));
-        assert_eq!(judge(expected(Some("two"), None), true).await, failure_chain("it did not print \"two\""));
+            |problem: &str| Err([problem, "no such flag\npreceding lines:\none"].map(str::to_owned).to_vec());
+        assert_eq!(judge(expected(None, None), false).await, failure_chain("command exited 1"));
+        assert_eq!(judge(expected(Some("two"), None), true).await, failure_chain("command did not print \"two\""));
         assert!(judge(expected(None, Some("")), true).await.is_err());
         assert!(judge(expected(None, Some("two")), false).await.is_err());
         let output = output(&[], &expected(None, None)).await;

@@ -52,7 +52,6 @@ impl CrashLog {
         self.lines.is_ok() || earlier.lines.is_err() || self.pod.uid != earlier.pod.uid
     }
 
-    /// Formats the log as a cause of a failure.
     pub(super) fn cause(&self) -> String {
         let container = &self.container;
         match &self.lines {

@@ -197,7 +197,7 @@ pub(super) fn stuck_pod(pod: &Value) -> Option<StuckPod> {
     };
     let evicted = status["reason"].is_string().then(|| reason_and_message(status));
     let unmet = || ["PodScheduled", "Initialized", "Ready"].into_iter().find_map(unmet);
-    let unknown = if status["conditions"].is_array() { "it is not ready" } else { "it has no status yet" };
+    let unknown = if status["conditions"].is_array() { "not ready" } else { "no status yet" };
     let metadata = |field: &str| text(&pod["metadata"][field]).to_owned();
     let stuck = StuckPod {
         namespace: metadata("namespace"),
@@ -356,7 +356,7 @@ mod tests {
         assert_eq!(stuck_pod_or_previous(&objects(&[running]), stuck.as_ref()), None);
         // This is how the API marks pods whose node is unreachable.
         let away = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False"}]});
-        assert_eq!(reason(&away).unwrap(), "pod web-1 on agent-1: it is not ready");
+        assert_eq!(reason(&away).unwrap(), "pod web-1 on agent-1: not ready");
         let unready = json!({"phase": "Running", "containerStatuses": [{"name": "web", "state": {"running": {}}}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "ContainersNotReady"}]});
         assert_eq!(reason(&unready).unwrap(), "pod web-1 on agent-1: ContainersNotReady");

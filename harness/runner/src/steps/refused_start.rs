@@ -48,7 +48,6 @@ pub(super) async fn expect_start_refused(
     refused
 }
 
-/// The outcome of a k3s start that should fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StartOutcome {
     Started,
@@ -94,15 +93,13 @@ async fn comes_up(step: &CurrentStep<'_>, node: &NodePlan, watch: &mut UnitWatch
 /// Checks that k3s refused to start. An agent with a rejected token does not exit, but logs the error repeatedly.
 fn judge(end: StartOutcome, message: &str, was_logged: bool) -> Result<(), Failure> {
     match end {
-        StartOutcome::Started => Err(Failure::product("k3s has started, and must not")),
+        StartOutcome::Started => Err(Failure::product("k3s started, but was expected to fail")),
         StartOutcome::Exited if was_logged => Ok(()),
-        StartOutcome::Exited => {
-            Err(Failure::product(format!("k3s has failed as it has to, but without saying {message:?}")))
-        }
+        StartOutcome::Exited => Err(Failure::product(format!("k3s failed as expected, but did not log {message:?}"))),
         // Any line contains the empty text, so that proves nothing here.
         StartOutcome::StillTrying if was_logged && !message.is_empty() => Ok(()),
-        StartOutcome::StillTrying => Err(Failure::product("k3s has neither started nor refused to")
-            .hint("a k3s that goes on trying has refused if it logs the text under `failure`")),
+        StartOutcome::StillTrying => Err(Failure::product("k3s neither started nor exited")
+            .hint("if k3s keeps retrying instead of exiting, set `failure` to the error that it logs")),
     }
 }
 
@@ -116,16 +113,14 @@ mod tests {
         assert_eq!(judged(StartOutcome::Exited, "no such flag", true), Ok(()));
         assert_eq!(judged(StartOutcome::Exited, "", true), Ok(()));
         assert!(
-            judged(StartOutcome::Exited, "no such flag", false)
-                .unwrap_err()
-                .contains("without saying \"no such flag\"")
+            judged(StartOutcome::Exited, "no such flag", false).unwrap_err().contains("did not log \"no such flag\"")
         );
         assert_eq!(judged(StartOutcome::StillTrying, "not authorized", true), Ok(()), "an agent does not exit");
         assert!(judged(StartOutcome::StillTrying, "not authorized", false).is_err());
         assert!(judged(StartOutcome::StillTrying, "", true).is_err(), "it may only be slow");
         for message in ["", "no such flag"] {
             let wrong = judged(StartOutcome::Started, message, true).unwrap_err();
-            assert!(wrong.starts_with("k3s has started, and must not"), "{wrong}");
+            assert!(wrong.starts_with("k3s started, but was expected to fail"), "{wrong}");
         }
     }
 }

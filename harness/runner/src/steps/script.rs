@@ -30,7 +30,7 @@ const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
 /// Runs the script on every node of the step, at once.
 pub(super) async fn run(step: &CurrentStep<'_>, run: &Run) -> Result<(), Failure> {
     let secrets = super::host::secrets(&step.steps.cx.record, &run.program_options.secrets)?;
-    let waits_for = if run.hold.is_some() { "the script to succeed again and again" } else { "the script to end" };
+    let waits_for = if run.hold.is_some() { "the script to keep succeeding" } else { "the script to finish" };
     let parts = step.guests()?.into_iter().map(|guest| {
         artifacts::part(step, Some(guest.node()), waits_for, on_node(step, run, &secrets, guest, waits_for))
     });
@@ -61,7 +61,6 @@ async fn on_node(
     }
 }
 
-/// A script that has been written to a guest.
 struct Script {
     command: String,
 }
@@ -87,7 +86,8 @@ impl Script {
             guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
             guest.write_file(&script, 0o700, run.script.as_bytes(), limit).await
         };
-        retry_while_unreachable(step, guest.node(), "writing the script to the guest", step.until, write).await?;
+        retry_while_unreachable(step, guest.node(), "failed to write the script to the guest", step.until, write)
+            .await?;
         let interpreter = if run.script.starts_with("#!") { "" } else { "bash --noprofile --norc -eo pipefail " };
         Ok(Self { command: format!(". {variables}; cd /root; exec {interpreter}{script}") })
     }
@@ -118,14 +118,14 @@ impl Script {
                             step.save(name, output.to_save(name)?)?;
                         }
                         return Ok(match run.hold {
-                            Some(_) => (1, format!("it succeeded {runs} times in a row")),
+                            Some(_) => (1, format!("succeeded {runs} times in a row")),
                             None => (runs, "done".to_owned()),
                         });
                     }
                 }
                 // With `hold`, a failure after a success is final: the condition has not held.
                 Err(failure) if !again || good_since.is_some() => return Err(failure),
-                Err(failure) => step.progress(Some(guest.node()), format!("not yet: {}", failure.one_line())),
+                Err(failure) => step.progress(Some(guest.node()), format!("retrying: {}", failure.one_line())),
             }
             tokio::time::sleep(step.limit(RERUN_DELAY)).await;
         }
@@ -148,10 +148,12 @@ impl Script {
                         tokens::learn_line(step, run.program_options.save_as.as_deref(), &bytes);
                         output.line(is_stdout, &bytes);
                         if cut {
-                            output.missing(is_stdout, format!("a line was cut after {} bytes", bytes.len()));
+                            output.missing(is_stdout, format!("line truncated after {} bytes", bytes.len()));
                         }
                     }
-                    StreamItem::Skipped(lines) => output.missing(true, format!("{lines} lines came too fast")),
+                    StreamItem::Skipped(lines) => {
+                        output.missing(true, format!("{lines} lines dropped: output was too fast"))
+                    }
                     StreamItem::End(end) => return Ok(end),
                 }
             }
@@ -163,14 +165,15 @@ impl Script {
                 Ok(ended) => ended,
                 Err(_) => {
                     let took = human_ms(millis(limit));
-                    return Err(output.failure(format!("it did not end within {took}, and was killed")));
+                    return Err(output.failure(format!("command timed out after {took} and was killed")));
                 }
             },
             None => end.await,
         };
-        let ended = ended.map_err(|error| guest_failure(&error, "running the script"))?;
+        let ended = ended.map_err(|error| guest_failure(&error, "failed to run the script"))?;
         if let StreamEnd::Lost { reason } = &ended {
-            return Err(Failure::product("the connection to the node broke under the script").because(reason.clone()));
+            return Err(Failure::product("lost the connection to the node while the script was running")
+                .because(reason.clone()));
         }
         let success = matches!(ended, StreamEnd::Exited { status: Some(0), .. });
         output.judge(&run.expect, success, &ended.to_string())
@@ -190,7 +193,7 @@ pub(super) async fn retry_while_unreachable<T>(
     let is_transient = |error: &GuestError| {
         let is_tried_again = error.is_transient() && !step.has_lost(node);
         if is_tried_again {
-            step.progress(Some(node), format!("{doing} is tried again: {error}"));
+            step.progress(Some(node), format!("{doing}, retrying: {error}"));
             last = Some(guest_failure(error, doing));
         }
         is_tried_again
@@ -198,7 +201,7 @@ pub(super) async fn retry_while_unreachable<T>(
     let tried = timeout_at(end, read_again(attempt, is_transient)).await;
     match tried {
         Ok(done) => done.map_err(|error| guest_failure(&error, doing)),
-        Err(_) => Err(last.unwrap_or_else(|| Failure::environment(format!("{doing}: the guest does not answer")))),
+        Err(_) => Err(last.unwrap_or_else(|| Failure::environment(format!("{doing}: the guest is not responding")))),
     }
 }
 
@@ -253,7 +256,7 @@ mod tests {
             Next::Event(event) => Some(event.event),
             Next::Nothing | Next::Closed => None,
         });
-        let why = "writing is tried again: server-1: ssh connection lost under `cat`";
+        let why = "writing, retrying: server-1: ssh connection lost under `cat`";
         assert!(
             reported.any(|event| matches!(event, EventKind::PhaseProgress { message, .. } if message.starts_with(why)))
         );
@@ -282,6 +285,6 @@ mod tests {
     fn a_script_that_cannot_be_started_is_no_fault_of_the_product() {
         let (node, command, limit) = ("server-1".to_owned(), "bash".to_owned(), Duration::from_secs(20));
         let not_started = GuestError::Deadline { node, command, limit, partial: Box::default() };
-        assert_eq!(guest_failure(&not_started, "running the script").blame, Blame::Environment);
+        assert_eq!(guest_failure(&not_started, "failed to run the script").blame, Blame::Environment);
     }
 }

@@ -26,7 +26,7 @@ pub(super) async fn slow(step: &CurrentStep<'_>, slow: &Slow) -> Result<(), Fail
     // A rebooting guest responds before its NICs are renamed.
     let named = |nic: &str| format!("until [ -e /sys/class/net/{nic} ]; do sleep 0.1; done");
     let slowing = line(slow, |nic| format!("{}; tc qdisc replace dev {nic} root {netem}", named(nic)));
-    let ended = match set(step, slow, &all, "slow", &slowing).await {
+    let ended = match set(step, slow, &all, "slowed", &slowing).await {
         Ok(()) => {
             lock(&step.steps.slowed).extend(all.iter().map(|guest| (guest.node().to_owned(), slowing.clone())));
             let ended = step.execute_inner().await;
@@ -40,7 +40,7 @@ pub(super) async fn slow(step: &CurrentStep<'_>, slow: &Slow) -> Result<(), Fail
         line(slow, |nic| format!("if tc qdisc show dev {nic} | grep -q netem; then tc qdisc del dev {nic} root; fi"));
     // A machine that was switched off in the meantime has lost the setting.
     let on: Vec<&Guest> = all.into_iter().filter(|guest| !step.steps.is_off(guest.node())).collect();
-    ended.and(set(&step.for_revert(), slow, &on, "as before", &restoring).await)
+    ended.and(set(&step.for_revert(), slow, &on, "restored", &restoring).await)
 }
 
 /// Slows the links of a rebooted node again, if they should currently be slow.
@@ -60,13 +60,13 @@ fn line(slow: &Slow, command: impl Fn(&str) -> String) -> String {
 async fn run(step: &CurrentStep<'_>, guest: &Guest, line: &str) -> Result<(), Failure> {
     let attempt = async || guest.exec_ok(line, step.limit(COMMAND_TIMEOUT)).await;
     let end = step.until.min(Instant::now() + step.limit(RETRY_MAX));
-    let done = retry_while_unreachable(step, guest.node(), &format!("running `{line}`"), end, attempt).await;
+    let done = retry_while_unreachable(step, guest.node(), &format!("failed to run `{line}`"), end, attempt).await;
     done.map(drop).map_err(|failure| failure.on(guest.node()))
 }
 
 /// Runs a command line on these nodes.
 async fn set(step: &CurrentStep<'_>, slow: &Slow, guests: &[&Guest], state: &str, line: &str) -> Result<(), Failure> {
-    let nics = format!("{} of {}", slow.nics.join(", "), names(&step.nodes()));
+    let nics = format!("{} on {}", slow.nics.join(", "), names(&step.nodes()));
     let work = async {
         let set = guests.iter().map(|guest| run(step, guest, line));
         join_all(set).await.into_iter().collect::<Result<(), _>>()?;

@@ -33,7 +33,7 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let nodes = step.nodes();
     let with_etcd = nodes.iter().find(|node| node.parts().etcd);
     let Some(server) = with_etcd.or(nodes.first()) else {
-        return Err(Failure::new(Blame::Harness, "no node was named"));
+        return Err(Failure::new(Blame::Harness, "the step has no target node"));
     };
     let node = server.name.clone();
     // Newer versions of k3s ask the server to save the snapshot, and expect it on the API port.
@@ -55,7 +55,7 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     );
     let file = command(step, &node, &line, COMMAND).await?;
     if file.is_empty() {
-        return Err(Failure::product(format!("k3s has saved no snapshot in {folder}")).on(&node));
+        return Err(Failure::product(format!("k3s did not save a snapshot in {folder}")).on(&node));
     }
     if let Some(variable) = &k3s.save_as {
         step.save(variable, file.as_bytes())?;
@@ -67,7 +67,7 @@ pub(super) async fn snapshot(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
 pub(super) async fn restore(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     let (cx, nodes) = (step.steps.cx, step.nodes());
     let first = nodes.into_iter().chain(cx.etcd_members()).find(|node| node.parts().etcd);
-    let mut first = first.ok_or_else(|| Failure::new(Blame::Harness, "no server of the cluster has etcd"))?;
+    let mut first = first.ok_or_else(|| Failure::new(Blame::Harness, "no server in the cluster runs etcd"))?;
     let Some(from) = k3s.from.as_deref() else { return restore_from_own_data(step, first).await };
     let file = &match from.strip_prefix('$') {
         Some(name) => step.saved_as(name)?,
@@ -79,7 +79,7 @@ pub(super) async fn restore(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
     // A name without a folder refers to S3.
     if file.starts_with('/') {
         first = server_with_snapshot(step, first, file).await?;
-        let line = format!("[ -f {0} ] || {{ echo there is no snapshot {0} >&2; exit 1; }}", quote(file));
+        let line = format!("[ -f {0} ] || {{ echo snapshot {0} not found >&2; exit 1; }}", quote(file));
         command(step, &first.name, &line, COMMAND).await.map_err(|failure| failure.on(&first.name))?;
     }
     if step.is_member(first) {
@@ -88,7 +88,7 @@ pub(super) async fn restore(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
         restore_on_new_machine(step, first, file).await.map_err(|failure| failure.on(&first.name))?;
     }
     delete_stale_nodes(step, api_server_for(step, first)).await?;
-    Ok(PhaseResult::new((), format!("{} is restored from {file}", first.name)))
+    Ok(PhaseResult::new((), format!("restored {} from {file}", first.name)))
 }
 
 /// Finds the server that has a snapshot. If the step names no server, the snapshot may have been saved on another one
@@ -115,7 +115,7 @@ async fn restore_from_own_data(step: &CurrentStep<'_>, first: &NodePlan) -> Outc
     step.check_is_on(&first.name)?;
     let cx = step.steps.cx;
     step.only_on(cx.api_servers()).map_err(|off| {
-        let message = format!("{} cannot go on: all servers with the control plane are off", first.name);
+        let message = format!("cannot restore from {}: all control plane servers are switched off", first.name);
         Failure { chain: vec![message], ..off }
     })?;
     let lost: Vec<_> = cx.members().into_iter().filter(|node| step.steps.is_off(&node.name)).collect();
@@ -123,7 +123,7 @@ async fn restore_from_own_data(step: &CurrentStep<'_>, first: &NodePlan) -> Outc
     restore_on_member(step, first, None).await?;
     delete_stale_nodes(step, api_server_for(step, first)).await?;
     let left = if lost.is_empty() { String::new() } else { format!("; {} left", names(&lost)) };
-    Ok(PhaseResult::new((), format!("the cluster has the data of {}{left}", first.name)))
+    Ok(PhaseResult::new((), format!("restored the cluster from the data on {}{left}", first.name)))
 }
 
 /// Returns this server, or another one if this one has no API.
@@ -154,7 +154,7 @@ async fn restore_on_member(step: &CurrentStep<'_>, first: &NodePlan, file: Optio
     reset(step, first, file, "").await?;
     start(step, first).await?;
     for node in servers.iter().filter(|node| node.name != first.name) {
-        step.progress(None, format!("{} joins again", node.name));
+        step.progress(None, format!("rejoining {}", node.name));
         // Removing only the datastore is not enough: with certificates on disk, k3s 1.22 finds no etcd to join.
         command(step, &node.name, WIPE_CLUSTER_STATE, COMMAND).await?;
         start(step, node).await.map_err(|failure| failure.on(&node.name))?;

@@ -28,7 +28,7 @@ impl CurrentStep<'_> {
             let refused = |why| {
                 // Redact before truncating: the redactor would not recognize a partial secret.
                 let excerpt: String = cx.record.redactor().clean(&value).chars().take(SHOWN_CHARS_MAX).collect();
-                Failure::product(format!("${variable} has {excerpt:?}: {why}"))
+                Failure::product(format!("${variable} is {excerpt:?}: {why}"))
             };
             filled.insert(planned.clone()).fill_in(&value, &members).map_err(refused)?;
         } else {

@@ -79,7 +79,7 @@ async fn always_steps_run_even_if_no_cluster_formed() {
     assert_eq!(failed.chain, ["server-2 did not join"]);
     let records = bench.cx.records();
     let seen: Vec<_> = records.iter().map(|part| (part.outcome, part.note.as_str())).collect();
-    let skipped = (PhaseOutcome::Skipped, "no cluster has formed");
+    let skipped = (PhaseOutcome::Skipped, "the cluster did not form");
     assert_eq!(seen, [(PhaseOutcome::Ok, "1 file written"), skipped, skipped]);
     assert_eq!(std::fs::read_to_string(file).unwrap(), "yes");
 }
@@ -190,7 +190,7 @@ async fn steps_that_need_a_switched_off_machine_fail_before_any_change() {
         assert_eq!(refused.step, Some(bench.cx.plan.steps[0].label()));
         assert!(steps.with_changes(|changes| changes.k3s_args.is_empty()), "{step}");
         let seen: Vec<_> = bench.cx.records().into_iter().map(|part| (part.outcome, part.note)).collect();
-        let skipped = (PhaseOutcome::Skipped, "an earlier step has failed".to_owned());
+        let skipped = (PhaseOutcome::Skipped, "an earlier step failed".to_owned());
         assert_eq!(seen, [(PhaseOutcome::Failed, "server-2 is switched off".to_owned()), skipped]);
     }
     assert!(!file.exists());
@@ -201,7 +201,7 @@ async fn flags_are_not_saved_if_k3s_fails_to_start() {
     let bench = Bench::new(json!([{"k3s": "configure", "config": {"kubelet-arg": ["max-pod=50"]}}])).await;
     // There are no guests, so k3s cannot start.
     let steps = bench.steps();
-    assert_eq!(run(&steps, 1..=1, None).await.unwrap_err().chain, ["server-1 was never reached"]);
+    assert_eq!(run(&steps, 1..=1, None).await.unwrap_err().chain, ["no connection to server-1"]);
     assert!(steps.with_changes(|changes| changes.k3s_args.is_empty()));
 }
 
@@ -218,7 +218,9 @@ async fn flags_are_reverted_only_if_the_step_changed_them() {
         // There are no guests, so each attempt logs a warning.
         run(&steps, 1..=1, None).await.unwrap_err();
         drop(steps);
-        let tried = warnings(&mut bench.events).iter().any(|warning| warning.starts_with("k3s may keep flags"));
+        let tried = warnings(&mut bench.events)
+            .iter()
+            .any(|warning| warning.starts_with("failed to restore k3s's previous flags"));
         assert_eq!(tried, had_new_ones, "{step}");
     }
 }
@@ -242,7 +244,7 @@ async fn restore_fails_without_a_control_plane() {
     let steps = bench.steps();
     steps.mark_down("server-1", Down::Off { starts_k3s: true });
     let refused = run(&steps, 1..=1, None).await.unwrap_err();
-    assert_eq!(refused.chain, ["server-2 cannot go on: all servers with the control plane are off"]);
+    assert_eq!(refused.chain, ["cannot restore from server-2: all control plane servers are switched off"]);
     assert_eq!(bench.cx.members().len(), 2, "nobody has left");
 }
 
@@ -264,7 +266,7 @@ async fn a_step_targets_the_node_saved_by_an_earlier_step() {
 
     save(&format!("\u{1b}[2J{}", "x".repeat(1000)));
     let refused = run(&steps, 2..=2, None).await.unwrap_err();
-    let shown = format!("$LEADER has \"\\u{{1b}}[2J{}\": expected one of these names", "x".repeat(196));
+    let shown = format!("$LEADER is \"\\u{{1b}}[2J{}\": expected one of these names", "x".repeat(196));
     assert!(refused.chain[0].starts_with(&shown), "{refused:?}");
     assert_eq!((refused.blame, refused.step), (Blame::Product, Some(bench.cx.plan.steps[1].label())));
     save("server-2");
@@ -281,11 +283,11 @@ async fn a_step_cancelled_by_an_alarm_keeps_its_artifacts() {
     bench.bell.ring(Alarm::ended("server-2".to_owned(), true, "QEMU exited 1".to_owned(), String::new()));
     let work = async {
         let hangs = std::future::pending::<Result<(), Failure>>();
-        let ended = artifacts::until_deadline(&step, "the program to end", hangs).await;
+        let ended = artifacts::until_deadline(&step, "the command to finish", hangs).await;
         artifacts::copy_from_host(&step, &["kept.txt".to_owned()]).await;
         ended.map(|()| PhaseResult::new((), "done"))
     };
-    let failed = artifacts::part(&step, None, "the program to end", work).await.unwrap_err();
+    let failed = artifacts::part(&step, None, "the command to finish", work).await.unwrap_err();
     assert_eq!(failed.chain, ["server-2: QEMU exited 1"]);
     assert_eq!(record::testing::read(&bench.cx.record, "step-1-kept.txt").await, "words\n");
 }
@@ -301,7 +303,7 @@ async fn only_artifacts_that_are_written_count_as_kept() {
     // A file cannot replace this folder.
     std::fs::create_dir_all(bench.cx.record.path().join("step-1-b.txt/x")).unwrap();
     let note = artifacts::copy_from_host(&step, &["*.txt".to_owned()]).await;
-    assert_eq!(note, "; 1 artifact kept; 1 artifact not kept: writing to the disk failed");
+    assert_eq!(note, "; 1 artifact saved; 1 artifact not saved: failed to write to disk");
 }
 
 #[tokio::test]
@@ -320,9 +322,9 @@ async fn a_step_that_names_no_node_is_for_the_first_server_that_is_on() {
     let steps = bench.steps();
     // There are no guests, so the failure names the targeted node.
     let meant = async || run(&steps, 1..=1, None).await.unwrap_err().chain;
-    assert_eq!(meant().await, ["server-1 was never reached"]);
+    assert_eq!(meant().await, ["no connection to server-1"]);
     steps.mark_down("server-1", Down::Off { starts_k3s: true });
-    assert_eq!(meant().await, ["server-2 was never reached"]);
+    assert_eq!(meant().await, ["no connection to server-2"]);
     steps.mark_down("server-2", Down::Off { starts_k3s: true });
     assert_eq!(meant().await, ["server-1 is switched off"]);
 }
@@ -336,11 +338,11 @@ async fn a_step_targets_the_current_cluster_members() {
         let refused = run(&steps, number..=number, None).await.unwrap_err();
         (refused.blame, refused.one_line())
     };
-    assert_eq!(meant(1).await, (Blame::Harness, "server-1 was never reached".to_owned()));
+    assert_eq!(meant(1).await, (Blame::Harness, "no connection to server-1".to_owned()));
     // The plan could not know that this node would be off and leave.
     steps.mark_down("server-1", Down::Off { starts_k3s: true });
     bench.cx.with_members(|members| members.set("server-1", false));
-    assert_eq!(meant(1).await, (Blame::Harness, "server-2 was never reached".to_owned()));
+    assert_eq!(meant(1).await, (Blame::Harness, "no connection to server-2".to_owned()));
     let (blame, why) = meant(2).await;
     assert!(
         blame == Blame::Configuration && why.starts_with("`server-1` is not in the cluster at this point"),
@@ -378,8 +380,8 @@ async fn switching_on_without_owning_the_lab_gives_a_hint() {
     let steps = bench.steps();
     steps.mark_down("server-2", Down::Off { starts_k3s: true });
     let refused = run(&steps, 1..=1, None).await.unwrap_err();
-    assert_eq!(refused.chain, ["the machine of server-2 belongs to the process that keeps the lab"]);
-    assert_eq!(refused.hint.as_deref(), Some("such a step is carried out by `harness run` only"));
+    assert_eq!(refused.chain, ["the VM of server-2 is controlled by the process that owns the lab"]);
+    assert_eq!(refused.hint.as_deref(), Some("this step only works in `harness run`"));
 }
 
 #[tokio::test]
@@ -418,7 +420,7 @@ async fn link_changes_are_undone_after_an_alarm() {
     let seen: Vec<_> = bench.cx.records().into_iter().map(|part| part.note).collect();
     let [unplugged, plugged] = seen.as_slice() else { panic!("{seen:?}") };
     assert!(unplugged.starts_with("server-2: QEMU exited 1"), "{unplugged}");
-    assert!(plugged.starts_with("the machine of server-1 belongs to"), "{plugged}");
+    assert!(plugged.starts_with("the VM of server-1 is controlled by"), "{plugged}");
 }
 
 /// `ctr` of containerd 1.x cannot read compressed tarballs, and release tarballs are compressed.
@@ -451,7 +453,7 @@ async fn images_are_decompressed_and_imported_only_if_k3s_runs() {
         assert_eq!(import("false", packed).await, (Ok(()), None));
     }
     let refused = import("exit 1", &zstd).await.0.unwrap_err();
-    assert!(refused.0 == Blame::Product && refused.1.ends_with("could not be imported: no room"), "{refused:?}");
+    assert!(refused.0 == Blame::Product && refused.1.ends_with("/images: no room"), "{refused:?}");
     let damaged = import("true", &zstd[..zstd.len() / 2]).await.0.unwrap_err();
-    assert!(damaged.0 == Blame::Environment && damaged.1.starts_with("reading "), "{damaged:?}");
+    assert!(damaged.0 == Blame::Environment && damaged.1.starts_with("failed to read "), "{damaged:?}");
 }

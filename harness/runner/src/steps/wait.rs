@@ -26,13 +26,11 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum length of a message about what blocks the wait.
 const MESSAGE_CHARS_MAX: usize = 2000;
 
-/// Waits until the step's condition holds.
 pub(super) async fn wait(step: &CurrentStep<'_>, waited: &WaitTarget) -> Result<(), Failure> {
     match waited {
         WaitTarget::Cluster => {
             step.steps.cx.members().iter().try_for_each(|node| step.check_is_on(&node.name))?;
-            let waits_for =
-                "all nodes Ready, etcd members as planned, /readyz good on every server, and the cluster quiet";
+            let waits_for = "the cluster to be healthy and stable (nodes, etcd members and /readyz)";
             step.part(None, waits_for.to_owned(), wait_for_healthy_cluster(step)).await
         }
         WaitTarget::Object(wait) => {
@@ -291,7 +289,7 @@ impl<'a> Messages<'a> {
             None => Ok(None),
         };
         let listed = listed.unwrap_or_else(|error| {
-            failure.chain.push(self.format_line(&format!("failed to look up its pods: {error}")));
+            failure.chain.push(self.format_line(&format!("failed to list the job's pods: {error}")));
             None
         });
         if let Some(pod) = &listed {

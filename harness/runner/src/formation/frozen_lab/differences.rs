@@ -28,20 +28,27 @@ const HEARTBEATS_MAX: (Duration, Duration) = (Duration::from_secs(11), Duration:
 /// # Errors
 /// Fails only if the alarm or the deadline aborts the wait.
 pub(super) async fn warn_of(cx: &Context, guests: &BTreeMap<String, Guest>, changes: &Changes) -> Result<(), Failure> {
-    cx.phase(Phase::Verify, None, "interfaces, bonds, paths and heartbeats to be compared with the plan", async {
-        let interfaces = cx.plan.nodes.iter().filter_map(|node| Some(interfaces(cx, guests.get(&node.name)?, node)));
-        let paths = network::paths(cx, guests).into_iter();
-        let paths = paths.map(async |(guest, own)| network::check_paths_of(cx, guest, own).await.err());
-        let (interfaces, paths, cluster) =
-            tokio::join!(join_all(interfaces), join_all(paths), silent(cx, guests, changes));
-        let paths = paths.into_iter().flatten().map(|failure| failure.one_line());
-        let differ: Vec<String> = interfaces.into_iter().flatten().chain(paths).chain(cluster).collect();
-        for what in &differ {
-            cx.sink.warn(format!("the thawed lab is not as planned: {what}"));
-        }
-        let note = if differ.is_empty() { "as planned" } else { "not as planned; it runs as it was frozen" };
-        Ok(PhaseResult::new((), note))
-    })
+    cx.phase(
+        Phase::Verify,
+        None,
+        "interfaces, bonds, connectivity and heartbeats to be checked against the plan",
+        async {
+            let interfaces =
+                cx.plan.nodes.iter().filter_map(|node| Some(interfaces(cx, guests.get(&node.name)?, node)));
+            let paths = network::paths(cx, guests).into_iter();
+            let paths = paths.map(async |(guest, own)| network::check_paths_of(cx, guest, own).await.err());
+            let (interfaces, paths, cluster) =
+                tokio::join!(join_all(interfaces), join_all(paths), silent(cx, guests, changes));
+            let paths = paths.into_iter().flatten().map(|failure| failure.one_line());
+            let differ: Vec<String> = interfaces.into_iter().flatten().chain(paths).chain(cluster).collect();
+            for what in &differ {
+                cx.sink.warn(format!("the thawed lab differs from the plan: {what}"));
+            }
+            let note =
+                if differ.is_empty() { "matches the plan" } else { "differs from the plan; left as it was frozen" };
+            Ok(PhaseResult::new((), note))
+        },
+    )
     .await
 }
 
@@ -50,7 +57,7 @@ async fn interfaces(cx: &Context, guest: &Guest, node: &NodePlan) -> Option<Stri
     let (alone, probe_interfaces) = INTERFACES_MAX;
     match network::probe_interfaces(guest, node, alone + cx.limit(probe_interfaces)).await {
         Ok(answer) if answer.missing.is_empty() => None,
-        Ok(answer) => Some(format!("{} lacks {}", node.name, answer.missing.join("; "))),
+        Ok(answer) => Some(format!("{} is missing {}", node.name, answer.missing.join("; "))),
         Err(failure) => Some(format!("{}: {}", node.name, failure.one_line())),
     }
 }
@@ -59,7 +66,7 @@ async fn interfaces(cx: &Context, guest: &Guest, node: &NodePlan) -> Option<Stri
 async fn silent(cx: &Context, guests: &BTreeMap<String, Guest>, changes: &Changes) -> Option<String> {
     cx.plan.members().next()?;
     let part = Part::of(Phase::Verify, None);
-    let last = Mutex::new("the cluster does not answer".to_owned());
+    let last = Mutex::new("the cluster is not responding".to_owned());
     let report = |why: String| {
         cx.part_progress(&part, why.clone());
         *last.lock().unwrap_or_else(PoisonError::into_inner) = why;

@@ -47,7 +47,7 @@ pub(in crate::formation) async fn freeze(cx: &Context, lab: &StartedLab, has_pas
     let note = match &written {
         Ok(_) => "frozen".to_owned(),
         Err(why) => {
-            cx.sink.warn(format!("the lab is not frozen: {why}"));
+            cx.sink.warn(format!("failed to freeze the lab: {why}"));
             format!("not frozen: {why}")
         }
     };
@@ -129,7 +129,7 @@ impl Freezer {
             Ok(()) if ran.is_empty() => Err(why),
             Ok(()) => {
                 let behind = human_ms(millis(paused.elapsed()));
-                Err(format!("{why}; the lab keeps running, with clocks that are {behind} behind"))
+                Err(format!("{why}; the lab is still running, but its clocks are {behind} behind"))
             }
             Err(failure) => Err(format!("{why}; {}", failure.one_line())),
         }
@@ -156,7 +156,10 @@ impl Freezer {
         let replaced = run_cancellable(move || async move { place.replace(&name, &files).await });
         match timeout(limit, replaced).await {
             Ok(replaced) => replaced.map_err(|error| chain_of(&error).join(": ")),
-            Err(_) => Err(format!("{}, or another process still reads what was frozen before", frozen_files::TOO_SLOW)),
+            Err(_) => Err(format!(
+                "{}, or another process is still reading the previously frozen lab",
+                frozen_files::TOO_SLOW
+            )),
         }
     }
 
@@ -181,7 +184,7 @@ impl Freezer {
             }
             std::io::Result::Ok(has_changes)
         });
-        if copied.await.map_err(|error| format!("copying the seeds: {error}"))? {
+        if copied.await.map_err(|error| format!("failed to copy the seeds: {error}"))? {
             files.push(CHANGES.to_owned());
         }
         Ok(files)

@@ -16,9 +16,6 @@ const WRITE_MAX: Duration = Duration::from_secs(10);
 
 /// Writes the attempt's number and seed into every guest, if the run is an attempt. k3s has them in its environment from its next
 /// start on.
-///
-/// # Errors
-/// Fails if the file cannot be written in a guest.
 pub(super) async fn write_to_guests(
     cx: &Context,
     phase: Phase,
@@ -29,9 +26,9 @@ pub(super) async fn write_to_guests(
     if targets.is_empty() {
         return Ok(());
     }
-    cx.phase(phase, None, "the machines to be told their attempt", async {
+    cx.phase(phase, None, "the attempt number and seed to be written to the guests", async {
         try_join_all(targets.into_iter().map(|(node, file, guest)| write_to_guest(cx, guest, node, file))).await?;
-        Ok(PhaseResult::new((), "they know their attempt"))
+        Ok(PhaseResult::new((), "attempt number and seed written"))
     })
     .await
 }
@@ -41,7 +38,9 @@ async fn write_to_guest(cx: &Context, guest: &Guest, node: &NodePlan, file: &Fil
     let then = format!("printf %s {text} > {}", NodePlan::K3S_ATTEMPT_PATH);
     let mode = u32::from_str_radix(&file.mode, 8).unwrap_or(0o644);
     let written = guest.write_file_then(&file.path, mode, &file.content, &then, cx.limit(WRITE_MAX)).await;
-    written.map(drop).map_err(|error| guest_failure("telling the guest its attempt", &error).on(guest.node()))
+    written.map(drop).map_err(|error| {
+        guest_failure("failed to write the attempt number and seed to the guest", &error).on(guest.node())
+    })
 }
 
 /// The attempt's variables for k3s. Those that the scenario sets itself are kept.

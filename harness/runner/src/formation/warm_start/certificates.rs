@@ -28,9 +28,9 @@ pub(super) fn outdated(cluster: &FrozenCluster, now: Timestamp) -> Result<Option
 fn judge(frozen: Timestamp, expiry: Timestamp, now: Timestamp) -> Option<String> {
     let age = now.duration_since(frozen);
     if age < -CLOCK_SLACK {
-        Some(format!("those of {frozen} are from the future, by this machine's clock"))
+        Some(format!("the machines were frozen at {frozen}, which is in the future according to this host's clock"))
     } else if age > expiry.duration_since(frozen) / 2 {
-        Some(format!("those of {frozen} are too old (their certificates are valid until {expiry})"))
+        Some(format!("the machines frozen at {frozen} are too old (their certificates expire at {expiry})"))
     } else {
         None
     }
@@ -46,8 +46,9 @@ mod tests {
         let days = |days: i64| frozen + SignedDuration::from_hours(24 * days);
         let after = |age: i64| judge(frozen, days(365), days(age));
         assert_eq!([0, 1, 182].map(after), [None, None, None]);
-        let old = "those of 2026-01-01T00:00:00Z are too old (their certificates are valid until 2027-01-01T00:00:00Z)";
+        let old = "the machines frozen at 2026-01-01T00:00:00Z are too old (their certificates expire at \
+             2027-01-01T00:00:00Z)";
         assert_eq!([183, 400].map(|age| after(age).unwrap()), [old, old]);
-        assert!(after(-1).unwrap().contains("from the future"));
+        assert!(after(-1).unwrap().contains("in the future"));
     }
 }

@@ -26,12 +26,10 @@ pub(super) struct Clocks {
 }
 
 impl Clocks {
-    /// Records that the VMs resume now.
     pub(super) fn note_resumed(&self) {
         self.resumed.get_or_init(Timestamp::now);
     }
 
-    /// Whether the VMs have resumed.
     pub(super) fn has_resumed(&self) -> bool {
         self.resumed.get().is_some()
     }
@@ -55,17 +53,11 @@ impl Clocks {
 }
 
 /// Sets the guests' clocks, which have stood still.
-///
-/// # Errors
-/// Fails if a guest's clock cannot be set.
 pub(super) async fn set_clocks(guests: &BTreeMap<String, Guest>) -> Result<(), Failure> {
     try_join_all(guests.values().map(set_clock)).await.map(drop)
 }
 
 /// Switches a guest's clock source to QEMU's HPET if this host's time stamp counter has a different frequency.
-///
-/// # Errors
-/// Fails if the guest cannot switch.
 pub(super) async fn choose_clock(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     if !cx.warm.as_ref().is_some_and(|warm| warm.tsc_differs) {
         return Ok(());
@@ -75,9 +67,6 @@ pub(super) async fn choose_clock(cx: &Context, guest: &Guest) -> Result<(), Fail
 }
 
 /// Sets a guest's clock. Returns how far it was behind.
-///
-/// # Errors
-/// Fails if the guest's clock cannot be set.
 pub(super) async fn set_clock(guest: &Guest) -> Result<SignedDuration, Failure> {
     guest.set_clock().await.map_err(|error| clock_failure(guest.node(), &error))
 }
@@ -85,7 +74,7 @@ pub(super) async fn set_clock(guest: &Guest) -> Result<SignedDuration, Failure> 
 /// The failure to correct a guest's clock. The harness had stopped the clock, so k3s is not to blame, whatever the
 /// guest answers.
 fn clock_failure(node: &str, error: &GuestError) -> Failure {
-    Failure::from_error(Blame::Environment, "setting the guest's clock", error).on(node)
+    Failure::from_error(Blame::Environment, "failed to set the guest's clock", error).on(node)
 }
 
 #[cfg(test)]

@@ -63,7 +63,6 @@ pub(in crate::formation) async fn freeze_at(
     attempt::write_to_guests(cx, warm.phase(), guests).await
 }
 
-/// What is frozen.
 struct Freeze<'a> {
     cx: &'a Context,
     warm: &'a Warm,
@@ -92,13 +91,13 @@ impl Freeze<'_> {
             async {
                 let stored = match self.reserve(mib_max).await {
                     Ok(Some(place)) => self.store_in(place, limit).await?,
-                    Ok(None) => return Ok(PhaseResult::new((), "another run has frozen such machines meanwhile")),
+                    Ok(None) => return Ok(PhaseResult::new((), "already frozen by another run")),
                     Err(why) => Err(why),
                 };
                 let note = match stored {
                     Ok(paused) => format!("frozen; the machines were paused for {}", human_ms(millis(paused))),
                     Err(why) => {
-                        cx.sink.warn(format!("the machines are not frozen: {why}"));
+                        cx.sink.warn(format!("failed to freeze the machines: {why}"));
                         "not frozen".to_owned()
                     }
                 };
@@ -168,7 +167,7 @@ impl Freeze<'_> {
         let registered = blocking(move || {
             for (file, text) in std::iter::once(fit).chain(expiry) {
                 let path = place.dir().join(file);
-                std::fs::write(&path, text).map_err(|error| format!("writing {path}: {error}"))?;
+                std::fs::write(&path, text).map_err(|error| format!("failed to write {path}: {error}"))?;
                 files.push(file.to_owned());
             }
             place.register(&name, &files).map_err(|error| chain_of(&error).join(": "))

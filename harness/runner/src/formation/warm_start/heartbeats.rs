@@ -47,7 +47,7 @@ pub(in crate::formation) async fn wait_until_due(
     let (read, moments) = match next_moments(&members, api, guests, hold_max_ms).await {
         Ok(next) => next,
         Err(why) => {
-            cx.part_progress(&part, format!("frozen at once, since {why}"));
+            cx.part_progress(&part, format!("freezing immediately: {why}"));
             return paused;
         }
     };
@@ -57,7 +57,7 @@ pub(in crate::formation) async fn wait_until_due(
     let last = in_turn.last().map(|(moment, _)| *moment).unwrap_or_default();
     cx.part_progress(
         &part,
-        format!("frozen in {}, just before the next heartbeats", human_ms(support::text::millis(last))),
+        format!("freezing in {}, just before the next heartbeats", human_ms(support::text::millis(last))),
     );
     for (moment, name) in in_turn {
         sleep_until(read + moment).await;
@@ -85,10 +85,10 @@ async fn next_moments(
         Some((&node.name, clock.at.duration_since(clock.realtime)))
     });
     let behind: Option<Vec<_>> = join_all(behind).await.into_iter().collect();
-    let behind = behind.ok_or("a machine does not tell its time")?;
+    let behind = behind.ok_or("failed to read a guest's clock")?;
     let until = Instant::now() + Duration::from_millis(AGE_MAX_MS.unsigned_abs());
     loop {
-        let heartbeats = api.heartbeats().await.map_err(|error| format!("the heartbeats cannot be read: {error}"))?;
+        let heartbeats = api.heartbeats().await.map_err(|error| format!("failed to read the heartbeats: {error}"))?;
         let last = behind.iter().map(|(name, behind)| heartbeats.get(*name)?.checked_add(*behind).ok());
         let last: Option<Vec<Timestamp>> = last.collect();
         let read = Instant::now();
@@ -96,7 +96,7 @@ async fn next_moments(
             return Ok((read, moments));
         }
         if read >= until {
-            return Err("the heartbeats do not tell when the next are due".to_owned());
+            return Err("the next heartbeats cannot be predicted".to_owned());
         }
         tokio::time::sleep(ASK_EVERY).await;
     }
@@ -135,11 +135,11 @@ pub(in crate::formation) async fn wait_renewed(
                     return;
                 }
                 report(format!(
-                    "no heartbeat yet: {}",
+                    "no heartbeat yet from {}",
                     silent.iter().map(String::as_str).collect::<Vec<_>>().join(", ")
                 ));
             }
-            Err(error) => report(format!("the heartbeats cannot be read: {error}")),
+            Err(error) => report(format!("failed to read the heartbeats: {error}")),
         }
         tokio::time::sleep(ASK_EVERY).await;
     }

@@ -39,17 +39,21 @@ pub(super) async fn leave_mark(cx: &Context, guests: &BTreeMap<String, Guest>) -
 pub(in crate::formation) async fn prepare(cx: &Context, guest: &Guest) -> Result<f64, Failure> {
     let node = guest.node();
     let seed = random().await;
-    let seed = seed.map_err(|error| Failure::from_error(Blame::Environment, "reading /dev/urandom", &error))?;
+    let seed = seed.map_err(|error| Failure::from_error(Blame::Environment, "failed to read /dev/urandom", &error))?;
     let mark = cx.warm.as_ref().and_then(|warm| warm.keys.mark.as_deref());
     let output = guest.exec(&script(MARK_PATH, mark, &seed), cx.limit(COMMAND_MAX)).await;
-    let output = output.map_err(|error| guest_failure("preparing the resumed guest", &error).on(node))?;
+    let output = output.map_err(|error| guest_failure("failed to prepare the resumed guest", &error).on(node))?;
     if output.status == Some(NO_MARK) {
-        let failure = Failure::environment("the guest has booted instead of resuming from its frozen memory");
-        return Err(failure.because(format!("{MARK_PATH} is not as it was frozen")).on(node));
+        let failure = Failure::environment("the guest booted instead of resuming from its frozen memory");
+        return Err(failure
+            .because(format!("{MARK_PATH} is missing or has changed since the guest was frozen"))
+            .on(node));
     }
     if !output.success() {
         let how = output.describe_exit();
-        cx.sink.warn(format!("{node} may draw the random numbers of other runs with this cluster: reseeding {how}"));
+        cx.sink.warn(format!(
+            "{node} may generate the same random numbers as in other runs of this cluster: the reseed command {how}"
+        ));
     }
     // The clock is set only now: it cannot be measured well in a busy guest.
     choose_clock(cx, guest).await?;

@@ -17,7 +17,6 @@ use record::event::PhaseOutcome;
 /// Largest report that is read.
 const REPORT_MAX_BYTES: u64 = 32 * 1024 * 1024;
 
-/// A test case.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Case {
     /// Its class, if it has one, and its name.
@@ -30,21 +29,18 @@ pub struct Case {
 
 /// Reads the test cases of a report. `whose` names its producer in errors: a program or a command. A report older than
 /// `since` belongs to an earlier run.
-///
-/// # Errors
-/// Returns a message that explains why the report cannot be read.
 pub fn cases(path: &Utf8Path, since: SystemTime, whose: &str) -> Result<Vec<Case>, String> {
-    let file = File::open(path).map_err(|error| format!("the JUnit report {path} cannot be opened: {error}"))?;
+    let file = File::open(path).map_err(|error| format!("failed to open the JUnit report {path}: {error}"))?;
     let modified = file.metadata().and_then(|meta| meta.modified());
     // Some file systems have one-second resolution.
     if modified.is_ok_and(|modified| modified + Duration::from_secs(1) < since) {
-        return Err(format!("the {whose} has left no JUnit report: {path} is older"));
+        return Err(format!("the {whose} did not write a JUnit report: {path} is older than this run"));
     }
-    let unreadable = |why: String| format!("the JUnit report {path} cannot be read: {why}");
+    let unreadable = |why: String| format!("failed to read the JUnit report {path}: {why}");
     let mut bytes = Vec::new();
     file.take(REPORT_MAX_BYTES + 1).read_to_end(&mut bytes).map_err(|error| unreadable(error.to_string()))?;
     if bytes.len() as u64 > REPORT_MAX_BYTES {
-        return Err(unreadable(format!("it is larger than {REPORT_MAX_BYTES} bytes")));
+        return Err(unreadable(format!("the file is larger than {REPORT_MAX_BYTES} bytes")));
     }
     // A test can copy arbitrary bytes into its report. They must not invalidate the rest.
     let text =
@@ -73,7 +69,10 @@ fn read(text: &str) -> Result<Vec<Case>, String> {
             Event::Start(start) => {
                 let element = begin(&start, around.last().copied(), &mut cases);
                 if !has_begun && element != Element::Suite {
-                    return Err(format!("it begins with <{}>", String::from_utf8_lossy(start.name().as_ref())));
+                    return Err(format!(
+                        "expected <testsuites> or <testsuite>, found <{}>",
+                        String::from_utf8_lossy(start.name().as_ref())
+                    ));
                 }
                 has_begun = true;
                 around.push(element);
@@ -84,8 +83,8 @@ fn read(text: &str) -> Result<Vec<Case>, String> {
                     explain(case, &content);
                 }
             }
-            Event::Eof if !around.is_empty() => return Err("its end is missing".to_owned()),
-            Event::Eof if !has_begun => return Err("it is empty".to_owned()),
+            Event::Eof if !around.is_empty() => return Err("unexpected end of file".to_owned()),
+            Event::Eof if !has_begun => return Err("the file is empty".to_owned()),
             Event::Eof => return Ok(cases),
             _ if around.last() != Some(&Element::Ending) => {}
             Event::Text(text) => content.push_str(&text.xml_content(XmlVersion::Implicit1_0).unwrap_or_default()),
@@ -253,9 +252,9 @@ mod tests {
     #[test]
     fn malformed_reports_are_rejected() {
         for (text, expected) in [
-            ("", "it is empty"),
-            ("<html><testsuite/></html>", "it begins with <html>"),
-            ("<testsuites><testsuite><testcase name='a'>", "its end is missing"),
+            ("", "the file is empty"),
+            ("<html><testsuite/></html>", "expected <testsuites> or <testsuite>, found <html>"),
+            ("<testsuites><testsuite><testcase name='a'>", "unexpected end of file"),
         ] {
             assert_eq!(read(text).unwrap_err(), expected);
         }

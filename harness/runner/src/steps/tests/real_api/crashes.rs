@@ -103,7 +103,7 @@ async fn a_job_that_failed_before_the_step(cluster: &Cluster) {
     };
     let before: String = (18..=30).map(|number| format!("line {number}\n")).collect();
     let last = "container main last printed: \\x1b[2Jno database for [redacted]";
-    assert_eq!(fail("migrate").await, format!("{last}\nthe lines before that:\n{before}{}", "x".repeat(400)));
+    assert_eq!(fail("migrate").await, format!("{last}\npreceding lines:\n{before}{}", "x".repeat(400)));
     let unread = fail("unread").await;
     assert!(unread.starts_with("failed to read the log of container main: "), "{unread}");
     assert!(unread.contains("the runtime is down"), "{unread}");
@@ -134,7 +134,7 @@ async fn a_crash_loop_at_the_deadline(cluster: &Cluster) {
     let failure = cluster.run_within(4, "{wait: deployment/web, for: Available}").await.unwrap_err();
     assert!(failure.timed_out && failure.blame == Blame::Product, "{failure:#?}");
     let [_, log, seen] = failure.chain.as_slice() else { panic!("{failure:#?}") };
-    assert_eq!(log, "container main last printed: config.toml not found\nthe lines before that:\nstarting");
+    assert_eq!(log, "container main last printed: config.toml not found\npreceding lines:\nstarting");
     let expected = format!("last seen: pod {pod} on node-1: container main is in CrashLoopBackOff: it exited 7; web: ");
     assert!(seen.starts_with(&expected), "{seen}");
 }

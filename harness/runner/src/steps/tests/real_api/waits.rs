@@ -49,7 +49,7 @@ async fn sets_without_a_ready_condition(cluster: &Cluster) {
         cluster.apply("{apiVersion: v1, kind: Node, metadata: {name: node-1}}").await;
         make_ready(cluster, "app=agent").await;
     };
-    cluster.passes_after(ready, "agent: no node matches it", add_node).await;
+    cluster.passes_after(ready, "agent: no matching nodes", add_node).await;
 }
 
 async fn rejected_pods(cluster: &Cluster) {
@@ -62,7 +62,7 @@ async fn a_job_that_completes(cluster: &Cluster) {
     let (pod, succeeded) = (format!("pod/{}", cluster.pod("app=once").await), json!({"phase": "Succeeded"}));
     let complete = "{wait: job/once, for: Complete}";
     cluster.passes_after(complete, "condition Complete is not set yet", cluster.set_status(&pod, &succeeded)).await;
-    cluster.is_blocked("{wait: pods, selector: app=once, for: Ready}", "all its pods have completed").await;
+    cluster.is_blocked("{wait: pods, selector: app=once, for: Ready}", "all matching pods have completed").await;
 }
 
 async fn a_large_object(cluster: &Cluster) {
