@@ -67,7 +67,7 @@ fn group(seen: &Seen, runner: &RunnerSeen, setup: &str) -> Finding {
     }
     match (runner.in_kvm_group, seen.accel.device) {
         (Some(true), KvmDevice::Forbidden) => {
-            ok(name, format!("{} is a member, but cannot access /dev/kvm", seen.user))
+            ok(name, format!("{} is a member, but has no access to /dev/kvm", seen.user))
                 .warning("this process started before the user was added, or /dev/kvm belongs to another group", setup)
         }
         (Some(true), _) => ok(name, format!("{} is a member", seen.user)),

@@ -403,25 +403,25 @@ fn what_a_runner_lacks_is_mended_by_one_command() {
     let text = render(&diagnosis);
     let (_, of_runner) = text.split_once("k3s\n").unwrap();
     insta::assert_snapshot!(of_runner, @r"
-      ok       stand-in            not here; only `--k3s standin` needs it, and says where it is to be had
+      ok       stand-in            not installed; only needed for `--k3s standin`, which explains how to get it
 
-    as a runner for CI
+    CI runner
       ok       harness             /usr/local/bin/harness
-      warning  group kvm           ada is not in it
-                                   means: /dev/kvm is open now, and may be closed after the next start
-                                   mend: sudo ci/runner/setup --keep-gib 4 ada
-      warning  services            nothing is set for actions.runner.org.one.service
-                                   means: its jobs may open few files, and may not see the labs of other runners
-                                   mend: sudo ci/runner/setup --keep-gib 4 ada
-      warning  shared ledger       /tmp is this service's own
-                                   means: labs of other runners are not seen: together they take more than the machine has (FM-5)
-                                   mend: sudo ci/runner/setup --keep-gib 4 ada
+      warning  group kvm           ada is not a member
+                                   means: /dev/kvm is accessible now, but may not be after a reboot
+                                   fix: sudo ci/runner/setup --keep-gib 4 ada
+      warning  services            no limits are set for actions.runner.org.one.service
+                                   means: jobs have a low limit on open files, and may not see other runners' labs
+                                   fix: sudo ci/runner/setup --keep-gib 4 ada
+      warning  shared ledger       this service has a private /tmp
+                                   means: other runners' labs are not visible, so together they can overload the machine (FM-5)
+                                   fix: sudo ci/runner/setup --keep-gib 4 ada
       warning  cleaning            no timer for ada
-                                   means: what killed jobs leave, old records and images stay until the disk is full
-                                   mend: sudo ci/runner/setup --keep-gib 4 ada
+                                   means: old records, images and leftovers of killed jobs will fill the disk
+                                   fix: sudo ci/runner/setup --keep-gib 4 ada
       warning  room                9000 MiB free for records
-                                   means: records are removed only when they take more than 20480 MiB: the disk is full before
-                                   mend: sudo ci/runner/setup --keep-gib 4 ada
+                                   means: records are only removed once they exceed 20480 MiB, so the disk will fill up first
+                                   fix: sudo ci/runner/setup --keep-gib 4 ada
 
     How to fix it
       sudo ci/runner/setup --keep-gib 4 ada

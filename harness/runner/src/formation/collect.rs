@@ -100,8 +100,8 @@ pub(super) async fn collect(cx: &Context, lab: &Lab, guests: &BTreeMap<String, G
     };
     let missed = tokio::select! {
         missed = join_all(guests.values().map(collect_one)) => missed.concat(),
-        signal = cx.guard.interruption() => vec![format!("the remaining items (interrupted by {signal})")],
-        () = timeout_after_vm_death(cx) => vec![format!("the remaining items (timed out after {} s)", AFTER_DEATH.as_secs())],
+        signal = cx.guard.interruption() => vec![format!("the rest (interrupted by {signal})")],
+        () = timeout_after_vm_death(cx) => vec![format!("the rest (timed out after {} s)", AFTER_DEATH.as_secs())],
     };
     let note =
         if missed.is_empty() { "complete".to_owned() } else { format!("failed to collect {}", missed.join(", ")) };

@@ -106,8 +106,7 @@ impl FrozenLab {
     /// Exports the lab and its base image as an archive for another host.
     pub fn export(&self, out: impl Write) -> Result<(), images::Error> {
         if self.frozen_on.is_none() {
-            let why = "the lab was frozen by an older harness version; run `harness thaw`, then `harness freeze`, and try \
-                 again";
+            let why = "the lab was frozen by an older harness; refresh it with `harness thaw` and `harness freeze`";
             return Err(images::Error::Archive(why.to_owned()));
         }
         self.store.export(&self.cluster, &self.image, out)

@@ -59,7 +59,7 @@ impl ProbeFailure {
 /// The last attempt's failure.
 pub(super) async fn prewarm(cx: &Context, guest: &Guest, node: &NodePlan) -> Result<(), Failure> {
     let server = if node.role == Role::Agent { cx.first_api()? } else { cx.first_server()? };
-    let waits_for = format!("a TLS connection to {}", server.name);
+    let waits_for = format!("a connection over TCP and TLS to {}", server.name);
     let part = Part::of(Phase::Prewarm, Some(guest.node()));
     let limits = Limits { guard: &cx.guard, deadline: cx.deadline(Phase::Prewarm), grace: GRACE, tests: None };
     cx.part(part.clone(), limits, waits_for, warm(cx, guest, server, &part)).await
@@ -102,7 +102,7 @@ pub(crate) async fn warm(
         Ok(warmed) => Ok(PhaseResult::new((), note(&samples)).after(warmed.attempts)),
         Err(last) => Err(Failure::from_error(
             last.error.blame(),
-            format!("{} failed to open a TLS connection to {url} after {} attempts", guest.node(), last.attempts),
+            format!("{} failed to connect over TCP and TLS to {url} after {} attempts", guest.node(), last.attempts),
             &last.error,
         )),
     }
@@ -194,7 +194,7 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let (done, measured) = prewarmed(&silent, 2, 1_000).await;
         let url = format!("https://{}/cacerts", silent.local_addr().unwrap());
-        let summary = format!("server-1 failed to open a TLS connection to {url} after 2 attempts");
+        let summary = format!("server-1 failed to connect over TCP and TLS to {url} after 2 attempts");
         assert_eq!(done.unwrap_err().chain, [summary, "timed out after 1 s".to_owned()]);
         assert_eq!(measured, [None, None]);
     }

@@ -47,8 +47,9 @@ async fn remove_for(dirs: LabDirs, run: Option<&RunDir>) -> Result<Result<(), Re
         removed = blocking(move || dirs.remove()) => Ok(removed),
         () = give_up => {
             let waited = began.elapsed().as_secs();
-            Err(format!("{folder}: the disk did not respond within {waited} s; the next run or `harness clean` will remove \
-                 the folder"))
+            Err(format!(
+                "{folder}: the disk did not respond within {waited} s; the next run or `harness clean` will remove it"
+            ))
         }
     }
 }
