@@ -29,7 +29,7 @@ fn ledger_of(dir: &tempfile::TempDir) -> Utf8PathBuf {
 fn missing_tools_are_reported_with_their_packages() {
     let dir = tempfile::tempdir().unwrap();
     let out = harness(&dir).env("PATH", "/nonexistent").arg("doctor").assert().code(3);
-    let out = out.stdout(predicate::str::contains("No run is possible here"));
+    let out = out.stdout(predicate::str::contains("This machine cannot run scenarios"));
     let text = String::from_utf8(out.get_output().stdout.clone()).unwrap();
     for word in ["qemu-system-x86", "qemu-utils", "vde2", "mmdebstrap", "apt-get install", "PROBLEM"] {
         assert!(text.contains(word), "{word} is not in:\n{text}");
@@ -46,7 +46,7 @@ fn runner_findings_need_the_ci_flag() {
         String::from_utf8(out.unwrap().stdout).unwrap()
     };
     let text = stdout_of(&["doctor", "--ci"]);
-    assert!(text.contains("a job finds no `harness`") && text.contains("ci/runner/setup --harness FILE"), "{text}");
+    assert!(text.contains("jobs will not find `harness`") && text.contains("ci/runner/setup --harness FILE"), "{text}");
     assert!(!stdout_of(&["doctor"]).contains("ci/runner/setup"), "not every machine is a runner");
 }
 
@@ -98,7 +98,7 @@ fn a_waiting_run_names_the_lab_that_blocks_it() {
         .code(3);
     let output = out.get_output();
     let text = format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    for expected in ["waiting for room, 5.00 s at most", "lab k3v9xa (vlans, 1000 vCPUs", "--wait-for-host"] {
+    for expected in ["waiting up to 5.00 s for host resources", "lab k3v9xa (vlans, 1000 vCPUs", "--wait-for-host"] {
         assert!(text.contains(expected), "{expected} is not in:\n{text}");
     }
     drop(ticket);
@@ -135,7 +135,7 @@ fn a_waiting_run_continues_when_the_other_lab_ends() {
     for line in lines.map(Result::unwrap) {
         let event: serde_json::Value = serde_json::from_str(&line).unwrap();
         let message = event["event"]["phase-progress"]["message"].as_str().unwrap_or_default();
-        if message.starts_with("waiting for room") {
+        if message.starts_with("waiting up to ") && message.contains(" for host resources") {
             let labs = ledger.living().unwrap();
             assert_eq!(labs.iter().map(|entry| entry.admitted).collect::<Vec<_>>(), [true, false]);
             drop(ticket.take());

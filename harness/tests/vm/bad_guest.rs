@@ -166,7 +166,7 @@ fn a_leg_without_a_carrier_is_named_with_its_node() {
     let failure = run.json("verdict.json")["failure"].clone();
     assert_eq!((&failure["phase"], &failure["node"]), (&"network".into(), &"server-1".into()), "{failure:#}");
     let chain = failure["chain"].to_string();
-    assert!(chain.contains("leg eth2 of bond0 is dead: it has no carrier"), "{chain}");
+    assert!(chain.contains("bond member eth2 of bond0 has no carrier"), "{chain}");
     assert!(!chain.contains("eth1") && !chain.contains("bond0.200"), "what is good is blamed, too: {chain}");
 }
 
@@ -282,7 +282,7 @@ fn a_guest_that_never_answers_is_quoted() {
     run.assert_exit(3);
     let verdict = run.json("verdict.json");
     let chain = verdict["failure"]["chain"].to_string();
-    assert!(chain.contains("the guest did not answer over SSH"), "{chain}");
+    assert!(chain.contains("the guest did not respond over SSH"), "{chain}");
     assert!(chain.contains("the guest's network is up, its sshd is not"), "{chain}");
     assert!(chain.contains("harness-seed: ok"), "the console is not quoted: {chain}");
     assert!(run.stdout().contains("harness-seed: ok"), "{}", run.stdout());

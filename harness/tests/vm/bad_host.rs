@@ -55,7 +55,8 @@ fn a_disk_with_too_little_space_is_refused_before_anything_starts() {
     let printed = text(&output);
     assert_eq!(output.status.code(), Some(3), "{printed}");
     assert!(
-        printed.contains("no space left for the lab: 899 MiB are free in ") || printed.contains("900 MiB are free in "),
+        printed.contains("no space left for the lab: ")
+            && (printed.contains(" has 899 MiB free") || printed.contains(" has 900 MiB free")),
         "{printed}"
     );
     assert!(printed.contains("a node may need 1024 MiB") && printed.contains("make room"), "{printed}");
@@ -156,8 +157,7 @@ fn a_disk_that_fills_up_under_a_freezing_costs_only_the_frozen_cluster() {
     inside.fill(&run);
     let (code, events) = run.finish();
     assert_eq!(code, Some(0), "{events:#?}");
-    let warned =
-        |text: String| text.contains("the machines are not frozen: no space is left on the disk of the image store");
+    let warned = |text: String| text.contains("failed to freeze the machines: the image store's disk is full");
     assert!(events.iter().map(Value::to_string).any(warned), "{events:#?}");
     let left = Command::new("find").arg(".").args(["-name", "server-1.*"]).current_dir(&inside.path).output().unwrap();
     assert_eq!(text(&left), "");

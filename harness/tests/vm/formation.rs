@@ -106,15 +106,15 @@ fn vlans_forms_and_is_resumed() {
         phases.iter().find(|part| part["phase"] == phase).unwrap()["outcome"].clone()
     };
     assert_eq!(["primary", "join", "verify", "steps"].map(outcome), ["skipped", "skipped", "ok", "ok"]);
-    assert!(warm.stdout().contains("note: the forming of the cluster is not tested"), "{}", warm.stdout());
+    assert!(warm.stdout().contains("note: cluster formation is not tested"), "{}", warm.stdout());
     // The paths between guests are tried before anything else connects through these.
     let verdict = warm.json("verdict.json");
     let phases = verdict["phases"].as_array().unwrap();
-    let paths = phases.iter().position(|part| part["note"].as_str().unwrap().ends_with("paths carry TCP"));
+    let paths = phases.iter().position(|part| part["note"].as_str().unwrap().ends_with("paths verified over TCP"));
     let resumed = phases.iter().position(|part| part["phase"] == "primary");
     assert!(paths.unwrap() < resumed.unwrap(), "{phases:?}");
     assert!(!warm.stdout().contains("the guest's clock is"), "{}", warm.stdout());
-    assert!(!warm.stdout().contains("random numbers of other runs"), "{}", warm.stdout());
+    assert!(!warm.stdout().contains("same random numbers"), "{}", warm.stdout());
     assert!(warm.elapsed < run.elapsed / 2, "{:?} after {:?}", warm.elapsed, run.elapsed);
 }
 
@@ -138,7 +138,7 @@ fn machines_that_have_booted_are_resumed() {
     let to_etcd = "  - {k3s: configure, config: {cluster-init: true}}\n  - wait: cluster\n  - k3s: snapshot\n";
     let warm = with_seed("32", &["--warm=booted", "--lean"], to_etcd);
     bench.assert_clean();
-    let note = "note: the boot of the machines is not tested: they were frozen at ";
+    let note = "note: booting is not tested: the machines were frozen at ";
     assert_eq!([&booted, &warm].map(|run| run.stdout().contains(note)), [false, true]);
     let verdict = warm.json("verdict.json");
     let primary = verdict["phases"].as_array().unwrap().iter().find(|part| part["phase"] == "primary");

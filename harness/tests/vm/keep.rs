@@ -59,7 +59,12 @@ fn a_kept_lab_is_looked_into_and_stopped() {
 
     let journal = std::fs::read_to_string(run.dir.join("nodes/server-1/journal.log")).unwrap();
     let end = journal.lines().last().unwrap();
-    assert!(end.starts_with("-- The run is over and this journal with it; the lab is kept: `harness logs"), "{end}");
+    assert!(
+        end.starts_with(
+            "-- The run has ended, but the lab is still running. For the rest of this journal, run `harness logs"
+        ),
+        "{end}"
+    );
 
     let labs = labs(&bench);
     assert_eq!(labs.len(), 1);
@@ -187,8 +192,8 @@ fn a_failed_lab_is_frozen_and_can_be_thawed_repeatedly() {
         println!("{thawed}");
         assert!(thawed.contains("  kept: lab "), "{thawed}");
         // Its network is as planned, and its k3s has never been started.
-        let differs: Vec<_> = thawed.lines().filter(|line| line.contains("is not as planned: ")).collect();
-        assert!(matches!(differs[..], [one] if one.contains("what k3s leaves for joiners")), "{thawed}");
+        let differs: Vec<_> = thawed.lines().filter(|line| line.contains("differs from the plan: ")).collect();
+        assert!(matches!(differs[..], [one] if one.contains("failed to read the cluster's credentials")), "{thawed}");
         let found = harness(&bench, &["exec", "server-1", "--", "cat /run/mark && echo more >> /run/mark"]);
         assert_eq!(stdout(&found, 0), format!("kept in memory\n{}", "more\n".repeat(more)));
         let ended = stdout(&harness(&bench, end), 0);
@@ -200,7 +205,7 @@ fn a_failed_lab_is_frozen_and_can_be_thawed_repeatedly() {
     bench.assert_clean();
     let none = harness(&bench, &["thaw"]);
     stdout(&none, 2);
-    assert!(String::from_utf8_lossy(&none.stderr).contains("has left no frozen lab"), "{none:?}");
+    assert!(String::from_utf8_lossy(&none.stderr).contains("no frozen lab found for "), "{none:?}");
 }
 
 /// Forms a scenario's cluster, freezes it under a name, and thaws it.
@@ -212,7 +217,7 @@ pub(crate) fn freeze_and_thaw_by_name(bench: &Bench, scenario: &str) {
     assert!(frozen.lines().any(waits), "{frozen}");
     bench.assert_clean();
     let thawed = stdout(&harness(bench, &["thaw", "formed", "--format", "plain"]), 0);
-    assert!(thawed.contains("  kept: lab ") && !thawed.contains("is not as planned"), "{thawed}");
+    assert!(thawed.contains("  kept: lab ") && !thawed.contains("differs from the plan"), "{thawed}");
     stdout(&harness(bench, &["stop"]), 0);
 }
 

@@ -45,7 +45,7 @@ fn a_slow_bonding_driver_is_loaded_early_and_a_bond_without_legs_is_repaired() {
     run.wait_for("the paths between the nodes", |event| {
         let warning = event["warning"]["message"].as_str().unwrap_or_default();
         restarts.extend(warning.strip_prefix("restarting systemd-networkd on ").map(str::to_owned));
-        event["phase-finished"]["note"].as_str().is_some_and(|note| note.ends_with("paths carry TCP"))
+        event["phase-finished"]["note"].as_str().is_some_and(|note| note.ends_with("paths verified over TCP"))
     });
     run.signal(Signal::SIGINT);
     assert_eq!(run.finish().0, Some(130));
@@ -53,7 +53,7 @@ fn a_slow_bonding_driver_is_loaded_early_and_a_bond_without_legs_is_repaired() {
     let [restart] = restarts.as_slice() else { panic!("expected one restart, found {restarts:?}") };
     assert!(restart.starts_with("late: "), "{restart}");
     assert!(
-        restart.contains("leg eth1 of bond0 is dead") && restart.contains("leg eth2 of bond0 is dead"),
+        restart.contains("eth1 of bond0 has no carrier") && restart.contains("eth2 of bond0 has no carrier"),
         "{restart}"
     );
 }

@@ -125,7 +125,7 @@ fn an_interruption_acts_while_everything_stalls_and_leftovers_are_reported() {
     let (events, fs, bench) = scene.ends_while_it_hangs(asked, 130);
     let teardown = events.iter().find(|event| event["event"]["phase-finished"]["phase"] == "teardown").unwrap();
     let note = teardown["event"]["phase-finished"]["note"].as_str().unwrap();
-    assert!(note.contains("state/labs/") && note.contains("its disk did not answer within "), "{note}");
+    assert!(note.contains("state/labs/") && note.contains("the disk did not respond within "), "{note}");
     // `harness clean` removes the folder once the disk answers, as the note says.
     fs.stall(Stalled::Nothing);
     assert!(bench.harness(&["clean"]).output().unwrap().status.success());
@@ -143,7 +143,7 @@ fn a_deadline_acts_while_everything_stalls() {
     scene.fs.wait_until_it_hangs();
     scene.run.wait_for("the deadline", |event| {
         let finished = &event["phase-finished"];
-        finished["phase"] == "preflight" && finished.to_string().contains("gave up waiting for tools, folders")
+        finished["phase"] == "preflight" && finished.to_string().contains("gave up waiting for the checks of tools")
     });
     let (limit, took) = (Duration::from_secs(30), began.elapsed());
     println!("a deadline of 30 s acted after {:.3} s", took.as_secs_f64());

@@ -449,9 +449,10 @@ fn steps_that_misbehave_are_terminated_and_reported() {
     let expected = ["ok", "failed", "skipped", "failed", "ok", "failed", "ok", "failed", "ok", "failed"];
     assert_eq!(outcomes, expected, "{verdict:#}");
     let note = part(&verdict, "wait")["note"].as_str().unwrap();
-    let why = "pod stuck-1 on server-1: it has no status yet; Failed: no way to the registry; stuck: ";
+    let why = "pod stuck-1 on server-1: no status yet; Failed: no way to the registry; stuck: ";
     assert!(note.contains(why), "{note}");
-    for (step, why) in [("hangs here", "last words"), ("never good", "seen"), ("too long", "cannot be saved as $LONG")]
+    for (step, why) in
+        [("hangs here", "last words"), ("never good", "seen"), ("too long", "cannot save the output as $LONG")]
     {
         assert!(part(&verdict, step)["note"].as_str().unwrap().contains(why), "{}", part(&verdict, step));
     }
@@ -463,7 +464,7 @@ fn steps_that_misbehave_are_terminated_and_reported() {
         assert_eq!(std::fs::read_to_string(run.dir.join(file)).unwrap(), text);
     }
     let started = part(&verdict, "starts all the same")["note"].as_str().unwrap();
-    assert!(started.contains("k3s has started, and must not"), "{started}");
+    assert!(started.contains("k3s started, but was expected to fail"), "{started}");
     // The step does not wait for its deadline.
     let restart = part(&verdict, "k3s restart");
     assert!(restart["note"].as_str().unwrap().contains("exited 3 times in a row with the same error"), "{restart:#}");

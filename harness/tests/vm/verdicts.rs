@@ -22,7 +22,7 @@ fn an_auto_start_race_is_prevented_by_sanitize_and_is_fm_2_without_it() {
     bench.write("prevented.yaml", &scenario("prevented", ""));
     let run = bench.run("./prevented.yaml", &[]);
     run.assert_exit(0);
-    assert!(run.stdout().contains("an auto-start race prevented"), "the image did not start k3s at boot");
+    assert!(run.stdout().contains("prevented an auto-start race"), "the image did not start k3s at boot");
 
     // The k3s that the image has started on server-2 is past the point at which it has a token of its own.
     let has_token = "before_k3s: [{run: test -s /var/lib/rancher/k3s/server/token, on: server-2, within: 2m}]";
@@ -214,7 +214,7 @@ fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
     assert!(clock["uncertainty_us"].as_u64().unwrap() < 1_000_000, "{clock}");
     // A starved guest's clock is some seconds late by itself: 3599.4 s is as good.
     let stdout = run.stdout();
-    assert!(stdout.contains("an auto-start race prevented"), "k3s's start at boot was yet to come, and was not seen");
+    assert!(stdout.contains("prevented an auto-start race"), "k3s's start at boot was yet to come, and was not seen");
     let warning = stdout.split_once("the guest's clock is ").and_then(|(_, rest)| rest.split_once(" s behind"));
     let reported_s: f64 = warning.expect("no warning").0.parse().unwrap();
     assert!((reported_s - 3600.0).abs() < 5.0, "{reported_s} s");
@@ -312,7 +312,7 @@ fn more_vcpus_than_cores_pass_with_fm_5_named_and_a_lost_kubelet_started_again()
     let primary = phases.iter().find(|phase| phase["phase"] == "primary").unwrap();
     assert_eq!(primary["attempts"], 2, "{primary}");
     let note = primary["note"].as_str().unwrap();
-    assert!(note.ends_with("; k3s was started again once, as its kubelet had given up on the node"), "{note}");
-    let warned = "the API server did not register in time: k3s-server.service is started again";
+    assert!(note.ends_with("; k3s was restarted once because its kubelet gave up"), "{note}");
+    let warned = "the API server did not register its node in time; restarting k3s-server.service";
     assert!(run.stdout().contains(warned), "{}", run.stdout());
 }

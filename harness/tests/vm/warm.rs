@@ -51,7 +51,7 @@ impl Passed {
     }
 
     fn has_resumed(&self) -> bool {
-        !self.notes_after("resuming the machines").is_empty()
+        !self.notes_after("resuming machines").is_empty()
     }
 
     /// A file of the run's folder.
@@ -63,10 +63,11 @@ impl Passed {
     /// Asserts that the run has resumed its cluster, has found every node alive, and has set every clock.
     #[track_caller]
     fn assert_resumed_well(&self) {
-        assert!(self.has_resumed() && self.notes_after("all nodes live").len() == 1, "{:#?}", self.0);
+        assert!(self.has_resumed() && self.notes_after("all nodes are live").len() == 1, "{:#?}", self.0);
         let warnings = self.events("warning").map(Value::to_string);
-        let warnings: Vec<_> =
-            warnings.filter(|text| text.contains("random numbers") || text.contains("frozen")).collect();
+        let warnings: Vec<_> = warnings
+            .filter(|text| ["random numbers", "frozen", "freeze"].iter().any(|word| text.contains(word)))
+            .collect();
         assert_eq!(warnings, Vec::<String>::new());
         assert_ne!(self.events("clock-measured").count(), 0);
         for clock in self.events("clock-measured") {
@@ -134,20 +135,21 @@ fn a_frozen_cluster_is_shared_and_used_only_while_it_is_good() {
     later.assert_resumed_well();
     let journal = later.record("nodes/server-1/journal.log");
     assert!(!journal.contains("Starting k3s"), "it has lines from before the freezing: {journal}");
-    let leap_s: f64 = later.notes_after("which was ")[0].strip_suffix(" s behind").unwrap().parse().unwrap();
+    let leap_s: f64 =
+        later.notes_after("clock corrected (was ")[0].strip_suffix(" s behind)").unwrap().parse().unwrap();
     assert!((3600.0..7200.0).contains(&leap_s), "{leap_s}");
 
     let mut other_qemu = bench.harness(&WARM);
     let programs = another_qemu();
     other_qemu.env("PATH", format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap()));
     let search = search_of(Started::new(other_qemu));
-    assert!(search.contains("do not fit (they differ in QEMU (QEMU emulator version "), "{search}");
+    assert!(search.contains("are incompatible (they differ in QEMU (QEMU emulator version "), "{search}");
 
     // Each of the following runs removes the cluster.
     let spare = bench.cache().join("spare");
     link_tree(&frozen, &spare);
     let search = search_of(ahead(&bench, "+200d"));
-    assert!(search.contains("are too old (their certificates are valid until ") && !frozen.exists(), "{search}");
+    assert!(search.contains("are too old (their certificates expire at ") && !frozen.exists(), "{search}");
     let files = std::fs::read_dir(&spare).unwrap().map(|entry| entry.unwrap().path());
     let files: Vec<_> = files.filter(|file| !file.ends_with("lease")).collect();
     assert!(files.len() >= 6, "{files:?}");
@@ -156,7 +158,10 @@ fn a_frozen_cluster_is_shared_and_used_only_while_it_is_good() {
         flip_a_byte(&file);
         let search = search_of(Started::new(bench.harness(&WARM)));
         let name = file.file_name().unwrap().to_str().unwrap();
-        assert!(search.contains("they were damaged") && search.contains(name) && !frozen.exists(), "{name}: {search}");
+        assert!(
+            search.contains("the frozen machines were corrupt") && search.contains(name) && !frozen.exists(),
+            "{name}: {search}"
+        );
         flip_a_byte(&file);
     }
     bench.assert_clean();
@@ -184,7 +189,7 @@ fn a_clone_is_frozen_as_a_lab(bench: &Bench) {
     assert!(Passed::of(Started::new(freezing)).has_resumed());
     let thawed = bench.harness(&["thaw", "--format", "plain"]).output().unwrap();
     let printed = String::from_utf8_lossy(&thawed.stdout);
-    assert!(thawed.status.success() && !printed.contains("not as planned"), "{thawed:?}");
+    assert!(thawed.status.success() && !printed.contains("differs from the plan"), "{thawed:?}");
     assert!(bench.exec("test -s /run/harness-frozen").status.success());
     assert!(bench.harness(&["stop"]).status().unwrap().success());
 }
@@ -265,7 +270,7 @@ fn sigkill_at_ten_moments_of_freezing_and_resuming_leaves_no_partial_cluster() {
         // The cluster is complete or missing, and the next run passes either way.
         let was_frozen = bench.frozen("one").is_some();
         assert_eq!(Passed::of(Started::new(bench.harness(&WARM))).has_resumed(), was_frozen);
-        kill_after(&bench, "seeds written and overlays laid", resuming_ms);
+        kill_after(&bench, "disks and seeds to be created", resuming_ms);
         Passed::of(Started::new(bench.harness(&WARM))).assert_resumed_well();
         bench.assert_clean();
         std::fs::remove_dir_all(bench.frozen("one").unwrap()).unwrap();
