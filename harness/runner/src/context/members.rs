@@ -56,7 +56,7 @@ impl Context {
     /// As for [`Context::first_server`].
     pub(crate) fn first_api(&self) -> Result<&NodePlan, Failure> {
         let first = self.api_servers().into_iter().next();
-        first.ok_or_else(|| Failure::new(Blame::Harness, "no server of the cluster has the control plane"))
+        first.ok_or_else(|| Failure::new(Blame::Harness, "no server in the cluster runs the control plane"))
     }
 
     /// Whether the cluster's datastore is the etcd of its own servers.
