@@ -9,7 +9,6 @@ use camino::Utf8Path;
 /// The scenario that is written, and that CI runs.
 pub const SCENARIO: &str = "cluster";
 
-/// The scenario's file.
 pub const SCENARIO_FILE: &str = "scenarios/cluster.yaml";
 
 /// The manifest that the scenario applies.
@@ -21,17 +20,14 @@ const SCENARIO_OF_CI: &str = "bonding-vlans";
 /// Paths at which a repository may build its k3s, most likely first.
 pub const K3S_PLACES: [&str; 4] = ["dist/artifacts/k3s", "bin/k3s", "build/k3s", "k3s"];
 
-/// A CI service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Service {
-    /// GitHub Actions.
     GitHub,
     /// GitHub Actions on a GitHub Enterprise Server.
     GitHubEnterprise {
         /// The server's name.
         host: String,
     },
-    /// GitLab CI.
     GitLab,
 }
 
@@ -40,7 +36,6 @@ pub enum Service {
 pub struct Starter {
     /// The file's path below the repository's root.
     pub path: &'static str,
-    /// The file's content.
     pub text: String,
     /// A short description of the file for the user.
     pub what: &'static str,
@@ -110,8 +105,12 @@ pub fn starters(services: &[Service], k3s: Option<&Utf8Path>) -> Vec<Starter> {
             "a cluster, and the steps that test it",
             include_str!("../../scenarios/example/cluster.yaml"),
         ),
-        Starter::new(APP_FILE, "the example app that it deploys", include_str!("../../scenarios/example/app.yaml")),
-        Starter::new(model::config::FILE_NAME, "what this project says of its tests", config),
+        Starter::new(
+            APP_FILE,
+            "the example app that the scenario deploys",
+            include_str!("../../scenarios/example/app.yaml"),
+        ),
+        Starter::new(model::config::FILE_NAME, "the project's settings", config),
     ];
     for service in services {
         all.extend(match service {
@@ -127,11 +126,11 @@ pub fn starters(services: &[Service], k3s: Option<&Utf8Path>) -> Vec<Starter> {
 const INSTRUCTION_REPLACEMENTS: [(&str, &str); 2] = [
     (
         "Copy this folder's `action.yml` and `step` to .github/actions/harness/ of your\n# repository, and write your package's address",
-        "Write the address of your package (`ci/package` in the\n# harness's sources makes it)",
+        "Write the URL of your package (built by `ci/package` in the\n# harness repository)",
     ),
     (
         "Copy this file\n# into your repository and `include: {local: ci/harness.yml}` it:",
-        "What\n# `.gitlab-ci.yml` includes it for:",
+        "Included\n# by `.gitlab-ci.yml`:",
     ),
 ];
 
@@ -147,20 +146,20 @@ fn github() -> Vec<Starter> {
     );
     let step = include_str!("../../ci/github/step");
     vec![
-        Starter::new(".github/workflows/harness.yml", "runs it for every pull request", workflow(of_change)),
+        Starter::new(".github/workflows/harness.yml", "runs the scenario for every pull request", workflow(of_change)),
         Starter::new(
             ".github/workflows/harness-detect.yml",
-            "finds out every night how often it fails",
+            "measures the failure rate every night",
             workflow(nightly),
         ),
         Starter::new(
             ".github/workflows/harness-comment.yml",
-            "tells a pull request why it failed",
+            "comments on a pull request when its run fails",
             include_str!("../../ci/github/workflows/comment.yml"),
         ),
         Starter::new(
             ".github/actions/harness/action.yml",
-            "the action it uses",
+            "the action that the workflows use",
             replace_instructions(include_str!("../../ci/github/action.yml")),
         ),
         Starter { program: true, ..Starter::new(".github/actions/harness/step", "the action's steps", step) },
@@ -182,8 +181,8 @@ fn own_github(host: &str) -> Vec<Starter> {
 fn gitlab() -> Vec<Starter> {
     let jobs = replace_instructions(include_str!("../../ci/gitlab/harness.yml")).replace(SCENARIO_OF_CI, SCENARIO);
     vec![
-        Starter::new("ci/harness.yml", "runs it for every merge request", jobs),
-        Starter::new(".gitlab-ci.yml", "includes that", "include: {local: ci/harness.yml}\n"),
+        Starter::new("ci/harness.yml", "runs the scenario for every merge request", jobs),
+        Starter::new(".gitlab-ci.yml", "includes ci/harness.yml", "include: {local: ci/harness.yml}\n"),
     ]
 }
 

@@ -22,18 +22,17 @@ const GIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The command that sets up a machine as a runner.
 const RUNNER_SETUP: &str = "sudo ci/runner/setup --harness FILE USER";
 
-/// `harness init`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness init
     harness init ~/src/mine --ci gitlab
 
-Files that are there already stay as they are.")]
+Existing files are not overwritten.")]
 pub(super) struct Args {
-    /// A folder of the repository
+    /// Any folder in the repository
     #[arg(default_value = ".", hide_default_value = true)]
     folder: Utf8PathBuf,
-    /// Which CI service runs it [default: whichever the repository has files for, or comes from]
+    /// The CI service to write jobs for [default: detected from the repository's files and remotes]
     #[arg(long, value_enum)]
     ci: Option<Ci>,
 }
@@ -56,7 +55,7 @@ enum Done {
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let failed = |what: String, error: &io::Error| CommandError::new(Blame::Configuration, what, error);
     let folder =
-        args.folder.canonicalize_utf8().map_err(|error| failed(format!("looking at {}", args.folder), &error))?;
+        args.folder.canonicalize_utf8().map_err(|error| failed(format!("failed to access {}", args.folder), &error))?;
     let (root, remotes) = repository(&folder)?;
     let services = match args.ci {
         Some(Ci::Github) => vec![github_of(&remotes)],
@@ -69,15 +68,16 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let mut skipped = Vec::new();
     for starter in starters(&services, k3s) {
         let done = if starter.path == APP_FILE && skipped.contains(&SCENARIO_FILE) {
-            Done::Skipped("only a new scenario needs it")
+            Done::Skipped("only needed for a new scenario")
         } else {
-            write(&root, &starter).map_err(|error| failed(format!("writing {}", root.join(starter.path)), &error))?
+            write(&root, &starter)
+                .map_err(|error| failed(format!("failed to write {}", root.join(starter.path)), &error))?
         };
         let (word, why) = match done {
             Done::Written => ("wrote", starter.what),
             Done::Skipped(why) => {
                 skipped.push(starter.path);
-                ("left", why)
+                ("skipped", why)
             }
         };
         table.row([word.to_owned(), starter.path.to_owned(), why.to_owned()]);
@@ -91,7 +91,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
 fn repository(folder: &Utf8Path) -> Result<(Utf8PathBuf, String), CommandError> {
     runtime()?.block_on(async {
         let supervisor = kvm::Supervisor::new()
-            .map_err(|error| CommandError::new(Blame::Environment, "preparing to ask git", &error))?;
+            .map_err(|error| CommandError::new(Blame::Environment, "failed to prepare to run git", &error))?;
         let top = git(&supervisor, folder, &["rev-parse", "--show-toplevel"], &[], GIT_TIMEOUT).await;
         let urls = ["config", "--get-regexp", r"^remote\..*\.url$"];
         // git fails if there is no remote, which is not an error here.
@@ -107,15 +107,15 @@ fn repository(folder: &Utf8Path) -> Result<(Utf8PathBuf, String), CommandError> 
 fn write(root: &Utf8Path, starter: &Starter) -> io::Result<Done> {
     let path = root.join(starter.path);
     if path.symlink_metadata().is_ok() {
-        return Ok(Done::Skipped("it is there already"));
+        return Ok(Done::Skipped("already exists"));
     }
     if starter.path == model::config::FILE_NAME && model::config::Project::is_in(root) {
-        return Ok(Done::Skipped("harness.yml is there already"));
+        return Ok(Done::Skipped("harness.yml already exists"));
     }
     let folder = path.parent().unwrap_or(root);
     let existing = folder.ancestors().find(|folder| folder.exists()).unwrap_or(root);
     if !existing.canonicalize_utf8()?.starts_with(root.canonicalize_utf8()?) {
-        return Ok(Done::Skipped("its folder is a link that leads out of the repository"));
+        return Ok(Done::Skipped("its folder is a symlink that points outside the repository"));
     }
     fs::create_dir_all(folder)?;
     let mode = if starter.program { 0o755 } else { 0o644 };
@@ -131,52 +131,51 @@ fn next_steps(
     k3s: Option<&Utf8Path>,
     skipped: &[&str],
 ) -> String {
-    let mut out = "Next\n".to_owned();
+    let mut out = "Next steps\n".to_owned();
     let mut step = |command: &str, what: &str| {
         let _ = writeln!(out, "  {command:40}  {what}");
     };
     if folder != root {
-        step(&format!("cd {root}"), "scenarios are found from there");
+        step(&format!("cd {root}"), "scenarios are looked up from this folder");
     }
-    step(&format!("harness plan {SCENARIO}"), "everything a run would do");
-    step("harness doctor", "what this machine lacks for it");
+    step(&format!("harness plan {SCENARIO}"), "show everything a run would do");
+    step("harness doctor", "check that this machine can run it");
     if let Some(k3s) = k3s {
         // The file may have existed already, in which case it was not changed.
         let source = Some(K3sSource::File(root.join(k3s)));
         let is_named = model::config::Project::find(root).is_ok_and(|project| project.config().run.k3s == source);
         if !is_named {
-            let line =
-                format!("add: run: {{k3s: file:{k3s}}}; without it, runs do not test the k3s that is built here");
+            let line = format!("add `run: {{k3s: file:{k3s}}}` to test the k3s built in this repository");
             step(model::config::FILE_NAME, &line);
         }
         if !services.is_empty() {
-            step(k3s.as_str(), "have every job in CI that runs the harness build it first");
+            step(k3s.as_str(), "build this first in every CI job that runs the harness");
         }
     }
-    step(&format!("harness run {SCENARIO}"), "the run; the first one makes the image, from packages of Debian");
+    step(&format!("harness run {SCENARIO}"), "run it; the first run builds the image from Debian packages");
     for service in services {
         match service {
             Service::GitHub => step(
                 ".github/actions/harness/action.yml",
-                "write in where your package of the harness is, which `ci/package` in its sources makes (`url`, `sha256`)",
+                "set `url` and `sha256` to your harness package (build it with `ci/package` in the harness repository)",
             ),
             Service::GitHubEnterprise { host } => {
-                step(RUNNER_SETUP, &format!("in the harness's sources: makes a machine a runner for {host}"));
-                step("sudo apt-get install gh jq", "there, for the comments on pull requests");
+                step(RUNNER_SETUP, &format!("run in the harness repository to set up a runner for {host}"));
+                step("sudo apt-get install gh jq", "run on the runner; needed for pull request comments");
             }
             Service::GitLab => {
                 if skipped.contains(&".gitlab-ci.yml") {
                     step(
                         ".gitlab-ci.yml",
-                        "add: include: {local: ci/harness.yml}; where your `stages:` have no `test`, see that file",
+                        "add `include: {local: ci/harness.yml}`; see that file if you have no `test` stage",
                     );
                 }
-                step(RUNNER_SETUP, "in the harness's sources: makes a machine a runner");
+                step(RUNNER_SETUP, "run in the harness repository to set up a runner");
             }
         }
     }
     if services.is_empty() {
-        step("harness init --ci github", "or gitlab: the same in CI");
+        step("harness init --ci github", "add CI jobs (or use --ci gitlab)");
     }
     out
 }

@@ -30,7 +30,7 @@ const DOWNLOAD: &str = r#"name: Fetch the records
         run: |
           mkdir -p "$RUNNER_TEMP/records"
           gh run download "$RUN" --repo "$GH_HOST/$GITHUB_REPOSITORY" --pattern 'harness-*' --dir "$RUNNER_TEMP/records" ||
-              echo "the run has left no records""#;
+              echo "no records found for the run""#;
 
 /// Adapts a workflow to the server at `host`.
 pub(super) fn workflow(text: &str, host: &str) -> String {

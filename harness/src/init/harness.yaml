@@ -1,23 +1,24 @@
-# What this project says of its tests in VMs, for everybody who runs them and for CI. All of it is optional: take away the `#`
-# before what you want. `harness config show` tells what counts here, and who says it.
+# Project settings for the harness, shared by all developers and CI. Everything is optional: uncomment what you need.
+# `harness config show` prints the settings in effect and where each comes from.
 
-# As if every `harness run` had these options. A variable (HARNESS_K3S) wins over them, and an option (--k3s) over both.
+# Default options for `harness run`. Environment variables (HARNESS_K3S) override them; options (--k3s) override both.
 #run:
-#  k3s: file:bin/k3s        # what is tested: a file that your build leaves here, or release:v1.35.0+k3s1
-#  accel: kvm               # no run where guests would be emulated
-#  wait_for_host: 1h        # for other labs on the same machine
+#  k3s: file:bin/k3s        # the k3s to test: a file from your build, or release:v1.35.0+k3s1
+#  accel: kvm               # fail instead of emulating guests
+#  wait_for_host: 1h        # how long to wait for other labs on the same machine
 
-# Which runs `harness notify` tells people of.
+# Which runs `harness notify` sends notifications for.
 notify:
   when: [first-failure, recovered]
 
-# Where `harness check` raises an alert, for a scheduled job.
+# Alert thresholds for `harness check`, typically run as a scheduled job.
 check:
   window: 7d
   max_failure_rate: 0.3
   quarantine_days: 7
 
-# Known failures: they are run and reported, and block nobody until their day. `harness quarantine suggest` prints entries.
+# Known failures: these tests still run and are reported, but do not block until the entry expires.
+# `harness quarantine suggest` prints suggested entries.
 #quarantine:
 #  - scenario: cluster
 #    mode: FM-1

@@ -17,7 +17,7 @@ fn starter_files_are_written_once_and_can_be_planned() {
     std::fs::create_dir(dir.path().join("deep")).unwrap();
     let init = || harness(&dir).args(["init", "deep"]).assert().success().get_output().stdout.clone();
     let first = String::from_utf8(init()).unwrap();
-    assert_eq!((first.matches("wrote ").count(), first.matches("left ").count()), (8, 0), "{first}");
+    assert_eq!((first.matches("wrote ").count(), first.matches("skipped ").count()), (8, 0), "{first}");
     let step = std::fs::metadata(dir.path().join(".github/actions/harness/step")).unwrap();
     assert_eq!(std::os::unix::fs::PermissionsExt::mode(&step.permissions()) & 0o111, 0o111, "it is a program");
     harness(&dir)
@@ -30,12 +30,12 @@ fn starter_files_are_written_once_and_can_be_planned() {
     let config = dir.path().join("harness.yaml");
     std::fs::write(&config, "check: {window: 1d}\n").unwrap();
     let second = String::from_utf8(init()).unwrap();
-    assert_eq!((second.matches("wrote ").count(), second.matches("left ").count()), (0, 8), "{second}");
+    assert_eq!((second.matches("wrote ").count(), second.matches("skipped ").count()), (0, 8), "{second}");
     assert_eq!(std::fs::read_to_string(&config).unwrap(), "check: {window: 1d}\n");
 
     std::fs::create_dir(dir.path().join("bin")).unwrap();
     std::fs::write(dir.path().join("bin/k3s"), "").unwrap();
-    let advice = "add: run: {k3s: file:bin/k3s}; ";
+    let advice = "add `run: {k3s: file:bin/k3s}` ";
     assert!(String::from_utf8(init()).unwrap().contains(advice), "it was left, and names no k3s");
     std::fs::write(config, "run: {k3s: file:bin/k3s}\n").unwrap();
     assert!(!String::from_utf8(init()).unwrap().contains(advice));
@@ -54,7 +54,7 @@ fn the_example_app_is_not_added_to_an_existing_scenario() {
 fn starter_files_are_never_written_outside_the_repository() {
     let (dir, outside) = (repository("https://gitlab.example.org/me/mine"), dir());
     std::os::unix::fs::symlink(outside.path(), dir.path().join("ci")).unwrap();
-    harness(&dir).arg("init").assert().success().stdout(predicate::str::contains("leads out of the repository"));
+    harness(&dir).arg("init").assert().success().stdout(predicate::str::contains("points outside the repository"));
     assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 0);
     assert!(dir.path().join(".gitlab-ci.yml").exists());
 }
