@@ -13,7 +13,6 @@ use crate::cli::common::test_filter::{TestFilter, project_with_quarantine};
 use crate::cli::{Global, print, print_value, usage};
 use runner::origin;
 
-/// `harness quarantine`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness quarantine list
@@ -25,7 +24,7 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum QuarantineCommand {
-    /// Show what harness.yaml has in quarantine, and how often it failed lately
+    /// List the quarantine entries in harness.yaml, and how often each test failed recently
     #[command(after_help = "Example:\n    harness quarantine list --since 30d")]
     List {
         /// How far to look back
@@ -49,7 +48,7 @@ enum QuarantineCommand {
         /// Where the fix is tracked
         #[arg(long, value_name = "WHERE")]
         tracker: Option<String>,
-        /// For how many days
+        /// Number of days until the entries expire
         #[arg(long, value_name = "DAYS", default_value_t = 30, value_parser = clap::value_parser!(u16).range(1..=366))]
         days: u16,
         #[command(flatten)]
@@ -82,7 +81,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
                 print_value(&suggestions)?;
             } else if suggestions.is_empty() {
                 print(&format!(
-                    "# nothing to suggest: no failure came twice in {since} where the same sources also pass\n"
+                    "# nothing to suggest: no failure occurred twice in the last {since} on sources that also passed\n"
                 ));
             } else {
                 print(&history::trends::suggestions_yaml(&suggestions, owner.as_deref(), tracker.as_deref(), expires));
@@ -104,7 +103,7 @@ pub(super) fn in_force(scenario: &str) -> Result<Vec<Quarantine>, CommandError> 
         return Ok(Vec::new());
     }
     let entries = project_with_quarantine()?.quarantine_of(scenario, false, day(Timestamp::now()));
-    entries.map_err(|error| usage("looking at the quarantine", &error))
+    entries.map_err(|error| usage("invalid quarantine", &error))
 }
 
 /// Returns the known failures of a scenario or a command, for a campaign. An expired entry is only a warning: its
@@ -161,7 +160,7 @@ pub(super) fn excuse<'a>(
     let is_known = quarantine.iter().any(|entry| entry.name() == conclusion.test);
     match (unnamed, conclusion.failures.first().and_then(|first| naming(first.mode.as_deref()))) {
         (Some((number, one)), _) if is_known => {
-            (None, format!("  the quarantine does not name the failure of attempt {number}: {}\n", one.words))
+            (None, format!("  the quarantine does not cover the failure of attempt {number}: {}\n", one.words))
         }
         (None, Some(entry)) => {
             let Quarantine { owner, reason, tracker, expires, .. } = entry;
@@ -214,7 +213,7 @@ mod tests {
             [
                 "FAIL smoke in 5.00 s, blame: product; in quarantine, does not block",
                 "  quarantined until 2027-01-15, owner anna: a token is taken for another (#12)",
-                "  the failure is known and does not block: exit code 0",
+                "  this is a known failure and does not block: exit code 0",
             ]
         );
     }

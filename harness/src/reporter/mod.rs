@@ -27,7 +27,7 @@ pub trait Reporter: Send {
 /// The output format of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
-    /// Live phases on a terminal, plain lines elsewhere
+    /// Live progress on a terminal, plain lines otherwise
     #[default]
     Auto,
     /// One line per event
@@ -162,7 +162,7 @@ fn line(event: &EventKind) -> Option<String> {
         }
         EventKind::UnitRestarted { node, unit, restarts, apart_ms, detail } => {
             let nth = restarts::nth(*restarts, *apart_ms);
-            format!("warning: {node}: {unit} exited ({detail}) and is started again by systemd: {nth}")
+            format!("warning: {node}: {unit} exited ({detail}) and is being restarted by systemd: {nth}")
         }
         EventKind::FatalSign { node, id, name, line, .. } => {
             let id = id.as_ref().map_or_else(String::new, |id| format!("{id} "));
@@ -172,7 +172,7 @@ fn line(event: &EventKind) -> Option<String> {
         EventKind::ClockMeasured { .. } | EventKind::BondActive { .. } => return None,
         EventKind::MachineEvent { machine, message } => format!("machine    {machine:<10}   {message}"),
         EventKind::Interrupted { signal } => {
-            format!("{signal}: ending in order; once more, a second from now or later, ends it at once")
+            format!("{signal}: shutting down gracefully; to force an exit, wait a second and send it again")
         }
         EventKind::RunFinished { .. } => return None,
     })

@@ -16,7 +16,6 @@ pub struct NdjsonReporter {
 }
 
 impl NdjsonReporter {
-    /// Creates a reporter that writes to a stream.
     #[must_use]
     pub fn new(out: Box<dyn Write + Send>, redactor: Redactor) -> Self {
         Self { out: Some(out), redactor }
@@ -32,7 +31,7 @@ impl Reporter for NdjsonReporter {
             out.flush()
         });
         if let Err(error) = written {
-            tracing::warn!(%error, "events are no longer written to one of their readers");
+            tracing::warn!(%error, "failed to write an event; no more will be written to this output");
             self.out = None;
         }
     }
@@ -44,7 +43,6 @@ pub struct RecordReporter {
 }
 
 impl RecordReporter {
-    /// Creates a reporter that writes to a file in the run folder.
     #[must_use]
     pub fn new(log: RecordLog) -> Self {
         Self { log }
@@ -55,7 +53,7 @@ impl Reporter for RecordReporter {
     fn event(&mut self, event: &Event) {
         match serde_json::to_string(event) {
             Ok(line) => self.log.line(line),
-            Err(error) => tracing::warn!(%error, "an event cannot be encoded"),
+            Err(error) => tracing::warn!(%error, "failed to encode an event"),
         }
     }
 }

@@ -7,14 +7,14 @@ use verdict::UnitRestarts;
 /// Maximum number of intervals between restarts that are listed. The most recent ones are shown.
 const GAPS_MAX: usize = 4;
 
-/// `the third restart, 6 min 10 s after the one before`.
+/// `the third restart, 6 min 10 s after the previous one`.
 pub(super) fn nth(restarts: u32, apart_ms: Option<u64>) -> String {
     const WORDS: [&str; 10] =
         ["first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth"];
     let word = restarts.checked_sub(1).and_then(|n| WORDS.get(n as usize));
     let nth = word.map_or_else(|| format!("restart {restarts}"), |word| format!("the {word} restart"));
     match apart_ms {
-        Some(ms) => format!("{nth}, {} after the one before", human_ms(ms)),
+        Some(ms) => format!("{nth}, {} after the previous one", human_ms(ms)),
         None => nth,
     }
 }
@@ -27,16 +27,16 @@ pub fn counted(unit: &UnitRestarts) -> String {
     format!("{} on {} {times}{pace}", unit.unit, unit.node)
 }
 
-/// `6 min 10 s apart`, `40.0 s, 20.0 s, 10.0 s apart: sooner each time`.
+/// `6 min 10 s apart`, `40.0 s, 20.0 s, 10.0 s apart, speeding up`.
 fn pace(apart_ms: &[u64]) -> Option<String> {
     let last = &apart_ms[apart_ms.len().saturating_sub(GAPS_MAX)..];
     let gaps = last.iter().map(|ms| human_ms(*ms)).collect::<Vec<_>>().join(", ");
     // A change of up to 10 % is not a trend.
     let all = |worse: fn(u64, u64) -> bool| last.len() > 1 && last.windows(2).all(|two| worse(two[0], two[1]));
     let trend = if all(|before, after| after.saturating_mul(10) < before.saturating_mul(9)) {
-        ": sooner each time"
+        ", speeding up"
     } else if all(|before, after| after.saturating_mul(9) > before.saturating_mul(10)) {
-        ": later each time"
+        ", slowing down"
     } else {
         ""
     };
@@ -48,7 +48,7 @@ fn pace(apart_ms: &[u64]) -> Option<String> {
 pub(super) fn restarts_suffix(node: Option<&str>, outcome: PhaseOutcome, restarts: &[UnitRestarts]) -> String {
     let is_listed = |unit: &&UnitRestarts| outcome != PhaseOutcome::Ok || node != Some(unit.node.as_str());
     let units = restarts.iter().filter(is_listed).map(counted).collect::<Vec<_>>().join("; ");
-    if units.is_empty() { units } else { format!("; restarted meanwhile: {units}") }
+    if units.is_empty() { units } else { format!("; restarted during this phase: {units}") }
 }
 
 #[cfg(test)]
@@ -63,13 +63,13 @@ mod tests {
     #[test]
     fn restarts_are_reported_with_their_pace() {
         assert_eq!(nth(1, None), "the first restart");
-        assert_eq!(nth(3, Some(370_000)), "the third restart, 6 min 10 s after the one before");
+        assert_eq!(nth(3, Some(370_000)), "the third restart, 6 min 10 s after the previous one");
         assert_eq!(nth(11, None), "restart 11");
         assert_eq!(counted(&unit("server-1", 1, &[])), "k3s-server.service on server-1 once");
         for (gaps, expected) in [
             (&[370_000_u64][..], "6 min 10 s apart"),
-            (&[40_000, 20_000, 10_000], "40.0 s, 20.0 s, 10.0 s apart: sooner each time"),
-            (&[60_000, 120_000], "60.0 s, 2 min 00 s apart: later each time"),
+            (&[40_000, 20_000, 10_000], "40.0 s, 20.0 s, 10.0 s apart, speeding up"),
+            (&[60_000, 120_000], "60.0 s, 2 min 00 s apart, slowing down"),
             (&[60_000, 62_000], "60.0 s, 62.0 s apart"),
             (&[1, 1, 10_000, 10_000, 10_000, 10_000], "10.0 s, 10.0 s, 10.0 s, 10.0 s apart"),
         ] {
@@ -81,7 +81,10 @@ mod tests {
     fn a_phase_line_lists_restarts_during_the_phase() {
         let restarts = [unit("server-1", 3, &[60_000]), unit("server-2", 1, &[])];
         let of = |outcome| restarts_suffix(Some("server-2"), outcome, &restarts);
-        assert_eq!(of(PhaseOutcome::Ok), "; restarted meanwhile: k3s-server.service on server-1 3 times, 60.0 s apart");
+        assert_eq!(
+            of(PhaseOutcome::Ok),
+            "; restarted during this phase: k3s-server.service on server-1 3 times, 60.0 s apart"
+        );
         assert!(of(PhaseOutcome::Failed).ends_with("; k3s-server.service on server-2 once"));
         assert_eq!(restarts_suffix(None, PhaseOutcome::Ok, &[]), "");
     }

@@ -16,7 +16,7 @@ pub fn summary(report: &RunReport) -> String {
     let mut out = format!("\n{}\n  k3s: {}\n", report.headline(), report.k3s);
     if let Some(Quarantined { until, owner, reason, tracker }) = &report.quarantined {
         let _ = writeln!(out, "  quarantined until {until}, owner {owner}: {} ({tracker})", first_line(Some(reason)));
-        let _ = writeln!(out, "  the failure is known and does not block: exit code {}", report.exit_code);
+        let _ = writeln!(out, "  this is a known failure and does not block: exit code {}", report.exit_code);
     }
     for caveat in &report.caveats {
         let _ = writeln!(out, "  note: {caveat}");
@@ -32,7 +32,7 @@ pub fn summary(report: &RunReport) -> String {
             (None, Some(node)) => format!(" on {node}"),
             (None, None) => String::new(),
         };
-        let ended = if failure.blame == Blame::Interrupted { "ended" } else { "failed" };
+        let ended = if failure.blame == Blame::Interrupted { "stopped" } else { "failed" };
         // `harness diagnose` does not treat lines with this prefix as failures.
         let expected = if report.passed { "as expected: " } else { "" };
         let (step, what) = (step.unwrap_or_default(), first_line(failure.chain.first()));
@@ -86,7 +86,7 @@ pub fn summary(report: &RunReport) -> String {
         let _ = writeln!(out, "  left behind: {leftover}");
     }
     if let Some(lost) = &report.records_lost {
-        let _ = writeln!(out, "  not in the records: {}", lost.line());
+        let _ = writeln!(out, "  not recorded: {}", lost.line());
     }
     let _ = writeln!(out, "  {}", times(report));
     let _ = writeln!(out, "  records: {}", report.run_dir);
@@ -99,9 +99,9 @@ fn host(report: &RunReport) -> Option<String> {
     let mut seen = Vec::new();
     seen.extend(host.cpu_pressure_some_avg10.map(|pressure| format!("CPU pressure up to {pressure:.0} %")));
     seen.extend(host.load_1m.map(|load| format!("load up to {load:.1}")));
-    seen.extend(host.memory_available_mib.map(|mib| format!("{mib} MiB of memory left")));
+    seen.extend(host.memory_available_mib.map(|mib| format!("{mib} MiB of memory available")));
     for vm in &report.context.vms {
-        seen.extend(vm.cpu_wait_pct.map(|wait| format!("{} waited for a CPU {wait:.0} % of its time", vm.name)));
+        seen.extend(vm.cpu_wait_pct.map(|wait| format!("{} waited for a CPU {wait:.0} % of the time", vm.name)));
     }
     (!seen.is_empty()).then(|| seen.join(", "))
 }
@@ -196,7 +196,7 @@ mod tests {
         };
         let printed = summary(&report(&classifier));
         assert!(printed.starts_with("\nINTERRUPTED smoke after 5.00 s\n"), "{printed}");
-        assert!(printed.contains("\n  ended in preflight: interrupted by SIGTERM\n"), "{printed}");
+        assert!(printed.contains("\n  stopped in preflight: interrupted by SIGTERM\n"), "{printed}");
         assert!(!printed.contains("failure mode") && !printed.contains("worth reading"), "{printed}");
 
         let text = "panic: bootstrap data already found and encrypted with different token";

@@ -243,7 +243,7 @@ fn an_interrupted_run_says_what_it_knew() {
     let mut wait_for = |needle: &str| lines.find(|line| line.contains(needle)).expect(needle);
     wait_for("settle     server-1   … ");
     assert!(bench.exec("pkill -STOP -x etcd").status.success());
-    wait_for("is started again by systemd: the first restart");
+    wait_for("is being restarted by systemd: the first restart");
     kill(Pid::from_raw(run.id().try_into().unwrap()), Signal::SIGALRM).unwrap();
     let printed = lines.collect::<Vec<_>>().join("\n");
     assert_eq!(run.wait().unwrap().code(), Some(124), "{printed}");
