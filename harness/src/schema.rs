@@ -14,7 +14,6 @@ use record::event::Event;
 use record::run_result::RunReport;
 use verdict::Mode;
 
-/// A kind of document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Document {
     /// A scenario, as written.
@@ -36,7 +35,6 @@ pub enum Document {
 }
 
 impl Document {
-    /// All documents.
     pub const ALL: [Self; 8] = [
         Self::Scenario,
         Self::Profile,
@@ -48,7 +46,6 @@ impl Document {
         Self::Verdict,
     ];
 
-    /// The document's name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -96,9 +93,8 @@ impl fmt::Display for Document {
     }
 }
 
-/// The error for an unknown document name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("there is no document {0:?}: expected scenario, profile, recipe, config, mode, plan, events or verdict")]
+#[error("unknown document {0:?}: expected scenario, profile, recipe, config, mode, plan, events or verdict")]
 pub struct UnknownDocument(pub String);
 
 impl FromStr for Document {

@@ -7,20 +7,19 @@ use crate::cli::common::open_history::with_history;
 use crate::cli::history::short_id;
 use crate::cli::{Global, print, print_value, redactor};
 
-/// `harness annotate`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
-    harness annotate ekxm88 --cause 'the runner shares its disk' --fix 'moved to a runner of its own'
+    harness annotate ekxm88 --cause 'the runner shares its disk' --fix 'moved to a dedicated runner'
 
-`harness history` shows both. An empty text removes what was there.")]
+`harness history` shows both. Pass an empty string to clear a value.")]
 #[command(group = clap::ArgGroup::new("said").required(true).multiple(true).args(["cause", "fix"]))]
 pub(super) struct Args {
-    /// The run, which must be in this machine's history: its id, a prefix or suffix of the id, or `last`
+    /// A run in this machine's history: its id, a prefix or suffix of the id, or `last`
     run: String,
     /// The root cause
     #[arg(long, value_name = "TEXT")]
     cause: Option<String>,
-    /// What fixed it
+    /// The fix
     #[arg(long, value_name = "TEXT")]
     fix: Option<String>,
     /// Print JSON

@@ -14,7 +14,7 @@ pub(super) fn show(verdict: &str) {
     match ask(verdict) {
         Ok(guess) => print(&guess_text(&guess)),
         Err(error) => {
-            let line = format!("no guess: {}\n", error.chain.join(": "));
+            let line = format!("no guess available: {}\n", error.chain.join(": "));
             // Standard error may be closed.
             let _ = std::io::stderr().write_all(plain(&line).as_bytes());
         }
@@ -23,15 +23,15 @@ pub(super) fn show(verdict: &str) {
 
 fn ask(verdict: &str) -> Result<Guess, CommandError> {
     let model = Model::find(secrets::variable)
-        .map_err(|error| CommandError::new(Blame::Configuration, "finding the model", &error))?;
+        .map_err(|error| CommandError::new(Blame::Configuration, "invalid model configuration", &error))?;
     let guessed = runtime()?.block_on(model.guess(&redactor().clean(verdict), &Model::retry_config()));
-    guessed.map_err(|error| CommandError::new(Blame::Environment, "asking the model", &error))
+    guessed.map_err(|error| CommandError::new(Blame::Environment, "failed to query the model", &error))
 }
 
 /// Formats the guess. Each line is marked so that it cannot be mistaken for part of the verdict.
 fn guess_text(guess: &Guess) -> String {
     let tokens = guess.tokens.map_or_else(
-        || "it does not say how many tokens that took".to_owned(),
+        || "token usage not reported".to_owned(),
         |(read, written)| format!("{read} tokens read, {written} written"),
     );
     let lines: String = guess.text.lines().map(|line| format!("  ? {line}\n")).collect();

@@ -27,14 +27,14 @@ use crate::cli::{Global, block_on, print};
 use runner::formation::FrozenLab;
 use runner::formation::image::open_store;
 
-/// `harness bundle`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness bundle last
     harness bundle ekxm88 --out failure.zip
     harness bundle last --out failure.zip --with-lab
 
-The file has the run's records without secrets, and report.html, which any browser opens. With a harness, elsewhere:
+The bundle contains the run's records, with secrets redacted, and report.html for a browser.
+To use it on another machine:
     harness diagnose failure.zip
     harness report failure.zip --format markdown
     harness history import failure.zip
@@ -42,7 +42,7 @@ The file has the run's records without secrets, and report.html, which any brows
 pub(super) struct Args {
     #[arg(value_name = "RUN", help = find_run::RUN)]
     run: String,
-    /// The file to write [default: the run's id with .zip, in the working folder]
+    /// The file to write [default: RUN_ID.zip in the current folder]
     #[arg(long, value_name = "FILE")]
     out: Option<Utf8PathBuf>,
     /// Also write the run's frozen lab (`--keep-on-failure=frozen`), or the lab frozen under this name, to a separate
@@ -60,10 +60,11 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let named = NamedRun::find(global, &args.run)?;
     let folder = &named.folder;
     // `history` reads the id and checks that it is a valid file name.
-    let id = history::read_run(folder).map_err(|error| failed("reading the run", &error))?.id;
+    let id = history::read_run(folder).map_err(|error| failed("failed to read the run", &error))?.id;
     let page = html(&[read(&args.run, folder, PAGE_LOGS_BYTES_MAX)?]);
     let path = args.out.unwrap_or_else(|| format!("{id}.zip").into());
-    let bundled = bundle::write(&path, folder, &page, redactor()).map_err(|error| failed("bundling", &error))?;
+    let bundled = bundle::write(&path, folder, &page, redactor())
+        .map_err(|error| failed("failed to write the bundle", &error))?;
     let bytes = path.metadata().map_or(0, |meta| meta.len());
     print(&summary_text(&path, bytes, &bundled));
     if let Some(name) = args.with_lab {
@@ -71,7 +72,10 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         let file =
             Utf8PathBuf::from(format!("{}{LAB_FILE}", path.as_str().strip_suffix(".zip").unwrap_or(path.as_str())));
         let bytes = write_lab(lab, &file)?;
-        print(&format!("{file}: {}, the frozen lab with its secrets; `harness thaw {file}` resumes it\n", size(bytes)));
+        print(&format!(
+            "{file}: {}, the frozen lab, including its secrets; resume it with `harness thaw {file}`\n",
+            size(bytes)
+        ));
     }
     Ok(0)
 }
@@ -79,7 +83,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
 /// Writes a frozen lab to a file that only its owner can read. The file appears at `path` once it is complete. Returns
 /// its size.
 fn write_lab(lab: FrozenLab, path: &Utf8Path) -> Result<u64, CommandError> {
-    let doing = format!("writing the frozen lab into {path}");
+    let doing = format!("failed to write the frozen lab to {path}");
     let failed =
         |error: &(dyn std::error::Error + 'static)| CommandError::new(Blame::Environment, doing.clone(), error);
     let (file, unfinished) = Unfinished::beside(path).map_err(|error| failed(&error))?;
@@ -148,10 +152,10 @@ fn write_packed(lab: &FrozenLab, file: File) -> Result<u64, images::Error> {
 fn summary_text(path: &Utf8Path, bytes: u64, bundled: &Bundled) -> String {
     let mut out = format!("{path}: {}, {} and report.html\n", size(bytes), count_of(bundled.files, "record"));
     for name in &bundled.left_out {
-        let _ = writeln!(out, "  left out, as it is too large: {name}");
+        let _ = writeln!(out, "  skipped (too large): {name}");
     }
     for name in &bundled.redacted {
-        let _ = writeln!(out, "  secrets were taken out of {name}");
+        let _ = writeln!(out, "  redacted secrets in {name}");
     }
     out
 }
@@ -164,11 +168,11 @@ pub(super) struct Unpacked {
 
 /// Unpacks the runs of a bundle, a pack or another zip archive.
 pub(super) fn unpack(archive: &Utf8Path) -> Result<Unpacked, CommandError> {
-    let environment = |error| CommandError::new(Blame::Environment, "making a folder to unpack into", &error);
+    let environment = |error| CommandError::new(Blame::Environment, "failed to create a temporary folder", &error);
     let home = tempfile::tempdir().map_err(environment)?;
     let path = Utf8Path::from_path(home.path())
         .ok_or_else(|| CommandError::plain(Blame::Environment, "the path in TMPDIR is not UTF-8"))?;
-    let folders = bundle::unpack(archive, path).map_err(|error| failed("unpacking the runs", &error))?;
+    let folders = bundle::unpack(archive, path).map_err(|error| failed("failed to unpack the runs", &error))?;
     Ok(Unpacked { folders, _home: home })
 }
 

@@ -17,7 +17,6 @@ use support::text::wrap;
 /// Width at which a mode's texts are wrapped if the terminal does not determine it.
 const COLUMNS: usize = 100;
 
-/// `harness catalogue`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness catalogue show FM-2")]
 pub(super) struct Args {
@@ -31,7 +30,7 @@ struct Shared {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Folder of YAML files with a site's own failure modes, besides the shipped ones
+    /// Folder of YAML files with custom failure modes, in addition to the built-in ones
     #[arg(long, value_name = "DIR")]
     catalogue: Option<Utf8PathBuf>,
 }
@@ -44,7 +43,7 @@ enum CatalogueCommand {
         #[command(flatten)]
         shared: Shared,
     },
-    /// Show a mode: its signs, what is sufficient for it, what to do
+    /// Show a failure mode: its signs, its matching rules and what to do about it
     #[command(after_help = "Example:\n    harness catalogue show FM-2")]
     Show {
         /// The mode's id
@@ -63,26 +62,26 @@ enum CatalogueCommand {
         #[command(flatten)]
         shared: Shared,
     },
-    /// Create your own mode, and its test, from lines of a log
+    /// Create a custom failure mode, and its test, from log lines
     ///
     /// Variable parts of the lines (numbers, addresses, ids) are generalised. The lines become the mode's examples, and
-    /// every command that reads the folder tests them.
+    /// are checked whenever the folder is loaded.
     #[command(
         after_help = "Examples:\n    harness catalogue new SITE-1 --from job.log --name 'the switch refused the trunk'\n    harness catalogue new SITE-2 --from job.log --line 812 --line 815 --catalogue ci/failures\n    harness diagnose --catalogue ci/failures job.log"
     )]
     New {
-        /// An id of your choice for the mode
+        /// The id of the new mode
         id: String,
-        /// The log
+        /// The log file to read
         #[arg(long, value_name = "LOG")]
         from: Utf8PathBuf,
-        /// Number of a log line that shows the failure, from 1; by default, the program's own last message
+        /// Number of a log line that shows the failure, starting at 1 [default: the program's last message]
         #[arg(long, value_name = "N")]
         line: Vec<u64>,
         /// The mode's name
         #[arg(long)]
         name: Option<String>,
-        /// Folder to write it to [default: `catalogue` of harness.yaml, else `failures`]
+        /// Folder to write the mode to [default: `catalogue` in harness.yaml, or `failures`]
         #[arg(long, value_name = "DIR")]
         catalogue: Option<Utf8PathBuf>,
     },
@@ -127,10 +126,10 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
             let path = write_new_mode(&id, &from, &line, name, &dir)?;
             let with = if is_of_project { String::new() } else { format!(" --catalogue {dir}") };
             print(&format!(
-                "{path}\nIs that the cause, and not what followed from it? Then give it a class, say what to do, and:\n  harness diagnose{with} {from}\n"
+                "{path}\nCheck that this is the cause and not a symptom. Then fill in the mode's class and remedy, and run:\n  harness diagnose{with} {from}\n"
             ));
             if !is_of_project {
-                print("`catalogue: DIR` in harness.yaml makes it known to every command\n");
+                print("To use the mode in every command, set `catalogue: DIR` in harness.yaml.\n");
             }
         }
     }
@@ -150,7 +149,7 @@ fn write_new_mode(
             DraftError::Write { .. } => Blame::Environment,
             _ => Blame::Configuration,
         };
-        let without_hint = CommandError::new(blame, format!("making {id} of {from}"), error);
+        let without_hint = CommandError::new(blame, format!("failed to create {id} from {from}"), error);
         match error {
             DraftError::Consequence { others, .. } => without_hint.hint(pick_line_hint(others)),
             _ => without_hint,
@@ -158,8 +157,8 @@ fn write_new_mode(
     };
     // A mode with this id would replace the shipped one.
     if verdict::shipped::catalogue().is_ok_and(|shipped| shipped.get(id).is_some()) {
-        return Err(CommandError::plain(Blame::Configuration, format!("{id} is one of the harness's own modes"))
-            .hint("give an id of your own, such as SITE-1"));
+        return Err(CommandError::plain(Blame::Configuration, format!("{id} is a built-in failure mode"))
+            .hint("choose a different id, such as SITE-1"));
     }
     let catalogue = load_catalogue(dir.is_dir().then_some(dir))?;
     let DraftInput { name: proposed_name, lines } =
@@ -174,22 +173,22 @@ fn write_new_mode(
     }
     let of = if lines.len() == 1 { "one line".to_owned() } else { format!("{} lines", lines.len()) };
     let list: String = lines.iter().map(|(number, line)| format!("\n  {number}: {line}")).collect();
-    Ok(format!("{path} was written: {of} of the log{list}"))
+    Ok(format!("wrote {path} from {of} of the log:{list}"))
 }
 
 /// The hint for a log whose last line is a consequence rather than the cause.
 fn pick_line_hint(others: &[(u64, String)]) -> String {
     let list: String = others.iter().map(|(number, line)| format!("\n  {number}: {line}")).collect();
-    let of_these = if others.is_empty() { "" } else { "; lines before it are" };
-    format!("name the line that tells the cause with --line N{of_these}{list}")
+    let of_these = if others.is_empty() { "" } else { "; the preceding lines are:" };
+    format!("use --line N to select the line that shows the cause{of_these}{list}")
 }
 
 fn unknown_mode_error(id: &str, catalogue: &Catalogue) -> CommandError {
     let ids = catalogue.modes().iter().map(|mode| mode.id.as_str());
-    let error = CommandError::plain(Blame::Configuration, format!("the catalogue has no mode {id:?}"));
+    let error = CommandError::plain(Blame::Configuration, format!("unknown failure mode {id:?}"));
     match support::text::yaml::closest(&id.to_ascii_uppercase(), ids) {
         Some(near) => error.hint(format!("did you mean `{near}`?")),
-        None => error.hint("`harness catalogue list` shows all"),
+        None => error.hint("run `harness catalogue list` to see all failure modes"),
     }
 }
 
@@ -289,7 +288,7 @@ fn table(modes: &[Mode]) -> String {
 
 fn render_mode(mode: &Mode, all: &[Mode]) -> String {
     // This harness cannot be to blame for a log that it did not produce.
-    let elsewhere = if mode.attribution == Blame::Harness { " (in logs from elsewhere: configuration)" } else { "" };
+    let elsewhere = if mode.attribution == Blame::Harness { " (configuration, in logs from other tools)" } else { "" };
     let blame = format!("{}{elsewhere}", mode.attribution);
     let mut out = format!("{} {}\n{}, class {}, blame: {blame}\n\n", mode.id, mode.name, kind(mode), mode.class);
     for line in wrap(&mode.summary, text_columns(0, COLUMNS)) {
@@ -305,7 +304,7 @@ fn render_mode(mode: &Mode, all: &[Mode]) -> String {
         names("phases", &phases),
         names("explains", &mode.explains),
         names("contributing", &mode.contributing),
-        names("could be taken for", &mode.looks_like),
+        names("can be mistaken for", &mode.looks_like),
         names("look-alikes", &look_alikes),
     ]
     .concat();
@@ -313,7 +312,7 @@ fn render_mode(mode: &Mode, all: &[Mode]) -> String {
         let _ = write!(out, "\n{related}");
     }
     if !mode.rules.is_empty() {
-        out.push_str("\nsufficient is one of\n");
+        out.push_str("\nmatches if any of these rules applies\n");
     }
     for rule in &mode.rules {
         let groups: Vec<String> = rule.all.iter().map(|group| group.join(" or ")).collect();
@@ -339,7 +338,7 @@ fn render_mode(mode: &Mode, all: &[Mode]) -> String {
     }
     for (title, items) in [
         ("what to do", &mode.remedy),
-        ("what this harness does against it", &mode.prevention),
+        ("how the harness prevents it", &mode.prevention),
         ("references", &mode.references),
     ] {
         if !items.is_empty() {

@@ -8,20 +8,19 @@ use record::exit::{self, Blame};
 use crate::cli::common::test_filter::{TestFilter, project_with_quarantine};
 use crate::cli::{Global, print, print_value};
 
-/// `harness check`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness check --max-failure-rate 0.3 --since 7d
     harness check --branch main --max-flaky-rate 0.1 --max-outages 0 --quarantine-days 7
 
-Rules can also stand in harness.yaml; those given here win. One that is given nowhere is not looked at:
+Rules can also be set in harness.yaml; options take precedence. Rules that are not set are not checked:
     check: {window: 7d, max_failure_rate: 0.3, quarantine_days: 7}
 
 Exit codes:
-    0  no rule is broken
-    1  an alert
-    2  there is no rule
-    5  there are no runs to say anything of")]
+    0  all rules passed
+    1  an alert was raised
+    2  no rules are set
+    5  there are no runs to check")]
 pub(super) struct Args {
     /// How far to look back [default: 7d]
     #[arg(long = "since", alias = "window", value_name = "AGE")]
@@ -29,16 +28,16 @@ pub(super) struct Args {
     /// Minimum number of runs before a test's rates can raise an alert [default: 5]
     #[arg(long, value_name = "N")]
     min_runs: Option<u32>,
-    /// The highest share of a test's runs that may fail because of the product or the test
+    /// Maximum fraction of a test's runs that may fail because of the product or the test
     #[arg(long, value_name = "RATE")]
     max_failure_rate: Option<Rate>,
-    /// The highest share that may fail because of the product or the test while the same sources also pass
+    /// Maximum fraction of runs that may fail because of the product or the test, on sources that also passed
     #[arg(long, value_name = "RATE")]
     max_flaky_rate: Option<Rate>,
-    /// The highest share that may fail because of the environment or the harness
+    /// Maximum fraction of runs that may fail because of the environment or the harness
     #[arg(long, value_name = "RATE")]
     max_environment_rate: Option<Rate>,
-    /// The highest number of outages allowed
+    /// Maximum number of outages
     #[arg(long, value_name = "N")]
     max_outages: Option<u32>,
     /// Raise an alert for quarantine entries that expire within this many days
@@ -70,8 +69,8 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let project = project_with_quarantine()?;
     let rules = args.rules(&project.config().check);
     if rules.is_empty() {
-        return Err(CommandError::plain(Blame::Configuration, "there is no rule to check")
-            .hint("give one, like --max-failure-rate 0.3, or write it into harness.yaml"));
+        return Err(CommandError::plain(Blame::Configuration, "no rules to check")
+            .hint("pass a rule such as --max-failure-rate 0.3, or set one in harness.yaml"));
     }
     let now = Timestamp::now();
     let points = args.which.points(global, rules.window.before(now))?;

@@ -19,12 +19,11 @@ use runner::formation::image::store_folder;
 /// Time allowed for the owner of an expired lab to stop the lab itself.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `harness clean`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
     harness clean
 
-Records of runs are kept; a lab whose harness lives is not touched, unless it was kept and its time is over.")]
+Run records are not removed. Running labs are left alone, except for kept labs that have expired.")]
 pub(super) struct Args {}
 
 pub(super) fn run(global: &Global, _args: Args) -> Result<u8, CommandError> {
@@ -40,7 +39,7 @@ pub(super) fn run(global: &Global, _args: Args) -> Result<u8, CommandError> {
             Err(error) => Err(lookup(&error)),
         };
         match ended {
-            Ok(()) => drop(writeln!(out, "ended lab {}: its time was over", lab.record.lab)),
+            Ok(()) => drop(writeln!(out, "stopped expired lab {}", lab.record.lab)),
             Err(error) => failed.push(error),
         }
     }
@@ -51,10 +50,10 @@ pub(super) fn run(global: &Global, _args: Args) -> Result<u8, CommandError> {
         }
     }
     match Store::remove_leftovers(&store_folder(&folders)) {
-        Ok(true) => out.push_str("removed what killed runs have left half-made in the image store\n"),
+        Ok(true) => out.push_str("removed incomplete files that killed runs left in the image store\n"),
         Ok(false) => {}
         Err(error) => {
-            let doing = "removing what killed runs have left in the image store";
+            let doing = "failed to remove incomplete files from the image store";
             failed.push(CommandError::new(Blame::Environment, doing, &error));
         }
     }
@@ -67,5 +66,5 @@ pub(super) fn run(global: &Global, _args: Args) -> Result<u8, CommandError> {
 
 /// The error for a killed run's lab folders that cannot be removed.
 pub(super) fn left(lab: &str, error: &RecordError) -> CommandError {
-    CommandError::new(Blame::Environment, format!("removing the folders of lab {lab}"), error)
+    CommandError::new(Blame::Environment, format!("failed to remove the folders of lab {lab}"), error)
 }

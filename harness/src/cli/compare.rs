@@ -12,7 +12,6 @@ use crate::cli::common::table::Table;
 use crate::cli::history::{result, root_cause, short_id};
 use crate::cli::{Global, print, print_value};
 
-/// `harness compare`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness compare ekxm88 last")]
 pub(super) struct Args {
@@ -49,26 +48,26 @@ fn render_comparison((first, second): (&Listed, &Listed), comparison: &Compariso
     }
     out.push('\n');
     let of_phases = if comparison.inputs.is_empty() {
-        "what differs first"
+        "the first difference"
     } else {
         let inputs: Vec<&str> = comparison.inputs.iter().map(|one| one.what.as_str()).collect();
-        let _ = writeln!(out, "what differs first is what was tested: {}", inputs.join(", "));
+        let _ = writeln!(out, "the runs tested different inputs: {}", inputs.join(", "));
         match &comparison.first {
-            Some(pair) if !pair.ends_differ() => "the first phase that took much longer in one of them",
-            _ => "the first phase with another outcome",
+            Some(pair) if !pair.ends_differ() => "the first phase that took much longer in one run",
+            _ => "the first phase with a different outcome",
         }
     };
     if comparison.first.is_none() && !comparison.phases.is_empty() {
         out.push_str("every phase had the same outcome\n");
     }
-    let firsts = [(of_phases, &comparison.first), ("what ended otherwise first", &comparison.first_end)];
+    let firsts = [(of_phases, &comparison.first), ("the first phase with a different outcome", &comparison.first_end)];
     for (what, pair) in firsts.into_iter().filter_map(|(what, pair)| Some((what, pair.as_ref()?))) {
-        let on = pair.nodes().map_or_else(String::new, |nodes| format!(" of {nodes}"));
+        let on = pair.nodes().map_or_else(String::new, |nodes| format!(" on {nodes}"));
         let (a, b) = (took(pair.first.as_ref()), took(pair.second.as_ref()));
         let _ = writeln!(out, "{what} is {}{on}: {a} in A, {b} in B", pair.phase);
     }
     if !comparison.conditions.is_empty() {
-        let mut table = Table::new(["NOT THE SAME", "A", "B"]);
+        let mut table = Table::new(["DIFFERENCE", "A", "B"]);
         for one in &comparison.conditions {
             table.row([one.what.clone(), one.first.clone(), one.second.clone()]);
         }
@@ -76,7 +75,7 @@ fn render_comparison((first, second): (&Listed, &Listed), comparison: &Compariso
     }
     for (which, signs) in [("A", &comparison.only_first), ("B", &comparison.only_second)] {
         if !signs.is_empty() {
-            let _ = writeln!(out, "\nonly {which}'s evidence has: {}", signs.join("; "));
+            let _ = writeln!(out, "\nevidence only in {which}: {}", signs.join("; "));
         }
     }
     if !comparison.phases.is_empty() {
@@ -91,7 +90,7 @@ fn render_comparison((first, second): (&Listed, &Listed), comparison: &Compariso
     }
     let _ = writeln!(
         out,
-        "\nmore of each: harness show {}, harness show {}",
+        "\nfor details: harness show {}, harness show {}",
         short_id(&first.run.id),
         short_id(&second.run.id)
     );

@@ -13,27 +13,27 @@ use crate::cli::{Cli, print_exactly};
 /// The variable that names the requesting shell. The words to complete follow `--` in the arguments.
 const COMPLETE_VAR: &str = "HARNESS_COMPLETE";
 
-/// `harness completions`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness completions bash > ~/.local/share/bash-completion/completions/harness
     harness completions fish > ~/.config/fish/completions/harness.fish
     harness completions zsh > ~/.zfunc/_harness    # in ~/.zshrc: fpath+=~/.zfunc, before compinit
 
-Scenarios, recipes, runs and labs are looked up at every key press: write the file again when the harness is a newer one.")]
+Scenarios, recipes, runs and labs are looked up as you type. Regenerate the script after upgrading the harness.")]
 pub(super) struct Args {
-    /// The shell
+    /// The shell to generate the script for
     shell: clap_complete::Shell,
 }
 
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let name = args.shell.to_string();
     let shells = Shells::builtins();
-    let shell = shells.completer(&name).ok_or_else(|| {
-        CommandError::plain(Blame::Harness, format!("nothing is known of how {name} completes command lines"))
+    let shell = shells
+        .completer(&name)
+        .ok_or_else(|| CommandError::plain(Blame::Harness, format!("completions are not supported for {name}")))?;
+    let script = script(shell).map_err(|error| {
+        CommandError::new(Blame::Harness, format!("failed to generate the completion script for {name}"), &error)
     })?;
-    let script = script(shell)
-        .map_err(|error| CommandError::new(Blame::Harness, format!("writing what {name} needs"), &error))?;
     print_exactly(&script);
     Ok(0)
 }

@@ -20,7 +20,6 @@ use runner::secrets;
 /// The option of runs that `harness.yaml` does not have: a checkout must not choose where container images come from.
 const NOT_IN_FILE: &str = "registry_mirror";
 
-/// `harness config`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness config show")]
 pub(super) struct Args {
@@ -35,8 +34,8 @@ enum ConfigCommand {
     harness config show
     harness config show --accel kvm --json
 
-An option wins over its variable, that over harness.yaml, and that over the default. Options of `harness run` can be given here to
-see what they change.")]
+Options override environment variables, which override harness.yaml, which overrides the defaults. Pass `harness run`
+options to see their effect.")]
     Show(Box<Show>),
 }
 
@@ -156,7 +155,7 @@ fn option_setting(name: &str, arg: &Arg, matches: &ArgMatches, project: &Project
         Some(value) => value.into(),
     };
     let by_default = described_default(arg).map(|description| match ignored {
-        Some(line) => format!("{description}, not that of {}", self::place(project, line)),
+        Some(line) => format!("{description} (ignoring {})", self::place(project, line)),
         None => description,
     });
     Setting { name: name.to_owned(), value, from, place, by_default }
@@ -176,7 +175,7 @@ fn place(project: &Project, line: usize) -> String {
 /// All other settings of `harness.yaml`.
 fn file_settings(project: &Project) -> Result<Vec<Setting>, CommandError> {
     let config = serde_json::to_value(project.config())
-        .map_err(|error| CommandError::new(Blame::Harness, "encoding the configuration", &error))?;
+        .map_err(|error| CommandError::new(Blame::Harness, "failed to encode the configuration", &error))?;
     let mut settings = Vec::new();
     let mut pending = vec![(Vec::<Segment>::new(), config)];
     while let Some((path, value)) = pending.pop() {
@@ -217,7 +216,7 @@ fn render(report: &Report<'_>) -> String {
         };
         table.row([setting.name.clone(), value, setting.place.clone().unwrap_or_else(|| "default".to_owned())]);
     }
-    let file = report.file.map_or_else(|| format!("there is no {} here", model::config::FILE_NAME), str::to_owned);
+    let file = report.file.map_or_else(|| format!("no {} found", model::config::FILE_NAME), str::to_owned);
     format!("{file}\n\n{}", table.render())
 }
 

@@ -17,14 +17,13 @@ use record::exit::Blame;
 /// How often the file of a followed console is read.
 const POLL: Duration = Duration::from_millis(100);
 
-/// `harness console`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness console server-1 -f
     harness console server-1 --run last
 
-Output only: QEMU writes the console to a file, from the kernel's first line to the last. Tokens, passwords and
-private keys are blotted out.")]
+The console is read-only: QEMU writes it to a file, starting with the kernel's first line. Tokens, passwords and
+private keys are redacted.")]
 pub(super) struct Args {
     #[command(flatten)]
     log: LogChoice,
@@ -45,7 +44,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
 }
 
 async fn follow(path: &Utf8Path, lab: &LivingLab) -> Result<u8, CommandError> {
-    let reading = |error: &io::Error| CommandError::new(Blame::Environment, format!("reading {path}"), error);
+    let reading = |error: &io::Error| CommandError::new(Blame::Environment, format!("failed to read {path}"), error);
     let mut signals = Signals::open()?;
     let mut file = File::open(path).map_err(|error| reading(&error))?;
     let mut out = FilteredWriter::new(io::stdout(), super::redactor().clone());

@@ -24,17 +24,16 @@ const STDERR_MAX_BYTES: usize = 4096;
 /// Timeout for `stat` in the guest, before scaling for slow hosts.
 const STAT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `harness cp`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness cp server-1:/etc/rancher/k3s/k3s.yaml .
     harness cp ./manifests server-1:/var/lib/rancher/k3s/server/manifests/mine
 
-One side is NODE:PATH, the other a local path (./a:b where its name has a colon). Folders are copied whole, by
-tar; into a folder that exists, beside what is in it. A file takes the place of the old one in one step; a pipe or a
-device, such as /dev/stdout, is written to.")]
+One side is NODE:PATH, the other a local path (write ./a:b if the name contains a colon). Folders are copied
+recursively with tar; an existing destination folder keeps its other contents. Files are replaced atomically. Pipes
+and devices, such as /dev/stdout, are written in place.")]
 pub(super) struct Args {
-    /// What to copy: NODE:PATH or a local path
+    /// The source: NODE:PATH or a local path
     from: String,
     /// The destination: a local path or NODE:PATH
     to: String,
@@ -66,8 +65,10 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let (node, copy) = match (Side::parse(&args.from), Side::parse(&args.to)) {
         (Side::Guest { node, path }, Side::Local(local)) => (node, Copy::Out { path, local }),
         (Side::Local(local), Side::Guest { node, path }) => (node, Copy::In { local, path }),
-        (Side::Local(_), Side::Local(_)) => return Err(usage("neither side is a guest's: NODE:PATH")),
-        _ => return Err(usage("both sides are guests': copy by way of a local file")),
+        (Side::Local(_), Side::Local(_)) => {
+            return Err(usage("the source or the destination must be NODE:PATH, such as server-1:/etc/hosts"));
+        }
+        _ => return Err(usage("cannot copy directly between nodes; copy to a local file first")),
     };
     let (lab, node) = args.which.node(global, &node)?;
     block_on(async {
@@ -114,7 +115,7 @@ impl Copy {
 }
 
 fn failed(what: impl std::fmt::Display, error: &(dyn std::error::Error + 'static)) -> CommandError {
-    CommandError::new(Blame::Environment, format!("copying {what}"), error)
+    CommandError::new(Blame::Environment, format!("failed to copy {what}"), error)
 }
 
 /// Returns the destination for a copy of `path`: `local` itself, or the same name inside it if it is a folder.
@@ -246,10 +247,10 @@ where
         Ok(Some(StreamEnd::Exited { status: Some(0), .. })) => Ok(()),
         Ok(end) => {
             let code = end.as_ref().map_or(u8::MAX, in_lab::exit_code);
-            let mut error = CommandError::plain(Blame::Environment, format!("copying {what}"));
+            let mut error = CommandError::plain(Blame::Environment, format!("failed to copy {what}"));
             let message = stderr.0.tail(STDERR_MAX_BYTES);
             error.chain.push(if message.is_empty() {
-                format!("the guest's command ended with {code}")
+                format!("the command in the guest exited with code {code}")
             } else {
                 message
             });

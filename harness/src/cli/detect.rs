@@ -44,70 +44,70 @@ const RUNS_UNTIL_CONFIDENT: u32 = 100;
 /// Attempts wait for other labs on the same machine practically forever: up to a week.
 const WAIT_FOR_HOST: &str = "--wait-for-host=168h";
 
-/// `harness detect`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness detect bonding-vlans --k3s file:./k3s
     harness detect smoke --runs 20 --parallel 2 --seed 7
     harness detect --command 'go test ./store -run TestLease -count 1' --time-limit 2m
 
-Attempts that fail because of their environment or the harness are set aside and run again; they enter no rate.
+Attempts that fail because of the environment or the harness are set aside and rerun; they do not count towards any rate.
 
 Exit codes:
-    0  sound, or no failure in so many runs
-    1  flaky, or broken
-    2  the test cannot be run, or was changed meanwhile: the message says why
-    3  the environment fails too often to say anything
-    5  not settled
-  130  interrupted; what is known until then is said")]
+    0  the test is sound, or none of the requested runs failed
+    1  the test is flaky or broken
+    2  the test cannot be run, or it changed during the campaign
+    3  too many environment failures to reach a conclusion
+    5  inconclusive
+  130  interrupted; the results so far are reported")]
 pub(super) struct Args {
     /// A scenario's name, or the path of its file
     #[arg(required_unless_present_any = ["command", "campaign"], conflicts_with = "command")]
     scenario: Option<String>,
-    /// A command instead of a scenario; it is split into words as a shell would, but no shell runs it
+    /// Test a command instead of a scenario; it is split using shell quoting rules, but not run in a shell
     #[arg(long, value_name = "COMMAND")]
     command: Option<String>,
-    /// The command's name in records and reports [default: made of all its words]
+    /// The command's name in records and reports [default: derived from the command]
     #[arg(long, requires = "command", value_parser = super::name)]
     name: Option<String>,
-    /// Time after which an attempt of a command is terminated: 10m, 90s
+    /// Time limit for each attempt of --command, such as 10m or 90s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::duration, requires = "command")]
     time_limit: Duration,
-    /// Number of attempts; with --until-confident, the maximum [default: as many as it takes, 100 at most]
+    /// Number of attempts; with --until-confident, the maximum [default: as many as needed, up to 100]
     #[arg(long, alias = "attempts", value_name = "1-1000", value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: Option<u32>,
-    /// Stop as soon as it is clear whether the test is sound; this is the behaviour without --runs
+    /// Stop as soon as it is clear whether the test is sound; this is the default without --runs
     #[arg(long)]
     until_confident: bool,
-    /// A test that fails no more often than this is sound
+    /// Highest failure rate at which a test counts as sound
     #[arg(long, value_name = "RATE", default_value_t = 0.02)]
     sound_rate: f64,
-    /// A test that fails at least this often is flaky
+    /// Lowest failure rate at which a test counts as flaky
     #[arg(long, value_name = "RATE", default_value_t = 0.2)]
     flaky_rate: f64,
-    /// How often a sound test may be called flaky
+    /// Acceptable probability of reporting a sound test as flaky
     #[arg(long, value_name = "RATE", default_value_t = 0.05)]
     alpha: f64,
-    /// How often a flaky test may be called sound
+    /// Acceptable probability of reporting a flaky test as sound
     #[arg(long, value_name = "RATE", default_value_t = 0.05)]
     beta: f64,
     /// Number of parallel attempts; labs wait if the machine lacks the capacity for them
     #[arg(long, value_name = "1-50", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=50))]
     parallel: u32,
-    /// Generates the attempts' seeds, which are available in HARNESS_SEED, also in the guests [default: a new one]
+    /// Base seed; each attempt gets a seed derived from it in HARNESS_SEED, on the host and in the guests [default:
+    /// random]
     #[arg(long)]
     seed: Option<u64>,
-    /// How many times an attempt is rerun after its environment or the harness failed
+    /// Maximum number of reruns of an attempt after an environment or harness failure
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(..=10))]
     reruns: u32,
-    /// Run in a repository's sources, each attempt in a separate work tree: https or ssh; a token is read from
+    /// Run each attempt in its own work tree of this repository (an https or ssh URL); a token is read from
     /// HARNESS_GIT_TOKEN
     #[arg(long, value_name = "URL")]
     repo: Option<RepoUrl>,
     /// The branch, tag or commit of --repo
     #[arg(long = "ref", value_name = "REF", default_value = "HEAD", requires = "repo")]
     reference: RefName,
-    /// The JUnit report that --command writes, relative to where it runs; its failed tests are listed
+    /// The JUnit report that --command writes, relative to its working folder; used to list the failed tests
     #[arg(long, value_name = "PATH", requires = "command")]
     junit: Option<Utf8PathBuf>,
     #[command(flatten)]
@@ -120,7 +120,6 @@ pub(super) struct Args {
 }
 
 impl Args {
-    /// Where releases are fetched from.
     pub(super) fn base_url(&self) -> Option<&str> {
         self.subject.base_url()
     }
@@ -130,7 +129,7 @@ impl Args {
             Some(runs) if !self.until_confident => Goal::Runs(runs),
             _ => {
                 let tested = Hypotheses::new(self.sound_rate, self.flaky_rate, self.alpha, self.beta);
-                Goal::Confidence(tested.map_err(|error| usage("reading the rates", &error))?)
+                Goal::Confidence(tested.map_err(|error| usage("invalid rates", &error))?)
             }
         };
         Ok(Rules { goal, reruns_max: self.reruns, severity })
@@ -145,7 +144,7 @@ impl Args {
                 command::name_of(&[file.trim_end_matches(".yaml").trim_end_matches(".yml").to_owned()])
             } else {
                 model::scenario::load(scenario, &base())
-                    .map_err(|error| usage("reading the scenario", &error))?
+                    .map_err(|error| usage("failed to read the scenario", &error))?
                     .scenario
                     .name
             };
@@ -154,16 +153,15 @@ impl Args {
         if self.junit.is_some() && self.parallel > 1 && self.repo.is_none() {
             return Err(CommandError::plain(
                 Blame::Configuration,
-                "attempts side by side would write over each other's --junit",
+                "parallel attempts would overwrite each other's --junit report",
             )
-            .hint("--parallel 1; or --repo, which gives each attempt a work tree of its own"));
+            .hint("use --parallel 1, or --repo to give each attempt its own work tree"));
         }
         let line = self.command.as_deref().unwrap_or_default();
         command(line, self.name.as_deref(), self.time_limit, self.repo.is_none())
     }
 }
 
-/// Options for running attempts.
 pub(super) struct AttemptOptions<'a> {
     pub(super) subject: &'a Subject,
     pub(super) parallel: u32,
@@ -247,7 +245,7 @@ struct CampaignSetup {
 impl CampaignSetup {
     async fn prepare(seed: Option<u64>, folders: &Folders, test: &str) -> Result<Self, CommandError> {
         let failed = |error: &(dyn std::error::Error + 'static)| {
-            CommandError::new(Blame::Environment, "preparing the campaign", error)
+            CommandError::new(Blame::Environment, "failed to prepare the campaign", error)
         };
         let seed = seed.unwrap_or_else(new_seed);
         let id = new_id(test);
@@ -309,7 +307,7 @@ fn report_result(
         quarantined: quarantined.clone(),
     };
     let text = serde_json::to_string_pretty(&report)
-        .map_err(|error| CommandError::new(Blame::Harness, "encoding the report", &error))?;
+        .map_err(|error| CommandError::new(Blame::Harness, "failed to encode the report", &error))?;
     save_report(&setup.folder, &text);
     if args.json {
         print_json(&format!("{text}\n"));
@@ -387,7 +385,7 @@ fn save_report(folder: &Utf8PathBuf, text: &str) {
     let file = created.and_then(|()| record::private_file(&path));
     let written = file.and_then(|mut file| std::io::Write::write_all(&mut file, text.as_bytes()));
     if let Err(error) = written {
-        tracing::warn!(%path, %error, "the report is not kept");
+        tracing::warn!(%path, %error, "failed to save the report");
     }
 }
 
@@ -400,10 +398,10 @@ fn refused(what: &str, message: &str) -> CommandError {
 /// The error for a test that changed between attempts.
 fn changed(what: &str) -> CommandError {
     let chain = vec![
-        "the test was changed meanwhile, so that one rate cannot hold for all attempts".to_owned(),
+        "the test changed during the campaign, so its attempts cannot be combined into one rate".to_owned(),
         what.to_owned(),
     ];
-    let hint = "leave the scenario and k3s as they are until the end, or test a copy of them";
+    let hint = "do not modify the scenario or k3s during a campaign, or test a copy";
     CommandError { blame: Blame::Configuration, chain, hint: None }.hint(hint)
 }
 
@@ -411,10 +409,10 @@ fn exit_code(driven: &AttemptsMade, conclusion: &Conclusion) -> Result<u8, Comma
     match &driven.cut {
         Some(EarlyEnd::Interrupted(_)) => Ok(Blame::Interrupted.exit_code()),
         Some(EarlyEnd::Outage) => {
-            Err(CommandError::plain(Blame::Environment, "the environment fails too often to say anything")
-                .hint("harness doctor says what this machine lacks; harness show RUN what happened"))
+            Err(CommandError::plain(Blame::Environment, "too many environment failures to reach a conclusion")
+                .hint("run `harness doctor` to check this machine, or `harness show RUN` to see why an attempt failed"))
         }
-        Some(EarlyEnd::Refused(message)) => Err(refused("the test cannot be run any more", message)),
+        Some(EarlyEnd::Refused(message)) => Err(refused("the test can no longer be run", message)),
         Some(EarlyEnd::Changed(what)) => Err(changed(what)),
         None => Ok(exit_code_of(&[conclusion])),
     }

@@ -21,47 +21,50 @@ use support::text::{count_of, millis};
 /// Maximum number of logs, and of notes, listed in the text output.
 const LISTED_MAX: usize = 8;
 
-const HELP: &str = "PATH is a log, plain or compressed (gzip, zstd), in any dialect: k3s, etcd, systemd, kernel, QEMU, curl, as journald
-(short, cat, json, export), Docker, containerd or a CI system wraps it; a run folder, or a bundle of one; a folder or an
-archive (zip, tar, tar.gz, tar.zst) of a CI job's artifacts, archives in it included; or - for standard input. What a file
-is, is told by its content. Nodes are told by folder and file names and by the lines; otherwise they are called unknown.
-Where there is no such file, it is a run of this machine: its id, the beginning or the end of it, or `last`.
+const HELP: &str = "PATH is one of:
+  - a log, plain or compressed (gzip, zstd), from k3s, etcd, systemd, the kernel, QEMU or curl; it may be wrapped
+    by journald (short, cat, json, export), Docker, containerd or a CI system
+  - a run folder or a bundle
+  - a folder or an archive (zip, tar, tar.gz, tar.zst) of CI artifacts, including nested archives
+  - `-` for standard input
+  - if no such file exists, a run on this machine: its id, a prefix or suffix of the id, or `last`
+File types are detected by content. Nodes are identified by folder names, file names and log lines, or else
+reported as unknown.
 
-A log is called healthy only where a job, a test or a cluster says at its end that all went well, and nothing speaks
-against it. One that tells neither a failure nor a success is not: nothing is recognised in it.
+A log is reported as healthy only if a job, test or cluster reports success at the end and nothing contradicts it.
+A log that shows neither failure nor success is reported as not recognised.
 
---ask-model sends the verdict with its lines of evidence, but no secrets, to a language model of yours, and prints its guess
-below. The service has the common form of chat completions: HARNESS_MODEL_URL (https://…/v1/chat/completions),
-HARNESS_MODEL (its name) and HARNESS_MODEL_KEY.
+--ask-model sends the verdict and its evidence, with secrets redacted, to your language model and prints the model's
+guess below the verdict. The service must offer a chat completions API. Set HARNESS_MODEL_URL
+(https://…/v1/chat/completions), HARNESS_MODEL (the model's name) and HARNESS_MODEL_KEY.
 
 Exit codes:
-    0  an answer: a failure mode, an explained failure that is none, a run that passed, a healthy end
-    2  usage: a flag, a catalogue, a run whose logs were removed
-    3  an input cannot be read, or there is no log in it
-    5  no answer: a failure of no known mode, or nothing was recognised
+    0  diagnosed: a failure mode, a look-alike, a run that passed, or a healthy log
+    2  usage error: an invalid flag or catalogue, or a run whose logs were removed
+    3  an input cannot be read or contains no logs
+    5  inconclusive: the failure matches no known mode, or nothing was recognised
 
 Examples:
     harness diagnose last
     harness diagnose server-1.log server-2.log.gz
     harness diagnose job-artifacts.zip --json
     journalctl -D ./journal -o export | harness diagnose -
-    harness catalogue new SITE-1 --from job.log     # a failure it did not know, known the next time";
+    harness catalogue new SITE-1 --from job.log     # recognise an unknown failure next time";
 
-/// `harness diagnose`
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// What to read: logs, archives, folders, runs; - is standard input
+    /// Logs, archives, folders or runs to read; use - for standard input
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Print the verdict as JSON
     #[arg(long)]
     json: bool,
-    /// Folder of YAML files with a site's own failure modes, besides the shipped ones [default: `catalogue` of
+    /// Folder of YAML files with custom failure modes, in addition to the built-in ones [default: `catalogue` in
     /// harness.yaml]
     #[arg(long, value_name = "DIR")]
     catalogue: Option<Utf8PathBuf>,
-    /// Ask a language model for a guess as well
+    /// Also ask a language model for a guess
     #[arg(long, conflicts_with = "json")]
     ask_model: bool,
 }
@@ -88,7 +91,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         return Err(error);
     }
     let bytes: u64 = diagnosis.logs.iter().map(|log| log.bytes).sum();
-    tracing::info!(bytes, elapsed_ms = millis(began.elapsed()), peak_rss_kib = peak_rss_kib(), "read");
+    tracing::info!(bytes, elapsed_ms = millis(began.elapsed()), peak_rss_kib = peak_rss_kib(), "read the logs");
     if args.json {
         for note in &diagnosis.notes {
             // Standard error may be closed; only the verdict matters.
@@ -112,18 +115,19 @@ pub(super) fn load_catalogue(named: Option<&Utf8Path>) -> Result<Catalogue, Comm
         Ok(project) => project.config().catalogue.clone().zip(project.file().map(ToOwned::to_owned)),
         // An invalid `harness.yaml` must not prevent reading logs.
         Err(error) => {
-            tracing::warn!("the project's own failure modes are not known: {}", error.chain.join(": "));
+            tracing::warn!("failed to load the project's failure modes: {}", error.chain.join(": "));
             None
         }
     };
-    let named = named.map(|dir| (dir.to_owned(), "loading the catalogue".to_owned()));
-    let of_project = || of_project().map(|(dir, file)| (dir, format!("loading the catalogue that {file} names")));
+    let named = named.map(|dir| (dir.to_owned(), "failed to load the catalogue".to_owned()));
+    let of_project =
+        || of_project().map(|(dir, file)| (dir, format!("failed to load the catalogue configured in {file}")));
     match named.or_else(of_project) {
         Some((dir, what)) => {
             diagnose::site_catalogue::load(&dir).map_err(|error| CommandError::new(Blame::Configuration, what, &error))
         }
         None => verdict::shipped::catalogue()
-            .map_err(|error| CommandError::new(Blame::Harness, "reading the shipped catalogue", &error)),
+            .map_err(|error| CommandError::new(Blame::Harness, "failed to load the built-in catalogue", &error)),
     }
 }
 
@@ -178,7 +182,7 @@ fn find_run_folder(global: &Global, path: &Path) -> Result<Option<Utf8PathBuf>, 
 }
 
 fn unreadable(error: &Error) -> CommandError {
-    CommandError::new(Blame::Environment, "diagnosing", error)
+    CommandError::new(Blame::Environment, "failed to read the logs", error)
 }
 
 fn exit_code(diagnosis: &Diagnosis) -> u8 {
@@ -197,8 +201,10 @@ fn render_diagnosis(diagnosis: &Diagnosis) -> String {
     let lines: u64 = diagnosis.logs.iter().map(|log| log.lines).sum();
     let _ = writeln!(out, "read: {}, {}, {lines} lines", count_of(diagnosis.logs.len(), "log"), size(bytes));
     for log in diagnosis.logs.iter().take(LISTED_MAX) {
-        let node =
-            log.node.as_deref().map_or_else(|| "node as its lines say".to_owned(), |node| format!("node {node}"));
+        let node = log
+            .node
+            .as_deref()
+            .map_or_else(|| "node taken from the log lines".to_owned(), |node| format!("node {node}"));
         let source = match log.source {
             verdict::SourceKind::Unknown => String::new(),
             kind => format!(", {kind}"),

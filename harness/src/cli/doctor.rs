@@ -5,19 +5,18 @@ use record::error::CommandError;
 use record::exit::Blame;
 use runner::doctor::{RunnerSeen, diagnose, probe, render};
 
-/// `harness doctor`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness doctor
     harness doctor --ci
     harness doctor --json | jq -r '.mend[]'
 
-Exits with 0 where a run is possible, warnings or not, and with 3 where it is not. Changes nothing.")]
+Exits with 0 if this machine can run a scenario, even with warnings, and with 3 otherwise. Makes no changes.")]
 pub(super) struct Args {
-    /// Also check what this user needs to run the jobs of a CI service on this machine
+    /// Also check that the current user can run CI jobs on this machine
     #[arg(long)]
     ci: bool,
-    /// Print JSON, with all figures
+    /// Print JSON, including all measurements
     #[arg(long)]
     json: bool,
 }
@@ -26,7 +25,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let folders = global.folders()?;
     let mut seen = runtime()?
         .block_on(probe(&folders, &base()))
-        .map_err(|error| CommandError::new(Blame::Environment, "looking at this machine", &error))?;
+        .map_err(|error| CommandError::new(Blame::Environment, "failed to inspect this machine", &error))?;
     seen.runner = args.ci.then(|| RunnerSeen::probe("/".into(), &seen.user, &groups()));
     let diagnosis = diagnose(seen);
     if args.json {

@@ -9,27 +9,26 @@ use guest::quote;
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// `harness exec`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness exec server-1 -- k3s --version
     harness exec server-1 -- 'journalctl -u k3s-server | tail -n 5'
     tar -c . | harness exec server-1 --stdin -- tar -xC /root
 
-What goes to a terminal is shown line by line, with its control characters as escapes, and with tokens, passwords and
-private keys blotted out; a pipe or a file gets every byte as it is, secrets too.
-One argument is a command line for the guest's shell; several are taken word by word.
-Exit code: the command's own; 128 and the signal's number where a signal killed it;
-255 where it could not be started, as with ssh; 130 on Ctrl-C, which kills the command.")]
+Output to a terminal is shown line by line, with control characters escaped and with tokens, passwords and private
+keys redacted. Output to a pipe or a file is passed through unchanged, including secrets.
+A single argument is interpreted by the guest's shell; multiple arguments are passed as literal words.
+Exits with the command's exit code, or 128 + N if signal N killed it, or 255 if it could not be started (like ssh).
+Ctrl-C kills the command and exits with 130.")]
 pub(super) struct Args {
-    /// The node
+    /// The node to run the command on
     node: String,
     #[command(flatten)]
     which: LabChoice,
     /// Forward standard input to the command; otherwise its input is empty
     #[arg(short = 'i', long)]
     stdin: bool,
-    /// The command
+    /// The command to run
     #[arg(last = true, required = true)]
     command: Vec<String>,
 }
@@ -63,7 +62,9 @@ async fn exec_in_guest(global: &Global, args: Args) -> Result<u8, CommandError> 
         Ok(None) => Ok(Blame::Interrupted.exit_code()),
         // 128 + SIGPIPE, as a shell reports a program killed by a closed pipe.
         Err(error) if in_lab::is_broken_pipe(&error) => Ok(141),
-        Err(error) => Err(CommandError::new(Blame::Environment, format!("running it on {}", node.name), &error)),
+        Err(error) => {
+            Err(CommandError::new(Blame::Environment, format!("failed to run the command on {}", node.name), &error))
+        }
     }
 }
 

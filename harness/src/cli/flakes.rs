@@ -7,17 +7,16 @@ use record::error::CommandError;
 use crate::cli::common::test_filter::TestFilter;
 use crate::cli::{Global, print, print_value};
 
-/// `harness flakes`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness flakes
     harness flakes --since 90d --scenario bonding-vlans --branch main
     harness flakes --json
 
-A run is flaky if it failed where the same test of the same sources also passed. What the environment or the harness is to
-blame for enters no rate of the test's own, and an outage enters none at all.")]
+A run is flaky if it failed and the same test also passed on the same sources. Environment and harness failures do not
+count towards a test's own rates. Outages do not count towards any rate.")]
 pub(super) struct Args {
-    /// How far to look back: 30d, 12h, 4w
+    /// How far to look back, such as 30d, 12h or 4w
     #[arg(long, value_name = "AGE", default_value = "30d")]
     since: Age,
     #[command(flatten)]

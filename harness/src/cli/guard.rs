@@ -39,14 +39,13 @@ const SIGNALLED: i32 = 128;
 const GRACE: Duration = Duration::from_secs(3);
 const KILL_WAIT: Duration = Duration::from_secs(5);
 
-/// `harness guard`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness guard -- go test ./...")]
 pub(super) struct Args {
-    /// Where to write why the command could not be started
+    /// File to write the error to if the command fails to start
     #[arg(long, value_name = "PATH")]
     start_error: Option<Utf8PathBuf>,
-    /// The process group to start the command in, for the guard's own use
+    /// The process group to start the command in (internal)
     #[arg(long, value_name = "ID")]
     group: Option<i32>,
     /// The command and its arguments
@@ -66,13 +65,13 @@ fn failed(doing: &str, error: &(dyn std::error::Error + 'static)) -> CommandErro
 }
 
 async fn front(args: &Args) -> Result<u8, CommandError> {
-    let starting = |error: std::io::Error| failed("starting a guard", &error);
+    let starting = |error: std::io::Error| failed("failed to start a guard process", &error);
     // Catch signals so that they do not kill this process. The command gets them too, and the sweeper exits when the
     // command does.
     let mut signals = Signals::open()?;
     // The harness set a parent-death signal for this process. Clear it: the command's group needs this process's id
     // until the sweeper is done.
-    prctl::set_pdeathsig(None).map_err(|error| failed("outliving the harness", &error))?;
+    prctl::set_pdeathsig(None).map_err(|error| failed("failed to clear the parent-death signal", &error))?;
     let mut sweeper = tokio::process::Command::new("/proc/self/exe");
     sweeper.arg("guard").arg(format!("--group={}", getpgrp()));
     sweeper.args(args.start_error.iter().map(|path| format!("--start-error={path}")));
@@ -93,8 +92,8 @@ async fn front(args: &Args) -> Result<u8, CommandError> {
 
 async fn sweeper(args: &Args, group: i32) -> Result<u8, CommandError> {
     let Some((program, arguments)) = args.command.split_first() else { return Ok(Blame::Configuration.exit_code()) };
-    prctl::set_child_subreaper(true).map_err(|error| failed("becoming a subreaper", &error))?;
-    let ended = signal(SignalKind::child()).map_err(|error| failed("listening for signals", &error))?;
+    prctl::set_child_subreaper(true).map_err(|error| failed("failed to become a subreaper", &error))?;
+    let ended = signal(SignalKind::child()).map_err(|error| failed("failed to listen for signals", &error))?;
     let mut command = std::process::Command::new(program);
     let started = match command.args(arguments).stdin(Stdio::null()).process_group(group).spawn() {
         Ok(started) => started,
@@ -111,7 +110,7 @@ async fn sweeper(args: &Args, group: i32) -> Result<u8, CommandError> {
     let all_ended = !is_orphan && children.terminate_all(Signal::SIGTERM, GRACE).await;
     if !all_ended && !children.terminate_all(Signal::SIGKILL, KILL_WAIT).await {
         let left = children.running().iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        tracing::error!(%left, "processes that the command has started cannot be ended");
+        tracing::error!(%left, "failed to kill processes started by the command");
     }
     Ok(match children.status {
         Some(WaitStatus::Exited(_, code)) => exit_code(Some(code), None),
@@ -123,11 +122,11 @@ async fn sweeper(args: &Args, group: i32) -> Result<u8, CommandError> {
 /// Reports to the harness why the command could not be started.
 fn not_started(args: &Args, error: &std::io::Error) -> Result<u8, CommandError> {
     let Some(path) = &args.start_error else {
-        return Err(failed(&format!("starting {}", args.command.join(" ")), error));
+        return Err(failed(&format!("failed to start {}", args.command.join(" ")), error));
     };
     // The errno comes first, because it determines the blame.
     let message = format!("{}\n{error}", error.raw_os_error().unwrap_or_default());
-    std::fs::write(path, message).map_err(|error| failed(&format!("writing {path}"), &error))?;
+    std::fs::write(path, message).map_err(|error| failed(&format!("failed to write {path}"), &error))?;
     Ok(Blame::Environment.exit_code())
 }
 

@@ -25,7 +25,6 @@ use crate::cli::{Global, print, print_value};
 /// Timeout for adding a finished run to the index.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// `harness history`
 #[derive(Debug, clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -37,7 +36,7 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(3);
     harness history lost --since 30d --price-per-minute 0.008
     harness history page --out history.html
 
-A run is flaky if it failed where the same test of the same sources also passed."
+A run is flaky if it failed and the same test also passed on the same sources."
 )]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -58,10 +57,10 @@ pub(super) struct RunFilter {
     /// Only runs of this scenario
     #[arg(long, value_name = "NAME")]
     scenario: Option<String>,
-    /// Only runs since then: 14d, 2h, 2026-12-01 or a time (UTC)
+    /// Only runs since this time: an age (14d, 2h), a date (2026-12-01) or a timestamp (UTC)
     #[arg(long, value_name = "WHEN", value_parser = when)]
     since: Option<Timestamp>,
-    /// Only runs before then
+    /// Only runs before this time
     #[arg(long, value_name = "WHEN", value_parser = when)]
     until: Option<Timestamp>,
     /// Only runs with this failure mode or look-alike
@@ -70,7 +69,7 @@ pub(super) struct RunFilter {
     /// Only runs started on this branch
     #[arg(long)]
     branch: Option<String>,
-    /// Only failures with this blame: product, configuration, environment or harness
+    /// Only failures blamed on this: product, configuration, environment or harness
     #[arg(long, value_name = "WHO", value_parser = blame)]
     blame: Option<Blame>,
     /// Only attempts of this campaign
@@ -82,7 +81,6 @@ pub(super) struct RunFilter {
 }
 
 impl RunFilter {
-    /// The filter for the history.
     pub(super) fn filter(self) -> Filter {
         Filter {
             name: None,
@@ -111,9 +109,9 @@ enum HistoryCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Import runs from other machines: run folders, folders of them, zip archives, packs
+    /// Import runs from other machines: run folders, folders that contain them, zip archives or packs
     ///
-    /// A run that is imported twice is stored once; a different run with the id of an existing one is an error.
+    /// Importing a run twice has no effect. Importing a different run with an existing id is an error.
     #[command(after_help = "Example:\n    harness history import harness-runs.zip ~/other/state/runs")]
     Import {
         /// The paths to import
@@ -125,18 +123,18 @@ enum HistoryCommand {
     },
     /// Remove the logs of old runs: passed runs first, then failures, annotated runs last
     ///
-    /// Results are kept so that no rate changes: those of the latest 100,000 runs, within --max-gib. To remove a run
-    /// completely, delete its folder in `runs` of the state folder.
+    /// The results of the latest 100,000 runs are kept, within --max-gib, so rates do not change. To remove a run
+    /// completely, delete its folder under `runs` in the state folder.
     #[command(after_help = "Examples:
     harness history gc --max-age 30d --dry-run
     harness history gc --max-runs 5000 --max-gib 20")]
     Gc(Gc),
-    /// Show the time that failures took, by cause and week
+    /// Show the time lost to failures, by cause and week
     #[command(after_help = "Example:\n    harness history lost --since 30d --price-per-minute 0.008")]
     Lost {
         #[command(flatten)]
         which: RunFilter,
-        /// What a minute of a runner costs, in any currency
+        /// Cost per runner minute, in any currency
         #[arg(long, value_name = "X", value_parser = price)]
         price_per_minute: Option<f64>,
         /// Print JSON
@@ -191,11 +189,11 @@ pub(super) async fn record_run(run_dir: &Utf8Path) -> Option<String> {
         let run = history::read_run(&folder)?;
         Store::with(&state, |store| store.record(&run))
     });
-    let lacks = "the history lacks this run until it is next asked for";
+    let lacks = "this run will be added to the history by the next query";
     match tokio::time::timeout(RECORD_TIMEOUT, written).await {
         Ok(Ok(((), note))) => note,
         Ok(Err(error)) => Some(format!("{lacks}: {}", chain_of(&error).join(": "))),
-        Err(_) => Some(format!("{lacks}: it could not be written within {} s", RECORD_TIMEOUT.as_secs())),
+        Err(_) => Some(format!("{lacks}: writing the index took more than {} s", RECORD_TIMEOUT.as_secs())),
     }
 }
 
@@ -209,11 +207,11 @@ fn list(global: &Global, filter: &Filter, limit: usize, json: bool) -> Result<u8
         return Ok(0);
     }
     if runs.is_empty() {
-        print(if *filter == Filter::default() { "there is no run yet\n" } else { "no such run\n" });
+        print(if *filter == Filter::default() { "no runs yet\n" } else { "no matching runs\n" });
         return Ok(0);
     }
     let (latest, colon) = match count.runs > runs.len() as u64 {
-        true => (format!("the latest {} of ", runs.len()), "; of all,"),
+        true => (format!("the latest {} of ", runs.len()), "; in total,"),
         false => (String::new(), ":"),
     };
     let flaky = if count.flaky > 0 { format!(", {} of them flaky", count.flaky) } else { String::new() };
@@ -222,7 +220,6 @@ fn list(global: &Global, filter: &Filter, limit: usize, json: bool) -> Result<u8
     Ok(0)
 }
 
-/// Renders the runs as a table.
 fn table(runs: &[Listed]) -> String {
     let mut table = Table::new(["RUN", "ID", "RESULT", "FAILED", "ROOT CAUSE", "FIX"]);
     for listed in runs {
@@ -267,7 +264,7 @@ pub(super) fn root_cause(listed: &Listed) -> String {
 fn rebuild(global: &Global, json: bool) -> Result<u8, CommandError> {
     let state = global.folders()?.state;
     let (synced, note) =
-        Store::with(&state, Store::rebuild).map_err(|error| failed("making the history again", &error))?;
+        Store::with(&state, Store::rebuild).map_err(|error| failed("failed to rebuild the history", &error))?;
     if json {
         let value = serde_json::json!({ "runs": synced.added, "unreadable": synced.unreadable, "note": note });
         print_value(&value)?;
@@ -276,7 +273,7 @@ fn rebuild(global: &Global, json: bool) -> Result<u8, CommandError> {
     let mut out = note.map_or_else(String::new, |text| format!("{text}\n"));
     let _ = writeln!(out, "{}", count_of(synced.added, "run"));
     for folder in &synced.unreadable {
-        let _ = writeln!(out, "not read: {folder}");
+        let _ = writeln!(out, "failed to read: {folder}");
     }
     print(&out);
     Ok(0)
@@ -289,20 +286,21 @@ fn import(global: &Global, paths: &[Utf8PathBuf], json: bool) -> Result<u8, Comm
         let imported = with_history(global, |store| store.import(path))?;
         refused += imported.refused_count;
         if !json {
-            let mut out = format!("{path}: {} new, {} here already", count_of(imported.added, "run"), imported.known);
+            let mut out =
+                format!("{path}: {} imported, {} already present", count_of(imported.added, "run"), imported.known);
             if imported.completed > 0 {
-                let _ = write!(out, ", {} with a verdict or logs now", imported.completed);
+                let _ = write!(out, ", {} updated with a verdict or logs", imported.completed);
             }
             out.push('\n');
             for why in &imported.refused {
-                let _ = writeln!(out, "  not taken: {why}");
+                let _ = writeln!(out, "  rejected: {why}");
             }
             for file in &imported.left_out {
-                let _ = writeln!(out, "  left out, as it is too large: {file}");
+                let _ = writeln!(out, "  skipped (too large): {file}");
             }
             let more = imported.left_out_count - imported.left_out.len();
             if more > 0 {
-                let _ = writeln!(out, "  left out, too: {}", count_of(more, "file"));
+                let _ = writeln!(out, "  also skipped: {}", count_of(more, "file"));
             }
             print(&out);
         }
@@ -314,7 +312,7 @@ fn import(global: &Global, paths: &[Utf8PathBuf], json: bool) -> Result<u8, Comm
     if refused > 0 {
         return Err(CommandError::plain(
             Blame::Configuration,
-            format!("{} not taken; all others are here", count_of(refused, "run")),
+            format!("{} rejected; any others were imported", count_of(refused, "run")),
         ));
     }
     Ok(0)
@@ -330,7 +328,7 @@ fn gc(global: &Global, args: &Gc) -> Result<u8, CommandError> {
     let mib = |bytes: u64| bytes.div_ceil(1 << 20);
     if let Some((folder, bytes)) = remains {
         let left = mib(bytes);
-        tracing::warn!("{left} MiB of removed runs are left in {folder}: root has to remove them, as this user cannot");
+        tracing::warn!("failed to delete {left} MiB of removed runs in {folder}; delete them as root");
     }
     if args.json {
         print_value(&serde_json::json!({ "dry_run": args.dry_run, "collected": collected }))?;
@@ -339,15 +337,16 @@ fn gc(global: &Global, args: &Gc) -> Result<u8, CommandError> {
     let (count, freed) = (collected.gone.len(), collected.gone.iter().map(|gone| gone.bytes).sum());
     let mut out = String::new();
     for gone in &collected.gone {
-        let with_result = if gone.wholly && gone.outcome != Outcome::Unfinished { ", with its result" } else { "" };
+        let with_result =
+            if gone.wholly && gone.outcome != Outcome::Unfinished { ", including its result" } else { "" };
         let _ = writeln!(out, "{:11}  {}{with_result}", gone.outcome.as_str(), gone.id);
     }
-    let done = if args.dry_run { "would go" } else { "removed" };
+    let done = if args.dry_run { "would remove" } else { "removed" };
     let (kept, kept_mib) = (count_of(collected.kept, "run"), mib(collected.kept_bytes));
     let (gone, freed) = (count_of(count, "run"), mib(freed));
     let _ = writeln!(
         out,
-        "the logs of {gone} {done}, {freed} MiB; those of {kept} stay; all records take {kept_mib} MiB then"
+        "{done} the logs of {gone} ({freed} MiB), leaving the logs of {kept} and {kept_mib} MiB of records in total"
     );
     print(&out);
     Ok(0)
@@ -366,7 +365,7 @@ fn lost(global: &Global, filter: &Filter, price: Option<f64>, json: bool) -> Res
         return Ok(0);
     }
     if lost.is_empty() {
-        print("no run failed\n");
+        print("no failed runs\n");
         return Ok(0);
     }
     let money = |ms: u64| cost(ms).map_or_else(String::new, |cost| format!("{cost:.2}"));
@@ -384,8 +383,8 @@ fn lost(global: &Global, filter: &Filter, price: Option<f64>, json: bool) -> Res
         ]);
     }
     let all: u64 = lost.iter().map(|row| row.elapsed_ms).sum();
-    let in_money = cost(all).map_or_else(String::new, |cost| format!(", which cost {cost:.2}"));
-    print(&format!("{}\nlost in all: {:.0} min{in_money}\n", table.render(), minutes(all)));
+    let in_money = cost(all).map_or_else(String::new, |cost| format!(", at a cost of {cost:.2}"));
+    print(&format!("{}\ntotal time lost: {:.0} min{in_money}\n", table.render(), minutes(all)));
     Ok(0)
 }
 
@@ -401,7 +400,9 @@ pub(super) fn when(text: &str) -> Result<Timestamp, String> {
     }
     let day = |day: Date| day.to_zoned(TimeZone::UTC).ok().map(|day| day.timestamp());
     let parsed = text.parse::<Timestamp>().ok().or_else(|| text.parse::<Date>().ok().and_then(day));
-    parsed.ok_or_else(|| "expected how long ago (14d, 2h), a day (2026-12-01) or a time".to_owned())
+    parsed.ok_or_else(|| {
+        "expected an age (14d, 2h), a date (2026-12-01) or a timestamp (2026-12-01T08:00:00Z)".to_owned()
+    })
 }
 
 /// Parses a duration of any length (`14d`, `2h 30m`, `4w`) for clap.
@@ -411,7 +412,7 @@ pub(super) fn age(text: &str) -> Result<Duration, String> {
         let duration = span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()).ok()?;
         Duration::try_from(duration).ok()
     };
-    parse().ok_or_else(|| "expected one like 14d, 2h or 4w".to_owned())
+    parse().ok_or_else(|| "expected a duration such as 14d, 2h or 4w".to_owned())
 }
 
 fn blame(text: &str) -> Result<Blame, String> {

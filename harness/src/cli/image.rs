@@ -22,7 +22,6 @@ use record::error::CommandError;
 use record::exit::Blame;
 use runner::formation::image::{blame, describe_event, hint, store_folder};
 
-/// `harness image`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness image build debian-k3s --k3s file:./k3s")]
 pub(super) struct Args {
@@ -32,7 +31,7 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum ImageCommand {
-    /// Build a recipe's image, unless the store has it
+    /// Build a recipe's image, unless it is already in the store
     #[command(after_help = "Examples:
     harness image build debian-k3s --k3s file:./k3s
     harness image build --packages-only")]
@@ -40,11 +39,11 @@ enum ImageCommand {
         /// The recipe's name
         #[arg(default_value = "debian-k3s")]
         recipe: String,
-        /// The k3s to put into it: file:/path/to/k3s, release:VERSION or standin
+        /// The k3s to install: file:/path/to/k3s, release:VERSION or standin
         #[arg(long, value_name = "SOURCE", required_unless_present = "packages_only")]
         k3s: Option<K3sSource>,
-        /// Install the recipe's packages without building an image; a run then builds one within seconds, with any real
-        /// k3s; the stand-in needs `--k3s standin` here
+        /// Only install the recipe's packages, so that a run can build an image for any real k3s in seconds; for the
+        /// stand-in, also pass `--k3s standin`
         #[arg(long, conflicts_with = "json")]
         packages_only: bool,
         #[command(flatten)]
@@ -53,21 +52,21 @@ enum ImageCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List the images and the frozen clusters in the store, and the k3s releases and container images that were downloaded
+    /// List stored images and frozen clusters, and downloaded k3s releases and container images
     #[command(after_help = "Example:\n    harness image list")]
     List {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Read every byte of every image, frozen cluster and container image, and compare it with what was registered
+    /// Verify the checksums of all images, frozen clusters and container images
     #[command(after_help = "Example:\n    harness image verify")]
     Verify,
     /// Remove leftovers of earlier builds, and images, frozen clusters and downloads that have not been used for a
     /// while
     #[command(after_help = "Examples:\n    harness image gc --unused-days 0\n    harness image gc --max-gib 40")]
     Gc {
-        /// Keep what was used within this many days
+        /// Keep anything used within this many days
         #[arg(long, default_value_t = 14)]
         unused_days: u32,
         /// Maximum total size of images, frozen clusters and frozen labs; the least recently used are removed first
@@ -78,11 +77,13 @@ enum ImageCommand {
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let folders = global.folders()?;
-    let store = Store::open(&store_folder(&folders)).map_err(|error| store_error("opening the image store", &error))?;
+    let store =
+        Store::open(&store_folder(&folders)).map_err(|error| store_error("failed to open the image store", &error))?;
     match args.command {
         ImageCommand::Build { recipe, k3s, packages_only: true, .. } => packages(&store, &recipe, k3s.as_ref()),
         ImageCommand::Build { recipe, k3s, k3s_args, json, .. } => {
-            let k3s = k3s.ok_or_else(|| CommandError::plain(Blame::Configuration, "an image needs --k3s"))?;
+            let k3s =
+                k3s.ok_or_else(|| CommandError::plain(Blame::Configuration, "--k3s is required to build an image"))?;
             let options = k3s_args.options();
             let airgap_images = k3s_args.airgap_images(&k3s, &AirgapImages::None)?;
             let wanted = K3sRequest { source: &k3s, airgap_images: &airgap_images, options: &options };
@@ -105,7 +106,7 @@ pub(super) fn recipes() -> Recipes {
 }
 
 fn recipe_named(name: &str) -> Result<Recipe, CommandError> {
-    recipes().load(name).map_err(|error| usage("reading the recipe", &error))
+    recipes().load(name).map_err(|error| usage("failed to read the recipe", &error))
 }
 
 fn build(
@@ -139,7 +140,7 @@ fn packages(store: &Store, recipe: &str, k3s: Option<&K3sSource>) -> Result<u8, 
         let signals = Signals::open()?;
         with_tools(signals, async |tools, on_event| store.ensure_packages(&recipe, &more, tools, on_event).await).await
     })?;
-    print(&format!("the packages of {} are installed\n", recipe.name));
+    print(&format!("installed the packages for {}\n", recipe.name));
     Ok(0)
 }
 
@@ -149,7 +150,7 @@ async fn with_tools<T>(
     work: impl AsyncFnOnce(&OwnedTools, &(dyn Fn(BuildEvent) + Send + Sync)) -> Result<T, images::Error>,
 ) -> Result<T, CommandError> {
     let supervisor = Supervisor::new()
-        .map_err(|error| CommandError::new(Blame::Environment, "preparing to start processes", &error))?;
+        .map_err(|error| CommandError::new(Blame::Environment, "failed to start the process supervisor", &error))?;
     let tools = OwnedTools::new(supervisor.clone());
     let began = std::time::Instant::now();
     // Standard error may be closed; the image is built anyway.
@@ -157,7 +158,7 @@ async fn with_tools<T>(
         let _ = writeln!(std::io::stderr(), "[{:6.1} s] {}", began.elapsed().as_secs_f64(), describe_event(&event));
     };
     let built = tokio::select! {
-        built = work(&tools, &print_event) => built.map_err(|error| store_error("building the image", &error)),
+        built = work(&tools, &print_event) => built.map_err(|error| store_error("failed to build the image", &error)),
         signal = signals.next() => {
             Err(CommandError::plain(Blame::Interrupted, format!("interrupted by {signal}")))
         }
@@ -170,11 +171,13 @@ async fn with_tools<T>(
 }
 
 fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError> {
-    let images = store.list().map_err(|error| store_error("listing images", &error))?;
-    let clusters = store.clusters().map_err(|error| store_error("listing frozen clusters", &error))?;
-    let downloads = release_cache::list(&folders.cache).map_err(|error| store_error("listing downloads", &error))?;
-    let pulled =
-        ImageCache::new(&folders.cache).list().map_err(|error| store_error("listing container images", &error))?;
+    let images = store.list().map_err(|error| store_error("failed to list images", &error))?;
+    let clusters = store.clusters().map_err(|error| store_error("failed to list frozen clusters", &error))?;
+    let downloads =
+        release_cache::list(&folders.cache).map_err(|error| store_error("failed to list downloads", &error))?;
+    let pulled = ImageCache::new(&folders.cache)
+        .list()
+        .map_err(|error| store_error("failed to list container images", &error))?;
     if json {
         print_value(&serde_json::json!({
             "images": images, "clusters": clusters, "downloads": downloads, "container_images": pulled,
@@ -191,7 +194,7 @@ fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError
     images.iter().for_each(|info| add_line(info, ""));
     clusters.iter().for_each(|info| add_line(info, "frozen cluster of "));
     if images.is_empty() {
-        out.push_str("no images; `harness image build` makes one, and so does a run\n");
+        out.push_str("no images; build one with `harness image build`, or start a run\n");
     }
     for found in &downloads {
         let _ = writeln!(
@@ -222,9 +225,10 @@ fn short_digest(image: &CachedImage) -> String {
 }
 
 fn verify(folders: &Folders, store: &Store) -> Result<u8, CommandError> {
-    let stored = runtime()?.block_on(store.verify()).map_err(|error| store_error("verifying images", &error))?;
-    let pulled =
-        ImageCache::new(&folders.cache).verify().map_err(|error| store_error("verifying container images", &error))?;
+    let stored = runtime()?.block_on(store.verify()).map_err(|error| store_error("failed to verify images", &error))?;
+    let pulled = ImageCache::new(&folders.cache)
+        .verify()
+        .map_err(|error| store_error("failed to verify container images", &error))?;
     let stored = stored.into_iter().map(|result| (result.id, result.name, result.faults));
     let pulled = pulled.into_iter().map(|(image, damaged)| {
         let faults = damaged.iter().map(|blob| format!("blob {blob} does not match its digest")).collect();
@@ -233,7 +237,7 @@ fn verify(folders: &Folders, store: &Store) -> Result<u8, CommandError> {
     let results: Vec<(String, String, Vec<String>)> = stored.chain(pulled).collect();
     let mut out = String::new();
     for (id, name, faults) in &results {
-        let state = if faults.is_empty() { "whole".to_owned() } else { faults.join("; ") };
+        let state = if faults.is_empty() { "ok".to_owned() } else { faults.join("; ") };
         let _ = writeln!(out, "{}  {name}  {state}", id.get(..12).unwrap_or(id));
     }
     let bad = results.iter().filter(|(_, _, faults)| !faults.is_empty()).count();
@@ -242,8 +246,8 @@ fn verify(folders: &Folders, store: &Store) -> Result<u8, CommandError> {
     if bad == 0 {
         return Ok(0);
     }
-    Err(CommandError::plain(Blame::Environment, format!("{bad} of them differ from what was registered"))
-        .hint("`harness image gc --unused-days 0` removes them, and all else that no run uses, frozen labs too; the next run builds anew"))
+    Err(CommandError::plain(Blame::Environment, format!("{} failed verification", support::text::count_of(bad, "item")))
+        .hint("run `harness image gc --unused-days 0` to remove everything that is not in use, including frozen labs; the next run rebuilds what it needs"))
 }
 
 fn gc(folders: &Folders, store: &Store, unused_days: u32, max_gib: Option<u32>) -> Result<u8, CommandError> {
@@ -257,7 +261,7 @@ fn gc(folders: &Folders, store: &Store, unused_days: u32, max_gib: Option<u32>) 
     };
     let report = runtime()?
         .block_on(collected)
-        .map_err(|error: images::Error| store_error("collecting images and downloads", &error))?;
+        .map_err(|error: images::Error| store_error("failed to clean up images and downloads", &error))?;
     let mut out = String::new();
     for removed in &report.removed {
         let _ = writeln!(out, "removed {removed}");
@@ -272,6 +276,9 @@ fn gc(folders: &Folders, store: &Store, unused_days: u32, max_gib: Option<u32>) 
     print(&out);
     match report.failed.len() {
         0 => Ok(0),
-        failed => Err(CommandError::plain(Blame::Environment, format!("{failed} of them could not be removed"))),
+        failed => Err(CommandError::plain(
+            Blame::Environment,
+            format!("failed to remove {}", support::text::count_of(failed, "item")),
+        )),
     }
 }

@@ -23,13 +23,12 @@ const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 /// Timeout for reading the kubeconfig, before scaling for slow hosts.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// `harness kubectl`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness kubectl -- get pods -A
     harness kubectl --lab k7m2xq -- apply -f app.yaml
 
-Runs the kubectl of this machine. Without one there is `harness exec server-1 -- k3s kubectl get pods -A`.")]
+Runs the local kubectl. If it is not installed, use `harness exec server-1 -- k3s kubectl get pods -A`.")]
 pub(super) struct KubectlArgs {
     #[command(flatten)]
     which: LabChoice,
@@ -38,13 +37,12 @@ pub(super) struct KubectlArgs {
     arguments: Vec<String>,
 }
 
-/// `harness kubeconfig`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness kubeconfig > kubeconfig
 
-The API is reached by a port of this machine that is open until this command ends: by Ctrl-C, or with the lab.
-Whoever has the file is the cluster's administrator.")]
+The API is forwarded to a local port until you press Ctrl-C or the lab stops.
+The file grants administrator access to the cluster.")]
 pub(super) struct KubeconfigArgs {
     #[command(flatten)]
     which: LabChoice,
@@ -52,14 +50,15 @@ pub(super) struct KubeconfigArgs {
 
 pub(super) fn kubectl(global: &Global, args: &KubectlArgs) -> Result<u8, CommandError> {
     let kubectl = which::which("kubectl").map_err(|_| {
-        CommandError::plain(Blame::Environment, "missing on this machine: kubectl")
+        CommandError::plain(Blame::Environment, "kubectl not found in PATH")
             .hint("install it, or use `harness exec server-1 -- k3s kubectl …`")
     })?;
     let lab = args.which.lab(global)?;
     block_on(async {
         let (api, config) = forward_api(&lab).await?;
-        let starting =
-            |error: &(dyn std::error::Error + 'static)| CommandError::new(Blame::Environment, "running kubectl", error);
+        let starting = |error: &(dyn std::error::Error + 'static)| {
+            CommandError::new(Blame::Environment, "failed to run kubectl", error)
+        };
         // Catch signals, so that they only terminate kubectl and this command can still remove the file.
         let mut signals = Signals::open()?;
         // The file is readable only by its owner, and is removed when this command exits.
@@ -92,9 +91,10 @@ pub(super) fn kubeconfig(global: &Global, args: &KubeconfigArgs) -> Result<u8, C
         // Not redacted: the kubeconfig is a secret, but the user has asked for it.
         let mut out = std::io::stdout();
         let written = writeln!(out, "{config}").and_then(|()| out.flush());
-        written.map_err(|error| CommandError::new(Blame::Environment, "writing the kubeconfig", &error))?;
+        written.map_err(|error| CommandError::new(Blame::Environment, "failed to write the kubeconfig", &error))?;
         if std::io::stderr().is_terminal() {
-            let _ = writeln!(std::io::stderr(), "127.0.0.1:{} leads to the cluster until Ctrl-C", api.port);
+            let _ =
+                writeln!(std::io::stderr(), "forwarding 127.0.0.1:{} to the cluster; press Ctrl-C to stop", api.port);
         }
         tokio::select! {
             _ = signals.next() => {}
@@ -107,7 +107,7 @@ pub(super) fn kubeconfig(global: &Global, args: &KubeconfigArgs) -> Result<u8, C
 /// Reads the administrator's kubeconfig from a server.
 async fn read_admin(server: &Guest) -> Result<AdminIdentity, CommandError> {
     let reading = |error: &(dyn std::error::Error + 'static)| {
-        CommandError::new(Blame::Environment, format!("reading the kubeconfig of {}", server.node()), error)
+        CommandError::new(Blame::Environment, format!("failed to read the kubeconfig from {}", server.node()), error)
     };
     let files = [(KUBECONFIG.to_owned(), KUBECONFIG_MAX_BYTES)];
     let [text] =
@@ -122,7 +122,7 @@ async fn forward_api(lab: &LivingLab) -> Result<(ApiPort, String), CommandError>
     let nodes = nodes.filter(|node| changes.may_lead_to_cluster(&node.name));
     let (off, on): (Vec<_>, Vec<_>) = nodes.partition(|node| changes.is_off(&node.name));
     let servers = step::connect_any(lab, &on).await?;
-    let what = if off.is_empty() { "has no server yet" } else { "has no server that is on" };
+    let what = if off.is_empty() { "has no server yet" } else { "has no server that is powered on" };
     let mut admin = Err(CommandError::plain(Blame::Environment, format!("lab {} {what}", lab.record.lab)));
     for server in &servers {
         admin = read_admin(server).await;

@@ -8,7 +8,6 @@ use images::recipe::Recipes;
 use model::scenario::{FileOrigin, Listed, list_profiles, list_scenarios};
 use record::error::CommandError;
 
-/// `harness list`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness list --json")]
 pub(super) struct Args {

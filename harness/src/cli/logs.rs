@@ -13,15 +13,14 @@ use record::exit::Blame;
 /// Time allowed for a lab to disappear after its first guest has stopped.
 const TEARDOWN_MAX: Duration = Duration::from_secs(10);
 
-/// `harness logs`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness logs server-1 -f
     harness logs server-1 --unit k3s-server
     harness logs server-1 --run last
 
-Of a lab that lives, the guest's journal since its boot; otherwise the journal in the records of the newest
-run that had such a node. Tokens, passwords and private keys are blotted out.")]
+For a running lab, prints the guest's journal since boot. Otherwise prints the journal recorded by the latest run
+that had this node. Tokens, passwords and private keys are redacted.")]
 pub(super) struct Args {
     #[command(flatten)]
     log: LogChoice,
@@ -34,7 +33,8 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     match args.log.find(global, "journal")? {
         LogPlace::Living(found) => block_on(from_guest(&args, *found)),
         LogPlace::Records(..) if args.unit.is_some() => {
-            let message = format!("no lab with a node {} lives, and records cannot be filtered", args.log.node);
+            let message =
+                format!("no running lab has a node {}, and --unit does not work on recorded logs", args.log.node);
             Err(CommandError::plain(Blame::Configuration, message))
         }
         LogPlace::Records(dir, _run) => in_lab::print_file(&dir.join("journal.log")),
@@ -58,7 +58,7 @@ async fn from_guest(args: &Args, (lab, node): (LivingLab, NodeEntry)) -> Result<
         Ok(None) => Ok(if args.log.follow { 0 } else { Blame::Interrupted.exit_code() }),
         Err(error) if in_lab::is_broken_pipe(&error) => Ok(0),
         Ok(Some(end)) => {
-            let what = format!("journalctl on {} ended with {}", node.name, in_lab::exit_code(&end));
+            let what = format!("journalctl on {} exited with code {}", node.name, in_lab::exit_code(&end));
             Err(CommandError::plain(Blame::Environment, what))
         }
         Err(error) => {
@@ -67,7 +67,7 @@ async fn from_guest(args: &Args, (lab, node): (LivingLab, NodeEntry)) -> Result<
             if args.log.follow && matches!(error, GuestError::ConnectionLost { .. }) && is_ending(lab).await? {
                 return Ok(0);
             }
-            Err(CommandError::new(Blame::Environment, format!("reading the journal of {}", node.name), &error))
+            Err(CommandError::new(Blame::Environment, format!("failed to read the journal of {}", node.name), &error))
         }
     }
 }
@@ -76,7 +76,7 @@ async fn from_guest(args: &Args, (lab, node): (LivingLab, NodeEntry)) -> Result<
 async fn is_ending(lab: LivingLab) -> Result<bool, CommandError> {
     match tokio::task::spawn_blocking(move || lab.wait_gone(TEARDOWN_MAX)).await {
         Ok(gone) => gone.map_err(|error| in_lab::lookup(&error)),
-        Err(error) => Err(CommandError::new(Blame::Harness, "waiting for the end of the lab", &error)),
+        Err(error) => Err(CommandError::new(Blame::Harness, "failed to wait for the lab to stop", &error)),
     }
 }
 

@@ -9,17 +9,16 @@ use crate::cli::{Cli, print};
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// `harness man`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness man ~/.local/share/man/man1 && man harness-run")]
 pub(super) struct Args {
-    /// The folder to write them to; created if it is missing
+    /// The folder to write the pages to; created if it is missing
     dir: Utf8PathBuf,
 }
 
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let failed = |error: std::io::Error| {
-        CommandError::new(Blame::Environment, format!("writing manual pages to {}", args.dir), &error)
+        CommandError::new(Blame::Environment, format!("failed to write manual pages to {}", args.dir), &error)
     };
     std::fs::create_dir_all(&args.dir).map_err(failed)?;
     let mut out = String::new();

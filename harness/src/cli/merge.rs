@@ -23,18 +23,17 @@ const EXIT_INCOMPLETE: u8 = 6;
 /// Maximum number of missing attempts listed in the text output.
 const MISSING_SHOWN: usize = 10;
 
-/// `harness merge`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
     harness merge --campaign campaign.json part-1.zip part-2.zip
 
 Exit codes:
-    0  every part is there, and no test is flaky, or the quarantine names every failure
-    1  a test is flaky, or broken
-    2  a file is damaged, or of another campaign
-    3  the environment left too little to say anything of a test
-    5  not settled
-    6  incomplete: a part is missing")]
+    0  all shards are present, and no test is flaky or all failures are quarantined
+    1  a test is flaky or broken
+    2  a file is damaged or belongs to another campaign
+    3  too many environment failures to reach a conclusion about a test
+    5  inconclusive
+    6  incomplete: a shard is missing")]
 pub(super) struct Args {
     /// The campaign file that `harness shards` wrote
     #[arg(long, value_name = "FILE")]
@@ -54,17 +53,17 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let packs = find_packs(&args.packs)?;
     for (path, named) in &packs {
         let pack = pack::read(path).map_err(|error| {
-            CommandError::new(Blame::Configuration, format!("reading the pack {path}"), &error)
-                .hint("copy it again from where its shard has left it, or run that shard again")
+            CommandError::new(Blame::Configuration, format!("failed to read the pack {path}"), &error)
+                .hint("copy the pack again from the machine that ran the shard, or rerun the shard")
         })?;
         if !named && pack.list.campaign != manifest.campaign {
             // A folder may also contain packs of earlier campaigns. A pack that the user named must belong to this one.
-            tracing::warn!(%path, "left out: it is of campaign {}", pack.list.campaign);
+            tracing::warn!(%path, "skipping a pack that belongs to campaign {}", pack.list.campaign);
             continue;
         }
         for run in pack.runs {
             if let Some((other, from)) = seen.get(&run.id).filter(|(other, _)| other.record != run.record) {
-                let chain = vec![format!("run {} is in {from} and in {path}, and they differ", other.id)];
+                let chain = vec![format!("{from} and {path} contain different copies of run {}", other.id)];
                 return Err(CommandError { blame: Blame::Configuration, chain, hint: None });
             }
             returned.extend(as_returned(&run));
@@ -72,7 +71,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         }
     }
     let merged = merge(&manifest, &returned)
-        .map_err(|error| CommandError::new(Blame::Configuration, "merging the packs", &error))?;
+        .map_err(|error| CommandError::new(Blame::Configuration, "failed to merge the packs", &error))?;
     let quarantine: Vec<Quarantine> = manifest.judging.quarantine.iter().map(from_campaign).collect();
     let (mut quarantined, mut excused) = (BTreeMap::new(), Vec::new());
     for conclusion in &merged.conclusions {
@@ -121,7 +120,7 @@ fn find_packs(named: &[Utf8PathBuf]) -> Result<Vec<(Utf8PathBuf, bool)>, Command
         }
         inside.retain(|path| is_pack(path) && path.is_file());
         if inside.is_empty() {
-            tracing::warn!(%path, "there is no pack in this folder: no file `*.zip`, here or one folder below");
+            tracing::warn!(%path, "no packs (`*.zip`) found in this folder or its immediate subfolders");
         }
         inside.sort();
         packs.extend(inside.into_iter().map(|path| (path, false)));
@@ -131,7 +130,7 @@ fn find_packs(named: &[Utf8PathBuf]) -> Result<Vec<(Utf8PathBuf, bool)>, Command
 
 fn entries(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, CommandError> {
     let listed = folder.read_dir_utf8().and_then(|entries| entries.map(|entry| Ok(entry?.into_path())).collect());
-    listed.map_err(|error| CommandError::new(Blame::Configuration, format!("listing {folder}"), &error))
+    listed.map_err(|error| CommandError::new(Blame::Configuration, format!("failed to list {folder}"), &error))
 }
 
 /// The result of a run's attempt. Returns `None` for an interrupted run, so that its attempt counts as missing.
@@ -161,7 +160,7 @@ fn summary_text(manifest: &Manifest, merged: &Merged, excused: &[String]) -> Str
     let mut text = String::new();
     if !merged.missing.is_empty() {
         let (missing, all) = (merged.missing.len(), manifest.units.len());
-        let _ = writeln!(text, "INCOMPLETE: nothing is known of {missing} of {all} attempts");
+        let _ = writeln!(text, "INCOMPLETE: no results for {missing} of {all} attempts");
         for one in merged.missing.iter().take(MISSING_SHOWN) {
             let shard = format!("{}/{}", one.shard, manifest.shards);
             let _ = writeln!(text, "  attempt {} of {} (shard {shard})", one.unit.number, one.unit.test);

@@ -8,13 +8,12 @@ use crate::cli::common::open_history::with_history;
 use crate::cli::common::out_file;
 use crate::cli::{Global, plain, write_out};
 
-/// `harness metrics`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness metrics --out /var/lib/prometheus/node-exporter/harness.prom
     harness metrics | curl --data-binary @- http://pushgateway:9091/metrics/job/harness
 
-All runs of the history are counted, also those that `harness history gc` has removed.")]
+All runs in the history are counted, including those that `harness history gc` has removed.")]
 pub(super) struct Args {
     /// Write to this file, for node_exporter's textfile collector; it is replaced atomically
     #[arg(long, value_name = "FILE")]
@@ -33,7 +32,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         None => write_out(&text),
         // The file is world-readable, since node_exporter runs as another user.
         Some(path) => out_file::write(path.as_std_path(), 0o644, &text)
-            .map_err(|error| CommandError::new(Blame::Environment, format!("writing {path}"), &error))?,
+            .map_err(|error| CommandError::new(Blame::Environment, format!("failed to write {path}"), &error))?,
     }
     Ok(0)
 }

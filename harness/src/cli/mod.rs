@@ -65,13 +65,13 @@ use crate::reporter;
 use runner::secrets;
 
 const EXIT_CODES: &str = "Exit codes:
-    0  the run passed (or failed as the scenario expects, or as its quarantine names it)
-    1  the product failed: k3s, or what was put into the image with it
-    2  usage or configuration: a flag, a scenario, a profile, a recipe
+    0  the run passed (or failed as the scenario expects, or the failure is quarantined)
+    1  the product failed: k3s, or other software installed in the image
+    2  usage or configuration error: an invalid flag, scenario, profile or recipe
     3  the environment failed: missing tools, starved CPUs, a full disk, a killed process
     4  a bug in the harness
-    5  no answer: (diagnose) no known failure mode; (detect, merge) too few runs; (regress, check) no runs
-    6  (merge) incomplete: a part of the campaign is missing
+    5  inconclusive: no known failure mode (diagnose), too few runs (detect, merge), no runs (regress, check)
+    6  incomplete: part of the campaign is missing (merge)
   130  interrupted";
 
 /// VM-based integration tests of k3s clusters on QEMU/KVM
@@ -87,13 +87,13 @@ struct Cli {
 /// Options of every command.
 #[derive(Debug, clap::Args)]
 struct Global {
-    /// Folder for records of runs and for live labs [default: $XDG_STATE_HOME/harness]
+    /// Folder for run records and running labs [default: $XDG_STATE_HOME/harness]
     #[arg(long, global = true, value_name = "DIR", env = "HARNESS_STATE_DIR")]
     state_dir: Option<Utf8PathBuf>,
     /// Folder for images and downloads [default: $XDG_CACHE_HOME/harness]
     #[arg(long, global = true, value_name = "DIR", env = "HARNESS_CACHE_DIR")]
     cache_dir: Option<Utf8PathBuf>,
-    /// Log more on standard error; twice for everything
+    /// Log more to standard error (-vv logs everything)
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     verbose: u8,
 }
@@ -107,13 +107,13 @@ impl Global {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Form the cluster of a scenario in VMs, check it, and take it down
+    /// Form a scenario's cluster in VMs, test it, and tear it down
     Run(run::Args),
-    /// Run a scenario, or any command, until it is known how often it fails
+    /// Run a scenario or any command repeatedly to measure how often it fails
     Detect(Box<detect::Args>),
     /// Divide a campaign among machines
     Shards(shards::Args),
-    /// Combine the parts of a campaign
+    /// Combine the results of a campaign's shards
     Merge(merge::Args),
     /// Run one attempt of a command, for `detect --command`
     #[command(hide = true)]
@@ -123,45 +123,45 @@ enum Command {
     Guard(guard::Args),
     /// Show how often each test fails, and why
     Flakes(flakes::Args),
-    /// Show what fails more often than before, and since which commit
+    /// Show which tests fail more often than before, and since which commit
     Regress(regress::Args),
     /// Raise an alert if tests fail more often than allowed
     Check(check::Args),
     /// Export metrics of all runs for Prometheus
     Metrics(metrics::Args),
-    /// Show the known failures that do not block, and suggest new entries
+    /// List quarantined failures, and suggest new entries
     Quarantine(quarantine::Args),
     /// Print everything a run would do, without doing it
     Plan(plan::Args),
-    /// Explain why a run failed, from logs of any origin
+    /// Explain why a run failed, using logs from any source
     Diagnose(diagnose::Args),
     /// List past runs; import runs from other machines, remove old ones, count the time lost
     History(history::Args),
     /// Show everything that is known about a run
     Show(show::Args),
-    /// Write a report of runs: for a CI service, a browser, a pull request
+    /// Write a report of runs for a CI service, a browser or a pull request
     Report(report::Args),
     /// Pack a run into one file, without secrets, to inspect it elsewhere
     Bundle(bundle::Args),
-    /// Send a notification about a run: to Slack, to Discord, by webhook or by mail
+    /// Send a notification about a run via Slack, Discord, a webhook or email
     Notify(notify::Args),
     /// Post a run's result to a pull or merge request, in a single comment that is kept up to date
     Comment(comment::Args),
-    /// Show what differs between two runs, and what differed first
+    /// Show how two runs differ, and where they first diverged
     Compare(compare::Args),
     /// Record the root cause of a run's failure, and its fix
     Annotate(annotate::Args),
-    /// List and show the failure modes the harness knows
+    /// List, show and create failure modes
     Catalogue(catalogue::Args),
     /// List scenarios, profiles and recipes
     List(list::Args),
-    /// Build, list, verify and collect guest images
+    /// Build, list, verify and clean up guest images
     Image(image::Args),
     /// List the running labs
     Ps(ps::Args),
-    /// Open a shell in a node of a running lab
+    /// Open a shell on a node of a running lab
     Shell(shell::Args),
-    /// Run a command in a node of a running lab
+    /// Run a command on a node of a running lab
     Exec(exec::Args),
     /// Run steps of a scenario on a kept lab
     Step(step::Args),
@@ -173,7 +173,7 @@ enum Command {
     Logs(logs::Args),
     /// Print a node's serial console output
     Console(console::Args),
-    /// Copy files into or out of a node of a running lab
+    /// Copy files to or from a node of a running lab
     Cp(cp::Args),
     /// Save a kept lab to disk, to resume it later
     Freeze(freeze::Args),
@@ -267,7 +267,7 @@ pub fn main() -> ExitCode {
     match (result, stdout_error) {
         (Ok(code), None) => ExitCode::from(code),
         (Ok(_), Some(why)) => {
-            ExitCode::from(report(&[CommandError::new(Blame::Environment, "writing the answer", why)]))
+            ExitCode::from(report(&[CommandError::new(Blame::Environment, "failed to write to standard output", why)]))
         }
         (Err(error), _) => ExitCode::from(report(&[error])),
     }
@@ -348,7 +348,7 @@ fn print_json(text: &str) {
 /// Prints a value as JSON.
 fn print_value(value: &impl serde::Serialize) -> Result<(), CommandError> {
     let text = serde_json::to_string_pretty(value)
-        .map_err(|error| CommandError::new(Blame::Harness, "encoding the answer", &error))?;
+        .map_err(|error| CommandError::new(Blame::Harness, "failed to encode the output as JSON", &error))?;
     print_json(&format!("{text}\n"));
     Ok(())
 }
@@ -400,7 +400,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
         .enable_all()
         .worker_threads(2)
         .build()
-        .map_err(|error| CommandError::new(Blame::Environment, "starting the runtime", &error))
+        .map_err(|error| CommandError::new(Blame::Environment, "failed to start the async runtime", &error))
 }
 
 /// Runs `work` to completion. Does not wait for remaining blocking tasks, such as a read of standard input.

@@ -20,7 +20,6 @@ use crate::cli::common::test_filter::project_with_quarantine;
 use crate::cli::{Global, print, runtime};
 use runner::secrets;
 
-/// `harness notify`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness notify last --slack
@@ -28,9 +27,9 @@ use runner::secrets;
     harness notify last --email-file mail.eml
 
 URLs are secrets and come from the environment: HARNESS_SLACK_URL, HARNESS_DISCORD_URL, HARNESS_WEBHOOK_URL.
-Which runs are told stands in harness.yaml:
+Set which runs trigger a notification in harness.yaml:
     notify: {when: [first-failure, recovered]}    # the default; or every-failure, always
-    notify: {max_flaky_rate: 0.1, quarantine_days: 3}    # also: flaky tests, and a quarantine that ends soon")]
+    notify: {max_flaky_rate: 0.1, quarantine_days: 3}    # also report flaky tests and expiring quarantines")]
 #[command(group = clap::ArgGroup::new("to").required(true).multiple(true).args(["slack", "discord", "webhook", "email_file"]))]
 pub(super) struct Args {
     #[arg(value_name = "RUN", help = find_run::RUN)]
@@ -44,7 +43,7 @@ pub(super) struct Args {
     /// Post JSON to your own webhook
     #[arg(long)]
     webhook: bool,
-    /// Write a mail to this file, for another program to send
+    /// Write an email to this file, for another program to send
     #[arg(long, value_name = "FILE")]
     email_file: Option<Utf8PathBuf>,
     /// Exit with 2 or 3 if a notification was not sent
@@ -61,7 +60,7 @@ pub(super) fn report_errors(errors: &[CommandError], is_strict: bool) -> u8 {
     for error in errors {
         let line = error.chain.iter().flat_map(|part| part.lines()).map(str::trim).collect::<Vec<_>>().join(": ");
         // Standard error may be closed.
-        let _ = writeln!(std::io::stderr(), "not told: {}", plain(&line));
+        let _ = writeln!(std::io::stderr(), "not sent: {}", plain(&line));
     }
     let code = errors.iter().map(|error| error.blame.exit_code()).max().unwrap_or(0);
     if is_strict { code } else { 0 }
@@ -82,11 +81,12 @@ fn send_notifications(global: &Global, args: &Args) -> Result<Vec<CommandError>,
     })?;
     let alerts = new_alerts(global, project.config(), &run, passed_before)?;
     if !project.config().notify.is_reported(passed(&run), compared_with) && alerts.is_empty() {
-        print(&format!("no notification is sent for {}: see notify.when in harness.yaml\n", run.id));
+        print(&format!("no notification needed for {}; see notify.when in harness.yaml\n", run.id));
         return Ok(Vec::new());
     }
-    let report = report::read(&named.folder, 0, redactor())
-        .map_err(|error| CommandError::new(Blame::Configuration, format!("reading the run {}", run.id), &error))?;
+    let report = report::read(&named.folder, 0, redactor()).map_err(|error| {
+        CommandError::new(Blame::Configuration, format!("failed to read the run {}", run.id), &error)
+    })?;
     let message = Message::new(&report, passed_before).with_alerts(&alerts);
 
     let mut results = Vec::new();
@@ -101,7 +101,9 @@ fn send_notifications(global: &Global, args: &Args) -> Result<Vec<CommandError>,
     }
     if let Some(path) = &args.email_file {
         let written = std::fs::write(path, mail(&message));
-        results.push(written.map_err(|error| CommandError::new(Blame::Environment, format!("writing {path}"), &error)));
+        results.push(
+            written.map_err(|error| CommandError::new(Blame::Environment, format!("failed to write {path}"), &error)),
+        );
     }
     Ok(results.into_iter().filter_map(Result::err).collect())
 }

@@ -12,7 +12,6 @@ use model::scenario::{Scenario, Step, load};
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// `harness plan`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n    harness plan bonding-vlans\n    harness plan ./mine.yaml --json | jq .phases")]
 pub(super) struct Args {
@@ -23,20 +22,19 @@ pub(super) struct Args {
     json: bool,
     #[command(flatten)]
     subject: Subject,
-    /// Do not measure this host: assume the documented speed of the acceleration
+    /// Do not measure this host; assume the documented speed of the accelerator
     #[arg(long)]
     no_measure: bool,
 }
 
 impl Args {
-    /// Where releases are fetched from.
     pub(super) fn base_url(&self) -> Option<&str> {
         self.subject.base_url()
     }
 }
 
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
-    let mut loaded = load(&args.scenario, &base()).map_err(|error| usage("reading the scenario", &error))?;
+    let mut loaded = load(&args.scenario, &base()).map_err(|error| usage("failed to read the scenario", &error))?;
     let (source, mut warnings) = args.subject.apply_to(&mut loaded)?;
     let scenario = &loaded.scenario;
     let recipe = args.subject.recipe(&loaded).map(drop);
@@ -45,7 +43,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         let causes = |error: CommandError| {
             error.chain.iter().flat_map(|cause| cause.lines().next()).collect::<Vec<_>>().join(": ")
         };
-        warnings.extend(refused.err().map(|error| format!("a run would be refused: {}", causes(error))));
+        warnings.extend(refused.err().map(|error| format!("a run would fail to start: {}", causes(error))));
     }
     warnings.extend(check_files(&source, scenario)?);
     let (airgap_images, options) = (&scenario.airgap_images, &args.subject.options());
@@ -53,7 +51,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     for source in std::iter::once(&source).chain(scenario.upgrades()) {
         if let Some(why) = options_for(source)?.only_cached {
             let place = why.lines().next().unwrap_or_default();
-            warnings.push(format!("a run would be refused unless the cache has k3s: {place}"));
+            warnings.push(format!("a run would fail to start unless k3s is cached: {place}"));
             break;
         }
     }
@@ -67,7 +65,8 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         calibration,
         paths: Paths::placeholders(),
     };
-    let mut plan = plan(&loaded.scenario, &loaded.profile, &inputs).map_err(|error| usage("planning", &error))?;
+    let mut plan =
+        plan(&loaded.scenario, &loaded.profile, &inputs).map_err(|error| usage("failed to plan the run", &error))?;
     plan.warnings.extend(warnings);
     if args.json {
         print_value(&plan)?;
@@ -90,13 +89,15 @@ fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, Comm
                 let hint = k3s::hint(&error).map_or_else(String::new, |hint| format!("; {hint}"));
                 warnings.push(format!("a run would fail: {error}{hint}"));
             }
-            Err(error) => return Err(k3s::command_error(&format!("getting {what} from {source}"), &error)),
+            Err(error) => return Err(k3s::command_error(&format!("failed to get {what} from {source}"), &error)),
         }
     }
     for (number, step) in (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)) {
         let missing = step.with_inner().flat_map(Step::missing_files);
         warnings.extend(missing.map(|file| {
-            format!("step {number}: {file} is not there yet; the run fails unless a `host` step before it writes it")
+            format!(
+                "step {number}: {file} does not exist yet; the run will fail unless an earlier `host` step creates it"
+            )
         }));
     }
     Ok(warnings)
@@ -114,7 +115,7 @@ fn calibration(choice: AccelChoice, measure: bool) -> Result<Calibration, Comman
     runtime()?.block_on(async {
         let Ok(report) = kvm::resolve(choice).await else { return Ok(assumed) };
         let supervisor = kvm::Supervisor::new()
-            .map_err(|error| CommandError::new(Blame::Environment, "preparing to measure this host", &error))?;
+            .map_err(|error| CommandError::new(Blame::Environment, "failed to prepare to measure this host", &error))?;
         let (report, measured) = kvm::measure(report, &supervisor).await;
         supervisor.shutdown(std::time::Duration::from_secs(1)).await;
         // Planning also works on a host that cannot run guests. The plan then states that its figures are assumed.

@@ -10,12 +10,11 @@ use lab::inventory::{LabRecord, LivingLab, living};
 use record::error::CommandError;
 use support::text::human_ms;
 
-/// `harness ps`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n    harness ps --json | jq -r '.labs[].nodes[] | \"\\(.name) \\(.ssh_port)\"'
 
-A lab is listed from the beginning of its run until it is gone. While the run waits for room or builds the
-image, the lab has no nodes: the JSON has it in `without_machines`, and in `labs` once its first guest boots.")]
+A lab is listed from the start of its run until it is removed. It has no nodes while the run waits for capacity or
+builds the image. The JSON output lists it under `without_machines` until its first guest boots, then under `labs`.")]
 pub(super) struct Args {
     /// Print JSON
     #[arg(long)]
@@ -65,7 +64,7 @@ fn json(labs: &[LivingLab], now: Timestamp) -> serde_json::Value {
 
 fn table(labs: &[LivingLab], now: Timestamp) -> String {
     if labs.is_empty() {
-        return "no lab lives\n".to_owned();
+        return "no running labs\n".to_owned();
     }
     let width = labs.iter().map(|lab| lab.record.scenario.len()).max().unwrap_or(0).max("SCENARIO".len());
     let mut out =
@@ -129,7 +128,7 @@ mod tests {
     #[test]
     fn a_lab_is_two_lines() {
         let now = Timestamp::from_second(1005).unwrap();
-        assert_eq!(table(&[], now), "no lab lives\n");
+        assert_eq!(table(&[], now), "no running labs\n");
         assert_eq!(
             table(&[lab()], now),
             "LAB      SCENARIO  STATE             AGE    EXPIRES IN  NODES\n\

@@ -9,7 +9,6 @@ use record::exit;
 use crate::cli::common::test_filter::{TestFilter, project_with_quarantine};
 use crate::cli::{Global, print, print_value};
 
-/// `harness regress`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness regress --branch main
@@ -17,8 +16,8 @@ use crate::cli::{Global, print, print_value};
     harness regress --scenario bonding-vlans --json
 
 Exit codes:
-    0  nothing got worse, as far as can be said
-    1  something got worse that is not in quarantine
+    0  no regression was detected
+    1  a test regressed and is not quarantined
     5  there are no runs to compare")]
 pub(super) struct Args {
     /// How far back the baseline goes, counted from the start of the sample

@@ -22,7 +22,6 @@ const RUNS_MAX: usize = 5000;
 /// Maximum number of recent runs of the same test in a run's report, including the run itself.
 const RECENT_MAX: usize = 30;
 
-/// `harness report`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness report last --format html --out run.html
@@ -36,7 +35,7 @@ pub(super) struct Args {
     /// The report's format
     #[arg(long, value_enum)]
     format: Format,
-    /// Markdown that is short enough for a comment on a pull request
+    /// Shorten the Markdown to fit in a pull request comment
     #[arg(long)]
     comment: bool,
     /// Write to this file instead of standard output
@@ -46,27 +45,27 @@ pub(super) struct Args {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Format {
-    /// One HTML file with everything, logs too
+    /// A self-contained HTML file, including logs
     Html,
-    /// Markdown, for the summary of a job
+    /// Markdown, for a job summary
     Markdown,
     /// JUnit XML, for a CI service
     Junit,
     /// A trace that opens in Perfetto (ui.perfetto.dev)
     Trace,
-    /// An OpenTelemetry trace, as OTLP accepts it over HTTP
+    /// An OpenTelemetry trace in OTLP/HTTP format
     Otlp,
-    /// JSON, for a program
+    /// Machine-readable JSON
     Json,
 }
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     if args.comment && args.format != Format::Markdown {
-        return Err(CommandError::plain(Blame::Configuration, "--comment goes with --format markdown"));
+        return Err(CommandError::plain(Blame::Configuration, "--comment requires --format markdown"));
     }
     let (folders, _unpacked) = find(global, &args.runs)?;
     if folders.len() > RUNS_MAX {
-        return Err(CommandError::plain(Blame::Configuration, format!("a report has at most {RUNS_MAX} runs")));
+        return Err(CommandError::plain(Blame::Configuration, format!("a report can contain at most {RUNS_MAX} runs")));
     }
     let mut runs = read_all(&folders, args.format == Format::Html)?;
     if let [run] = runs.as_mut_slice() {
@@ -79,7 +78,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         Format::Otlp => otlp(&runs, &telemetry::context()),
         Format::Json => json(&runs),
         Format::Junit => junit(&runs, JUNIT_BYTES_MAX)
-            .map_err(|error| CommandError::new(Blame::Harness, "writing the report", &error))?,
+            .map_err(|error| CommandError::new(Blame::Harness, "failed to write the report", &error))?,
     };
     deliver(&text, args.out.as_deref())?;
     Ok(0)
@@ -91,7 +90,8 @@ pub(super) fn deliver(text: &str, out: Option<&Utf8Path>) -> Result<(), CommandE
         write_out(text);
         return Ok(());
     };
-    std::fs::write(path, text).map_err(|error| CommandError::new(Blame::Environment, format!("writing {path}"), &error))
+    std::fs::write(path, text)
+        .map_err(|error| CommandError::new(Blame::Environment, format!("failed to write {path}"), &error))
 }
 
 /// Adds the earlier runs of the same test with the same k3s on the same branch. Does nothing for a run that is not in
@@ -110,7 +110,7 @@ pub(super) fn add_recent(global: &Global, run: &mut Run) {
     });
     match found {
         Ok(recent) => run.recent = recent.map(|recent| recent.plain(redactor())),
-        Err(error) => tracing::warn!("the report lacks what the same test did before: {}", error.chain.join(": ")),
+        Err(error) => tracing::warn!("omitting the test's earlier runs from the report: {}", error.chain.join(": ")),
     }
 }
 
@@ -138,7 +138,7 @@ pub(super) fn read(named: &str, folder: &Utf8Path, logs_bytes_max: u64) -> Resul
 }
 
 fn read_error(named: &str, error: &ReadError) -> CommandError {
-    CommandError::new(Blame::Configuration, format!("reading the run {named}"), error)
+    CommandError::new(Blame::Configuration, format!("failed to read the run {named}"), error)
 }
 
 /// Reads the runs. An HTML page includes the logs of a single run, or of those among several runs that did not pass,

@@ -5,16 +5,15 @@ use crate::schema::Document;
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// `harness schema`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness schema scenario > scenario.schema.json
     harness schema verdict | jq .properties
 
-An editor with a YAML language server takes the schema of a file from its first line:
+To use the schema in an editor with a YAML language server, start the file with:
     # yaml-language-server: $schema=./scenario.schema.json")]
 pub(super) struct Args {
-    /// The document
+    /// The kind of document
     #[arg(value_name = "scenario|profile|recipe|config|mode|plan|events|verdict")]
     document: Document,
 }
@@ -23,7 +22,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let text = args
         .document
         .schema_text()
-        .map_err(|error| CommandError::new(Blame::Harness, "encoding the schema", &error))?;
+        .map_err(|error| CommandError::new(Blame::Harness, "failed to encode the schema", &error))?;
     print_json(&text);
     Ok(0)
 }

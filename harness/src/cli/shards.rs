@@ -33,30 +33,29 @@ enum Engine {
     Github,
     /// A job's `parallel:` section
     Gitlab,
-    /// A patch of an Indexed Job
+    /// A patch for an Indexed Job
     Kubernetes,
 }
 
-/// `harness shards`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness shards bonding-vlans vlans --runs 20 --shards 10 --out campaign.json
     harness shards smoke --runs 30 --shards 5 --engine github
 
-Each machine then runs its part, and one puts them together:
+Then run one shard on each machine, and merge the results:
     harness detect --campaign campaign.json --shard 3/10 --pack part-3.zip
     harness merge --campaign campaign.json part-1.zip part-2.zip")]
 pub(super) struct Args {
     /// Scenarios, by name or by path
     #[arg(required_unless_present = "command", value_name = "SCENARIO")]
     scenarios: Vec<String>,
-    /// A command; it is split into words as a shell would, but no shell runs it
+    /// A command to test; it is split using shell quoting rules, but not run in a shell
     #[arg(long, value_name = "COMMAND")]
     command: Option<String>,
-    /// The command's name in records and reports [default: made of all its words]
+    /// The command's name in records and reports [default: derived from the command]
     #[arg(long, requires = "command", value_parser = super::name)]
     name: Option<String>,
-    /// Time after which an attempt of the command is terminated: 10m, 90s
+    /// Time limit for each attempt of --command, such as 10m or 90s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::duration, requires = "command")]
     time_limit: Duration,
     /// Number of attempts per test
@@ -68,13 +67,13 @@ pub(super) struct Args {
     /// Judge whether each test is sound, using the default rates, instead of requiring that no attempt fails
     #[arg(long)]
     until_confident: bool,
-    /// Generates the attempts' seeds [default: a new one]
+    /// Base seed from which each attempt's seed is derived [default: random]
     #[arg(long)]
     seed: Option<u64>,
-    /// How many times an attempt is rerun after its environment or the harness failed
+    /// Maximum number of reruns of an attempt after an environment or harness failure
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(..=10))]
     reruns: u32,
-    /// The campaign's file, which every shard and the merge need
+    /// Where to write the campaign file, which every shard and `harness merge` need
     #[arg(long, value_name = "FILE", default_value = "campaign.json")]
     out: Utf8PathBuf,
     /// The output format
@@ -84,12 +83,13 @@ pub(super) struct Args {
 
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     if args.engine == Engine::Gitlab && args.shards > GITLAB_MAX {
-        let why = format!("--shards {}: GitLab divides a job {GITLAB_MAX} times at most", args.shards);
-        return Err(CommandError::plain(Blame::Configuration, why).hint(format!("--shards {GITLAB_MAX}")));
+        let why = format!("--shards {}: GitLab allows at most {GITLAB_MAX} parallel jobs", args.shards);
+        return Err(CommandError::plain(Blame::Configuration, why).hint(format!("try --shards {GITLAB_MAX}")));
     }
     let mut tests = Vec::new();
     for scenario in &args.scenarios {
-        let loaded = model::scenario::load(scenario, &base()).map_err(|error| usage("reading the scenario", &error))?;
+        let loaded =
+            model::scenario::load(scenario, &base()).map_err(|error| usage("failed to read the scenario", &error))?;
         let what = What::Scenario(scenario.clone());
         tests.push(Test { name: loaded.scenario.name, what, expected_ms: 0 });
     }
@@ -102,7 +102,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let goal = if args.until_confident { Goal::Confidence(Hypotheses::default()) } else { Goal::Runs(args.attempts) };
     let least = Hypotheses::default().passes_to_sound();
     if args.until_confident && u64::from(args.attempts) < least {
-        let why = format!("{} attempts settle nothing: --until-confident takes {least} at least", args.attempts);
+        let why = format!("--until-confident needs at least {least} attempts, but --runs is {}", args.attempts);
         return Err(CommandError::plain(Blame::Configuration, why));
     }
     let rules = Rules { goal, reruns_max: args.reruns, severity: project()?.config().detect.severity };
@@ -115,11 +115,11 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let seed = args.seed.unwrap_or_else(new_seed);
     let manifest = Manifest::divide((new_id("shards"), seed), judging, tests, args.attempts, args.shards)
         .and_then(|manifest| manifest.check().map(|()| manifest))
-        .map_err(|error| usage("dividing the campaign", &error))?;
+        .map_err(|error| usage("failed to divide the campaign", &error))?;
     let text = serde_json::to_string_pretty(&manifest)
-        .map_err(|error| CommandError::new(Blame::Harness, "encoding the campaign", &error))?;
+        .map_err(|error| CommandError::new(Blame::Harness, "failed to encode the campaign", &error))?;
     std::fs::write(&args.out, text + "\n")
-        .map_err(|error| CommandError::new(Blame::Environment, format!("writing {}", args.out), &error))?;
+        .map_err(|error| CommandError::new(Blame::Environment, format!("failed to write {}", args.out), &error))?;
     print(&manifest_text(&manifest, args.engine, &args.out, all_have_times));
     Ok(0)
 }
@@ -134,7 +134,7 @@ fn estimate_durations(global: &Global, tests: &mut [Test]) -> Result<bool, Comma
         let runs = match Store::with(&state, |store| store.runs(&filter, RUNS_SAMPLED)) {
             Ok((runs, _)) => runs,
             Err(error) => {
-                tracing::warn!(error = chain_of(&error).join(": "), "the history says nothing of how long tests take");
+                tracing::warn!(error = chain_of(&error).join(": "), "failed to read test durations from the history");
                 Vec::new()
             }
         };
@@ -168,11 +168,14 @@ fn plain(manifest: &Manifest, out: &Utf8Path, all_have_times: bool) -> String {
         let _ = writeln!(text, "  {shard}/{}  {}, about {}", manifest.shards, count_of(count, "attempt"), human_ms(ms));
     }
     if !all_have_times {
-        let _ = writeln!(text, "a test without a run in the history is taken to last {}", human_ms(UNKNOWN_MS));
+        let _ = writeln!(text, "tests with no runs in the history are assumed to take {}", human_ms(UNKNOWN_MS));
     }
-    let _ =
-        writeln!(text, "each machine: harness detect --campaign {out} --shard N/{} --pack part-N.zip", manifest.shards);
-    let _ = writeln!(text, "and then:     harness merge --campaign {out} part-*.zip");
+    let _ = writeln!(
+        text,
+        "on each machine: harness detect --campaign {out} --shard N/{} --pack part-N.zip",
+        manifest.shards
+    );
+    let _ = writeln!(text, "then:            harness merge --campaign {out} part-*.zip");
     text
 }
 
@@ -181,8 +184,8 @@ pub(super) fn read_manifest(path: &Utf8Path) -> Result<Manifest, CommandError> {
     /// Maximum file size. 100,000 attempts take a tenth of it.
     const BYTES_MAX: u64 = 128 * 1024 * 1024;
     let refused = |error: &(dyn std::error::Error + 'static)| {
-        CommandError::new(Blame::Configuration, format!("reading the campaign {path}"), error)
-            .hint("it is what `harness shards` has written")
+        CommandError::new(Blame::Configuration, format!("failed to read the campaign {path}"), error)
+            .hint("pass the file written by `harness shards`")
     };
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes));

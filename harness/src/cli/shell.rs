@@ -8,15 +8,14 @@ use lab::inventory::{LivingLab, NodeEntry, host_alias};
 use record::error::CommandError;
 use record::exit::Blame;
 
-/// `harness shell`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
     harness shell server-1
 
-The host key is the one the node was given; nothing of ~/.ssh is read or written. For commands in scripts
-there is `harness exec`, which needs no ssh on this machine.")]
+The node's host key is pinned, and ~/.ssh is neither read nor modified. In scripts, use `harness exec`, which does not
+need ssh on this machine.")]
 pub(super) struct Args {
-    /// The node
+    /// The node to connect to
     node: String,
     #[command(flatten)]
     which: LabChoice,
@@ -25,12 +24,12 @@ pub(super) struct Args {
 pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let (lab, node) = args.which.node(global, &args.node)?;
     let ssh = which::which("ssh").map_err(|_| {
-        CommandError::plain(Blame::Environment, "missing on this machine: ssh")
-            .hint("apt-get install openssh-client, or use `harness exec`")
+        CommandError::plain(Blame::Environment, "ssh not found in PATH")
+            .hint("run `apt-get install openssh-client`, or use `harness exec`")
     })?;
     // ssh replaces this process, so that it exits with the terminal. `exec` returns only on failure.
     let error = std::process::Command::new(ssh).args(arguments(&lab, &node)).exec();
-    Err(CommandError::new(Blame::Environment, "starting ssh", &error))
+    Err(CommandError::new(Blame::Environment, "failed to start ssh", &error))
 }
 
 /// The arguments of ssh(1).

@@ -14,7 +14,6 @@ use crate::cli::diagnose::of_run;
 use crate::cli::history::result;
 use crate::cli::{Global, print, print_json};
 
-/// `harness show`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n    harness show last\n    harness show ekxm88 --json")]
 pub(super) struct Args {
@@ -51,21 +50,21 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
         }
     };
     if run.outcome == Outcome::Unfinished {
-        field("no verdict", "the run goes on, or was killed");
+        field("no verdict", "the run is still in progress or was killed");
     }
-    field("to blame", &run.blame.map(|blame| blame.to_string()).unwrap_or_default());
+    field("blame", &run.blame.map(|blame| blame.to_string()).unwrap_or_default());
     field("failed", &format!("{}{}", failed_step(run), details.headline));
     // A step's own failure reason comes first and remains the cause.
-    let shows = if run.step_at_fault().is_some() { "what may explain it" } else { "evidence shows" };
+    let shows = if run.step_at_fault().is_some() { "possible explanation" } else { "evidence shows" };
     field(shows, details.finding.as_deref().unwrap_or_default());
     // If no mode explains the run, show the log lines that are worth reading first.
     match verdict.and_then(|verdict| verdict.last_words.as_ref()).filter(|tail| !tail.lines.is_empty()) {
         Some(tail) => {
             for line in &tail.lines {
-                field("said last", &format!("{}:{}: {}", tail.origin, line.line, line.text));
+                field("last output", &format!("{}:{}: {}", tail.origin, line.line, line.text));
             }
         }
-        None => field("last words", details.last_words.as_deref().unwrap_or_default()),
+        None => field("last output", details.last_words.as_deref().unwrap_or_default()),
     }
     if let Some(annotation) = &run.annotation {
         field("root cause", annotation.cause.as_deref().unwrap_or_default());
@@ -76,13 +75,13 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
     // reached while the logs were being written.
     let log_evidence = verdict.map(|verdict| &verdict.evidence).filter(|evidence| !evidence.is_empty());
     for line in log_evidence.into_iter().flatten() {
-        field("seen", &format!("{}{}", on(line.node.as_deref()), line.says));
+        field("evidence", &format!("{}{}", on(line.node.as_deref()), line.says));
         field("  in", &line.line.map_or_else(|| line.origin.clone(), |number| format!("{}:{number}", line.origin)));
         // On a separate line: after "token:" the text would be mistaken for a token and redacted.
         field("  line", &line.text);
     }
     for line in details.evidence.iter().filter(|_| log_evidence.is_none()) {
-        field("seen", &format!("{}{}", on(line.node.as_deref()), line.says));
+        field("evidence", &format!("{}{}", on(line.node.as_deref()), line.says));
         field("  line", &line.text);
     }
     let was_run_again = episode.is_some_and(|episode| episode.runs > 1);
@@ -94,7 +93,7 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
     field("note", &details.caveats.join("; "));
     if let Some(episode) = episode.filter(|episode| episode.runs > 1) {
         let Episode { runs, passed, failed, .. } = episode;
-        field("the same test", &format!("{runs} runs from these sources: {passed} passed, {failed} failed"));
+        field("same test", &format!("{runs} runs from these sources: {passed} passed, {failed} failed"));
     }
     field("started", &format!("{}{}", run.started.strftime("%F %T UTC"), describe_sources(listed)));
     field("k3s", &run.k3s);
@@ -128,7 +127,7 @@ fn failed_step(run: &Run) -> String {
 fn describe_sources(listed: &Listed) -> String {
     let Some(sources) = &listed.run.origin.sources else { return String::new() };
     let branch = sources.branch.as_deref().map_or_else(String::new, |branch| format!(" on {branch}"));
-    let changed = if sources.dirty == Some(true) { " with changes" } else { "" };
+    let changed = if sources.dirty == Some(true) { " with uncommitted changes" } else { "" };
     let commit: String = sources.commit.chars().take(12).collect();
     format!(", from {commit}{branch}{changed}")
 }

@@ -20,17 +20,16 @@ const STEPS: [(Signal, Duration); 3] = [
     (Signal::SIGKILL, Duration::from_secs(5)),
 ];
 
-/// `harness stop`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
     harness stop
     harness stop abc234
     harness stop --all
 
-Without an id, the only lab that lives. A lab whose run is still going on is interrupted. Returns when the lab
-is gone.")]
+The id can be omitted if only one lab is running. A run that is still in progress is interrupted. The command returns
+once the lab has been removed.")]
 pub(super) struct Args {
-    /// The lab (`harness ps` lists them)
+    /// The lab to stop (see `harness ps`)
     #[arg(conflicts_with = "all")]
     lab: Option<String>,
     /// Stop every lab under this state folder, including those whose runs are still in progress
@@ -43,7 +42,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let mut labs = living(&folders);
     if args.all {
         if labs.is_empty() {
-            print("no lab lives\n");
+            print("no running labs\n");
         }
     } else {
         labs = vec![pick_lab(labs, args.lab.as_deref(), &folders.state).map_err(|error| lookup(&error))?];
@@ -54,7 +53,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
         let ends: Vec<_> = labs.iter().map(|lab| (lab, scope.spawn(|| end(lab)))).collect();
         for (lab, ended) in ends {
             match ended.join() {
-                Ok(Ok(())) => print(&format!("lab {} is gone\n", lab.record.lab)),
+                Ok(Ok(())) => print(&format!("stopped lab {}\n", lab.record.lab)),
                 Ok(Err(error)) => failed.push(error),
                 Err(panic) => std::panic::resume_unwind(panic),
             }
@@ -67,22 +66,18 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     Ok(report(&failed))
 }
 
-/// Stops one lab.
-///
-/// # Errors
-/// Fails if the lab does not stop.
 pub(super) fn end(lab: &LivingLab) -> Result<(), CommandError> {
     let (id, pid) = (&lab.record.lab, lab.record.owner.pid);
     let warn = |signal: Signal, limit: Duration| {
         // Standard error may be closed.
         let _ = writeln!(
             std::io::stderr(),
-            "lab {id} is still there {} s after {signal} to its owner (pid {pid})",
+            "lab {id} is still running {} s after {signal} was sent to its owner (pid {pid})",
             limit.as_secs()
         );
     };
     if lab.end(&STEPS, warn).map_err(|error| lookup(&error))? {
         return Ok(());
     }
-    Err(CommandError::plain(Blame::Environment, format!("lab {id} would not end: its owner is process {pid}")))
+    Err(CommandError::plain(Blame::Environment, format!("failed to stop lab {id}, owned by process {pid}")))
 }

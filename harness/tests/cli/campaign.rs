@@ -109,7 +109,7 @@ fn merged_shards_match_one_machine_and_a_lost_shard_is_reported() {
     let merge: Vec<&str> = merge.iter().map(String::as_str).collect();
     let (code, stdout, _) = machine.run(&merge);
     assert_eq!(code, Some(6), "{stdout}");
-    assert!(stdout.starts_with("INCOMPLETE: nothing is known of 2 of 6 attempts\n"), "{stdout}");
+    assert!(stdout.starts_with("INCOMPLETE: no results for 2 of 6 attempts\n"), "{stdout}");
 
     assert!(shard("1").status().unwrap().success());
     let (code, stdout, stderr) = machine.run(&[&merge[..], &["--json"]].concat());
@@ -128,7 +128,7 @@ fn shard_counts_stay_within_gitlab_limits() {
     };
     let (code, _, stderr) = shards("201");
     assert_eq!(code, Some(2), "{stderr}");
-    assert!(stderr.contains("GitLab divides a job 200 times at most"), "{stderr}");
+    assert!(stderr.contains("GitLab allows at most 200 parallel jobs"), "{stderr}");
 
     let (_, section, _) = shards("200");
     let section: Value = support::text::yaml::parse(&section, "what is printed").unwrap();
@@ -186,7 +186,7 @@ fn a_report_names_the_tests_that_failed() {
 
     let (code, _, stderr) = machine.run(&[&args[..], &["--parallel", "2"]].concat());
     assert_eq!(code, Some(2));
-    assert!(stderr.contains("write over each other"), "{stderr}");
+    assert!(stderr.contains("overwrite each other"), "{stderr}");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn a_quarantine_excuses_no_other_failure_that_came_after_the_rate_was_settled() 
     let args = ["detect", "--command", "./lab", "--parallel", "3", "--time-limit", "1m"];
     let (code, stdout, stderr) = machine.run(&args);
     assert_eq!(code, Some(1), "{stdout}{stderr}");
-    assert!(stdout.contains("the quarantine does not name the failure of attempt 3: "), "{stdout}");
+    assert!(stdout.contains("the quarantine does not cover the failure of attempt 3: "), "{stdout}");
     assert!(!stdout.contains("do not block"), "{stdout}");
 }
 
@@ -227,7 +227,7 @@ fn a_sharded_campaign_carries_its_quarantine() {
         format!("quarantine:\n  - {{test: fails, {mode}owner: a, reason: b, tracker: c, expires: 2999-01-31}}\n")
     };
     for (mode, code, expected) in
-        [("", 0, "its failures do not block"), ("mode: FM-1, ", 1, "does not name the failure of attempt 1")]
+        [("", 0, "its failures do not block"), ("mode: FM-1, ", 1, "does not cover the failure of attempt 1")]
     {
         let project = machine.path().join("harness.yaml");
         fs::write(&project, entry(mode)).unwrap();
@@ -344,10 +344,10 @@ fn commands_of_one_program_are_several_tests() {
     assert_eq!(names, ["flaky-a", "flaky-b"]);
     for line in ["true && false", "./flaky | tee log"] {
         let (code, _, stderr) = machine.run(&["detect", "--command", line]);
-        assert!(code == Some(2) && stderr.contains("with a shell: --command"), "{stderr}");
+        assert!(code == Some(2) && stderr.contains("to use a shell, try --command"), "{stderr}");
     }
     let (code, _, stderr) = machine.run(&["detect", "--command", "true fla*", "--runs", "1"]);
-    assert!(code == Some(0) && stderr.contains("the program gets \"fla*\" as it stands"), "{stderr}");
+    assert!(code == Some(0) && stderr.contains("\"fla*\" is passed literally"), "{stderr}");
 }
 
 #[test]
@@ -356,7 +356,7 @@ fn setup_errors_are_found_before_the_first_attempt() {
     machine.run(&["shards", "--command", "./flaky", "--attempts", "2", "--shards", "1"]);
     let shard = |pack| machine.run(&["detect", "--campaign", "campaign.json", "--shard", "1/1", "--pack", pack]);
     let (code, _, stderr) = shard("flaky/1.zip");
-    assert!(code == Some(3) && stderr.contains("flaky/1.zip cannot be written there"), "{stderr}");
+    assert!(code == Some(3) && stderr.contains("cannot write the pack to flaky/1.zip"), "{stderr}");
     assert!(!machine.path().join("state/runs").exists());
     assert_eq!(shard("new/folder/").0, Some(0));
     assert_eq!(fs::read_dir(machine.path().join("new/folder")).unwrap().count(), 1);
@@ -444,7 +444,7 @@ fn a_campaign_keeps_its_results_after_a_second_signal() {
     machine.script("slow", &format!("#!/bin/sh\n[ $HARNESS_ATTEMPT = 1 ] && exit 1\n{waits}\n"));
     machine.run(&["shards", "--command", "./slow", "--attempts", "2", "--shards", "1"]);
     let (alone, shard) = (["--command", "./slow", "--runs", "2"], ["--campaign", "campaign.json", "--shard", "1/1"]);
-    for (args, expected) in [(alone, "1 of 1 run failed"), (shard, "the shard's records: ")] {
+    for (args, expected) in [(alone, "1 of 1 run failed"), (shard, "shard records: ")] {
         let mut campaign = machine.harness(&[&["detect"][..], &args].concat()).stdout(Stdio::piped()).spawn().unwrap();
         let pid = Pid::from_raw(campaign.id().cast_signed());
         let mut wait_for = |file: &str| {

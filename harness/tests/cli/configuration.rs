@@ -71,7 +71,7 @@ fn an_invalid_value_is_reported_with_its_location() {
     };
     assert_rejected(
         harness(&dir).env("HARNESS_ACCEL", "hvf").args(["plan", "smoke"]),
-        "HARNESS_ACCEL in the environment says so",
+        "the value comes from the environment variable HARNESS_ACCEL",
     );
     std::fs::write(dir.path().join("harness.yaml"), "run:\n  acel: kvm\n").unwrap();
     assert_rejected(harness(&dir).args(["plan", "smoke"]), "harness.yaml:2:3: unknown field `acel`");

@@ -86,9 +86,9 @@ fn a_plan_checks_the_inputs_of_a_run() {
     for (option, value, why) in [
         ("--k3s", "file:./nope.tar", "a run would fail: could not read ./nope.tar"),
         ("--airgap-images", "file:./nope.tar", "a run would fail: could not read ./nope.tar"),
-        ("--image", "nosuch", "a run would be refused: reading the recipe: there is no recipe \"nosuch\""),
-        ("--k3s", "standin", "a run would be refused: a step needs $NOT_SET_HERE, which is not set here"),
-        ("--k3s", "standin", "step 3: made.yaml is not there yet"),
+        ("--image", "nosuch", "a run would fail to start: reading the recipe: there is no recipe \"nosuch\""),
+        ("--k3s", "standin", "a run would fail to start: a step needs $NOT_SET_HERE, which is not set here"),
+        ("--k3s", "standin", "step 3: made.yaml does not exist yet"),
     ] {
         plan(&[option, value]).success().stdout(predicate::str::contains(why));
     }
@@ -132,7 +132,7 @@ fn missing_required_arguments_are_usage_errors() {
         harness(&dir).args(args).assert().code(2).stderr(predicate::str::contains("required"));
     }
     for command in ["run", "plan", "detect", "shards"] {
-        harness(&dir).arg(command).assert().code(2).stderr(predicate::str::contains("tip: `harness list` shows"));
+        harness(&dir).arg(command).assert().code(2).stderr(predicate::str::contains("tip: run `harness list`"));
     }
 }
 
@@ -330,13 +330,16 @@ fn a_failed_write_to_stdout_is_an_error() {
     let output = list.args(["list", "--json"]).current_dir(dir.path()).stdout(full).output().unwrap();
     let stderr = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(3), "{stderr}");
-    assert!(stderr.contains("writing the answer") && stderr.contains("No space left on device"), "{stderr}");
+    assert!(
+        stderr.contains("failed to write to standard output") && stderr.contains("No space left on device"),
+        "{stderr}"
+    );
 }
 
 #[test]
 fn an_empty_history_is_reported() {
     let dir = dir();
-    harness(&dir).arg("history").assert().success().stdout("there is no run yet\n");
+    harness(&dir).arg("history").assert().success().stdout("no runs yet\n");
     for command in [&["show", "last"][..], &["diagnose", "last"], &["report", "last", "--format", "markdown"]] {
         harness(&dir).args(command).assert().code(2).stderr(predicate::str::contains("there is no run yet"));
     }
@@ -425,7 +428,7 @@ fn clean_removes_what_a_killed_build_has_left() {
     let left = dir.path().join(".cache/harness/images/tmp/left");
     std::fs::create_dir_all(&left).unwrap();
     std::fs::write(left.join("root.raw"), "half").unwrap();
-    for expected in ["removed what killed runs have left half-made in the image store\n", "nothing to clean\n"] {
+    for expected in ["removed incomplete files that killed runs left in the image store\n", "nothing to clean\n"] {
         harness(&dir).arg("clean").assert().success().stdout(expected);
         assert!(!left.exists());
     }

@@ -188,7 +188,7 @@ fn a_checkout_does_not_choose_the_server_that_k3s_comes_from() {
         let output = command.env("HOME", dir.path()).envs(variables.iter().copied()).output().unwrap();
         (output.status.code(), String::from_utf8(output.stdout).unwrap())
     };
-    let warning = "a run would be refused unless the cache has k3s: ";
+    let warning = "a run would fail to start unless k3s is cached: ";
     let (code, text) = plan(&["--k3s", SOURCE], &[]);
     assert!(code == Some(0) && text.contains(warning), "a plan downloads nothing: {text}");
     let (code, text) = plan(&["--k3s", "standin"], &[]);

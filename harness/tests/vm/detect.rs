@@ -70,7 +70,7 @@ fn an_environment_failure_is_retried_and_an_interruption_keeps_results() {
     }
     bench.kill_one("qemu-system-x86_64");
     let set_aside = progress.by_ref().find(|line| line.contains("attempt   1")).unwrap();
-    assert!(set_aside.contains("set aside, to be run again"), "{set_aside}");
+    assert!(set_aside.contains("set aside, will be rerun"), "{set_aside}");
     let passed = progress.by_ref().find(|line| line.contains("attempt   1")).unwrap();
     assert!(passed.contains("passed"), "{passed}");
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(child.id().try_into().unwrap()), Signal::SIGINT).unwrap();

@@ -131,12 +131,12 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     crate::steps::run_steps_one_by_one(&bench);
     reach_the_api(&bench);
 
-    assert_eq!(stdout(&harness(&bench, &["stop"]), 0), format!("lab {lab} is gone\n"));
+    assert_eq!(stdout(&harness(&bench, &["stop"]), 0), format!("stopped lab {lab}\n"));
     assert_eq!((logs.end(), console.end()), (Some(0), Some(0)), "the end of a lab is that of what is followed");
     bench.assert_clean();
     let owner = labs[0]["owner"]["pid"].as_u64().unwrap();
     until("the owner has ended", SOON, || !Path::new(&format!("/proc/{owner}")).exists());
-    assert_eq!(stdout(&harness(&bench, &["ps"]), 0), "no lab lives\n");
+    assert_eq!(stdout(&harness(&bench, &["ps"]), 0), "no running labs\n");
     stdout(&harness(&bench, &["stop"]), 2);
     let recorded = harness(&bench, &["logs", "server-1"]);
     assert!(stdout(&recorded, 0).contains("k3s"));
@@ -252,7 +252,7 @@ fn thaw_on_another_host(bench: &Bench, name: &str) {
     from_a_slower_machine(bench, name);
     let with_lab = format!("--with-lab={name}");
     let bundled = stdout(&harness(bench, &["bundle", "last", "--out", "failure.zip", &with_lab]), 0);
-    assert!(bundled.contains("`harness thaw failure.lab.tar.zst` resumes it"), "{bundled}");
+    assert!(bundled.contains("resume it with `harness thaw failure.lab.tar.zst`"), "{bundled}");
     let lab = bench.path().join("failure.lab.tar.zst");
     assert_eq!(std::os::unix::fs::MetadataExt::mode(&lab.metadata().unwrap()) & 0o777, 0o600, "it has secrets in it");
     let elsewhere = Bench::new();
@@ -295,7 +295,7 @@ fn a_lab_past_its_expiry_whose_owner_hangs_is_cleaned_away() {
     let id = lab["lab"].as_str().unwrap();
     until("its time is over", SOON, || labs(&bench)[0]["expires_in_ms"] == 0);
     assert!(bench.processes().iter().any(|line| line.contains("qemu")), "nobody has ended it");
-    assert_eq!(stdout(&harness(&bench, &["clean"]), 0), format!("ended lab {id}: its time was over\n"));
+    assert_eq!(stdout(&harness(&bench, &["clean"]), 0), format!("stopped expired lab {id}\n"));
     bench.assert_clean();
     until("the owner has ended", SOON, || !Path::new(&format!("/proc/{owner}")).exists());
     let log = std::fs::read_to_string(run.join("owner.log")).unwrap();
@@ -326,7 +326,7 @@ fn a_lab_that_is_still_prepared_is_listed_and_stopped() {
     let lab = listed["lab"].as_str().unwrap();
     let message = format!("no machine of lab {lab} has been started yet");
     assert!(String::from_utf8_lossy(&exec.stderr).contains(&message), "{exec:?}");
-    assert_eq!(stdout(&harness(&bench, &["stop"]), 0), format!("lab {lab} is gone\n"));
+    assert_eq!(stdout(&harness(&bench, &["stop"]), 0), format!("stopped lab {lab}\n"));
     assert_eq!(run.finish().0, Some(130));
     bench.assert_clean();
 }

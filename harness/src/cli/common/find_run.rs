@@ -11,11 +11,9 @@ use crate::cli::common::open_history::{failed, with_history};
 
 /// The help text for every argument that names a run.
 pub(in crate::cli) const RUN: &str =
-    "The run: its id, the beginning or the end of it, `last`, the path of a run folder, or a bundle";
+    "The run: its id, a prefix or suffix of the id, `last`, the path of a run folder, or a bundle";
 
-/// A run that was found.
 pub(in crate::cli) struct NamedRun {
-    /// The run's folder.
     pub(in crate::cli) folder: Utf8PathBuf,
     /// The bundle that the folder was unpacked from, and the guard that removes the folder on drop.
     unpacked: Option<(Utf8PathBuf, Unpacked)>,
@@ -28,14 +26,17 @@ impl NamedRun {
         if path.is_file() {
             if let Some(folder) = path.parent().filter(|folder| folder.join("run.json").is_file()) {
                 let folder = if folder.as_str().is_empty() { Utf8Path::new(".") } else { folder };
-                return Err(CommandError::plain(Blame::Configuration, format!("{named} is a file of a run"))
-                    .hint(format!("the run is its folder: {folder}")));
+                return Err(CommandError::plain(
+                    Blame::Configuration,
+                    format!("{named} is a file inside a run folder"),
+                )
+                .hint(format!("pass the folder instead: {folder}")));
             }
             let unpacked = unpack(path)?;
             let [folder] = &unpacked.folders[..] else {
-                let why = format!("{named} has {} runs, and one is meant", unpacked.folders.len());
+                let why = format!("expected one run in {named}, found {}", unpacked.folders.len());
                 return Err(CommandError::plain(Blame::Configuration, why)
-                    .hint(format!("`harness history import {named}` takes them over; then each has its id")));
+                    .hint(format!("run `harness history import {named}`, then select a run by its id")));
             };
             return Ok(Self { folder: folder.clone(), unpacked: Some((path.to_owned(), unpacked)) });
         }
@@ -57,7 +58,7 @@ impl NamedRun {
 
     /// Returns the run's entry in the history, or reads the run folder if the history has no such run.
     pub(in crate::cli) fn history_entry(&self, global: &Global) -> Result<(Listed, Option<Episode>), CommandError> {
-        let run = history::read_run(&self.folder).map_err(|error| failed("reading the run", &error))?;
+        let run = history::read_run(&self.folder).map_err(|error| failed("failed to read the run", &error))?;
         let runs = global.folders()?.state.join("runs");
         if !runs.join(&run.id).is_dir() {
             return Ok((Listed { run, flaky: false }, None));
@@ -73,18 +74,20 @@ impl NamedRun {
 
     /// The run's id in this machine's history.
     pub(in crate::cli) fn id_here(&self, global: &Global) -> Result<String, CommandError> {
-        let id = history::read_run(&self.folder).map_err(|error| failed("reading the run", &error))?.id;
+        let id = history::read_run(&self.folder).map_err(|error| failed("failed to read the run", &error))?.id;
         if global.folders()?.state.join("runs").join(&id).is_dir() {
             return Ok(id);
         }
-        Err(CommandError::plain(Blame::Configuration, format!("the run {id} is not in this machine's history"))
-            .hint("`harness history import` takes it over"))
+        Err(CommandError::plain(Blame::Configuration, format!("run {id} is not in this machine's history"))
+            .hint("import it with `harness history import`"))
     }
 }
 
 /// Returns the error for a command that needs a run's logs, if `harness history gc` has removed them.
 pub(in crate::cli) fn logs_removed(folder: &Utf8Path) -> Option<CommandError> {
     let run = history::read_run(folder).ok().filter(Run::is_only_result)?;
-    let why = format!("the logs of run {} were removed, and only its result was kept", run.id);
-    Some(CommandError::plain(Blame::Configuration, why).hint(format!("`harness show {}` has its result", run.id)))
+    let why = format!("the logs of run {} were removed; only its result remains", run.id);
+    Some(
+        CommandError::plain(Blame::Configuration, why).hint(format!("run `harness show {}` to see the result", run.id)),
+    )
 }

@@ -17,17 +17,20 @@ pub(in crate::cli) fn with_history<T>(
             Ok(synced) if synced.unreadable_count > 0 => {
                 let (count, first) = (synced.unreadable_count, synced.unreadable.join("; "));
                 tracing::warn!(
-                    "{count} run folders cannot be read; mend the file that is named, or remove the folder: {first}"
+                    "failed to read {}; fix the file or remove the folder: {first}",
+                    support::text::count_of(count, "run folder")
                 );
             }
             Ok(_) => {}
             Err(error) if error.is_damage() => return Err(error),
             // The runs that are already indexed can still be shown.
-            Err(error) => tracing::warn!("the history may lack the latest runs: {}", chain_of(&error).join(": ")),
+            Err(error) => {
+                tracing::warn!("the latest runs may be missing from the history: {}", chain_of(&error).join(": "));
+            }
         }
         work(store)
     });
-    let (value, note) = done.map_err(|error| failed("reading the history", &error))?;
+    let (value, note) = done.map_err(|error| failed("failed to read the history", &error))?;
     if let Some(note) = note {
         tracing::warn!("{note}");
     }
@@ -39,7 +42,7 @@ pub(in crate::cli) fn failed(context: &str, error: &history::Error) -> CommandEr
     use history::Error::{Conflict, Document, NoSuchRun};
     match error {
         NoSuchRun(why) => {
-            CommandError::plain(Blame::Configuration, why.clone()).hint("`harness history` shows the latest runs")
+            CommandError::plain(Blame::Configuration, why.clone()).hint("run `harness history` to list recent runs")
         }
         _ => {
             let blame = if matches!(error, Document { .. } | Conflict { .. }) {

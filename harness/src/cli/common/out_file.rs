@@ -17,9 +17,6 @@ pub(in crate::cli) enum OutFile {
 
 impl OutFile {
     /// Opens the file for writing. Opening a pipe blocks until it has a reader.
-    ///
-    /// # Errors
-    /// Returns the underlying I/O error.
     pub(in crate::cli) fn open(path: &Path) -> io::Result<Self> {
         // `/dev/stdout` may resolve to a regular file, but must still not be replaced.
         let is_output = fs::read_link(path).is_ok_and(|to| to.starts_with("/proc"));
@@ -30,7 +27,6 @@ impl OutFile {
         NamedTempFile::new_in(folder).map(Self::New)
     }
 
-    /// The file to write to.
     pub(in crate::cli) fn file(&self) -> &File {
         match self {
             Self::New(file) => file.as_file(),
@@ -39,9 +35,6 @@ impl OutFile {
     }
 
     /// Sets the permissions of a new file and renames it to `path`.
-    ///
-    /// # Errors
-    /// Returns the underlying I/O error.
     pub(in crate::cli) fn finish(self, path: &Path, mode: u32) -> io::Result<()> {
         if let Self::New(file) = self {
             file.as_file().set_permissions(Permissions::from_mode(mode))?;
@@ -52,9 +45,6 @@ impl OutFile {
 }
 
 /// Writes `text` to a user-named file.
-///
-/// # Errors
-/// Returns the underlying I/O error.
 pub(in crate::cli) fn write(path: &Path, mode: u32, text: &str) -> io::Result<()> {
     let out = OutFile::open(path)?;
     out.file().write_all(text.as_bytes())?;

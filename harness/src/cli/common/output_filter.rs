@@ -138,9 +138,6 @@ impl<W: Write + IsTerminal> FilteredWriter<W> {
     }
 
     /// Writes any buffered bytes.
-    ///
-    /// # Errors
-    /// Returns the underlying I/O error.
     pub(in crate::cli) fn finish(&mut self) -> std::io::Result<()> {
         let rest = self.filter.finish();
         self.to.write_all(&rest).and_then(|()| self.to.flush())

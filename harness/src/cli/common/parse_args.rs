@@ -61,7 +61,7 @@ fn match_args(command: Command, args: &[OsString]) -> Result<ArgMatches, clap::E
         let missing = error.get(ContextKind::InvalidArg);
         if matches!(missing, Some(ContextValue::Strings(missing)) if missing.iter().any(|arg| arg.contains("SCENARIO")))
         {
-            let tip = "`harness list` shows the scenarios there are; any other is named by the path of its file";
+            let tip = "run `harness list` to see the available scenarios, or pass the path of a scenario file";
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
         }
         error
@@ -97,7 +97,8 @@ pub(in crate::cli) fn error_text(error: &clap::Error, is_terminal: bool) -> Stri
     let mut command = Cli::command();
     command.build();
     let variable = rejected_variable(&command, error);
-    let variable = variable.map_or_else(String::new, |name| format!("\n{name} in the environment says so\n"));
+    let variable = variable
+        .map_or_else(String::new, |name| format!("\nnote: the value comes from the environment variable {name}\n"));
     redactor().clean(&(text + &variable)).into_owned()
 }
 

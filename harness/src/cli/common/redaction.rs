@@ -40,7 +40,7 @@ pub(in crate::cli) fn learn_command_secrets(variables: impl Iterator<Item = (OsS
     });
     for secret in from_variables.chain(base_url.and_then(Secret::in_url)) {
         if let Err(error) = redactor().learn(secret) {
-            tracing::warn!(%error, "a secret of the command line or the environment may be shown");
+            tracing::warn!(%error, "a secret from the command line or the environment may appear in the output");
         }
     }
 }
@@ -51,7 +51,7 @@ pub(in crate::cli) fn learn_scenario(scenario: &Scenario) {
     let password = scenario.datastore.endpoint().and_then(Secret::in_url);
     for secret in token.into_iter().chain(password) {
         if let Err(error) = redactor().learn(secret) {
-            tracing::warn!(%error, "a secret of the scenario may be shown");
+            tracing::warn!(%error, "a secret from the scenario may appear in the output");
         }
     }
 }

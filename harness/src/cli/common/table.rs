@@ -12,7 +12,6 @@ pub(in crate::cli) struct Table<const COLUMNS: usize> {
 }
 
 impl<const COLUMNS: usize> Table<COLUMNS> {
-    /// Creates an empty table.
     pub(in crate::cli) fn new(heading: [&'static str; COLUMNS]) -> Self {
         Self { heading, rows: Vec::new() }
     }

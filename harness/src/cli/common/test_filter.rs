@@ -14,7 +14,7 @@ use crate::cli::{Global, base, usage};
 /// Selects the runs to analyse.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct TestFilter {
-    /// Only this scenario, or this command by its name
+    /// Only runs of the scenario or command with this name
     #[arg(long, value_name = "NAME")]
     scenario: Option<String>,
     /// Only runs started on this branch
@@ -45,7 +45,7 @@ pub(in crate::cli) fn project() -> Result<&'static Project, CommandError> {
     if let Some(already_read) = PROJECT.get() {
         return Ok(already_read);
     }
-    let read = Project::find(&base()).map_err(|error| usage("reading the project's configuration", &error))?;
+    let read = Project::find(&base()).map_err(|error| usage("failed to read the project configuration", &error))?;
     Ok(PROJECT.get_or_init(|| read))
 }
 

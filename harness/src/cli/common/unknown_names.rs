@@ -40,7 +40,7 @@ impl<'a> From<&'a Series> for Names<'a> {
 /// are noticed. It is not an error: a test, branch or campaign may be too new to have runs.
 pub(in crate::cli) fn warn<'a>(global: &Global, names: impl Into<Names<'a>>) {
     if let Err(error) = check_names(global, names.into()) {
-        tracing::warn!("the names of recorded runs are not known: {}", error.chain.join(": "));
+        tracing::warn!("failed to check the filter against the recorded runs: {}", error.chain.join(": "));
     }
 }
 
@@ -67,7 +67,7 @@ fn check_names(global: &Global, names: Names<'_>) -> Result<(), CommandError> {
         let Some(name) = name.filter(|name| !candidates.iter().any(|candidate| candidate == name)) else { continue };
         let near = closest(name, candidates.iter().map(String::as_str));
         let near = near.map_or_else(String::new, |near| format!("; did you mean `{near}`?"));
-        tracing::warn!("no recorded run has the {what} {name:?}{near}");
+        tracing::warn!("no recorded run matches {what} {name:?}{near}");
     }
     Ok(())
 }
@@ -93,7 +93,7 @@ pub(in crate::cli) fn check_quarantine(project: &model::config::Project) {
             entries.iter().filter_map(|entry| entry.scenario.as_ref()).filter(|name| !scenario_names.contains(name))
         {
             if let Some(near) = closest(name, scenario_names.iter().map(String::as_str)) {
-                tracing::warn!("the quarantine names a scenario `{name}` that is not here; is `{near}` meant?");
+                tracing::warn!("unknown scenario `{name}` in the quarantine; did you mean `{near}`?");
             }
         }
     }
@@ -102,7 +102,7 @@ pub(in crate::cli) fn check_quarantine(project: &model::config::Project) {
     }
     let mode_ids = match modes() {
         Ok(ids) => ids,
-        Err(error) => return tracing::warn!("the quarantine was not checked: {}", error.chain.join(": ")),
+        Err(error) => return tracing::warn!("failed to check the quarantine: {}", error.chain.join(": ")),
     };
     for (index, entry) in entries.iter().enumerate() {
         let Some(mode) = entry.mode.as_ref().filter(|mode| !mode_ids.iter().any(|id| id.eq_ignore_ascii_case(mode)))
@@ -110,8 +110,7 @@ pub(in crate::cli) fn check_quarantine(project: &model::config::Project) {
             continue;
         };
         let place: [Segment; 3] = ["quarantine".into(), index.into(), "mode".into()];
-        let error =
-            project.error_at(&place, format!("there is no failure mode `{mode}`, so this entry excuses nothing"));
+        let error = project.error_at(&place, format!("unknown failure mode `{mode}`; this entry has no effect"));
         tracing::warn!("{}", error.did_you_mean(mode, mode_ids.iter().map(String::as_str)));
     }
 }

@@ -28,7 +28,7 @@ impl AttemptLines {
             Expected::All(1) => "1 attempt".to_owned(),
             Expected::All(count) => format!("{count} attempts"),
             Expected::WithoutFailure(passes) => {
-                format!("until it is settled: {passes} attempts without a failure, or two early ones")
+                format!("running until conclusive: {passes} attempts without a failure, or two early failures")
             }
         };
         let this = Self { to_stderr, parallel: parallel as usize, expected };
@@ -70,12 +70,12 @@ impl AttemptLines {
     }
 }
 
-/// `passed`, `FAILED FM-1 …`, `set aside: …`, `set aside, to be run again: …`.
+/// `passed`, `FAILED FM-1 …`, `set aside: …`, `set aside, will be rerun: …`.
 fn outcome(one: &Try, again: bool) -> String {
     match one.end {
         End::Passed => "passed".to_owned(),
         End::Failed => format!("FAILED {}", one.words),
-        End::SetAside if again => format!("set aside, to be run again: {}", one.words),
+        End::SetAside if again => format!("set aside, will be rerun: {}", one.words),
         End::SetAside => format!("set aside: {}", one.words),
         End::Interrupted => "interrupted".to_owned(),
     }

@@ -28,23 +28,25 @@ pub(in crate::cli) fn command(
 ) -> Result<(String, What), CommandError> {
     let (for_shell, expandable) = find_shell_syntax(line);
     if let Some(found) = for_shell {
-        let why = format!("--command: no shell runs it, and {found:?} is for a shell to act on");
-        return Err(CommandError::plain(Blame::Configuration, why)
-            .hint(format!("with a shell: --command {}; as it stands: put {found:?} in quotes", wrap_in_shell(line))));
+        let why = format!("--command is not run in a shell, but contains the shell syntax {found:?}");
+        return Err(CommandError::plain(Blame::Configuration, why).hint(format!(
+            "to use a shell, try --command {}; to pass {found:?} literally, quote it",
+            wrap_in_shell(line)
+        )));
     }
-    let words = shell_words::split(line).map_err(|error| usage("splitting --command into words", &error))?;
+    let words = shell_words::split(line).map_err(|error| usage("failed to parse --command", &error))?;
     let Some(program) = words.first() else {
         return Err(CommandError::plain(Blame::Configuration, "--command is empty"));
     };
     if here && which::which(program).is_err() {
         let is_file = program.contains('/') && Utf8Path::new(program).is_file();
-        let why = if is_file { "this user may not execute" } else { "there is no program" };
+        let why = if is_file { "no permission to execute" } else { "cannot find program" };
         let error = CommandError::plain(Blame::Configuration, format!("--command: {why} {program:?}"));
-        return Err(if is_file { error.hint(format!("chmod +x {program}")) } else { error });
+        return Err(if is_file { error.hint(format!("try `chmod +x {program}`")) } else { error });
     }
     if let Some(found) = expandable {
-        let warning = format!("warning: --command: no shell runs it, so that the program gets {found:?} as it stands");
-        let warning = plain(&format!("{warning}; with a shell: --command {}", wrap_in_shell(line)));
+        let warning = format!("warning: --command is not run in a shell, so {found:?} is passed literally");
+        let warning = plain(&format!("{warning}; to use a shell, try --command {}", wrap_in_shell(line)));
         // Standard error may be closed; the command runs anyway.
         let _ = writeln!(std::io::stderr(), "{warning}");
     }
@@ -220,11 +222,11 @@ mod tests {
         ] {
             let error = refused(line);
             assert_eq!(error.blame, Blame::Configuration);
-            assert!(error.chain[0].contains(&format!("{found:?} is for a shell")), "{line}: {error:?}");
+            assert!(error.chain[0].contains(&format!("the shell syntax {found:?}")), "{line}: {error:?}");
             // The command in the hint can be typed verbatim, and runs the same line.
             let hint = error.hint.unwrap();
-            let typed = hint.strip_prefix("with a shell: --command ").unwrap();
-            let typed = &typed[..typed.find("; as it stands").unwrap()];
+            let typed = hint.strip_prefix("to use a shell, try --command ").unwrap();
+            let typed = &typed[..typed.find("; to pass ").unwrap()];
             let argument = shell_words::split(typed).unwrap();
             let words = shell_words::split(&argument[0]).unwrap();
             assert_eq!((argument.len(), words.last().unwrap().as_str()), (1, line));

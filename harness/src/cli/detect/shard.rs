@@ -66,14 +66,14 @@ impl ShardName {
 /// A part of a campaign that `harness shards` has divided.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(in crate::cli) struct Part {
-    /// Run one shard of a campaign that `harness shards` has divided
+    /// Run one shard of this campaign file, written by `harness shards`
     #[arg(long, value_name = "FILE", requires = "shard", conflicts_with = "scenario")]
     campaign: Option<Utf8PathBuf>,
-    /// Which shard: 3/10; or `index`, as a Kubernetes Indexed Job numbers its pods
+    /// The shard to run, such as 3/10, or `index` to use the pod's index in a Kubernetes Indexed Job
     #[arg(long, value_name = "N/M", requires = "campaign")]
     shard: Option<ShardName>,
     /// Where to write the shard's records for `harness merge`: a file, or a folder for CAMPAIGN-N-of-M.zip [default:
-    /// the working folder]
+    /// the current folder]
     #[arg(long, value_name = "PATH", requires = "campaign")]
     pack: Option<Utf8PathBuf>,
 }
@@ -88,7 +88,7 @@ impl Part {
 /// Runs the attempts of a shard, and packs their records into a file.
 pub(in crate::cli) fn run(global: &Global, part: &Part, how: &AttemptOptions<'_>) -> Result<u8, CommandError> {
     let (Some(path), Some(shard)) = (&part.campaign, part.shard) else {
-        return Err(CommandError::plain(Blame::Configuration, "a part of a campaign needs --campaign and --shard"));
+        return Err(CommandError::plain(Blame::Configuration, "--campaign and --shard must be used together"));
     };
     let manifest = read_manifest(path)?;
     let shard = shard.of(&manifest, std::env::var(INDEX_ENV).ok().as_deref())?;
@@ -102,7 +102,7 @@ async fn run_shard(
     folders: &Folders,
     (manifest, shard): (&Manifest, Shard),
 ) -> Result<u8, CommandError> {
-    let units = manifest.part(shard).map_err(|error: CampaignError| usage("finding the shard", &error))?;
+    let units = manifest.part(shard).map_err(|error: CampaignError| usage("invalid shard", &error))?;
     let name = format!("{}-{}-of-{}.zip", manifest.campaign, shard.number, shard.of);
     let path = match &part.pack {
         Some(folder) if folder.is_dir() || folder.as_str().ends_with('/') => folder.join(name),
@@ -155,14 +155,14 @@ async fn run_shard(
 
 /// Describes where the records are, and which files were left out.
 fn records_text(path: &Utf8Path, list: &PackList) -> String {
-    let mut text = format!("the shard's records: {path}\n");
+    let mut text = format!("shard records: {path}\n");
     let files = list.units.iter().flat_map(|unit| unit.left_out.iter().map(|file| (&unit.run, file)));
     for (run, file) in files.clone().take(LEFT_OUT_SHOWN) {
-        let _ = writeln!(text, "  left out, as it is too large: {run}/{file}");
+        let _ = writeln!(text, "  skipped (too large): {run}/{file}");
     }
     let more = files.count().saturating_sub(LEFT_OUT_SHOWN);
     if more > 0 {
-        let _ = writeln!(text, "  left out, too: {}", count_of(more, "file"));
+        let _ = writeln!(text, "  also skipped: {}", count_of(more, "file"));
     }
     text
 }
@@ -172,8 +172,8 @@ fn ensure_pack_folder(pack: &Utf8Path) -> Result<(), CommandError> {
     let folder = pack.parent().filter(|folder| !folder.as_str().is_empty()).unwrap_or(Utf8Path::new("."));
     let may_write = || nix::unistd::access(folder.as_std_path(), AccessFlags::W_OK | AccessFlags::X_OK);
     std::fs::create_dir_all(folder).and_then(|()| may_write().map_err(Into::into)).map_err(|error| {
-        let what = format!("the pack {pack} cannot be written there");
-        CommandError::new(Blame::Environment, what, &error).hint("--pack names another file, or a folder")
+        let what = format!("cannot write the pack to {pack}");
+        CommandError::new(Blame::Environment, what, &error).hint("use --pack to choose another file or folder")
     })
 }
 
@@ -187,8 +187,8 @@ fn write_pack(
     let runs = results.iter().flat_map(|result| &result.tries).filter_map(|one| one.run.as_ref());
     let runs: Vec<Utf8PathBuf> = runs.map(|run| folders.state.join("runs").join(run)).collect();
     pack::write(path, &manifest.campaign, Some(&shard.to_string()), &runs).map_err(|error| {
-        CommandError::new(Blame::Environment, format!("writing the pack {path}"), &error)
-            .hint("the runs are in the state folder; --pack names another file")
+        CommandError::new(Blame::Environment, format!("failed to write the pack {path}"), &error)
+            .hint("the runs are still in the state folder; use --pack to choose another file")
     })
 }
 
@@ -198,7 +198,7 @@ fn shard_exit_code(driven: &AttemptsMade) -> Result<u8, CommandError> {
         None => Ok(0),
         Some(EarlyEnd::Interrupted(_)) => Ok(Blame::Interrupted.exit_code()),
         Some(EarlyEnd::Outage) => {
-            Err(CommandError::plain(Blame::Environment, "the environment fails too often to go on")
+            Err(CommandError::plain(Blame::Environment, "too many environment failures to continue")
                 .hint("run this shard again on another machine"))
         }
         Some(EarlyEnd::Refused(message)) => Err(refused("a test cannot be run", message)),

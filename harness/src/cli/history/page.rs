@@ -14,10 +14,9 @@ use crate::cli::common::test_filter::TestFilter;
 use crate::cli::common::unknown_names;
 use crate::cli::report::deliver;
 
-/// `harness history page`
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// How far to look back: 90d, 12h, 4w
+    /// How far to look back, such as 90d, 12h or 4w
     #[arg(long, value_name = "AGE", default_value = "90d")]
     since: Age,
     #[command(flatten)]

@@ -73,7 +73,7 @@ fn a_new_mode_recognises_the_failure_it_was_created_from() {
         let printed = [&out.get_output().stdout[..], &out.get_output().stderr[..]].concat();
         assert!(String::from_utf8_lossy(&printed).contains(text), "{}", String::from_utf8_lossy(&printed));
     };
-    new(&["SITE-1", "--from", "job.log"], 0, "failures/site-1.yaml was written: one line of the log");
+    new(&["SITE-1", "--from", "job.log"], 0, "wrote failures/site-1.yaml from one line of the log");
     let known = verdict(harness(dir).args(["diagnose", "other.log", "--catalogue", "failures"]), 0);
     assert_eq!(known["id"], "SITE-1");
     assert_eq!(verdict(harness(dir).args(["diagnose", "other.log"]), 5)["id"], Value::Null);
@@ -81,7 +81,7 @@ fn a_new_mode_recognises_the_failure_it_was_created_from() {
     new(&["SITE-2", "--from", "job.log"], 2, "it is known already: SITE-1");
     new(&["SITE-2", "--from", "job.log", "--line", "9"], 2, "has no line 9");
     new(&["../x", "--from", "job.log", "--line", "2"], 2, "is no id");
-    new(&["no-kvm", "--from", "job.log", "--line", "2", "--catalogue", "mine"], 2, "one of the harness's own");
+    new(&["no-kvm", "--from", "job.log", "--line", "2", "--catalogue", "mine"], 2, "is a built-in failure mode");
     assert!(!dir.join("mine").exists());
     new(
         &["SITE-3", "--from", "job.log", "--line", "2", "--line", "3", "--name", "sw", "--catalogue", "two"],

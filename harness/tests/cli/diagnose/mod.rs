@@ -122,12 +122,9 @@ fn the_node_is_read_from_lines_if_no_path_names_it() {
     let got = verdict(harness(dir.path()).args(["diagnose", "-"]).write_stdin(all), 0);
     assert_eq!((&got["id"], &got["node"]), (&Value::from("FM-2"), &Value::from("server-2")));
     let bare = "panic: bootstrap data already found and encrypted with different token\n";
-    harness(dir.path())
-        .args(["diagnose", "-"])
-        .write_stdin(bare)
-        .assert()
-        .code(0)
-        .stdout(predicate::str::contains("node unknown").and(predicate::str::contains("node as its lines say")));
+    harness(dir.path()).args(["diagnose", "-"]).write_stdin(bare).assert().code(0).stdout(
+        predicate::str::contains("node unknown").and(predicate::str::contains("node taken from the log lines")),
+    );
 }
 
 /// Verdicts are printed in CI jobs, whose runners execute commands that they find in the output.
@@ -353,7 +350,7 @@ fn the_advice_names_a_log_by_its_path_and_keeps_its_other_words() {
 fn help_documents_the_exit_codes() {
     let dir = tempfile::tempdir().unwrap();
     harness(dir.path()).args(["diagnose", "--help"]).assert().code(0).stdout(
-        predicate::str::contains("no answer: a failure of no known mode, or nothing was recognised")
+        predicate::str::contains("inconclusive: the failure matches no known mode, or nothing was recognised")
             .and(predicate::str::contains("journalctl -D")),
     );
 }

@@ -22,7 +22,7 @@ fn cleaning_up_changes_no_answer() {
     };
     let before = answers();
     assert!(before[0].contains("10 of 200 runs failed, 5 %"), "{}", before[0]);
-    let cleaned = predicate::str::contains("the logs of 196 runs removed, 1 MiB; those of 4 runs stay");
+    let cleaned = predicate::str::contains("removed the logs of 196 runs (1 MiB), leaving the logs of 4 runs");
     project.harness(&["history", "gc", "--max-age", "1d", "--max-runs", "5"]).assert().success().stdout(cleaned);
     assert_eq!(answers(), before);
     project.harness(&["history", "rebuild"]).assert().success();
@@ -45,7 +45,7 @@ fn unremovable_leftovers_are_reported_every_time() {
     let deep = project.0.path().join("state/moving/.gone0").join("x/".repeat(250));
     std::fs::create_dir_all(deep).unwrap();
     for _ in 0..2 {
-        let named = predicate::str::contains("/state/moving: root has to remove them");
+        let named = predicate::str::contains("/state/moving; delete them as root");
         project.harness(&["history", "gc", "--max-age", "1d"]).assert().success().stderr(named);
     }
 }

@@ -112,8 +112,8 @@ fn runs_with_different_k3s_are_counted_separately() {
         .and(predicate::str::contains("smoke with stand-in v1 (NOT real k3s): none of 20 runs failed"))
         .and(predicate::str::contains("40 runs of 1 test"));
     project.harness(&["flakes"]).assert().success().stdout(counted);
-    let longer = "the first phase that took much longer in one of them is primary: 10.0 s in A, 40.0 s in B\n";
-    let first = predicate::str::contains(format!("what differs first is what was tested: k3s\n{longer}"));
+    let longer = "the first phase that took much longer in one run is primary: 10.0 s in A, 40.0 s in B\n";
+    let first = predicate::str::contains(format!("the runs tested different inputs: k3s\n{longer}"));
     project.harness(&["compare", "run-1", "run-2"]).assert().success().stdout(first);
 }
 
@@ -174,18 +174,18 @@ fn an_unknown_name_is_only_a_warning() {
         let out = project.harness(args).assert().code(code).stderr(predicate::str::contains(what.to_owned()));
         assert!(!out.get_output().stdout.is_empty(), "{args:?}");
     };
-    warned(&["history", "--scenario", "smok"], 0, "no recorded run has the test \"smok\"; did you mean `smoke`?");
+    warned(&["history", "--scenario", "smok"], 0, "no recorded run matches test \"smok\"; did you mean `smoke`?");
     warned(&["history", "--verdict", "FM-22"], 0, "did you mean `FM-2`?");
-    warned(&["history", "lost", "--verdict", "NOPE", "--json"], 0, "no recorded run has the failure mode \"NOPE\"");
+    warned(&["history", "lost", "--verdict", "NOPE", "--json"], 0, "no recorded run matches failure mode \"NOPE\"");
     for json in [&["--json"][..], &[]] {
         let with = |args: &[&'static str]| [args, &["--scenario", "mine"], json].concat();
-        warned(&with(&["flakes"]), 0, "no recorded run has the test \"mine\"");
-        warned(&with(&["quarantine", "list"]), 0, "no recorded run has the test \"mine\"");
-        warned(&with(&["regress"]), 5, "no recorded run has the test \"mine\"");
-        warned(&with(&["check", "--max-failure-rate", "0.1"]), 5, "no recorded run has the test \"mine\"");
+        warned(&with(&["flakes"]), 0, "no recorded run matches test \"mine\"");
+        warned(&with(&["quarantine", "list"]), 0, "no recorded run matches test \"mine\"");
+        warned(&with(&["regress"]), 5, "no recorded run matches test \"mine\"");
+        warned(&with(&["check", "--max-failure-rate", "0.1"]), 5, "no recorded run matches test \"mine\"");
     }
-    warned(&["regress", "--branch", "mian"], 5, "no recorded run has the branch \"mian\"; did you mean `main`?");
-    warned(&["history", "--campaign", "c-7"], 0, "no recorded run has the campaign \"c-7\"");
+    warned(&["regress", "--branch", "mian"], 5, "no recorded run matches branch \"mian\"; did you mean `main`?");
+    warned(&["history", "--campaign", "c-7"], 0, "no recorded run matches campaign \"c-7\"");
     // A known scenario or failure mode without runs is not a typo.
     project.harness(&["history", "--scenario", "bonding-vlans", "--verdict", "fm-1"]).assert().success().stderr("");
 }
@@ -251,7 +251,7 @@ fn changes_are_notified_and_delivery_errors_are_not_fatal() {
         let _ = std::fs::remove_file(&mail);
     }
     project.write("notify: {when: [always]}\n");
-    let unset = "not told: Slack: HARNESS_SLACK_URL is not set\n";
+    let unset = "not sent: Slack: HARNESS_SLACK_URL is not set\n";
     project.harness(&["notify", "run-9", "--slack"]).assert().success().stderr(unset);
     project.harness(&["notify", "run-9", "--slack", "--strict"]).assert().code(2).stderr(unset);
     project.harness(&["notify", "nothing", "--slack"]).assert().success().stderr(predicate::str::contains("no run is"));
@@ -264,7 +264,7 @@ fn changes_are_notified_and_delivery_errors_are_not_fatal() {
 fn a_failure_to_comment_is_not_fatal() {
     let project = Project::new();
     project.run(1, None);
-    let nowhere = "not told: finding where to comment: GITHUB_REPOSITORY is not set, or is malformed\n";
+    let nowhere = "not sent: failed to find the pull or merge request: GITHUB_REPOSITORY is not set, or is malformed\n";
     project.harness(&["comment", "last"]).assert().success().stderr(nowhere);
     project.harness(&["comment", "last", "--strict"]).assert().code(2).stderr(nowhere);
     let mut no_request = project.harness(&["comment", "last"]);
@@ -286,7 +286,7 @@ fn a_bundle_reproduces_the_run_without_its_secrets() {
     }
     let expected = predicate::str::starts_with("run-1.zip: ")
         .and(predicate::str::contains("4 records and report.html\n"))
-        .and(predicate::str::contains("secrets were taken out of nodes/server-1/journal.log"));
+        .and(predicate::str::contains("redacted secrets in nodes/server-1/journal.log"));
     here.harness(&["bundle", "last"]).assert().success().stdout(expected);
     let bundle = there.0.path().join("run-1.zip");
     std::fs::rename(here.0.path().join("run-1.zip"), &bundle).unwrap();
@@ -480,7 +480,11 @@ fn a_models_guess_follows_the_verdict_and_changes_nothing() {
     let verdict = String::from_utf8(without.get_output().stdout.clone()).unwrap();
     let mut asked = project.harness(&["diagnose", "job.log", "--ask-model"]);
     asked.env("HARNESS_MODEL", "small");
-    asked.assert().code(5).stdout(verdict.clone()).stderr(predicate::str::contains("no guess: finding the model"));
+    asked
+        .assert()
+        .code(5)
+        .stdout(verdict.clone())
+        .stderr(predicate::str::contains("no guess available: invalid model configuration"));
     let guess = "a guess by small, which may be wrong (9 tokens read, 2 written)\n  ? healthy: all is well\n  ? \\x1b[2Jthe switch is off\n";
     asked.env("HARNESS_MODEL_URL", url).assert().code(5).stdout(verdict + guess);
     let sent = served.join().unwrap();

@@ -48,7 +48,7 @@ fn an_entry_of_the_quarantine_with_an_unknown_mode_stops_nothing() {
     let warned = |args: &[&str], code: i32| {
         let out = project.harness(args).assert().code(code);
         let stderr = String::from_utf8_lossy(&out.get_output().stderr).into_owned();
-        assert_eq!(stderr.matches("harness.yaml:2:30: there is no failure mode `FM-99`").count(), 1, "{stderr}");
+        assert_eq!(stderr.matches("harness.yaml:2:30: unknown failure mode `FM-99`").count(), 1, "{stderr}");
         out
     };
     warned(&["check", "--max-failure-rate", "0.1", "--min-runs", "1"], 1);
@@ -56,5 +56,5 @@ fn an_entry_of_the_quarantine_with_an_unknown_mode_stops_nothing() {
     warned(&["notify", "last", "--email-file", "mail.eml", "--strict"], 0);
     assert!(project.0.path().join("mail.eml").exists());
     warned(&["run", "smoke", "--k3s", "file:/nonexistent/k3s"], 3);
-    warned(&["plan", "smoke", "--no-measure"], 0).stdout(predicate::str::contains("would be refused").not());
+    warned(&["plan", "smoke", "--no-measure"], 0).stdout(predicate::str::contains("would fail to start").not());
 }
