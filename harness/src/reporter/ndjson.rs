@@ -15,7 +15,6 @@ pub struct NdjsonReporter {
 }
 
 impl NdjsonReporter {
-    /// Creates a reporter that writes to a stream.
     #[must_use]
     pub fn new(out: Box<dyn Write + Send>, redactor: Redactor) -> Self {
         Self { out: Some(out), redactor }
@@ -31,7 +30,7 @@ impl Reporter for NdjsonReporter {
             out.flush()
         });
         if let Err(error) = written {
-            tracing::warn!(%error, "events are no longer written to one of their readers");
+            tracing::warn!(%error, "failed to write an event; no more will be written to this output");
             self.out = None;
         }
     }
