@@ -66,18 +66,12 @@ impl Vm {
     }
 
     /// As [`Vm::save_memory`], but leaves out the content of [`Vm::ram_file`].
-    ///
-    /// # Errors
-    /// As [`Vm::save_memory`].
     pub async fn save_devices(&self, devices: &Utf8Path) -> Result<(), Error> {
         self.save(devices, Ram::InOwnFile).await
     }
 
     /// Starts a clone from what [`Vm::save_devices`] has written, and a copy of that VM's [`Vm::ram_file`]. Its virtual CPUs stay
     /// stopped until [`Vm::resume`]. The copy must not change while the clone runs.
-    ///
-    /// # Errors
-    /// As [`Vm::start_with_memory`].
     pub async fn start_clone(
         spec: VmSpec,
         devices: &Utf8Path,

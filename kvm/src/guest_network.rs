@@ -22,9 +22,6 @@ impl Vm {
 
     /// How many connections to the guest's SSH port the guest itself has accepted. QEMU's user-mode network accepts
     /// every connection at once, so only QEMU's own table shows whether the guest has answered.
-    ///
-    /// # Errors
-    /// As [`Vm::execute`].
     pub async fn ssh_connections_accepted(&self) -> Result<usize, Error> {
         let answer = self.execute("human-monitor-command", json!({ "command-line": "info usernet" })).await?;
         Ok(taken_connections(answer.as_str().unwrap_or_default(), 22))

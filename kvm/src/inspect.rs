@@ -28,26 +28,17 @@ impl fmt::Display for VcpuState {
 
 impl Vm {
     /// How often the guest has read its disks or written to them.
-    ///
-    /// # Errors
-    /// As [`Vm::execute`].
     pub async fn disk_operations(&self) -> Result<u64, Error> {
         Ok(disk_operations(&self.execute("query-blockstats", Value::Null).await?))
     }
 
     /// The state of each vCPU, in order.
-    ///
-    /// # Errors
-    /// As [`Vm::execute`].
     pub async fn vcpu_states(&self) -> Result<Vec<VcpuState>, Error> {
         let answer = self.execute("human-monitor-command", json!({ "command-line": "info registers -a" })).await?;
         Ok(vcpu_states(answer.as_str().unwrap_or_default()))
     }
 
     /// The version of the QEMU it runs in, such as `10.0.2`.
-    ///
-    /// # Errors
-    /// As [`Vm::execute`].
     pub async fn qemu_version(&self) -> Result<String, Error> {
         let answer = self.execute("query-version", Value::Null).await?;
         let number = |part: &str| answer["qemu"][part].as_u64().unwrap_or_default();

@@ -35,7 +35,6 @@ pub enum MacError {
 }
 
 impl Mac {
-    /// An address from its six octets.
     #[must_use]
     pub const fn new(octets: [u8; 6]) -> Self {
         Self(octets)

@@ -202,9 +202,6 @@ impl Qmp {
     }
 
     /// As [`Qmp::execute`], and hands over an open file, for commands that take one (`getfd`, `add-fd`).
-    ///
-    /// # Errors
-    /// As [`Qmp::execute`].
     pub async fn hand_over(
         &self,
         command: &str,

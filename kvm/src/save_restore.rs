@@ -61,9 +61,6 @@ impl Vm {
 
     /// Stops the virtual CPUs. All guest writes have then reached the disk files. Returns whether the CPUs were
     /// running.
-    ///
-    /// # Errors
-    /// As [`Vm::execute`].
     pub async fn pause(&self) -> Result<bool, Error> {
         let ran = self.execute("query-status", Value::Null).await?["running"] == true;
         self.execute("stop", Value::Null).await?;
@@ -72,9 +69,6 @@ impl Vm {
 
     /// Resumes the virtual CPUs. A save in progress is cancelled first, since QEMU would stop them again when it
     /// completes.
-    ///
-    /// # Errors
-    /// As [`Vm::stop_saving`].
     pub async fn resume(&self) -> Result<(), Error> {
         self.stop_saving().await?;
         self.execute("cont", Value::Null).await.map(drop)

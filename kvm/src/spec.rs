@@ -83,7 +83,6 @@ pub enum DiskFormat {
 }
 
 impl DiskFormat {
-    /// QEMU's name for it.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -170,9 +169,6 @@ pub enum SpecError {
 
 impl VmSpec {
     /// Checks for values that QEMU would refuse only at its start, or accept and then handle wrongly.
-    ///
-    /// # Errors
-    /// The first thing found to be wrong.
     pub fn validate(&self) -> Result<(), SpecError> {
         in_range("vcpus", u64::from(self.vcpus), 1, 255)?;
         in_range("memory_mib", u64::from(self.memory_mib), 32, 1 << 20)?;

@@ -66,20 +66,13 @@ pub enum VmEvent {
     Exited(VmExit),
     /// Any other event of QEMU. Two come from the harness: `harness-qmp-closed` when the QMP connection broke while
     /// QEMU was running, and `harness-events-lost` when events came faster than they were passed on.
-    Other {
-        /// Its name.
-        name: String,
-        /// Its data.
-        data: Value,
-    },
+    Other { name: String, data: Value },
 }
 
 /// How a VM's QEMU ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VmExit {
-    /// The VM's name.
     pub name: String,
-    /// How the process ended.
     pub exit: ExitInfo,
     /// The end of its standard error.
     pub stderr_tail: String,
@@ -169,19 +162,16 @@ impl Vm {
         Ok(vm)
     }
 
-    /// The VM's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.spec.name
     }
 
-    /// The specification that the VM was started from.
     #[must_use]
     pub fn spec(&self) -> &VmSpec {
         &self.spec
     }
 
-    /// QEMU's process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.pid()
@@ -208,15 +198,11 @@ impl Vm {
     }
 
     /// Disconnects the serial console from its log file for good: the guest's further output is discarded (QAPI `chardev-change`).
-    ///
-    /// # Errors
-    /// As [`Vm::execute`].
     pub async fn unplug_console(&self) -> Result<(), Error> {
         let nowhere = json!({ "id": "console", "backend": { "type": "null", "data": {} } });
         self.execute("chardev-change", nowhere).await.map(drop)
     }
 
-    /// The QMP connection.
     #[must_use]
     pub fn qmp(&self) -> &Qmp {
         &self.qmp
@@ -241,9 +227,6 @@ impl Vm {
 
     /// Stops QEMU without asking the guest: by QMP `quit`, after `grace` by SIGTERM, and after another `grace` by
     /// SIGKILL. If QEMU has already exited, this only returns how.
-    ///
-    /// # Errors
-    /// [`Error::Survived`].
     pub async fn stop(&self, grace: Duration) -> Result<VmExit, Error> {
         // An error is ignored here: a stuck or broken QMP connection must not delay the end.
         let quit = async {
@@ -258,9 +241,6 @@ impl Vm {
     }
 
     /// Asks the guest to power off (ACPI power button) and waits up to the grace; then [`Vm::stop`].
-    ///
-    /// # Errors
-    /// [`Error::Survived`].
     pub async fn power_off(&self, grace: Duration) -> Result<VmExit, Error> {
         let asked = async {
             self.qmp.execute("system_powerdown", Value::Null, grace.min(QMP_TIMEOUT)).await?;

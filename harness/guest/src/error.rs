@@ -13,7 +13,6 @@ pub enum GuestError {
     /// The server's host key is not the one in the guest's seed. Permanent: what answers is not our guest.
     #[error("{node}: host key mismatch: expected {expected}, got {offered}")]
     HostKeyMismatch {
-        /// The node.
         node: String,
         /// Fingerprint of the pinned key.
         expected: String,
@@ -23,110 +22,57 @@ pub enum GuestError {
     /// The guest refused the harness's key. Permanent: asking again with the same key changes nothing.
     #[error("{node}: ssh login as {user} refused (server offers: {methods})")]
     AuthRefused {
-        /// The node.
         node: String,
-        /// The login name.
         user: String,
         /// Authentication methods that the server would still accept.
         methods: String,
     },
-    /// No connection was made in the time given.
     #[error("{node}: no ssh at {addr} after {} ({attempts} attempts, last: {last})", seconds(.waited))]
     Unreachable {
-        /// The node.
         node: String,
-        /// The address that was tried.
         addr: SocketAddr,
-        /// How long it was tried.
         waited: Duration,
         /// TCP connections opened.
         attempts: u32,
-        /// What the last attempt ended with.
         last: String,
     },
     /// The connection broke while an operation was under way. Whether a command had its effect is unknown.
     #[error("{node}: ssh connection lost {during}: {reason}")]
-    ConnectionLost {
-        /// The node.
-        node: String,
-        /// What was under way.
-        during: String,
-        /// What ended the connection.
-        reason: String,
-    },
-    /// A command did not end in its time.
+    ConnectionLost { node: String, during: String, reason: String },
     #[error("{node}: `{command}` did not end within {}{}", seconds(.limit), partial_tail(.partial))]
     Deadline {
-        /// The node.
         node: String,
         /// The command, shortened.
         command: String,
-        /// The time it had.
         limit: Duration,
         /// Its output until then.
         partial: Box<ExecOutput>,
     },
-    /// A command ended with another status than 0, or by a signal.
     #[error("{node}: `{command}` {how}{}", tail_of(.stderr_tail))]
     Failed {
-        /// The node.
         node: String,
         /// The command, shortened.
         command: String,
         /// `exited 1`, `was killed by signal KILL`, `ended without a status`.
         how: String,
-        /// Exit status, when there was one.
         status: Option<u32>,
         /// The end of what it wrote to stderr (or to stdout when stderr was empty).
         stderr_tail: String,
     },
     /// The server refused to open a channel, or refused a request on it.
     #[error("{node}: ssh server refused {what}: {reason}")]
-    ChannelRefused {
-        /// The node.
-        node: String,
-        /// What was asked for.
-        what: String,
-        /// The server's reason.
-        reason: String,
-    },
-    /// An answer was longer than the caller allows.
+    ChannelRefused { node: String, what: String, reason: String },
     #[error("{node}: {what} is longer than {limit_bytes} bytes")]
-    TooLong {
-        /// The node.
-        node: String,
-        /// What was read.
-        what: String,
-        /// The limit.
-        limit_bytes: usize,
-    },
+    TooLong { node: String, what: String, limit_bytes: usize },
     /// [`super::Guest::disconnect`] was called.
     #[error("{node}: ssh connection was closed by the harness")]
-    Closed {
-        /// The node.
-        node: String,
-    },
+    Closed { node: String },
     /// An answer that is not what the protocol or the command promises.
     #[error("{node}: {what}: {reason}")]
-    Malformed {
-        /// The node.
-        node: String,
-        /// What was read.
-        what: String,
-        /// Why it cannot be used.
-        reason: String,
-    },
+    Malformed { node: String, what: String, reason: String },
     /// One of the caller's own streams failed: reading a command's input, or writing its output.
     #[error("{node}: {what}: {source}")]
-    Local {
-        /// The node.
-        node: String,
-        /// What was attempted.
-        what: String,
-        /// The operating system's answer.
-        source: std::io::Error,
-    },
-    /// A key could not be made, read or written.
+    Local { node: String, what: String, source: std::io::Error },
     #[error("ssh key: {0}")]
     Key(String),
 }

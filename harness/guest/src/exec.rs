@@ -51,7 +51,6 @@ impl ExecOutput {
         output.tail(bytes)
     }
 
-    /// Standard output as text.
     #[cfg(any(test, feature = "testing"))]
     pub fn text(&self) -> String {
         self.stdout.text()

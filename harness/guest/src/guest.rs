@@ -47,7 +47,6 @@ pub struct SshTarget {
     pub node: String,
     /// The forwarded port on the host.
     pub addr: SocketAddr,
-    /// The login name.
     pub user: String,
     /// The only host key that is accepted.
     pub host_key: PublicKey,
@@ -154,7 +153,6 @@ impl Guest {
         }
     }
 
-    /// The node's name.
     pub fn node(&self) -> &str {
         &self.inner.target.node
     }
@@ -180,9 +178,6 @@ impl Guest {
 
     /// Checks that TCP from the guest to `host:port` is answered, by a connection, which is closed at once, or by a
     /// refusal. With a port that nothing listens on, this costs the other side no process.
-    ///
-    /// # Errors
-    /// As [`Guest::direct_tcpip`].
     pub async fn tcp_answered(&self, host: &str, port: u16) -> Result<(), GuestError> {
         match self.tcpip(host, port, false).await {
             Ok(channel) => {

@@ -156,13 +156,11 @@ fn client_config(target: &SshTarget) -> client::Config {
 /// Why a TCP connection ended without a banner.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoBanner {
-    /// The local port does not accept the connection.
     #[error(transparent)]
     Local(std::io::Error),
     /// The other side closed the connection. libslirp accepts every connection itself, and closes it when the guest answers with a reset.
     #[error("{reason}: the guest's network is up, its sshd is not")]
     Ended { reason: String, age: Duration },
-    /// Nothing came in the time given.
     #[error("no banner: the guest's network is not up, or the guest hangs")]
     Silent,
 }
@@ -244,7 +242,6 @@ pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<C
     }
 }
 
-/// The error of a handshake that took too long.
 pub(super) fn handshake_timed_out(target: &SshTarget) -> GuestError {
     GuestError::ConnectionLost {
         node: target.node.clone(),

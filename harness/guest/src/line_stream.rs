@@ -24,13 +24,10 @@ const START_LIMIT: Duration = Duration::from_secs(20);
 /// Which of a command's outputs a line came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StdStream {
-    /// Standard output.
     Stdout,
-    /// Standard error.
     Stderr,
 }
 
-/// An item of a [`LineStream`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamItem {
     /// A line, without its newline. The last one may have had none.
@@ -53,16 +50,12 @@ pub enum StreamItem {
 pub enum StreamEnd {
     /// It exited, or was killed by a signal, or the server closed its channel without saying which.
     Exited {
-        /// Exit status.
         status: Option<u32>,
         /// Signal name without `SIG`.
         signal: Option<String>,
     },
     /// The connection was lost while the command ran, or the server has refused to run it.
-    Lost {
-        /// What ended the connection.
-        reason: String,
-    },
+    Lost { reason: String },
 }
 
 impl std::fmt::Display for StreamEnd {

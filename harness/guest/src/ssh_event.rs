@@ -41,16 +41,13 @@ impl AttemptClass {
 pub enum SshEvent {
     /// Attempts of one class that failed, however many.
     Failed {
-        /// Their class.
         class: AttemptClass,
-        /// How many.
         count: u32,
         /// From the first to the last.
         over: Duration,
         /// What the last one ended with.
         last: String,
     },
-    /// A connection was made.
     Connected {
         /// Time since the search for the guest began.
         after: Duration,
@@ -58,10 +55,7 @@ pub enum SshEvent {
         attempts: u32,
     },
     /// An established connection was lost.
-    Lost {
-        /// What ended it.
-        reason: String,
-    },
+    Lost { reason: String },
     /// The guest can never be reached: another host key, a refused login.
     Refused {
         /// Why the guest cannot be reached.
@@ -71,14 +65,10 @@ pub enum SshEvent {
     ChannelRefused {
         /// What the channel was for.
         what: String,
-        /// The server's reason.
         reason: String,
     },
     /// The journal's reader in the guest ended and is started again at its cursor.
-    JournalInterrupted {
-        /// What ended it.
-        reason: String,
-    },
+    JournalInterrupted { reason: String },
 }
 
 impl SshEvent {

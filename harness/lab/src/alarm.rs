@@ -29,7 +29,6 @@ pub enum Alarm {
         what: String,
         /// The last lines of its output.
         tail: String,
-        /// Who is to blame.
         blame: Blame,
     },
     /// A line of evidence that shows that the wait cannot succeed.
@@ -38,16 +37,11 @@ pub enum Alarm {
         node: Option<String>,
         /// What it means, e.g. `FM-2 stale bootstrap data …`.
         meaning: String,
-        /// The line.
         line: String,
-        /// Who is to blame.
         blame: Blame,
     },
     /// A signal interrupted the run.
-    Interrupted {
-        /// Name of the signal.
-        signal: String,
-    },
+    Interrupted { signal: String },
 }
 
 impl Alarm {
@@ -179,7 +173,6 @@ impl Guard {
         self.alarm.borrow().clone()
     }
 
-    /// Whether the run was interrupted.
     #[must_use]
     pub fn interrupted(&self) -> bool {
         self.interruption.borrow().is_some()

@@ -29,7 +29,6 @@ const RESERVE_BYTES: i64 = 512 * 1024;
 const SOCKETS: &str = "sockets";
 /// The characters of ids: letters and digits that are not easily confused.
 const ID_ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-/// How many characters an id has.
 const ID_LEN: usize = 6;
 
 /// The folders of a running lab. Call [`LabDirs::remove`] to remove them; `Drop` is only a fallback.
@@ -141,7 +140,6 @@ impl LabDirs {
         &self.disks
     }
 
-    /// The folder for sockets.
     #[must_use]
     pub fn sockets(&self) -> &Utf8Path {
         &self.sockets

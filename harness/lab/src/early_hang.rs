@@ -28,7 +28,6 @@ const CONSOLE_MAX_BYTES: u64 = 1024 * 1024;
 /// Diagnostics for a guest that has shown no sign of life.
 #[derive(Debug, Clone)]
 pub struct EarlyHang {
-    /// How long the guest has been silent.
     pub silent_for: Duration,
     /// The state of its vCPUs; empty if QEMU does not report it.
     pub vcpus: Vec<VcpuState>,

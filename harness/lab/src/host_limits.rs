@@ -43,7 +43,6 @@ pub struct Shortage {
     pub of: &'static str,
     /// What it means for a run.
     pub consequence: String,
-    /// How to fix it.
     pub remedy: String,
 }
 

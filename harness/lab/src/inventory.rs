@@ -126,7 +126,6 @@ impl std::fmt::Display for LabState {
 /// The process that owns a lab. The lab ends with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Owner {
-    /// Its process id.
     pub pid: u32,
     /// Its start, in clock ticks since the system's boot: field 22 of `/proc/PID/stat`, proc(5).
     pub start_ticks: u64,
@@ -182,16 +181,13 @@ fn is_zombie(stat: &str) -> bool {
 /// One guest and how to reach it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeEntry {
-    /// Its name.
     pub name: String,
-    /// Its role in the cluster.
     pub role: Role,
     /// Whether it is a server without the Kubernetes API.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_without_api: bool,
     /// The port on 127.0.0.1 that is forwarded to its sshd.
     pub ssh_port: u16,
-    /// The login name.
     pub user: String,
     /// The only host key that is accepted from it: `ssh-ed25519 AAAA… comment`.
     pub host_key: String,
@@ -207,21 +203,16 @@ pub struct NodeEntry {
 /// `lab.json`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LabRecord {
-    /// The version of this document's schema.
     pub schema_version: u32,
-    /// The lab's id.
     pub lab: String,
     /// The run that created it.
     pub run: String,
-    /// The scenario.
     pub scenario: String,
     /// A description of its k3s, including whether that is real k3s.
     pub k3s: String,
     /// Folder of the run's records.
     pub run_dir: Utf8PathBuf,
-    /// The process that owns it.
     pub owner: Owner,
-    /// What it is doing.
     pub state: LabState,
     /// When its first guest was started; until then, when its run began.
     pub started: Timestamp,
@@ -259,9 +250,6 @@ impl LabRecord {
 
 /// Writes the record of a lab that has no guests yet. Its run may have to build their image first, or to wait for other
 /// labs to end.
-///
-/// # Errors
-/// [`InventoryError::Io`].
 pub fn announce(dir: &Utf8Path, plan: &Plan, run_dir: &Utf8Path) -> Result<(), InventoryError> {
     write_record(dir, &LabRecord::new(plan, run_dir)?)
 }
@@ -275,9 +263,6 @@ pub struct Inventory {
 
 impl Inventory {
     /// Writes the client's key into the lab's folder. The record is rewritten for each added guest.
-    ///
-    /// # Errors
-    /// [`InventoryError::Io`].
     pub fn begin(dir: &Utf8Path, plan: &Plan, run_dir: &Utf8Path, client_key: &str) -> Result<Self, InventoryError> {
         let key = dir.join(CLIENT_KEY);
         private_file(&key)
@@ -287,9 +272,6 @@ impl Inventory {
     }
 
     /// Adds a guest that was started.
-    ///
-    /// # Errors
-    /// [`InventoryError::Io`].
     pub fn add(&self, node: &NodePlan, ssh_port: u16, user: &str, host_key: &str) -> Result<(), InventoryError> {
         // The lock is held while the files are written, since two guests may come up at the same time.
         let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);

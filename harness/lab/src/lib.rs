@@ -46,7 +46,6 @@ const SWITCH_END_WITHIN: Duration = Duration::from_secs(2);
 /// A VM that is to be started.
 #[derive(Debug, Clone)]
 pub struct Machine {
-    /// The specification of the VM.
     pub spec: VmSpec,
     /// Whether the VM boots or resumes.
     pub start: Start,
@@ -57,7 +56,6 @@ pub struct Machine {
 /// How a VM starts.
 #[derive(Debug, Clone)]
 pub enum Start {
-    /// The guest boots.
     Boot,
     /// The guest boots, and can be saved for clones later.
     BootCloneable,
@@ -67,7 +65,6 @@ pub enum Start {
     Clone {
         /// The state of its devices.
         devices: Utf8PathBuf,
-        /// Its RAM.
         ram: Utf8PathBuf,
     },
 }
@@ -86,7 +83,6 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// A lab with nothing in it.
     #[must_use]
     pub fn new(supervisor: Supervisor, bell: AlarmBell, sink: EventSink, recorder: Recorder) -> Self {
         Self {
@@ -212,7 +208,6 @@ impl Lab {
         Ok(vms)
     }
 
-    /// All VMs.
     pub fn vms(&self) -> impl Iterator<Item = &Arc<Vm>> {
         self.vms.values()
     }
@@ -241,9 +236,6 @@ impl Lab {
     }
 
     /// Resumes these VMs at the same moment. Cancels any memory save that is still in progress, on any VM.
-    ///
-    /// # Errors
-    /// A failure that blames the environment.
     pub async fn resume(&self, ran: &BTreeSet<String>) -> Result<(), Failure> {
         let resume_one =
             async |vm: &Arc<Vm>| if ran.contains(vm.name()) { vm.resume().await } else { vm.stop_saving().await };
@@ -271,7 +263,6 @@ impl Lab {
         !self.vms.is_empty()
     }
 
-    /// The VM of a node.
     #[must_use]
     pub fn vm(&self, node: &str) -> Option<&Arc<Vm>> {
         self.vms.get(node)

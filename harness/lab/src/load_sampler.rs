@@ -26,7 +26,6 @@ const RECENT_MAX: usize = 16;
 /// A VM's vCPU threads on the host.
 #[derive(Debug, Clone)]
 pub struct VcpuThreads {
-    /// The node.
     pub node: String,
     /// QEMU's process.
     pub pid: u32,
@@ -36,9 +35,6 @@ pub struct VcpuThreads {
 
 impl VcpuThreads {
     /// Asks QEMU for a VM's vCPU threads.
-    ///
-    /// # Errors
-    /// As [`kvm::Vm::execute`].
     pub async fn of(vm: &kvm::Vm) -> Result<Self, kvm::Error> {
         let cpus = vm.execute("query-cpus-fast", serde_json::Value::Null).await?;
         let threads = cpus.as_array().into_iter().flatten().filter_map(|cpu| cpu["thread-id"].as_u64()).collect();
@@ -98,7 +94,6 @@ pub struct HostSummary {
     pub load_1m: Option<f64>,
     /// Lowest available memory.
     pub memory_available_mib: Option<u64>,
-    /// Each VM.
     pub vms: Vec<VmFacts>,
 }
 
@@ -123,7 +118,6 @@ impl HostSampler {
         self.watched.push(Watched { vm, since, first, last: first, recent: VecDeque::from([(since, first)]) });
     }
 
-    /// Takes one sample.
     pub fn sample(&mut self) {
         let host = kvm::host_facts();
         let seen = &mut self.seen;

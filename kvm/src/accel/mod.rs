@@ -106,13 +106,10 @@ pub struct KvmProbe {
 /// The acceleration that was settled on, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccelReport {
-    /// What guests run under.
     pub accel: Accel,
-    /// What was asked for.
     pub choice: AccelChoice,
     /// Why this acceleration was chosen, in one line.
     pub reason: String,
-    /// The result of trying KVM.
     pub kvm: KvmProbe,
 }
 

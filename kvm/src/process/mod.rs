@@ -38,7 +38,6 @@ pub(crate) use user::{OwnUser, readable_by_all};
 /// How much of an output [`CommandSpec::new`] keeps.
 pub const DEFAULT_TAIL_BYTES: usize = 16 * 1024;
 
-/// A command to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandSpec {
     /// What it is called in events, reports and errors.
@@ -51,11 +50,8 @@ pub struct CommandSpec {
     pub env: Vec<(String, String)>,
     /// Its working directory; inherited if `None`.
     pub cwd: Option<Utf8PathBuf>,
-    /// Its standard input.
     pub stdin: Stdin,
-    /// Its standard output.
     pub stdout: Sink,
-    /// Its standard error.
     pub stderr: Sink,
 }
 
@@ -103,13 +99,9 @@ pub enum Sink {
         bytes: usize,
     },
     /// Appended to a file by the child itself, without a bound.
-    File {
-        /// The file.
-        path: Utf8PathBuf,
-    },
+    File { path: Utf8PathBuf },
     /// Drained and appended to a file up to a bound; the last bytes are kept as well, those past the bound included.
     FileAndTail {
-        /// The file.
         path: Utf8PathBuf,
         /// How many bytes are written to the file before it is cut off with a marker.
         file_max_bytes: u64,
@@ -149,9 +141,7 @@ impl fmt::Display for ExitInfo {
 #[derive(Debug, Clone, PartialEq, Eq, ThisError, Serialize, Deserialize)]
 #[error("process {name} (pid {pid}) survived SIGKILL")]
 pub struct Survivor {
-    /// Its process id.
     pub pid: u32,
-    /// Its name.
     pub name: String,
 }
 

@@ -64,10 +64,7 @@ pub(crate) enum ChildAccess {
         kvm: bool,
     },
     /// A switch may use the folder of its sockets.
-    Switch {
-        /// The folder.
-        sockets: Utf8PathBuf,
-    },
+    Switch { sockets: Utf8PathBuf },
 }
 
 /// The rules for one child, ready to be applied between fork and exec.
@@ -75,7 +72,6 @@ pub(crate) enum ChildAccess {
 pub(crate) struct Rules {
     /// A Landlock ruleset; `None` if the kernel lacks Landlock.
     pub(crate) landlock: Option<OwnedFd>,
-    /// A seccomp filter.
     pub(crate) seccomp: BpfProgram,
 }
 
@@ -110,9 +106,6 @@ impl ChildAccess {
     /// that it is handed for reading.
     ///
     /// Opens files, and so may block.
-    ///
-    /// # Errors
-    /// [`Error::NotConfined`].
     pub(crate) fn rules(&self, program: &Path, handed: &[OwnedFd]) -> Result<Rules, Error> {
         let refused = |what: String| Error::NotConfined { what, remedy: "a Linux on x86-64 or ARM64" };
         let landlock = self.landlock(program, handed).map_err(|error| refused(error.to_string()))?;

@@ -31,7 +31,6 @@ pub(super) struct Request {
     pub(super) reply: oneshot::Sender<Result<Arc<Shared>, Error>>,
 }
 
-/// Starts the thread.
 pub(super) fn start(registry: Arc<Registry>) -> std::io::Result<mpsc::Sender<Request>> {
     let (sender, mut requests) = mpsc::channel::<Request>(QUEUE);
     std::thread::Builder::new().name("spawner".to_owned()).spawn(move || {

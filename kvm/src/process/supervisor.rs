@@ -156,9 +156,6 @@ impl Supervisor {
     }
 
     /// The user that every QEMU of this supervisor runs as; `None` for this process's own user.
-    ///
-    /// # Errors
-    /// [`Error::NotConfined`].
     pub(crate) async fn confined_user(&self) -> Result<Option<&OwnUser>, Error> {
         // Reserving a user reads files and scans all processes, which can block.
         let take = || async {

@@ -25,7 +25,6 @@ const LOCKS: &str = "/run/harness-users";
 /// The parent of the folders that such users get, each named after the user id. Every user may pass through it, but only root can list it.
 const FOLDERS: &str = "/run/harness-switches";
 
-/// The KVM device.
 const KVM: &str = "/dev/kvm";
 
 /// The capabilities that this process needs to give its children another user, and to deal with them afterwards: CHOWN,
@@ -104,9 +103,6 @@ impl OwnUser {
     }
 
     /// Makes a folder that belongs to the user alone, and removes the folders of users whose process was killed.
-    ///
-    /// # Errors
-    /// [`Error::Io`].
     pub(crate) fn make_folder(&mut self) -> Result<Utf8PathBuf, Error> {
         self.make_folder_in(Utf8Path::new(FOLDERS), Utf8Path::new(LOCKS))
     }

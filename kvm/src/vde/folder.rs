@@ -63,7 +63,6 @@ impl SocketFolder {
         Ok(this)
     }
 
-    /// The management socket.
     pub(super) fn mgmt(&self) -> Utf8PathBuf {
         self.path.join("mgmt")
     }

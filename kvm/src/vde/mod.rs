@@ -108,9 +108,6 @@ pub enum SwitchSpecError {
 
 impl SwitchSpec {
     /// Checks for values that the switch would refuse, or accept and then handle wrongly.
-    ///
-    /// # Errors
-    /// The first thing found to be wrong.
     pub fn validate(&self) -> Result<(), SwitchSpecError> {
         let bytes = self.socket_dir.as_str().len();
         if bytes + CLIENT_SOCKET_BYTES > UNIX_PATH_MAX_BYTES {
@@ -147,9 +144,7 @@ impl SwitchSpec {
 /// How a switch ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SwitchExit {
-    /// The switch's name.
     pub name: String,
-    /// How the process ended.
     pub exit: ExitInfo,
     /// The end of what it printed.
     pub output_tail: String,
@@ -158,9 +153,7 @@ pub struct SwitchExit {
 /// How a link ended. It ends by itself when one of its switches does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkEnd {
-    /// The link's name.
     pub name: String,
-    /// Why it ended.
     pub why: String,
 }
 

@@ -111,9 +111,6 @@ impl Port {
     }
 
     /// Sends one frame.
-    ///
-    /// # Errors
-    /// [`Error::PortClosed`].
     pub async fn send(&self, frame: &[u8]) -> Result<(), Error> {
         tokio::select! {
             biased;

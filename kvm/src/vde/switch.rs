@@ -158,9 +158,6 @@ impl Switch {
     }
 
     /// The ids of the processes that are plugged into a port.
-    ///
-    /// # Errors
-    /// What [`Switch::command`] fails with.
     pub async fn plugged(&self, port: u16) -> Result<Vec<u32>, Error> {
         Ok(parse_endpoints(&self.command(&format!("port/allprint {port}")).await?))
     }
@@ -182,19 +179,16 @@ impl Switch {
         self.process.new_output(position)
     }
 
-    /// The switch's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.spec.name
     }
 
-    /// The specification that the switch was started from.
     #[must_use]
     pub fn spec(&self) -> &SwitchSpec {
         &self.spec
     }
 
-    /// Its process id.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.process.pid()
@@ -208,9 +202,6 @@ impl Switch {
 
     /// Stops the switch with SIGTERM, on which it removes its sockets, and after `grace` with SIGKILL. If it has
     /// already exited, this only returns how.
-    ///
-    /// # Errors
-    /// [`Error::Survived`].
     pub async fn stop(&self, grace: Duration) -> Result<SwitchExit, Error> {
         self.process.terminate(grace).await?;
         Ok(self.died().await)

@@ -20,7 +20,6 @@ const URL_MAX_BYTES: usize = 256;
 /// A member of the etcd cluster, as another member lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct EtcdMember {
-    /// The member's id.
     pub id: u64,
     /// Its name; empty until it has started.
     pub name: String,
@@ -50,9 +49,6 @@ struct Member {
 
 impl EtcdMember {
     /// Reads the answer of `/members`: the members, sorted by name.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse_list(body: &[u8]) -> Result<Vec<EtcdMember>, Refused> {
         let list: AtMost<Member, MEMBERS_MAX> = json::read(body)?;
         let checked = list
@@ -91,7 +87,6 @@ fn is_address(url: &str) -> bool {
     url.len() <= URL_MAX_BYTES && !host.is_empty() && host.bytes().all(plain) && port.parse::<u16>().is_ok()
 }
 
-/// The health that etcd reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct EtcdHealth {
     /// Whether it is healthy: it has a leader, no alarm is raised, and a read went through.
@@ -109,9 +104,6 @@ struct Health {
 
 impl EtcdHealth {
     /// Reads `{"health":"true","reason":""}`; older releases have no reason and newer ones may write a boolean.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<EtcdHealth, Refused> {
         let Health { health, reason } = json::read(body)?;
         let reason = if reason.is_empty() && !health.0 { "it gives no reason".to_owned() } else { excerpt(&reason) };

@@ -78,16 +78,12 @@ struct GroupVersion {
 /// A kind with all the names that users can call it by.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedKind {
-    /// The kind.
     pub kind: ResourceKind,
     /// `deployments`, `deployment`, `deploy`.
     pub names: Vec<String>,
 }
 
 /// Reads the kinds of one group's version.
-///
-/// # Errors
-/// Names the malformed field.
 pub fn kinds(body: &[u8]) -> Result<Vec<NamedKind>, Refused> {
     let Kinds { group_version, resources } = json::read(body)?;
     check_url_part(&group_version, "groupVersion")?;
@@ -106,9 +102,6 @@ pub fn kinds(body: &[u8]) -> Result<Vec<NamedKind>, Refused> {
 
 /// Reads the versions of every group, with each group's preferred version first. Other versions may have additional
 /// kinds.
-///
-/// # Errors
-/// Names the malformed field.
 pub fn groups(body: &[u8]) -> Result<Vec<String>, Refused> {
     let Groups { groups } = json::read(body)?;
     let mut found = Vec::new();
@@ -170,9 +163,6 @@ struct Registration {
 }
 
 /// Whether a list of `CustomResourceDefinition`s has one of this kind, in any version.
-///
-/// # Errors
-/// Names the malformed field.
 pub fn has_definition(body: &[u8], group: &str, kind: &str) -> Result<bool, Refused> {
     let Definitions { items } = json::read(body)?;
     Ok(items.0.iter().any(|Definition { spec }| spec.group == group && spec.names.kind == kind))
@@ -180,9 +170,6 @@ pub fn has_definition(body: &[u8], group: &str, kind: &str) -> Result<bool, Refu
 
 /// Like [`has_definition`], but matches any of the kind's names: `widget`, `widgets`. Without a group, any group
 /// matches.
-///
-/// # Errors
-/// Names the malformed field.
 pub fn has_definition_named(body: &[u8], group: Option<&str>, word: &str) -> Result<bool, Refused> {
     let Definitions { items } = json::read(body)?;
     let has_name = |Names { kind, plural, singular, short_names }: &Names| {
@@ -194,9 +181,6 @@ pub fn has_definition_named(body: &[u8], group: Option<&str>, word: &str) -> Res
 }
 
 /// Whether an `APIService` points to an aggregated API server.
-///
-/// # Errors
-/// Names the malformed field.
 pub fn is_aggregated(body: &[u8]) -> Result<bool, Refused> {
     json::read(body).map(|ApiService { spec }| spec.service.is_some())
 }

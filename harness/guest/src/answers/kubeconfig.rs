@@ -121,7 +121,6 @@ impl AdminIdentity {
         .to_string()
     }
 
-    /// The TLS client identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -229,7 +228,6 @@ impl<'a> Element<'a> {
     }
 }
 
-/// Returns the reason for rejecting a field.
 fn rejection_reason(field: &str) -> &'static str {
     match field {
         "exec" => "refused: no command of a guest is run",

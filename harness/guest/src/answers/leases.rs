@@ -15,7 +15,6 @@ const DURATION_MAX_S: u32 = 24 * 60 * 60;
 /// A lease that has a holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The object's name.
     pub name: String,
     /// The holder's name for itself, such as `server-1_ab`.
     pub holder: String,
@@ -57,9 +56,6 @@ struct Spec {
 
 impl Lease {
     /// Reads a `LeaseList`. A lease without a holder, a duration or a renewal is left out.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse_list(body: &[u8]) -> Result<Vec<Self>, Refused> {
         let list: List = json::read(body)?;
         let held = |object: Object| {

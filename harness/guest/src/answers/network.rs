@@ -32,31 +32,24 @@ pub struct Answer {
     pub missing: Vec<String>,
     /// Each bond, with its active leg.
     pub bonds: Vec<(Interface, Interface)>,
-    /// The guest's identity.
     pub who: GuestIdentity,
 }
 
 /// The identity that a guest reports. Values that the guest does not have are `None`.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct GuestIdentity {
-    /// Its host name.
     pub hostname: Option<Hostname>,
     /// The id of the seed it has unpacked.
     pub seed: Option<Id>,
     /// The id of the image it has booted.
     pub image: Option<Id>,
-    /// Its addresses.
     pub addresses: Vec<Address>,
 }
 
-/// An address of an interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
-    /// The interface.
     pub interface: Interface,
-    /// The address.
     pub address: IpAddr,
-    /// Length of the prefix.
     pub prefix: u8,
 }
 
@@ -73,7 +66,6 @@ macro_rules! checked {
                 if holds(word) { Ok(Self(word.to_owned())) } else { Err(expected(field, $expected, word.as_bytes())) }
             }
 
-            /// The validated string.
             pub fn as_str(&self) -> &str {
                 &self.0
             }

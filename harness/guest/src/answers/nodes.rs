@@ -31,7 +31,6 @@ const ROLE: &str = "node-role.kubernetes.io/";
 /// The parts of a node object that matter while a cluster forms.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct NodeState {
-    /// The object's name.
     pub name: String,
     /// Whether the condition `Ready` is `True`.
     pub ready: bool,
@@ -74,7 +73,6 @@ pub enum NodeEvent {
 pub struct ApiStatus {
     /// An HTTP status.
     pub code: u16,
-    /// The API's message.
     pub message: String,
 }
 
@@ -165,9 +163,6 @@ struct Failure {
 
 impl NodeList {
     /// Parses a list response.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<Self, Refused> {
         let List { metadata, items } = json::read(body)?;
         let version = metadata.resource_version;
@@ -187,9 +182,6 @@ impl NodeList {
 
 impl NodeEvent {
     /// Reads one line of a watch.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse(line: &[u8]) -> Result<Self, Refused> {
         let Kind { kind } = json::read(line)?;
         let within = |refused: Refused| refused.within("object");

@@ -20,7 +20,6 @@ const NAME_MAX_BYTES: usize = 1024;
 /// Objects by namespace and name, and the version from which a watch continues.
 #[derive(Debug, Default, PartialEq)]
 pub struct ObjectList {
-    /// The objects.
     pub objects: BTreeMap<ObjectKey, Value>,
     /// The list's `resourceVersion`, checked to be safe in a URL.
     pub version: String,
@@ -63,9 +62,6 @@ struct Event {
 
 impl ObjectList {
     /// Parses a list response.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<Self, Refused> {
         let List { metadata, items } = json::read(body)?;
         if !is_plain_version(&metadata.resource_version) {
@@ -79,9 +75,6 @@ impl ObjectList {
 
 impl ObjectEvent {
     /// Reads one line of a watch.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse(line: &[u8]) -> Result<Self, Refused> {
         let Event { kind, object } = json::read(line)?;
         match kind.as_str() {
@@ -99,9 +92,6 @@ impl ObjectEvent {
 
 /// Extracts an object's `uid` from the response to its deletion. The response is the object itself if its removal is
 /// still pending, or else a `Status` that identifies it. `None` if the response has no `uid`.
-///
-/// # Errors
-/// The response is malformed.
 pub fn deleted_uid(body: &[u8]) -> Result<Option<String>, Refused> {
     let answer: Value = json::read(body)?;
     let uid = answer["metadata"]["uid"].as_str().or_else(|| answer["details"]["uid"].as_str());

@@ -33,12 +33,10 @@ impl GuestOutput {
         data.len() > remaining
     }
 
-    /// The length in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether the output is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -17,16 +17,12 @@ pub enum PathKind {
         /// The permission bits for a copy of it: read, write and execute, without setuid, setgid and the sticky bit.
         mode: u32,
     },
-    /// A folder.
     Folder,
     /// Something else, such as a device or a socket.
     Other,
 }
 
 /// Reads stat(1)'s answer to [`FORMAT`]: `regular file 644`, `regular empty file 644`, `directory 755`.
-///
-/// # Errors
-/// The text is not such an answer.
 pub fn kind(output: &GuestOutput) -> Result<PathKind, Refused> {
     let refused = || expected("the answer", "a kind of file and its mode", output.bytes());
     let mut lines = output.lines("the answer", ANSWER_MAX_BYTES, 1)?;

@@ -20,7 +20,6 @@ pub struct Identity {
     pub roots: RootCertStore,
     /// The client's certificate, with any CA certificates from the same text.
     pub chain: Vec<CertificateDer<'static>>,
-    /// The client's key.
     pub key: PrivateKeyDer<'static>,
 }
 
@@ -38,7 +37,6 @@ impl std::fmt::Debug for Identity {
 pub struct Pem<'a> {
     /// The name of the field that holds it.
     pub field: &'a str,
-    /// The field's content.
     pub text: &'a [u8],
 }
 

@@ -14,7 +14,6 @@ pub struct Readyz {
     pub etcd_ok: Option<bool>,
     /// Names of the failed checks, at most 32. If there are more, an extra element gives their number.
     pub failing: Vec<String>,
-    /// The answer itself.
     pub raw: String,
 }
 

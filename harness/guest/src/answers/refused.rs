@@ -18,7 +18,6 @@ pub struct Refused {
 }
 
 impl Refused {
-    /// A field and what is wrong with it.
     pub fn new(field: impl Into<String>, why: impl Into<String>) -> Self {
         Self { field: field.into(), why: why.into() }
     }

@@ -24,7 +24,6 @@ const PID_MAX: u32 = 1 << 22;
 pub struct Cleaned {
     /// Units and processes that ran.
     pub was_running: Vec<String>,
-    /// The paths that were removed.
     pub removed: Vec<String>,
     /// What is still there: paths, and processes as `process 12 k3s`.
     pub left: Vec<String>,

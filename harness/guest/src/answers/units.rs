@@ -23,7 +23,6 @@ const LINES_MAX: usize = 8;
 /// `ActiveState` of a unit (`org.freedesktop.systemd1(5)`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ActiveState {
-    /// It runs.
     Active,
     /// It has failed, and is not being started again.
     Failed,
@@ -34,7 +33,6 @@ pub enum ActiveState {
 /// A unit's state and the result of its last run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UnitState {
-    /// Its state.
     pub active: ActiveState,
     /// The result of its last run, as systemd names it.
     pub result: &'static str,

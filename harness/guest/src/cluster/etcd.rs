@@ -28,37 +28,15 @@ const METRICS_PORT: u16 = 2381;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum EtcdError {
-    /// The guest could not be reached.
     #[error("etcd: {0}")]
     Guest(#[from] GuestError),
-    /// The guest's peer certificates cannot be used.
     #[error("{node}: etcd peer certificates: {reason}")]
-    Certificates {
-        /// The node.
-        node: String,
-        /// Why they cannot be used.
-        reason: String,
-    },
+    Certificates { node: String, reason: String },
     /// The connection failed, or the answer was an error or could not be read.
     #[error("{node}: etcd {url}: {reason}")]
-    Unavailable {
-        /// The node.
-        node: String,
-        /// The requested URL.
-        url: String,
-        /// What happened.
-        reason: String,
-    },
-    /// The request timed out.
+    Unavailable { node: String, url: String, reason: String },
     #[error("{node}: etcd {url}: no answer within {:.0} s", limit.as_secs_f64())]
-    TimedOut {
-        /// The node.
-        node: String,
-        /// The requested URL.
-        url: String,
-        /// The timeout.
-        limit: Duration,
-    },
+    TimedOut { node: String, url: String, limit: Duration },
 }
 
 /// The peer identity of one node's etcd, read once from its guest.

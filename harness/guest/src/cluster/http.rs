@@ -66,7 +66,6 @@ impl Connection {
     }
 }
 
-/// A request.
 #[derive(Debug, Clone)]
 pub(super) struct RequestSpec<'a> {
     pub(super) method: Method,

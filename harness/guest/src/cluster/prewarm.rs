@@ -19,7 +19,6 @@ use crate::{Guest, GuestError};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PrewarmError {
-    /// The probe timed out.
     Timeout,
     /// The address is unreachable: a missing link, VLAN or route.
     NoRoute,
@@ -44,7 +43,6 @@ pub struct PrewarmSample {
     pub tls_ms: f64,
     /// From the start until the end.
     pub total_ms: f64,
-    /// What failed.
     pub error: Option<PrewarmError>,
     /// The error message. If TCP did not connect, it comes from the guest.
     pub message: String,

@@ -55,7 +55,6 @@ pub(crate) fn open(plan: &DhcpPlan) -> (LeaseWriter, Leases) {
 }
 
 impl LeaseWriter {
-    /// Records an exchange.
     pub(super) fn record(&self, exchange: &Exchange) {
         self.table.send_modify(|table| {
             if exchange.node.is_some() {
@@ -103,7 +102,6 @@ impl Client {
 }
 
 impl Leases {
-    /// The network.
     #[must_use]
     pub fn network(&self) -> &str {
         &self.network

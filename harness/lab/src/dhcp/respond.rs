@@ -42,15 +42,12 @@ pub(super) enum Record {
 /// A client's message and the answer to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Exchange {
-    /// The client's MAC.
     pub(super) mac: Mac,
     /// The node that has this MAC; `None` if no address is reserved for it.
     pub(super) node: Option<String>,
     /// The host name that the client sent.
     pub(super) host_name: Option<String>,
-    /// The client's request.
     pub(super) asked: ClientRequest,
-    /// The server's answer.
     pub(super) answer: Answer,
 }
 
@@ -72,7 +69,6 @@ pub(super) enum ClientRequest {
     Inform,
 }
 
-/// The server's answer to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Answer {
     Offer(Ipv4Addr),
@@ -90,7 +86,6 @@ impl Responder {
         }
     }
 
-    /// Handles one frame.
     pub(super) fn respond(&self, frame: &[u8]) -> Outcome {
         match wire::read(frame, self.own) {
             Incoming::NotOurs => Outcome { reply: None, record: None },

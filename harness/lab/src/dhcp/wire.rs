@@ -94,7 +94,6 @@ impl ServerAddress {
     }
 }
 
-/// Reads a frame.
 pub(super) fn read(frame: &[u8], own: ServerAddress) -> Incoming {
     let Ok(ethernet) = EthernetFrame::new_checked(frame) else { return Incoming::NotOurs };
     let to = ethernet.dst_addr();

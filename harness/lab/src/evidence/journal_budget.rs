@@ -52,7 +52,6 @@ pub(super) struct Budget {
 #[derive(Debug, Default)]
 struct Usage {
     bytes: u64,
-    /// Whether the quota is used up.
     is_full: bool,
     /// The most recent lines over the quota, with a sequence number shared by all origins, and their total size.
     last: VecDeque<(u64, String)>,

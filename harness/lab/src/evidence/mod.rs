@@ -72,9 +72,7 @@ const CLOSING_MAX: Duration = Duration::from_secs(5);
 /// A journal entry that waiters may need, and its node. It comes from systemd, or from a kubelet that gave up.
 #[derive(Debug, Clone)]
 pub struct NodeJournalEntry {
-    /// The node.
     pub node: String,
-    /// The entry.
     pub entry: JournalEntry,
 }
 
@@ -100,9 +98,7 @@ struct Shared {
     /// Each change requests a new measurement of the guests' clocks. The value counts the requests for an immediate
     /// one.
     measure: watch::Sender<u32>,
-    /// Whether the guests' clocks are being set.
     clocks_are_being_set: AtomicBool,
-    /// Whether the evidence is being closed.
     closing: watch::Sender<bool>,
 }
 
@@ -138,7 +134,6 @@ impl Stream {
         Self { node: None, source: Source::vde() }
     }
 
-    /// The DHCP servers.
     #[must_use]
     pub fn dhcp() -> Self {
         Self { node: None, source: Source::dhcp() }
@@ -164,7 +159,6 @@ pub struct Recorder {
 pub struct EvidenceSoFar {
     /// The classifier, which has seen all evidence so far.
     pub classifier: Classifier,
-    /// Restarts of units.
     pub restarts: Vec<UnitRestarts>,
     /// The results of sampling the host.
     pub host: HostSummary,

@@ -11,7 +11,6 @@ pub(super) const RESTART_EVENTS_MAX: u32 = 32;
 /// Maximum number of units counted in a run. k3s has two on each node, but root in a guest can create more.
 const UNITS_MAX: usize = 64;
 
-/// The restarts of a run.
 #[derive(Debug, Default)]
 pub(super) struct Restarts {
     units: BTreeMap<(String, String), Counted>,
@@ -33,7 +32,6 @@ struct Counted {
 /// The data of a restart event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RestartNote {
-    /// Restarts so far.
     pub(super) restarts: u32,
     /// Time since the previous restart.
     pub(super) apart_ms: Option<u64>,

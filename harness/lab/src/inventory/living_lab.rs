@@ -20,12 +20,9 @@ pub(super) const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often [`LivingLab::wait_gone`] tries to take the lab's lock.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A running lab.
 #[derive(Debug, Clone)]
 pub struct LivingLab {
-    /// Its folder.
     pub dir: Utf8PathBuf,
-    /// Its record.
     pub record: LabRecord,
 }
 
@@ -109,9 +106,6 @@ impl LivingLab {
     }
 
     /// Returns the lab if it has machines, for commands that need them.
-    ///
-    /// # Errors
-    /// [`InventoryError::NoMachine`].
     pub fn with_machines(self) -> Result<Self, InventoryError> {
         if self.has_machines() { Ok(self) } else { Err(InventoryError::NoMachine { lab: self.record.lab }) }
     }

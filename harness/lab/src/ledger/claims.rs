@@ -50,7 +50,6 @@ pub(super) struct Claimed {
     pub(super) number: u64,
     pub(super) path: Utf8PathBuf,
     pub(super) entry: Entry,
-    /// The user that it belongs to.
     pub(super) user: u32,
 }
 
@@ -61,7 +60,6 @@ impl Claimed {
         (self.number, self.user, self.path.as_str())
     }
 
-    /// Opens its file.
     pub(super) fn open(&self) -> io::Result<File> {
         if self.entry.user.is_some() {
             folders::open_owned_by(self.user, &self.path)
@@ -89,7 +87,6 @@ struct Entered {
 }
 
 impl Ticket {
-    /// What was claimed.
     #[must_use]
     pub fn claim(&self) -> &Claim {
         &self.claim

@@ -6,10 +6,8 @@ use support::text::count_of;
 
 use super::{AdmissionPolicy, Claim, Entry, Host};
 
-/// The decision on a claim.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Decision {
-    /// It is admitted.
     Admit,
     /// It waits for other labs to end.
     Wait(Obstacle),
@@ -22,14 +20,12 @@ pub enum Decision {
 pub enum Obstacle {
     /// The claim asks for more memory than this machine can give, even if all other labs end.
     TooLittleMemory {
-        /// The memory requested.
         asked_mib: u64,
         /// The memory that would be available if all labs ended.
         obtainable_mib: u64,
     },
     /// Other labs have been promised the memory.
     MemoryPromised {
-        /// The memory requested.
         asked_mib: u64,
         /// What is available and not promised to another lab.
         left_mib: u64,
@@ -40,7 +36,6 @@ pub enum Obstacle {
     },
     /// Other labs are using the cores.
     CoresTaken {
-        /// The vCPUs asked for.
         asked: u32,
         /// The vCPUs of the running labs.
         taken: u32,

@@ -39,9 +39,7 @@ const MAX_CLAIMS: usize = 256;
 /// The resources that a lab needs from the machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// The lab's id.
     pub lab: String,
-    /// The scenario that it runs.
     pub scenario: String,
     /// Total vCPUs of its nodes.
     pub vcpus: u32,
@@ -52,7 +50,6 @@ pub struct Claim {
 /// The ledger entry for a claim of a running harness.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The claim.
     #[serde(flatten)]
     pub claim: Claim,
     /// Whether it was admitted; otherwise it waits.
@@ -143,9 +140,7 @@ impl Default for AdmissionPolicy {
 /// A ledger, and the policy claims are admitted by.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    /// The ledger.
     pub ledger: Ledger,
-    /// The policy.
     pub policy: AdmissionPolicy,
 }
 
@@ -170,27 +165,13 @@ pub struct Survey {
 /// Why a claim was not admitted.
 #[derive(Debug, thiserror::Error)]
 pub enum LedgerError {
-    /// The ledger could not be read or written.
     #[error("{action} {path}")]
-    Io {
-        /// The attempted operation.
-        action: &'static str,
-        /// The file or folder.
-        path: Utf8PathBuf,
-        /// The underlying I/O error.
-        source: std::io::Error,
-    },
+    Io { action: &'static str, path: Utf8PathBuf, source: std::io::Error },
     /// The machine has too little memory, even if all other labs end.
     #[error("{0}")]
     Refused(Obstacle),
-    /// Other labs did not end in time.
     #[error("{obstacle}, and no room was made within {}", human_ms(millis(*waited)))]
-    TimedOut {
-        /// The most recent obstacle.
-        obstacle: Obstacle,
-        /// How long the claim has waited.
-        waited: Duration,
-    },
+    TimedOut { obstacle: Obstacle, waited: Duration },
 }
 
 impl LedgerError {
@@ -237,9 +218,6 @@ impl Ledger {
 
     /// Returns all claims of running harnesses in order of arrival, with the memory that their VMs use. A ledger that
     /// does not exist yet is empty. No folder is created for a user who has not claimed anything yet.
-    ///
-    /// # Errors
-    /// [`LedgerError::Io`].
     pub fn survey(&self) -> Result<Survey, LedgerError> {
         match std::fs::symlink_metadata(&self.root) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Survey::default()),
@@ -256,9 +234,6 @@ impl Ledger {
     }
 
     /// Like [`Ledger::survey`], but returns only the claims.
-    ///
-    /// # Errors
-    /// [`LedgerError::Io`].
     pub fn living(&self) -> Result<Vec<Entry>, LedgerError> {
         Ok(self.survey()?.labs)
     }

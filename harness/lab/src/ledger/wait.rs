@@ -23,7 +23,6 @@ struct Checked {
 /// Which users' labs are taken into account.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
-    /// Those of all users.
     All,
     /// This user's own.
     Own,

@@ -37,9 +37,6 @@ pub struct Folder {
 
 impl Folder {
     /// Opens a folder named by the user or the system. Symlinks in the path are followed.
-    ///
-    /// # Errors
-    /// The operating system's error.
     pub fn open(path: &Utf8Path) -> io::Result<Self> {
         let fd = openat(CWD, path.as_std_path(), REAL_FOLDER.difference(OFlags::NOFOLLOW), Mode::empty())?;
         Ok(Self { fd, path: path.to_owned() })
@@ -72,9 +69,6 @@ impl Folder {
     }
 
     /// The names in this folder, sorted. Non-UTF-8 names are omitted, since the harness never creates them.
-    ///
-    /// # Errors
-    /// The operating system's error.
     pub fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in Dir::read_from(&self.fd)? {
@@ -87,9 +81,6 @@ impl Folder {
     }
 
     /// How long ago an entry was last added to or removed from the folder `name` in this one.
-    ///
-    /// # Errors
-    /// The operating system's error.
     pub fn unchanged_for(&self, name: &str) -> io::Result<Duration> {
         let stat = statat(&self.fd, check_entry_name(name)?, AtFlags::SYMLINK_NOFOLLOW)?;
         let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(stat.st_mtime).unwrap_or(0));
@@ -119,9 +110,6 @@ impl Folder {
     }
 
     /// Moves the entry `name` to the folder `to`, under the name `new`. Both folders must be on the same file system.
-    ///
-    /// # Errors
-    /// The operating system's error.
     pub fn rename(&self, name: &str, to: &Self, new: &str) -> io::Result<()> {
         Ok(renameat(&self.fd, check_entry_name(name)?, &to.fd, check_entry_name(new)?)?)
     }
@@ -148,9 +136,6 @@ impl AsFd for Folder {
 }
 
 /// Removes a file or folder recursively, like [`Folder::remove`]. Symlinks in the parent path are followed.
-///
-/// # Errors
-/// As [`Folder::remove`].
 pub fn remove_tree(path: &Utf8Path) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let parent = path.parent().filter(|parent| !parent.as_str().is_empty()).unwrap_or(Utf8Path::new("."));

@@ -18,11 +18,8 @@ pub use document::{checkout_of, read_document, yaml_name};
 #[derive(Debug, thiserror::Error)]
 #[error("could not {doing} {path}: {source}")]
 pub struct FileError {
-    /// The operation.
     pub doing: &'static str,
-    /// The file or folder.
     pub path: Utf8PathBuf,
-    /// The operating system's error.
     pub source: io::Error,
 }
 

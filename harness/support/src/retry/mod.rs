@@ -13,7 +13,6 @@ use backoff::{ExponentialBackoff, ExponentialBackoffBuilder};
 pub enum Policy {
     /// The same pause between attempts.
     Constant {
-        /// The pause.
         interval: Duration,
         /// Total number of attempts, including the first. At least one is made.
         max_attempts: u32,
@@ -43,7 +42,6 @@ pub enum Class {
 /// A successful result and the number of attempts that it took.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Retried<T> {
-    /// The result.
     pub value: T,
     /// Number of attempts, including the successful one.
     pub attempts: u32,
@@ -68,11 +66,8 @@ pub enum StopReason {
     if *.stop_reason == StopReason::Elapsed { ", out of time" } else { "" }
 )]
 pub struct RetryError<E: std::fmt::Display> {
-    /// The last attempt's error.
     pub error: E,
-    /// Attempts made.
     pub attempts: u32,
-    /// Why no other attempt followed.
     pub stop_reason: StopReason,
 }
 

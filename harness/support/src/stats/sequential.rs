@@ -51,7 +51,6 @@ impl Sequential {
         self.decision
     }
 
-    /// The decision so far.
     #[must_use]
     pub fn decision(&self) -> Decision {
         self.decision
@@ -91,13 +90,7 @@ pub enum HypothesesError {
     #[error(
         "a sound rate of {sound_rate} against a flaky rate of {flaky_rate}: expected rates between 0 and 1, the flaky one higher by {RATES_APART_MIN} or more"
     )]
-    Rates {
-        /// The given sound rate.
-        sound_rate: f64,
-        /// The given flaky rate.
-        flaky_rate: f64,
-    },
-    /// An error rate is not between 0 and 0.5.
+    Rates { sound_rate: f64, flaky_rate: f64 },
     #[error("error rates of {alpha} and {beta}: expected both above 0 and below 0.5")]
     Errors {
         /// The accepted probability of calling a sound test flaky.

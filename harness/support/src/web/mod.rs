@@ -15,7 +15,6 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The `User-Agent` of all requests.
 const USER_AGENT: &str = concat!("harness/", env!("CARGO_PKG_VERSION"));
 
 /// A client with the common settings. Callers add their own, such as time limits.
@@ -39,23 +38,13 @@ pub struct Certificates {
 /// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// TLS cannot be set up.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
-    /// The client's own certificate or its key cannot be read.
     #[error("the client's certificate or key in {} cannot be read: {reason}", .path.display())]
-    ClientIdentity {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: pem::Error,
-    },
+    ClientIdentity { path: PathBuf, reason: pem::Error },
 }
 
 /// Creates a client that trusts the authorities of this host and those in `certificates`.
-///
-/// # Errors
-/// [`ClientError`].
 pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
     let mut roots = rustls::RootCertStore::empty();
     let native = rustls_native_certs::load_native_certs();

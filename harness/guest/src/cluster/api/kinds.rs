@@ -108,9 +108,6 @@ impl ClusterApi {
 
     /// Whether nothing in the cluster defines a kind of this name (as for [`ClusterApi::kind_named`]), so that it has
     /// no objects. Built-in kinds have no definition, and an API that has just started may not know them yet.
-    ///
-    /// # Errors
-    /// The API failed or refused a request.
     pub async fn lacks_kind(&self, name: &str) -> Result<bool, ClusterError> {
         match self.kind_named(name).await {
             // If groups that may have the kind did not respond, `kind` lists them too, and does not equal `name`.

@@ -25,9 +25,6 @@ const STATUS_WRITTEN: SignedDuration = SignedDuration::from_secs(60);
 
 impl ClusterApi {
     /// Returns the leases of `kube-system` that have a holder; empty if the API does not support leases.
-    ///
-    /// # Errors
-    /// The API failed or refused the request.
     pub async fn leases(&self) -> Result<Vec<Lease>, ClusterError> {
         self.leases_in(COMPONENTS).await
     }
@@ -52,9 +49,6 @@ impl ClusterApi {
     /// Returns each node's last heartbeat. Kubelets renew a lease every few seconds
     /// (<https://kubernetes.io/docs/concepts/architecture/nodes/#node-heartbeats>). Without such leases, this falls
     /// back to the node status, which kubelets write periodically.
-    ///
-    /// # Errors
-    /// The API failed or refused the request.
     pub async fn heartbeats(&self) -> Result<BTreeMap<String, Timestamp>, ClusterError> {
         let leases = self.leases_in(NODES).await?;
         if leases.is_empty() {
@@ -65,9 +59,6 @@ impl ClusterApi {
     }
 
     /// Whether a node's kubelet has reported its status since `started`, a time on the node's own clock.
-    ///
-    /// # Errors
-    /// The API failed or refused the request.
     pub async fn has_reported(&self, node: &str, started: Timestamp) -> Result<bool, ClusterError> {
         // Status timestamps have one-second resolution.
         let statuses = self.list().await?.heartbeats;

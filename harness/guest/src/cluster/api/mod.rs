@@ -60,50 +60,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClusterError {
-    /// The kubeconfig cannot be used.
     #[error("{node}: kubeconfig: {reason}")]
     Kubeconfig {
         /// The node it came from.
         node: String,
-        /// Why it cannot be used.
         reason: String,
     },
     /// No usable response: a refused or reset connection, a failed handshake, or a truncated or malformed body.
     #[error("{node}: kubernetes api: {reason}")]
-    Unavailable {
-        /// The node whose API was asked.
-        node: String,
-        /// What happened, with its causes.
-        reason: String,
-    },
-    /// The API answered with an error.
+    Unavailable { node: String, reason: String },
     #[error("{node}: kubernetes api answered {code}: {message}")]
-    Answered {
-        /// The node whose API was asked.
-        node: String,
-        /// HTTP status.
-        code: u16,
-        /// The API's message.
-        message: String,
-    },
-    /// The API does not know this kind of object.
+    Answered { node: String, code: u16, message: String },
     #[error("{node}: unknown resource type {kind}")]
     UnknownKind {
-        /// The node whose API was asked.
         node: String,
         /// The kind as it was requested, and the groups that did not respond.
         kind: String,
         /// Whether a definition that is applied later, or was just applied, can create the kind.
         can_be_defined: bool,
     },
-    /// The request timed out.
     #[error("{node}: kubernetes api did not answer within {:.0} s", limit.as_secs_f64())]
-    TimedOut {
-        /// The node whose API was asked.
-        node: String,
-        /// The timeout.
-        limit: Duration,
-    },
+    TimedOut { node: String, limit: Duration },
 }
 
 /// The API of one server.
@@ -131,9 +108,6 @@ impl ClusterApi {
     }
 
     /// Like [`ClusterApi::new`], for an API on another loopback port of the guest.
-    ///
-    /// # Errors
-    /// As [`ClusterApi::new`].
     pub fn on_port(guest: &Guest, admin: &AdminIdentity, port: u16) -> Result<ClusterApi, ClusterError> {
         let to = guest.clone();
         let dial: Dial = Box::new(move || {
@@ -165,7 +139,6 @@ impl ClusterApi {
         if spec.method == Method::GET { self.read_limit } else { self.write_limit }
     }
 
-    /// The server's name.
     pub fn node(&self) -> &str {
         &self.node
     }

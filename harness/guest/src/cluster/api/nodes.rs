@@ -21,7 +21,6 @@ const NOTE_EVERY: Duration = Duration::from_millis(250);
 /// A node that must become Ready, and the roles it must have by then. Additional roles are allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpectedNode {
-    /// The object's name.
     pub name: String,
     /// Roles, such as `control-plane` and `etcd`.
     pub roles: BTreeSet<String>,

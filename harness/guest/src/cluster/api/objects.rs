@@ -34,7 +34,6 @@ const POD_CREATING_KINDS: [&str; 7] = ["Pod", "Deployment", "DaemonSet", "Statef
 /// Selects objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObjectQuery {
-    /// Their kind.
     pub kind: ResourceKind,
     /// The namespace, if the kind has namespaces.
     pub namespace: String,
@@ -58,15 +57,11 @@ pub struct Deleted {
 /// Selects the end of a container's log.
 #[derive(Debug, Clone, Copy)]
 pub struct LogQuery<'a> {
-    /// The pod's namespace.
     pub namespace: &'a str,
-    /// The pod's name.
     pub pod: &'a str,
-    /// The container's name.
     pub container: &'a str,
     /// Selects the container's previous run instead of its current one.
     pub previous: bool,
-    /// The number of lines.
     pub tail_lines: u32,
 }
 
@@ -132,9 +127,6 @@ impl ClusterApi {
     }
 
     /// Lists objects once.
-    ///
-    /// # Errors
-    /// The API failed or refused the request.
     pub async fn list_objects(&self, query: &ObjectQuery) -> Result<BTreeMap<ObjectKey, Value>, ClusterError> {
         self.list_with_version(query).await.map(|list| list.objects)
     }
@@ -159,9 +151,6 @@ impl ClusterApi {
     }
 
     /// Builds the query for a manifest's object from its kind, namespace and name.
-    ///
-    /// # Errors
-    /// As [`ClusterApi::kind_of`].
     pub async fn query_of(&self, object: &Value) -> Result<ObjectQuery, ClusterError> {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let kind = self.kind_of(&text(&object["apiVersion"]), &text(&object["kind"])).await?;
@@ -173,9 +162,6 @@ impl ClusterApi {
     }
 
     /// Applies an object of a manifest. If it creates pods, first waits until its namespace is ready for them.
-    ///
-    /// # Errors
-    /// As [`ClusterApi::kind_of`] and [`ClusterApi::apply`].
     pub async fn apply_manifest(&self, object: &Value) -> Result<(), ClusterError> {
         let query = self.query_of(object).await?;
         if POD_CREATING_KINDS.contains(&query.kind.kind.as_str()) {
@@ -186,9 +172,6 @@ impl ClusterApi {
 
     /// Deletes an object of a manifest, like [`ClusterApi::delete`]. If its kind is no longer defined, the object
     /// counts as absent.
-    ///
-    /// # Errors
-    /// As [`ClusterApi::kind_of`] and [`ClusterApi::delete`].
     pub async fn delete_manifest(&self, object: &Value) -> Result<Option<Deleted>, ClusterError> {
         let text = |field: &str| object[field].as_str().unwrap_or_default();
         match self.query_of(object).await {
@@ -250,9 +233,6 @@ impl ClusterApi {
     }
 
     /// Like [`ClusterApi::wait_objects`] without `hold`, but returns the first error.
-    ///
-    /// # Errors
-    /// The API failed or refused a request.
     async fn wait_objects_without_retry(
         &self,
         query: &ObjectQuery,
