@@ -4,20 +4,15 @@
 ///
 /// A NUL byte cannot be passed in a command line at all; it is removed.
 pub fn quote(word: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"_-./:=@%+,".contains(&b);
-    if !word.is_empty() && word.bytes().all(plain) && !word.starts_with(['-', '=']) {
-        return word.to_owned();
+    let word = word.replace('\0', "");
+    // `NAME=value` stays bare, so that it can precede a command as an assignment.
+    let is_plain = |b: u8| b.is_ascii_alphanumeric() || b"_-./:=@%+,".contains(&b);
+    if !word.is_empty() && word.bytes().all(is_plain) && !word.starts_with('=') {
+        return word;
     }
-    let mut quoted = String::with_capacity(word.len() + 2);
-    quoted.push('\'');
-    for c in word.chars().filter(|c| *c != '\0') {
-        match c {
-            '\'' => quoted.push_str(r"'\''"),
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('\'');
-    quoted
+    // shell-words leaves characters bare that bash interprets, such as the braces of `{a,b}`.
+    let quoted = shell_words::quote(&word);
+    if quoted == word { format!("'{word}'") } else { quoted.into_owned() }
 }
 
 #[cfg(test)]
@@ -28,7 +23,8 @@ mod tests {
     fn plain_words_stay_and_all_others_come_back_from_a_shell_unchanged() {
         assert_eq!(quote("/etc/default/k3s-server"), "/etc/default/k3s-server");
         assert_eq!(quote(""), "''");
-        assert_eq!(quote("a\0b"), "'ab'");
+        assert_eq!(quote("a\0b"), "ab");
+        assert_eq!(quote("{a,b}"), "'{a,b}'");
         for word in [
             "it's",
             "a b",

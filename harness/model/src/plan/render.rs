@@ -294,10 +294,10 @@ fn grouped(args: &[String]) -> Vec<String> {
     groups
 }
 
-/// Quotes a word for a shell, if it needs that.
+/// Quotes a word for display. `a=b` and `${NAME}` stay bare, for readability.
 fn quote(arg: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=+:,./@%${}".contains(c);
-    if !arg.is_empty() && arg.chars().all(plain) { arg.to_owned() } else { format!("'{}'", arg.replace('\'', r"'\''")) }
+    if !arg.is_empty() && arg.chars().all(plain) { arg.to_owned() } else { shell_words::quote(arg).into_owned() }
 }
 
 /// A length of time for people: `4 h 55 m`, `4 m 54 s`, `15 s`, `1.5 s`.
