@@ -197,9 +197,11 @@ async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<R
     let failed = |what: String| Error::Calibration { accel, what };
     // The firmware is in memory, so that no file can be left behind. QEMU is handed its descriptor.
     let memory = memfd_create("harness-calibrate", MFdFlags::MFD_CLOEXEC)
-        .map_err(|error| failed(format!("no memory file: {error}")))?;
+        .map_err(|error| failed(format!("failed to create the firmware file: {error}")))?;
     let mut memory = File::from(memory);
-    memory.write_all(&firmware(iterations)).map_err(|error| failed(format!("the memory file: {error}")))?;
+    memory
+        .write_all(&firmware(iterations))
+        .map_err(|error| failed(format!("failed to write the firmware file: {error}")))?;
     let path = own_descriptor(memory.as_raw_fd());
     let accel_option = accel.to_string();
     let command = CommandSpec::new("qemu calibration", QEMU).args([
@@ -231,7 +233,7 @@ async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<R
     let Ok(exit) = timeout(RUN_MAX, process.exited()).await else {
         process.terminate(Duration::ZERO).await?;
         return Err(failed(format!(
-            "a guest loop of {iterations} iterations was not done after {} ms",
+            "a guest loop of {iterations} iterations did not finish within {} ms",
             RUN_MAX.as_millis()
         )));
     };
@@ -242,7 +244,7 @@ async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<R
     if let Some(error) = unfit_qemu(&process.stderr_tail()) {
         return Err(error);
     }
-    Err(failed(format!("QEMU {exit} instead of with the guest's {DONE_STATUS}: {}", process.stderr_tail().trim())))
+    Err(failed(format!("QEMU {exit} (expected exit status {DONE_STATUS}): {}", process.stderr_tail().trim())))
 }
 
 /// The firmware: the code at the image's start, and at the reset vector, 16 bytes before its end, a jump there.

@@ -52,8 +52,10 @@ impl Vm {
     /// As [`Vm::start`]; [`Error::Memory`] if the host refuses a memory file.
     pub async fn start_cloneable(spec: VmSpec, sup: &Supervisor) -> Result<Self, Error> {
         let files = memory_file(&spec).and_then(|ram| Ok((ram.try_clone()?, ram)));
-        let (handed, ram) = files
-            .map_err(|error| Error::Memory { vm: spec.name.clone(), what: format!("gets no memory file: {error}") })?;
+        let (handed, ram) = files.map_err(|error| Error::Memory {
+            vm: spec.name.clone(),
+            what: format!("could not be given a memory file: {error}"),
+        })?;
         let options = ram_options(&spec, &handed, "share=on");
         Self::launch(spec, sup, options, Some(RamFile { handed, own: Some(ram) })).await
     }

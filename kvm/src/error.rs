@@ -41,7 +41,7 @@ pub enum Error {
         source: io::Error,
     },
     /// No child is started any more: the supervisor is shutting down or its thread is gone.
-    #[error("could not start {name}: the supervisor no longer starts processes")]
+    #[error("could not start {name}: the supervisor is shutting down")]
     ShuttingDown {
         /// The process that was to be started.
         name: String,
@@ -66,7 +66,7 @@ pub enum Error {
         remedy: &'static str,
     },
     /// A NIC did not get its port of a switch.
-    #[error("VM {vm}: NIC {nic} is not plugged in: {what}")]
+    #[error("VM {vm}: failed to connect NIC {nic}: {what}")]
     NicNotPlugged {
         /// The VM's name.
         vm: String,
@@ -114,7 +114,7 @@ pub enum Error {
     #[error("{0}")]
     VmExited(Box<VmExit>),
     /// QEMU's answer contains no port that is forwarded to the guest's SSH server.
-    #[error("VM {vm}: no SSH forward in QEMU's answer to `info usernet`: {answer:?}")]
+    #[error("VM {vm}: no forwarded SSH port in the output of `info usernet`: {answer:?}")]
     NoSshForward {
         /// The VM's name.
         vm: String,
@@ -163,7 +163,7 @@ pub enum Error {
         why: String,
     },
     /// The speed of a guest could not be measured.
-    #[error("calibration under {accel}: {what}")]
+    #[error("failed to measure guest speed under {accel}: {what}")]
     Calibration {
         /// The acceleration measured.
         accel: crate::accel::Accel,
@@ -180,10 +180,11 @@ impl Error {
             Self::NotConfined { remedy, .. } | Self::TooOld { remedy, .. } => Some(remedy),
             Self::Spawn { source, .. } => match source.raw_os_error().map(Errno::from_raw) {
                 Some(Errno::EPERM) => {
-                    Some("a seccomp profile that allows close_range(2), as newer container runtimes have it")
+                    Some("use a seccomp profile that allows close_range(2), as newer container runtimes do")
                 }
                 Some(Errno::EAGAIN) => Some(
-                    "a higher limit on processes: `--pids-limit` of a container, `TasksMax=` of a service, or `ulimit -u`",
+                    "raise the process limit: `--pids-limit` for a container, `TasksMax=` for a service, or `ulimit \
+                     -u`",
                 ),
                 _ => None,
             },

@@ -24,10 +24,10 @@ pub struct Mac([u8; 6]);
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum MacError {
     /// Not six two-digit hexadecimal octets between colons.
-    #[error("not a MAC address (six hexadecimal octets between colons): {0:?}")]
+    #[error("invalid MAC address {0:?}: expected six hexadecimal octets, such as 52:54:00:12:34:56")]
     Malformed(String),
     /// More NICs than one plan may have.
-    #[error("{asked} NICs in one plan, at most {MAX_NICS} can be addressed")]
+    #[error("the plan has {asked} NICs, but the limit is {MAX_NICS}")]
     TooMany {
         /// How many were asked for.
         asked: usize,

@@ -133,8 +133,8 @@ impl QemuFiles {
 fn open(options: &mut OpenOptions, path: &Utf8Path) -> Result<File, Error> {
     // Without O_NONBLOCK, a FIFO would wait for its other end; it means nothing to a regular file.
     let file = options.custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path).map_err(io_error("open", path))?;
-    if !file.metadata().map_err(io_error("look at", path))?.is_file() {
-        let source = std::io::Error::new(std::io::ErrorKind::InvalidInput, "it is not a regular file");
+    if !file.metadata().map_err(io_error("access", path))?.is_file() {
+        let source = std::io::Error::new(std::io::ErrorKind::InvalidInput, "not a regular file");
         return Err(io_error("use", path)(source));
     }
     Ok(file)
@@ -143,9 +143,9 @@ fn open(options: &mut OpenOptions, path: &Utf8Path) -> Result<File, Error> {
 /// Opens a file that QEMU will open again by its descriptor's name, for which QEMU's user needs the right to read it.
 fn open_reopenable(path: &Utf8Path, is_other_user: bool) -> Result<File, Error> {
     let file = open(OpenOptions::new().read(true), path)?;
-    if is_other_user && !readable_by_all(&file).map_err(io_error("look at", path))? {
-        let what = format!("QEMU does not run as root, and {path} can be read by its owner alone");
-        return Err(Error::NotConfined { what, remedy: "chmod a+r that file" });
+    if is_other_user && !readable_by_all(&file).map_err(io_error("access", path))? {
+        let what = format!("QEMU does not run as root, and {path} is readable only by its owner");
+        return Err(Error::NotConfined { what, remedy: "make the file readable with `chmod a+r`" });
     }
     Ok(file)
 }

@@ -49,7 +49,7 @@ pub enum QmpError {
         what: String,
     },
     /// No answer arrived in time. The command is `greeting` if the greeting was missing.
-    #[error("QMP {command} unanswered after {timeout_ms} ms")]
+    #[error("QMP {command} timed out after {timeout_ms} ms")]
     Timeout {
         /// The command.
         command: String,
@@ -73,7 +73,7 @@ pub enum QmpError {
         what: String,
     },
     /// The other side does not speak QMP.
-    #[error("not QMP: {what}")]
+    #[error("QMP protocol error: {what}")]
     Protocol {
         /// What was received instead.
         what: String,
@@ -157,7 +157,7 @@ impl Shared {
     }
 
     fn why_closed(&self) -> QmpError {
-        self.closed.borrow().clone().unwrap_or_else(|| QmpError::Closed { what: "by this side".to_owned() })
+        self.closed.borrow().clone().unwrap_or_else(|| QmpError::Closed { what: "by the harness".to_owned() })
     }
 }
 
@@ -292,7 +292,7 @@ async fn write_all(mut write: OwnedWriteHalf, mut lines: mpsc::Receiver<Line>, s
             };
             if let Err(error) = written.await {
                 // The reading side reports this to the command's caller, after it has read what QEMU had still sent.
-                tracing::debug!(%error, "the QMP socket no longer takes commands");
+                tracing::debug!(%error, "failed to write to the QMP socket");
                 return;
             }
         }
@@ -343,7 +343,7 @@ fn dispatch(mut message: Value, shared: &Shared) {
     }
     let waiting = message.get("id").and_then(Value::as_u64).and_then(|id| shared.state().pending.remove(&id));
     let Some(waiting) = waiting else {
-        tracing::debug!(id = %message["id"], "QMP answer that nobody waits for (any more)");
+        tracing::debug!(id = %message["id"], "ignoring an unexpected or late QMP response");
         return;
     };
     let answer = match message.get("error") {
@@ -382,10 +382,10 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
             let excerpt = String::from_utf8_lossy(&line[..line.len().min(120)]).into_owned();
             if self.garbage > GARBAGE_LINES_MAX {
                 return Err(QmpError::Protocol {
-                    what: format!("more than {GARBAGE_LINES_MAX} lines that make no sense, the last: {excerpt:?}"),
+                    what: format!("more than {GARBAGE_LINES_MAX} invalid lines, most recently {excerpt:?}"),
                 });
             }
-            tracing::debug!(line = %excerpt, "QMP line that makes no sense");
+            tracing::debug!(line = %excerpt, "ignoring an invalid QMP line");
         }
     }
 
@@ -401,7 +401,7 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
             line.extend_from_slice(&buffered[..newline.unwrap_or(used)]);
             self.from.consume(used);
             if line.len() > LINE_MAX_BYTES {
-                return Err(QmpError::Protocol { what: format!("a line of more than {LINE_MAX_BYTES} bytes") });
+                return Err(QmpError::Protocol { what: format!("a line is longer than {LINE_MAX_BYTES} bytes") });
             }
             if newline.is_some() && !line.iter().all(u8::is_ascii_whitespace) {
                 return Ok(line);

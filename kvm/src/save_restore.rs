@@ -39,7 +39,7 @@ pub(crate) enum Ram {
 
 impl Vm {
     /// Part of the error message when QEMU rejects a saved memory state.
-    pub const MEMORY_REFUSED: &str = "did not take the memory that was saved";
+    pub const MEMORY_REFUSED: &str = "rejected the saved memory state";
 
     /// Starts QEMU with the memory that [`Vm::save_memory`] has written for the same machine. Its virtual CPUs stay
     /// stopped until [`Vm::resume`].
@@ -104,7 +104,7 @@ impl Vm {
     }
 
     fn migration_timeout(&self, limit: Duration) -> Error {
-        let what = format!("did not end a migration within {} s", limit.as_secs());
+        let what = format!("did not finish a migration within {} s", limit.as_secs());
         Error::Memory { vm: self.name().to_owned(), what }
     }
 
@@ -163,10 +163,10 @@ impl Vm {
                 Some("completed") => return Ok(()),
                 Some("failed" | "cancelled") => {
                     let answer = self.execute("query-migrate", Value::Null).await?;
-                    let why = answer["error-desc"].as_str().unwrap_or("it gives no reason");
+                    let why = answer["error-desc"].as_str().unwrap_or("no reason given");
                     return Err(Error::Memory {
                         vm: self.name().to_owned(),
-                        what: format!("gave up {command}: {why}"),
+                        what: format!("aborted {command}: {why}"),
                     });
                 }
                 _ => {}
@@ -223,7 +223,7 @@ pub(crate) async fn open_file(path: &Utf8Path, options: &mut OpenOptions) -> Res
     let (path, options) = (path.to_owned(), options.clone());
     let open = move || options.open(&path).map_err(|source| Error::Io { action: "open", path, source });
     let opened = tokio::task::spawn_blocking(open).await;
-    opened.unwrap_or_else(|_| Err(Error::ShuttingDown { name: "a reader of files".to_owned() }))
+    opened.unwrap_or_else(|_| Err(Error::ShuttingDown { name: "a file reader".to_owned() }))
 }
 
 #[cfg(test)]

@@ -33,22 +33,22 @@ pub struct VmSpec {
     /// The kernel to boot directly.
     #[schemars(with = "String")]
     pub kernel: Utf8PathBuf,
-    /// Its initial RAM file system.
+    /// The initial RAM file system.
     #[schemars(with = "String")]
     pub initrd: Utf8PathBuf,
-    /// Its command line.
+    /// The kernel command line.
     pub cmdline: String,
     /// Disks; the guest tells them apart by serial, never by order.
     pub disks: Vec<DiskSpec>,
     /// Network interfaces; the guest tells them apart by MAC, never by order.
     pub nics: Vec<NicSpec>,
-    /// Where the serial console is appended to.
+    /// The file that serial console output is appended to.
     #[schemars(with = "String")]
     pub console_log: Utf8PathBuf,
     /// Where QEMU listens for QMP (at most 107 bytes).
     #[schemars(with = "String")]
     pub qmp_socket: Utf8PathBuf,
-    /// Where QEMU's standard error is copied to.
+    /// The file that QEMU's standard error is copied to.
     #[schemars(with = "String")]
     pub stderr_log: Utf8PathBuf,
 }
@@ -64,9 +64,9 @@ pub struct DiskSpec {
     #[schemars(with = "Option<String>")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backing: Option<Utf8PathBuf>,
-    /// Its format; never guessed, since a raw disk's first bytes belong to the guest.
+    /// The image format. It is never probed, because the guest controls the first bytes of a raw disk.
     pub format: DiskFormat,
-    /// Whether the guest may not write to it.
+    /// Whether the disk is read-only.
     pub read_only: bool,
     /// The serial the guest finds it by (`/dev/disk/by-id/virtio-SERIAL`): 1 to 20 letters, digits, `-` or `_`.
     pub serial: String,
@@ -76,7 +76,7 @@ pub struct DiskSpec {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DiskFormat {
-    /// The disk's bytes as they are.
+    /// A raw disk image.
     Raw,
     /// QEMU's copy-on-write format, here used for overlays.
     Qcow2,
@@ -98,16 +98,16 @@ impl DiskFormat {
 pub struct NicSpec {
     /// QEMU's id for it, unique in the VM: a letter, then letters, digits, `-`, `_` or `.`.
     pub id: String,
-    /// Its address.
+    /// The MAC address.
     pub mac: Mac,
-    /// What it is plugged into.
+    /// The network backend.
     pub backend: NicBackend,
     /// Whether its cable is pulled: the guest sees an interface without a carrier, from the start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unplugged: bool,
 }
 
-/// What a NIC is plugged into.
+/// The network backend of a NIC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 pub enum NicBackend {
@@ -142,7 +142,7 @@ pub enum SpecError {
         max: u64,
     },
     /// A name with characters that QEMU or the guest would reject.
-    #[error("{field} {value:?} is not a usable name")]
+    #[error("{field} {value:?} is not a valid name")]
     BadName {
         /// The field's name.
         field: &'static str,
@@ -158,7 +158,7 @@ pub enum SpecError {
         value: String,
     },
     /// A unix socket path that is too long for the kernel.
-    #[error("socket path is {bytes} bytes, at most {UNIX_PATH_MAX_BYTES} fit: {path}")]
+    #[error("socket path is too long ({bytes} bytes, the limit is {UNIX_PATH_MAX_BYTES}): {path}")]
     SocketPathTooLong {
         /// The path.
         path: Utf8PathBuf,

@@ -278,7 +278,7 @@ pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
     if let Some(line) = stderr.lines().find(|line| line.contains("-action: invalid option")) {
         return Some(Error::TooOld {
             what: format!("this QEMU is too old: {}", line.trim()),
-            remedy: "QEMU 6.0 or later",
+            remedy: "upgrade to QEMU 6.0 or later",
         });
     }
     let line = stderr
@@ -286,7 +286,7 @@ pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
         .find(|line| line.contains("-sandbox") || line.contains("seccomp") || line.contains("'sandbox'"))?;
     Some(Error::NotConfined {
         what: line.trim().to_owned(),
-        remedy: "a QEMU built with seccomp, as Debian's qemu-system-x86 is, on a kernel with CONFIG_SECCOMP_FILTER",
+        remedy: "use a QEMU with seccomp, such as Debian's qemu-system-x86, on a kernel with CONFIG_SECCOMP_FILTER",
     })
 }
 
@@ -376,7 +376,7 @@ mod tests {
         }
         let old = unfit_qemu("qemu-system-x86_64: -action: invalid option\n").unwrap();
         assert_eq!(old.to_string(), "this QEMU is too old: qemu-system-x86_64: -action: invalid option");
-        assert_eq!(old.remedy(), Some("QEMU 6.0 or later"));
+        assert_eq!(old.remedy(), Some("upgrade to QEMU 6.0 or later"));
         assert!(unfit_qemu("qemu: could not load kernel\n").is_none());
     }
 

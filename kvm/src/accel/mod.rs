@@ -13,7 +13,7 @@ use thiserror::Error as ThisError;
 
 use crate::error::Error;
 
-/// What the user asks for.
+/// The requested acceleration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AccelChoice {
@@ -22,17 +22,17 @@ pub enum AccelChoice {
     Auto,
     /// KVM; an error if it is not usable.
     Kvm,
-    /// QEMU's own translator.
+    /// Software emulation by QEMU.
     Tcg,
 }
 
-/// What guests run under.
+/// The acceleration that guests use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Accel {
     /// The kernel's hypervisor.
     Kvm,
-    /// QEMU's own translator.
+    /// Software emulation by QEMU.
     Tcg,
 }
 
@@ -53,7 +53,7 @@ impl Accel {
 
 /// A text that names no acceleration.
 #[derive(Debug, Clone, PartialEq, Eq, ThisError)]
-#[error("unknown acceleration {0:?} (auto, kvm or tcg)")]
+#[error("unknown acceleration {0:?}: expected auto, kvm or tcg")]
 pub struct UnknownAccel(pub String);
 
 impl FromStr for AccelChoice {
@@ -119,7 +119,7 @@ pub struct AccelReport {
 /// [`Error::KvmUnusable`], with the measurements, if KVM was requested and is not usable.
 pub async fn resolve(choice: AccelChoice) -> Result<AccelReport, Error> {
     let kvm = match choice {
-        AccelChoice::Tcg => KvmProbe::failed("not tried, since tcg was asked for".to_owned(), None),
+        AccelChoice::Tcg => KvmProbe::failed("not tested because tcg was requested".to_owned(), None),
         AccelChoice::Auto | AccelChoice::Kvm => probe::probe().await,
     };
     settle(choice, kvm)
@@ -127,7 +127,7 @@ pub async fn resolve(choice: AccelChoice) -> Result<AccelReport, Error> {
 
 fn settle(choice: AccelChoice, kvm: KvmProbe) -> Result<AccelReport, Error> {
     let (accel, reason) = match (choice, kvm.usable) {
-        (AccelChoice::Tcg, _) => (Accel::Tcg, "tcg was asked for".to_owned()),
+        (AccelChoice::Tcg, _) => (Accel::Tcg, "tcg was requested".to_owned()),
         (_, true) => (Accel::Kvm, format!("KVM is usable: {}", kvm.reason)),
         (AccelChoice::Auto, false) => (Accel::Tcg, format!("KVM is not usable: {}", kvm.reason)),
         (AccelChoice::Kvm, false) => return Err(Error::KvmUnusable { probe: Box::new(kvm) }),

@@ -58,10 +58,10 @@ async fn run(code: &'static [u8], deadline: Duration) -> KvmProbe {
     });
     let thread = match thread {
         Ok(thread) => thread,
-        Err(error) => return KvmProbe::failed(format!("no thread to try it in: {error}"), None),
+        Err(error) => return KvmProbe::failed(format!("failed to start the probe thread: {error}"), None),
     };
     if let Ok(probe) = timeout(deadline, receiver).await {
-        return probe.unwrap_or_else(|_| KvmProbe::failed("trying it panicked".to_owned(), None));
+        return probe.unwrap_or_else(|_| KvmProbe::failed("the probe panicked".to_owned(), None));
     }
     stop.store(true, Ordering::Release);
     // SIGURG is ignored by default and so would not interrupt anything; with tokio's handler it does, and does nothing else.
@@ -72,9 +72,9 @@ async fn run(code: &'static [u8], deadline: Duration) -> KvmProbe {
         kicks += 1;
         sleep(KICK_PAUSE).await;
     }
-    let left = if thread.is_finished() { "" } else { ", and it could not be interrupted" };
+    let left = if thread.is_finished() { "" } else { " and could not be interrupted" };
     KvmProbe::failed(
-        format!("a guest of a few instructions was not done after {} ms{left}", deadline.as_millis()),
+        format!("a minimal test guest did not finish within {} ms{left}", deadline.as_millis()),
         Some(API_VERSION),
     )
 }
@@ -126,7 +126,8 @@ fn judge(api_version: i32, mut count_down: impl FnMut(u64) -> Result<Duration, S
         probe.loop_iterations = iterations;
         probe.loop_elapsed_us = u64::try_from(elapsed.as_micros()).ok();
         probe.reason = format!(
-            "a guest loop of {iterations} iterations took {:.2} ms ({:.1} million a second; at least {:.0} are needed)",
+            "a guest loop of {iterations} iterations took {:.2} ms ({:.1} million per second; the minimum is {:.0} \
+             million)",
             elapsed.as_secs_f64() * 1e3,
             iterations as f64 / elapsed.as_secs_f64().max(1e-9) / 1e6,
             ROUNDS[ROUNDS.len() - 1] as f64 / LAST_ROUND_MAX.as_secs_f64() / 1e6,
@@ -167,7 +168,7 @@ fn count_down(vcpu: &mut VcpuFd, iterations: u64, stop: &AtomicBool) -> Result<D
     loop {
         match vcpu.run() {
             Ok(VcpuExit::Hlt) => return Ok(begin.elapsed()),
-            Ok(exit) => return Err(format!("the guest loop ended in {exit:?}")),
+            Ok(exit) => return Err(format!("the guest loop exited unexpectedly with {exit:?}")),
             // A signal has interrupted the guest. If `stop` is set, it was the one that is sent at the deadline.
             Err(error) if error.errno() == nix::errno::Errno::EINTR as i32 => {
                 if stop.load(Ordering::Acquire) {
@@ -210,7 +211,7 @@ mod tests {
         assert!(!probe.usable && total < Duration::from_millis(30), "{probe:?} after {total:?}");
         assert_eq!(
             probe.reason,
-            "a guest loop of 10000 iterations took 8.33 ms (1.2 million a second; at least 10 are needed)"
+            "a guest loop of 10000 iterations took 8.33 ms (1.2 million per second; the minimum is 10 million)"
         );
         let (probe, _) = judged(9e6, &[]);
         assert!(!probe.usable && probe.loop_iterations == 1_000_000, "{probe:?}");
@@ -224,7 +225,7 @@ mod tests {
         assert!(!probe.usable, "{probe:?}");
         assert!(begin.elapsed() < Duration::from_secs(1), "{probe:?} after {:?}", begin.elapsed());
         if std::fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {
-            assert_eq!(probe.reason, "a guest of a few instructions was not done after 100 ms");
+            assert_eq!(probe.reason, "a minimal test guest did not finish within 100 ms");
         }
     }
 
@@ -236,7 +237,7 @@ mod tests {
             assert_eq!(probe.loop_iterations, 1_000_000);
         }
         if let Some(elapsed_us) = probe.loop_elapsed_us {
-            assert!(probe.reason.contains("million a second"), "{probe:?}");
+            assert!(probe.reason.contains("million per second"), "{probe:?}");
             assert_eq!(probe.usable, probe.loop_iterations == 1_000_000 && elapsed_us <= 100_000, "{probe:?}");
         }
     }

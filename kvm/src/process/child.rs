@@ -112,7 +112,7 @@ pub(super) async fn watch_over(
     }
     // This order keeps the group's number from being reused: the child ends, its group is killed, and only then is the child waited for.
     if let Err(error) = pidfd.ended().await {
-        tracing::warn!(name = %shared.name, pid = shared.pid, %error, "the end of a child cannot be watched: it is ended");
+        tracing::warn!(name = %shared.name, pid = shared.pid, %error, "failed to watch a child process; killing it");
     }
     shared.group.end();
     // The kernel shows the CPU time only until the child is waited for.
@@ -124,7 +124,7 @@ pub(super) async fn watch_over(
     let info = match status {
         Ok(status) => ExitInfo { code: status.code(), signal: std::os::unix::process::ExitStatusExt::signal(&status) },
         Err(error) => {
-            tracing::warn!(name = %shared.name, pid = shared.pid, %error, "the exit status of a child could not be read");
+            tracing::warn!(name = %shared.name, pid = shared.pid, %error, "failed to read a child's exit status");
             ExitInfo { code: None, signal: None }
         }
     };

@@ -132,7 +132,7 @@ impl fmt::Display for ExitInfo {
         match (self.code, self.signal) {
             (Some(code), _) => write!(f, "exited {code}"),
             (None, Some(signal)) => write!(f, "killed by signal {signal}"),
-            (None, None) => f.write_str("ended in a way that was not recorded"),
+            (None, None) => f.write_str("exited with an unknown status"),
         }
     }
 }

@@ -108,7 +108,7 @@ impl OpenSink {
     pub(super) fn open(sink: &Sink) -> Result<Self, Error> {
         let append = |path: &camino::Utf8Path| {
             std::fs::OpenOptions::new().append(true).create(true).open(path).map_err(|source| Error::Io {
-                action: "open for appending",
+                action: "append to",
                 path: path.to_owned(),
                 source,
             })
@@ -161,12 +161,12 @@ impl Drain {
             if let Some(file) = &mut self.file
                 && let Err(error) = file.append(&chunk[..n]).await
             {
-                tracing::warn!(path = %file.path, %error, "an output can no longer be written to its file");
+                tracing::warn!(path = %file.path, %error, "failed to write process output to its log file");
                 self.file = None;
             }
         }
         if let Some(BoundedFile { path, skipped_bytes: 1.., .. }) = &self.file {
-            tracing::warn!(%path, "the end of an output is not in its file: the disk did not answer");
+            tracing::warn!(%path, "the end of the log file is missing: the disk was not responding");
         }
     }
 }
@@ -198,12 +198,12 @@ impl BoundedFile {
         let fits = usize::try_from(self.left_bytes).unwrap_or(usize::MAX).min(chunk.len());
         let mut piece = Vec::new();
         if self.skipped_bytes > 0 {
-            piece =
-                format!("\n[{} bytes are missing here: the disk did not answer]\n", self.skipped_bytes).into_bytes();
+            piece = format!("\n[{} bytes are missing here: the disk was not responding]\n", self.skipped_bytes)
+                .into_bytes();
         }
         piece.extend_from_slice(&chunk[..fits]);
         if fits as u64 == self.left_bytes {
-            piece.extend_from_slice(b"\n[cut here: the output went past its bound]\n");
+            piece.extend_from_slice(b"\n[truncated: the output exceeded its size limit]\n");
         }
         // Write the piece in one call: the file is idle and buffers all of it, even if the wait for the disk times out.
         self.file.write_all(&piece).await?;
@@ -264,7 +264,7 @@ mod tests {
         let (_, drain) = sink.into_stdio();
         let tail = Arc::new(Tail::default());
         drain.unwrap().run(&b"abcdefgh"[..], tail.clone()).await;
-        assert_eq!(std::fs::read_to_string(path).unwrap(), "abcd\n[cut here: the output went past its bound]\n");
+        assert_eq!(std::fs::read_to_string(path).unwrap(), "abcd\n[truncated: the output exceeded its size limit]\n");
         assert_eq!(tail.text(), "fgh");
     }
 

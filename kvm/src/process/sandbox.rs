@@ -47,10 +47,10 @@ impl Confinement {
 impl fmt::Display for Confinement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match (self.own_user, self.landlock) {
-            (true, true) => "confined by Landlock and a user of its own",
+            (true, true) => "confined by Landlock and a dedicated user",
             (false, true) => "confined by Landlock",
-            (true, false) => "confined by a user of its own (no Landlock)",
-            (false, false) => "not kept from your files (no Landlock)",
+            (true, false) => "confined by a dedicated user (no Landlock)",
+            (false, false) => "not isolated from your files (no Landlock)",
         })
     }
 }
@@ -107,7 +107,7 @@ impl ChildAccess {
     ///
     /// Opens files, and so may block.
     pub(crate) fn rules(&self, program: &Path, handed: &[OwnedFd]) -> Result<Rules, Error> {
-        let refused = |what: String| Error::NotConfined { what, remedy: "a Linux on x86-64 or ARM64" };
+        let refused = |what: String| Error::NotConfined { what, remedy: "use Linux on x86-64 or ARM64" };
         let landlock = self.landlock(program, handed).map_err(|error| refused(error.to_string()))?;
         let seccomp = self.seccomp().map_err(|error| refused(error.to_string()))?;
         Ok(Rules { landlock, seccomp })

@@ -129,8 +129,8 @@ impl Supervisor {
     /// As [`Supervisor::spawn`]; [`Error::NotConfined`]; [`Error::TooOld`] if the kernel is too old.
     pub(crate) async fn spawn_confined(&self, spec: CommandSpec, handed: Handed) -> Result<Process, Error> {
         if !can_confine() {
-            let what = "this Linux kernel is too old: close_range(2) has no CLOSE_RANGE_CLOEXEC".to_owned();
-            return Err(Error::TooOld { what, remedy: "Linux 5.11 or later" });
+            let what = "this Linux kernel is too old: close_range(2) does not support CLOSE_RANGE_CLOEXEC".to_owned();
+            return Err(Error::TooOld { what, remedy: "upgrade to Linux 5.11 or later" });
         }
         let user = match self.confined_user().await? {
             Some(user) if handed.kvm => Some((user.uid(), user.gid(), user::kvm_groups()?)),

@@ -72,7 +72,7 @@ impl OwnUser {
     fn take_from(locks: &Utf8Path, ids: impl Iterator<Item = u32>) -> Result<Self, Error> {
         let failed = |what: String| Error::NotConfined {
             what,
-            remedy: "the harness as root locks a user id of its own for each lab there",
+            remedy: "as root, the harness needs a free user id for each lab and a writable lock file to reserve it",
         };
         let lock = fs::OpenOptions::new()
             .read(true)
@@ -82,7 +82,7 @@ impl OwnUser {
             .mode(0o600)
             .custom_flags(libc::O_NOFOLLOW)
             .open(locks)
-            .map_err(|error| failed(format!("{locks} cannot be opened: {error}")))?;
+            .map_err(|error| failed(format!("failed to open {locks}: {error}")))?;
         let mut ids: Vec<u32> = ids.collect();
         // The search begins at a random id, so that two labs that start at once seldom try the same one. `RandomState`
         // is seeded by the system.
@@ -96,7 +96,7 @@ impl OwnUser {
             match fcntl(&lock, FcntlArg::F_OFD_SETLK(&one_byte(id))) {
                 Ok(_) => return Ok(Self { id, folder: None, _lock: lock }),
                 Err(Errno::EAGAIN | Errno::EACCES) => {}
-                Err(errno) => return Err(failed(format!("{locks} cannot be locked: {errno}"))),
+                Err(errno) => return Err(failed(format!("failed to lock {locks}: {errno}"))),
             }
         }
         Err(failed(format!("every user id from {} to {} is taken", IDS.start(), IDS.end())))
@@ -112,17 +112,19 @@ impl OwnUser {
             let path = path.to_owned();
             move |source| Error::Io { action, path, source }
         };
-        fs::create_dir_all(folders).map_err(failed("make", folders))?;
+        fs::create_dir_all(folders).map_err(failed("create", folders))?;
         // The mode is set explicitly, since this process may have any umask.
-        fs::set_permissions(folders, fs::Permissions::from_mode(0o711)).map_err(failed("open", folders))?;
+        fs::set_permissions(folders, fs::Permissions::from_mode(0o711))
+            .map_err(failed("set the permissions of", folders))?;
         remove_abandoned(folders, locks);
         let folder = folders.join(self.id.to_string());
         match fs::remove_dir_all(&folder) {
             Err(source) if source.kind() != io::ErrorKind::NotFound => return Err(failed("remove", &folder)(source)),
             _ => {}
         }
-        fs::DirBuilder::new().mode(0o700).create(&folder).map_err(failed("make", &folder))?;
-        std::os::unix::fs::lchown(&folder, Some(self.id), Some(self.id)).map_err(failed("give away", &folder))?;
+        fs::DirBuilder::new().mode(0o700).create(&folder).map_err(failed("create", &folder))?;
+        std::os::unix::fs::lchown(&folder, Some(self.id), Some(self.id))
+            .map_err(failed("change the owner of", &folder))?;
         self.folder = Some(folder.clone());
         Ok(folder)
     }
@@ -230,14 +232,14 @@ fn ids_of_processes() -> Vec<u32> {
 /// [`Error::NotConfined`] if no group other than root's grants access.
 pub(crate) fn kvm_groups() -> Result<Vec<Gid>, Error> {
     let path = Utf8PathBuf::from(KVM);
-    let meta = fs::metadata(&path).map_err(|source| Error::Io { action: "look at", path, source })?;
+    let meta = fs::metadata(&path).map_err(|source| Error::Io { action: "access", path, source })?;
     groups_for(meta.mode(), meta.gid()).map(|group| group.into_iter().collect()).ok_or(Error::NotConfined {
         what: format!(
-            "/dev/kvm (mode {:o}, group {}) is root's alone, and QEMU does not run as root",
+            "/dev/kvm (mode {:o}, group {}) is accessible only to root, and QEMU does not run as root",
             meta.mode() & 0o777,
             meta.gid()
         ),
-        remedy: "chgrp kvm /dev/kvm && chmod 0660 /dev/kvm (as udev does), or --accel tcg",
+        remedy: "run `chgrp kvm /dev/kvm && chmod 0660 /dev/kvm` (as udev does), or use --accel tcg",
     })
 }
 

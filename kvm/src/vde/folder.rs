@@ -46,14 +46,14 @@ impl SocketFolder {
         let mut this = Self { path, user, links: Vec::new() };
         match fs::DirBuilder::new().mode(0o700).create(&this.path) {
             Err(source) if source.kind() != io::ErrorKind::AlreadyExists => {
-                return Err(Error::Io { action: "make the folder of switch sockets", path: this.path.clone(), source });
+                return Err(Error::Io { action: "create the switch's socket folder", path: this.path.clone(), source });
             }
             _ => {}
         }
         if let Some(user) = &this.user {
             let (uid, gid) = (user.uid().as_raw(), user.gid().as_raw());
             std::os::unix::fs::lchown(&this.path, Some(uid), Some(gid)).map_err(|source| Error::Io {
-                action: "give away",
+                action: "change the owner of",
                 path: this.path.clone(),
                 source,
             })?;
@@ -73,7 +73,7 @@ impl SocketFolder {
             let _ = fs::remove_file(at);
         }
         std::os::unix::fs::symlink(to, at).map_err(|source| Error::Io {
-            action: "make the link to a switch's sockets",
+            action: "create the switch's socket symlink",
             path: at.to_owned(),
             source,
         })?;

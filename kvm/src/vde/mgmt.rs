@@ -43,29 +43,28 @@ impl Mgmt {
         let mut mgmt = Self { stream };
         timeout_at(deadline, mgmt.until_prompt(false))
             .await
-            .map_err(|_| "management socket sent no prompt in time".to_owned())??;
+            .map_err(|_| "timed out waiting for a prompt on the management socket".to_owned())??;
         Ok(mgmt)
     }
 
     /// Runs one command. After an error or a cancellation, part of an answer may still be unread, so the connection must be dropped.
     pub(super) async fn command(&mut self, command: &str) -> Result<Answer, String> {
         if command.contains(|c: char| c.is_control()) {
-            return Err(format!("not one management command: {command:?}"));
+            return Err(format!("management command contains control characters: {command:?}"));
         }
         let deadline = Instant::now() + COMMAND_TIMEOUT;
         let run = async {
             self.stream
                 .write_all(format!("{command}\n").as_bytes())
                 .await
-                .map_err(|error| format!("`{command}` could not be sent: {error}"))?;
+                .map_err(|error| format!("failed to send `{command}`: {error}"))?;
             self.until_prompt(true).await
         };
         let text = timeout_at(deadline, run)
             .await
-            .map_err(|_| format!("`{command}` unanswered after {} ms", COMMAND_TIMEOUT.as_millis()))??;
-        parse_answer(&text).ok_or_else(|| {
-            format!("`{command}` answered out of protocol: {:?}", text.chars().take(200).collect::<String>())
-        })
+            .map_err(|_| format!("`{command}` timed out after {} ms", COMMAND_TIMEOUT.as_millis()))??;
+        parse_answer(&text)
+            .ok_or_else(|| format!("invalid response to `{command}`: {:?}", text.chars().take(200).collect::<String>()))
     }
 
     async fn until_prompt(&mut self, answer: bool) -> Result<String, String> {
@@ -77,7 +76,7 @@ impl Mgmt {
                 return Ok(String::from_utf8_lossy(&received).into_owned());
             }
             if received.len() > ANSWER_MAX_BYTES {
-                return Err(format!("answer of more than {ANSWER_MAX_BYTES} bytes"));
+                return Err(format!("the response is longer than {ANSWER_MAX_BYTES} bytes"));
             }
             match self.stream.read(&mut chunk).await {
                 Ok(0) => return Err("management socket closed by the switch".to_owned()),

@@ -44,7 +44,7 @@ pub struct SwitchSpec {
     /// The directory of its sockets, or a link to it (at most 92 bytes).
     #[schemars(with = "String")]
     pub socket_dir: Utf8PathBuf,
-    /// Where a link to its management socket is made (at most 107 bytes).
+    /// The path of the symlink to its management socket (at most 107 bytes).
     #[schemars(with = "String")]
     pub mgmt_socket: Utf8PathBuf,
     /// Its ports.
@@ -59,9 +59,9 @@ pub struct PortSpec {
     pub port: u16,
     /// A human-readable label for what is plugged in.
     pub label: String,
-    /// The VLAN of untagged frames, 0 for the switch's default one; `None`: untagged frames go nowhere.
+    /// The VLAN of untagged frames, 0 for the switch's default one; if absent, untagged frames are dropped.
     pub native_vlan: Option<u16>,
-    /// The VLANs whose frames pass with their tag.
+    /// The tagged VLANs that the port carries.
     pub tagged_vlans: Vec<u16>,
 }
 
@@ -72,7 +72,7 @@ pub enum SwitchSpecError {
     #[error("port {0} is out of range (1 to {PORT_MAX})")]
     Port(u16),
     /// One number for two ports.
-    #[error("port {0} is there twice")]
+    #[error("port {0} is listed twice")]
     PortTwice(u16),
     /// A VLAN that the switch cannot carry.
     #[error("VLAN {vlan} on port {port} is out of range (1 to {VLAN_MAX} with vde_switch)")]
@@ -83,7 +83,7 @@ pub enum SwitchSpecError {
         vlan: u16,
     },
     /// A VLAN that a port has twice: both tagged and untagged, or tagged twice.
-    #[error("VLAN {vlan} is on port {port} twice")]
+    #[error("VLAN {vlan} is listed twice on port {port}")]
     VlanTwice {
         /// The port.
         port: u16,
@@ -91,7 +91,7 @@ pub enum SwitchSpecError {
         vlan: u16,
     },
     /// The directory's path leaves no room for the sockets in it.
-    #[error("switch directory is {bytes} bytes, at most {max} leave room for the socket names in it: {path}", max = UNIX_PATH_MAX_BYTES - CLIENT_SOCKET_BYTES)]
+    #[error("switch directory path is too long ({bytes} bytes, the limit is {max}): {path}", max = UNIX_PATH_MAX_BYTES - CLIENT_SOCKET_BYTES)]
     DirectoryTooLong {
         /// The directory.
         path: Utf8PathBuf,
@@ -99,7 +99,7 @@ pub enum SwitchSpecError {
         bytes: usize,
     },
     /// A path that VDE would read as something else.
-    #[error("switch directory has a character that VDE gives a meaning to ([ ] {{ }} or white space): {0}")]
+    #[error("switch directory path contains a character that is special to VDE ([ ] {{ }} or whitespace): {0}")]
     DirectoryCharacters(Utf8PathBuf),
     /// A management socket's path that is too long.
     #[error(transparent)]
@@ -212,11 +212,11 @@ mod tests {
         assert_eq!(with_dir.validate(), Ok(()));
         with_dir.socket_dir = long(93).into();
         let message = with_dir.validate().unwrap_err().to_string();
-        assert!(message.contains("is 93 bytes, at most 92 "), "{message}");
+        assert!(message.contains("(93 bytes, the limit is 92)"), "{message}");
         let mut with_mgmt = spec(vec![]);
         with_mgmt.mgmt_socket = long(108).into();
         let message = with_mgmt.validate().unwrap_err().to_string();
-        assert!(message.contains("is 108 bytes, at most 107 fit"), "{message}");
+        assert!(message.contains("(108 bytes, the limit is 107)"), "{message}");
         let mut odd = spec(vec![]);
         odd.socket_dir = "/run/a[1]".into();
         assert!(matches!(odd.validate(), Err(SwitchSpecError::DirectoryCharacters(_))));

@@ -84,7 +84,7 @@ impl Port {
         let what = |why| format!("port {port} is not available for {label}: {why}");
         // The switch does not answer a request for a port that it does not have.
         if !switch.spec().ports.iter().any(|spec| spec.port == port) {
-            let what = what("it has no such port".to_owned());
+            let what = what("no such port".to_owned());
             return Err(Error::SwitchProtocol { switch: switch.name().to_owned(), what });
         }
         let plugged = plug(dir, port, label).await?;
@@ -154,12 +154,12 @@ pub(crate) async fn plug(dir: &Utf8Path, port: u16, label: &str) -> Result<Resul
     let pid = std::process::id();
     // Named like libvdeplug's client sockets, so that the path fits the length limit.
     let path = dir.join(format!(".{pid}-{port:05}"));
-    let failed = |source| Error::Io { action: "make the socket of a switch port", path: path.clone(), source };
+    let failed = |source| Error::Io { action: "create the switch port socket", path: path.clone(), source };
     let data = UnixDatagram::bind(&path).map_err(failed)?;
     let socket = OwnSocket(path.clone());
     give_to_owner_of(&dir, &path).map_err(failed)?;
     let asked = timeout(ANSWER_TIMEOUT, ask(&dir, port, &socket.0, &format!("{label} pid={pid}"))).await;
-    let answered = asked.unwrap_or_else(|_| Err(format!("unanswered after {} ms", ANSWER_TIMEOUT.as_millis())));
+    let answered = asked.unwrap_or_else(|_| Err(format!("timed out after {} ms", ANSWER_TIMEOUT.as_millis())));
     Ok(answered.and_then(|(ctl, theirs)| {
         data.connect(&theirs).map_err(|error| format!("could not connect to {theirs}: {error}"))?;
         Ok(Plugged { ctl, data, socket })
@@ -198,13 +198,13 @@ async fn ask(
         io::ErrorKind::UnexpectedEof => "the switch refused it".to_owned(),
         _ => error.to_string(),
     })?;
-    let theirs = path_of(&answer).ok_or("the switch's answer names no socket")?;
+    let theirs = path_of(&answer).ok_or("the switch's response has no socket path")?;
     // The path is `DIR/PORT.NUMBER`, with at least three digits for the port. A port other than the one asked for would carry other VLANs.
     let given = theirs.file_name().and_then(|name| name.split('.').next()?.parse().ok());
     if given == Some(port) && theirs.parent() == Some(dir) {
         Ok((ctl, theirs))
     } else {
-        Err(format!("the switch gave another port, at {theirs}"))
+        Err(format!("the switch assigned a different port: {theirs}"))
     }
 }
 

@@ -124,7 +124,7 @@ fn specs_that_cannot_work_are_refused() {
     assert!(matches!(refused(&|s| s.nics[1].mac = s.nics[0].mac), SpecError::Duplicate { field: "MAC address", .. }));
     let long = format!("/{}", "q".repeat(107));
     let error = refused(&|s| s.qmp_socket = long.clone().into());
-    assert!(error.to_string().starts_with("socket path is 108 bytes, at most 107 fit: /q"), "{error}");
+    assert!(error.to_string().starts_with("socket path is too long (108 bytes, the limit is 107): /q"), "{error}");
 }
 
 #[test]

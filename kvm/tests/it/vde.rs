@@ -244,14 +244,14 @@ async fn in_process_port_carries_frames_and_detects_closing() {
 
     // This process can hold a port only once. Dropping the port frees it and leaves nothing behind.
     let error = Port::plug(&switch, 2, "again").await.unwrap_err();
-    assert!(error.to_string().starts_with("could not make the socket of a switch port"), "{error}");
+    assert!(error.to_string().starts_with("could not create the switch port socket"), "{error}");
     own.send(&frame(None, "still plugged in")).await.unwrap();
     assert_eq!(at(&trunk).await, frame(Some(200), "still plugged in"));
     drop(own);
     timeout(ARRIVES, async { while !switch.plugged(2).await.unwrap().is_empty() {} }).await.unwrap();
     let own = Port::plug(&switch, 2, "the harness").await.unwrap();
     let error = Port::plug(&switch, 9, "nobody").await.unwrap_err();
-    assert!(error.to_string().contains("port 9 is not available for nobody: it has no such port"), "{error}");
+    assert!(error.to_string().contains("port 9 is not available for nobody: no such port"), "{error}");
 
     // The switch's death ends a wait for frames at once.
     signal(&switch, Signal::SIGKILL);
@@ -294,7 +294,7 @@ async fn errors_include_the_switch_output() {
     assert!(matches!(error, Error::Io { .. }), "{error}");
     // A directory that cannot be made.
     let error = Switch::start(spec(&dir.join("missing/deep"), "sw", vec![]), &sup).await.unwrap_err();
-    assert!(error.to_string().starts_with("could not make the "), "{error}");
+    assert!(error.to_string().starts_with("could not create the "), "{error}");
     assert!(sup.shutdown(GRACE).await.is_empty());
 }
 

@@ -234,7 +234,7 @@ async fn a_qemu_that_will_not_start_says_why() {
         unplugged: false,
     }];
     let error = Vm::start(no_switch, &sup).await.unwrap_err().to_string();
-    assert!(error.starts_with("VM guest,1: NIC eth1 is not plugged in: No such file"), "{error}");
+    assert!(error.starts_with("VM guest,1: failed to connect NIC eth1: No such file"), "{error}");
     assert_eq!(std::fs::read_dir(dir.join("none")).unwrap().count(), 0);
     let mut long = spec(&dir, &[IDLE]);
     long.qmp_socket = format!("/{}", "x".repeat(107)).into();
