@@ -207,7 +207,7 @@ fn paths_outside_the_recipe_folder_are_rejected() {
     let absolute = inner.join("sub/motd");
     for path in ["/etc/passwd", "../secret", "sub/../../secret", "link", "up/secret", absolute.as_str()] {
         let error = source(path).unwrap_err().to_string();
-        for expected in ["r.yaml:5:13:", path, "it leads out of the folder", "in the recipe's own folder or below it"] {
+        for expected in ["r.yaml:5:13:", path, "the path leads outside", "in the recipe's own folder or below it"] {
             assert!(error.contains(expected), "{path}: {expected} is not in {error}");
         }
     }
@@ -215,7 +215,7 @@ fn paths_outside_the_recipe_folder_are_rejected() {
     assert!(error.contains("r.yaml:5:13:") && error.contains("No such file"), "{error}");
     for path in ["../outside.yaml", "up/outside.yaml", "/etc/passwd"] {
         let error = load(&format!("name: r\nextends: {path}\n")).unwrap_err().to_string();
-        assert!(error.contains("r.yaml:2:10:") && error.contains("it leads out of the folder"), "{path}: {error}");
+        assert!(error.contains("r.yaml:2:10:") && error.contains("the path leads outside"), "{path}: {error}");
     }
 }
 

@@ -282,7 +282,10 @@ mod tests {
         fs::create_dir(&store).unwrap();
         symlink(cache.join("theirs"), store.join("tmp")).unwrap();
         let refused = crate::Store::open(&store).unwrap_err();
-        assert!(support::text::causes(&refused).any(|cause| cause.to_string().contains("it is a link")), "{refused}");
+        assert!(
+            support::text::causes(&refused).any(|cause| cause.to_string().contains("found a symlink")),
+            "{refused}"
+        );
         symlink("theirs", cache.join("k3s")).unwrap();
         symlink("theirs", cache.join("standin")).unwrap();
         gc(cache, Duration::ZERO).await.unwrap();

@@ -468,7 +468,7 @@ mod tests {
         std::os::unix::fs::symlink(&elsewhere, state.runs()).unwrap();
         let none = Bounds { runs: Some(0), ..Bounds::default() };
         let refused = record::error::chain_of(&store.collect(none, false).unwrap_err()).join(": ");
-        assert!(refused.contains("it is a link"), "{refused}");
+        assert!(refused.contains("found a symlink"), "{refused}");
         assert_eq!(std::fs::read_dir(&elsewhere).unwrap().count(), 6);
     }
 

@@ -96,8 +96,8 @@ fn an_ignored_project_file_is_reported() {
     for name in ["scenarios/smoke.yaml", "scenarios/smoke.yml"] {
         write(name, include_bytes!("../../../scenarios/smoke.yaml"));
     }
-    let scenario = predicate::str::contains("smoke.yml is not read: smoke.yaml is there, too").count(1);
-    let project = predicate::str::contains("harness.yml is not read: harness.yaml is there, too").count(1);
+    let scenario = predicate::str::contains("smoke.yml because smoke.yaml also exists").count(1);
+    let project = predicate::str::contains("harness.yml because harness.yaml also exists").count(1);
     plan().success().stderr(scenario.and(project));
 }
 

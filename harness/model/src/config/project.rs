@@ -404,7 +404,7 @@ quarantine:
         let nearer = write("repository/tests/harness.yaml");
         assert_eq!((find_file(&inner), find_file(&top.join("repository"))), (nearer, root));
         std::fs::create_dir(inner.join("harness.yaml")).unwrap();
-        assert!(Project::find(&inner).unwrap_err().to_string().contains("it is no plain file"));
+        assert!(Project::find(&inner).unwrap_err().to_string().contains("not a regular file"));
     }
 
     #[test]

@@ -427,7 +427,7 @@ fn files_of_a_scenario_are_those_below_its_folder() {
     std::fs::remove_file(scenarios.join("bin/k3s")).unwrap();
     std::os::unix::fs::symlink("../../k3s", scenarios.join("bin/k3s")).unwrap();
     let refused = folder.refusal();
-    assert!(refused.contains("lab.yaml:7:6") && refused.contains("it leads out of the folder"), "{refused}");
+    assert!(refused.contains("lab.yaml:7:6") && refused.contains("the path leads outside"), "{refused}");
     assert!(refused.contains("any other by --k3s file:./bin/k3s"), "{refused}");
 }
 

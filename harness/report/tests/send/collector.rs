@@ -130,7 +130,7 @@ async fn collector_supports_mutual_tls() {
 
     let other = |name: &str| variable(name).filter(|_| name != "OTEL_EXPORTER_OTLP_TRACES_CLIENT_CERTIFICATE");
     let error = Collector::find(other).unwrap().unwrap().send("{}", &retry_config()).await.unwrap_err().to_string();
-    assert!(error.contains("none.pem cannot be read: "), "{error}");
+    assert!(error.contains("failed to read the client certificate") && error.contains("none.pem: "), "{error}");
 }
 
 #[test]

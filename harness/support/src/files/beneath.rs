@@ -31,17 +31,17 @@ pub fn open_beneath(folder: &Utf8Path, path: &Utf8Path) -> io::Result<File> {
     let file = match opened {
         Ok(file) => File::from(file),
         Err(error) if error.raw_os_error() == Some(Errno::EXDEV as i32) => {
-            return Err(io_error(io::ErrorKind::CrossesDevices, format!("it leads out of the folder {here}")));
+            return Err(io_error(io::ErrorKind::CrossesDevices, format!("the path leads outside {here}")));
         }
         Err(error) if error.raw_os_error() == Some(Errno::ENOSYS as i32) => {
-            return Err(io_error(io::ErrorKind::Unsupported, "that takes openat2(2), of Linux 5.6".to_owned()));
+            return Err(io_error(io::ErrorKind::Unsupported, "openat2(2) is required (Linux 5.6 or later)".to_owned()));
         }
         Err(error) => return Err(error),
     };
     if file.metadata()?.is_file() {
         Ok(file)
     } else {
-        Err(io_error(io::ErrorKind::InvalidInput, "it is no plain file".to_owned()))
+        Err(io_error(io::ErrorKind::InvalidInput, "not a regular file".to_owned()))
     }
 }
 
@@ -53,7 +53,10 @@ pub fn read_beneath(folder: &Utf8Path, path: &Utf8Path) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     open_beneath(folder, path)?.take(MAX_NAMED_BYTES + 1).read_to_end(&mut content)?;
     if content.len() as u64 > MAX_NAMED_BYTES {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("it has more than {MAX_NAMED_BYTES} bytes")));
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            format!("the file is larger than {MAX_NAMED_BYTES} bytes"),
+        ));
     }
     Ok(content)
 }
@@ -80,13 +83,16 @@ mod tests {
         let absolute = folder.join("sub/inside");
         for path in ["../outside", "/etc/passwd", "out", "root", "up/outside", "sub/../../outside", absolute.as_str()] {
             let error = read_beneath(&folder, path.into()).unwrap_err();
-            assert!(error.to_string().contains("it leads out of the folder"), "{path}: {error}");
+            assert!(error.to_string().contains("the path leads outside"), "{path}: {error}");
         }
         for path in ["pipe", "sub"] {
-            assert!(read_beneath(&folder, path.into()).unwrap_err().to_string().contains("no plain file"), "{path}");
+            assert!(
+                read_beneath(&folder, path.into()).unwrap_err().to_string().contains("not a regular file"),
+                "{path}"
+            );
         }
         let large = std::fs::File::create(folder.join("large")).unwrap();
         large.set_len(MAX_NAMED_BYTES + 1).unwrap();
-        assert!(read_beneath(&folder, "large".into()).unwrap_err().to_string().contains("more than 67108864 bytes"));
+        assert!(read_beneath(&folder, "large".into()).unwrap_err().to_string().contains("larger than 67108864 bytes"));
     }
 }

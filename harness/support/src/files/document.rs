@@ -20,7 +20,7 @@ pub fn yaml_name(folder: &Utf8Path, stem: &str) -> String {
         (true, true) => {
             let unread = folder.join(short);
             if WARNED_OF.lock().is_ok_and(|mut warned_of| warned_of.insert(unread.clone())) {
-                tracing::warn!("{unread} is not read: {long} is there, too");
+                tracing::warn!("ignoring {unread} because {long} also exists");
             }
             long
         }
@@ -44,7 +44,7 @@ pub fn read_document(path: &Utf8Path) -> io::Result<String> {
     }
     // Only plain files: opening a named pipe would wait for a writer.
     if !std::fs::metadata(path)?.is_file() {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no plain file"));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
     }
     let (named, here) = (without_parents(path.as_std_path())?, std::env::current_dir()?);
     let folder = match named.parent().and_then(checkout_of) {
@@ -59,7 +59,7 @@ pub fn read_document(path: &Utf8Path) -> io::Result<String> {
 fn canonicalize_within(path: &Path, folder: &Path) -> io::Result<PathBuf> {
     let real = std::fs::canonicalize(path)?;
     if !real.starts_with(std::fs::canonicalize(folder)?) {
-        let message = format!("it is a link that leads out of {}", folder.display());
+        let message = format!("a symlink leads outside {}", folder.display());
         return Err(io::Error::new(io::ErrorKind::CrossesDevices, message));
     }
     Ok(real)
@@ -92,7 +92,7 @@ fn read_text(file: File) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.take(bytes_max as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > bytes_max {
-        let message = format!("it is too large: a document has at most {MAX_DOCUMENT_BYTES} bytes");
+        let message = format!("the file is too large: the limit is {MAX_DOCUMENT_BYTES} bytes");
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     crate::text::encoding::decode(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -118,14 +118,14 @@ mod tests {
         }
         for name in ["out.yaml", "etc.yaml"] {
             let error = read_document(&folder.join(name)).unwrap_err();
-            assert_eq!(error.to_string(), format!("it is a link that leads out of {folder}"));
+            assert_eq!(error.to_string(), format!("a symlink leads outside {folder}"));
         }
         std::fs::create_dir(base.join(".git")).unwrap();
         assert_eq!(read_document(&folder.join("out.yaml")).unwrap(), "secret: 1", "it is in the same checkout");
         assert!(read_document(&folder.join("etc.yaml")).is_err());
         assert_eq!(read_document("/dev/null".into()).unwrap(), "");
         assert_eq!(read_document(&folder.join("none.yaml")).unwrap_err().kind(), io::ErrorKind::NotFound);
-        assert_eq!(read_document(&folder).unwrap_err().to_string(), "it is no plain file");
+        assert_eq!(read_document(&folder).unwrap_err().to_string(), "not a regular file");
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
         assert_eq!((read(&largest, false), read(&largest, true)), (Ok(true), Ok(true)));
         // This size is left for the parser to reject.
         assert_eq!(read(&format!("{largest}#"), false), Ok(true));
-        let refused = Err("it is too large: a document has at most 131072 bytes".to_owned());
+        let refused = Err("the file is too large: the limit is 131072 bytes".to_owned());
         assert_eq!(read(&format!("{largest}#"), true), refused);
         for cut_in_a_letter in ["#", "##"] {
             assert_eq!(read(&format!("{cut_in_a_letter}{}", "\u{fc}".repeat(2 * MAX_DOCUMENT_BYTES)), false), refused);
@@ -174,6 +174,6 @@ mod tests {
             assert_eq!(read_document(&base.join(path)).unwrap(), "name: mine", "{path}");
         }
         let error = read_document(&base.join("app/out/../x.yaml")).unwrap_err();
-        assert_eq!(error.to_string(), format!("it is a link that leads out of {base}/app"));
+        assert_eq!(error.to_string(), format!("a symlink leads outside {base}/app"));
     }
 }

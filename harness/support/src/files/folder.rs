@@ -59,7 +59,7 @@ impl Folder {
     pub fn file(&self, name: &str) -> io::Result<File> {
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(openat(&self.fd, check_entry_name(name)?, flags, Mode::empty())?);
-        if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no plain file")) }
+        if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
     }
 
     /// The path by which it was opened.
@@ -149,7 +149,7 @@ pub fn remove_tree(path: &Utf8Path) -> io::Result<()> {
 /// Rejects names that could refer to anything but a direct entry of the folder.
 fn check_entry_name(name: &str) -> io::Result<&OsStr> {
     if name.is_empty() || matches!(name, "." | "..") || name.contains(['/', '\0']) {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is no name of a file")));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is not a valid file name")));
     }
     Ok(OsStr::new(name))
 }
@@ -157,7 +157,7 @@ fn check_entry_name(name: &str) -> io::Result<&OsStr> {
 fn open_folder_nofollow(folder: BorrowedFd<'_>, name: &OsStr) -> io::Result<OwnedFd> {
     openat(folder, name, REAL_FOLDER, Mode::empty()).map_err(|errno| match errno {
         Errno::LOOP | Errno::NOTDIR => {
-            io::Error::new(io::ErrorKind::NotADirectory, "it is a link or a file, not a folder")
+            io::Error::new(io::ErrorKind::NotADirectory, "expected a folder, found a symlink or a file")
         }
         other => other.into(),
     })
@@ -187,11 +187,11 @@ fn remove_entry(parent: BorrowedFd<'_>, name: &OsStr, path: &Path, depth: usize)
         opened => opened.map_err(failed)?,
     };
     if is_mount_point(parent, folder.as_fd()).map_err(failed)? {
-        let why = "something is mounted there, of which nothing is removed: unmount it first";
+        let why = "refusing to remove a mount point; unmount it first";
         return Err(failed(io::Error::new(io::ErrorKind::ResourceBusy, why)));
     }
     if depth >= DEPTH_MAX {
-        return Err(failed(io::Error::other(format!("it lies more than {DEPTH_MAX} folders deep"))));
+        return Err(failed(io::Error::other(format!("nested more than {DEPTH_MAX} folders deep"))));
     }
     let mut first = Ok(());
     for entry in Dir::read_from(&folder).map_err(|errno| failed(errno.into()))? {
@@ -261,7 +261,7 @@ mod tests {
         symlink("theirs", fixture.base.join("link")).unwrap();
         let base = Folder::open(&fixture.base).unwrap();
         let refused = base.folder("link").unwrap_err();
-        assert!(refused.to_string().contains("it is a link"), "{refused}");
+        assert!(refused.to_string().contains("found a symlink"), "{refused}");
         assert!(base.folder("theirs").unwrap().file("file").is_ok());
         symlink("file", fixture.base.join("theirs/link")).unwrap();
         assert!(base.folder("theirs").unwrap().file("link").is_err());
@@ -335,7 +335,7 @@ mod tests {
         fs::create_dir(fixture.base.join("tree/mounted")).unwrap();
         mount("theirs", "tree/mounted");
         let refused = remove_tree(&fixture.base.join("tree")).unwrap_err();
-        assert!(refused.to_string().contains("tree/mounted: something is mounted there"), "{refused}");
+        assert!(refused.to_string().contains("tree/mounted: refusing to remove a mount point"), "{refused}");
         assert!(fixture.theirs_is_intact() && !fixture.base.join("tree/deep").exists());
         // The same holds if the tree itself is a mount point, and if that is a file.
         fs::create_dir(fixture.base.join("place")).unwrap();

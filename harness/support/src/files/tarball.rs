@@ -46,5 +46,5 @@ pub fn check(path: &Utf8Path) -> io::Result<()> {
     if is_tar(&head) || Compression::of(&head).is_some() {
         return Ok(());
     }
-    Err(io::Error::new(io::ErrorKind::InvalidData, "it is no tar archive, plain or compressed with gzip or zstd"))
+    Err(io::Error::new(io::ErrorKind::InvalidData, "not a tar archive (uncompressed, gzip or zstd)"))
 }

@@ -21,7 +21,7 @@ pub struct Threshold {
 /// The confidence or the least effect is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error(
-    "a confidence of {confidence} and a least effect of {least_effect}: expected the first between 0.5 and 1, the second from 0 to 1"
+    "expected a confidence between 0.5 and 1 and a minimum effect from 0 to 1, found {confidence} and {least_effect}"
 )]
 pub struct ThresholdError {
     confidence: f64,
@@ -32,9 +32,9 @@ pub struct ThresholdError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trend {
-    /// It fails more often.
+    /// The test fails more often.
     Worse,
-    /// It fails less often.
+    /// The test fails less often.
     Better,
     /// The difference is too small to matter, or may be chance.
     NoEvidence,

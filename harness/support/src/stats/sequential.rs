@@ -16,11 +16,11 @@ const RATES_APART_MIN: f64 = 0.0001;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Decision {
-    /// Nothing yet: more runs are needed.
+    /// No decision yet: more runs are needed.
     Undecided,
-    /// It does not fail at the flaky rate or above.
+    /// The test fails less often than the flaky rate.
     Sound,
-    /// It fails more often than the sound rate.
+    /// The test fails more often than the sound rate.
     Flaky,
 }
 
@@ -88,10 +88,11 @@ pub struct Hypotheses {
 pub enum HypothesesError {
     /// The rates are not between 0 and 1, not in order, or too close to each other.
     #[error(
-        "a sound rate of {sound_rate} against a flaky rate of {flaky_rate}: expected rates between 0 and 1, the flaky one higher by {RATES_APART_MIN} or more"
+        "expected rates between 0 and 1, with the flaky rate at least {RATES_APART_MIN} above the sound rate, found a \
+         sound rate of {sound_rate} and a flaky rate of {flaky_rate}"
     )]
     Rates { sound_rate: f64, flaky_rate: f64 },
-    #[error("error rates of {alpha} and {beta}: expected both above 0 and below 0.5")]
+    #[error("expected error rates above 0 and below 0.5, found {alpha} and {beta}")]
     Errors {
         /// The accepted probability of calling a sound test flaky.
         alpha: f64,
@@ -266,11 +267,12 @@ mod tests {
         assert_eq!(read("{}"), Ok(Hypotheses::default()));
         assert_eq!(
             read(r#"{"sound_rate": 0.2}"#).unwrap_err(),
-            "a sound rate of 0.2 against a flaky rate of 0.2: expected rates between 0 and 1, the flaky one higher by 0.0001 or more"
+            "expected rates between 0 and 1, with the flaky rate at least 0.0001 above the sound rate, found a sound \
+             rate of 0.2 and a flaky rate of 0.2"
         );
         assert_eq!(
             read(r#"{"alpha": 5}"#).unwrap_err(),
-            "error rates of 5 and 0.05: expected both above 0 and below 0.5"
+            "expected error rates above 0 and below 0.5, found 5 and 0.05"
         );
     }
 

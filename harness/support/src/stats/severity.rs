@@ -10,7 +10,7 @@ use crate::stats::Tally;
 pub enum Severity {
     /// No run failed, or there were no runs.
     None,
-    /// It fails now and then.
+    /// The test fails occasionally.
     Low,
     /// At least 10 % of runs fail, by default.
     Medium,
@@ -31,9 +31,7 @@ pub struct SeverityLimits {
 
 /// The limits are not rates, or not in ascending order.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
-#[error(
-    "severity limits of {medium}, {high} and {critical}: expected rates above 0 and up to 1, each above the one before"
-)]
+#[error("expected increasing severity limits above 0 and at most 1, found {medium}, {high} and {critical}")]
 pub struct SeverityLimitsError {
     medium: f64,
     high: f64,
@@ -123,7 +121,7 @@ mod tests {
         assert_eq!(read(r#"{"medium": 0.2}"#), Ok(SeverityLimits::new(0.2, 0.5, 0.9).unwrap()));
         assert_eq!(
             read(r#"{"medium": 0.6}"#).unwrap_err(),
-            "severity limits of 0.6, 0.5 and 0.9: expected rates above 0 and up to 1, each above the one before"
+            "expected increasing severity limits above 0 and at most 1, found 0.6, 0.5 and 0.9"
         );
         assert!(SeverityLimits::new(0.1, f64::NAN, 0.9).is_err());
         assert!(SeverityLimits::new(10.0, 50.0, 90.0).is_err(), "rates, not per cent");

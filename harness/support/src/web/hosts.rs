@@ -25,17 +25,14 @@ impl Resolve for GetentResolver {
 async fn look_up(name: &str) -> Result<Vec<SocketAddr>, String> {
     // RFC 1123, 2.1. `getent` would treat a name that starts with a dash as an option.
     if !name.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_') {
-        return Err(format!("{name} is no name of a host"));
+        return Err(format!("{name} is not a valid host name"));
     }
     let mut command = Command::new("getent");
     command.args(["ahosts", name]).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let output = command.output().await.map_err(|error| format!("getent, which finds hosts, does not run: {error}"))?;
+    let output =
+        command.output().await.map_err(|error| format!("failed to run getent to resolve host names: {error}"))?;
     let found = addresses(&String::from_utf8_lossy(&output.stdout));
-    if found.is_empty() {
-        Err(format!("this machine knows no address of {name} (getent ahosts {name})"))
-    } else {
-        Ok(found)
-    }
+    if found.is_empty() { Err(format!("failed to resolve {name} (getent ahosts {name})")) } else { Ok(found) }
 }
 
 /// Parses the output of `getent`, one line per address and socket type: `192.0.2.1 STREAM host.example`. The port is 0,
@@ -65,7 +62,7 @@ mod tests {
     #[tokio::test]
     async fn localhost_resolves_and_options_are_rejected() {
         assert!(look_up("localhost").await.unwrap().iter().all(|address| address.ip().is_loopback()));
-        assert!(look_up("--help").await.unwrap_err().contains("no name of a host"));
-        assert!(look_up("a..b").await.unwrap_err().contains("no address of a..b"));
+        assert!(look_up("--help").await.unwrap_err().contains("not a valid host name"));
+        assert!(look_up("a..b").await.unwrap_err().contains("failed to resolve a..b"));
     }
 }

@@ -40,7 +40,7 @@ pub struct Certificates {
 pub enum ClientError {
     #[error(transparent)]
     Tls(#[from] rustls::Error),
-    #[error("the client's certificate or key in {} cannot be read: {reason}", .path.display())]
+    #[error("failed to read the client certificate or key in {}: {reason}", .path.display())]
     ClientIdentity { path: PathBuf, reason: pem::Error },
 }
 
@@ -49,7 +49,7 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
     let mut roots = rustls::RootCertStore::empty();
     let native = rustls_native_certs::load_native_certs();
     for error in &native.errors {
-        tracing::warn!(%error, "certificate authorities of this host that could not be read");
+        tracing::warn!(%error, "failed to read some of this host's CA certificates");
     }
     let mut authorities = native.certs;
     if let Some(path) = &certificates.authorities {
@@ -57,7 +57,7 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
             Ok(more) => authorities.extend(more),
             // Only a warning, as for the authorities of this host: the server may be trusted without these.
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "certificate authorities that could not be read")
+                tracing::warn!(path = %path.display(), %error, "failed to read CA certificates")
             }
         }
     }

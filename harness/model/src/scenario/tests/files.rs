@@ -56,7 +56,10 @@ fn images_must_be_a_tarball() {
     }
     for content in [&b"\xfd7zXZ\x00\x00"[..], b"<!DOCTYPE html>\n<title>Sign in</title>", b""] {
         let refused = load(content).unwrap_err();
-        assert!(refused.contains("lab.yaml:8:18: ") && refused.contains("it is no tar archive, plain or"), "{refused}");
+        assert!(
+            refused.contains("lab.yaml:8:18: ") && refused.contains("not a tar archive (uncompressed,"),
+            "{refused}"
+        );
     }
 }
 
@@ -71,7 +74,7 @@ fn an_earlier_program_may_write_images_and_files() {
     assert_eq!(needs("{images: app.tar}").as_deref(), Ok("app.tar"));
     let config = "{path: /etc/rancher/k3s/config.yaml, from: config.yaml}";
     assert_eq!(needs(&format!("{{files: [{config}]}}")).as_deref(), Ok("config.yaml"));
-    assert!(needs("{images: profiles}").unwrap_err().contains("it is no plain file"));
+    assert!(needs("{images: profiles}").unwrap_err().contains("not a regular file"));
     // An earlier run has left a file that is not a tarball.
     assert_eq!(needs("{images: lab.yaml}").as_deref(), Ok(""));
     // The upgrade binary is checked, and perhaps fetched, before the run starts.

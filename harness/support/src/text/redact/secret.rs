@@ -38,14 +38,14 @@ const PUBLIC: [&[u8]; 14] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum SecretRefused {
     /// The secret is so short that ordinary words would be redacted.
-    #[error("a secret shorter than {SECRET_BYTES_MIN} characters is not redacted")]
+    #[error("a secret shorter than {SECRET_BYTES_MIN} characters cannot be redacted")]
     TooShort,
     /// It is too long for a key or a token.
-    #[error("a secret of more than {} KiB is not redacted", SECRET_BYTES_MAX / 1024)]
+    #[error("a secret larger than {} KiB cannot be redacted", SECRET_BYTES_MAX / 1024)]
     TooLong,
     /// The redactor is full.
     #[error(
-        "more than {SECRETS_MAX} secrets, or than {} KiB of them, are not redacted",
+        "too many secrets to redact: the limit is {SECRETS_MAX} secrets or {} KiB in total",
         SECRETS_BYTES_MAX / 1024
     )]
     TooMany,
