@@ -70,13 +70,13 @@ impl Guest {
             // A relative change, so that it does not matter when the guest makes it.
             by = format!("{:+.6}", behind.as_secs_f64());
         }
-        Err(self.clock_error("it does not stay where it is set"))
+        Err(self.clock_error("still wrong after being set"))
     }
 
     fn clock_error(&self, reason: &str) -> GuestError {
         GuestError::Malformed {
             node: self.node().to_owned(),
-            what: "the guest's clocks".to_owned(),
+            what: "guest clock".to_owned(),
             reason: reason.to_owned(),
         }
     }
@@ -109,7 +109,7 @@ struct ClockShell<'a> {
 
 impl<'a> ClockShell<'a> {
     async fn start(guest: &'a Guest, command: &str) -> Result<Self, GuestError> {
-        let (end, silence) = (guest.clock_end(), "no answer in time".to_owned());
+        let (end, silence) = (guest.clock_end(), "timed out".to_owned());
         let started = timeout_at(end, guest.start(command, end)).await;
         let session = started.map_err(|_| guest.clock_error(&silence))??;
         Ok(Self { guest, writer: Arc::clone(&session.writer), lines: Lines::new(session), end, silence })
@@ -145,7 +145,7 @@ impl<'a> ClockShell<'a> {
                 Ok(Step::Line { source: StdStream::Stdout, bytes, .. }) => break bytes,
                 Ok(Step::Line { .. }) => {}
                 Ok(Step::End(end)) => {
-                    self.silence = format!("their shell {end}");
+                    self.silence = format!("the shell that reads it stopped: {end}");
                     return Ok(None);
                 }
                 Err(_) => return Ok(None),

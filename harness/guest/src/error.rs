@@ -27,7 +27,7 @@ pub enum GuestError {
         /// Authentication methods that the server would still accept.
         methods: String,
     },
-    #[error("{node}: no ssh at {addr} after {} ({attempts} attempts, last: {last})", seconds(.waited))]
+    #[error("{node}: no ssh connection to {addr} after {} ({attempts} attempts, last error: {last})", seconds(.waited))]
     Unreachable {
         node: String,
         addr: SocketAddr,
@@ -39,7 +39,7 @@ pub enum GuestError {
     /// The connection broke while an operation was under way. Whether a command had its effect is unknown.
     #[error("{node}: ssh connection lost {during}: {reason}")]
     ConnectionLost { node: String, during: String, reason: String },
-    #[error("{node}: `{command}` did not end within {}{}", seconds(.limit), partial_tail(.partial))]
+    #[error("{node}: `{command}` did not finish within {}{}", seconds(.limit), partial_tail(.partial))]
     Deadline {
         node: String,
         /// The command, shortened.
@@ -80,7 +80,7 @@ pub enum GuestError {
 impl GuestError {
     /// The connection was lost under a command.
     pub(super) fn connection_lost(node: &str, command: &str, reason: String) -> Self {
-        Self::ConnectionLost { node: node.to_owned(), during: format!("under `{}`", brief(command)), reason }
+        Self::ConnectionLost { node: node.to_owned(), during: format!("while running `{}`", brief(command)), reason }
     }
 
     /// The error for command output that `guest_answers` has rejected.

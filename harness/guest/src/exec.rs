@@ -56,12 +56,12 @@ impl ExecOutput {
         self.stdout.text()
     }
 
-    /// `exited 1`, `was killed by signal KILL`, or `ended without a status`.
+    /// `exited 1`, `was killed by signal KILL`, or `ended without an exit status`.
     pub fn describe_exit(&self) -> String {
         match (&self.status, &self.signal) {
             (Some(status), _) => format!("exited {status}"),
             (None, Some(signal)) => format!("was killed by signal {signal}"),
-            (None, None) => "ended without a status".into(),
+            (None, None) => "ended without an exit status".into(),
         }
     }
 
@@ -149,7 +149,7 @@ impl Guest {
         // The output ends with a NUL, so the last piece is empty.
         let complete = texts.pop() == Some(&[]) && texts.len() == N && !output.truncated;
         if !complete {
-            let reason = format!("{} texts for {N} files", texts.len());
+            let reason = format!("expected the contents of {N} files, found {}", texts.len());
             return Err(GuestError::Malformed { node: self.node().to_owned(), what: paths, reason });
         }
         Ok(std::array::from_fn(|i| String::from_utf8_lossy(texts[i]).into_owned()))
@@ -275,7 +275,7 @@ impl Guest {
         let mut session = self.session(end).await?;
         session.exec(command).await.map_err(|_| GuestError::ConnectionLost {
             node: self.node().to_owned(),
-            during: format!("before `{}`", brief(command)),
+            during: format!("before running `{}`", brief(command)),
             reason: session.loss_reason(),
         })?;
         Ok(session)

@@ -202,7 +202,7 @@ impl Guest {
             Err(_) => Err(GuestError::ChannelRefused {
                 node: self.node().to_owned(),
                 what,
-                reason: format!("no answer within {:.0} s", limit.as_secs_f64()),
+                reason: format!("no response within {:.0} s", limit.as_secs_f64()),
             }),
         };
         if let Err(error) = &opened
@@ -390,10 +390,10 @@ impl Guest {
 /// Describes sshd's reason for refusing a channel (RFC 4254, 5.1).
 fn why_refused(why: ChannelOpenFailure) -> String {
     match why {
-        ChannelOpenFailure::AdministrativelyProhibited => "it is not allowed to".to_owned(),
-        ChannelOpenFailure::ConnectFailed => "it could not connect".to_owned(),
-        ChannelOpenFailure::UnknownChannelType => "it does not know how".to_owned(),
-        ChannelOpenFailure::ResourceShortage => "it is short of resources".to_owned(),
+        ChannelOpenFailure::AdministrativelyProhibited => "not permitted".to_owned(),
+        ChannelOpenFailure::ConnectFailed => "could not connect".to_owned(),
+        ChannelOpenFailure::UnknownChannelType => "unknown channel type".to_owned(),
+        ChannelOpenFailure::ResourceShortage => "out of resources".to_owned(),
         ChannelOpenFailure::Other { code, reason } => format!("{} (code {code})", quoted(&reason)),
     }
 }

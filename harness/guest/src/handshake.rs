@@ -40,7 +40,7 @@ const REFUSALS_MAX: usize = 16;
 pub(super) enum HandshakeError {
     #[error("host key {offered}")]
     HostKey { offered: String },
-    #[error("the guest opened a channel to the harness, which sshd does only where it is asked to")]
+    #[error("the guest opened a channel that the harness did not request")]
     Channel,
     #[error(transparent)]
     Ssh(#[from] russh::Error),
@@ -114,7 +114,9 @@ impl client::Handler for SshHandler {
 
     async fn disconnected(&mut self, reason: DisconnectReason<Self::Error>) -> Result<(), Self::Error> {
         let text = match &reason {
-            DisconnectReason::ReceivedDisconnect(info) => format!("server said: {}", quoted(&info.message)),
+            DisconnectReason::ReceivedDisconnect(info) => {
+                format!("disconnected by the server: {}", quoted(&info.message))
+            }
             DisconnectReason::Error(HandshakeError::Ssh(russh::Error::Disconnect)) => {
                 "connection closed by the guest".to_owned()
             }
@@ -159,9 +161,9 @@ pub(super) enum NoBanner {
     #[error(transparent)]
     Local(std::io::Error),
     /// The other side closed the connection. libslirp accepts every connection itself, and closes it when the guest answers with a reset.
-    #[error("{reason}: the guest's network is up, its sshd is not")]
+    #[error("{reason}: the guest's network is up, but sshd is not")]
     Ended { reason: String, age: Duration },
-    #[error("no banner: the guest's network is not up, or the guest hangs")]
+    #[error("no banner: the guest's network is not up, or the guest is hung")]
     Silent,
 }
 
@@ -221,7 +223,7 @@ pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<C
         client::connect_stream(Arc::new(client_config(target)), stream, handler).await.map_err(|e| match e {
             HandshakeError::HostKey { offered } => mismatch(offered),
             HandshakeError::Ssh(russh::Error::NoCommonAlgo { kind: russh::AlgorithmKind::Key, theirs, .. }) => {
-                mismatch(format!("a key of another kind ({})", quoted(&theirs.join(","))))
+                mismatch(format!("a different key type ({})", quoted(&theirs.join(","))))
             }
             HandshakeError::Ssh(e) => lost(e.to_string()),
             e @ HandshakeError::Channel => lost(e.to_string()),
@@ -232,7 +234,7 @@ pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<C
         AuthResult::Success => Ok(Connection::new(handle, forwarded, ended, refused)),
         // The library reports a connection that broke during the login as a failure without alternatives.
         AuthResult::Failure { remaining_methods, .. } if remaining_methods.is_empty() && handle.is_closed() => {
-            Err(lost(ended.get().cloned().unwrap_or_else(|| "closed during the login".into())))
+            Err(lost(ended.get().cloned().unwrap_or_else(|| "closed during login".into())))
         }
         AuthResult::Failure { remaining_methods, .. } => Err(GuestError::AuthRefused {
             node: target.node.clone(),
@@ -246,7 +248,7 @@ pub(super) fn handshake_timed_out(target: &SshTarget) -> GuestError {
     GuestError::ConnectionLost {
         node: target.node.clone(),
         during: "during the handshake".into(),
-        reason: "it did not end in time".into(),
+        reason: "timed out".into(),
     }
 }
 

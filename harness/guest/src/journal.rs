@@ -127,7 +127,7 @@ async fn follow(
             }
             Ok(Ended::Channel(end)) => interrupted(end.to_string()),
             Err(e) if e.is_permanent() => {
-                interrupted(format!("for good: {e}"));
+                interrupted(format!("permanent error: {e}"));
                 return;
             }
             Err(e) => interrupted(e.to_string()),
@@ -186,7 +186,7 @@ async fn follow_once(
                 Some(entry) => entry,
                 None => {
                     counters.malformed.fetch_add(1, Ordering::Relaxed);
-                    tracing::debug!(node = guest.node(), reason, cut, "journal line left out");
+                    tracing::debug!(node = guest.node(), reason, cut, "skipped a journal line");
                     continue;
                 }
             },

@@ -63,7 +63,7 @@ impl std::fmt::Display for StreamEnd {
         match self {
             Self::Exited { status: Some(status), .. } => write!(f, "exited {status}"),
             Self::Exited { signal: Some(signal), .. } => write!(f, "killed by signal {signal}"),
-            Self::Exited { .. } => f.write_str("ended without a status"),
+            Self::Exited { .. } => f.write_str("ended without an exit status"),
             Self::Lost { reason } => write!(f, "connection lost: {reason}"),
         }
     }

@@ -68,7 +68,7 @@ impl Guest {
             self.exec(&free_port(port), self.target().scaled(FREE_PORT_MAX)).await?;
             forward().await.map_err(|_| GuestError::ChannelRefused {
                 node: self.node().to_owned(),
-                what: format!("listening on 127.0.0.1:{port}"),
+                what: format!("to listen on 127.0.0.1:{port}"),
                 reason: "the port is in use, or sshd does not allow TCP forwarding".to_owned(),
             })?;
         }

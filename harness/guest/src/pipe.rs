@@ -73,7 +73,7 @@ impl Guest {
             if let Some(mut stdin) = stdin {
                 let mut chunk = vec![0; INPUT_CHUNK_BYTES];
                 loop {
-                    let n = stdin.read(&mut chunk).await.map_err(local("reading what is to be sent"))?;
+                    let n = stdin.read(&mut chunk).await.map_err(local("failed to read the input"))?;
                     // An error only ends the input. The loop below detects why the command stopped reading, or that it
                     // has exited.
                     if n == 0 || writer.data(&chunk[..n]).await.is_err() {
@@ -97,10 +97,10 @@ impl Guest {
             };
             match next {
                 Next::Output(StdStream::Stdout, data) => {
-                    write(stdout, &data).await.map_err(local("writing the output"))?;
+                    write(stdout, &data).await.map_err(local("failed to write the output"))?;
                 }
                 Next::Output(StdStream::Stderr, data) => {
-                    write(stderr, &data).await.map_err(local("writing the error output"))?;
+                    write(stderr, &data).await.map_err(local("failed to write the error output"))?;
                 }
                 Next::End(StreamEnd::Lost { reason }) => {
                     return Err(GuestError::connection_lost(self.node(), command, reason));

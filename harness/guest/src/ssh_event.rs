@@ -93,17 +93,19 @@ impl fmt::Display for SshEvent {
                 let over = over.as_secs_f64();
                 write!(
                     f,
-                    "{count} connection attempts failed within {over:.1} s ({}), the last: {last}",
+                    "{count} connection attempts failed within {over:.1} s ({}), last error: {last}",
                     class.as_str()
                 )
             }
             Self::Connected { after, attempts } => {
-                write!(f, "connected after {:.1} s, {attempts} connections tried", after.as_secs_f64())
+                write!(f, "connected after {:.1} s (attempts: {attempts})", after.as_secs_f64())
             }
             Self::Lost { reason } => write!(f, "connection lost: {reason}"),
             Self::Refused { reason } => write!(f, "refused permanently: {reason}"),
-            Self::ChannelRefused { what, reason } => write!(f, "no channel for {what}: {reason}"),
-            Self::JournalInterrupted { reason } => write!(f, "journal interrupted, taken up at its cursor: {reason}"),
+            Self::ChannelRefused { what, reason } => write!(f, "server refused {what}: {reason}"),
+            Self::JournalInterrupted { reason } => {
+                write!(f, "journal stream interrupted, resuming at the last entry: {reason}")
+            }
         }
     }
 }
@@ -200,8 +202,9 @@ mod tests {
         assert_eq!(
             *reported.lock().unwrap(),
             [
-                "1000 connection attempts failed within 10.0 s (ended-before-banner), the last: closed before the banner",
-                "1 connection attempts failed within 0.0 s (silent), the last: no banner",
+                "1000 connection attempts failed within 10.0 s (ended-before-banner), last error: closed before the \
+                 banner",
+                "1 connection attempts failed within 0.0 s (silent), last error: no banner",
             ]
         );
     }

@@ -52,7 +52,7 @@ async fn a_host_key_of_another_kind_is_a_mismatch() {
     target.host_key = generate_ed25519("pinned").unwrap().public().unwrap();
     let error = sshd.connect(target).await.unwrap_err();
     assert!(
-        matches!(&error, GuestError::HostKeyMismatch { offered, .. } if offered.contains("another kind")),
+        matches!(&error, GuestError::HostKeyMismatch { offered, .. } if offered.contains("different key type")),
         "{error}"
     );
 }
@@ -235,7 +235,7 @@ async fn a_lost_connection_ends_the_command_and_is_repaired_by_the_next() {
     sshd.kill_sessions();
     let error = running.await.unwrap().unwrap_err();
     assert!(
-        matches!(&error, GuestError::ConnectionLost { during, .. } if *during == format!("under `{command}`")),
+        matches!(&error, GuestError::ConnectionLost { during, .. } if *during == format!("while running `{command}`")),
         "{error}"
     );
     shorter_than(killed, 5_000, "noticing");
@@ -361,14 +361,14 @@ async fn a_tcp_connection_through_the_guest() {
     assert!(ask(&mut stream).await.ends_with("hello"));
     let error = guest.direct_tcpip("127.0.0.1", 1).await.err().unwrap();
     assert!(
-        matches!(&error, GuestError::ChannelRefused { reason, .. } if reason == "it could not connect: Connection refused"),
+        matches!(&error, GuestError::ChannelRefused { reason, .. } if reason == "could not connect: Connection refused"),
         "{error}"
     );
     guest.tcp_answered("127.0.0.1", port).await.unwrap();
     guest.tcp_answered("127.0.0.1", 1).await.unwrap();
     // TCP to the broadcast address fails in the kernel, without a packet. sshd then does not pass on the system's message.
     let error = guest.tcp_answered("255.255.255.255", 1).await.unwrap_err();
-    assert!(error.to_string().ends_with("it could not connect: open failed"), "{error}");
+    assert!(error.to_string().ends_with("could not connect: open failed"), "{error}");
     // A channel that is opened after the SSH connection was lost gets a new connection.
     sshd.kill_sessions();
     let mut stream = guest.direct_tcpip("127.0.0.1", port).await.unwrap();

@@ -142,9 +142,10 @@ fn a_hostile_guest_is_blamed_and_nothing_it_says_is_obeyed() {
     for (node, reason) in [
         (
             "exec",
-            "/etc/rancher/k3s/k3s.yaml is not as k3s writes it: users[0].user.exec: refused: no command of a guest is run",
+            "/etc/rancher/k3s/k3s.yaml is not as k3s writes it: users[0].user.exec: not allowed: the harness never \
+             runs commands",
         ),
-        ("token", "its text: character 18 of the secret is not a letter"),
+        ("token", "invalid token: character 18 of the secret is not a letter"),
         ("long", "/var/lib/rancher/k3s/server/token"),
     ] {
         let host = Host::new();

@@ -238,7 +238,7 @@ fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
     // The host's record of the lost connection is there, too.
     let ssh = std::fs::read_to_string(run.dir.join("nodes/late/ssh.log")).unwrap();
     assert_eq!(ssh.matches("connected after").count(), 2, "{ssh}");
-    assert!(ssh.contains("journal interrupted, taken up at its cursor"), "{ssh}");
+    assert!(ssh.contains("journal stream interrupted, resuming at the last entry"), "{ssh}");
     assert!(run.dir.join("nodes/late/qemu.log").exists());
 }
 

@@ -15,7 +15,7 @@ const ANSWER_MAX_BYTES: usize = 128;
 /// Reads an uptime and a time of day, in seconds: `12.34 1795228350.123456`. Some locales write the latter with a
 /// comma.
 pub fn reading(line: &[u8]) -> Result<(Duration, Timestamp), Refused> {
-    let refused = || expected("the clocks", "an uptime and a time", line);
+    let refused = || expected("the clock reading", "an uptime and a timestamp", line);
     let text = std::str::from_utf8(line).ok().filter(|text| text.len() <= ANSWER_MAX_BYTES).ok_or_else(refused)?;
     let (uptime, realtime) = text.trim().split_once(' ').ok_or_else(refused)?;
     let uptime = seconds(uptime).ok_or_else(refused)?;

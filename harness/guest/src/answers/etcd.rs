@@ -65,13 +65,13 @@ impl EtcdMember {
         let Member { id, name, peer_urls, client_urls, is_learner } = member;
         let plain = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
         if name.len() > NAME_MAX_BYTES || !name.bytes().all(plain) {
-            return Err(Refused::new("name", format!("`{}` is not a member's name", excerpt(&name))));
+            return Err(Refused::new("name", format!("`{}` is not a valid member name", excerpt(&name))));
         }
         for (field, urls) in [("peerURLs", &peer_urls.0), ("clientURLs", &client_urls.0)] {
             if let Some((index, url)) = urls.iter().enumerate().find(|(_, url)| !is_address(url)) {
                 return Err(Refused::new(
                     format!("{field}[{index}]"),
-                    format!("`{}` is not a member's address", excerpt(url)),
+                    format!("`{}` is not a valid member URL", excerpt(url)),
                 ));
             }
         }
@@ -106,7 +106,7 @@ impl EtcdHealth {
     /// Reads `{"health":"true","reason":""}`; older releases have no reason and newer ones may write a boolean.
     pub fn parse(body: &[u8]) -> Result<EtcdHealth, Refused> {
         let Health { health, reason } = json::read(body)?;
-        let reason = if reason.is_empty() && !health.0 { "it gives no reason".to_owned() } else { excerpt(&reason) };
+        let reason = if reason.is_empty() && !health.0 { "no reason given".to_owned() } else { excerpt(&reason) };
         Ok(EtcdHealth { healthy: health.0, reason })
     }
 }
@@ -120,7 +120,7 @@ impl<'de> Deserialize<'de> for Flag {
         impl Visitor<'_> for Either {
             type Value = Flag;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("true or false, as a text or not")
+                f.write_str("a boolean or a string")
             }
             fn visit_bool<E: de::Error>(self, flag: bool) -> Result<Flag, E> {
                 Ok(Flag(flag))
@@ -154,10 +154,10 @@ mod tests {
         let urls = format!(r#"[{{"id":1,"peerURLs":[{}]}}]"#, [r#""https://a:1""#; URLS_MAX + 1].join(","));
         let name = format!(r#"[{{"id":1,"name":"{}"}}]"#, "x".repeat(NAME_MAX_BYTES + 1));
         for (body, expected) in [
-            (many.as_str(), "the answer: more than 64 elements"),
+            (many.as_str(), "the response: more than 64 elements"),
             (&urls, "[0].peerURLs: more than 8 elements"),
             (&name, "[0].name: `xxx"),
-            (r#"[{"id":1,"name":"a\u001b[2Jb"}]"#, "[0].name: `a\\x1b[2Jb` is not a member's name"),
+            (r#"[{"id":1,"name":"a\u001b[2Jb"}]"#, "[0].name: `a\\x1b[2Jb` is not a valid member name"),
             (r#"[{"id":1,"name":"a b"}]"#, "[0].name: `a b` is not"),
             (
                 r#"[{"id":1},{"id":2,"peerURLs":["https://1.2.3.4:2380/\n"]}]"#,
@@ -168,8 +168,8 @@ mod tests {
             (r#"[{"id":1,"clientURLs":["https://:1"]}]"#, "[0].clientURLs[0]: `https://:1` is not"),
             (r#"[{"id":"1"}]"#, "[0].id: invalid type"),
             (r#"[{}]"#, "[0]: missing field `id`"),
-            (r#"{"members":[]}"#, "the answer: invalid type: map"),
-            ("starting", "the answer: expected value"),
+            (r#"{"members":[]}"#, "the response: invalid type: map"),
+            ("starting", "the response: expected value"),
         ] {
             let refused = EtcdMember::parse_list(body.as_bytes()).unwrap_err().to_string();
             assert!(refused.starts_with(expected), "{refused}");
@@ -184,7 +184,7 @@ mod tests {
         assert!(read(r#"{"health":true}"#).unwrap().healthy);
         let no = read(r#"{"health":"false","reason":"RAFT NO LEADER"}"#).unwrap();
         assert_eq!((no.healthy, no.reason.as_str()), (false, "RAFT NO LEADER"));
-        assert_eq!(read(r#"{"health":"false"}"#).unwrap().reason, "it gives no reason");
+        assert_eq!(read(r#"{"health":"false"}"#).unwrap().reason, "no reason given");
         assert!(read("starting").is_err());
         assert!(read("{}").unwrap_err().to_string().contains("`health`"));
         assert!(read(r#"{"health":1}"#).unwrap_err().to_string().starts_with("health: "));

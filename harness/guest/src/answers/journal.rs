@@ -62,7 +62,7 @@ impl std::fmt::Display for Origin {
             Self::Systemd => f.write_str("systemd"),
             Self::Kernel => f.write_str("the kernel"),
             Self::Unit(unit) => f.write_str(&sanitize_name(unit)),
-            Self::Other => f.write_str("others"),
+            Self::Other => f.write_str("other sources"),
         }
     }
 }
@@ -115,8 +115,9 @@ impl JournalEntry {
         let field = |name: &str| fields.get(name).and_then(text);
         let short = |name: &str| field(name).map(shortened);
         let number = |name: &str| field(name).and_then(|t| t.parse::<u64>().ok());
-        let cursor = field("__CURSOR").filter(|cursor| cursor.len() <= CURSOR_MAX_BYTES).ok_or("no __CURSOR")?;
-        let realtime_us = number("__REALTIME_TIMESTAMP").ok_or("no __REALTIME_TIMESTAMP")?;
+        let cursor =
+            field("__CURSOR").filter(|cursor| cursor.len() <= CURSOR_MAX_BYTES).ok_or("__CURSOR is missing")?;
+        let realtime_us = number("__REALTIME_TIMESTAMP").ok_or("__REALTIME_TIMESTAMP is missing")?;
         let mut message = field("MESSAGE").unwrap_or_default();
         let mut message_cut = fields.get("MESSAGE").is_some_and(Value::is_null);
         if message.len() > MESSAGE_MAX_BYTES {

@@ -16,12 +16,12 @@ pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> Result<T, Refused> {
     let document = &mut serde_json::Deserializer::from_slice(json);
     let value = serde_path_to_error::deserialize(&mut *document).map_err(|error| {
         let path = error.path().to_string();
-        let field = if path == "." { "the answer".to_owned() } else { excerpt(&path) };
+        let field = if path == "." { "the response".to_owned() } else { excerpt(&path) };
         Refused::new(field, excerpt(&error.inner().to_string()))
     })?;
     match document.end() {
         Ok(()) => Ok(value),
-        Err(error) => Err(Refused::new("the answer", excerpt(&error.to_string()))),
+        Err(error) => Err(Refused::new("the response", excerpt(&error.to_string()))),
     }
 }
 
@@ -101,9 +101,9 @@ mod tests {
             (r#"{"items":"\u001b[31m"}"#, "items: invalid type: string \"\\u{1b}[31m\", expected a list of at most 2"),
             (r#"{"items":{}}"#, "items: invalid type: map"),
             (r#"{"items":["#, "items: EOF"),
-            ("starting", "the answer: expected value"),
-            ("", "the answer: EOF"),
-            ("{} {}", "the answer: trailing characters"),
+            ("starting", "the response: expected value"),
+            ("", "the response: EOF"),
+            ("{} {}", "the response: trailing characters"),
         ] {
             let refused = ids(json).unwrap_err().to_string();
             assert!(refused.starts_with(expected), "{json}: {refused}");

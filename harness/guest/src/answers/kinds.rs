@@ -120,7 +120,7 @@ fn check_url_part(part: &str, field: &str) -> Result<(), Refused> {
     if part.split('/').count() <= 2 && part.split('/').all(is_subdomain) {
         return Ok(());
     }
-    Err(Refused::new(field, format!("`{}` cannot be part of a URL", excerpt(part))))
+    Err(Refused::new(field, format!("`{}` is not valid in a URL path", excerpt(part))))
 }
 
 #[derive(Deserialize)]

@@ -54,13 +54,13 @@ impl AdminIdentity {
         if text.len() > KUBECONFIG_MAX_BYTES {
             return Err(Refused::new(
                 "the file",
-                format!("{} bytes, at most {KUBECONFIG_MAX_BYTES} are read", text.len()),
+                format!("too large ({} bytes, the limit is {KUBECONFIG_MAX_BYTES})", text.len()),
             ));
         }
         let document: Value = yaml::parse_plain(text, "kubeconfig").map_err(|error| {
             // The message omits the line and the duplicate key: either may contain the administrator's private key.
             let duplicate = error.message.starts_with("duplicate key");
-            let why = if duplicate { "a duplicate key".to_owned() } else { excerpt(&error.message) };
+            let why = if duplicate { "duplicate key".to_owned() } else { excerpt(&error.message) };
             Refused::new(format!("line {}, column {}", error.line, error.column), why)
         })?;
         let root = Fields::of(
@@ -71,7 +71,7 @@ impl AdminIdentity {
         root.is("apiVersion", "v1")?;
         root.is("kind", "Config")?;
         if root.fields.get("preferences").is_some_and(|found| !matches!(found, Value::Object(map) if map.is_empty())) {
-            return Err(Refused::new("preferences", "not empty"));
+            return Err(Refused::new("preferences", "must be empty"));
         }
         let cluster = root.only("clusters")?;
         let user = root.only("users")?;
@@ -84,7 +84,7 @@ impl AdminIdentity {
         root.is("current-context", context_name)?;
         // The address is checked but not used: the plan decides where the API is reached.
         if !cluster.text("server")?.starts_with("https://") {
-            return Err(Refused::new(cluster.path("server"), "not an https:// address"));
+            return Err(Refused::new(cluster.path("server"), "expected an https:// URL"));
         }
         let [ca_field, certificate_field, key_field] =
             [cluster.path(CA_DATA), user.path(CERTIFICATE_DATA), user.path(KEY_DATA)];
@@ -151,7 +151,7 @@ struct Fields<'a> {
 impl<'a> Fields<'a> {
     fn of(value: &'a Value, path: &str, accepted: &[&str]) -> Result<Self, Refused> {
         let named = || if path.is_empty() { "the document".to_owned() } else { path.to_owned() };
-        let fields = value.as_object().ok_or_else(|| Refused::new(named(), "not a mapping"))?;
+        let fields = value.as_object().ok_or_else(|| Refused::new(named(), "expected a mapping"))?;
         let this = Self { path: path.to_owned(), fields };
         match fields.keys().find(|key| !accepted.contains(&key.as_str())) {
             Some(other) => {
@@ -174,7 +174,7 @@ impl<'a> Fields<'a> {
 
     /// A field's text. Errors do not quote it, since it may be a private key.
     fn text(&self, field: &str) -> Result<&'a str, Refused> {
-        let text = self.get(field)?.as_str().ok_or_else(|| Refused::new(self.path(field), "not a text"))?;
+        let text = self.get(field)?.as_str().ok_or_else(|| Refused::new(self.path(field), "expected a string"))?;
         match text.len() {
             0 => Err(Refused::new(self.path(field), "empty")),
             _ => Ok(text),
@@ -195,21 +195,21 @@ impl<'a> Fields<'a> {
         if self.short_text(field)? == expected {
             return Ok(());
         }
-        Err(Refused::new(self.path(field), format!("not `{}`", excerpt(expected))))
+        Err(Refused::new(self.path(field), format!("expected `{}`", excerpt(expected))))
     }
 
     /// Returns the only element of a list.
     fn only(&self, field: &str) -> Result<Element<'a>, Refused> {
-        let list = self.get(field)?.as_array().ok_or_else(|| Refused::new(self.path(field), "not a list"))?;
+        let list = self.get(field)?.as_array().ok_or_else(|| Refused::new(self.path(field), "expected a list"))?;
         match list.as_slice() {
             [value] => Ok(Element { path: format!("{}[0]", self.path(field)), value }),
-            many => Err(Refused::new(self.path(field), format!("{} of them, exactly one is taken", many.len()))),
+            many => Err(Refused::new(self.path(field), format!("expected exactly one entry, found {}", many.len()))),
         }
     }
 
     /// A field's bytes, decoded from base64.
     fn data(&self, field: &str) -> Result<Vec<u8>, Refused> {
-        STANDARD.decode(self.text(field)?).map_err(|_| Refused::new(self.path(field), "not base64"))
+        STANDARD.decode(self.text(field)?).map_err(|_| Refused::new(self.path(field), "invalid base64"))
     }
 }
 
@@ -230,20 +230,20 @@ impl<'a> Element<'a> {
 
 fn rejection_reason(field: &str) -> &'static str {
     match field {
-        "exec" => "refused: no command of a guest is run",
-        "auth-provider" => "refused: no plugin of a guest's choice is asked",
+        "exec" => "not allowed: the harness never runs commands supplied by a guest",
+        "auth-provider" => "not allowed: authentication plugins are not supported",
         "certificate-authority" | "client-certificate" | "client-key" | "tokenFile" => {
-            "refused: no file of a guest's choice is read, certificates and keys are taken inline only"
+            "not allowed: certificates and keys must be inline, not in separate files"
         }
-        "token" | "username" | "password" => "refused: only a client certificate is used",
-        "proxy-url" => "refused: the API is reached without a proxy",
+        "token" | "username" | "password" => "not allowed: only client certificates are supported",
+        "proxy-url" => "not allowed: proxies are not supported",
         "tls-server-name" | "insecure-skip-tls-verify" => {
-            "refused: the server is always held against its address and authorities"
+            "not allowed: the server's certificate is always verified against its address and CA"
         }
-        "as" | "as-uid" | "as-groups" | "as-user-extra" => "refused: nobody is impersonated",
-        "extensions" => "refused: extensions are not used",
-        "disable-compression" => "refused: compression is never asked for",
-        _ => "refused: k3s writes no such field",
+        "as" | "as-uid" | "as-groups" | "as-user-extra" => "not allowed: impersonation is not supported",
+        "extensions" => "not allowed: extensions are not supported",
+        "disable-compression" => "not allowed: the harness never requests compression",
+        _ => "not allowed: k3s does not write this field",
     }
 }
 
@@ -272,42 +272,58 @@ mod tests {
         let user = [
             (
                 "exec: {apiVersion: client.authentication.k8s.io/v1, command: id}",
-                "exec: refused: no command of a guest is run",
+                "exec: not allowed: the harness never runs commands supplied by a guest",
             ),
-            ("auth-provider: {name: gcp}", "auth-provider: refused: no plugin"),
-            ("tokenFile: /etc/shadow", "tokenFile: refused: no file"),
-            ("client-certificate: /etc/shadow", "client-certificate: refused: no file"),
-            ("client-key: /etc/shadow", "client-key: refused: no file"),
-            ("token: abc", "token: refused: only a client certificate"),
-            ("username: root", "username: refused: only a client certificate"),
-            ("password: abc", "password: refused: only a client certificate"),
-            ("as: system:admin", "as: refused: nobody is impersonated"),
-            ("as-uid: '0'", "as-uid: refused: nobody is impersonated"),
-            ("as-groups: [system:masters]", "as-groups: refused: nobody is impersonated"),
-            ("as-user-extra: {}", "as-user-extra: refused: nobody is impersonated"),
-            ("extensions: []", "extensions: refused: extensions"),
-            ("\"x\\e[31m\": 1", "x\\x1b[31m: refused: k3s writes no such field"),
+            ("auth-provider: {name: gcp}", "auth-provider: not allowed: authentication plugins"),
+            ("tokenFile: /etc/shadow", "tokenFile: not allowed: certificates and keys must be inline"),
+            (
+                "client-certificate: /etc/shadow",
+                "client-certificate: not allowed: certificates and keys must be inline",
+            ),
+            ("client-key: /etc/shadow", "client-key: not allowed: certificates and keys must be inline"),
+            ("token: abc", "token: not allowed: only client certificates"),
+            ("username: root", "username: not allowed: only client certificates"),
+            ("password: abc", "password: not allowed: only client certificates"),
+            ("as: system:admin", "as: not allowed: impersonation"),
+            ("as-uid: '0'", "as-uid: not allowed: impersonation"),
+            ("as-groups: [system:masters]", "as-groups: not allowed: impersonation"),
+            ("as-user-extra: {}", "as-user-extra: not allowed: impersonation"),
+            ("extensions: []", "extensions: not allowed: extensions"),
+            ("\"x\\e[31m\": 1", "x\\x1b[31m: not allowed: k3s does not write this field"),
         ];
         for (line, expected) in user {
             let refused = refusal(&format!("{good}    {line}\n"));
             assert!(refused.starts_with(&format!("users[0].user.{expected}")), "{refused}");
         }
         let cluster = [
-            ("certificate-authority: /etc/shadow", "certificate-authority: refused: no file"),
-            ("proxy-url: http://127.0.0.1:1", "proxy-url: refused: the API is reached without a proxy"),
-            ("tls-server-name: example.org", "tls-server-name: refused: the server is always held"),
-            ("insecure-skip-tls-verify: true", "insecure-skip-tls-verify: refused: the server is always held"),
-            ("disable-compression: false", "disable-compression: refused: compression"),
-            ("extensions: []", "extensions: refused: extensions"),
+            (
+                "certificate-authority: /etc/shadow",
+                "certificate-authority: not allowed: certificates and keys must be inline",
+            ),
+            ("proxy-url: http://127.0.0.1:1", "proxy-url: not allowed: proxies are not supported"),
+            (
+                "tls-server-name: example.org",
+                "tls-server-name: not allowed: the server's certificate is always verified",
+            ),
+            (
+                "insecure-skip-tls-verify: true",
+                "insecure-skip-tls-verify: not allowed: the server's certificate is always verified",
+            ),
+            ("disable-compression: false", "disable-compression: not allowed: the harness never requests compression"),
+            ("extensions: []", "extensions: not allowed: extensions"),
         ];
         for (line, expected) in cluster {
             let refused = refusal(&good.replace("    server:", &format!("    {line}\n    server:")));
             assert!(refused.starts_with(&format!("clusters[0].cluster.{expected}")), "{refused}");
         }
         let elsewhere = [
-            ("kind: Config", "kind: Config\nextensions: []", "extensions: refused: extensions"),
+            ("kind: Config", "kind: Config\nextensions: []", "extensions: not allowed: extensions"),
             ("    user: default", "    user: default\n    namespace: x", "contexts[0].context.namespace: refused"),
-            ("- name: default\n  user:", "- name: default\n  exec: {}\n  user:", "users[0].exec: refused: no command"),
+            (
+                "- name: default\n  user:",
+                "- name: default\n  exec: {}\n  user:",
+                "users[0].exec: not allowed: the harness never runs commands",
+            ),
         ];
         for (from, to, expected) in elsewhere {
             let refused = refusal(&good.replacen(from, to, 1));
@@ -321,18 +337,22 @@ mod tests {
         let second = "- name: second\n  user: {exec: {command: id}}\n";
         for (from, to, expected) in [
             ("apiVersion: v1\n", "", "apiVersion: missing"),
-            ("apiVersion: v1\n", "apiVersion: v2\n", "apiVersion: not `v1`"),
-            ("kind: Config", "kind: [Config]", "kind: not a text"),
-            ("preferences: {}", "preferences: {colors: true}", "preferences: not empty"),
-            ("current-context: default", "current-context: other", "current-context: not `default`"),
-            ("    cluster: default\n", "    cluster: other\n", "contexts[0].context.cluster: not `default`"),
+            ("apiVersion: v1\n", "apiVersion: v2\n", "apiVersion: expected `v1`"),
+            ("kind: Config", "kind: [Config]", "kind: expected a string"),
+            ("preferences: {}", "preferences: {colors: true}", "preferences: must be empty"),
+            ("current-context: default", "current-context: other", "current-context: expected `default`"),
+            ("    cluster: default\n", "    cluster: other\n", "contexts[0].context.cluster: expected `default`"),
             ("    user: default\n", "    user: ''\n", "contexts[0].context.user: empty"),
-            ("https://127.0.0.1:6443", "http://127.0.0.1:6443", "clusters[0].cluster.server: not an https:// address"),
-            ("users:\n", &format!("users:\n{second}"), "users: 2 of them, exactly one is taken"),
-            ("contexts:\n", "contexts:\n- {name: x, context: {}}\n", "contexts: 2 of them"),
-            ("clusters:\n", "clusters:\n- {name: x, cluster: {}}\n", "clusters: 2 of them"),
-            ("client-key-data: ", "client-key-data: '?'\n    #", "users[0].user.client-key-data: not base64"),
-            ("client-key-data: ", "client-key-data: aGVsbG8=\n    #", "users[0].user.client-key-data: no private key"),
+            ("https://127.0.0.1:6443", "http://127.0.0.1:6443", "clusters[0].cluster.server: expected an https:// URL"),
+            ("users:\n", &format!("users:\n{second}"), "users: expected exactly one entry, found 2"),
+            ("contexts:\n", "contexts:\n- {name: x, context: {}}\n", "contexts: expected exactly one entry, found 2"),
+            ("clusters:\n", "clusters:\n- {name: x, cluster: {}}\n", "clusters: expected exactly one entry, found 2"),
+            ("client-key-data: ", "client-key-data: '?'\n    #", "users[0].user.client-key-data: invalid base64"),
+            (
+                "client-key-data: ",
+                "client-key-data: aGVsbG8=\n    #",
+                "users[0].user.client-key-data: no PEM private key",
+            ),
             (
                 "client-certificate-data: ",
                 "client-certificate-data: aGVsbG8=\n    #",
@@ -341,7 +361,7 @@ mod tests {
             (
                 "certificate-authority-data: ",
                 "certificate-authority-data:\n    #",
-                "clusters[0].cluster.certificate-authority-data: not a text",
+                "clusters[0].cluster.certificate-authority-data: expected a string",
             ),
             ("clusters:\n", "kind: x\nclusters:\n", "line "),
         ] {
@@ -370,7 +390,7 @@ mod tests {
         let deep = format!("preferences: {}{}", "[".repeat(2_000), "]".repeat(2_000));
         refusal(&good.replacen("preferences: {}", &deep, 1));
         let long = refusal(&format!("{good}#{}", "x".repeat(KUBECONFIG_MAX_BYTES)));
-        assert!(long.contains("at most 65536 are read"), "{long}");
+        assert!(long.contains("the limit is 65536"), "{long}");
     }
 
     #[test]

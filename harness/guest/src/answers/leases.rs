@@ -99,7 +99,7 @@ mod tests {
             (many.as_str(), "items: more than 512 elements"),
             (r#"{"items":[{"metadata":{"name":"a"},"spec":{"leaseDurationSeconds":-1}}]}"#, "items[0].spec."),
             (r#"{"items":[{}]}"#, "items[0]: missing field `metadata`"),
-            ("starting", "the answer: expected value"),
+            ("starting", "the response: expected value"),
         ] {
             let refused = Lease::parse_list(body.as_bytes()).unwrap_err().to_string();
             assert!(refused.starts_with(expected), "{refused}");

@@ -82,7 +82,7 @@ macro_rules! checked {
 checked!(
     /// A host name of RFC 1123.
     Hostname,
-    "a host name of RFC 1123 of at most 64 bytes",
+    "an RFC 1123 host name of at most 64 bytes",
     |word| {
         let label = |label: &str| {
             (1..=LABEL_MAX_BYTES).contains(&label.len())
@@ -97,7 +97,7 @@ checked!(
 checked!(
     /// A name Linux gives an interface, in ASCII.
     Interface,
-    "an interface's name of at most 15 bytes",
+    "an interface name of at most 15 bytes",
     |word| {
         (1..=INTERFACE_MAX_BYTES).contains(&word.len())
             && word.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':')
@@ -120,7 +120,7 @@ impl Answer {
     /// The output has a line that the script does not write.
     pub fn read(output: &GuestOutput, can_be_missing: &[String]) -> Result<Self, Refused> {
         let mut answer = Self::default();
-        for line in output.lines("the answer", ANSWER_MAX_BYTES, LINES_MAX)? {
+        for line in output.lines("the output", ANSWER_MAX_BYTES, LINES_MAX)? {
             let (what, rest) = line.split_once(' ').unwrap_or((line, ""));
             let rest = rest.trim();
             let who = &mut answer.who;
@@ -132,7 +132,7 @@ impl Answer {
                 "image" => set_once(what, rest, &mut who.image, Id::read)?,
                 "addr" if rest.is_empty() => {}
                 "addr" => who.addresses.push(address(rest)?),
-                _ => return Err(expected("the answer", "the lines it was asked for", line.as_bytes())),
+                _ => return Err(expected("the output", "a line from the network check", line.as_bytes())),
             }
         }
         Ok(answer)
@@ -144,7 +144,7 @@ fn missing_interface(reported: &str, can_be_missing: &[String]) -> Result<String
         .iter()
         .find(|entry| *entry == reported)
         .cloned()
-        .ok_or_else(|| expected("what is missing", "something of the plan", reported.as_bytes()))
+        .ok_or_else(|| expected("missing item", "an item from the plan", reported.as_bytes()))
 }
 
 fn set_once<T>(
@@ -166,9 +166,9 @@ fn set_once<T>(
 fn bond(rest: &str) -> Result<(Interface, Interface), Refused> {
     let words: Vec<&str> = rest.split(' ').collect();
     let [bond, "active", "on", leg] = words[..] else {
-        return Err(expected("bond", "a bond and its active leg", rest.as_bytes()));
+        return Err(expected("bond", "a bond and its active interface", rest.as_bytes()));
     };
-    Ok((Interface::read("bond", bond)?, Interface::read("active leg", leg)?))
+    Ok((Interface::read("bond", bond)?, Interface::read("active interface", leg)?))
 }
 
 /// Reads `eth1 192.168.1.1/24`. An address that has a peer comes without a prefix.
@@ -228,8 +228,8 @@ mod tests {
         let many = "addr lo 127.0.0.1/8\n".repeat(LINES_MAX + 1);
         let huge = "h".repeat(ANSWER_MAX_BYTES + 1);
         for (text, field) in [
-            ("\x1b[2J", "the answer"),
-            ("echo hello", "the answer"),
+            ("\x1b[2J", "the output"),
+            ("echo hello", "the output"),
             ("hostname \x1b]0;owned\x07", "hostname"),
             ("hostname a b", "hostname"),
             ("hostname -a", "hostname"),
@@ -242,9 +242,9 @@ mod tests {
             ("seed AB", "seed"),
             ("seed ../../etc", "seed"),
             (&format!("image {}", "a".repeat(65)), "image"),
-            ("missing eth9 with anything", "what is missing"),
+            ("missing eth9 with anything", "missing item"),
             ("bond bond0 active on eth1 and more", "bond"),
-            ("bond bond0 active on a/b", "active leg"),
+            ("bond bond0 active on a/b", "active interface"),
             ("addr eth1", "addr"),
             ("addr eth1 192.168.1.1/33", "addr"),
             ("addr eth1 192.168.1.1/+8", "addr"),
@@ -253,14 +253,14 @@ mod tests {
             ("addr eth1 fd00::1%eth1/64", "addr"),
             ("addr averyveryverylong 10.0.0.1/8", "addr"),
             ("addr a\u{202e}b 10.0.0.1/8", "addr"),
-            (&many, "the answer"),
-            (&huge, "the answer"),
+            (&many, "the output"),
+            (&huge, "the output"),
         ] {
             let refused = read(text).unwrap_err();
             assert_eq!(refused.field, field, "{text:.80}");
             let shown = refused.to_string();
             assert!(!shown.chars().any(|c| c.is_control() || c == '\u{202e}') && shown.len() < 1000, "{shown}");
         }
-        assert_eq!(read(b"hostname \xff").unwrap_err().why, "expected text, got \"hostname \u{fffd}\"");
+        assert_eq!(read(b"hostname \xff").unwrap_err().why, "expected UTF-8 text, got \"hostname \u{fffd}\"");
     }
 }

@@ -167,7 +167,10 @@ impl NodeList {
         let List { metadata, items } = json::read(body)?;
         let version = metadata.resource_version;
         if !is_plain_version(&version) {
-            return Err(Refused::new("metadata.resourceVersion", format!("`{}` is not a version", excerpt(&version))));
+            return Err(Refused::new(
+                "metadata.resourceVersion",
+                format!("`{}` is not a valid version", excerpt(&version)),
+            ));
         }
         let heartbeats =
             items.0.iter().filter_map(|object| Some((excerpt(&object.metadata.name), object.heartbeat()?)));
@@ -199,7 +202,7 @@ impl NodeEvent {
                 let Of::<Failure> { object } = json::read(line)?;
                 Ok(Self::Failed(object.status()))
             }
-            other => Err(Refused::new("type", format!("`{}` is no kind of event", excerpt(other)))),
+            other => Err(Refused::new("type", format!("unknown event type `{}`", excerpt(other)))),
         }
     }
 }
@@ -225,7 +228,7 @@ impl Meta {
         if is_subdomain(&self.name) {
             return Ok(self.name);
         }
-        Err(Refused::new("metadata.name", format!("`{}` is not a name of a node", excerpt(&self.name))))
+        Err(Refused::new("metadata.name", format!("`{}` is not a valid node name", excerpt(&self.name))))
     }
 }
 
@@ -286,7 +289,7 @@ impl<'de> Deserialize<'de> for Roles {
                     map.next_value::<de::IgnoredAny>()?;
                     let Some(role) = key.strip_prefix(ROLE) else { continue };
                     if !is_role(role) {
-                        return Err(de::Error::custom(format_args!("`{role}` is not a role")));
+                        return Err(de::Error::custom(format_args!("`{role}` is not a valid role")));
                     }
                     roles.insert(role.to_owned());
                     if roles.len() > ROLES_MAX {
@@ -366,7 +369,7 @@ mod tests {
             (0..=ROLES_MAX).map(|i| (format!("{ROLE}r{i}"), json!(""))).collect::<serde_json::Map<_, _>>().into();
         let conditions = vec![json!({"type": "x", "status": "y"}); PARTS_MAX + 1];
         for (at, value, expected) in [
-            ("/metadata/name", json!("Server_1"), "items[0].metadata.name: `Server_1` is not a name of a node"),
+            ("/metadata/name", json!("Server_1"), "items[0].metadata.name: `Server_1` is not a valid node name"),
             ("/metadata/name", json!("a\u{1b}[2J"), "items[0].metadata.name: `a\\x1b[2J` is not"),
             ("/metadata/name", json!(""), "items[0].metadata.name: `` is not"),
             ("/metadata/name", json!("a..b"), "items[0].metadata.name: `a..b` is not"),
@@ -375,9 +378,13 @@ mod tests {
             (
                 "/metadata/labels",
                 json!({"node-role.kubernetes.io/\u{7}": ""}),
-                "items[0].metadata.labels: `\\x07` is not a role",
+                "items[0].metadata.labels: `\\x07` is not a valid role",
             ),
-            ("/metadata/labels", json!({"node-role.kubernetes.io/": ""}), "items[0].metadata.labels: `` is not a role"),
+            (
+                "/metadata/labels",
+                json!({"node-role.kubernetes.io/": ""}),
+                "items[0].metadata.labels: `` is not a valid role",
+            ),
             ("/metadata/labels", labels, "items[0].metadata.labels: more than 32 roles"),
             ("/metadata/labels", json!([]), "items[0].metadata.labels: invalid type"),
             ("/status/conditions", json!(conditions), "items[0].status.conditions: more than 64 elements"),
@@ -402,8 +409,8 @@ mod tests {
                 "metadata.resourceVersion: `1&watch=0` is not",
             ),
             (r#"{"metadata":{"resourceVersion":""},"items":[]}"#, "metadata.resourceVersion: `` is not"),
-            (r#"{"metadata":{"resourceVersion":"1"}}"#, "the answer: missing field `items`"),
-            ("starting", "the answer: expected value"),
+            (r#"{"metadata":{"resourceVersion":"1"}}"#, "the response: missing field `items`"),
+            ("starting", "the response: expected value"),
         ] {
             let refused = NodeList::parse(body.as_bytes()).unwrap_err().to_string();
             assert!(refused.starts_with(expected), "{refused}");
@@ -438,7 +445,7 @@ mod tests {
             ("ADDED", json!({"metadata": {"name": "A"}}), "object.metadata.name: `A` is not"),
             ("DELETED", json!({"metadata": {}}), "object.metadata: missing field `name`"),
             ("ERROR", json!({"code": 70_000}), "object.code: invalid value"),
-            ("OBEY\u{1b}", json!({}), "type: `OBEY\\x1b` is no kind of event"),
+            ("OBEY\u{1b}", json!({}), "type: unknown event type `OBEY\\x1b`"),
         ] {
             let refused = event(kind, object).unwrap_err();
             assert!(refused.starts_with(expected), "{refused}");

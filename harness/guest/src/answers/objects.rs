@@ -65,7 +65,7 @@ impl ObjectList {
     pub fn parse(body: &[u8]) -> Result<Self, Refused> {
         let List { metadata, items } = json::read(body)?;
         if !is_plain_version(&metadata.resource_version) {
-            let why = format!("`{}` is not a version", excerpt(&metadata.resource_version));
+            let why = format!("`{}` is not a valid version", excerpt(&metadata.resource_version));
             return Err(Refused::new("metadata.resourceVersion", why));
         }
         let objects = items.0.into_iter().map(|object| Ok((key(&object)?, object)));
@@ -85,7 +85,7 @@ impl ObjectEvent {
                 object["code"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or_default(),
                 object.to_string().as_bytes(),
             ))),
-            other => Err(Refused::new("type", format!("`{}` is no kind of event", excerpt(other)))),
+            other => Err(Refused::new("type", format!("unknown event type `{}`", excerpt(other)))),
         }
     }
 }
@@ -108,10 +108,10 @@ pub fn key(object: &Value) -> Result<ObjectKey, Refused> {
     // Most kinds have stricter rules, but RBAC accepts any path segment: `alice@example.com`.
     let is_segment = !matches!(name.as_str(), "" | "." | "..") && !name.contains(['/', '%']);
     if !is_segment || name.len() > NAME_MAX_BYTES || name.contains(char::is_control) {
-        return Err(Refused::new("metadata.name", format!("`{}` is not a name", excerpt(&name))));
+        return Err(Refused::new("metadata.name", format!("`{}` is not a valid name", excerpt(&name))));
     }
     if !namespace.is_empty() && !is_subdomain(&namespace) {
-        return Err(Refused::new("metadata.namespace", format!("`{}` is not a name", excerpt(&namespace))));
+        return Err(Refused::new("metadata.namespace", format!("`{}` is not a valid name", excerpt(&namespace))));
     }
     Ok((namespace, name))
 }

@@ -64,7 +64,7 @@ impl GuestOutput {
         let line = self.lines("the line", QUOTE_MAX_CHARS * 4, 1)?.next().unwrap_or_default().trim();
         match line.bytes().all(|b| b == b' ' || b.is_ascii_graphic()) {
             true => Ok(line.to_owned()),
-            false => Err(expected("the line", "plain characters", line.as_bytes())),
+            false => Err(expected("the line", "printable ASCII", line.as_bytes())),
         }
     }
 
@@ -87,11 +87,11 @@ impl GuestOutput {
     ) -> Result<impl Iterator<Item = &str>, Refused> {
         let refused = |what| expected(field, what, &self.0);
         if self.0.len() > max_bytes {
-            return Err(refused("a short answer"));
+            return Err(refused("less output"));
         }
-        let text = std::str::from_utf8(&self.0).map_err(|_| refused("text"))?;
+        let text = std::str::from_utf8(&self.0).map_err(|_| refused("UTF-8 text"))?;
         if text.lines().count() > max_lines {
-            return Err(refused("few lines"));
+            return Err(refused("fewer lines"));
         }
         Ok(text.lines())
     }
@@ -117,7 +117,7 @@ impl From<Vec<u8>> for GuestOutput {
 
 impl std::fmt::Debug for GuestOutput {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} bytes, the last: {:?}", self.0.len(), self.tail(QUOTE_MAX_CHARS))
+        write!(f, "{} bytes, ending in {:?}", self.0.len(), self.tail(QUOTE_MAX_CHARS))
     }
 }
 
@@ -189,11 +189,13 @@ mod tests {
         let lines = |bytes: &[u8]| GuestOutput::from(bytes.to_vec()).lines("x", 8, 2).map(|lines| lines.count());
         assert_eq!(lines(b"a\nb\n"), Ok(2));
         assert_eq!(lines(b""), Ok(0));
-        for (bytes, expected) in [(&b"123456789"[..], "a short answer"), (b"\xff", "text"), (b"a\nb\nc", "few lines")] {
+        for (bytes, expected) in
+            [(&b"123456789"[..], "less output"), (b"\xff", "UTF-8 text"), (b"a\nb\nc", "fewer lines")]
+        {
             let why = lines(bytes).unwrap_err().why;
             assert!(why.starts_with(&format!("expected {expected}, got ")), "{why}");
         }
         let shown = GuestOutput::from(LIES.to_vec()).lines("x", 999, 9).map(|_| ()).unwrap_err().to_string();
-        assert!(shown.starts_with("x: expected text, got \"\\x1b]0;owned"), "{shown}");
+        assert!(shown.starts_with("x: expected UTF-8 text, got \"\\x1b]0;owned"), "{shown}");
     }
 }

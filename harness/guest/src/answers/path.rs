@@ -24,8 +24,8 @@ pub enum PathKind {
 
 /// Reads stat(1)'s answer to [`FORMAT`]: `regular file 644`, `regular empty file 644`, `directory 755`.
 pub fn kind(output: &GuestOutput) -> Result<PathKind, Refused> {
-    let refused = || expected("the answer", "a kind of file and its mode", output.bytes());
-    let mut lines = output.lines("the answer", ANSWER_MAX_BYTES, 1)?;
+    let refused = || expected("the output", "a file type and mode", output.bytes());
+    let mut lines = output.lines("the output", ANSWER_MAX_BYTES, 1)?;
     let (kind, mode) = lines.next().and_then(|line| line.rsplit_once(' ')).ok_or_else(refused)?;
     let octal = (1..=4).contains(&mode.len()) && mode.bytes().all(|b| matches!(b, b'0'..=b'7'));
     let mode = u32::from_str_radix(mode, 8).ok().filter(|_| octal).ok_or_else(refused)?;
@@ -59,7 +59,7 @@ mod tests {
             &format!("directory {}755", " ".repeat(200)),
         ] {
             let refused = found(bad).unwrap_err().to_string();
-            assert!(refused.starts_with("the answer: expected ") && !refused.contains('\x1b'), "{refused}");
+            assert!(refused.starts_with("the output: expected ") && !refused.contains('\x1b'), "{refused}");
         }
     }
 }

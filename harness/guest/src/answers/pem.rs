@@ -48,9 +48,7 @@ impl Identity {
     pub fn read(authorities: Pem<'_>, chain: Pem<'_>, key: Pem<'_>) -> Result<Self, Refused> {
         let mut roots = RootCertStore::empty();
         for certificate in authorities.certificates()? {
-            roots
-                .add(certificate)
-                .map_err(|e| authorities.refused(format!("not the certificate of an authority: {e}")))?;
+            roots.add(certificate).map_err(|e| authorities.refused(format!("invalid CA certificate: {e}")))?;
         }
         Ok(Self { roots, chain: chain.certificates()?, key: key.private_key()? })
     }
@@ -66,9 +64,9 @@ impl Pem<'_> {
         let found = CertificateDer::pem_slice_iter(self.text)
             .take(CERTIFICATES_MAX + 1)
             .collect::<Result<Vec<_>, _>>()
-            .map_err(|_| self.refused("not PEM"))?;
+            .map_err(|_| self.refused("invalid PEM"))?;
         match found.len() {
-            0 => Err(self.refused("no certificate in it")),
+            0 => Err(self.refused("no certificate found")),
             n if n > CERTIFICATES_MAX => Err(self.refused(format!("more than {CERTIFICATES_MAX} certificates"))),
             _ => Ok(found),
         }
@@ -78,12 +76,12 @@ impl Pem<'_> {
     fn private_key(self) -> Result<PrivateKeyDer<'static>, Refused> {
         self.check_size()?;
         // The parser's error is left out: it could contain parts of the key.
-        PrivateKeyDer::from_pem_slice(self.text).map_err(|_| self.refused("no private key in PEM in it"))
+        PrivateKeyDer::from_pem_slice(self.text).map_err(|_| self.refused("no PEM private key found"))
     }
 
     fn check_size(self) -> Result<(), Refused> {
         match self.text.len() {
-            n if n > PEM_MAX_BYTES => Err(self.refused(format!("{n} bytes, at most {PEM_MAX_BYTES} are read"))),
+            n if n > PEM_MAX_BYTES => Err(self.refused(format!("too large ({n} bytes, the limit is {PEM_MAX_BYTES})"))),
             _ => Ok(()),
         }
     }
@@ -132,14 +130,14 @@ mod tests {
         let wrapped = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         let broken = "-----BEGIN CERTIFICATE-----\n?\n-----END CERTIFICATE-----\n";
         for (texts, expected) in [
-            (["", leaf, key], "ca: no certificate in it"),
-            ([wrapped, leaf, key], "ca: not the certificate of an authority: "),
-            ([broken, leaf, key], "ca: not PEM"),
-            ([&long, leaf, key], "ca: 32769 bytes, at most 32768 are read"),
-            ([ca, key, key], "chain: no certificate in it"),
+            (["", leaf, key], "ca: no certificate found"),
+            ([wrapped, leaf, key], "ca: invalid CA certificate: "),
+            ([broken, leaf, key], "ca: invalid PEM"),
+            ([&long, leaf, key], "ca: too large (32769 bytes, the limit is 32768)"),
+            ([ca, key, key], "chain: no certificate found"),
             ([ca, &nine, key], "chain: more than 8 certificates"),
-            ([ca, leaf, leaf], "key: no private key in PEM in it"),
-            ([ca, leaf, "BEGIN"], "key: no private key in PEM in it"),
+            ([ca, leaf, leaf], "key: no PEM private key found"),
+            ([ca, leaf, "BEGIN"], "key: no PEM private key found"),
         ] {
             let [a, b, c] = texts.map(str::as_bytes);
             let read = Identity::read(

@@ -38,7 +38,7 @@ impl Cleaned {
     /// The output has a line that the script does not write.
     pub fn read(output: &GuestOutput, units: &[&str], paths: &[&str]) -> Result<Self, Refused> {
         let mut found = Self::default();
-        for line in output.lines("the answer", ANSWER_MAX_BYTES, LINES_MAX)? {
+        for line in output.lines("the output", ANSWER_MAX_BYTES, LINES_MAX)? {
             match line.split_once(' ') {
                 Some(("was-running", unit)) => found.was_running.push(one_of("was-running", unit, units)?),
                 Some(("killed", name)) => found.was_running.push(comm(name)?),
@@ -46,7 +46,7 @@ impl Cleaned {
                 Some(("left", path)) => found.left.push(one_of("left", path, paths)?),
                 Some(("alive", process)) => found.left.push(alive(process)?),
                 None if line == "done" => found.finished = true,
-                _ => return Err(expected("the answer", "the lines of the script", line.as_bytes())),
+                _ => return Err(expected("the output", "a line from the cleanup script", line.as_bytes())),
             }
         }
         Ok(found)
@@ -55,14 +55,14 @@ impl Cleaned {
 
 fn one_of(field: &str, word: &str, all: &[&str]) -> Result<String, Refused> {
     let found = all.iter().find(|entry| **entry == word);
-    found.map(|entry| (*entry).to_owned()).ok_or_else(|| expected(field, "one of those asked for", word.as_bytes()))
+    found.map(|entry| (*entry).to_owned()).ok_or_else(|| expected(field, "one of the requested names", word.as_bytes()))
 }
 
 fn comm(name: &str) -> Result<String, Refused> {
     if (1..=COMM_MAX_BYTES).contains(&name.len()) {
         return Ok(quoted(name));
     }
-    Err(expected("a process's name", "at most 15 bytes", name.as_bytes()))
+    Err(expected("process name", "at most 15 bytes", name.as_bytes()))
 }
 
 fn alive(process: &str) -> Result<String, Refused> {
@@ -96,17 +96,17 @@ mod tests {
     fn unexpected_lines_are_rejected() {
         let many = "removed /a\n".repeat(LINES_MAX + 1);
         for (text, field) in [
-            ("hello", "the answer"),
-            ("\x1b[31mdone", "the answer"),
-            ("done and more", "the answer"),
+            ("hello", "the output"),
+            ("\x1b[31mdone", "the output"),
+            ("done and more", "the output"),
             ("was-running ssh.service", "was-running"),
             ("removed /etc/passwd", "removed"),
             ("left /c", "left"),
-            ("killed averyveryverylongname", "a process's name"),
+            ("killed averyveryverylongname", "process name"),
             ("alive k3s", "alive"),
             ("alive 99999999 k3s", "alive"),
             ("alive -1 k3s", "alive"),
-            (&many, "the answer"),
+            (&many, "the output"),
         ] {
             let refused = read(text).unwrap_err();
             assert_eq!(refused.field, field, "{text:.60}");

@@ -35,21 +35,21 @@ impl JoinToken {
     /// The text does not have k3s's syntax. The error quotes no part of it.
     pub fn parse(text: &str) -> Result<Self, Refused> {
         let token = text.strip_suffix('\n').unwrap_or(text);
-        let reject = |why: &str| Err(Refused::new("its text", why));
+        let reject = |why: &str| Err(Refused::new("invalid token", why));
         if token.is_empty() {
             return reject("empty");
         }
         if token.len() > TOKEN_MAX_BYTES {
-            return reject(&format!("{} bytes, at most {TOKEN_MAX_BYTES} are taken", token.len()));
+            return reject(&format!("too long ({} bytes, the limit is {TOKEN_MAX_BYTES})", token.len()));
         }
         let Some(rest) = token.strip_prefix(PREFIX) else { return reject("does not begin with `K10`") };
         let hash_is_hex = |hash: &str| hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         let Some((_, rest)) = rest.split_at_checked(HASH_DIGITS).filter(|(hash, _)| hash_is_hex(hash)) else {
-            return reject("no hash of 64 hex digits after `K10`");
+            return reject("expected a hash of 64 hex digits after `K10`");
         };
-        let Some(secret) = rest.strip_prefix(USER) else { return reject("no `::server:` after the hash") };
+        let Some(secret) = rest.strip_prefix(USER) else { return reject("expected `::server:` after the hash") };
         if secret.is_empty() {
-            return reject("no secret after `::server:`");
+            return reject("expected a secret after `::server:`");
         }
         match secret.chars().position(|c| !is_plain(c)) {
             Some(at) => {
@@ -65,15 +65,15 @@ impl JoinToken {
     /// # Errors
     /// The text does not have k3s's syntax. The error quotes no part of it.
     pub fn parse_any(text: &str) -> Result<Self, Refused> {
-        let reject = |why: &str| Err(Refused::new("its text", why));
+        let reject = |why: &str| Err(Refused::new("invalid token", why));
         if text.len() > TOKEN_MAX_BYTES {
-            return reject(&format!("{} bytes, at most {TOKEN_MAX_BYTES} are taken", text.len()));
+            return reject(&format!("too long ({} bytes, the limit is {TOKEN_MAX_BYTES})", text.len()));
         }
         let secret = match text.split_once("::") {
             Some((hash, secret)) => {
                 let hash = hash.strip_prefix(PREFIX).unwrap_or_default();
                 if hash.len() != HASH_DIGITS || !hash.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f')) {
-                    return reject("no `K10` with a hash of 64 hex digits before `::`");
+                    return reject("expected `K10` and a hash of 64 hex digits before `::`");
                 }
                 secret
             }
@@ -81,10 +81,10 @@ impl JoinToken {
         };
         let (user, secret) = secret.split_once(':').map_or((None, secret), |(user, secret)| (Some(user), secret));
         if secret.is_empty() || user == Some("") {
-            return reject("no secret in it");
+            return reject("the secret is missing");
         }
         if !user.unwrap_or_default().chars().chain(secret.chars()).all(is_plain) {
-            return reject("a character that is not a letter, a digit or one of `._~+/=-`");
+            return reject("expected only letters, digits and `._~+/=-`");
         }
         Ok(Self(text.to_owned()))
     }
@@ -104,13 +104,13 @@ impl JoinToken {
     /// The hash belongs to other CAs.
     pub fn check_authorities(&self, pem: &[u8]) -> Result<(), Refused> {
         let matches_hash = |bytes: &[u8]| hex(&Sha256::digest(bytes)) == self.hash();
-        let certificates = Pem { field: "the authorities", text: pem }.certificates()?;
+        let certificates = Pem { field: "the CA certificates", text: pem }.certificates()?;
         if matches_hash(pem)
             || (certificates.len() > 1 && certificates.iter().any(|certificate| matches_hash(certificate)))
         {
             return Ok(());
         }
-        Err(Refused::new("its text", "its hash is not that of the authorities in the kubeconfig"))
+        Err(Refused::new("invalid token", "its CA hash differs from that of the kubeconfig's CA"))
     }
 
     fn hash(&self) -> &str {
@@ -149,16 +149,16 @@ mod tests {
         for (text, expected) in [
             (String::new(), "empty"),
             ("\n".into(), "empty"),
-            (with(&long), "1048668 bytes, at most 512 are taken"),
+            (with(&long), "too long (1048668 bytes, the limit is 512)"),
             (secret.into(), "does not begin with `K10`"),
             (format!(" {}", with("")), "does not begin with `K10`"),
-            (token_text(&hash.to_uppercase(), secret), "no hash of 64 hex digits"),
-            (token_text(&hash[..62], secret), "no hash of 64 hex digits"),
-            (token_text("", secret), "no hash of 64 hex digits"),
-            (format!("K10{}ü::server:{secret}", &hash[..63]), "no hash of 64 hex digits"),
-            (format!("K10{hash}::node:{secret}"), "no `::server:`"),
-            (format!("K10{hash}::abcdef.0123456789abcdef"), "no `::server:`"),
-            (token_text(&hash, ""), "no secret"),
+            (token_text(&hash.to_uppercase(), secret), "expected a hash of 64 hex digits"),
+            (token_text(&hash[..62], secret), "expected a hash of 64 hex digits"),
+            (token_text("", secret), "expected a hash of 64 hex digits"),
+            (format!("K10{}ü::server:{secret}", &hash[..63]), "expected a hash of 64 hex digits"),
+            (format!("K10{hash}::node:{secret}"), "expected `::server:`"),
+            (format!("K10{hash}::abcdef.0123456789abcdef"), "expected `::server:`"),
+            (token_text(&hash, ""), "expected a secret"),
             (with("\nK3S_ARGS=--x"), "character 17 of the secret"),
             (with("\n\n"), "character 17 of the secret"),
             (with("\r\n"), "character 17 of the secret"),
@@ -174,7 +174,7 @@ mod tests {
             (with("%i"), "character 17 of the secret"),
         ] {
             let refused = JoinToken::parse(&text).unwrap_err().to_string();
-            assert!(refused.starts_with(&format!("its text: {expected}")), "{refused}");
+            assert!(refused.starts_with(&format!("invalid token: {expected}")), "{refused}");
             assert!(!refused.contains(secret) && refused.len() < 200, "{refused}");
         }
     }
@@ -205,7 +205,7 @@ mod tests {
         let of_file = token(&hash(ours.as_bytes()));
         assert_eq!(of_file.check_authorities(ours.as_bytes()), Ok(()));
         let refused = of_file.check_authorities(theirs.as_bytes()).unwrap_err().to_string();
-        assert_eq!(refused, "its text: its hash is not that of the authorities in the kubeconfig");
+        assert_eq!(refused, "invalid token: its CA hash differs from that of the kubeconfig's CA");
         // With several CAs, the hash may be that of one certificate's DER. With a single CA, it never is.
         let pem = Pem { field: "", text: ours.as_bytes() };
         let of_root = token(&hash(&pem.certificates().unwrap()[0]));

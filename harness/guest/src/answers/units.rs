@@ -63,13 +63,13 @@ impl UnitState {
     pub fn read(output: &GuestOutput) -> Result<Self, Refused> {
         let mut active = None;
         let mut result = None;
-        for line in output.lines("the answer", ANSWER_MAX_BYTES, LINES_MAX)? {
-            let refused = |what| expected("the answer", what, line.as_bytes());
+        for line in output.lines("the output", ANSWER_MAX_BYTES, LINES_MAX)? {
+            let refused = |what| expected("the output", what, line.as_bytes());
             let (property, value) = line.split_once('=').ok_or_else(|| refused("PROPERTY=VALUE"))?;
             let twice = match property {
                 "ActiveState" => active.replace(state(value)?).is_some(),
                 "Result" => result.replace(known_result("Result", value)?).is_some(),
-                _ => return Err(refused("the properties asked for")),
+                _ => return Err(refused("only the requested properties")),
             };
             if twice {
                 return Err(refused("each property once"));
@@ -99,7 +99,7 @@ impl UnitStart {
     /// # Errors
     /// The answer is not two clocks, a state and two times.
     pub fn read(output: &GuestOutput) -> Result<Option<Self>, Refused> {
-        let mut lines = output.lines("the answer", ANSWER_MAX_BYTES, 4)?;
+        let mut lines = output.lines("the output", ANSWER_MAX_BYTES, 4)?;
         let (uptime, now) = clock::reading(lines.next().unwrap_or_default().as_bytes())?;
         let properties: Vec<(&str, &str)> = lines.filter_map(|line| line.split_once('=')).collect();
         let value = |name| properties.iter().find(|(property, _)| *property == name).map_or("", |(_, value)| *value);
@@ -109,7 +109,7 @@ impl UnitStart {
             since_boot_us.map(|us| uptime.saturating_sub(Duration::from_micros(us))).ok_or_else(refused)
         };
         let (age, up_for) = (age("ExecMainStartTimestampMonotonic")?, age("ActiveEnterTimestampMonotonic")?);
-        let at = now.checked_sub(age).map_err(|_| expected("the clocks", "a time after the boot", b""))?;
+        let at = now.checked_sub(age).map_err(|_| expected("the clock reading", "a time after boot", b""))?;
         Ok((state(value("ActiveState"))? == ActiveState::Active).then_some(Self { at, up_for }))
     }
 }
@@ -119,13 +119,13 @@ fn state(value: &str) -> Result<ActiveState, Refused> {
         "active" => Ok(ActiveState::Active),
         "failed" => Ok(ActiveState::Failed),
         other if OTHER_STATES.contains(&other) => Ok(ActiveState::Other),
-        _ => Err(expected("ActiveState", "a state of systemd's", value.as_bytes())),
+        _ => Err(expected("ActiveState", "a systemd unit state", value.as_bytes())),
     }
 }
 
 fn known_result(field: &str, value: &str) -> Result<&'static str, Refused> {
     let result = RESULTS.into_iter().find(|result| *result == value);
-    result.ok_or_else(|| expected(field, "a result of systemd's", value.as_bytes()))
+    result.ok_or_else(|| expected(field, "a systemd unit result", value.as_bytes()))
 }
 
 #[cfg(test)]
@@ -175,11 +175,11 @@ mod tests {
             ("ActiveState=\n", "ActiveState"),
             ("ActiveState=active \nResult=success", "ActiveState"),
             ("ActiveState=ACTIVE\n", "ActiveState"),
-            ("ActiveState=active\nActiveState=failed\n", "the answer"),
+            ("ActiveState=active\nActiveState=failed\n", "the output"),
             ("Result=\x1b[2J\n", "Result"),
-            ("Result=success\nExecStart=/bin/sh\n", "the answer"),
-            ("Failed to get properties\n", "the answer"),
-            (&huge, "the answer"),
+            ("Result=success\nExecStart=/bin/sh\n", "the output"),
+            ("Failed to get properties\n", "the output"),
+            (&huge, "the output"),
         ] {
             let refused = read(text).unwrap_err();
             assert_eq!(refused.field, field, "{text:.60}");

@@ -35,7 +35,7 @@ pub enum EtcdError {
     /// The connection failed, or the answer was an error or could not be read.
     #[error("{node}: etcd {url}: {reason}")]
     Unavailable { node: String, url: String, reason: String },
-    #[error("{node}: etcd {url}: no answer within {:.0} s", limit.as_secs_f64())]
+    #[error("{node}: etcd {url}: timed out after {:.0} s", limit.as_secs_f64())]
     TimedOut { node: String, url: String, limit: Duration },
 }
 
@@ -92,7 +92,7 @@ impl EtcdPeer {
                 let (status, body) =
                     get(stream, &address.to_string(), "/members").await.map_err(|e| request.unavailable(e))?;
                 if status != StatusCode::OK {
-                    return Err(request.unavailable(format!("answered {status}")));
+                    return Err(request.unavailable(format!("returned {status}")));
                 }
                 EtcdMember::parse_list(&body).map_err(|e| request.unavailable(e.to_string()))
             })

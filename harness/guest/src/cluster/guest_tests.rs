@@ -64,7 +64,7 @@ async fn the_member_list_over_mutual_tls() {
     assert!(matches!(&error, EtcdError::Unavailable { reason, .. } if reason.starts_with("tls: ")), "{error}");
     let (port, _paths) = tls_server(&pki, 503, "no").await;
     let error = peer.members_at(LOOPBACK, port, LONG).await.unwrap_err();
-    assert!(error.to_string().contains("answered 503"), "{error}");
+    assert!(error.to_string().contains("returned 503"), "{error}");
     let error = peer.members_at(LOOPBACK, closed_port().port(), LONG).await.unwrap_err();
     assert!(matches!(error, EtcdError::Guest(_)), "{error}");
 }
@@ -93,7 +93,7 @@ async fn malformed_and_endless_responses_are_rejected() {
     let peer = EtcdPeer::load_from(&guest, &dir, LONG).await.unwrap();
     let (port, _paths) = tls_server(&pki, 200, r#"[{"id":1,"name":"\u001b[2J"}]"#).await;
     let error = peer.members_at(LOOPBACK, port, LONG).await.unwrap_err().to_string();
-    assert!(error.ends_with("[0].name: `\\x1b[2J` is not a member's name"), "{error}");
+    assert!(error.ends_with("[0].name: `\\x1b[2J` is not a valid member name"), "{error}");
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
@@ -110,7 +110,7 @@ async fn malformed_and_endless_responses_are_rejected() {
     let error = health_at(&guest, port, LONG).await.unwrap_err();
     assert!(matches!(&error, EtcdError::Unavailable { reason, .. } if reason != "channel closed"), "{error}");
     let error = health_at(&guest, port, LONG).await.unwrap_err().to_string();
-    assert!(error.ends_with("the answer is longer than 262144 bytes"), "{error}");
+    assert!(error.ends_with("the response is longer than 262144 bytes"), "{error}");
 }
 
 #[tokio::test]
@@ -120,7 +120,7 @@ async fn invalid_or_oversized_certificates_name_their_file() {
     let pki = Pki::new();
     let dir = write_certificates(&sshd, &pki);
     for (content, expected) in [
-        ("hello\n".to_owned(), "etcd peer certificates: peer-ca.crt: no certificate in it"),
+        ("hello\n".to_owned(), "etcd peer certificates: peer-ca.crt: no certificate found"),
         ("#".repeat(100_000), "peer-ca.crt"),
     ] {
         std::fs::write(sshd.dir.path().join("peer-ca.crt"), content).unwrap();

@@ -36,9 +36,9 @@ async fn an_endless_body_hits_the_size_limit() {
     .await;
     let api = client(&pki, addr);
     let error = api.nodes().await.unwrap_err().to_string();
-    assert_eq!(error, "server-1: kubernetes api: the answer is longer than 8388608 bytes");
+    assert_eq!(error, "server-1: Kubernetes API: the response is longer than 8388608 bytes");
     let error = api.readyz().await.unwrap_err().to_string();
-    assert_eq!(error, "server-1: kubernetes api: the answer is longer than 262144 bytes");
+    assert_eq!(error, "server-1: Kubernetes API: the response is longer than 262144 bytes");
 }
 
 #[tokio::test]
@@ -122,7 +122,7 @@ async fn a_redirect_is_an_answer_and_not_followed() {
     })
     .await;
     let error = client(&pki, addr).nodes().await.unwrap_err();
-    assert_eq!(error.to_string(), "server-1: kubernetes api answered 302: there");
+    assert_eq!(error.to_string(), "server-1: Kubernetes API returned 302: there");
     assert_eq!(connections.load(Ordering::SeqCst), 1);
     assert!(
         tokio::time::timeout(Duration::from_millis(100), trap.accept()).await.is_err(),
@@ -142,7 +142,7 @@ async fn malformed_fields_are_rejected_by_name() {
     })
     .await;
     let error = client(&pki, addr).nodes().await.unwrap_err().to_string();
-    assert_eq!(error, "server-1: kubernetes api: items[0].metadata.name: `../../\\x1b[2J` is not a name of a node");
+    assert_eq!(error, "server-1: Kubernetes API: items[0].metadata.name: `../../\\x1b[2J` is not a valid node name");
 }
 
 /// Serves an empty node list, and lets `watch` respond to watches.
@@ -190,7 +190,7 @@ async fn a_watch_with_an_endless_line_is_aborted() {
     let pki = Pki::new();
     let addr = watched(&pki, async |mut stream| endless(&mut stream, &[b'x'; 16 * 1024]).await).await;
     let flaps = flaps(&client(&pki, addr), 1).await;
-    assert_eq!(flaps, ["server-1: kubernetes api: a line of the answer is longer than 4194304 bytes"]);
+    assert_eq!(flaps, ["server-1: Kubernetes API: a line of the response is longer than 4194304 bytes"]);
 }
 
 #[tokio::test]

@@ -108,7 +108,7 @@ pub(super) async fn read_body(mut body: Incoming, limit_bytes: usize) -> Result<
         let frame = frame.map_err(|e| chain(&e))?;
         let Some(data) = frame.data_ref() else { continue };
         if data.len() > limit_bytes - read.len() {
-            return Err(format!("the answer is longer than {limit_bytes} bytes"));
+            return Err(format!("the response is longer than {limit_bytes} bytes"));
         }
         read.extend_from_slice(data);
     }

@@ -109,7 +109,7 @@ fn classify(reason: &str) -> PrewarmError {
         PrewarmError::NoRoute
     } else if mentions("refused") {
         PrewarmError::Refused
-    } else if mentions("timed out") || mentions("no answer") {
+    } else if mentions("timed out") || mentions("no response") {
         PrewarmError::Timeout
     } else {
         PrewarmError::Other
@@ -123,12 +123,12 @@ mod tests {
     #[test]
     fn connection_errors_are_classified_by_the_guests_message() {
         let kinds = [
-            ("it could not connect: Connection refused", PrewarmError::Refused),
-            ("it could not connect: No route to host", PrewarmError::NoRoute),
-            ("it could not connect: open failed", PrewarmError::NoRoute),
-            ("it could not connect: Connection timed out", PrewarmError::Timeout),
-            ("no answer within 20 s", PrewarmError::Timeout),
-            ("it is not allowed to", PrewarmError::Other),
+            ("could not connect: Connection refused", PrewarmError::Refused),
+            ("could not connect: No route to host", PrewarmError::NoRoute),
+            ("could not connect: open failed", PrewarmError::NoRoute),
+            ("could not connect: Connection timed out", PrewarmError::Timeout),
+            ("no response within 20 s", PrewarmError::Timeout),
+            ("not permitted", PrewarmError::Other),
         ];
         for (reason, expected) in kinds {
             assert_eq!(classify(reason), expected, "{reason}");

@@ -67,9 +67,9 @@ pub enum ClusterError {
         reason: String,
     },
     /// No usable response: a refused or reset connection, a failed handshake, or a truncated or malformed body.
-    #[error("{node}: kubernetes api: {reason}")]
+    #[error("{node}: Kubernetes API: {reason}")]
     Unavailable { node: String, reason: String },
-    #[error("{node}: kubernetes api answered {code}: {message}")]
+    #[error("{node}: Kubernetes API returned {code}: {message}")]
     Answered { node: String, code: u16, message: String },
     #[error("{node}: unknown resource type {kind}")]
     UnknownKind {
@@ -79,7 +79,7 @@ pub enum ClusterError {
         /// Whether a definition that is applied later, or was just applied, can create the kind.
         can_be_defined: bool,
     },
-    #[error("{node}: kubernetes api did not answer within {:.0} s", limit.as_secs_f64())]
+    #[error("{node}: Kubernetes API request timed out after {:.0} s", limit.as_secs_f64())]
     TimedOut { node: String, limit: Duration },
 }
 

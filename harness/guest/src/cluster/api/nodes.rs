@@ -180,7 +180,7 @@ impl<F: FnMut(WatchNote<'_>)> NoteLimiter<F> {
     fn report_error(&mut self, node: &str, error: &ClusterError) {
         let text = error.to_string();
         if text != self.last_error && self.take_token() {
-            tracing::debug!(node, error = text, "kubernetes api flap");
+            tracing::debug!(node, error = text, "Kubernetes API request failed");
             (self.on_note)(WatchNote::ApiError(error));
             self.last_error = text;
         }

@@ -127,7 +127,7 @@ impl Lines {
             self.consumed = 0;
             searched = self.buffer.len();
             if searched > LINE_MAX_BYTES {
-                return Err(format!("a line of the answer is longer than {LINE_MAX_BYTES} bytes"));
+                return Err(format!("a line of the response is longer than {LINE_MAX_BYTES} bytes"));
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),

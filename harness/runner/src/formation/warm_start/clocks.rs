@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn clock_failure_is_not_blamed_on_the_product() {
-        let (what, reason) = ("the guest's clocks".to_owned(), "it does not stay where it is set".to_owned());
+        let (what, reason) = ("guest clock".to_owned(), "still wrong after being set".to_owned());
         let failure = clock_failure("a", &GuestError::Malformed { node: "a".to_owned(), what, reason });
         assert_eq!((failure.blame, failure.node.as_deref()), (Blame::Environment, Some("a")));
     }
