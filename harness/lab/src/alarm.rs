@@ -204,7 +204,7 @@ impl Guard {
         // An interruption this early cannot be a reaction to the failure, which has not been printed yet. The signal
         // may have reached a child tool first.
         match tokio::time::timeout(CAUSE_WINDOW, self.wait_for_alarm()).await {
-            Ok(alarm) => alarm.to_failure().because(format!("seen first as: {}", failure.one_line())),
+            Ok(alarm) => alarm.to_failure().because(format!("first symptom: {}", failure.one_line())),
             Err(_) => failure,
         }
     }
@@ -280,7 +280,7 @@ mod tests {
             });
         };
         let failure = tokio::join!(raced, ring).0.unwrap_err();
-        assert_eq!(failure.chain, ["server-1: QEMU killed by signal 9", "seen first as: ssh connection lost"]);
+        assert_eq!(failure.chain, ["server-1: QEMU killed by signal 9", "first symptom: ssh connection lost"]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -307,7 +307,7 @@ mod tests {
         bell.ring(Alarm::Interrupted { signal: "SIGTERM".to_owned() });
         let tool = async { Err::<(), _>(Failure::environment("qemu-img killed by signal 15")) };
         let failure = guard.race("x", Duration::from_secs(60), tool).await.unwrap_err();
-        assert_eq!(failure.chain, ["interrupted by SIGTERM", "seen first as: qemu-img killed by signal 15"]);
+        assert_eq!(failure.chain, ["interrupted by SIGTERM", "first symptom: qemu-img killed by signal 15"]);
     }
 
     #[tokio::test(start_paused = true)]

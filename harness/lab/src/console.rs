@@ -70,8 +70,10 @@ pub(super) async fn bound(vm: Arc<Vm>, sink: EventSink) {
     let name = vm.name();
     let mib = CONSOLE_MAX_BYTES / (1024 * 1024);
     match vm.unplug_console().await {
-        Ok(()) => sink.warn(format!("{name} floods its console: what it says after the first {mib} MiB is not kept")),
-        Err(error) => sink.warn(format!("{name} floods its console, which cannot be unplugged: {error}")),
+        Ok(()) => sink.warn(format!("{name} is flooding its console; output after the first {mib} MiB is discarded")),
+        Err(error) => {
+            sink.warn(format!("{name} is flooding its console, and disconnecting the console failed: {error}"))
+        }
     }
 }
 

@@ -73,7 +73,7 @@ impl LabDirs {
             let created = fs::DirBuilder::new().mode(0o700).create(&disks);
             match created {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(source) => return Err(io_error("making the lab folder", &disks, source)),
+                Err(source) => return Err(io_error("failed to create the lab folder", &disks, source)),
                 Ok(()) => {
                     if let Some(claimed) = Self::occupy(id, disks, folders)? {
                         return Ok(claimed);
@@ -81,14 +81,14 @@ impl LabDirs {
                 }
             }
         }
-        Err(io_error("finding a free lab id in", &labs, io::ErrorKind::AlreadyExists.into()))
+        Err(io_error("failed to find a free lab id in", &labs, io::ErrorKind::AlreadyExists.into()))
     }
 
     /// Locks a newly created folder. Returns `None` if another harness has just mistaken it for an abandoned one, or if
     /// a sockets folder of that name already exists.
     fn occupy(id: String, disks: Utf8PathBuf, folders: &Folders) -> Result<Option<Self>, RecordError> {
         let labs = folders.state.join("labs");
-        let labs = Folder::open(&labs).map_err(|source| io_error("opening", &labs, source))?;
+        let labs = Folder::open(&labs).map_err(|source| io_error("failed to open", &labs, source))?;
         let lock_path = disks.join(LOCK);
         let opened = fs::OpenOptions::new()
             .create(true)
@@ -100,12 +100,12 @@ impl LabDirs {
         let file = match opened {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(io_error("making", &lock_path, source)),
+            Err(source) => return Err(io_error("failed to create", &lock_path, source)),
         };
         let lock = match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => lock,
             Err((_, nix::errno::Errno::EWOULDBLOCK)) => return Ok(None),
-            Err((_, errno)) => return Err(io_error("locking", &lock_path, errno.into())),
+            Err((_, errno)) => return Err(io_error("failed to lock", &lock_path, errno.into())),
         };
         if !labs.folder(&id).is_ok_and(|lab| is_lock_of(&lock, &lab)) {
             return Ok(None);
@@ -157,15 +157,15 @@ impl LabDirs {
         let Some(OwnerLocks { labs, sockets, lock }) = self.locks.take() else { return Ok(()) };
         let removed = sockets.parent_folder.remove(&sockets.name);
         let disks = remove_lab(&labs, &self.id, || drop(lock));
-        removed.map_err(|source| io_error("removing", &self.sockets, source))?;
-        disks.map_err(|source| io_error("removing", &self.disks, source))
+        removed.map_err(|source| io_error("failed to remove", &self.sockets, source))?;
+        disks.map_err(|source| io_error("failed to remove", &self.disks, source))
     }
 }
 
 impl Drop for LabDirs {
     fn drop(&mut self) {
         if let Err(error) = self.remove_now() {
-            tracing::warn!(%error, "a lab's folder is left behind");
+            tracing::warn!(%error, "failed to remove a lab folder");
         }
     }
 }
@@ -186,12 +186,12 @@ fn make_sockets_folder(
         if is_own_folder(runtime) {
             return create_linked_sockets_folder(disks, &runtime.join(id));
         }
-        let source = io::Error::new(io::ErrorKind::PermissionDenied, "it is another user's, or others may write to it");
-        Err(io_error("taking into use", runtime, source))
+        let source = io::Error::new(io::ErrorKind::PermissionDenied, "owned by another user or writable by others");
+        Err(io_error("failed to use", runtime, source))
     });
     usual.or_else(|error| {
         let why = record::error::chain_of(&error).join(": ");
-        tracing::info!(why, "the sockets of the lab get a folder of their own");
+        tracing::info!(why, "using a fallback folder for the lab's sockets");
         create_linked_sockets_folder(disks, &tmp_sockets_path(id))
     })
 }
@@ -233,11 +233,12 @@ fn create_linked_sockets_folder(
     sockets: &Utf8Path,
 ) -> Result<(Utf8PathBuf, SocketsFolder), RecordError> {
     let link = disks.join(SOCKETS);
-    std::os::unix::fs::symlink(sockets, &link).map_err(|source| io_error("making the link", &link, source))?;
+    std::os::unix::fs::symlink(sockets, &link)
+        .map_err(|source| io_error("failed to create the symlink", &link, source))?;
     let created = fs::DirBuilder::new().mode(0o700).create(sockets).and_then(|()| lock_sockets(sockets));
     let locked = created.map_err(|source| {
         let _ = fs::remove_file(&link);
-        io_error("making the folder", sockets, source)
+        io_error("failed to create the folder", sockets, source)
     })?;
     Ok((sockets.to_owned(), locked))
 }
@@ -257,7 +258,7 @@ fn remove_sockets(folders: &Folders, id: &str) -> Result<(), RecordError> {
         let sockets = match parent_folder.folder(&name) {
             Ok(sockets) => sockets,
             Err(source) if source.kind() == io::ErrorKind::NotADirectory => {
-                return Err(io_error("removing", &parent_folder.path().join(&name), source));
+                return Err(io_error("failed to remove", &parent_folder.path().join(&name), source));
             }
             // There is no such folder, or it belongs to another user.
             Err(_) => continue,
@@ -267,7 +268,7 @@ fn remove_sockets(folders: &Folders, id: &str) -> Result<(), RecordError> {
         let Ok(_lock) = Flock::lock(OwnedFd::from(sockets), FlockArg::LockExclusiveNonblock) else { continue };
         parent_folder
             .remove(&name)
-            .map_err(|source| io_error("removing", &parent_folder.path().join(&name), source))?;
+            .map_err(|source| io_error("failed to remove", &parent_folder.path().join(&name), source))?;
     }
     Ok(())
 }
@@ -320,7 +321,7 @@ pub fn reap(folders: &Folders) -> Vec<Reaped> {
         Ok(found) => found,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(state = %folders.state, %error, "nothing is removed of what killed runs left in `labs`");
+                tracing::warn!(state = %folders.state, %error, "failed to list `labs` to clean up after killed runs");
             }
             return Vec::new();
         }
@@ -339,17 +340,21 @@ fn reap_one(folders: &Folders, labs: &Folder, id: &str) -> Option<Result<(), Rec
             // The lock file is created first and removed last, so a non-empty folder without it may be anything.
             let is_abandoned = labs.unchanged_for(id).is_ok_and(|time| time > CREATION_MAX);
             let why = || {
-                io::Error::new(io::ErrorKind::DirectoryNotEmpty, "it has no lock, as every lab has; remove it yourself")
+                io::Error::new(
+                    io::ErrorKind::DirectoryNotEmpty,
+                    "it has no lock file, so it may not be a lab; remove it manually",
+                )
             };
-            return is_abandoned
-                .then(|| if labs.remove_empty(id) { Ok(()) } else { Err(io_error("leaving", &path, why())) });
+            return is_abandoned.then(|| {
+                if labs.remove_empty(id) { Ok(()) } else { Err(io_error("failed to clean up", &path, why())) }
+            });
         }
         Err(_) => return None,
     };
     let lock = Flock::lock(file, FlockArg::LockExclusiveNonblock).ok().filter(|lock| is_lock_of(lock, &lab))?;
     let link_target = path.join(SOCKETS).read_link_utf8().ok();
     let sockets = remove_sockets(folders, id);
-    let removed = remove_lab(labs, id, || drop(lock)).map_err(|source| io_error("removing", &path, source));
+    let removed = remove_lab(labs, id, || drop(lock)).map_err(|source| io_error("failed to remove", &path, source));
     let removed = sockets.and(removed);
     // The link may point to a location used by an older harness. But anyone could have created the link, so its target
     // is only reported.
@@ -358,8 +363,9 @@ fn reap_one(folders: &Folders, labs: &Folder, id: &str) -> Option<Result<(), Rec
     Some(removed.and_then(|()| match elsewhere {
         None => Ok(()),
         Some(path) => {
-            let why = "only a link called it the folder of this lab's sockets; if it is, remove it yourself";
-            Err(io_error("leaving", &path, io::Error::new(io::ErrorKind::PermissionDenied, why)))
+            let why =
+                "only a symlink identifies it as this lab's socket folder; if that is correct, remove it manually";
+            Err(io_error("failed to clean up", &path, io::Error::new(io::ErrorKind::PermissionDenied, why)))
         }
     }))
 }

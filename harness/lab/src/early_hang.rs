@@ -38,7 +38,7 @@ pub struct EarlyHang {
 impl fmt::Display for EarlyHang {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let silent_s = self.silent_for.as_secs();
-        write!(f, "no sign of life for {silent_s} s: it reads no disk and writes nothing to its console; ")?;
+        write!(f, "no sign of life for {silent_s} s: no disk activity and no console output; ")?;
         for (at, vcpu) in self.vcpus.iter().enumerate() {
             write!(f, "{}vCPU {at} {vcpu}", if at == 0 { "" } else { ", " })?;
         }
@@ -107,7 +107,7 @@ fn bytes_before_seed(console: &Utf8Path) -> Option<u64> {
 }
 
 async fn describe_machine(vm: &Vm) -> String {
-    let version = vm.qemu_version().await.unwrap_or_else(|_| "of an unknown version".to_owned());
+    let version = vm.qemu_version().await.unwrap_or_else(|_| "(unknown version)".to_owned());
     format!("QEMU {version}, CPU model {} under {}", vm.spec().accel.cpu_model(), vm.spec().accel)
 }
 

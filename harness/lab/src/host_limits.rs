@@ -77,39 +77,28 @@ impl HostLimits {
         let mut short = Vec::new();
         let mut check_minimum = |of: &'static str, have: Option<u64>, min: u64, what: &str, remedy: String| {
             if let Some(have) = have.filter(|have| *have < min) {
-                short.push(Shortage { of, consequence: format!("{what}: {have}, a run may need {min}"), remedy });
+                short.push(Shortage { of, consequence: format!("{what} is {have}, but a run may need {min}"), remedy });
             }
         };
-        let ulimit =
-            |flag: &str, min: u64| format!("ulimit -{flag} {min}, or LimitNOFILE and TasksMax of the CI's runner");
-        check_minimum(LIMITS, self.open_files, OPEN_FILES_MIN, "few files may be open", ulimit("n", 4_096));
-        check_minimum(LIMITS, self.processes, PROCESSES_MIN, "few processes and threads may run", ulimit("u", 4_096));
+        let ulimit = |flag: &str, min: u64| {
+            format!("run `ulimit -{flag} {min}`, or raise LimitNOFILE and TasksMax for the CI runner")
+        };
+        check_minimum(LIMITS, self.open_files, OPEN_FILES_MIN, "the open file limit", ulimit("n", 4_096));
+        check_minimum(LIMITS, self.processes, PROCESSES_MIN, "the process limit", ulimit("u", 4_096));
         let sysctl = |name: &str, value: u64| format!("sudo sysctl -w fs.inotify.{name}={value}");
         let (instances, watches) = (INOTIFY_INSTANCES_MIN, INOTIFY_WATCHES_MIN);
         let remedy = sysctl("max_user_instances", 8_192);
-        check_minimum(
-            INOTIFY,
-            self.inotify_instances,
-            instances,
-            "few inotify instances are left for the tools of a run",
-            remedy,
-        );
+        check_minimum(INOTIFY, self.inotify_instances, instances, "fs.inotify.max_user_instances", remedy);
         let remedy = sysctl("max_user_watches", 524_288);
-        check_minimum(
-            INOTIFY,
-            self.inotify_watches,
-            watches,
-            "few inotify watches are left for the tools of a run",
-            remedy,
-        );
-        let remedy = || "set it: `sudo timedatectl set-ntp true`, or `sudo date -s TIME`".to_owned();
+        check_minimum(INOTIFY, self.inotify_watches, watches, "fs.inotify.max_user_watches", remedy);
+        let remedy = || "set the clock with `sudo timedatectl set-ntp true` or `sudo date -s TIME`".to_owned();
         if !self.clock_is_sane() {
             let consequence =
-                "guests take this clock over: certificates would be made in the wrong year, and downloads refused";
+                "guests would inherit the wrong time: certificates would be misdated and downloads would fail";
             short.push(Shortage { of: CLOCK, consequence: consequence.to_owned(), remedy: remedy() });
         } else if self.clock_synchronised == Some(false) {
             let consequence =
-                "no time server has set it yet; a step in the middle of a run looks like lost leases (FM-1)";
+                "the clock is not synchronised yet; a time jump during a run can look like lost leases (FM-1)";
             short.push(Shortage { of: CLOCK, consequence: consequence.to_owned(), remedy: remedy() });
         }
         short

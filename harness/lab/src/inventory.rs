@@ -34,7 +34,7 @@ const KNOWN_HOSTS: &str = "known_hosts";
 #[derive(Debug, Error)]
 pub enum InventoryError {
     /// A file could not be read or written.
-    #[error("{action} {path}")]
+    #[error("failed to {action} {path}")]
     Io {
         /// The attempted operation.
         action: &'static str,
@@ -44,13 +44,13 @@ pub enum InventoryError {
         source: io::Error,
     },
     /// No lab is running.
-    #[error("no lab lives under {state}")]
+    #[error("no lab is running in {state}")]
     NoLab {
         /// The state folder.
         state: Utf8PathBuf,
     },
     /// No running lab has that id.
-    #[error("no lab {lab} lives; living: {living}")]
+    #[error("lab {lab} is not running; running labs: {living}")]
     UnknownLab {
         /// The id that was asked for.
         lab: String,
@@ -58,19 +58,19 @@ pub enum InventoryError {
         living: String,
     },
     /// Several labs are running and none was named.
-    #[error("{} labs live and none was named: {}", .labs.len(), .labs.join(", "))]
+    #[error("{} labs are running; specify one of: {}", .labs.len(), .labs.join(", "))]
     SeveralLabs {
         /// Their ids.
         labs: Vec<String>,
     },
     /// The lab's run is still preparing it.
-    #[error("no machine of lab {lab} has been started yet")]
+    #[error("lab {lab} has not started any machines yet")]
     NoMachine {
         /// The lab.
         lab: String,
     },
     /// No node of that name.
-    #[error("no node {node}; there are: {}", .choices.join(", "))]
+    #[error("unknown node {node}; available nodes: {}", .choices.join(", "))]
     UnknownNode {
         /// The node that was asked for.
         node: String,
@@ -78,7 +78,7 @@ pub enum InventoryError {
         choices: Vec<String>,
     },
     /// Several labs have a node of that name.
-    #[error("several labs have a node {node}: {}", .labs.join(", "))]
+    #[error("several labs have a node named {node}: {}", .labs.join(", "))]
     SeveralNodes {
         /// The node that was asked for.
         node: String,
@@ -86,7 +86,7 @@ pub enum InventoryError {
         labs: Vec<String>,
     },
     /// The owner could not be signalled.
-    #[error("signalling process {pid}, the owner of lab {lab}")]
+    #[error("failed to signal process {pid}, the owner of lab {lab}")]
     Signal {
         /// The lab.
         lab: String,
@@ -138,9 +138,9 @@ impl Owner {
     /// [`InventoryError::Io`] if `/proc` cannot be read.
     pub fn this_process() -> Result<Self, InventoryError> {
         let path = Utf8Path::new("/proc/self/stat");
-        let stat = fs::read_to_string(path).map_err(InventoryError::io("reading", path))?;
+        let stat = fs::read_to_string(path).map_err(InventoryError::io("read", path))?;
         let start_ticks = start_ticks(&stat).ok_or_else(|| {
-            InventoryError::io("reading", path)(io::Error::new(io::ErrorKind::InvalidData, "no start time in it"))
+            InventoryError::io("read", path)(io::Error::new(io::ErrorKind::InvalidData, "the start time is missing"))
         })?;
         Ok(Self { pid: std::process::id(), start_ticks })
     }
@@ -267,7 +267,7 @@ impl Inventory {
         let key = dir.join(CLIENT_KEY);
         private_file(&key)
             .and_then(|mut file| file.write_all(client_key.as_bytes()))
-            .map_err(InventoryError::io("writing", &key))?;
+            .map_err(InventoryError::io("write", &key))?;
         Ok(Self { dir: dir.to_owned(), record: Mutex::new(LabRecord::new(plan, run_dir)?) })
     }
 
@@ -322,14 +322,14 @@ fn known_hosts(record: &LabRecord) -> String {
 
 fn read_record(dir: &Utf8Path) -> Result<LabRecord, InventoryError> {
     let path = dir.join(RECORD);
-    let bytes = fs::read(&path).map_err(InventoryError::io("reading", &path))?;
-    serde_json::from_slice(&bytes).map_err(|error| InventoryError::io("reading", &path)(error.into()))
+    let bytes = fs::read(&path).map_err(InventoryError::io("read", &path))?;
+    serde_json::from_slice(&bytes).map_err(|error| InventoryError::io("read", &path)(error.into()))
 }
 
 fn write_record(dir: &Utf8Path, record: &LabRecord) -> Result<(), InventoryError> {
     let path = dir.join(RECORD);
     let mut bytes =
-        serde_json::to_vec_pretty(record).map_err(|error| InventoryError::io("encoding", &path)(error.into()))?;
+        serde_json::to_vec_pretty(record).map_err(|error| InventoryError::io("encode", &path)(error.into()))?;
     bytes.push(b'\n');
     replace(&path, &bytes)
 }
@@ -340,7 +340,7 @@ fn replace(path: &Utf8Path, bytes: &[u8]) -> Result<(), InventoryError> {
     private_file(&staged)
         .and_then(|mut file| file.write_all(bytes))
         .and_then(|()| fs::rename(&staged, path))
-        .map_err(InventoryError::io("writing", path))
+        .map_err(InventoryError::io("write", path))
 }
 
 #[cfg(test)]

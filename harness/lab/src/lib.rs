@@ -104,9 +104,9 @@ impl Lab {
     /// A failure that blames the environment, with the switch's output.
     pub async fn add_switch(&mut self, spec: kvm::SwitchSpec) -> Result<(), Failure> {
         let name = spec.name.clone();
-        let switch = Switch::start(spec, &self.supervisor)
-            .await
-            .map_err(|error| Failure::from_error(Blame::Environment, format!("starting switch {name}"), &error))?;
+        let switch = Switch::start(spec, &self.supervisor).await.map_err(|error| {
+            Failure::from_error(Blame::Environment, format!("failed to start switch {name}"), &error)
+        })?;
         let switch = Arc::new(switch);
         let (watch, watched) = (self.watch(), Arc::clone(&switch));
         self.watchers.spawn(async move {
@@ -123,11 +123,11 @@ impl Lab {
     /// An environment failure, or a harness failure if the plan has no such switch.
     pub async fn add_link(&mut self, a: (usize, u16), b: (usize, u16)) -> Result<(), Failure> {
         let (Some(left), Some(right)) = (self.switches.get(a.0), self.switches.get(b.0)) else {
-            return Err(Failure::new(Blame::Harness, "the plan links switches it does not have"));
+            return Err(Failure::new(Blame::Harness, "the plan has a link to an unknown switch"));
         };
         let link = Link::connect((left, a.1), (right, b.1))
             .await
-            .map_err(|error| Failure::from_error(Blame::Environment, "joining the switches", &error))?;
+            .map_err(|error| Failure::from_error(Blame::Environment, "failed to link the switches", &error))?;
         let link = Arc::new(link);
         let (watch, watched) = (self.watch(), Arc::clone(&link));
         let switches = [Arc::clone(left), Arc::clone(right)];
@@ -152,9 +152,9 @@ impl Lab {
             ));
         };
         let machine = format!("DHCP server of network {}", plan.network);
-        let port = Port::plug(&switch, plan.port, &machine)
-            .await
-            .map_err(|error| Failure::from_error(Blame::Environment, format!("plugging in the {machine}"), &error))?;
+        let port = Port::plug(&switch, plan.port, &machine).await.map_err(|error| {
+            Failure::from_error(Blame::Environment, format!("failed to connect the {machine}"), &error)
+        })?;
         let (server, leases) = DhcpServer::new(plan, port, self.recorder.clone());
         let bell = self.bell.clone();
         self.watchers.spawn(async move {
@@ -183,7 +183,7 @@ impl Lab {
                 Start::Clone { devices, ram } => Vm::start_clone(spec, &devices, &ram, &supervisor).await,
             };
             started.map_err(|error| {
-                let failure = Failure::from_error(Blame::Environment, format!("starting the VM of {name}"), &error);
+                let failure = Failure::from_error(Blame::Environment, format!("failed to start VM {name}"), &error);
                 let failure = failure.on(&name);
                 match error.remedy() {
                     Some(remedy) => failure.hint(remedy),
@@ -228,7 +228,7 @@ impl Lab {
             }
         }
         let Some(error) = failed else { return Ok(ran) };
-        let failure = Failure::from_error(Blame::Environment, "pausing the guests", &error);
+        let failure = Failure::from_error(Blame::Environment, "failed to pause the guests", &error);
         Err(match self.resume(&ran).await {
             Ok(()) => failure,
             Err(more) => failure.because(more.one_line()),
@@ -241,7 +241,9 @@ impl Lab {
             async |vm: &Arc<Vm>| if ran.contains(vm.name()) { vm.resume().await } else { vm.stop_saving().await };
         let resumed = join_all(self.vms().map(resume_one)).await;
         let resumed: Result<Vec<()>, kvm::Error> = resumed.into_iter().collect();
-        resumed.map(drop).map_err(|error| Failure::from_error(Blame::Environment, "resuming the guests", &error))
+        resumed
+            .map(drop)
+            .map_err(|error| Failure::from_error(Blame::Environment, "failed to resume the guests", &error))
     }
 
     fn watch(&self) -> Watch {
@@ -282,7 +284,7 @@ impl Lab {
             return Some(format!("its QEMU {}", exit.exit));
         }
         if self.resets.is_surprising(node) {
-            return Some("its guest has reset itself and boots again".to_owned());
+            return Some("its guest has reset itself and is rebooting".to_owned());
         }
         // QAPI `query-status`: `running`, and in `status` why not.
         let state = vm.execute("query-status", serde_json::Value::Null).await.ok()?;

@@ -161,7 +161,7 @@ impl HostSampler {
         };
         match serde_json::to_string(&sample) {
             Ok(line) => self.log.line(line),
-            Err(error) => tracing::warn!(%error, "a sample of the host cannot be encoded"),
+            Err(error) => tracing::warn!(%error, "failed to encode a host load sample"),
         }
     }
 

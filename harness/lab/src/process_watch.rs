@@ -124,7 +124,7 @@ impl WatchedVm {
                 }
                 Err(RecvError::Lagged(lost)) => {
                     let machine = self.vm.name();
-                    self.watch.sink.warn(format!("{machine}: {lost} events of QEMU came too fast and were lost"));
+                    self.watch.sink.warn(format!("{machine}: {lost} QEMU events arrived too fast and were dropped"));
                 }
             }
         }
@@ -159,18 +159,18 @@ impl WatchedVm {
                 self.handle_shutdown().await;
             }
             VmEvent::Shutdown { guest: false, reason } | VmEvent::Reset { guest: false, reason } => {
-                self.emit(format!("ended or reset from outside ({reason})"));
+                self.emit(format!("shut down or reset by the host ({reason})"));
             }
             VmEvent::Stop => self.emit("STOP: its vCPUs are stopped".to_owned()),
             VmEvent::Resume => {
-                self.emit("RESUME: its vCPUs run again".to_owned());
+                self.emit("RESUME: its vCPUs are running again".to_owned());
                 // The guest's clocks stood still while it was stopped.
                 self.watch.recorder.measure_clocks();
             }
             // QEMU stops a guest whose disk it cannot write (QAPI: BLOCK_IO_ERROR, action "stop").
             VmEvent::Other { name, data } if name == "BLOCK_IO_ERROR" && data["action"] == "stop" => {
                 self.emit(format!("BLOCK_IO_ERROR: {DISK_NOT_WRITTEN} and its vCPUs are stopped"));
-                let why = data["reason"].as_str().unwrap_or("no reason is given");
+                let why = data["reason"].as_str().unwrap_or("no reason given");
                 let what = format!("{DISK_NOT_WRITTEN} ({why}) and its vCPUs are stopped (BLOCK_IO_ERROR)");
                 self.ring(&what, String::new(), Blame::Environment);
             }
@@ -205,7 +205,7 @@ impl WatchedVm {
     /// The last lines on a guest's console, to be quoted with the event that ended the guest.
     async fn console_tail(&self) -> String {
         let lines = console::last_lines(&self.vm.spec().console_log, CONSOLE_TAIL_LINES).await;
-        if lines.is_empty() { String::new() } else { format!("the last it said on its console:\n{}", lines.join("\n")) }
+        if lines.is_empty() { String::new() } else { format!("last console output:\n{}", lines.join("\n")) }
     }
 }
 

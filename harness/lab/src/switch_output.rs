@@ -29,7 +29,7 @@ pub(super) async fn record_output<T>(
         };
         let NewOutput { lines, missed_bytes } = output(&mut position);
         if missed_bytes > 0 {
-            let missed = format!("{name}: ({missed_bytes} bytes of what it said came too fast and were not kept)");
+            let missed = format!("{name}: ({missed_bytes} bytes of output arrived too fast and were dropped)");
             recorder.note(&Stream::vde(), "missed", &missed);
         }
         for line in lines.iter().filter(|line| !line.trim().is_empty()) {
@@ -89,7 +89,7 @@ mod tests {
         let all = |wanted: &str| lines.iter().filter(|line| *line == wanted).count();
         assert_eq!((all("sw: first"), all("sw: last")), (1, 1), "{lengths:?}");
         let kept: usize = lines.iter().map(|line| line.matches('x').count()).sum();
-        let count = |line: &str| line.strip_prefix("sw: (")?.split_once(" bytes of what")?.0.parse::<usize>().ok();
+        let count = |line: &str| line.strip_prefix("sw: (")?.split_once(" bytes of output")?.0.parse::<usize>().ok();
         let missed: usize = lines.iter().filter_map(|line| count(line)).sum();
         assert!(missed > 0, "{lengths:?}");
         assert_eq!(kept + missed, 50_000, "{lengths:?}");

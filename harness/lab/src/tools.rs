@@ -53,7 +53,7 @@ impl OwnedTools {
         })?;
         let mut owned = TerminateOnDrop { process: Some(process) };
         let Some(process) = owned.process.as_ref() else {
-            return Err(ToolError::Aborted { name: command.name, reason: "it is already gone".to_owned() });
+            return Err(ToolError::Aborted { name: command.name, reason: "the process has already exited".to_owned() });
         };
         let exit = match command.deadline {
             None => process.exited().await,
@@ -105,7 +105,7 @@ impl Drop for TerminateOnDrop {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
                 if let Err(survivor) = process.terminate(GRACE).await {
-                    tracing::error!(%survivor, "a tool is left behind");
+                    tracing::error!(%survivor, "failed to stop a tool");
                 }
             });
         }

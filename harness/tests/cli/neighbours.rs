@@ -130,7 +130,7 @@ fn assert_runs_without_ledger(ledger: &Ledger, why: &str) {
     let (ticket, warnings) = admit(ledger);
     assert!(!ticket.is_entered(), "{warnings:?}");
     assert!(
-        matches!(&warnings[..], [one] if one.contains(why) && one.contains("goes on alone")),
+        matches!(&warnings[..], [one] if one.contains(why) && one.contains("continuing without it")),
         "{why}: {warnings:?}"
     );
 }
@@ -143,7 +143,10 @@ fn squatted_names_are_skipped() {
     host.mallory("ln -s /etc harness-ledger-0-cccccc; mkfifo harness-ledger-0-dddddd; chmod 0 lock");
     let (ticket, warnings) = admit(&host.ledger());
     assert!(ticket.is_entered(), "{warnings:?}");
-    assert!(matches!(&warnings[..], [one] if one.contains("and is ignored, and so are 3 more")), "{warnings:?}");
+    assert!(
+        matches!(&warnings[..], [one] if one.contains("not a folder of the user in its name (and 3 more)")),
+        "{warnings:?}"
+    );
     let living = host.ledger().living().unwrap();
     assert_eq!(living.iter().map(|entry| entry.claim.lab.as_str()).collect::<Vec<_>>(), ["mine"]);
 }
@@ -155,8 +158,8 @@ fn an_untrusted_ledger_is_not_used() {
     let at = |name: &str| Ledger::at(&host.root().join(name));
     assert_runs_without_ledger(&at("theirs"), &format!("belongs to user {MALLORY}"));
     assert_runs_without_ledger(&at("shared"), &format!("belongs to user {MALLORY}"));
-    assert_runs_without_ledger(&at("file"), "it is no folder");
-    assert_runs_without_ledger(&at("link"), "it is no folder");
+    assert_runs_without_ledger(&at("file"), "not a folder");
+    assert_runs_without_ledger(&at("link"), "not a folder");
     let open = host.root().join("open");
     std::fs::create_dir(&open).unwrap();
     set_mode(open.as_std_path(), 0o777);
@@ -177,10 +180,10 @@ fn symlinks_in_the_users_own_folder_are_not_followed() {
     let before = std::fs::read("/etc/passwd").unwrap();
     std::fs::remove_file(own.join("lock")).unwrap();
     symlink("/etc/passwd", own.join("lock")).unwrap();
-    assert_runs_without_ledger(&host.ledger(), "opening");
+    assert_runs_without_ledger(&host.ledger(), "failed to open");
     std::fs::remove_file(own.join("lock")).unwrap();
     symlink("/etc/passwd", own.join("0000000001-mine")).unwrap();
-    assert_runs_without_ledger(&host.ledger(), "opening");
+    assert_runs_without_ledger(&host.ledger(), "failed to open");
     assert_eq!(std::fs::read("/etc/passwd").unwrap(), before);
     assert!(own.join("0000000001-mine").is_symlink(), "nothing is removed");
 }
@@ -194,7 +197,8 @@ fn a_full_ledger_is_not_used() {
         Command::new("mount").args(["-t", "tmpfs", "-o", "size=4k,nr_inodes=2,mode=1777", "none"]).arg(&full).status();
     assert!(mounted.unwrap().success(), "this test needs the right to mount");
     std::fs::write(full.join("x"), "").unwrap();
-    let spoilt = std::panic::catch_unwind(|| assert_runs_without_ledger(&Ledger::at(&full), "making a folder in"));
+    let spoilt =
+        std::panic::catch_unwind(|| assert_runs_without_ledger(&Ledger::at(&full), "failed to create a folder in"));
     assert!(Command::new("umount").arg(&full).status().unwrap().success());
     spoilt.unwrap();
 }
@@ -206,13 +210,13 @@ fn stuck_locks_only_delay_a_claim() {
     let held = host.mallory_holds("exec 9<.; flock -x 9");
     let (ticket, warnings) = admit(&host.ledger());
     assert!(ticket.is_entered());
-    assert!(warnings.iter().any(|one| one.contains("another process has kept it for 2 s")), "{warnings:?}");
+    assert!(warnings.iter().any(|one| one.contains("another process has held the lock for 2 s")), "{warnings:?}");
     drop((ticket, held));
     // The user's own lock, as if a stopped process held it.
     let own = std::fs::read_dir(host.root()).unwrap().next().unwrap().unwrap().path();
     let lock = std::fs::File::open(own.join("lock")).unwrap();
     lock.lock().unwrap();
-    assert_runs_without_ledger(&host.ledger(), "another process has kept it for 5 s");
+    assert_runs_without_ledger(&host.ledger(), "another process has held the lock for 5 s");
 }
 
 #[test]
@@ -233,15 +237,11 @@ fn any_amount_of_litter_costs_bounded_time() {
     let (survey, took) = timed_survey(&host.ledger());
     assert!(survey.labs.is_empty());
     assert!(
-        survey.warnings.iter().any(|one| one.contains("is no folder of the user it names")),
+        survey.warnings.iter().any(|one| one.contains("not a folder of the user in its name")),
         "{:?}",
         survey.warnings
     );
-    assert!(
-        survey.warnings.iter().any(|one| one.contains("has more in the ledger than is read")),
-        "{:?}",
-        survey.warnings
-    );
+    assert!(survey.warnings.iter().any(|one| one.contains("exceeds the ledger's limits")), "{:?}", survey.warnings);
     eprintln!("a look at 10,000 entries took {took:?}");
     assert!(took < Duration::from_secs(5), "{took:?}");
     let (ticket, warnings) = admit(&host.ledger());
@@ -267,7 +267,7 @@ fn claims_of_any_form_are_read_within_bounds() {
     let survey = host.ledger().survey().unwrap();
     assert!(survey.labs.is_empty(), "{:?}", survey.labs);
     assert!(
-        matches!(&survey.warnings[..], [one] if one.contains(&format!("a claim of user {MALLORY} is ignored"))),
+        matches!(&survey.warnings[..], [one] if one.contains(&format!("ignoring a claim by user {MALLORY}"))),
         "{:?}",
         survey.warnings
     );
@@ -323,13 +323,13 @@ fn doctor_and_run_continue_despite_squatted_folders() {
     let (warnings, preflight) = run(&host.root().join("theirs"));
     assert_eq!(preflight, Some("ok".into()), "{warnings}");
     assert!(
-        warnings.contains(&format!("belongs to user {MALLORY}")) && warnings.contains("goes on alone"),
+        warnings.contains(&format!("belongs to user {MALLORY}")) && warnings.contains("continuing without it"),
         "{warnings}"
     );
     let (warnings, preflight) = run(&host.root());
     assert_eq!(preflight, Some("ok".into()), "{warnings}");
-    assert!(warnings.contains("is no folder of the user it names"), "{warnings}");
-    assert!(!warnings.contains("goes on alone"), "{warnings}");
+    assert!(warnings.contains("not a folder of the user in its name"), "{warnings}");
+    assert!(!warnings.contains("continuing without it"), "{warnings}");
     let left = |name: String| name.starts_with(&format!("harness-{ADA}-"));
     let names =
         std::fs::read_dir("/tmp").unwrap().map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned());

@@ -56,7 +56,7 @@ fn a_guest_that_reboots_by_itself_ends_the_run() {
     let (code, elapsed, verdict) = exec_during_run(&bench, "reboot -f");
     assert_eq!(code, Some(1), "{verdict}");
     assert!(verdict.contains("server-1: the guest reset itself (RESET)"), "{verdict}");
-    assert!(verdict.contains("its guest has reset itself and boots again"), "collect waited for it: {verdict}");
+    assert!(verdict.contains("its guest has reset itself and is rebooting"), "collect waited for it: {verdict}");
     assert!(is_within(elapsed, SOON), "{elapsed:?}");
 }
 
@@ -189,7 +189,7 @@ fn a_guest_that_prints_garbage_and_kills_sshd_is_tolerated() {
     assert_eq!(exec.status.code(), Some(255), "{exec:?}");
     assert!(exec.stdout.windows(4).any(|bytes| bytes == b"\x1b[2J"), "a pipe gets every byte: {exec:?}");
     let stderr = String::from_utf8_lossy(&exec.stderr);
-    assert!(stderr.contains("ssh connection lost under"), "{stderr}");
+    assert!(stderr.contains("ssh connection lost while running"), "{stderr}");
     let_settle(&bench);
     run.wait_for("the end of the run", |event| event["run-finished"].is_object());
     shown_on_a_terminal(&bench);
@@ -283,7 +283,7 @@ fn a_guest_that_never_answers_is_quoted() {
     let verdict = run.json("verdict.json");
     let chain = verdict["failure"]["chain"].to_string();
     assert!(chain.contains("the guest did not answer over SSH"), "{chain}");
-    assert!(chain.contains("the guest's network is up, its sshd is not"), "{chain}");
+    assert!(chain.contains("the guest's network is up, but sshd is not"), "{chain}");
     assert!(chain.contains("harness-seed: ok"), "the console is not quoted: {chain}");
     assert!(run.stdout().contains("harness-seed: ok"), "{}", run.stdout());
 }

@@ -180,9 +180,9 @@ fn dhcp_simple_forms_on_reserved_addresses_that_are_renewed() {
     let log = std::fs::read_to_string(run.dir.join("dhcp.log")).unwrap();
     for (node, address) in [("server-1", "192.168.1.1"), ("server-2", "192.168.1.2")] {
         for entry in [
-            "DISCOVER: OFFER of ADDRESS",
-            "REQUEST of ADDRESS: ACK of ADDRESS for 30 s",
-            "REQUEST to renew ADDRESS: ACK of ADDRESS for 30 s",
+            "DISCOVER: OFFER ADDRESS",
+            "REQUEST for ADDRESS: ACK ADDRESS for 30 s",
+            "REQUEST to renew ADDRESS: ACK ADDRESS for 30 s",
         ] {
             let entry = entry.replace("ADDRESS", address);
             let seen =

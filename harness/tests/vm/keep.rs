@@ -81,7 +81,7 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     assert_eq!(stdout(&fed, 0).trim(), "5");
     let unknown = harness(&bench, &["exec", "server-9", "--", "true"]);
     stdout(&unknown, 255);
-    assert!(String::from_utf8_lossy(&unknown.stderr).contains("there are: server-1"), "{unknown:?}");
+    assert!(String::from_utf8_lossy(&unknown.stderr).contains("available nodes: server-1"), "{unknown:?}");
 
     let shell = with_input(bench.harness(&["shell", "server-1"]), "cat /proc/sys/kernel/hostname; exit 5\n");
     assert_eq!(stdout(&shell, 5), "server-1\n");
@@ -324,7 +324,7 @@ fn a_lab_that_is_still_prepared_is_listed_and_stopped() {
     let exec = harness(&bench, &["exec", "server-1", "--", "true"]);
     stdout(&exec, 255);
     let lab = listed["lab"].as_str().unwrap();
-    let message = format!("no machine of lab {lab} has been started yet");
+    let message = format!("lab {lab} has not started any machines yet");
     assert!(String::from_utf8_lossy(&exec.stderr).contains(&message), "{exec:?}");
     assert_eq!(stdout(&harness(&bench, &["stop"]), 0), format!("lab {lab} is gone\n"));
     assert_eq!(run.finish().0, Some(130));

@@ -127,14 +127,14 @@ impl Leases {
             return format!("its DISCOVER was never seen on {}", self.place);
         };
         if client.declined {
-            return "it declined its address: somebody else has it".to_owned();
+            return "it declined its address because another host is using it".to_owned();
         }
         if let Some(refused) = &client.refused {
             return refused.clone();
         }
         match client.offered {
             Some(address) if client.requests == 0 => {
-                format!("{address} was offered to its {} DISCOVERs and never requested", client.discovers)
+                format!("it sent {} DISCOVERs and was offered {address}, but never requested it", client.discovers)
             }
             _ => format!("it sent {} DISCOVERs and {} REQUESTs", client.discovers, client.requests),
         }
@@ -144,8 +144,8 @@ impl Leases {
     #[must_use]
     pub fn unknown_clients(&self) -> Vec<String> {
         let named = |(mac, (name, times)): (&Mac, &(Option<String>, u32))| {
-            let name = name.as_ref().map(|name| format!(", which calls itself {name},")).unwrap_or_default();
-            format!("{mac}{name} has no reservation on network {} and asked {times} times", self.network)
+            let name = name.as_ref().map(|name| format!(" (host name {name})")).unwrap_or_default();
+            format!("{mac}{name} has no reservation on network {} (requests: {times})", self.network)
         };
         self.table.borrow().unknown_clients.iter().map(named).collect()
     }

@@ -125,14 +125,14 @@ impl Responder {
         if !message.relay.is_unspecified() {
             return Answer::Silence("it came through a relay");
         }
-        let Some(reservation) = reservation else { return Answer::Silence("its MAC has no reservation") };
+        let Some(reservation) = reservation else { return Answer::Silence("the MAC address has no reservation") };
         let ack = Answer::Ack { address: reservation.address, lease_s: self.lease_s };
         let is_for_other_server = message.server.is_some_and(|server| server != self.own.address);
         match asked {
             ClientRequest::Discover if message.rapid_commit => ack,
             ClientRequest::Discover => Answer::Offer(reservation.address),
             ClientRequest::Select(_) | ClientRequest::Decline(_) | ClientRequest::Release(_) if is_for_other_server => {
-                Answer::Silence("it is meant for another DHCP server")
+                Answer::Silence("it is addressed to another DHCP server")
             }
             ClientRequest::Select(Some(address))
             | ClientRequest::Reboot(address)
@@ -145,10 +145,10 @@ impl Responder {
             ClientRequest::Select(_)
             | ClientRequest::Reboot(_)
             | ClientRequest::Renew(_)
-            | ClientRequest::Rebind(_) => Answer::Nak("another address is reserved for it"),
-            ClientRequest::Decline(_) => Answer::Silence("it says that somebody else has the address"),
-            ClientRequest::Release(_) => Answer::Silence("a reservation stays"),
-            ClientRequest::Inform => Answer::Silence("there is nothing to inform of"),
+            | ClientRequest::Rebind(_) => Answer::Nak("the client has a different address reserved"),
+            ClientRequest::Decline(_) => Answer::Silence("the client reports that another host is using the address"),
+            ClientRequest::Release(_) => Answer::Silence("reservations are permanent"),
+            ClientRequest::Inform => Answer::Silence("there are no options to send"),
         }
     }
 }
@@ -196,7 +196,7 @@ impl fmt::Display for Exchange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.node, &self.host_name) {
             (Some(node), _) => write!(f, "{node} ({})", self.mac)?,
-            (None, Some(name)) => write!(f, "{} (calls itself {name})", self.mac)?,
+            (None, Some(name)) => write!(f, "{} (host name {name})", self.mac)?,
             (None, None) => self.mac.fmt(f)?,
         }
         write!(f, ": {}: {}", self.asked, self.answer)
@@ -209,12 +209,12 @@ impl fmt::Display for ClientRequest {
         match self {
             Self::Discover | Self::Inform => Ok(()),
             Self::Select(Some(address)) | Self::Decline(Some(address)) | Self::Release(address) => {
-                write!(f, " of {address}")
+                write!(f, " for {address}")
             }
-            Self::Select(None) | Self::Decline(None) => f.write_str(" of no address"),
-            Self::Reboot(address) => write!(f, " of {address}, which it had before"),
+            Self::Select(None) | Self::Decline(None) => f.write_str(" without an address"),
+            Self::Reboot(address) => write!(f, " for its previous address {address}"),
             Self::Renew(address) => write!(f, " to renew {address}"),
-            Self::Rebind(address) => write!(f, " to everybody to renew {address}"),
+            Self::Rebind(address) => write!(f, " (broadcast) to renew {address}"),
         }
     }
 }
@@ -222,8 +222,8 @@ impl fmt::Display for ClientRequest {
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Offer(address) => write!(f, "OFFER of {address}"),
-            Self::Ack { address, lease_s } => write!(f, "ACK of {address} for {lease_s} s"),
+            Self::Offer(address) => write!(f, "OFFER {address}"),
+            Self::Ack { address, lease_s } => write!(f, "ACK {address} for {lease_s} s"),
             Self::Nak(why) => write!(f, "NAK, {why}"),
             Self::Silence(why) => write!(f, "not answered, {why}"),
         }

@@ -220,7 +220,7 @@ fn discover_gets_a_unicast_offer_of_the_reserved_address() {
     assert_eq!(reply.option(61).unwrap(), [1, 0x52, 0x54, 0, 0, 0, 1]);
     // The server knows no router and no name server, so it names none.
     assert_eq!((reply.option(3), reply.option(6)), (None, None));
-    assert_eq!(exchange(&outcome).to_string(), "server-1 (52:54:00:00:00:01): DISCOVER: OFFER of 192.168.1.1");
+    assert_eq!(exchange(&outcome).to_string(), "server-1 (52:54:00:00:00:01): DISCOVER: OFFER 192.168.1.1");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_rapid_commit_is_granted_at_once() {
 #[test]
 fn each_state_of_a_client_gets_its_answer() {
     let ack = Answer::Ack { address: FIRST, lease_s: LEASE_S };
-    let nak = Answer::Nak("another address is reserved for it");
+    let nak = Answer::Nak("the client has a different address reserved");
     let rebind = |address| Client { current: address, ..request() };
     for (client, asked, answer) in [
         (request().requested(FIRST).chosen(SERVER), ClientRequest::Select(Some(FIRST)), ack),
@@ -276,14 +276,16 @@ fn each_state_of_a_client_gets_its_answer() {
 fn unanswered_messages_are_recorded_with_the_reason() {
     let elsewhere = Ipv4Addr::new(192, 168, 1, 77);
     for (client, expected) in [
-        (discover().from(STRANGER), "52:54:00:00:00:09: DISCOVER: not answered, its MAC has no reservation"),
+        (discover().from(STRANGER), "52:54:00:00:00:09: DISCOVER: not answered, the MAC address has no reservation"),
         (
             request().from(STRANGER).option(12, b"evil\x1b[31m\n").requested(FIRST).chosen(SERVER),
-            "52:54:00:00:00:09 (calls itself evil??31m?): REQUEST of 192.168.1.1: not answered, its MAC has no reservation",
+            "52:54:00:00:00:09 (host name evil??31m?): REQUEST for 192.168.1.1: not answered, the MAC address has no \
+             reservation",
         ),
         (
             request().requested(FIRST).chosen(elsewhere),
-            "server-1 (52:54:00:00:00:01): REQUEST of 192.168.1.1: not answered, it is meant for another DHCP server",
+            "server-1 (52:54:00:00:00:01): REQUEST for 192.168.1.1: not answered, it is addressed to another DHCP \
+             server",
         ),
         (
             Client { relay: elsewhere, ..discover() },
@@ -291,15 +293,16 @@ fn unanswered_messages_are_recorded_with_the_reason() {
         ),
         (
             Client::of_type(4).requested(FIRST).chosen(SERVER),
-            "server-1 (52:54:00:00:00:01): DECLINE of 192.168.1.1: not answered, it says that somebody else has the address",
+            "server-1 (52:54:00:00:00:01): DECLINE for 192.168.1.1: not answered, the client reports that another \
+             host is using the address",
         ),
         (
             Client::of_type(7).chosen(SERVER).unicast_as(FIRST),
-            "server-1 (52:54:00:00:00:01): RELEASE of 192.168.1.1: not answered, a reservation stays",
+            "server-1 (52:54:00:00:00:01): RELEASE for 192.168.1.1: not answered, reservations are permanent",
         ),
         (
             Client::of_type(8).unicast_as(FIRST),
-            "server-1 (52:54:00:00:00:01): INFORM: not answered, there is nothing to inform of",
+            "server-1 (52:54:00:00:00:01): INFORM: not answered, there are no options to send",
         ),
     ] {
         let outcome = respond(&client);
@@ -335,13 +338,13 @@ fn malformed_messages_are_recorded_and_never_answered() {
     };
     let (ip, dhcp) = (14, 14 + 28);
     for (frame, expected) in [
-        (with(ip + 10, 0x12), "ignored an IPv4 header with a wrong checksum, or a fragment"),
-        (with(ip + 20 + 7, 0x12), "ignored a UDP datagram with a wrong checksum"),
-        (with(ip + 20 + 5, 0xff), "ignored a UDP datagram that is cut short"),
-        (with(dhcp, 2), "ignored a DHCP message with a wrong type, hardware type or magic number"),
-        (with(dhcp + 1, 32), "ignored a DHCP message with a wrong type, hardware type or magic number"),
-        (with(dhcp + 236, 0), "ignored a DHCP message with a wrong type, hardware type or magic number"),
-        (with(dhcp + 242, 99), "ignored a DHCP message with a wrong type, hardware type or magic number"),
+        (with(ip + 10, 0x12), "ignored an IPv4 fragment or a header with a bad checksum"),
+        (with(ip + 20 + 7, 0x12), "ignored a UDP datagram with a bad checksum"),
+        (with(ip + 20 + 5, 0xff), "ignored a truncated UDP datagram"),
+        (with(dhcp, 2), "ignored a DHCP message with an invalid type, hardware type or magic number"),
+        (with(dhcp + 1, 32), "ignored a DHCP message with an invalid type, hardware type or magic number"),
+        (with(dhcp + 236, 0), "ignored a DHCP message with an invalid type, hardware type or magic number"),
+        (with(dhcp + 242, 99), "ignored a DHCP message with an invalid type, hardware type or magic number"),
     ] {
         let outcome = responder.respond(&frame);
         assert_eq!(outcome.reply, None, "{expected}");
@@ -392,17 +395,20 @@ fn missing_lease_is_explained_by_the_observed_exchanges() {
     assert_eq!(leases.why_not(CLIENT), "its DISCOVER was never seen on switch access port 3");
     receive(&discover());
     receive(&discover());
-    assert_eq!(leases.why_not(CLIENT), "192.168.1.1 was offered to its 2 DISCOVERs and never requested");
+    assert_eq!(leases.why_not(CLIENT), "it sent 2 DISCOVERs and was offered 192.168.1.1, but never requested it");
     receive(&request().requested(SECOND).chosen(SERVER));
-    assert_eq!(leases.why_not(CLIENT), "its REQUEST of 192.168.1.2 was refused: another address is reserved for it");
+    assert_eq!(
+        leases.why_not(CLIENT),
+        "its REQUEST for 192.168.1.2 was refused: the client has a different address reserved"
+    );
     receive(&Client::of_type(4).requested(FIRST).chosen(SERVER));
-    assert_eq!(leases.why_not(CLIENT), "it declined its address: somebody else has it");
+    assert_eq!(leases.why_not(CLIENT), "it declined its address because another host is using it");
     assert_eq!(leases.unknown_clients(), Vec::<String>::new());
     receive(&discover().from(STRANGER).option(12, b"server-2"));
     receive(&discover().from(STRANGER));
     assert_eq!(
         leases.unknown_clients(),
-        ["52:54:00:00:00:09, which calls itself server-2, has no reservation on network cluster and asked 2 times"]
+        ["52:54:00:00:00:09 (host name server-2) has no reservation on network cluster (requests: 2)"]
     );
     // The number of tracked unknown clients is bounded.
     for last in 0..=255 {
@@ -458,10 +464,11 @@ async fn a_lease_comes_over_a_real_switch_and_a_stranger_gets_none() {
     assert_eq!(
         lines,
         [
-            "network cluster: 52:54:00:00:00:09 (calls itself server-2): DISCOVER: not answered, its MAC has no reservation",
-            "network cluster: server-1 (52:54:00:00:00:01): DISCOVER: OFFER of 192.168.1.1",
-            "network cluster: server-1 (52:54:00:00:00:01): REQUEST of 192.168.1.1: ACK of 192.168.1.1 for 8000 s",
-            "network cluster: server-1 (52:54:00:00:00:01): REQUEST to renew 192.168.1.1: ACK of 192.168.1.1 for 8000 s",
+            "network cluster: 52:54:00:00:00:09 (host name server-2): DISCOVER: not answered, the MAC address has no \
+             reservation",
+            "network cluster: server-1 (52:54:00:00:00:01): DISCOVER: OFFER 192.168.1.1",
+            "network cluster: server-1 (52:54:00:00:00:01): REQUEST for 192.168.1.1: ACK 192.168.1.1 for 8000 s",
+            "network cluster: server-1 (52:54:00:00:00:01): REQUEST to renew 192.168.1.1: ACK 192.168.1.1 for 8000 s",
         ]
     );
     assert_eq!(leases.unknown_clients().len(), 1);

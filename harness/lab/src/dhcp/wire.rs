@@ -129,23 +129,23 @@ fn parse_dhcp(payload: &[u8], own: ServerAddress) -> Incoming {
         return Incoming::NotOurs;
     }
     let Ok(header) = Ipv4Repr::parse(&ip, &checks) else {
-        return Incoming::Malformed("an IPv4 header with a wrong checksum, or a fragment");
+        return Incoming::Malformed("an IPv4 fragment or a header with a bad checksum");
     };
     let Ok(udp) = UdpPacket::new_checked(ip.payload()) else {
-        return Incoming::Malformed("a UDP datagram that is cut short");
+        return Incoming::Malformed("a truncated UDP datagram");
     };
     if udp.dst_port() != DHCP_SERVER_PORT {
         return Incoming::NotOurs;
     }
     let (from, to) = (IpAddress::Ipv4(header.src_addr), IpAddress::Ipv4(header.dst_addr));
     if UdpRepr::parse(&udp, &from, &to, &checks).is_err() {
-        return Incoming::Malformed("a UDP datagram with a wrong checksum");
+        return Incoming::Malformed("a UDP datagram with a bad checksum");
     }
     let Ok(packet) = DhcpPacket::new_checked(udp.payload()) else {
-        return Incoming::Malformed("a DHCP message that is cut short");
+        return Incoming::Malformed("a truncated DHCP message");
     };
     let Ok(repr) = DhcpRepr::parse(&packet) else {
-        return Incoming::Malformed("a DHCP message with a wrong type, hardware type or magic number");
+        return Incoming::Malformed("a DHCP message with an invalid type, hardware type or magic number");
     };
     let kind = match repr.message_type {
         DhcpMessageType::Discover => Kind::Discover,
@@ -154,7 +154,7 @@ fn parse_dhcp(payload: &[u8], own: ServerAddress) -> Incoming {
         DhcpMessageType::Release => Kind::Release,
         DhcpMessageType::Inform => Kind::Inform,
         // These are replies, which only go to clients, and unknown types.
-        _ => return Incoming::Malformed("a DHCP message of a type that no client sends"),
+        _ => return Incoming::Malformed("a DHCP message that is not a client request"),
     };
     let option = |kind| packet.options().find(|option| option.kind == kind).map(|option| option.data);
     Incoming::Message(Message {

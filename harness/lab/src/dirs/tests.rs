@@ -123,7 +123,7 @@ fn a_link_named_sockets_is_not_followed() {
     std::os::unix::fs::symlink(&unrelated, dead.join(SOCKETS)).unwrap();
     let reaped = reap(&folders);
     assert!(
-        matches!(&reaped[..], [(_, Err(error))] if record::error::chain_of(error).join(": ").contains("only a link"))
+        matches!(&reaped[..], [(_, Err(error))] if record::error::chain_of(error).join(": ").contains("only a symlink"))
     );
     assert!(unrelated.join("images/one").exists());
     assert!(!dead.exists() && reap(&folders).is_empty(), "it is said once");

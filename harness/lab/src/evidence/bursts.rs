@@ -61,7 +61,7 @@ impl Bursts {
             if burst.suppressed > 0 {
                 let kind = if kind.is_empty() { "other lines" } else { kind };
                 lines.push(format!(
-                    "{kind}: {} more since {}, the last: {}",
+                    "{kind}: {} more since {}, most recently: {}",
                     burst.suppressed,
                     burst.began_at.strftime("%H:%M:%S"),
                     burst.last
@@ -88,7 +88,7 @@ mod tests {
         let due = bursts.due(false);
         assert_eq!(due.len(), 1);
         assert!(due[0].starts_with("BLOCK_IO_ERROR: 990 more since "), "{due:?}");
-        assert!(due[0].ends_with(", the last: error 999"), "{due:?}");
+        assert!(due[0].ends_with(", most recently: error 999"), "{due:?}");
         assert!(bursts.admit("BLOCK_IO_ERROR", "again"));
         assert!(bursts.due(true).is_empty());
     }

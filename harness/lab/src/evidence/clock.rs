@@ -118,10 +118,12 @@ impl ClockTracker {
         let clock = match self.guest.clock().await {
             Ok(reading) => clock_of(&reading),
             Err(error) if self.clock.is_none() => {
-                let message = format!("the clock of {node} is not known, its journal is shown on its own: {error}");
+                let message = format!(
+                    "failed to read the clock of {node}, so its journal is not aligned with the host's clock: {error}"
+                );
                 return self.shared.sink.warn(message);
             }
-            Err(error) => return tracing::debug!(node, %error, "the guest's clock was not measured again"),
+            Err(error) => return tracing::debug!(node, %error, "failed to measure the guest's clock again"),
         };
         let is_set = !was_being_set && !is_being_set();
         let clock = self.clock.map_or(clock, |previous| previous.then(clock));
@@ -140,7 +142,7 @@ impl ClockTracker {
         let Some(text) = clock.offset_warning(node).filter(|_| changed) else { return };
         self.warned_us = clock.offset_us;
         self.shared.observe(&Evidence::new(Some(node), Source::harness(), Some(clock.measured_at), text.as_str()));
-        self.shared.sink.warn(format!("{text}; its lines are shown on the host's clock"));
+        self.shared.sink.warn(format!("{text}; its log timestamps are converted to host time"));
     }
 
     /// Returns the host time at which an entry was written, and whether the guest's clock must be measured again

@@ -108,7 +108,7 @@ fn handle_entry(
     };
     message.lines().for_each(&mut take);
     if entry.message_cut {
-        take("(the message before this was longer and is cut here)");
+        take("(the previous message was truncated)");
     }
     let disturbed = shared.is_disturbed(node);
     let hopeless = lock(&shared.starts).take(node, &entry, disturbed);
@@ -152,8 +152,8 @@ fn write_or_buffer(node: &str, stamp: Timestamp, text: &str, origin: &Origin, lo
         Keep::FirstHeld => {
             let mib = ORIGIN_MAX_BYTES >> 20;
             log.line(format!(
-                "{start}harness: (the last lines of {origin} are at the end of this file, and those from here on until then are not \
-                 kept: there is room for its first {mib} MiB, or less where other units say much)"
+                "{start}harness: (output from {origin} exceeded its quota of up to {mib} MiB; further lines are \
+                 dropped, except for the last ones, which are at the end of this file)"
             ));
         }
         Keep::Held => {}
@@ -168,7 +168,7 @@ pub(super) async fn add_held_lines(shared: &Shared) {
     for (node, lines) in held.into_iter().filter(|(_, lines)| !lines.is_empty()) {
         let log = shared.record.log(&journal_path(&node), JOURNAL_MAX_BYTES);
         let start = line_start(&node, run_clock::now());
-        log.line(format!("{start}harness: (the last lines of the writers that exceeded their share of this file)"));
+        log.line(format!("{start}harness: (the last lines from sources that exceeded their quota)"));
         for lines in lines.chunks(BATCH_LINES) {
             lines.iter().for_each(|line| log.line(line.as_str()));
             // The write queue cannot hold all lines at once. If the disk is too slow, the queue counts the lines that
@@ -191,7 +191,7 @@ fn report_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shar
     }
     let note = lock(&shared.restarts).take(node, unit, entry.restarts, at);
     if let Some(RestartNote { restarts, apart_ms, last }) = note {
-        let more = if last { " (further restarts of it are counted, and no more told)" } else { "" };
+        let more = if last { " (further restarts are counted but not reported)" } else { "" };
         let detail = format!("{}{more}", quoted(&entry.message));
         let (node, unit) = (node.to_owned(), quoted(unit));
         shared.sink.emit(EventKind::UnitRestarted { node, unit, restarts, apart_ms, detail });
@@ -317,7 +317,7 @@ mod tests {
         assert_eq!(entries.try_recv().unwrap().entry.message.len(), WAITER_MESSAGE_MAX_BYTES);
         let text = read(&bench.record, "journal.log").await;
         assert!(text.starts_with("2026-11-21T02:32:30.000000+0000 server-1 systemd[1]: yyyy"), "{}", &text[..80]);
-        assert!(text.ends_with("systemd[1]: (the message before this was longer and is cut here)\n"));
+        assert!(text.ends_with("systemd[1]: (the previous message was truncated)\n"));
         assert!(text.len() > 16_000);
     }
 
@@ -383,18 +383,18 @@ mod tests {
         assert!(classifier.observed() > u64::from(LINES), "the classifier was shown less");
         let text = read(&record, &journal_path("server-1")).await;
         assert!((text.len() as u64) < ORIGIN_MAX_BYTES + (1 << 20), "{} bytes", text.len());
-        let (first, last) = text.split_once("harness: (the last lines of the writers that").unwrap();
+        let (first, last) = text.split_once("harness: (the last lines from sources that").unwrap();
         assert!(first.contains("k3s[7]: the last of k3s\n"), "the flood has cost what k3s says");
         assert!(last.lines().skip(1).all(|line| line.contains(" liar.service[181]: ")));
         let kept = text.lines().filter(|line| line.contains(" liar.service[181]: ")).count();
-        assert_eq!(text.matches("(the last lines of liar.service are at the end").count(), 1);
+        assert_eq!(text.matches("(output from liar.service exceeded its quota").count(), 1);
         assert_eq!(text.lines().filter(|line| line.contains(" systemd[1]: ")).count(), LINES as usize / 500);
         let events: Vec<_> = events(&mut bench.events).collect();
         let reported = events.iter().filter(|event| matches!(event, EventKind::UnitRestarted { .. })).count();
         assert_eq!(reported, RESTART_EVENTS_MAX as usize);
         assert!(events.len() < 100, "{} events", events.len());
         let lost = LINES as usize - LINES as usize / 500 - kept;
-        let stated = format!("{lost} lines of its journal are not in journal.log (liar.service {lost})");
+        let stated = format!("{lost} journal lines were dropped from journal.log (liar.service {lost})");
         let is_loss_warning =
             |event: &EventKind| matches!(event, EventKind::Warning { message } if message.contains(&stated));
         assert!(events.iter().any(is_loss_warning), "{stated}: {events:?}");

@@ -119,11 +119,11 @@ impl Budget {
             let named = named.collect::<Vec<_>>().join(", ");
             let more =
                 if lossy.len() > NAMED_MAX { format!(" and {} more", lossy.len() - NAMED_MAX) } else { String::new() };
-            write!(message, "{all} lines of its journal are not in journal.log ({named}{more})").ok()?;
+            write!(message, "{all} journal lines were dropped from journal.log ({named}{more})").ok()?;
         }
         if self.malformed > 0 {
             let and = if message.is_empty() { "" } else { "; " };
-            write!(message, "{and}{} lines of journalctl were no entries", self.malformed).ok()?;
+            write!(message, "{and}{} lines of journalctl output could not be parsed", self.malformed).ok()?;
         }
         (!message.is_empty()).then_some(message)
     }
@@ -150,7 +150,7 @@ mod tests {
         for origin in [unit("k3s"), Origin::Systemd, Origin::Kernel] {
             assert_eq!(budget.take(&origin, "said".to_owned()), Keep::Now("said".to_owned()), "{origin}");
         }
-        assert_eq!(budget.loss_message().unwrap(), "1 lines of its journal are not in journal.log (liar 1)");
+        assert_eq!(budget.loss_message().unwrap(), "1 journal lines were dropped from journal.log (liar 1)");
         assert_eq!(budget.take_held(), ["last"]);
     }
 
@@ -167,7 +167,11 @@ mod tests {
         assert!((33_000..34_000).contains(&kept_now) && (4_000..4_300).contains(&held.len()), "{kept_now}");
         assert_eq!(held[held.len() - 3..], [line(99_999), "systemd's word".to_owned(), "the last word".to_owned()]);
         let lost = 100_002 - kept_now - held.len();
-        assert!(budget.loss_message().unwrap().starts_with(&format!("{lost} lines ")), "{:?}", budget.loss_message());
+        assert!(
+            budget.loss_message().unwrap().starts_with(&format!("{lost} journal lines ")),
+            "{:?}",
+            budget.loss_message()
+        );
     }
 
     #[test]
@@ -179,7 +183,7 @@ mod tests {
         for origin in [Origin::Systemd, unit("k3s-server.service")] {
             assert!(matches!(budget.take(&origin, mib(1)), Keep::Now(_)), "what counts has a share of its own");
         }
-        assert!(budget.loss_message().unwrap().ends_with("(others 936)"), "{:?}", budget.loss_message());
+        assert!(budget.loss_message().unwrap().ends_with("(other sources 936)"), "{:?}", budget.loss_message());
     }
 
     #[test]
@@ -188,6 +192,6 @@ mod tests {
         budget.take(&unit("k3s"), "said".to_owned());
         assert_eq!(budget.loss_message(), None);
         budget.malformed = 3;
-        assert_eq!(budget.loss_message().unwrap(), "3 lines of journalctl were no entries");
+        assert_eq!(budget.loss_message().unwrap(), "3 lines of journalctl output could not be parsed");
     }
 }

@@ -325,7 +325,8 @@ impl EvidencePump {
         while self.files.try_join_next().is_some() {}
         if !self.files.is_empty() {
             let unread = self.files.len();
-            let message = format!("not read to the last line in time: {unread} of the files that QEMU writes");
+            let message =
+                format!("ran out of time reading {unread} of QEMU's log files; their last lines may be missing");
             self.shared.sink.warn(message);
         }
         self.files.shutdown().await;
@@ -379,7 +380,7 @@ impl Shared {
     fn warn_about_lost_lines(&self) {
         for (node, budget) in &*lock(&self.budgets) {
             if let Some(lost) = budget.loss_message() {
-                self.sink.warn(format!("{node}: {lost}; the classifier has seen all that was read"));
+                self.sink.warn(format!("{node}: {lost}; all readable lines were still used for the verdict"));
             }
         }
         if let Some(uncounted) = lock(&self.restarts).uncounted() {

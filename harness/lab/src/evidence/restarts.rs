@@ -84,7 +84,7 @@ impl Restarts {
     /// A message about restarts of untracked units, or `None` if there are none.
     pub(super) fn uncounted(&self) -> Option<String> {
         (self.others > 0)
-            .then(|| format!("{} restarts of units beyond the first {UNITS_MAX} are in no count", self.others))
+            .then(|| format!("{} restarts were not counted: only the first {UNITS_MAX} units are tracked", self.others))
     }
 }
 
@@ -121,7 +121,10 @@ mod tests {
             restarts.take("server-1", &format!("k3s-{n}.service"), None, now);
         }
         assert_eq!(restarts.all().len(), UNITS_MAX);
-        assert_eq!(restarts.uncounted().unwrap(), "99938 restarts of units beyond the first 64 are in no count");
+        assert_eq!(
+            restarts.uncounted().unwrap(),
+            "99938 restarts were not counted: only the first 64 units are tracked"
+        );
     }
 
     #[test]

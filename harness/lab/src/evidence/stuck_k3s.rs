@@ -41,7 +41,7 @@ impl Shared {
         let name = format!("{} exited {ends} times in a row {how}", quoted(unit));
         let name = name.trim_end().to_owned();
         let line = quoted(&self.record.redactor().clean(fatal_message));
-        let meaning = format!("{name}, and made no progress in between: waiting longer would not help");
+        let meaning = format!("{name}, and made no progress in between; giving up");
         let alarm = Alarm::Fatal { node: Some(node.to_owned()), meaning, line: line.clone(), blame: Blame::Product };
         self.given_up.send_modify(|given_up| drop(given_up.insert(node.to_owned(), alarm.clone())));
         if self.is_disturbed(node) {

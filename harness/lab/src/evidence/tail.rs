@@ -61,7 +61,7 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
             let lines = lines.unwrap_or_else(|error| {
                 if !warned {
                     let origin = &followed.source.origin;
-                    shared.sink.warn(format!("the {origin} log cannot be read: {}: {error}", tail.path));
+                    shared.sink.warn(format!("failed to read the {origin} log {}: {error}", tail.path));
                 }
                 warned = true;
                 None
@@ -79,7 +79,7 @@ pub(super) async fn follow(followed: Followed, log: RecordLog, shared: Arc<Share
             }
             let unread = blocking(move || tail.unread_bytes()).await;
             if unread > 0 {
-                log.line(format!("(the {unread} bytes after this came too fast and are not kept)"));
+                log.line(format!("(the remaining {unread} bytes arrived too fast and were dropped)"));
             }
             return;
         }

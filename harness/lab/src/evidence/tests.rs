@@ -74,7 +74,7 @@ async fn unreadable_console_warns_once_and_last_qemu_output_is_read() {
         tokio::time::sleep(Duration::from_millis(10)).await;
         reported = bench.warnings();
     }
-    assert!(reported.len() == 1 && reported[0].contains("the console log cannot be read"), "{reported:?}");
+    assert!(reported.len() == 1 && reported[0].contains("failed to read the console log"), "{reported:?}");
     std::fs::write(&stderr, "qemu-system-x86_64: failed to initialize kvm: Permission denied\n").unwrap();
     // This polls the console once more.
     let classifier = bench.pump.finish().await.classifier;
@@ -120,7 +120,7 @@ async fn files_not_read_in_time_cause_a_warning() {
     let _ = bench.pump.finish().await;
     drop(std::fs::OpenOptions::new().write(true).open(console).unwrap());
     let reported = warnings(&mut bench.events);
-    assert_eq!(reported, ["not read to the last line in time: 1 of the files that QEMU writes"]);
+    assert_eq!(reported, ["ran out of time reading 1 of QEMU's log files; their last lines may be missing"]);
 }
 
 #[tokio::test]

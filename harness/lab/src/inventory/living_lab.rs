@@ -189,12 +189,12 @@ impl LivingLab {
                     }
                     return Ok(true);
                 }
-                Err(error) => return Err(InventoryError::io("opening", &path)(error)),
+                Err(error) => return Err(InventoryError::io("open", &path)(error)),
             };
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(_) => return Ok(true),
                 Err((_, Errno::EWOULDBLOCK)) => {}
-                Err((_, errno)) => return Err(InventoryError::io("locking", &path)(errno.into())),
+                Err((_, errno)) => return Err(InventoryError::io("lock", &path)(errno.into())),
             }
             let left = limit.saturating_sub(began.elapsed());
             if left.is_zero() {

@@ -115,20 +115,23 @@ fn a_node_is_unique_or_the_choices_are_named() {
     let state = folders.state.as_path();
     let this = Owner::this_process().unwrap();
     let none = pick_node(living(&folders), None, "server-1", state).unwrap_err();
-    assert!(none.to_string().starts_with("no lab lives under"), "{none}");
+    assert!(none.to_string().starts_with("no lab is running in"), "{none}");
     lab(&folders, "aaaaaa", this, 10, &["server-1", "agent-1"]);
     lab(&folders, "bbbbbb", this, 20, &["server-1"]);
     let pick = |lab, node| pick_node(living(&folders), lab, node, state).map(|(lab, _)| lab.record.lab);
     assert_eq!(pick(None, "agent-1").unwrap(), "aaaaaa");
     assert_eq!(pick(Some("bbbbbb"), "server-1").unwrap(), "bbbbbb");
-    assert_eq!(pick(None, "server-1").unwrap_err().to_string(), "several labs have a node server-1: aaaaaa, bbbbbb");
+    assert_eq!(
+        pick(None, "server-1").unwrap_err().to_string(),
+        "several labs have a node named server-1: aaaaaa, bbbbbb"
+    );
     assert_eq!(
         pick(None, "x").unwrap_err().to_string(),
-        "no node x; there are: server-1 in lab aaaaaa, agent-1 in lab aaaaaa, server-1 in lab bbbbbb"
+        "unknown node x; available nodes: server-1 in lab aaaaaa, agent-1 in lab aaaaaa, server-1 in lab bbbbbb"
     );
-    assert_eq!(pick(Some("c"), "x").unwrap_err().to_string(), "no lab c lives; living: aaaaaa, bbbbbb");
+    assert_eq!(pick(Some("c"), "x").unwrap_err().to_string(), "lab c is not running; running labs: aaaaaa, bbbbbb");
     let several = pick_lab(living(&folders), None, state).unwrap_err();
-    assert_eq!(several.to_string(), "2 labs live and none was named: aaaaaa, bbbbbb");
+    assert_eq!(several.to_string(), "2 labs are running; specify one of: aaaaaa, bbbbbb");
 }
 
 #[test]
@@ -143,7 +146,7 @@ fn lab_without_machines_is_picked_only_if_no_lab_has_any() {
     let pick = |lab| pick_lab(living(&folders), lab, state).map(|one| one.record.lab);
     let node = || pick_node(living(&folders), None, "server-1", state).map(|(one, _)| one.record.lab);
     assert_eq!(pick(None).unwrap(), plan.lab);
-    let expected = format!("no machine of lab {} has been started yet", plan.lab);
+    let expected = format!("lab {} has not started any machines yet", plan.lab);
     assert_eq!(node().unwrap_err().to_string(), expected);
     lab(&folders, "bbbbbb", this, 20, &["server-1"]);
     assert_eq!((pick(None).unwrap(), node().unwrap()), ("bbbbbb".to_owned(), "bbbbbb".to_owned()));

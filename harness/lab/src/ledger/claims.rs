@@ -123,7 +123,7 @@ impl Drop for Entered {
         if let Err(error) = fs::remove_file(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(path = %self.path, %error, "a claim is left in the ledger; it is void without its lock");
+            tracing::warn!(path = %self.path, %error, "failed to remove a claim from the ledger; it will be ignored");
         }
     }
 }
@@ -148,8 +148,8 @@ impl LockedLedger {
         folders::prepare(&ledger.root)?;
         let dir = folders::own(ledger)?;
         let path = dir.join("lock");
-        let file = open_claim(&path, true).map_err(|source| io_error("opening", &path, source))?;
-        let lock = folders::lock_within(file, OWN_LOCK_MAX).map_err(|source| io_error("locking", &path, source))?;
+        let file = open_claim(&path, true).map_err(|source| io_error("open", &path, source))?;
+        let lock = folders::lock_within(file, OWN_LOCK_MAX).map_err(|source| io_error("lock", &path, source))?;
         let (common, unlocked) = match folders::common_lock(&ledger.root) {
             Ok(lock) => (Some(lock), None),
             Err(why) => (None, Some(why)),
@@ -172,7 +172,7 @@ impl LockedLedger {
 
     /// This user's claims whose owners are running. Stale claims are removed.
     fn own_living(&self) -> Result<Vec<Claimed>, LedgerError> {
-        let entries = self.dir.read_dir_utf8().map_err(|source| io_error("reading", &self.dir, source))?;
+        let entries = self.dir.read_dir_utf8().map_err(|source| io_error("read", &self.dir, source))?;
         let mut living = Vec::new();
         let named = entries.take(MAX_ENTRIES).filter_map(|entry| {
             let entry = entry.ok()?;
@@ -183,11 +183,11 @@ impl LockedLedger {
                 Ok(file) => file,
                 // Its owner has just exited.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                Err(source) => return Err(io_error("opening", &path, source)),
+                Err(source) => return Err(io_error("open", &path, source)),
             };
             let mut text = String::new();
             let read = (&mut file).take(MAX_CLAIM_BYTES).read_to_string(&mut text);
-            if !is_held(&file).map_err(|source| io_error("asking for the lock of", &path, source))? {
+            if !is_held(&file).map_err(|source| io_error("check the lock on", &path, source))? {
                 // The claim's owner has exited. Only remove a file that contains a claim, in case this is not the
                 // ledger's folder.
                 if read.is_ok() && is_claim(&path, &text) {
@@ -195,9 +195,9 @@ impl LockedLedger {
                 }
                 continue;
             }
-            read.map_err(|source| io_error("reading", &path, source))?;
-            let mut entry: Entry = serde_json::from_str(&text)
-                .map_err(|error| io_error("understanding", &path, io::Error::other(error)))?;
+            read.map_err(|source| io_error("read", &path, source))?;
+            let mut entry: Entry =
+                serde_json::from_str(&text).map_err(|error| io_error("parse", &path, io::Error::other(error)))?;
             entry.user = None;
             living.push(Claimed { number, path, entry, user: self.user });
         }
@@ -212,11 +212,11 @@ impl LockedLedger {
         let last = others.iter().filter(|claimed| is_trusted(claimed)).map(|claimed| claimed.number).max();
         let number = last.unwrap_or(0) + 1;
         let path = self.dir.join(format!("{number:010}-{}", claim.lab));
-        let file = open_claim(&path, true).map_err(|source| io_error("making", &path, source))?;
-        let file = LockedClaim::take(file).map_err(|source| io_error("locking", &path, source))?;
+        let file = open_claim(&path, true).map_err(|source| io_error("create", &path, source))?;
+        let file = LockedClaim::take(file).map_err(|source| io_error("lock", &path, source))?;
         // Other users must be able to read the claim, whatever the umask.
         file.set_permissions(fs::Permissions::from_mode(0o644))
-            .map_err(|source| io_error("setting the mode of", &path, source))?;
+            .map_err(|source| io_error("set the permissions of", &path, source))?;
         let (pid, since) = (std::process::id(), Timestamp::now());
         let entry = Entry {
             claim: claim.clone(),
@@ -258,7 +258,7 @@ impl Entered {
     /// locks (because it has claimed nothing, or timed out on the common lock) may see a partial entry, and then
     /// ignores the claim for that read.
     fn write(&mut self) -> Result<(), LedgerError> {
-        let io = |source| io_error("writing", &self.path, source);
+        let io = |source| io_error("write", &self.path, source);
         let bytes = serde_json::to_vec(&self.entry).map_err(|error| io(io::Error::other(error)))?;
         let file: &mut File = &mut self.file;
         file.set_len(0).and_then(|()| file.rewind()).and_then(|()| file.write_all(&bytes)).map_err(io)
@@ -280,7 +280,7 @@ pub(super) fn with_others(own: Vec<Claimed>, places: Places) -> LivingClaims {
     for (user, folder) in places.others {
         if read.claims.len() >= MAX_CLAIMS {
             read.warnings
-                .push(format!("the ledger has more than {MAX_CLAIMS} living claims; the others are not counted"));
+                .push(format!("the ledger has more than {MAX_CLAIMS} active claims; the rest are not counted"));
             break;
         }
         add_claims_of_user(user, &folder, &mut read);
@@ -315,7 +315,7 @@ fn add_claims_of_user(user: u32, folder: &Utf8Path, read: &mut LivingClaims) {
         claims += usize::from(number.is_some());
         if scanned > MAX_ENTRIES || claims > MAX_CLAIMS_OF_OTHER {
             read.warnings.push(format!(
-                "user {user} has more in the ledger than is read ({MAX_ENTRIES} entries, {MAX_CLAIMS_OF_OTHER} claims); the \
+                "user {user} exceeds the ledger's limits ({MAX_ENTRIES} entries, {MAX_CLAIMS_OF_OTHER} claims); the \
                  rest of {folder} is not counted"
             ));
             break;
@@ -332,8 +332,8 @@ fn add_claims_of_user(user: u32, folder: &Utf8Path, read: &mut LivingClaims) {
     }
     if let Some(first) = ignored.first() {
         let more = ignored.len() - 1;
-        let more = if more == 0 { String::new() } else { format!(" (and {more} more of theirs)") };
-        read.warnings.push(format!("a claim of user {user} is ignored: {first}{more}"));
+        let more = if more == 0 { String::new() } else { format!(" (and {more} more)") };
+        read.warnings.push(format!("ignoring a claim by user {user}: {first}{more}"));
     }
 }
 
@@ -350,14 +350,14 @@ fn read_foreign_claim(user: u32, number: u64, path: &Utf8Path) -> io::Result<Opt
     read?;
     let mut entry: Entry = serde_json::from_str(&text)?;
     if number > MAX_NUMBER || entry.claim.vcpus > MAX_VCPUS || entry.claim.memory_mib > MAX_MEMORY_MIB {
-        return invalid("no lab asks for that much");
+        return invalid("the requested resources are implausibly large");
     }
     if !is_valid_name(&entry.claim.lab) || !is_valid_name(&entry.claim.scenario) {
-        return invalid("no lab has that name");
+        return invalid("invalid lab or scenario name");
     }
     // A process that cannot be seen may be in another PID namespace. One that can be seen must belong to that user.
     if user_of(entry.pid).is_some_and(|of| of != user) {
-        return invalid("the process it names is not that user's");
+        return invalid("its process belongs to another user");
     }
     entry.user = Some(user);
     Ok(Some(entry))
@@ -417,7 +417,7 @@ fn is_claim(path: &Utf8Path, text: &str) -> bool {
 
 fn remove(path: &Utf8Path) -> Result<(), LedgerError> {
     match fs::remove_file(path) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(io_error("removing", path, source)),
+        Err(source) if source.kind() != io::ErrorKind::NotFound => Err(io_error("remove", path, source)),
         _ => Ok(()),
     }
 }

@@ -74,18 +74,22 @@ impl fmt::Display for Obstacle {
         let list = |labs: &[Entry]| labs.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         match self {
             Self::TooLittleMemory { asked_mib, obtainable_mib } => {
-                write!(f, "the nodes ask for {asked_mib} MiB of memory, {obtainable_mib} MiB are to be had")
+                write!(f, "the nodes need {asked_mib} MiB of memory, but only {obtainable_mib} MiB is available")
             }
             Self::MemoryPromised { asked_mib, left_mib, labs, .. } => {
-                write!(f, "the nodes ask for {asked_mib} MiB of memory, {left_mib} MiB are left beside {}", list(labs))
+                write!(
+                    f,
+                    "the nodes need {asked_mib} MiB of memory, but only {left_mib} MiB is left after {}",
+                    list(labs)
+                )
             }
             Self::CoresTaken { asked, taken, admitted, labs } => write!(
                 f,
-                "the nodes ask for {}, {taken} of the {admitted} admitted on this machine are taken by {}",
+                "the nodes need {}, but {taken} of the {admitted} allowed on this machine are in use by {}",
                 count_of(*asked, "vCPU"),
                 list(labs)
             ),
-            Self::Queue { labs } => write!(f, "it is not this lab's turn: {}", list(labs)),
+            Self::Queue { labs } => write!(f, "queued behind {}", list(labs)),
         }
     }
 }

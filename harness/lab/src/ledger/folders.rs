@@ -77,19 +77,20 @@ pub(super) fn prepare(root: &Utf8Path) -> Result<(), LedgerError> {
 /// # Errors
 /// [`LedgerError::Io`] with the reason, if other users can do so too.
 pub(super) fn check_trusted(root: &Utf8Path) -> Result<(), LedgerError> {
-    let meta = fs::symlink_metadata(root).map_err(|source| io_error("looking at", root, source))?;
+    let meta = fs::symlink_metadata(root).map_err(|source| io_error("access", root, source))?;
     let (owner, mode) = (meta.uid(), meta.mode());
     let why = if !meta.is_dir() {
-        "it is no folder".to_owned()
+        "not a folder".to_owned()
     } else if owner != 0 && owner != nix::unistd::geteuid().as_raw() {
-        format!("it belongs to user {owner}, who could rename what is in it")
+        format!("it belongs to user {owner}, who could rename its entries")
     } else if mode & 0o022 != 0 && mode & 0o1000 == 0 {
-        format!("its mode {:04o} lets others rename what is in it (1777 does not)", mode & 0o7777)
+        format!("its mode {:04o} lets other users rename its entries; expected mode 1777", mode & 0o7777)
     } else {
         return Ok(());
     };
-    let why = io::Error::new(io::ErrorKind::PermissionDenied, format!("{why} (another folder: {LEDGER_ENV})"));
-    Err(io_error("taking into use", root, why))
+    let why =
+        io::Error::new(io::ErrorKind::PermissionDenied, format!("{why} (set {LEDGER_ENV} to use another folder)"));
+    Err(io_error("use", root, why))
 }
 
 /// Creates a folder with this mode, regardless of the umask. If the path exists, it must be a folder and not a symlink.
@@ -101,11 +102,11 @@ fn create_folder(path: &Utf8Path, mode: u32) -> Result<(), LedgerError> {
         return Ok(());
     }
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-        return Err(io_error("making the folder", path, io::ErrorKind::InvalidInput.into()));
+        return Err(io_error("create the folder", path, io::ErrorKind::InvalidInput.into()));
     };
-    let create_error = |source| io_error("making the folder", path, source);
+    let create_error = |source| io_error("create the folder", path, source);
     let staged = tempfile::Builder::new().prefix(&format!(".{name}.")).tempdir_in(parent).map_err(create_error)?;
-    set_mode(staged.path(), mode).map_err(|source| io_error("setting the mode of", path, source))?;
+    set_mode(staged.path(), mode).map_err(|source| io_error("set the permissions of", path, source))?;
     match rename_no_replace(staged.path(), path.as_std_path()) {
         Ok(()) => {
             // The folder has been renamed, so there is nothing left to remove.
@@ -145,11 +146,12 @@ fn is_folder(path: &Utf8Path) -> Result<bool, LedgerError> {
     match fs::symlink_metadata(path) {
         Ok(meta) if meta.is_dir() => Ok(true),
         Ok(_) => {
-            let why = io::Error::new(io::ErrorKind::NotADirectory, format!("it is no folder (another: {LEDGER_ENV})"));
-            Err(io_error("taking into use", path, why))
+            let why =
+                io::Error::new(io::ErrorKind::NotADirectory, format!("not a folder (set {LEDGER_ENV} to use another)"));
+            Err(io_error("use", path, why))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(source) => Err(io_error("looking at", path, source)),
+        Err(source) => Err(io_error("access", path, source)),
     }
 }
 
@@ -158,7 +160,7 @@ fn is_folder(path: &Utf8Path) -> Result<bool, LedgerError> {
 pub(super) fn common_lock(root: &Utf8Path) -> Result<Flock<File>, String> {
     let lock = open_folder(root.as_std_path()).and_then(|folder| lock_within(folder, COMMON_LOCK_MAX));
     lock.map_err(|error| {
-        format!("the lock of the ledger {root}: {error}; labs of other users that start at this moment may not be seen")
+        format!("failed to lock the ledger {root}: {error}; labs that other users are starting right now may be missed")
     })
 }
 
@@ -169,7 +171,7 @@ pub(super) fn lock_within(file: File, timeout: Duration) -> io::Result<Flock<Fil
     let waiter = std::thread::Builder::new().name("ledger lock".to_owned());
     waiter.spawn(move || drop(sender.send(lock_blocking(file, FlockArg::LockExclusive))))?;
     receiver.recv_timeout(timeout).unwrap_or_else(|_| {
-        let why = format!("another process has kept it for {} s", timeout.as_secs());
+        let why = format!("another process has held the lock for {} s", timeout.as_secs());
         Err(io::Error::new(io::ErrorKind::TimedOut, why))
     })
 }
@@ -181,7 +183,7 @@ fn open_regular_file(path: &Utf8Path) -> io::Result<File> {
     if file.metadata()?.is_file() {
         Ok(file)
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no file"))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"))
     }
 }
 
@@ -204,7 +206,7 @@ pub(super) fn places(ledger: &Ledger) -> Result<Places, LedgerError> {
     let me = nix::unistd::geteuid().as_raw();
     let mut places = Places::default();
     let (mut own, mut misnamed, mut candidates) = (Vec::new(), Vec::new(), 0_usize);
-    let entries = fs::read_dir(root).map_err(|source| io_error("reading", root, source))?;
+    let entries = fs::read_dir(root).map_err(|source| io_error("read", root, source))?;
     for (n, entry) in entries.enumerate() {
         if n >= MAX_ENTRIES || candidates >= MAX_CANDIDATES {
             places.is_truncated = true;
@@ -239,13 +241,15 @@ pub(super) fn places(ledger: &Ledger) -> Result<Places, LedgerError> {
     places.bound();
     if let Some((owner, path)) = misnamed.first() {
         let more = misnamed.len() - 1;
-        let more = if more == 0 { String::new() } else { format!(", and so are {more} more") };
-        places.warnings.push(format!("{path} of user {owner} is no folder of the user it names and is ignored{more}"));
+        let more = if more == 0 { String::new() } else { format!(" (and {more} more)") };
+        places
+            .warnings
+            .push(format!("ignoring {path} (owned by user {owner}): not a folder of the user in its name{more}"));
     }
     if places.is_truncated {
         places.warnings.push(format!(
-            "{root} holds more than is looked at ({MAX_ENTRIES} entries, {MAX_CANDIDATES} of them for the ledger): labs of \
-             other users may not be seen"
+            "{root} has too many entries to scan (the limit is {MAX_ENTRIES}, or {MAX_CANDIDATES} ledger folders); \
+             other users' labs may be missed"
         ));
     }
     Ok(places)
@@ -267,8 +271,7 @@ impl Places {
         let left_out = all - self.others.len();
         if left_out > 0 {
             self.warnings.push(format!(
-                "{left_out} folders of the ledger are not read: those of more than {MAX_USERS} users, or of more than \
-                 {MAX_FOLDERS} of one"
+                "skipped {left_out} ledger folders: the limit is {MAX_USERS} users and {MAX_FOLDERS} folders per user"
             ));
         }
     }
@@ -279,7 +282,7 @@ pub(super) fn own(ledger: &Ledger) -> Result<Utf8PathBuf, LedgerError> {
     let Ledger { root, tag } = ledger;
     let usable = |own: Utf8PathBuf| {
         // A process that was killed while creating the folder may have left it unreadable for other users.
-        set_mode(own.as_std_path(), 0o755).map_err(|source| io_error("setting the mode of", &own, source))?;
+        set_mode(own.as_std_path(), 0o755).map_err(|source| io_error("set the permissions of", &own, source))?;
         Ok(own)
     };
     if let Some(own) = places(ledger)?.own {
@@ -293,13 +296,13 @@ pub(super) fn own(ledger: &Ledger) -> Result<Utf8PathBuf, LedgerError> {
         return usable(own);
     }
     if rescanned.is_truncated {
-        let why = io::Error::other("it holds more entries than are looked at");
-        return Err(io_error("looking for a folder of this user's in", root, why));
+        let why = io::Error::other("too many entries to scan");
+        return Err(io_error("find this user's folder in", root, why));
     }
     let created = tempfile::Builder::new().prefix(&format!("{PREFIX}{tag}-")).tempdir_in(root);
-    let created = created.map_err(|source| io_error("making a folder in", root, source))?.keep();
+    let created = created.map_err(|source| io_error("create a folder in", root, source))?.keep();
     Utf8PathBuf::from_path_buf(created)
-        .map_err(|_| io_error("making a folder in", root, io::ErrorKind::InvalidData.into()))
+        .map_err(|_| io_error("create a folder in", root, io::ErrorKind::InvalidData.into()))
         .and_then(usable)
 }
 

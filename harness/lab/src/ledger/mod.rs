@@ -165,12 +165,12 @@ pub struct Survey {
 /// Why a claim was not admitted.
 #[derive(Debug, thiserror::Error)]
 pub enum LedgerError {
-    #[error("{action} {path}")]
+    #[error("failed to {action} {path}")]
     Io { action: &'static str, path: Utf8PathBuf, source: std::io::Error },
     /// The machine has too little memory, even if all other labs end.
     #[error("{0}")]
     Refused(Obstacle),
-    #[error("{obstacle}, and no room was made within {}", human_ms(millis(*waited)))]
+    #[error("{obstacle}; gave up after {}", human_ms(millis(*waited)))]
     TimedOut { obstacle: Obstacle, waited: Duration },
 }
 
@@ -180,15 +180,17 @@ impl LedgerError {
     pub fn to_failure(&self) -> Failure {
         let (context, hint) = match self {
             Self::Io { .. } => (
-                "reading the ledger of labs",
-                "see that the folder can be used, or name another by HARNESS_LEDGER_DIR: `harness doctor`",
+                "failed to read the lab ledger",
+                "check the folder with `harness doctor`, or set HARNESS_LEDGER_DIR to use another",
             ),
-            Self::Refused(_) => {
-                ("this machine has no room for the lab", "end what else runs, or lower memory_mib in the scenario")
-            }
+            Self::Refused(_) => (
+                "this machine does not have enough memory for the lab",
+                "stop other programs, or lower memory_mib in the scenario",
+            ),
             Self::TimedOut { .. } => (
-                "other labs are in the way",
-                "wait for them, end those that are yours (`harness doctor` lists labs, users and pids), or give --wait-for-host more time",
+                "other labs are using this machine's capacity",
+                "wait for them to finish, stop your own (`harness doctor` lists labs, users and pids), or increase \
+                 --wait-for-host",
             ),
         };
         Failure::from_error(record::exit::Blame::Environment, context, self).hint(hint)
@@ -249,8 +251,8 @@ impl Ledger {
         match tokio::time::timeout(deadline, read).await {
             Ok(survey) => survey?,
             Err(_) => {
-                let source = std::io::Error::new(std::io::ErrorKind::TimedOut, "another process keeps it locked");
-                Err(claims::io_error("reading", &self.root, source))
+                let source = std::io::Error::new(std::io::ErrorKind::TimedOut, "locked by another process");
+                Err(claims::io_error("read", &self.root, source))
             }
         }
     }

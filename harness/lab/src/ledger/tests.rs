@@ -43,14 +43,15 @@ fn two_labs_share_the_cores_up_to_the_ratio() {
     let Decision::Wait(obstacle) = decided(&claim("b", 3, 1000), &other) else { panic!() };
     assert_eq!(
         obstacle.to_string(),
-        "the nodes ask for 3 vCPUs, 2 of the 4 admitted on this machine are taken by lab a (simple, 2 vCPUs, 1000 MiB, pid 1)"
+        "the nodes need 3 vCPUs, but 2 of the 4 allowed on this machine are in use by lab a (simple, 2 vCPUs, 1000 \
+         MiB, pid 1)"
     );
 }
 
 #[test]
 fn memory_that_no_lab_can_free_is_refused_at_once() {
     let Decision::Refuse(obstacle) = decided(&claim("b", 1, 10_001), &[]) else { panic!() };
-    assert!(obstacle.to_string().contains("10001 MiB of memory, 10000 MiB are to be had"), "{obstacle}");
+    assert!(obstacle.to_string().contains("10001 MiB of memory, but only 10000 MiB is available"), "{obstacle}");
     // An unknown amount of available memory is no reason to refuse.
     let unknown = Host { machine_available_mib: 0, ..HOST };
     assert_eq!(decide(&claim("b", 1, 10_001), &[], &unknown, AdmissionPolicy::default()), Decision::Admit);
@@ -182,7 +183,7 @@ fn later_claim_does_not_overtake_a_waiting_one() {
 fn queueing_is_reported_as_the_obstacle() {
     let before = [entry("a", 1, 6_000, true), entry("b", 1, 6_000, false)];
     let Decision::Wait(obstacle) = decided(&claim("c", 1, 0), &before) else { panic!() };
-    assert!(obstacle.to_string().starts_with("it is not this lab's turn: lab a"), "{obstacle}");
+    assert!(obstacle.to_string().starts_with("queued behind lab a"), "{obstacle}");
     assert_eq!(obstacle.labs().len(), 2);
 }
 
@@ -271,7 +272,7 @@ async fn waiter_learns_the_obstacle_and_continues_when_it_is_gone() {
     let second =
         tokio::spawn(async move { ledger.admit(claim("b", 4, 100), AdmissionPolicy::default(), || HOST, note).await });
     let obstacle = waiting.await.unwrap();
-    assert!(obstacle.contains("taken by lab a"), "{obstacle}");
+    assert!(obstacle.contains("in use by lab a"), "{obstacle}");
     assert_eq!(fixture.labs(), [("a".to_owned(), true), ("b".to_owned(), false)]);
     let began = Instant::now();
     drop(first);
@@ -343,7 +344,7 @@ async fn claim_is_refused_only_if_the_memory_shortage_persists() {
     let began = tokio::time::Instant::now();
     let error = with_memory(&fixture, 5_000, 1_000, 1_001).await.unwrap_err();
     assert!(matches!(error, LedgerError::Refused(_)), "{error}");
-    assert!(error.to_string().contains("1001 MiB are to be had"), "{error}");
+    assert!(error.to_string().contains("1001 MiB is available"), "{error}");
     assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
     assert!(fixture.labs().is_empty());
     // A claim that may not wait is refused at once.
@@ -453,7 +454,7 @@ async fn locked_ledger_blocks_no_caller_beyond_its_deadline() {
     let fixture = Fixture::new();
     let locked = claims::LockedLedger::open(&fixture.ledger).unwrap();
     let error = fixture.ledger.survey_within(Duration::from_millis(100)).await.unwrap_err();
-    assert!(record::error::chain_of(&error).join(": ").contains("another process keeps it locked"), "{error}");
+    assert!(record::error::chain_of(&error).join(": ").contains("locked by another process"), "{error}");
     let given_up = tokio::time::timeout(Duration::from_millis(100), fixture.admit("a", 1, Duration::ZERO)).await;
     assert!(given_up.is_err());
     drop(locked);

@@ -71,8 +71,8 @@ pub(super) async fn admit(
         Err(error @ LedgerError::Io { .. }) => {
             let why = record::error::chain_of(&error).join(": ");
             on_progress(ClaimProgress::Warning(&format!(
-                "the ledger of this machine's labs cannot be used: {why}; the run goes on alone: no other lab is waited for, \
-                 and none waits for this one"
+                "the lab ledger is unusable: {why}; continuing without it, so this lab and others will not wait for \
+                 each other"
             )));
             admit_without_ledger(claim, policy, host).await
         }
@@ -142,7 +142,7 @@ async fn queue(
             }
             // Other users' claims cannot be checked, so they must not make this run fail.
             on_progress(ClaimProgress::Warning(&format!(
-                "waited {:.0} s for capacity: {obstacle}; labs of other users are ignored now, and this machine may be \
+                "waited {:.0} s for capacity: {obstacle}; now ignoring other users' labs, so this machine may be \
                  oversubscribed (FM-5)",
                 began.elapsed().as_secs_f64()
             )));
@@ -222,8 +222,8 @@ pub(super) async fn in_thread<T: Send + 'static>(
         .spawn(move || {
             drop(sender.send(work()));
         })
-        .map_err(|source| io_error("starting a thread for", dir, source))?;
-    receiver.await.map_err(|_| io_error("reading", dir, std::io::Error::other("the thread that did it panicked")))
+        .map_err(|source| io_error("start a thread for", dir, source))?;
+    receiver.await.map_err(|_| io_error("read", dir, std::io::Error::other("the worker thread panicked")))
 }
 
 /// Sends a message when a claim's lock is released: by its owner, or by the kernel when the owner exits.
@@ -235,7 +235,7 @@ fn watch(claimed: Claimed, ended: mpsc::Sender<()>) -> Result<(), LedgerError> {
         if let Ok(file) = claimed.open() {
             // On an error, this claim is checked again only when another one ends.
             if let Err(error) = wait_while_held(&file) {
-                tracing::warn!(%path, %error, "the end of a lab cannot be waited for");
+                tracing::warn!(%path, %error, "failed to wait for a lab to finish");
                 return;
             }
         }
@@ -246,5 +246,5 @@ fn watch(claimed: Claimed, ended: mpsc::Sender<()>) -> Result<(), LedgerError> {
         .name("ledger wait".to_owned())
         .spawn(wait)
         .map(drop)
-        .map_err(|source| io_error("starting a thread for", &path, source))
+        .map_err(|source| io_error("start a thread for", &path, source))
 }

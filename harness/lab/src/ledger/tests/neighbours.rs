@@ -20,7 +20,7 @@ async fn labs_of_another_user_count_and_are_waited_for() {
         let mine = mine.clone();
         async move { mine.admit(claim("mine", 4, 100), AdmissionPolicy::default(), || HOST, note).await }
     });
-    assert!(waiting.await.unwrap().contains("taken by lab theirs of user"));
+    assert!(waiting.await.unwrap().contains("in use by lab theirs of user"));
     drop(theirs);
     let ticket = tokio::time::timeout(Duration::from_secs(10), waiter).await.unwrap().unwrap().unwrap();
     assert_eq!(ticket.number(), 2, "numbers count over all users");
@@ -41,7 +41,7 @@ async fn another_user_makes_a_lab_wait_and_never_fail() {
     let ticket = mine.admit(claim("mine", 4, 100), policy, || HOST, note).await.unwrap();
     assert!(ticket.is_entered());
     let warnings = warnings.into_inner().unwrap();
-    assert!(matches!(&warnings[..], [one] if one.contains("taken by lab theirs of user")), "{warnings:?}");
+    assert!(matches!(&warnings[..], [one] if one.contains("in use by lab theirs of user")), "{warnings:?}");
     // This user's own labs do make the run fail.
     let error = mine.admit(claim("another", 4, 100), policy, || HOST, |_| ()).await.unwrap_err();
     assert!(matches!(error, LedgerError::TimedOut { .. }), "{error}");
@@ -108,7 +108,7 @@ fn symlinked_ledger_is_an_error_that_names_the_override() {
     std::os::unix::fs::symlink("/tmp", base.join("ledger")).unwrap();
     let error = claims::LockedLedger::open(&Ledger::at(&base.join("ledger"))).err().unwrap();
     let text = record::error::chain_of(&error).join(": ");
-    assert!(text.contains("it is no folder") && text.contains(LEDGER_ENV), "{text}");
+    assert!(text.contains("not a folder") && text.contains(LEDGER_ENV), "{text}");
 }
 
 /// A process that is killed between two steps must not leave a folder that locks other users out permanently.
