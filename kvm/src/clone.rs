@@ -52,8 +52,10 @@ impl Vm {
     /// As [`Vm::start`]; [`Error::Memory`] if the host refuses a memory file.
     pub async fn start_cloneable(spec: VmSpec, sup: &Supervisor) -> Result<Self, Error> {
         let files = memory_file(&spec).and_then(|ram| Ok((ram.try_clone()?, ram)));
-        let (handed, ram) = files
-            .map_err(|error| Error::Memory { vm: spec.name.clone(), what: format!("gets no memory file: {error}") })?;
+        let (handed, ram) = files.map_err(|error| Error::Memory {
+            vm: spec.name.clone(),
+            what: format!("could not be given a memory file: {error}"),
+        })?;
         let options = ram_options(&spec, &handed, "share=on");
         Self::launch(spec, sup, options, Some(RamFile { handed, own: Some(ram) })).await
     }
@@ -66,18 +68,12 @@ impl Vm {
     }
 
     /// As [`Vm::save_memory`], but leaves out the content of [`Vm::ram_file`].
-    ///
-    /// # Errors
-    /// As [`Vm::save_memory`].
     pub async fn save_devices(&self, devices: &Utf8Path) -> Result<(), Error> {
         self.save(devices, Ram::InOwnFile).await
     }
 
     /// Starts a clone from what [`Vm::save_devices`] has written, and a copy of that VM's [`Vm::ram_file`]. Its virtual CPUs stay
     /// stopped until [`Vm::resume`]. The copy must not change while the clone runs.
-    ///
-    /// # Errors
-    /// As [`Vm::start_with_memory`].
     pub async fn start_clone(
         spec: VmSpec,
         devices: &Utf8Path,

@@ -47,7 +47,6 @@ pub struct SshTarget {
     pub node: String,
     /// The forwarded port on the host.
     pub addr: SocketAddr,
-    /// The login name.
     pub user: String,
     /// The only host key that is accepted.
     pub host_key: PublicKey,
@@ -154,7 +153,6 @@ impl Guest {
         }
     }
 
-    /// The node's name.
     pub fn node(&self) -> &str {
         &self.inner.target.node
     }
@@ -180,9 +178,6 @@ impl Guest {
 
     /// Checks that TCP from the guest to `host:port` is answered, by a connection, which is closed at once, or by a
     /// refusal. With a port that nothing listens on, this costs the other side no process.
-    ///
-    /// # Errors
-    /// As [`Guest::direct_tcpip`].
     pub async fn tcp_answered(&self, host: &str, port: u16) -> Result<(), GuestError> {
         match self.tcpip(host, port, false).await {
             Ok(channel) => {
@@ -207,7 +202,7 @@ impl Guest {
             Err(_) => Err(GuestError::ChannelRefused {
                 node: self.node().to_owned(),
                 what,
-                reason: format!("no answer within {:.0} s", limit.as_secs_f64()),
+                reason: format!("no response within {:.0} s", limit.as_secs_f64()),
             }),
         };
         if let Err(error) = &opened
@@ -395,10 +390,10 @@ impl Guest {
 /// Describes sshd's reason for refusing a channel (RFC 4254, 5.1).
 fn why_refused(why: ChannelOpenFailure) -> String {
     match why {
-        ChannelOpenFailure::AdministrativelyProhibited => "it is not allowed to".to_owned(),
-        ChannelOpenFailure::ConnectFailed => "it could not connect".to_owned(),
-        ChannelOpenFailure::UnknownChannelType => "it does not know how".to_owned(),
-        ChannelOpenFailure::ResourceShortage => "it is short of resources".to_owned(),
+        ChannelOpenFailure::AdministrativelyProhibited => "not permitted".to_owned(),
+        ChannelOpenFailure::ConnectFailed => "could not connect".to_owned(),
+        ChannelOpenFailure::UnknownChannelType => "unknown channel type".to_owned(),
+        ChannelOpenFailure::ResourceShortage => "out of resources".to_owned(),
         ChannelOpenFailure::Other { code, reason } => format!("{} (code {code})", quoted(&reason)),
     }
 }

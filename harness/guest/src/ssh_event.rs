@@ -41,16 +41,13 @@ impl AttemptClass {
 pub enum SshEvent {
     /// Attempts of one class that failed, however many.
     Failed {
-        /// Their class.
         class: AttemptClass,
-        /// How many.
         count: u32,
         /// From the first to the last.
         over: Duration,
         /// What the last one ended with.
         last: String,
     },
-    /// A connection was made.
     Connected {
         /// Time since the search for the guest began.
         after: Duration,
@@ -58,10 +55,7 @@ pub enum SshEvent {
         attempts: u32,
     },
     /// An established connection was lost.
-    Lost {
-        /// What ended it.
-        reason: String,
-    },
+    Lost { reason: String },
     /// The guest can never be reached: another host key, a refused login.
     Refused {
         /// Why the guest cannot be reached.
@@ -71,14 +65,10 @@ pub enum SshEvent {
     ChannelRefused {
         /// What the channel was for.
         what: String,
-        /// The server's reason.
         reason: String,
     },
     /// The journal's reader in the guest ended and is started again at its cursor.
-    JournalInterrupted {
-        /// What ended it.
-        reason: String,
-    },
+    JournalInterrupted { reason: String },
 }
 
 impl SshEvent {
@@ -103,17 +93,19 @@ impl fmt::Display for SshEvent {
                 let over = over.as_secs_f64();
                 write!(
                     f,
-                    "{count} connection attempts failed within {over:.1} s ({}), the last: {last}",
+                    "{count} connection attempts failed within {over:.1} s ({}), last error: {last}",
                     class.as_str()
                 )
             }
             Self::Connected { after, attempts } => {
-                write!(f, "connected after {:.1} s, {attempts} connections tried", after.as_secs_f64())
+                write!(f, "connected after {:.1} s (attempts: {attempts})", after.as_secs_f64())
             }
             Self::Lost { reason } => write!(f, "connection lost: {reason}"),
             Self::Refused { reason } => write!(f, "refused permanently: {reason}"),
-            Self::ChannelRefused { what, reason } => write!(f, "no channel for {what}: {reason}"),
-            Self::JournalInterrupted { reason } => write!(f, "journal interrupted, taken up at its cursor: {reason}"),
+            Self::ChannelRefused { what, reason } => write!(f, "server refused {what}: {reason}"),
+            Self::JournalInterrupted { reason } => {
+                write!(f, "journal stream interrupted, resuming at the last entry: {reason}")
+            }
         }
     }
 }
@@ -210,8 +202,9 @@ mod tests {
         assert_eq!(
             *reported.lock().unwrap(),
             [
-                "1000 connection attempts failed within 10.0 s (ended-before-banner), the last: closed before the banner",
-                "1 connection attempts failed within 0.0 s (silent), the last: no banner",
+                "1000 connection attempts failed within 10.0 s (ended-before-banner), last error: closed before the \
+                 banner",
+                "1 connection attempts failed within 0.0 s (silent), last error: no banner",
             ]
         );
     }

@@ -46,7 +46,6 @@ const SWITCH_END_WITHIN: Duration = Duration::from_secs(2);
 /// A VM that is to be started.
 #[derive(Debug, Clone)]
 pub struct Machine {
-    /// The specification of the VM.
     pub spec: VmSpec,
     /// Whether the VM boots or resumes.
     pub start: Start,
@@ -57,7 +56,6 @@ pub struct Machine {
 /// How a VM starts.
 #[derive(Debug, Clone)]
 pub enum Start {
-    /// The guest boots.
     Boot,
     /// The guest boots, and can be saved for clones later.
     BootCloneable,
@@ -67,7 +65,6 @@ pub enum Start {
     Clone {
         /// The state of its devices.
         devices: Utf8PathBuf,
-        /// Its RAM.
         ram: Utf8PathBuf,
     },
 }
@@ -86,7 +83,6 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// A lab with nothing in it.
     #[must_use]
     pub fn new(supervisor: Supervisor, bell: AlarmBell, sink: EventSink, recorder: Recorder) -> Self {
         Self {
@@ -108,9 +104,9 @@ impl Lab {
     /// A failure that blames the environment, with the switch's output.
     pub async fn add_switch(&mut self, spec: kvm::SwitchSpec) -> Result<(), Failure> {
         let name = spec.name.clone();
-        let switch = Switch::start(spec, &self.supervisor)
-            .await
-            .map_err(|error| Failure::from_error(Blame::Environment, format!("starting switch {name}"), &error))?;
+        let switch = Switch::start(spec, &self.supervisor).await.map_err(|error| {
+            Failure::from_error(Blame::Environment, format!("failed to start switch {name}"), &error)
+        })?;
         let switch = Arc::new(switch);
         let (watch, watched) = (self.watch(), Arc::clone(&switch));
         self.watchers.spawn(async move {
@@ -127,11 +123,11 @@ impl Lab {
     /// An environment failure, or a harness failure if the plan has no such switch.
     pub async fn add_link(&mut self, a: (usize, u16), b: (usize, u16)) -> Result<(), Failure> {
         let (Some(left), Some(right)) = (self.switches.get(a.0), self.switches.get(b.0)) else {
-            return Err(Failure::new(Blame::Harness, "the plan links switches it does not have"));
+            return Err(Failure::new(Blame::Harness, "the plan has a link to an unknown switch"));
         };
         let link = Link::connect((left, a.1), (right, b.1))
             .await
-            .map_err(|error| Failure::from_error(Blame::Environment, "joining the switches", &error))?;
+            .map_err(|error| Failure::from_error(Blame::Environment, "failed to link the switches", &error))?;
         let link = Arc::new(link);
         let (watch, watched) = (self.watch(), Arc::clone(&link));
         let switches = [Arc::clone(left), Arc::clone(right)];
@@ -156,9 +152,9 @@ impl Lab {
             ));
         };
         let machine = format!("DHCP server of network {}", plan.network);
-        let port = Port::plug(&switch, plan.port, &machine)
-            .await
-            .map_err(|error| Failure::from_error(Blame::Environment, format!("plugging in the {machine}"), &error))?;
+        let port = Port::plug(&switch, plan.port, &machine).await.map_err(|error| {
+            Failure::from_error(Blame::Environment, format!("failed to connect the {machine}"), &error)
+        })?;
         let (server, leases) = DhcpServer::new(plan, port, self.recorder.clone());
         let bell = self.bell.clone();
         self.watchers.spawn(async move {
@@ -187,7 +183,7 @@ impl Lab {
                 Start::Clone { devices, ram } => Vm::start_clone(spec, &devices, &ram, &supervisor).await,
             };
             started.map_err(|error| {
-                let failure = Failure::from_error(Blame::Environment, format!("starting the VM of {name}"), &error);
+                let failure = Failure::from_error(Blame::Environment, format!("failed to start VM {name}"), &error);
                 let failure = failure.on(&name);
                 match error.remedy() {
                     Some(remedy) => failure.hint(remedy),
@@ -212,7 +208,6 @@ impl Lab {
         Ok(vms)
     }
 
-    /// All VMs.
     pub fn vms(&self) -> impl Iterator<Item = &Arc<Vm>> {
         self.vms.values()
     }
@@ -233,7 +228,7 @@ impl Lab {
             }
         }
         let Some(error) = failed else { return Ok(ran) };
-        let failure = Failure::from_error(Blame::Environment, "pausing the guests", &error);
+        let failure = Failure::from_error(Blame::Environment, "failed to pause the guests", &error);
         Err(match self.resume(&ran).await {
             Ok(()) => failure,
             Err(more) => failure.because(more.one_line()),
@@ -241,15 +236,14 @@ impl Lab {
     }
 
     /// Resumes these VMs at the same moment. Cancels any memory save that is still in progress, on any VM.
-    ///
-    /// # Errors
-    /// A failure that blames the environment.
     pub async fn resume(&self, ran: &BTreeSet<String>) -> Result<(), Failure> {
         let resume_one =
             async |vm: &Arc<Vm>| if ran.contains(vm.name()) { vm.resume().await } else { vm.stop_saving().await };
         let resumed = join_all(self.vms().map(resume_one)).await;
         let resumed: Result<Vec<()>, kvm::Error> = resumed.into_iter().collect();
-        resumed.map(drop).map_err(|error| Failure::from_error(Blame::Environment, "resuming the guests", &error))
+        resumed
+            .map(drop)
+            .map_err(|error| Failure::from_error(Blame::Environment, "failed to resume the guests", &error))
     }
 
     fn watch(&self) -> Watch {
@@ -271,7 +265,6 @@ impl Lab {
         !self.vms.is_empty()
     }
 
-    /// The VM of a node.
     #[must_use]
     pub fn vm(&self, node: &str) -> Option<&Arc<Vm>> {
         self.vms.get(node)
@@ -291,7 +284,7 @@ impl Lab {
             return Some(format!("its QEMU {}", exit.exit));
         }
         if self.resets.is_surprising(node) {
-            return Some("its guest has reset itself and boots again".to_owned());
+            return Some("its guest has reset itself and is rebooting".to_owned());
         }
         // QAPI `query-status`: `running`, and in `status` why not.
         let state = vm.execute("query-status", serde_json::Value::Null).await.ok()?;

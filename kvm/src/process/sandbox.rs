@@ -47,10 +47,10 @@ impl Confinement {
 impl fmt::Display for Confinement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match (self.own_user, self.landlock) {
-            (true, true) => "confined by Landlock and a user of its own",
+            (true, true) => "confined by Landlock and a dedicated user",
             (false, true) => "confined by Landlock",
-            (true, false) => "confined by a user of its own (no Landlock)",
-            (false, false) => "not kept from your files (no Landlock)",
+            (true, false) => "confined by a dedicated user (no Landlock)",
+            (false, false) => "not isolated from your files (no Landlock)",
         })
     }
 }
@@ -64,10 +64,7 @@ pub(crate) enum ChildAccess {
         kvm: bool,
     },
     /// A switch may use the folder of its sockets.
-    Switch {
-        /// The folder.
-        sockets: Utf8PathBuf,
-    },
+    Switch { sockets: Utf8PathBuf },
 }
 
 /// The rules for one child, ready to be applied between fork and exec.
@@ -75,7 +72,6 @@ pub(crate) enum ChildAccess {
 pub(crate) struct Rules {
     /// A Landlock ruleset; `None` if the kernel lacks Landlock.
     pub(crate) landlock: Option<OwnedFd>,
-    /// A seccomp filter.
     pub(crate) seccomp: BpfProgram,
 }
 
@@ -110,11 +106,8 @@ impl ChildAccess {
     /// that it is handed for reading.
     ///
     /// Opens files, and so may block.
-    ///
-    /// # Errors
-    /// [`Error::NotConfined`].
     pub(crate) fn rules(&self, program: &Path, handed: &[OwnedFd]) -> Result<Rules, Error> {
-        let refused = |what: String| Error::NotConfined { what, remedy: "a Linux on x86-64 or ARM64" };
+        let refused = |what: String| Error::NotConfined { what, remedy: "use Linux on x86-64 or ARM64" };
         let landlock = self.landlock(program, handed).map_err(|error| refused(error.to_string()))?;
         let seccomp = self.seccomp().map_err(|error| refused(error.to_string()))?;
         Ok(Rules { landlock, seccomp })

@@ -129,8 +129,8 @@ impl Supervisor {
     /// As [`Supervisor::spawn`]; [`Error::NotConfined`]; [`Error::TooOld`] if the kernel is too old.
     pub(crate) async fn spawn_confined(&self, spec: CommandSpec, handed: Handed) -> Result<Process, Error> {
         if !can_confine() {
-            let what = "this Linux kernel is too old: close_range(2) has no CLOSE_RANGE_CLOEXEC".to_owned();
-            return Err(Error::TooOld { what, remedy: "Linux 5.11 or later" });
+            let what = "this Linux kernel is too old: close_range(2) does not support CLOSE_RANGE_CLOEXEC".to_owned();
+            return Err(Error::TooOld { what, remedy: "upgrade to Linux 5.11 or later" });
         }
         let user = match self.confined_user().await? {
             Some(user) if handed.kvm => Some((user.uid(), user.gid(), user::kvm_groups()?)),
@@ -156,9 +156,6 @@ impl Supervisor {
     }
 
     /// The user that every QEMU of this supervisor runs as; `None` for this process's own user.
-    ///
-    /// # Errors
-    /// [`Error::NotConfined`].
     pub(crate) async fn confined_user(&self) -> Result<Option<&OwnUser>, Error> {
         // Reserving a user reads files and scans all processes, which can block.
         let take = || async {

@@ -15,7 +15,6 @@ const DURATION_MAX_S: u32 = 24 * 60 * 60;
 /// A lease that has a holder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The object's name.
     pub name: String,
     /// The holder's name for itself, such as `server-1_ab`.
     pub holder: String,
@@ -57,9 +56,6 @@ struct Spec {
 
 impl Lease {
     /// Reads a `LeaseList`. A lease without a holder, a duration or a renewal is left out.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse_list(body: &[u8]) -> Result<Vec<Self>, Refused> {
         let list: List = json::read(body)?;
         let held = |object: Object| {
@@ -103,7 +99,7 @@ mod tests {
             (many.as_str(), "items: more than 512 elements"),
             (r#"{"items":[{"metadata":{"name":"a"},"spec":{"leaseDurationSeconds":-1}}]}"#, "items[0].spec."),
             (r#"{"items":[{}]}"#, "items[0]: missing field `metadata`"),
-            ("starting", "the answer: expected value"),
+            ("starting", "the response: expected value"),
         ] {
             let refused = Lease::parse_list(body.as_bytes()).unwrap_err().to_string();
             assert!(refused.starts_with(expected), "{refused}");

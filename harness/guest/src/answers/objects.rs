@@ -20,7 +20,6 @@ const NAME_MAX_BYTES: usize = 1024;
 /// Objects by namespace and name, and the version from which a watch continues.
 #[derive(Debug, Default, PartialEq)]
 pub struct ObjectList {
-    /// The objects.
     pub objects: BTreeMap<ObjectKey, Value>,
     /// The list's `resourceVersion`, checked to be safe in a URL.
     pub version: String,
@@ -63,13 +62,10 @@ struct Event {
 
 impl ObjectList {
     /// Parses a list response.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse(body: &[u8]) -> Result<Self, Refused> {
         let List { metadata, items } = json::read(body)?;
         if !is_plain_version(&metadata.resource_version) {
-            let why = format!("`{}` is not a version", excerpt(&metadata.resource_version));
+            let why = format!("`{}` is not a valid version", excerpt(&metadata.resource_version));
             return Err(Refused::new("metadata.resourceVersion", why));
         }
         let objects = items.0.into_iter().map(|object| Ok((key(&object)?, object)));
@@ -79,9 +75,6 @@ impl ObjectList {
 
 impl ObjectEvent {
     /// Reads one line of a watch.
-    ///
-    /// # Errors
-    /// Names the malformed field.
     pub fn parse(line: &[u8]) -> Result<Self, Refused> {
         let Event { kind, object } = json::read(line)?;
         match kind.as_str() {
@@ -92,16 +85,13 @@ impl ObjectEvent {
                 object["code"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or_default(),
                 object.to_string().as_bytes(),
             ))),
-            other => Err(Refused::new("type", format!("`{}` is no kind of event", excerpt(other)))),
+            other => Err(Refused::new("type", format!("unknown event type `{}`", excerpt(other)))),
         }
     }
 }
 
 /// Extracts an object's `uid` from the response to its deletion. The response is the object itself if its removal is
 /// still pending, or else a `Status` that identifies it. `None` if the response has no `uid`.
-///
-/// # Errors
-/// The response is malformed.
 pub fn deleted_uid(body: &[u8]) -> Result<Option<String>, Refused> {
     let answer: Value = json::read(body)?;
     let uid = answer["metadata"]["uid"].as_str().or_else(|| answer["details"]["uid"].as_str());
@@ -118,10 +108,10 @@ pub fn key(object: &Value) -> Result<ObjectKey, Refused> {
     // Most kinds have stricter rules, but RBAC accepts any path segment: `alice@example.com`.
     let is_segment = !matches!(name.as_str(), "" | "." | "..") && !name.contains(['/', '%']);
     if !is_segment || name.len() > NAME_MAX_BYTES || name.contains(char::is_control) {
-        return Err(Refused::new("metadata.name", format!("`{}` is not a name", excerpt(&name))));
+        return Err(Refused::new("metadata.name", format!("`{}` is not a valid name", excerpt(&name))));
     }
     if !namespace.is_empty() && !is_subdomain(&namespace) {
-        return Err(Refused::new("metadata.namespace", format!("`{}` is not a name", excerpt(&namespace))));
+        return Err(Refused::new("metadata.namespace", format!("`{}` is not a valid name", excerpt(&namespace))));
     }
     Ok((namespace, name))
 }

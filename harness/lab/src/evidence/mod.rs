@@ -72,9 +72,7 @@ const CLOSING_MAX: Duration = Duration::from_secs(5);
 /// A journal entry that waiters may need, and its node. It comes from systemd, or from a kubelet that gave up.
 #[derive(Debug, Clone)]
 pub struct NodeJournalEntry {
-    /// The node.
     pub node: String,
-    /// The entry.
     pub entry: JournalEntry,
 }
 
@@ -100,9 +98,7 @@ struct Shared {
     /// Each change requests a new measurement of the guests' clocks. The value counts the requests for an immediate
     /// one.
     measure: watch::Sender<u32>,
-    /// Whether the guests' clocks are being set.
     clocks_are_being_set: AtomicBool,
-    /// Whether the evidence is being closed.
     closing: watch::Sender<bool>,
 }
 
@@ -138,7 +134,6 @@ impl Stream {
         Self { node: None, source: Source::vde() }
     }
 
-    /// The DHCP servers.
     #[must_use]
     pub fn dhcp() -> Self {
         Self { node: None, source: Source::dhcp() }
@@ -164,7 +159,6 @@ pub struct Recorder {
 pub struct EvidenceSoFar {
     /// The classifier, which has seen all evidence so far.
     pub classifier: Classifier,
-    /// Restarts of units.
     pub restarts: Vec<UnitRestarts>,
     /// The results of sampling the host.
     pub host: HostSummary,
@@ -331,7 +325,8 @@ impl EvidencePump {
         while self.files.try_join_next().is_some() {}
         if !self.files.is_empty() {
             let unread = self.files.len();
-            let message = format!("not read to the last line in time: {unread} of the files that QEMU writes");
+            let message =
+                format!("ran out of time reading {unread} of QEMU's log files; their last lines may be missing");
             self.shared.sink.warn(message);
         }
         self.files.shutdown().await;
@@ -385,7 +380,7 @@ impl Shared {
     fn warn_about_lost_lines(&self) {
         for (node, budget) in &*lock(&self.budgets) {
             if let Some(lost) = budget.loss_message() {
-                self.sink.warn(format!("{node}: {lost}; the classifier has seen all that was read"));
+                self.sink.warn(format!("{node}: {lost}; all readable lines were still used for the verdict"));
             }
         }
         if let Some(uncounted) = lock(&self.restarts).uncounted() {

@@ -11,7 +11,6 @@ pub(super) const RESTART_EVENTS_MAX: u32 = 32;
 /// Maximum number of units counted in a run. k3s has two on each node, but root in a guest can create more.
 const UNITS_MAX: usize = 64;
 
-/// The restarts of a run.
 #[derive(Debug, Default)]
 pub(super) struct Restarts {
     units: BTreeMap<(String, String), Counted>,
@@ -33,7 +32,6 @@ struct Counted {
 /// The data of a restart event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RestartNote {
-    /// Restarts so far.
     pub(super) restarts: u32,
     /// Time since the previous restart.
     pub(super) apart_ms: Option<u64>,
@@ -86,7 +84,7 @@ impl Restarts {
     /// A message about restarts of untracked units, or `None` if there are none.
     pub(super) fn uncounted(&self) -> Option<String> {
         (self.others > 0)
-            .then(|| format!("{} restarts of units beyond the first {UNITS_MAX} are in no count", self.others))
+            .then(|| format!("{} restarts were not counted: only the first {UNITS_MAX} units are tracked", self.others))
     }
 }
 
@@ -123,7 +121,10 @@ mod tests {
             restarts.take("server-1", &format!("k3s-{n}.service"), None, now);
         }
         assert_eq!(restarts.all().len(), UNITS_MAX);
-        assert_eq!(restarts.uncounted().unwrap(), "99938 restarts of units beyond the first 64 are in no count");
+        assert_eq!(
+            restarts.uncounted().unwrap(),
+            "99938 restarts were not counted: only the first 64 units are tracked"
+        );
     }
 
     #[test]

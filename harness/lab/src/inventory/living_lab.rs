@@ -20,12 +20,9 @@ pub(super) const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often [`LivingLab::wait_gone`] tries to take the lab's lock.
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A running lab.
 #[derive(Debug, Clone)]
 pub struct LivingLab {
-    /// Its folder.
     pub dir: Utf8PathBuf,
-    /// Its record.
     pub record: LabRecord,
 }
 
@@ -109,9 +106,6 @@ impl LivingLab {
     }
 
     /// Returns the lab if it has machines, for commands that need them.
-    ///
-    /// # Errors
-    /// [`InventoryError::NoMachine`].
     pub fn with_machines(self) -> Result<Self, InventoryError> {
         if self.has_machines() { Ok(self) } else { Err(InventoryError::NoMachine { lab: self.record.lab }) }
     }
@@ -195,12 +189,12 @@ impl LivingLab {
                     }
                     return Ok(true);
                 }
-                Err(error) => return Err(InventoryError::io("opening", &path)(error)),
+                Err(error) => return Err(InventoryError::io("open", &path)(error)),
             };
             match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
                 Ok(_) => return Ok(true),
                 Err((_, Errno::EWOULDBLOCK)) => {}
-                Err((_, errno)) => return Err(InventoryError::io("locking", &path)(errno.into())),
+                Err((_, errno)) => return Err(InventoryError::io("lock", &path)(errno.into())),
             }
             let left = limit.saturating_sub(began.elapsed());
             if left.is_zero() {

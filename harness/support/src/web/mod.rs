@@ -15,7 +15,6 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// The `User-Agent` of all requests.
 const USER_AGENT: &str = concat!("harness/", env!("CARGO_PKG_VERSION"));
 
 /// A client with the common settings. Callers add their own, such as time limits.
@@ -39,28 +38,18 @@ pub struct Certificates {
 /// Why a client could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// TLS cannot be set up.
     #[error(transparent)]
     Tls(#[from] rustls::Error),
-    /// The client's own certificate or its key cannot be read.
-    #[error("the client's certificate or key in {} cannot be read: {reason}", .path.display())]
-    ClientIdentity {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: pem::Error,
-    },
+    #[error("failed to read the client certificate or key in {}: {reason}", .path.display())]
+    ClientIdentity { path: PathBuf, reason: pem::Error },
 }
 
 /// Creates a client that trusts the authorities of this host and those in `certificates`.
-///
-/// # Errors
-/// [`ClientError`].
 pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
     let mut roots = rustls::RootCertStore::empty();
     let native = rustls_native_certs::load_native_certs();
     for error in &native.errors {
-        tracing::warn!(%error, "certificate authorities of this host that could not be read");
+        tracing::warn!(%error, "failed to read some of this host's CA certificates");
     }
     let mut authorities = native.certs;
     if let Some(path) = &certificates.authorities {
@@ -68,7 +57,7 @@ pub fn client(certificates: &Certificates) -> Result<Client, ClientError> {
             Ok(more) => authorities.extend(more),
             // Only a warning, as for the authorities of this host: the server may be trusted without these.
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "certificate authorities that could not be read")
+                tracing::warn!(path = %path.display(), %error, "failed to read CA certificates")
             }
         }
     }

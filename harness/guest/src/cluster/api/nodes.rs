@@ -21,7 +21,6 @@ const NOTE_EVERY: Duration = Duration::from_millis(250);
 /// A node that must become Ready, and the roles it must have by then. Additional roles are allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpectedNode {
-    /// The object's name.
     pub name: String,
     /// Roles, such as `control-plane` and `etcd`.
     pub roles: BTreeSet<String>,
@@ -181,7 +180,7 @@ impl<F: FnMut(WatchNote<'_>)> NoteLimiter<F> {
     fn report_error(&mut self, node: &str, error: &ClusterError) {
         let text = error.to_string();
         if text != self.last_error && self.take_token() {
-            tracing::debug!(node, error = text, "kubernetes api flap");
+            tracing::debug!(node, error = text, "Kubernetes API request failed");
             (self.on_note)(WatchNote::ApiError(error));
             self.last_error = text;
         }
