@@ -23,7 +23,6 @@ const PREFIX: &str = "/bootstrap";
 const ROUNDS: NonZeroU32 = NonZeroU32::MIN.saturating_add(4095);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Why bootstrap data cannot be read, stored or decrypted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BootstrapError {
     #[error(transparent)]

@@ -19,7 +19,6 @@ use crate::timing::Timing;
 use crate::upstream::Upstream;
 use crate::version::version;
 
-/// The command that was given.
 #[derive(Debug)]
 pub(crate) enum Command {
     Server(Box<Settings>),
@@ -51,7 +50,6 @@ pub(crate) struct Local {
     pub(crate) snapshots: PathBuf,
 }
 
-/// The options of `server --cluster-reset`.
 #[derive(Debug)]
 pub(crate) struct Reset {
     /// The snapshot to restore the datastore from.
@@ -144,7 +142,6 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Whether the node has an IPv6 address.
     pub(crate) fn has_ipv6(&self) -> bool {
         self.node_ips.iter().any(IpAddr::is_ipv6)
     }

@@ -26,7 +26,6 @@ const RETRY: Duration = Duration::from_millis(200);
 const FIRST_WRITES: u32 = 600;
 const ADDRESSES: &str = "k3s/apiaddresses";
 
-/// Why a cluster cannot be reset.
 #[derive(Debug, thiserror::Error)]
 enum ResetError {
     #[error(
@@ -63,7 +62,6 @@ enum ResetError {
     Etcd(#[from] EtcdError),
 }
 
-/// Resets the cluster.
 pub(crate) async fn run(settings: &Arc<Settings>, reset: &Reset, stop: &mut Stop) -> Exit {
     let mut etcd = None;
     let result = tokio::select! {

@@ -16,7 +16,6 @@ use crate::layout::{self, FileError, Layout};
 use crate::pki::{Ca, Leaf, PkiError, load_or_create_key};
 use crate::token::{TokenError, random_hex};
 
-/// Why credentials cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CertsError {
     #[error(transparent)]

@@ -52,7 +52,6 @@ const EFFECTIVE: &[&str] = &[
     "write-kubeconfig-mode",
 ];
 
-/// The short names of flags.
 const SHORT: &[(&str, &str)] = &[
     ("c", "config"),
     ("d", "data-dir"),
@@ -88,7 +87,6 @@ const STANDIN_FLAGS: &[K3sFlag] = &[
     flag("standin-keep-host", Bool, Both),
 ];
 
-/// A command line that cannot be parsed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum FlagError {
     #[error("flag provided but not defined: -{0}")]

@@ -36,7 +36,6 @@ fn first_line(path: &str) -> Option<String> {
     text.lines().next().map(|l| l.trim().to_owned()).filter(|l| !l.is_empty())
 }
 
-/// The host's name.
 pub(crate) fn hostname() -> Option<String> {
     first_line("/proc/sys/kernel/hostname")
 }
@@ -95,7 +94,6 @@ fn parse_fib_trie(text: &str) -> Vec<IpAddr> {
     found
 }
 
-/// Whether a network interface of that name exists.
 pub(crate) fn interface_exists(name: &str) -> bool {
     !name.contains('/') && Path::new("/sys/class/net").join(name).exists()
 }

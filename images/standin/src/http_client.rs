@@ -207,7 +207,6 @@ impl Client {
         })
     }
 
-    /// `GET path`.
     pub(crate) async fn get(&self, path: &str, timeout: Duration) -> Result<Answer, NetError> {
         self.request(Method::GET, path, Vec::new(), timeout).await
     }

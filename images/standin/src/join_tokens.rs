@@ -59,7 +59,6 @@ enum TokensError {
     Unknown(String),
 }
 
-/// Runs a `k3s token` command.
 pub(crate) async fn run(command: &TokenCommand, local: &Local) -> Exit {
     let done = match command {
         TokenCommand::Create { ttl, description } => create(local, *ttl, description).await,

@@ -101,7 +101,6 @@ async fn request(server: &Client, method: Method, name: &str, body: Option<Value
     }
 }
 
-/// The kubelet of this node.
 pub(crate) struct Kubelet {
     settings: Arc<Settings>,
     facts: NodeFacts,

@@ -106,7 +106,6 @@ pub(crate) fn write(path: &Path, mode: u32, content: &[u8]) -> Result<(), FileEr
     fs::rename(&new, path).map_err(error("rename"))
 }
 
-/// A file's text.
 pub(crate) fn read(path: &Path) -> Result<String, FileError> {
     fs::read_to_string(path).map_err(|source| FileError { action: "open", path: path.to_owned(), source })
 }

@@ -74,17 +74,14 @@ pub(crate) fn logrus(level: Level, msg: &str) {
     raw_line(&format_logrus(Timestamp::now(), level, msg));
 }
 
-/// `level=info`.
 pub(crate) fn info(msg: impl AsRef<str>) {
     logrus(Level::Info, msg.as_ref());
 }
 
-/// `level=warning`.
 pub(crate) fn warn(msg: impl AsRef<str>) {
     logrus(Level::Warning, msg.as_ref());
 }
 
-/// `level=error`.
 pub(crate) fn error(msg: impl AsRef<str>) {
     logrus(Level::Error, msg.as_ref());
 }

@@ -20,7 +20,6 @@ use crate::{join_tokens, logfmt, node_removal, object_fields};
 const PERIOD: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The node controller and its state.
 pub(crate) struct NodeController {
     etcd: Arc<EtcdClient>,
     cluster_cidrs: Vec<Cidr>,
@@ -63,7 +62,6 @@ impl NodeController {
         controlled
     }
 
-    /// The node controller's round.
     async fn control_nodes(&mut self, nodes: &[KeyValue]) -> Result<(), ApiError> {
         let nodes_kind = kinds::core("nodes")?;
         let all = nodes.iter().map(store::object).collect::<Result<Vec<Value>, _>>()?;

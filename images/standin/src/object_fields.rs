@@ -2,7 +2,6 @@
 
 use serde_json::{Value, json};
 
-/// The name of an object.
 pub(crate) fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap_or_default()
 }

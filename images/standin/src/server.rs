@@ -36,7 +36,6 @@ const SAVE_RETRY: Duration = Duration::from_secs(2);
 const SAVE_ATTEMPTS: u32 = 30;
 const PASSWORD_RETRY: Duration = Duration::from_secs(5);
 
-/// Why a server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServerError {
     #[error("K3S_TOKEN is required to join a cluster")]

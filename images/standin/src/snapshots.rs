@@ -33,7 +33,6 @@ enum SnapshotsError {
     Name(String),
 }
 
-/// Runs a `k3s etcd-snapshot` command.
 pub(crate) async fn run(command: &SnapshotCommand, local: &Local) -> Exit {
     let result = match command {
         SnapshotCommand::Save(prefix) => save(local, prefix).await,

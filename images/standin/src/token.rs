@@ -28,7 +28,6 @@ pub(crate) enum TokenError {
     Random,
 }
 
-/// The parts of a token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Token {
     pub(crate) ca_hash: Option<String>,

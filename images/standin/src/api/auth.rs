@@ -11,7 +11,6 @@ use crate::join_tokens;
 use crate::token::Token;
 use crate::x509::Subject;
 
-/// An identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Identity {
     Anonymous,

@@ -6,7 +6,6 @@ use serde_json::Value;
 use crate::objects::error::ApiError;
 use crate::objects::kinds::Kind;
 
-/// A parsed query string.
 #[derive(Debug, Default)]
 pub(super) struct Query(Vec<(String, String)>);
 

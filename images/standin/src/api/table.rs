@@ -115,7 +115,6 @@ fn age(object: &Value, now: jiff::Timestamp) -> String {
     }
 }
 
-/// A table of objects of one kind.
 pub(super) fn table(kind: &Kind, items: &[Value], metadata: &Value, now: jiff::Timestamp) -> Value {
     let (before, after, wide) = columns(kind);
     let column = |name: &str, priority: u8| {

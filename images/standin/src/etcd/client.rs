@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use crate::http_client::{Client, Endpoint, NetError};
 
-/// Why an etcd request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdError {
     #[error(transparent)]
@@ -36,7 +35,6 @@ impl EtcdError {
     }
 }
 
-/// A key with its value.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyValue {
     pub(crate) key: String,
@@ -45,7 +43,6 @@ pub(crate) struct KeyValue {
     pub(crate) mod_revision: i64,
 }
 
-/// A member of the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
     pub(crate) id: String,
@@ -73,7 +70,6 @@ pub(crate) struct Range<'a> {
     pub(crate) limit: u32,
 }
 
-/// The result of a range request.
 #[derive(Debug)]
 pub(crate) struct RangeResult {
     pub(crate) kvs: Vec<KeyValue>,

@@ -17,7 +17,6 @@ const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// A learner that has not caught up by then never will.
 const PROMOTE_ATTEMPTS: u32 = 600;
 
-/// Why a server cannot join.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     #[error("{url}: {status}")]

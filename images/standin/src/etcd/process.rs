@@ -38,7 +38,6 @@ const GO_SETTINGS: [(&str, &str); 3] = [
 /// 20 µs. With the kernel's default, an idle etcd wakes up 500 times a second; with this, 80 times.
 const TIMER_SLACK_NS: u64 = 20_000_000;
 
-/// Why etcd did not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdStartError {
     #[error(transparent)]
@@ -65,7 +64,6 @@ pub(crate) struct EtcdSpec<'a> {
     pub(crate) fsync: bool,
 }
 
-/// What etcd is started for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Serve,
@@ -76,7 +74,6 @@ pub(crate) enum Purpose {
     Restore,
 }
 
-/// A running etcd.
 #[derive(Debug)]
 pub(crate) struct EtcdProcess {
     child: Child,

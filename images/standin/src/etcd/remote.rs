@@ -11,7 +11,6 @@ use crate::etcd::join::{JoinError, db_info};
 use crate::http_client::{Client, Endpoint};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the member list is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The addresses at which voting members serve clients.

@@ -23,7 +23,6 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest database that can be restored; etcd's own limit is 2 GiB.
 const MAX_DATABASE_BYTES: u64 = 512 << 20;
 
-/// A snapshot that cannot be taken or used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     #[error(transparent)]

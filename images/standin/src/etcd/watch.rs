@@ -8,7 +8,6 @@ use crate::etcd::client::{EtcdClient, EtcdError, KeyValue, encode, key_value, nu
 use crate::http_client::NetError;
 use crate::json_lines::Lines;
 
-/// One change.
 #[derive(Debug)]
 pub(crate) struct Event {
     pub(crate) deleted: bool,
@@ -16,7 +15,6 @@ pub(crate) struct Event {
     pub(crate) previous: Option<KeyValue>,
 }
 
-/// A message of a watch.
 #[derive(Debug)]
 pub(crate) enum Message {
     Events(Vec<Event>),

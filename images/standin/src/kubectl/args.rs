@@ -5,7 +5,6 @@ use std::time::Duration;
 use crate::kubectl::KubectlError;
 use crate::timing::go_duration;
 
-/// The command to run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verb {
     /// `get --raw PATH`

@@ -13,7 +13,6 @@ use crate::http_client::NetError;
 use crate::kubectl::args::Verb;
 use crate::kubectl::server::Server;
 
-/// Why a kubectl command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubectlError {
     #[error(

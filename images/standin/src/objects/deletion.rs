@@ -8,7 +8,6 @@ use crate::objects::error::ApiError;
 use crate::objects::kinds::Kind;
 use crate::objects::store;
 
-/// The outcome of a deletion.
 #[derive(Debug)]
 pub(crate) enum Deleted {
     Gone(Value),

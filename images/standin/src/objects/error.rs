@@ -50,7 +50,6 @@ impl ApiError {
         Self::new(400, "BadRequest", message)
     }
 
-    /// The path does not exist.
     pub(crate) fn no_such_path() -> Self {
         Self::new(404, "NotFound", "the server could not find the requested resource")
     }

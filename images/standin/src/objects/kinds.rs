@@ -186,12 +186,10 @@ impl Kind {
     }
 }
 
-/// The built-in kinds.
 pub(crate) fn built_in_kinds() -> Vec<Kind> {
     BUILT_IN.iter().map(built_in).collect()
 }
 
-/// A built-in kind by its group and plural.
 pub(crate) fn of_plural(group: &str, plural: &str) -> Option<Kind> {
     BUILT_IN.iter().find(|row| row.1 == plural && row.0.split_once('/').map_or("", |(g, _)| g) == group).map(built_in)
 }

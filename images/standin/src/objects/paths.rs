@@ -37,7 +37,6 @@ pub(crate) struct PathError {
     why: String,
 }
 
-/// Which schema an object has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Schema {
     BuiltIn,

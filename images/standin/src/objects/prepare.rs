@@ -36,7 +36,6 @@ const DEFAULTS: &[(&str, &str, &str)] = &[
     ("CustomResourceDefinition", "spec.conversion.strategy", "\"None\""),
 ];
 
-/// Defaults of all pod specifications.
 const POD_DEFAULTS: &[(&str, &str)] = &[
     ("dnsPolicy", "\"ClusterFirst\""),
     ("restartPolicy", "\"Always\""),

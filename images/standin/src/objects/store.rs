@@ -53,7 +53,6 @@ fn key_of(kind: &Kind, object: &Value) -> String {
     key(kind, text("namespace"), text("name").unwrap_or_default())
 }
 
-/// One object.
 pub(crate) async fn get(
     etcd: &EtcdClient,
     kind: &Kind,

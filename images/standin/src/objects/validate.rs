@@ -7,7 +7,6 @@ use crate::objects::error::{ApiError, Cause};
 use crate::objects::kinds::Kind;
 use crate::objects::prepare::pod_spec;
 
-/// The type of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Type {
     Map,

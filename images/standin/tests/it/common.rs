@@ -130,14 +130,12 @@ impl Node {
         panic!("{} was not ready in time:\n{}", self.name, self.log_tail());
     }
 
-    /// The pid of the etcd child.
     pub(crate) fn etcd_pid(&self) -> u32 {
         let pid = self.child.as_ref().unwrap().id();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
         children.split_whitespace().next().unwrap().parse().unwrap()
     }
 
-    /// Waits for the process to exit.
     pub(crate) fn wait_exit(&mut self, timeout: Duration) -> ExitStatus {
         let mut child = self.child.take().unwrap();
         let deadline = Instant::now() + timeout;
@@ -290,7 +288,6 @@ impl Api {
         panic!("{collection}/{name}: the watch ended");
     }
 
-    /// A watch.
     pub(crate) async fn watch(&self, path: &str) -> Events {
         let response = self.open(path).await;
         assert_eq!(response.status(), 200, "{path}");
