@@ -2,93 +2,42 @@
 //! `[?(@.field=="value")]`.
 
 use serde_json::Value;
+use serde_json_path::JsonPath;
 
-/// One step of an expression.
-#[derive(Debug, PartialEq, Eq)]
-enum Step {
-    Field(String),
-    Index(i64),
-    All,
-    /// The items whose field, given as a path of names, has this value.
-    Where(Vec<String>, String),
-}
-
-/// Reads one bracket's content.
-fn bracket(text: &str) -> Option<Step> {
-    let quoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_owned();
-    if text == "*" {
-        return Some(Step::All);
-    }
-    if let Some(filter) = text.strip_prefix("?(@").and_then(|f| f.strip_suffix(')')) {
-        let (field, value) = filter.split_once("==")?;
-        let names = field.trim().trim_matches('.').split('.').map(str::to_owned).collect();
-        return Some(Step::Where(names, quoted(value)));
-    }
-    if text.starts_with(['"', '\'']) { Some(Step::Field(quoted(text))) } else { text.parse().ok().map(Step::Index) }
-}
-
-fn steps(expression: &str) -> Option<Vec<Step>> {
-    let mut steps = Vec::new();
-    let mut rest = expression.trim().trim_start_matches(['$', '@']);
-    while !rest.is_empty() {
-        if let Some(inner) = rest.strip_prefix('[') {
-            let end = inner.find(']')?;
-            steps.push(bracket(&inner[..end])?);
-            rest = &inner[end + 1..];
-            continue;
-        }
-        let (mut name, mut escaped, mut end) = (String::new(), false, rest.len());
-        let dot = usize::from(rest.starts_with('.'));
-        for (at, c) in rest.char_indices().skip(dot) {
-            match c {
-                '\\' if !escaped => escaped = true,
-                '.' | '[' if !escaped => {
-                    end = at;
-                    break;
+/// Translates kubectl's dialect to RFC 9535, where a name such as `a\.b/c` needs brackets and quotes.
+fn parse(expression: &str) -> Option<JsonPath> {
+    let expression = expression.trim().trim_start_matches(['$', '@']);
+    let dot = (!expression.starts_with('.')).then_some('.');
+    let mut rest = dot.into_iter().chain(expression.chars()).peekable();
+    let (mut path, mut quote, mut depth) = (String::from("$"), None, 0);
+    while let Some(c) = rest.next() {
+        match c {
+            '\\' if rest.peek() == Some(&'.') => continue,
+            _ if quote.is_some() => quote = quote.filter(|quote| *quote != c),
+            '"' | '\'' => quote = Some(c),
+            '[' => depth += 1,
+            ']' => depth -= 1,
+            // After a digit, it is the decimal point of a number in a filter.
+            '.' if !path.ends_with(|c: char| c.is_ascii_digit()) => {
+                let ends = if depth == 0 { ".[" } else { ".[]) =!<>" };
+                let mut name = String::new();
+                while let Some(c) = rest.next_if(|c| !ends.contains(*c)) {
+                    name.push(if c == '\\' { rest.next()? } else { c });
                 }
-                _ => {
-                    name.push(c);
-                    escaped = false;
+                match name.as_str() {
+                    "" if rest.peek() == Some(&'.') => return None,
+                    // A lone dot is the object itself.
+                    "" => {}
+                    "*" => path.push_str("[*]"),
+                    _ => path.push_str(&format!("[{}]", Value::from(name))),
                 }
+                continue;
             }
+            _ => {}
         }
-        match name.as_str() {
-            // A lone dot is the object itself.
-            "" if end == rest.len() => {}
-            "" if rest[end..].starts_with('[') => {}
-            "" => return None,
-            "*" => steps.push(Step::All),
-            _ => steps.push(Step::Field(name)),
-        }
-        rest = &rest[end..];
+        path.push(c);
     }
-    Some(steps)
-}
-
-fn select<'a>(values: Vec<&'a Value>, step: &Step) -> Vec<&'a Value> {
-    let items = |value: &'a Value| -> Vec<&'a Value> {
-        match value {
-            Value::Array(items) => items.iter().collect(),
-            Value::Object(map) => map.values().collect(),
-            _ => Vec::new(),
-        }
-    };
-    let one = |value: &'a Value| -> Vec<&'a Value> {
-        match step {
-            Step::Field(name) => value.get(name).into_iter().collect(),
-            Step::All => items(value),
-            Step::Index(index) => {
-                let Some(list) = value.as_array() else { return Vec::new() };
-                let at = if *index < 0 { i64::try_from(list.len()).unwrap_or_default() + index } else { *index };
-                usize::try_from(at).ok().and_then(|at| list.get(at)).into_iter().collect()
-            }
-            Step::Where(names, wanted) => {
-                let field = |item: &&Value| names.iter().try_fold(*item, |at, name| at.get(name)).map(show);
-                items(value).into_iter().filter(|item| field(item).as_ref() == Some(wanted)).collect()
-            }
-        }
-    };
-    values.into_iter().flat_map(one).collect()
+    JsonPath::parse(&path).ok()
 }
 
 /// Formats strings without quotes, and everything else as JSON.
@@ -108,7 +57,7 @@ pub(crate) fn render(template: &str, object: &Value) -> Option<String> {
             out.push_str(&literal.replace("\\n", "\n").replace("\\t", "\t"));
             continue;
         }
-        let found = steps(expression)?.iter().fold(vec![object], |values, step| select(values, step));
+        let found = parse(expression)?.query(object).all();
         out.push_str(&found.into_iter().map(show).collect::<Vec<_>>().join(" "));
     }
     out.push_str(rest);
@@ -124,7 +73,7 @@ mod tests {
     fn templates_are_filled_in() {
         let object = json!({
             "metadata": {"labels": {"a.b/c": "x"}}, "spec": {"n": 3},
-            "items": [{"name": "a", "is": true}, {"name": "b", "is": false}],
+            "items": [{"name": "a", "is": true, "cpu-load": 1.5}, {"name": "b", "is": false}],
         });
         for (template, expected) in [
             ("{.spec.n}", "3"),
@@ -134,6 +83,10 @@ mod tests {
             ("{.items[?(@.name==\"b\")].is}", "false"),
             ("{.metadata.labels.a\\.b/c}", "x"),
             ("{.metadata.labels['a.b/c']}", "x"),
+            ("{.items[?(@.cpu-load == 1.5)].name}", "a"),
+            ("{.items[?(@.is==false)].name}", "b"),
+            ("{.items[?(@.name=='a.b')].name}", ""),
+            ("{spec.*} {.items.[1].name} {['spec'].n}", "3 b 3"),
             ("{$.nothing.at.all}", ""),
             ("{.spec}", "{\"n\":3}"),
         ] {
