@@ -1,96 +1,22 @@
 //! The patches other than server-side apply: JSON merge patch (RFC 7386), JSON patch (RFC 6902), and Kubernetes'
 //! strategic merge patch, which merges the lists whose items have names.
 
+pub(crate) use json_patch::merge as merge_patch;
+use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 use crate::objects::error::ApiError;
 use crate::objects::paths::{ListKind, Path, Schema, Step};
 
-/// RFC 7386: maps are merged, `null` deletes, everything else replaces.
-pub(crate) fn merge_patch(target: &mut Value, patch: &Value) {
-    let Value::Object(patch) = patch else {
-        *target = patch.clone();
-        return;
-    };
-    if !target.is_object() {
-        *target = Value::Object(Map::new());
-    }
-    let Some(target) = target.as_object_mut() else { return };
-    for (name, value) in patch {
-        if value.is_null() {
-            target.remove(name);
-        } else {
-            merge_patch(target.entry(name.clone()).or_insert(Value::Null), value);
-        }
-    }
-}
-
-/// RFC 6902, with the operations test, add, replace, remove, copy and move.
 pub(crate) fn json_patch(target: &mut Value, patch: &Value) -> Result<(), ApiError> {
-    let operations = patch.as_array().ok_or_else(|| ApiError::bad_request("a JSON patch is a list of operations"))?;
-    for operation in operations {
-        let (op, path) = (operation["op"].as_str().unwrap_or_default(), operation["path"].as_str().unwrap_or_default());
-        let failed = |why: &str| {
-            let why =
-                format!("the server rejected our request due to an error in our request: {op} operation {why}: {path}");
-            ApiError::new(422, "Invalid", why)
-        };
-        let from = || operation["from"].as_str().and_then(|from| target.pointer(from)).cloned();
-        match op {
-            "test" if target.pointer(path) == Some(&operation["value"]) => {}
-            "test" => return Err(failed("did not hold")),
-            "remove" => drop(take(target, path).ok_or_else(|| failed("does not apply"))?),
-            "replace" => {
-                *target.pointer_mut(path).ok_or_else(|| failed("does not apply"))? = operation["value"].clone();
-            }
-            "add" => put(target, path, operation["value"].clone()).ok_or_else(|| failed("does not apply"))?,
-            "copy" => {
-                let value = from().ok_or_else(|| failed("does not apply"))?;
-                put(target, path, value).ok_or_else(|| failed("does not apply"))?;
-            }
-            "move" => {
-                let from = operation["from"].as_str().unwrap_or_default();
-                let value = take(target, from).ok_or_else(|| failed("does not apply"))?;
-                put(target, path, value).ok_or_else(|| failed("does not apply"))?;
-            }
-            _ => return Err(failed("is unknown")),
-        }
+    if !patch.is_array() {
+        return Err(ApiError::bad_request("invalid JSON patch: expected a list of operations"));
     }
-    Ok(())
-}
-
-/// The parent of the value that a JSON pointer refers to, and the value's name in it.
-fn parent<'a>(target: &'a mut Value, pointer: &str) -> Option<(&'a mut Value, String)> {
-    let (parent, name) = pointer.rsplit_once('/')?;
-    Some((target.pointer_mut(parent)?, name.replace("~1", "/").replace("~0", "~")))
-}
-
-fn take(target: &mut Value, pointer: &str) -> Option<Value> {
-    match parent(target, pointer)? {
-        (Value::Object(map), name) => map.remove(&name),
-        (Value::Array(items), name) => {
-            let at = name.parse().ok().filter(|at| *at < items.len())?;
-            Some(items.remove(at))
-        }
-        _ => None,
-    }
-}
-
-fn put(target: &mut Value, pointer: &str, value: Value) -> Option<()> {
-    if pointer.is_empty() {
-        *target = value;
-        return Some(());
-    }
-    match parent(target, pointer)? {
-        (Value::Object(map), name) => drop(map.insert(name, value)),
-        (Value::Array(items), name) if name == "-" => items.push(value),
-        (Value::Array(items), name) => {
-            let at = name.parse().ok().filter(|at| *at <= items.len())?;
-            items.insert(at, value);
-        }
-        _ => return None,
-    }
-    Some(())
+    let rejected = |why: String| {
+        ApiError::new(422, "Invalid", format!("the server rejected our request due to an error in our request: {why}"))
+    };
+    let operations = json_patch::Patch::deserialize(patch).map_err(|e| rejected(e.to_string()))?;
+    json_patch::patch(target, &operations).map_err(|e| rejected(e.to_string()))
 }
 
 /// Merges as kubectl's patches ask for, with its `$patch`, `$retainKeys` and `$deleteFromPrimitiveList` directives.
@@ -188,10 +114,13 @@ mod tests {
         for wrong in [
             json!([{"op": "remove", "path": "/nothing"}]),
             json!([{"op": "add", "path": "/l/9", "value": 1}]),
+            json!([{"op": "remove", "path": "/first"}, {"op": "test", "path": "/l/0", "value": 9}]),
+            json!([{"op": "rename", "path": "/first"}]),
             json!({}),
         ] {
             assert!(json_patch(&mut object, &wrong).is_err(), "{wrong}");
         }
+        assert_eq!(object["first"], 1);
     }
 
     #[test]
