@@ -1,19 +1,22 @@
-//! A client for HTTPS and HTTP (HTTP/1.1, connections kept and reused) whose errors read like Go's
-//! `net/http`, because that is what k3s prints and what log readers look for.
+//! hyper-util's pooling HTTP/1.1 client, with errors that read like those of Go's `net/http`, because that is what k3s
+//! prints and what log readers look for.
 
-use std::collections::VecDeque;
 use std::error::Error as _;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue};
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::header::{CONTENT_TYPE, HOST, HeaderMap, HeaderValue};
+use hyper::http::Extensions;
+use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper_util::client::legacy::{self, connect};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -30,7 +33,7 @@ const MAX_IDLE: usize = 16;
 const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a request failed, with Go's error messages.
-#[derive(Debug, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum NetError {
     #[error("dial tcp {addr}: {cause}")]
     Dial { addr: SocketAddr, cause: String },
@@ -115,24 +118,15 @@ impl std::fmt::Display for Endpoint {
     }
 }
 
-type Sender = SendRequest<Full<Bytes>>;
+type Pool = Arc<legacy::Client<Connector, Full<Bytes>>>;
 
 /// A client of one endpoint.
+#[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) endpoint: Endpoint,
-    /// If there are several equivalent endpoints: all of them, in the order in which they are tried. Otherwise empty.
-    peers: Mutex<Vec<Endpoint>>,
-    /// None for plain HTTP.
-    tls: Option<Arc<ClientConfig>>,
-    headers: Vec<(HeaderName, HeaderValue)>,
-    content_type: &'static str,
-    idle: Arc<Mutex<VecDeque<Sender>>>,
-}
-
-impl std::fmt::Debug for Client {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Client({})", self.endpoint)
-    }
+    connector: Connector,
+    pool: Mutex<Pool>,
+    headers: HeaderMap,
 }
 
 /// A complete response.
@@ -142,25 +136,16 @@ pub(crate) struct Answer {
 }
 
 impl Client {
-    pub(crate) fn new(endpoint: Endpoint, tls: Arc<ClientConfig>) -> Self {
-        Self { tls: Some(tls), ..Self::plain(endpoint) }
-    }
-
-    /// A client that speaks HTTP without TLS.
-    pub(crate) fn plain(endpoint: Endpoint) -> Self {
-        Self {
-            endpoint,
-            peers: Mutex::default(),
-            tls: None,
-            headers: Vec::new(),
-            content_type: "application/json",
-            idle: Arc::default(),
-        }
+    /// Without `tls`, it speaks plain HTTP.
+    pub(crate) fn new(endpoint: Endpoint, tls: impl Into<Option<Arc<ClientConfig>>>) -> Self {
+        let connector = Connector { endpoint: endpoint.clone(), peers: Arc::default(), tls: tls.into() };
+        let pool = Mutex::new(connector.pool(MAX_IDLE));
+        Self { endpoint, connector, pool, headers: HeaderMap::new() }.content_type("application/json")
     }
 
     /// Sets the endpoints that new connections may use. The one that last accepted a connection is tried first.
     pub(crate) fn follow(&self, peers: &[Endpoint]) {
-        let mut known = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = lock(&self.connector.peers);
         known.retain(|peer| peers.contains(peer));
         let new: Vec<Endpoint> = peers.iter().filter(|peer| !known.contains(peer)).cloned().collect();
         known.extend(new);
@@ -168,24 +153,22 @@ impl Client {
 
     /// Sets the type of its requests' bodies, which is JSON otherwise.
     pub(crate) fn content_type(mut self, content_type: &'static str) -> Self {
-        self.content_type = content_type;
+        self.headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
         self
     }
 
     /// Adds HTTP basic authentication to every request.
-    pub(crate) fn basic_auth(mut self, user: &str, password: &str) -> Result<Self, NetError> {
+    pub(crate) fn basic_auth(self, user: &str, password: &str) -> Result<Self, NetError> {
         use base64::Engine as _;
         let text = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
-        let mut value = HeaderValue::try_from(format!("Basic {text}")).map_err(|e| NetError::Invalid(e.to_string()))?;
-        value.set_sensitive(true);
-        self.headers.push((AUTHORIZATION, value));
-        Ok(self)
+        self.header("authorization", &format!("Basic {text}"))
     }
 
-    /// Adds a header to every request.
+    /// Adds a header to every request. `Debug` hides its value, which may be a secret.
     pub(crate) fn header(mut self, name: &'static str, value: &str) -> Result<Self, NetError> {
-        let value = HeaderValue::try_from(value).map_err(|e| NetError::Invalid(e.to_string()))?;
-        self.headers.push((HeaderName::from_static(name), value));
+        let mut value = HeaderValue::try_from(value).map_err(|e| NetError::Invalid(e.to_string()))?;
+        value.set_sensitive(true);
+        self.headers.append(name, value);
         Ok(self)
     }
 
@@ -197,11 +180,10 @@ impl Client {
         body: Vec<u8>,
         timeout: Duration,
     ) -> Result<Answer, NetError> {
-        let answer = tokio::time::timeout(timeout, self.exchange(method, path, Bytes::from(body))).await;
-        answer.unwrap_or_else(|_| {
+        tokio::time::timeout(timeout, self.exchange(method, path, body)).await.unwrap_or_else(|_| {
             // A peer's machine may be off, in which case all idle connections to it are dead.
-            if !self.peers.lock().unwrap_or_else(PoisonError::into_inner).is_empty() {
-                self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            if !lock(&self.connector.peers).is_empty() {
+                *lock(&self.pool) = self.connector.pool(MAX_IDLE);
             }
             Err(NetError::Timeout)
         })
@@ -211,119 +193,59 @@ impl Client {
         self.request(Method::GET, path, Vec::new(), timeout).await
     }
 
-    async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<Answer, NetError> {
-        let (response, sender) = self.send(self.build(&method, path, &body)?).await?;
-        let status = response.status();
-        let body = Limited::new(response.into_body(), MAX_BODY_BYTES)
-            .collect()
-            .await
-            .map_err(|e| match e.downcast::<hyper::Error>() {
-                Ok(e) => self.hyper_error(&e),
-                Err(_) => NetError::TooLarge,
-            })?
-            .to_bytes();
-        keep(&self.idle, sender);
-        Ok(Answer { status, body })
+    async fn exchange(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Answer, NetError> {
+        let (head, body) = self.forward(self.build(method, path, body)?).await?.into_parts();
+        let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
+        let body = body.map_err(|e| e.downcast_ref().map_or(NetError::TooLarge, |e| self.hyper_error(e)))?;
+        // A task returns the connection to the pool. Let it run, or the next request starts another TLS handshake.
+        tokio::task::yield_now().await;
+        Ok(Answer { status: head.status, body: body.to_bytes() })
     }
 
-    /// Sends a request on a dedicated connection, for a streamed response. The connection closes when the returned
-    /// sender is dropped.
-    pub(crate) async fn open(
-        &self,
-        method: Method,
-        path: &str,
-        body: Vec<u8>,
-    ) -> Result<(Response<Incoming>, Sender), NetError> {
-        let mut sender = self.connect().await?;
-        let request = self.build(&method, path, &Bytes::from(body))?;
-        let response = sender.send_request(request).await.map_err(|e| self.hyper_error(&e))?;
-        Ok((response, sender))
+    /// Sends a request on a dedicated connection, for a streamed response. Dropping that closes the connection.
+    pub(crate) async fn open(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Response<Incoming>, NetError> {
+        self.send(self.connector.pool(0), self.build(method, path, body)?).await
     }
 
-    /// Sends another client's request as it is, for a streamed response. The connection is reused once that has ended.
+    /// Sends a request as it is, for a streamed response. The connection is reused once that has ended.
     pub(crate) async fn forward(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, NetError> {
-        let (response, mut sender) = self.send(request).await?;
-        let idle = Arc::clone(&self.idle);
-        tokio::spawn(async move {
-            if sender.ready().await.is_ok() {
-                keep(&idle, sender);
-            }
-        });
-        Ok(response)
+        let pool = lock(&self.pool).clone();
+        self.send(pool, request).await
     }
 
-    async fn send(&self, request: Request<Full<Bytes>>) -> Result<(Response<Incoming>, Sender), NetError> {
-        // The server may have closed a kept connection. The request is then repeated on another
-        // one, but only if it was not sent or if it is a GET.
+    async fn send(&self, pool: Pool, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, NetError> {
+        // The pool needs an absolute URL as its key. Only the path is sent, and the connector chooses the address.
+        let path = request.uri().path_and_query().ok_or_else(|| NetError::Url(request.uri().to_string()))?;
+        let url = Uri::builder().scheme("http").authority("pool").path_and_query(path.clone()).build();
+        *request.uri_mut() = url.map_err(|e| NetError::Invalid(e.to_string()))?;
         for _ in 0..=MAX_IDLE {
-            let kept = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-            let Some(mut sender) = kept else { break };
-            if sender.is_closed() || sender.ready().await.is_err() {
-                continue;
-            }
-            match sender.send_request(request.clone()).await {
-                Ok(response) => return Ok((response, sender)),
-                Err(e) if e.is_canceled() || (request.method() == Method::GET && e.is_incomplete_message()) => {}
-                Err(e) => return Err(self.hyper_error(&e)),
-            }
-        }
-        let mut sender = self.connect().await?;
-        let response = sender.send_request(request).await.map_err(|e| self.hyper_error(&e))?;
-        Ok((response, sender))
-    }
-
-    fn build(&self, method: &Method, path: &str, body: &Bytes) -> Result<Request<Full<Bytes>>, NetError> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(HOST, self.endpoint.to_string())
-            .header(CONTENT_TYPE, self.content_type);
-        for (name, value) in &self.headers {
-            request = request.header(name, value);
-        }
-        request.body(Full::new(body.clone())).map_err(|e| NetError::Invalid(e.to_string()))
-    }
-
-    /// Connects to its endpoint, or to the first of its peers that accepts.
-    async fn dial(&self) -> Result<(Endpoint, SocketAddr, TcpStream), NetError> {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut last = None;
-        for peer in peers {
-            match tokio::time::timeout(PEER_CONNECT_TIMEOUT, dial(&peer)).await.unwrap_or(Err(NetError::Timeout)) {
-                Ok((addr, tcp)) => {
-                    let mut known = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-                    known.sort_by_key(|other| *other != peer);
-                    return Ok((peer, addr, tcp));
+            let error = match pool.request(request.clone()).await {
+                Ok(response) => {
+                    response.extensions().get().inspect(|Used(used)| used.store(true, Ordering::Relaxed));
+                    return Ok(response);
                 }
-                Err(error) => last = Some(error),
+                Err(error) => error,
+            };
+            let Some(cause) = error.source().and_then(|e| e.downcast_ref::<hyper::Error>()) else {
+                return Err(error.source().and_then(|e| e.downcast_ref()).cloned().unwrap_or(NetError::Eof));
+            };
+            // The server may have closed an idle connection. The pool repeats only requests that were not sent, while Go
+            // also repeats a GET.
+            let mut extras = Extensions::new();
+            error.connect_info().inspect(|connection| connection.get_extras(&mut extras));
+            let reused = extras.get().is_some_and(|Used(used)| used.load(Ordering::Relaxed));
+            if !(reused && request.method() == Method::GET && cause.is_incomplete_message()) {
+                return Err(self.hyper_error(cause));
             }
         }
-        match last {
-            Some(error) => Err(error),
-            None => dial(&self.endpoint).await.map(|(addr, tcp)| (self.endpoint.clone(), addr, tcp)),
-        }
+        Err(NetError::Eof)
     }
 
-    async fn connect(&self) -> Result<Sender, NetError> {
-        let (endpoint, addr, tcp) = self.dial().await?;
-        let _ = tcp.set_nodelay(true);
-        let Some(tls) = &self.tls else { return self.start_http(tcp).await };
-        let name = ServerName::try_from(endpoint.host.clone()).map_err(|_| NetError::Url(endpoint.host))?;
-        let stream = TlsConnector::from(Arc::clone(tls)).connect(name, tcp).await.map_err(|e| tls_error(addr, &e))?;
-        self.start_http(stream).await
-    }
-
-    /// Starts HTTP on a connection.
-    async fn start_http(
-        &self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) -> Result<Sender, NetError> {
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(|e| self.hyper_error(&e))?;
-        tokio::spawn(async move {
-            // The request that waits for an answer gets the error.
-            let _ = connection.with_upgrades().await;
-        });
-        Ok(sender)
+    fn build(&self, method: Method, path: &str, body: Vec<u8>) -> Result<Request<Full<Bytes>>, NetError> {
+        let request = Request::builder().method(method).uri(path).header(HOST, self.endpoint.to_string());
+        let mut request = request.body(Full::from(body)).map_err(|e| NetError::Invalid(e.to_string()))?;
+        request.headers_mut().extend(self.headers.clone());
+        Ok(request)
     }
 
     fn hyper_error(&self, error: &hyper::Error) -> NetError {
@@ -338,11 +260,78 @@ impl Client {
     }
 }
 
-/// Keeps a connection for a later request.
-fn keep(idle: &Mutex<VecDeque<Sender>>, sender: Sender) {
-    let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
-    if !sender.is_closed() && idle.len() < MAX_IDLE {
-        idle.push_back(sender);
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether a connection has carried a response.
+#[derive(Clone, Default)]
+struct Used(Arc<AtomicBool>);
+
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+impl connect::Connection for Box<dyn Stream> {
+    fn connected(&self) -> connect::Connected {
+        connect::Connected::new().extra(Used::default())
+    }
+}
+
+/// Opens connections without the C library's resolver, which may crash a statically linked program.
+#[derive(Debug, Clone)]
+struct Connector {
+    endpoint: Endpoint,
+    /// If there are several equivalent endpoints: all of them, in the order in which they are tried. Otherwise empty.
+    peers: Arc<Mutex<Vec<Endpoint>>>,
+    tls: Option<Arc<ClientConfig>>,
+}
+
+impl Connector {
+    fn pool(&self, max_idle: usize) -> Pool {
+        let mut builder = legacy::Client::builder(TokioExecutor::new());
+        Arc::new(builder.pool_max_idle_per_host(max_idle).pool_idle_timeout(None).set_host(false).build(self.clone()))
+    }
+
+    /// Connects to its endpoint, or to the first of its peers that accepts.
+    async fn dial(&self) -> Result<(Endpoint, SocketAddr, TcpStream), NetError> {
+        let peers = lock(&self.peers).clone();
+        let mut last = None;
+        for peer in peers {
+            match tokio::time::timeout(PEER_CONNECT_TIMEOUT, dial(&peer)).await.unwrap_or(Err(NetError::Timeout)) {
+                Ok((addr, tcp)) => {
+                    lock(&self.peers).sort_by_key(|other| *other != peer);
+                    return Ok((peer, addr, tcp));
+                }
+                Err(error) => last = Some(error),
+            }
+        }
+        match last {
+            Some(error) => Err(error),
+            None => dial(&self.endpoint).await.map(|(addr, tcp)| (self.endpoint.clone(), addr, tcp)),
+        }
+    }
+
+    async fn connect(self) -> Result<TokioIo<Box<dyn Stream>>, NetError> {
+        let (endpoint, addr, tcp) = self.dial().await?;
+        let _ = tcp.set_nodelay(true);
+        let Some(tls) = self.tls else { return Ok(TokioIo::new(Box::new(tcp))) };
+        let name = ServerName::try_from(endpoint.host.clone()).map_err(|_| NetError::Url(endpoint.host))?;
+        let stream = TlsConnector::from(tls).connect(name, tcp).await.map_err(|e| tls_error(addr, &e))?;
+        Ok(TokioIo::new(Box::new(stream)))
+    }
+}
+
+impl tower_service::Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Stream>>;
+    type Error = NetError;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, NetError>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), NetError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        Box::pin(self.clone().connect())
     }
 }
 
@@ -406,5 +395,53 @@ mod tests {
         let client = Client::new(endpoint, crate::tls::insecure_client().unwrap());
         let error = client.get("/cacerts", Duration::from_millis(50)).await.err().unwrap();
         assert_eq!(error.to_string(), "context deadline exceeded (Client.Timeout exceeded while awaiting headers)");
+    }
+
+    /// Accepts one connection per script, and answers each request with the script's next reply.
+    fn scripted(scripts: &'static [&[&str]]) -> (Client, tokio::task::JoinHandle<()>) {
+        use std::io::{BufRead as _, Write as _};
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Endpoint { host: "127.0.0.1".into(), port: listener.local_addr().unwrap().port() };
+        let server = tokio::task::spawn_blocking(move || {
+            for script in scripts {
+                let (tcp, _) = listener.accept().unwrap();
+                tcp.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+                let mut lines = io::BufReader::new(&tcp).lines();
+                for reply in *script {
+                    lines.find(|line| line.as_ref().unwrap().is_empty());
+                    (&tcp).write_all(reply.as_bytes()).unwrap();
+                }
+            }
+        });
+        (Client::new(endpoint, None), server)
+    }
+
+    #[tokio::test]
+    async fn only_a_get_on_a_reused_connection_is_repeated() {
+        const OK: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n1\r\nb\r\n0\r\n\r\n";
+        let (client, server) = scripted(&[&[""], &[OK, OK, ""], &[OK, ""]]);
+        let (get, post) = (Method::GET, Method::POST);
+        for (method, expected) in [(&get, "EOF"), (&get, "200"), (&post, "200"), (&get, "200"), (&post, "EOF")] {
+            let answer = client.request(method.clone(), "/", Vec::new(), Duration::from_secs(20)).await;
+            assert_eq!(answer.map_or_else(|e| e.to_string(), |a| a.status.as_str().to_owned()), expected);
+        }
+        server.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_forwarded_request_can_switch_protocols() {
+        let (client, _server) = scripted(&[&["HTTP/1.1 101 Switching Protocols\r\nupgrade: SPDY/3.1\r\n\r\nhello"]]);
+        let request = Request::post("/exec").header("upgrade", "SPDY/3.1").body(Full::default()).unwrap();
+        let stream = hyper::upgrade::on(client.forward(request).await.unwrap()).await.unwrap();
+        let mut received = Vec::new();
+        tokio::io::copy(&mut TokioIo::new(stream), &mut received).await.unwrap();
+        assert_eq!(received, b"hello");
+    }
+
+    #[tokio::test]
+    async fn dropping_a_streamed_response_closes_its_connection() {
+        let (client, server) = scripted(&[&["HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n", ""]]);
+        drop(client.open(Method::GET, "/", Vec::new()).await.unwrap());
+        server.await.unwrap();
     }
 }

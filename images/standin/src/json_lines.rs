@@ -11,13 +11,11 @@ const MAX_LINE_BYTES: usize = 8 << 20;
 pub(crate) struct Lines {
     body: Incoming,
     buffer: Vec<u8>,
-    // The connection lives as long as its sender.
-    _connection: Box<dyn std::any::Any + Send + Sync>,
 }
 
 impl Lines {
-    pub(crate) fn new(body: Incoming, connection: impl std::any::Any + Send + Sync) -> Self {
-        Self { body, buffer: Vec::new(), _connection: Box::new(connection) }
+    pub(crate) fn new(body: Incoming) -> Self {
+        Self { body, buffer: Vec::new() }
     }
 
     /// The next line, or `None` at the end. Cancel-safe: data already read stays in the buffer.

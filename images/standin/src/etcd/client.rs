@@ -150,7 +150,7 @@ impl EtcdClient {
 
     /// A client of an etcd without TLS.
     pub(crate) fn plain(endpoint: Endpoint) -> Self {
-        Self { http: Client::plain(endpoint) }
+        Self { http: Client::new(endpoint, None) }
     }
 
     /// One call of the gateway.

@@ -57,12 +57,12 @@ async fn receive(etcd: &EtcdClient, path: &Path) -> Result<(), SnapshotError> {
     let error = file_error(path);
     let mut options = fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path).map_err(&error)?;
-    let (response, connection) =
+    let response =
         etcd.http.open(Method::POST, "/v3/maintenance/snapshot", b"{}".to_vec()).await.map_err(EtcdError::from)?;
     if !response.status().is_success() {
         return Err(EtcdError::Refused(format!("snapshot: {}", response.status())).into());
     }
-    let mut lines = Lines::new(response.into_body(), connection);
+    let mut lines = Lines::new(response.into_body());
     // The digest at the end does not cover itself.
     let (mut digest, mut tail) = (Context::new(&SHA256), Vec::new());
     loop {

@@ -34,11 +34,11 @@ impl EtcdClient {
             "start_revision": start_revision.to_string(),
             "prev_kv": true,
         }});
-        let (response, sender) = self.http.open(Method::POST, "/v3/watch", body.to_string().into_bytes()).await?;
+        let response = self.http.open(Method::POST, "/v3/watch", body.to_string().into_bytes()).await?;
         if !response.status().is_success() {
             return Err(EtcdError::Refused(format!("watch: {}", response.status())));
         }
-        Ok(Watch(Lines::new(response.into_body(), sender)))
+        Ok(Watch(Lines::new(response.into_body())))
     }
 }
 

@@ -82,9 +82,9 @@ impl Server {
     }
 
     pub(crate) async fn watch(&self, path: &str) -> Result<Lines, KubectlError> {
-        let (response, connection) = self.client.open(Method::GET, path, Vec::new()).await?;
+        let response = self.client.open(Method::GET, path, Vec::new()).await?;
         if response.status().is_success() {
-            return Ok(Lines::new(response.into_body(), connection));
+            return Ok(Lines::new(response.into_body()));
         }
         Err(KubectlError::Server { reason: response.status().to_string(), message: "the watch was refused".to_owned() })
     }

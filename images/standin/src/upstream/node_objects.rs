@@ -24,11 +24,11 @@ pub(super) async fn watch(api: &Client, mut on_node: impl AsyncFnMut(Value, bool
     let path = format!("/api/v1/nodes?watch=true&timeoutSeconds={}", WATCH_TIME.as_secs());
     loop {
         let watched = async {
-            let (response, connection) = api.open(Method::GET, &path, Vec::new()).await.map_err(|e| e.to_string())?;
+            let response = api.open(Method::GET, &path, Vec::new()).await.map_err(|e| e.to_string())?;
             if !response.status().is_success() {
                 return Err(response.status().to_string());
             }
-            let mut lines = Lines::new(response.into_body(), connection);
+            let mut lines = Lines::new(response.into_body());
             while let Some(line) = lines.next().await.map_err(|error| error.to_string())? {
                 let mut event: Value = serde_json::from_slice(&line).map_err(|error| error.to_string())?;
                 if event["object"]["kind"] == "Node" {
