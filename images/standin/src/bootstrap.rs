@@ -148,7 +148,7 @@ pub(crate) async fn save(etcd: &EtcdClient, layout: &Layout, password: &str) -> 
             let ca = layout::read(&layout.tls("server-ca.crt"))?;
             if data.get("ServerCA").is_none_or(|stored| *stored != STANDARD.encode(&ca)) {
                 return Err(BootstrapError::Format(
-                    "the cluster CA on disk is not the one in the datastore".to_owned(),
+                    "the cluster CA on disk does not match the one in the datastore".to_owned(),
                 ));
             }
             return Ok(());

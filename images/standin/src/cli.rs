@@ -84,15 +84,15 @@ pub(crate) enum CliError {
     NoEtcdToJoin,
     #[error("no snapshots given for removal")]
     NoSnapshots,
-    #[error("the stand-in takes one etcd at http://HOST:PORT as an external datastore, and no other")]
+    #[error("unsupported datastore endpoint: the stand-in expects a single etcd URL like http://HOST:PORT")]
     Datastore,
-    #[error("the stand-in does not support --disable-apiserver with Kubernetes's own programs")]
+    #[error("the stand-in does not support --disable-apiserver with upstream Kubernetes")]
     UpstreamWithoutApi,
     #[error("kubelet exited: {0}")]
     Kubelet(String),
-    #[error("no address for this node: set --node-ip")]
+    #[error("failed to detect the node address: set --node-ip")]
     NoAddress,
-    #[error("no name for this node: set --node-name")]
+    #[error("failed to detect the node name: set --node-name")]
     NoName,
 }
 

@@ -38,7 +38,7 @@ enum ResetError {
     Directory(PathBuf),
     #[error("cluster-reset was requested, but there is no datastore to reset")]
     NoDatastore,
-    #[error("etcd made no snapshot of the restored datastore")]
+    #[error("etcd failed to take a snapshot of the restored datastore")]
     NoLog,
     #[error("{}: {source}", path.display())]
     Move { path: PathBuf, source: std::io::Error },

@@ -53,7 +53,7 @@ enum TokensError {
     Token(#[from] TokenError),
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    #[error("the configuration of etcd names no address for clients")]
+    #[error("no client URL found in the etcd configuration")]
     NoEndpoint,
     #[error("failed to delete bootstrap token {0:?}: not found")]
     Unknown(String),
@@ -174,6 +174,6 @@ pub(crate) async fn clean(etcd: &EtcdClient, tokens: &[KeyValue]) {
         Ok::<_, EtcdError>(())
     };
     if let Err(error) = removed.await {
-        logfmt::klog('E', "tokencleaner.go:187", &format!("removing expired tokens: {error}"));
+        logfmt::klog('E', "tokencleaner.go:187", &format!("failed to remove expired tokens: {error}"));
     }
 }

@@ -40,7 +40,7 @@ const PASSWORD_RETRY: Duration = Duration::from_secs(5);
 pub(crate) enum ServerError {
     #[error("K3S_TOKEN is required to join a cluster")]
     TokenRequired,
-    #[error("the server has no etcd of its own, and --server names none to join")]
+    #[error("--server is required on a server without embedded etcd")]
     NoDatastore,
     #[error("listen tcp :{port}: bind: {source}")]
     Listen { port: u16, source: std::io::Error },
@@ -60,7 +60,7 @@ pub(crate) enum ServerError {
     Join(#[from] JoinError),
     #[error(transparent)]
     Etcd(#[from] EtcdStartError),
-    #[error("storing the first objects: {0}")]
+    #[error("failed to create the initial objects: {0}")]
     Objects(#[from] ApiError),
     #[error(transparent)]
     Upstream(#[from] UpstreamError),

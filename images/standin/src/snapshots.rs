@@ -27,9 +27,9 @@ enum SnapshotsError {
     Tls(#[from] TlsError),
     #[error("{}: {source}", path.display())]
     Folder { path: PathBuf, source: std::io::Error },
-    #[error("the configuration of etcd names no address for clients")]
+    #[error("no client URL found in the etcd configuration")]
     NoEndpoint,
-    #[error("{0:?} is not the name of a snapshot")]
+    #[error("invalid snapshot name {0:?}")]
     Name(String),
 }
 

@@ -22,7 +22,7 @@ static VERSION: OnceLock<String> = OnceLock::new();
 
 /// An invalid version line at the end of the program.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("the version at the end of this program is malformed: {0:?} (expected vN.N.N-standin)")]
+#[error("invalid version at the end of this executable: expected vN.N.N-standin, found {0:?}")]
 pub(crate) struct VersionError(String);
 
 /// The version everything reports.

@@ -25,7 +25,7 @@ pub(super) struct RequestBody {
 
 pub(super) async fn read(mut body: Incoming) -> Result<RequestBody, ApiError> {
     let permit = WRITES.acquire().await.map_err(|e| ApiError::new(500, "InternalError", e.to_string()))?;
-    let unreadable = |_| ApiError::bad_request("the request body could not be read");
+    let unreadable = |_| ApiError::bad_request("failed to read the request body");
     let (mut bytes, mut length) = (Vec::new(), 0);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(unreadable)?;

@@ -35,7 +35,7 @@ struct Bucket {
 impl Database<'_> {
     fn number<const N: usize>(&self, at: usize) -> Result<[u8; N], BoltError> {
         let range = at..at.saturating_add(N);
-        self.bytes.get(range).and_then(|b| b.try_into().ok()).ok_or(BoltError("it ends too early"))
+        self.bytes.get(range).and_then(|b| b.try_into().ok()).ok_or(BoltError("unexpected end of file"))
     }
 
     fn u16(&self, at: usize) -> Result<u16, BoltError> {
@@ -48,17 +48,17 @@ impl Database<'_> {
 
     fn u64(&self, at: usize) -> Result<usize, BoltError> {
         let number = u64::from_le_bytes(self.number(at)?);
-        usize::try_from(number).map_err(|_| BoltError("a number is too large"))
+        usize::try_from(number).map_err(|_| BoltError("integer out of range"))
     }
 
     fn page(&self, id: usize) -> Result<usize, BoltError> {
-        id.checked_mul(self.page_size).ok_or(BoltError("a page is too far away"))
+        id.checked_mul(self.page_size).ok_or(BoltError("page ID out of range"))
     }
 
     /// Looks up a key in the tree rooted at `page`. Returns the byte range of its value, and whether that is a bucket.
     fn find(&self, page: usize, key: &[u8], depth: u32) -> Result<Option<(Range<usize>, bool)>, BoltError> {
         if depth > MAX_DEPTH {
-            return Err(BoltError("its pages go round in circles"));
+            return Err(BoltError("cycle in the page tree"));
         }
         let (flags, count) = (self.u16(page + 8)?, usize::from(self.u16(page + 10)?));
         let mut below = None;
@@ -71,7 +71,7 @@ impl Database<'_> {
                 (self.u32(element + 4)?, self.u32(element + 8)?)
             };
             let start = element + position;
-            let found = self.bytes.get(start..start + key_len).ok_or(BoltError("a key is outside of it"))?;
+            let found = self.bytes.get(start..start + key_len).ok_or(BoltError("key out of bounds"))?;
             if branch {
                 // The last child whose first key is not greater than the key.
                 if found <= key || below.is_none() {
@@ -80,14 +80,14 @@ impl Database<'_> {
             } else if found == key {
                 let (value, len) = (start + key_len, self.u32(element + 12)?);
                 if value + len > self.bytes.len() {
-                    return Err(BoltError("a value is outside of it"));
+                    return Err(BoltError("value out of bounds"));
                 }
                 return Ok(Some((value..value + len, self.u32(element)? & IS_BUCKET as usize != 0)));
             }
         }
         match below {
             Some(child) => self.find(self.page(child)?, key, depth + 1),
-            None if flags & (LEAF | BRANCH) == 0 => Err(BoltError("a page is of no known kind")),
+            None if flags & (LEAF | BRANCH) == 0 => Err(BoltError("unknown page type")),
             None => Ok(None),
         }
     }
@@ -107,14 +107,14 @@ impl Database<'_> {
         let mut newest: Option<(usize, usize)> = None;
         for meta in [PAGE_HEADER, self.page_size + PAGE_HEADER] {
             if self.u32(meta)? != MAGIC as usize {
-                return Err(BoltError("it has another signature"));
+                return Err(BoltError("invalid magic number"));
             }
             let (root, transaction) = (self.u64(meta + 16)?, self.u64(meta + 48)?);
             if newest.is_none_or(|(_, before)| transaction > before) {
                 newest = Some((root, transaction));
             }
         }
-        let (root, _) = newest.ok_or(BoltError("it has no root"))?;
+        let (root, _) = newest.ok_or(BoltError("missing root bucket"))?;
         Ok(Bucket { root: self.page(root)? })
     }
 }
@@ -124,12 +124,12 @@ pub(crate) fn forget_cluster(bytes: &mut [u8]) -> Result<(), BoltError> {
     let mut database = Database { bytes, page_size: 0 };
     database.page_size = database.u32(PAGE_HEADER + 8)?;
     if !(512..=1 << 16).contains(&database.page_size) {
-        return Err(BoltError("its pages have no known size"));
+        return Err(BoltError("invalid page size"));
     }
     let root = database.root()?;
-    let meta = database.bucket(root, "meta")?.ok_or(BoltError("it has no bucket \"meta\""))?;
+    let meta = database.bucket(root, "meta")?.ok_or(BoltError("missing bucket \"meta\""))?;
     let applied = database.find(meta.root, b"consistent_index", 0)?;
-    let (applied, _) = applied.ok_or(BoltError("it does not say how much of the log it has"))?;
+    let (applied, _) = applied.ok_or(BoltError("missing key \"consistent_index\""))?;
     database.bytes[applied].fill(0);
     // Since etcd 3.5.
     if let Some((term, _)) = database.find(meta.root, b"term", 0)? {
@@ -138,7 +138,7 @@ pub(crate) fn forget_cluster(bytes: &mut [u8]) -> Result<(), BoltError> {
     for name in ["members", "members_removed"] {
         let Some(bucket) = database.bucket(root, name)? else { continue };
         if database.u16(bucket.root + 8)? & LEAF == 0 {
-            return Err(BoltError("it has too many members"));
+            return Err(BoltError("too many members"));
         }
         database.bytes[bucket.root + 10..bucket.root + 12].fill(0);
     }

@@ -19,7 +19,7 @@ pub(crate) enum EtcdError {
     Net(#[from] NetError),
     #[error("{0}")]
     Refused(String),
-    #[error("unexpected answer of etcd: {0}")]
+    #[error("unexpected response from etcd: {0}")]
     Answer(String),
 }
 
@@ -277,7 +277,8 @@ impl EtcdClient {
         let found: Vec<Vec<KeyValue>> = answers
             .map(|a| a["response_range"]["kvs"].as_array().into_iter().flatten().map(key_value).collect())
             .collect::<Result<_, _>>()?;
-        let found: [Vec<KeyValue>; N] = found.try_into().map_err(|_| EtcdError::Answer(format!("not {N} ranges")))?;
+        let found: [Vec<KeyValue>; N] =
+            found.try_into().map_err(|_| EtcdError::Answer(format!("expected {N} ranges")))?;
         Ok((found, number(&answer["header"]["revision"])))
     }
 

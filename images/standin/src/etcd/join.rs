@@ -23,7 +23,7 @@ pub(crate) enum JoinError {
     Status { url: String, status: String },
     #[error("Get \"{url}\": {source}")]
     Net { url: String, source: NetError },
-    #[error("no etcd member can be reached: {0}")]
+    #[error("failed to reach any etcd member: {0}")]
     NoMember(String),
     #[error("duplicate node name found, please use a unique name for this node")]
     DuplicateName,

@@ -42,7 +42,7 @@ const TIMER_SLACK_NS: u64 = 20_000_000;
 pub(crate) enum EtcdStartError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("starting etcd (through setpriv): {0}")]
+    #[error("failed to start etcd with setpriv: {0}")]
     Spawn(#[from] std::io::Error),
     #[error("etcd exited before it was ready: {0}")]
     Exited(String),

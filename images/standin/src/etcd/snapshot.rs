@@ -31,7 +31,7 @@ pub(crate) enum SnapshotError {
     File { path: PathBuf, source: std::io::Error },
     #[error("{path}: {source}", path = path.display())]
     Database { path: PathBuf, source: BoltError },
-    #[error("{path}: the snapshot is damaged: its SHA-256 is not that of its content", path = .0.display())]
+    #[error("{path}: the snapshot is damaged: integrity check failed", path = .0.display())]
     Damaged(PathBuf),
     #[error("{path}: the snapshot is larger than {MAX_DATABASE_BYTES} bytes", path = .0.display())]
     TooLarge(PathBuf),

@@ -16,7 +16,7 @@ use crate::kubectl::server::Server;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubectlError {
     #[error(
-        "error: the stand-in's kubectl knows only:\n  get TYPE[/NAME] [NAME...] [-A] [-l SELECTOR] [--field-selector SELECTOR] [-o wide|json|yaml|name|jsonpath=TEMPLATE]\n  \
+        "error: the stand-in's kubectl supports only:\n  get TYPE[/NAME] [NAME...] [-A] [-l SELECTOR] [--field-selector SELECTOR] [-o wide|json|yaml|name|jsonpath=TEMPLATE]\n  \
          get --raw PATH\n  apply -f FILE [--server-side] [--force-conflicts]\n  delete TYPE NAME|TYPE/NAME|-f FILE [--ignore-not-found] [--wait=false] [--timeout TIME]\n  \
          wait TYPE/NAME --for=delete|create|condition=NAME[=STATUS]|jsonpath='{{PATH}}'[=VALUE] [--timeout TIME]\nall with [-n NAMESPACE] [--kubeconfig FILE]"
     )]

@@ -43,7 +43,7 @@ impl Server {
         let field = |name: &str| {
             text.lines()
                 .find_map(|l| l.trim().strip_prefix(name).and_then(|v| v.strip_prefix(": ")))
-                .ok_or_else(|| error(format!("no {name} in it")))
+                .ok_or_else(|| error(format!("missing field {name}")))
         };
         let decoded = |name: &str| STANDARD.decode(field(name)?).map_err(|e| error(format!("{name}: {e}")));
         let identity = tls::identity_pem(&decoded("client-certificate-data")?, &decoded("client-key-data")?)
@@ -86,7 +86,10 @@ impl Server {
         if response.status().is_success() {
             return Ok(Lines::new(response.into_body()));
         }
-        Err(KubectlError::Server { reason: response.status().to_string(), message: "the watch was refused".to_owned() })
+        Err(KubectlError::Server {
+            reason: response.status().to_string(),
+            message: "failed to start the watch".to_owned(),
+        })
     }
 
     /// The kind that `word` names: a plural, a singular, a short name, with or without its group.

@@ -86,7 +86,7 @@ impl ObjectController {
     /// Runs one round on `found`, the keys of those prefixes at `revision`.
     pub(crate) async fn round(&mut self, found: [Vec<KeyValue>; 3], revision: i64) {
         if let Err(error) = self.control(found, revision).await {
-            logfmt::klog('E', "namespace_controller.go:162", &format!("syncing namespaces: {error}"));
+            logfmt::klog('E', "namespace_controller.go:162", &format!("failed to sync namespaces: {error}"));
         }
     }
 

@@ -147,7 +147,11 @@ pub(crate) async fn list(
         };
         bytes += found.kvs.iter().map(|kv| kv.value.len()).sum::<usize>();
         if bytes > MAX_LIST_BYTES {
-            return Err(ApiError::new(500, "InternalError", "the list is too long for one answer: ask with a limit"));
+            return Err(ApiError::new(
+                500,
+                "InternalError",
+                "the list is too large for one response; try setting a limit",
+            ));
         }
         if revision == 0 {
             revision = found.revision;

@@ -155,5 +155,5 @@ fn command_lines() {
     assert!(err.trim_end().ends_with("level=fatal msg=\"flag provided but not defined: -no-deploy\""), "{err}");
     let (code, _, err) = run(&["kubectl", "exec", "x"]);
     assert_eq!(code, Some(1));
-    assert!(err.starts_with("error: the stand-in's kubectl knows only"), "{err}");
+    assert!(err.starts_with("error: the stand-in's kubectl supports only"), "{err}");
 }
