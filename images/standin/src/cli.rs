@@ -19,7 +19,6 @@ use crate::timing::Timing;
 use crate::upstream::Upstream;
 use crate::version::version;
 
-/// The command that was given.
 #[derive(Debug)]
 pub(crate) enum Command {
     Server(Box<Settings>),
@@ -51,7 +50,6 @@ pub(crate) struct Local {
     pub(crate) snapshots: PathBuf,
 }
 
-/// The options of `server --cluster-reset`.
 #[derive(Debug)]
 pub(crate) struct Reset {
     /// The snapshot to restore the datastore from.
@@ -86,15 +84,15 @@ pub(crate) enum CliError {
     NoEtcdToJoin,
     #[error("no snapshots given for removal")]
     NoSnapshots,
-    #[error("the stand-in takes one etcd at http://HOST:PORT as an external datastore, and no other")]
+    #[error("unsupported datastore endpoint: the stand-in expects a single etcd URL like http://HOST:PORT")]
     Datastore,
-    #[error("the stand-in does not support --disable-apiserver with Kubernetes's own programs")]
+    #[error("the stand-in does not support --disable-apiserver with upstream Kubernetes")]
     UpstreamWithoutApi,
     #[error("kubelet exited: {0}")]
     Kubelet(String),
-    #[error("no address for this node: set --node-ip")]
+    #[error("failed to detect the node address: set --node-ip")]
     NoAddress,
-    #[error("no name for this node: set --node-name")]
+    #[error("failed to detect the node name: set --node-name")]
     NoName,
 }
 
@@ -144,7 +142,6 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    /// Whether the node has an IPv6 address.
     pub(crate) fn has_ipv6(&self) -> bool {
         self.node_ips.iter().any(IpAddr::is_ipv6)
     }

@@ -26,7 +26,6 @@ const RETRY: Duration = Duration::from_millis(200);
 const FIRST_WRITES: u32 = 600;
 const ADDRESSES: &str = "k3s/apiaddresses";
 
-/// Why a cluster cannot be reset.
 #[derive(Debug, thiserror::Error)]
 enum ResetError {
     #[error(
@@ -39,7 +38,7 @@ enum ResetError {
     Directory(PathBuf),
     #[error("cluster-reset was requested, but there is no datastore to reset")]
     NoDatastore,
-    #[error("etcd made no snapshot of the restored datastore")]
+    #[error("etcd failed to take a snapshot of the restored datastore")]
     NoLog,
     #[error("{}: {source}", path.display())]
     Move { path: PathBuf, source: std::io::Error },
@@ -63,7 +62,6 @@ enum ResetError {
     Etcd(#[from] EtcdError),
 }
 
-/// Resets the cluster.
 pub(crate) async fn run(settings: &Arc<Settings>, reset: &Reset, stop: &mut Stop) -> Exit {
     let mut etcd = None;
     let result = tokio::select! {

@@ -53,13 +53,12 @@ enum TokensError {
     Token(#[from] TokenError),
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
-    #[error("the configuration of etcd names no address for clients")]
+    #[error("no client URL found in the etcd configuration")]
     NoEndpoint,
     #[error("failed to delete bootstrap token {0:?}: not found")]
     Unknown(String),
 }
 
-/// Runs a `k3s token` command.
 pub(crate) async fn run(command: &TokenCommand, local: &Local) -> Exit {
     let done = match command {
         TokenCommand::Create { ttl, description } => create(local, *ttl, description).await,
@@ -175,6 +174,6 @@ pub(crate) async fn clean(etcd: &EtcdClient, tokens: &[KeyValue]) {
         Ok::<_, EtcdError>(())
     };
     if let Err(error) = removed.await {
-        logfmt::klog('E', "tokencleaner.go:187", &format!("removing expired tokens: {error}"));
+        logfmt::klog('E', "tokencleaner.go:187", &format!("failed to remove expired tokens: {error}"));
     }
 }

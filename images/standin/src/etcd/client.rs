@@ -13,14 +13,13 @@ use serde_json::{Value, json};
 
 use crate::http_client::{Client, Endpoint, NetError};
 
-/// Why an etcd request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EtcdError {
     #[error(transparent)]
     Net(#[from] NetError),
     #[error("{0}")]
     Refused(String),
-    #[error("unexpected answer of etcd: {0}")]
+    #[error("unexpected response from etcd: {0}")]
     Answer(String),
 }
 
@@ -36,7 +35,6 @@ impl EtcdError {
     }
 }
 
-/// A key with its value.
 #[derive(Debug, Clone)]
 pub(crate) struct KeyValue {
     pub(crate) key: String,
@@ -45,7 +43,6 @@ pub(crate) struct KeyValue {
     pub(crate) mod_revision: i64,
 }
 
-/// A member of the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Member {
     pub(crate) id: String,
@@ -73,7 +70,6 @@ pub(crate) struct Range<'a> {
     pub(crate) limit: u32,
 }
 
-/// The result of a range request.
 #[derive(Debug)]
 pub(crate) struct RangeResult {
     pub(crate) kvs: Vec<KeyValue>,
@@ -154,7 +150,7 @@ impl EtcdClient {
 
     /// A client of an etcd without TLS.
     pub(crate) fn plain(endpoint: Endpoint) -> Self {
-        Self { http: Client::plain(endpoint) }
+        Self { http: Client::new(endpoint, None) }
     }
 
     /// One call of the gateway.
@@ -281,7 +277,8 @@ impl EtcdClient {
         let found: Vec<Vec<KeyValue>> = answers
             .map(|a| a["response_range"]["kvs"].as_array().into_iter().flatten().map(key_value).collect())
             .collect::<Result<_, _>>()?;
-        let found: [Vec<KeyValue>; N] = found.try_into().map_err(|_| EtcdError::Answer(format!("not {N} ranges")))?;
+        let found: [Vec<KeyValue>; N] =
+            found.try_into().map_err(|_| EtcdError::Answer(format!("expected {N} ranges")))?;
         Ok((found, number(&answer["header"]["revision"])))
     }
 

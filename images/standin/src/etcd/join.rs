@@ -17,14 +17,13 @@ const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// A learner that has not caught up by then never will.
 const PROMOTE_ATTEMPTS: u32 = 600;
 
-/// Why a server cannot join.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     #[error("{url}: {status}")]
     Status { url: String, status: String },
     #[error("Get \"{url}\": {source}")]
     Net { url: String, source: NetError },
-    #[error("no etcd member can be reached: {0}")]
+    #[error("failed to reach any etcd member: {0}")]
     NoMember(String),
     #[error("duplicate node name found, please use a unique name for this node")]
     DuplicateName,

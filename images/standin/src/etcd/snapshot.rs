@@ -23,7 +23,6 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest database that can be restored; etcd's own limit is 2 GiB.
 const MAX_DATABASE_BYTES: u64 = 512 << 20;
 
-/// A snapshot that cannot be taken or used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
     #[error(transparent)]
@@ -32,7 +31,7 @@ pub(crate) enum SnapshotError {
     File { path: PathBuf, source: std::io::Error },
     #[error("{path}: {source}", path = path.display())]
     Database { path: PathBuf, source: BoltError },
-    #[error("{path}: the snapshot is damaged: its SHA-256 is not that of its content", path = .0.display())]
+    #[error("{path}: the snapshot is damaged: integrity check failed", path = .0.display())]
     Damaged(PathBuf),
     #[error("{path}: the snapshot is larger than {MAX_DATABASE_BYTES} bytes", path = .0.display())]
     TooLarge(PathBuf),
@@ -58,12 +57,12 @@ async fn receive(etcd: &EtcdClient, path: &Path) -> Result<(), SnapshotError> {
     let error = file_error(path);
     let mut options = fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path).map_err(&error)?;
-    let (response, connection) =
+    let response =
         etcd.http.open(Method::POST, "/v3/maintenance/snapshot", b"{}".to_vec()).await.map_err(EtcdError::from)?;
     if !response.status().is_success() {
         return Err(EtcdError::Refused(format!("snapshot: {}", response.status())).into());
     }
-    let mut lines = Lines::new(response.into_body(), connection);
+    let mut lines = Lines::new(response.into_body());
     // The digest at the end does not cover itself.
     let (mut digest, mut tail) = (Context::new(&SHA256), Vec::new());
     loop {

@@ -8,7 +8,6 @@ use crate::etcd::client::{EtcdClient, EtcdError, KeyValue, encode, key_value, nu
 use crate::http_client::NetError;
 use crate::json_lines::Lines;
 
-/// One change.
 #[derive(Debug)]
 pub(crate) struct Event {
     pub(crate) deleted: bool,
@@ -16,7 +15,6 @@ pub(crate) struct Event {
     pub(crate) previous: Option<KeyValue>,
 }
 
-/// A message of a watch.
 #[derive(Debug)]
 pub(crate) enum Message {
     Events(Vec<Event>),
@@ -36,11 +34,11 @@ impl EtcdClient {
             "start_revision": start_revision.to_string(),
             "prev_kv": true,
         }});
-        let (response, sender) = self.http.open(Method::POST, "/v3/watch", body.to_string().into_bytes()).await?;
+        let response = self.http.open(Method::POST, "/v3/watch", body.to_string().into_bytes()).await?;
         if !response.status().is_success() {
             return Err(EtcdError::Refused(format!("watch: {}", response.status())));
         }
-        Ok(Watch(Lines::new(response.into_body(), sender)))
+        Ok(Watch(Lines::new(response.into_body())))
     }
 }
 

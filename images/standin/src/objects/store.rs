@@ -53,7 +53,6 @@ fn key_of(kind: &Kind, object: &Value) -> String {
     key(kind, text("namespace"), text("name").unwrap_or_default())
 }
 
-/// One object.
 pub(crate) async fn get(
     etcd: &EtcdClient,
     kind: &Kind,
@@ -148,7 +147,11 @@ pub(crate) async fn list(
         };
         bytes += found.kvs.iter().map(|kv| kv.value.len()).sum::<usize>();
         if bytes > MAX_LIST_BYTES {
-            return Err(ApiError::new(500, "InternalError", "the list is too long for one answer: ask with a limit"));
+            return Err(ApiError::new(
+                500,
+                "InternalError",
+                "the list is too large for one response; try setting a limit",
+            ));
         }
         if revision == 0 {
             revision = found.revision;
