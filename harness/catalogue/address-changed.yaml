@@ -2,14 +2,14 @@ id: ADDRESS-CHANGED
 kind: look-alike
 name: a node's address changed
 summary: >-
-  etcd knows this member by an address that the node no longer has: its lease changed, another NIC was chosen (vagrant's 10.0.2.15), or
-  the machine moved. A server's address cannot be changed behind etcd's back.
+  etcd has this member registered under an address that the node no longer has: its lease changed, another NIC was chosen
+  (Vagrant's 10.0.2.15), or the machine moved. A server's address cannot change without updating etcd.
 class: state
 attribution: configuration
 signs:
   - name: not-a-member
     meaning: fatal_unless_recovered
-    says: etcd's list of members does not have this node at this address
+    says: etcd's member list does not include this node at this address
     anchors: ["not a member of the etcd cluster"]
     pattern: 'server is (a )?not a member of the etcd cluster'
     unless: 'grep|echo '
@@ -28,35 +28,35 @@ signs:
       - '{"level":"fatal","ts":"2026-11-21T02:44:00.1Z","caller":"etcdmain/etcd.go:204","msg":"discovery failed","error":"--initial-cluster has s1=https://10.0.0.5:2380 but missing from --initial-advertise-peer-urls=https://10.0.0.9:2380"}'
   - name: member-behind-nat
     meaning: fatal_unless_recovered
-    says: etcd knows a server by the address of its NAT interface, which no other machine reaches
+    says: a server is registered in etcd under its NAT address, which other machines cannot reach
     anchors: ["10.0.2.15:2380"]
     pattern: '(failed to get|could not get) cluster response.*//10\.0\.2\.15:2380|dial tcp 10\.0\.2\.15:2380'
     unless: 'grep|echo '
     examples:
       - '{"level":"warn","ts":"2026-11-16T20:35:43.401738Z","caller":"etcdserver/cluster_util.go:79","msg":"failed to get cluster response","address":"https://10.0.2.15:2380/members","error":"dial tcp 10.0.2.15:2380: connect: connection refused"}'
 rules:
-  - name: a server known by its NAT address
+  - name: server registered under its NAT address
     all: [[member-behind-nat]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: 10.0.2.15 is what VirtualBox gives every machine on its first interface; `node-ip` has to name the other one
+    because: VirtualBox assigns 10.0.2.15 to the first interface of every machine; `node-ip` must be the address of the other one
   - name: not a member at this address
     all: [[not-a-member]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the line has both the addresses etcd knows and the one this node has
+    because: the line shows both the addresses registered in etcd and this node's address
   - name: address not on this machine
     all: [[address-not-here]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the kernel does not know the address the program was told to listen on, so it is an old address or another machine's
+    because: the listen address is not assigned to any interface, so it is outdated or belongs to another machine
 explains: [NOT-READY-YET, FM-1, ETCD-MEMBERSHIP, TLS-TRUST, API-SERVICE-503]
 looks_like: [FM-1, FM-3]
 remedy:
-  - "compare the address after `expect:` with those in `Found [...]` and with `ip -br addr`: give the node its old address back, or name the right one with node-ip in /etc/rancher/k3s/config.yaml or /etc/rancher/rke2/config.yaml"
-  - "permanent fix: a single server with `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`) under the new address; one of several: delete the node from the cluster, remove its server/db below /var/lib/rancher/k3s or /var/lib/rancher/rke2, and let it join again"
-  - "so that it does not happen again: a reservation by MAC in the DHCP server, or a fixed address"
+  - "compare the address after `expect:` with `Found [...]` and `ip -br addr`, then restore the node's old address, or set node-ip in /etc/rancher/k3s/config.yaml or /etc/rancher/rke2/config.yaml"
+  - "to keep the new address on a single server, run `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`); with several servers, delete the node from the cluster, remove server/db under /var/lib/rancher/k3s or /var/lib/rancher/rke2, and rejoin it"
+  - "to prevent this, use a DHCP reservation or a static address"
 prevention:
-  - addresses come from the plan, by a fixed setting or a lease reserved by MAC, and each is compared with the plan after the boot
+  - addresses come from the plan, as static addresses or DHCP reservations, and are checked after boot
 references:
   - https://github.com/rancher/rke2/issues/1263

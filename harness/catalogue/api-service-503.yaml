@@ -1,16 +1,16 @@
 id: API-SERVICE-503
 kind: look-alike
-name: an aggregated API answers 503
+name: an aggregated API returns 503
 summary: >-
-  An API that a pod serves for the API server (metrics.k8s.io mostly) is unavailable, and whatever needs the complete list of APIs waits or
-  fails: a namespace that is deleted, helm, kubectl. Find out why the pod does not serve it.
+  An aggregated API (usually metrics.k8s.io) is unavailable, so anything that needs full API discovery hangs or fails:
+  namespace deletion, helm, kubectl. Find out why its pod is not serving.
 class: timing
 attribution: product
 phases: [settle, verify]
 signs:
   - name: api-list-incomplete
     meaning: fatal_unless_recovered
-    says: the list of APIs is not complete, because one that a pod serves is not there
+    says: API discovery is incomplete because an aggregated API is unavailable
     anchors: ["complete list of server APIs", "api discovery: ", "(ServiceUnavailable)", "etrics API not available"]
     pattern: '\(ServiceUnavailable\).*\((get|list) \S+\.\S+\.k8s\.io\)|[Mm]etrics API not available|unable to retrieve the complete list of server APIs'
     unless: 'grep|echo '
@@ -20,7 +20,7 @@ signs:
       - 'error: unable to retrieve the complete list of server APIs: metrics.k8s.io/v1beta1: the server is currently unable to handle the request'
   - name: aggregated-api-unavailable
     meaning: symptom
-    says: an API that a pod serves is not available
+    says: an aggregated API is unavailable
     anchors: ["FailedDiscoveryCheck", "MissingEndpoints", "ResponseCode: 503", "ouldn't get resource list for", "missing response from https", "ServiceNotFound)"]
     pattern: '\((FailedDiscoveryCheck|MissingEndpoints|ServiceNotFound)\)|Reason: +(FailedDiscoveryCheck|MissingEndpoints)|loading OpenAPI spec.*ResponseCode: 503|retrieve openAPI spec, http error: ResponseCode: 503|[Cc]ouldn.t get resource list for|failing or missing response from https'
     counts: {at_least: 2, within_s: 1800}
@@ -30,32 +30,32 @@ signs:
       - 'E0905 14:47:55.129404       1 controller.go:116] loading OpenAPI spec for "v1beta1.metrics.k8s.io" failed with: failed to retrieve openAPI spec, http error: ResponseCode: 503, Body: service unavailable'
   - name: aggregated-api-back
     meaning: recovery
-    says: the API that a pod serves is available
+    says: the aggregated API is available
     anchors: ["kube-system/metrics-server   True", "metrics.k8s.io resource manager", "rate Limited Requeue: nothing"]
     pattern: 'kube-system/metrics-server +True'
     examples: ['v1beta1.metrics.k8s.io   kube-system/metrics-server   True   12m']
 rules:
-  - name: list of APIs not complete
+  - name: API discovery incomplete
     all: [[api-list-incomplete]]
     unless_recovered_by: [aggregated-api-back, pods-run, k3s-says-up, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: a request for all APIs failed over one that a pod serves
-  - name: an API not available, and something failed
+    because: API discovery failed because of an aggregated API
+  - name: API unavailable, then a failure
     all: [[aggregated-api-unavailable], [ci-job-failed, vm-test-failed, other-fatal, k3s-exit]]
     ordered: true
     within_s: 1800
     unless_recovered_by: [aggregated-api-back, pods-run, k3s-says-up, node-ready, vm-test-passed]
     last_resort: true
     confidence: low
-    because: an API that a pod serves stayed unavailable, and something failed after it; every cluster prints these lines in its first minutes
+    because: an aggregated API stayed unavailable and a failure followed; every cluster logs these lines in its first minutes
 explains: []
 looks_like: [FM-1]
 remedy:
-  - "`kubectl get apiservice | grep False`, then the pod behind it: `kubectl -n kube-system get pods -l k8s-app=metrics-server -o wide`, describe, logs"
-  - "a pod that runs and is not reached from the server: the overlay between the nodes (UDP 8472), or port 10250 between them"
-  - "where nobody needs it: k3s `--disable=metrics-server`, RKE2 `disable: rke2-metrics-server`, or delete the APIService that nothing serves any more"
+  - "run `kubectl get apiservice | grep False`, then describe the backing pod and read its logs (`kubectl -n kube-system get pods -l k8s-app=metrics-server -o wide`)"
+  - "if the pod is running but the server cannot reach it, check the overlay network (UDP 8472) and port 10250 between the nodes"
+  - "if you do not need it, disable it (k3s: `--disable=metrics-server`, RKE2: `disable: rke2-metrics-server`) or delete the orphaned APIService"
 prevention:
-  - no phase waits for an aggregated API; a node counts as up by its own condition
+  - no phase waits for an aggregated API; only a node's own condition determines whether it is up
 references:
   - https://github.com/k3s-io/k3s/issues/5344

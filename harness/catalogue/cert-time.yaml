@@ -2,8 +2,8 @@ id: CERT-TIME
 kind: look-alike
 name: a certificate has expired, or a clock is wrong
 summary: >-
-  A certificate or token is refused for its dates: it has expired, or the machine's clock is wrong (a restored snapshot, no NTP, a
-  board without a battery), so that it seems expired or not valid yet.
+  A certificate or token was rejected as expired or not yet valid. Either it has expired, or the machine's clock is wrong (a
+  restored snapshot, no NTP, a board without a clock battery).
 class: state
 attribution: environment
 signs:
@@ -22,7 +22,7 @@ signs:
       - 'time="2026-11-21T02:44:00Z" level=warning msg="certificate CN=system:admin will expire within 90 days"'
   - name: cert-not-yet-valid
     meaning: fatal_unless_recovered
-    says: a certificate, token or package list is dated later than this machine's clock
+    says: a certificate, token or package list is dated in the future
     anchors: ["is not yet valid", "is not valid yet", "used before issued", "not valid before"]
     pattern: 'is not yet valid: current time \S+ is before|certificate is not yet valid|Release file for .* is not valid yet|[Tt]oken used before issued'
     unless: '\bis after\b|grep|echo '
@@ -32,7 +32,7 @@ signs:
       - 'curl: (60) SSL certificate problem: certificate is not yet valid'
   - name: clock-at-zero
     meaning: neutral
-    says: a clock began at 1970
+    says: a clock started at 1970
     anchors: ["1970-01-01", "after 1979-12", "after 1980-01"]
     pattern: 'current time 1970-01-01|is after 19(79-12|80-01)-'
     examples: ['x509: certificate has expired or is not yet valid: current time 1970-01-01T00:00:41Z is before 2026-11-21T02:40:00Z']
@@ -41,27 +41,27 @@ rules:
     all: [[cert-expired]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the line says by which date the certificate or token was refused; where that date is not past, the clock that judged it is wrong
+    because: the line shows the date that caused the rejection; if that date has not passed, the verifying machine's clock is wrong
   - name: not valid yet
     all: [[cert-not-yet-valid]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: something is dated later than this machine's clock, so the clock is behind
+    because: a timestamp is in the future, so this machine's clock is behind
 explains: [TLS-TRUST, NOT-READY-YET, IMAGE-PULL, DOWNLOAD-FAILED, API-SERVICE-503, FM-1]
 looks_like: [FM-1, FM-4]
 remedy_if:
   - sign: clock-at-zero
     remedy:
-      - "the board has no battery for its clock, which begins at 1970 until NTP has answered: let k3s wait for it (`systemctl enable systemd-time-wait-sync`, and a drop-in of k3s with `After=time-sync.target` and `Wants=time-sync.target`), or keep the last time (fake-hwclock)"
-      - "an NTP server has to answer on the network that the board boots with; `timedatectl timesync-status`"
-      - "certificates that were made in 1970 stay wrong: `k3s certificate rotate`, or on a new cluster remove server/tls and start again"
+      - "the board has no clock battery, so it starts at 1970 until NTP syncs: make k3s wait (`systemctl enable systemd-time-wait-sync`, plus a k3s drop-in with `After=time-sync.target` and `Wants=time-sync.target`), or save the time across reboots (fake-hwclock)"
+      - "make sure an NTP server is reachable at boot (`timedatectl timesync-status`)"
+      - "certificates dated 1970 stay invalid: run `k3s certificate rotate`, or on a new cluster remove server/tls and restart"
 remedy:
-  - "compare `date -u` on the machine with the dates in the line; where the clock is wrong, fix it first (`timedatectl`, `chronyc makestep`, a snapshot restored: set the time before the services start)"
-  - "k3s and RKE2 renew certificates that expire within 120 days (older versions: 90) when they are started: `systemctl restart k3s` or rke2-server on every server, then the agents; otherwise `k3s certificate rotate`, `rke2 certificate rotate`; kubeadm: `kubeadm certs renew all`"
-  - "take the new /etc/rancher/k3s/k3s.yaml or /etc/rancher/rke2/rke2.yaml wherever an old copy of it is used"
+  - "compare `date -u` on the machine with the dates in the line; if the clock is wrong, fix it first (`timedatectl`, `chronyc makestep`; after restoring a snapshot, set the time before services start)"
+  - "on startup, k3s and RKE2 renew certificates that expire within 120 days (90 in older versions): run `systemctl restart k3s` (or rke2-server) on every server, then on the agents; otherwise run `k3s certificate rotate`, `rke2 certificate rotate` or `kubeadm certs renew all`"
+  - "replace any old copies of /etc/rancher/k3s/k3s.yaml or /etc/rancher/rke2/rke2.yaml with the new file"
 prevention:
-  - every guest's clock is compared with the host's, and the result is shown beside a certificate error
-  - "`harness doctor` and a run's preflight look at this machine's own clock"
-  - clusters of a lab are created from scratch, so their certificates are minutes old
+  - every guest's clock is compared with the host's, and the offset is shown with any certificate error
+  - "`harness doctor` and the preflight phase check the host's clock"
+  - lab clusters are created from scratch, so their certificates are only minutes old
 references:
   - https://docs.k3s.io/cli/certificate

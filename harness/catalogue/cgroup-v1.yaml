@@ -1,9 +1,9 @@
 id: CGROUP-V1
 kind: look-alike
-name: the kubelet refuses cgroup v1
+name: the kubelet does not support cgroup v1
 summary: >-
-  Kubernetes 1.35 and later does not run on a machine that still boots with cgroup v1, as RHEL 8 and older systems do. k3s starts,
-  its kubelet exits, and k3s with it, at every start.
+  Kubernetes 1.35 and later does not run on machines that boot with cgroup v1, such as RHEL 8 and older. On every start, the
+  kubelet exits and takes k3s down with it.
 class: configuration
 attribution: configuration
 signs:
@@ -24,14 +24,14 @@ rules:
     # k3s reports that it is up before its kubelet exits.
     unless_recovered_by: [node-ready, node-registered]
     confidence: high
-    because: the kubelet names what it does not accept, and exits
+    because: the kubelet reports the unsupported cgroup version and exits
 explains: [NO-MEMORY-CGROUP, NOT-READY-YET, START-TOO-SLOW]
 looks_like: [NO-MEMORY-CGROUP]
 remedy:
-  - "see what the machine has: `stat -fc %T /sys/fs/cgroup` says cgroup2fs for v2 and tmpfs for v1"
-  - "boot it with v2: `grubby --update-kernel=ALL --args=systemd.unified_cgroup_hierarchy=1` (or the same in GRUB_CMDLINE_LINUX, or in cmdline.txt of a Raspberry Pi), then reboot"
-  - "until then: k3s 1.34 or older, or `failCgroupV1: false` in the kubelet's configuration"
+  - "check the cgroup version: `stat -fc %T /sys/fs/cgroup` prints cgroup2fs for v2 and tmpfs for v1"
+  - "switch to v2 with `grubby --update-kernel=ALL --args=systemd.unified_cgroup_hierarchy=1` (or add the argument to GRUB_CMDLINE_LINUX, or to cmdline.txt on a Raspberry Pi), then reboot"
+  - "as a workaround, use k3s 1.34 or older, or set `failCgroupV1: false` in the kubelet's configuration"
 prevention:
-  - guests of a lab boot with cgroup v2
+  - lab guests boot with cgroup v2
 references:
   - https://kubernetes.io/docs/concepts/architecture/cgroups/

@@ -2,14 +2,14 @@ id: CLOCK-JUMP
 kind: look-alike
 name: the clock jumped
 summary: >-
-  A machine's clock was set far forwards or backwards while it ran: a VM restored from a snapshot, a host that was asleep, or a first
-  NTP step long after the start. Leases, tokens and certificates are judged by it.
+  A machine's clock jumped forwards or backwards while it was running: a VM was restored from a snapshot, the host was
+  suspended, or NTP first synced long after boot. This affects leases, tokens and certificates.
 class: timing
 attribution: environment
 signs:
   - name: clock-stepped
     meaning: symptom
-    says: the clock was set by seconds or more
+    says: the clock jumped by several seconds or more
     anchors: ["ime jumped ", "ystem clock was stepped", "ystem clock wrong by", "step-systime", "time stepped by", "ime has been changed", "ime jump detected", "PM: suspend exit", "lock: time jumped", "time reset "]
     pattern: 'Time jumped (backwards|forwards)|System clock was stepped by -?([3-9]|[0-9]{2,})[0-9]*\.|System clock wrong by -?([3-9]|[0-9]{2,})[0-9]*\.|(time stepped by|time reset|step-systime) [+-]?([3-9]|[0-9]{2,})[0-9]*\.|\bTime has been changed\b|time jump detected|PM: suspend exit|clock: time jumped'
     examples:
@@ -21,7 +21,7 @@ signs:
       - 'chronyd[611]: System clock wrong by 0.412120 seconds'
   - name: clocks-differ
     meaning: contributing
-    says: etcd's members have different clocks
+    says: the clocks of the etcd members differ
     anchors: ["clock difference against peer", "high clock drift"]
     pattern: 'clock difference against peer \S+ is too high \[(-?[0-9]+(h|m[0-9]|m[^s])|-?([3-9]|[0-9]{2,})[0-9]*(\.[0-9]+)?s)|prober found high clock drift.*"clock-drift":"-?([0-9]+(h|m[0-9]|m[^s])|([3-9]|[0-9]{2,})[0-9]*(\.[0-9]+)?s)'
     examples:
@@ -40,21 +40,21 @@ rules:
       - {sign: deliberate-stop, when: before, within_s: 90}
     unless_recovered_by: [k3s-says-up, leader-elected, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the clock was set by a large step, and what is judged by the clock failed around it
-  - name: members' clocks differ, and dates are refused
+    because: the clock jumped, and leases or certificates failed at about the same time
+  - name: clock skew between members, and dates rejected
     all:
       - [clocks-differ]
       - [cert-expired, cert-not-yet-valid, join-x509, token-rejected]
     scope: lab
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: etcd's members see each other's clocks far apart, and a certificate or token was refused for its dates
+    because: etcd reports a large clock skew between its members, and a certificate or token failed its date check
 explains: [FM-1, CERT-TIME, TLS-TRUST, TOKEN-REJECTED, NOT-READY-YET, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
 remedy:
-  - "set the clock before the services start: `chronyc makestep` (chrony: makestep 1 -1), for a restored VM let the guest agent set it (`virsh domtime NAME --sync`), QEMU with kvm-clock as clocksource"
-  - "then restart k3s or rke2-server on the machines that jumped; leases and tokens are renewed with the right time"
+  - "set the clock before services start: use `chronyc makestep` (chrony: makestep 1 -1), let the guest agent set it in a restored VM (`virsh domtime NAME --sync`), and use the kvm-clock clocksource under QEMU"
+  - "then restart k3s or rke2-server on the affected machines to renew their leases and tokens"
 prevention:
-  - the harness compares every guest's clock with the host's, and again after a guest was paused or restored
+  - every guest's clock is compared with the host's, and checked again after a pause or restore
 references:
   - https://github.com/etcd-io/etcd/issues/9768

@@ -1,7 +1,7 @@
 id: CONFIG-MISMATCH
 kind: look-alike
 name: servers are configured differently
-summary: k3s compared its critical settings with the first server's and they differ.
+summary: This server's critical settings differ from those of the first server.
 class: configuration
 attribution: configuration
 signs:
@@ -17,7 +17,7 @@ rules:
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     ends_wait: at-once
     confidence: high
-    because: k3s compares and refuses
+    because: k3s compared the settings and refused to join
 explains: [NOT-READY-YET]
 looks_like: [FM-3]
 remedy:

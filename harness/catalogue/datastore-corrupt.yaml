@@ -1,8 +1,8 @@
 id: DATASTORE-CORRUPT
 kind: look-alike
-name: the datastore's data on disk is damaged
+name: the datastore is corrupt
 summary: >-
-  etcd or SQLite cannot read what it wrote: its log or database was cut or lost, mostly because the machine lost its power or its disk.
+  etcd or SQLite cannot read its own data: its log or database was truncated or lost, usually after a power or disk failure.
 class: state
 attribution: environment
 signs:
@@ -19,7 +19,7 @@ signs:
       - '{"level":"fatal","ts":"2026-11-21T02:44:00.659163Z","caller":"storage/storage.go:95","msg":"failed to read WAL, cannot be repaired","error":"wal: slice out of range"}'
   - name: sqlite-damaged
     meaning: fatal
-    says: SQLite finds its file damaged
+    says: SQLite reports a corrupt database file
     anchors: ["database disk image is malformed", "file is not a database"]
     pattern: '(/registry/|kine|rpc error: |msg=|/server/db/).*(database disk image is malformed|file is not a database)'
     unless: 'grep|echo '
@@ -33,18 +33,18 @@ rules:
     all: [[sqlite-damaged]]
     unless_recovered_by: [node-ready, node-registered]
     confidence: high
-    because: SQLite names its own file, which nothing but a repair changes
+    because: SQLite reports that its file is corrupt, which only a repair can fix
   - name: damaged
     all: [[data-damaged]]
     unless_recovered_by: [node-ready, node-registered]
     confidence: high
-    because: etcd names what it could not read
+    because: etcd reports which data it could not read
 explains: [FM-1, NOT-READY-YET, SLOW-DATASTORE, START-TOO-SLOW]
 looks_like: [FM-1, FM-2]
 remedy_if:
   - sign: sqlite-damaged
     remedy:
-      - "stop k3s and copy /var/lib/rancher/k3s/server/db elsewhere first; then put a backup of state.db in its place, or what can be saved: `sqlite3 state.db .recover | sqlite3 new.db`"
-      - "after a power cut: a disk that honours fsync (no cheap SD card), or etcd with snapshots (`--cluster-init`)"
+      - "stop k3s and back up /var/lib/rancher/k3s/server/db first; then restore state.db from a backup, or salvage it with `sqlite3 state.db .recover | sqlite3 new.db`"
+      - "to survive power cuts, use a disk that honours fsync (not a cheap SD card), or etcd with snapshots (`--cluster-init`)"
 remedy:
-  - remove the member from the cluster and the node's server/db, and let it join again; a single server is restored from a snapshot (`k3s server --cluster-reset --cluster-reset-restore-path=…`)
+  - remove the member from the cluster, delete the node's server/db, and rejoin it; restore a single server from a snapshot (`k3s server --cluster-reset --cluster-reset-restore-path=…`)

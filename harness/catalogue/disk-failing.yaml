@@ -2,14 +2,14 @@ id: DISK-FAILING
 kind: look-alike
 name: a disk is failing
 summary: >-
-  The kernel could not read or write a disk. Programs that map their files (etcd's bbolt) die of SIGBUS, file systems turn read-only,
-  and a cluster loses its members one after the other.
+  The kernel could not read or write a disk. Programs that memory-map their files (etcd's bbolt) crash with SIGBUS, file
+  systems become read-only, and the cluster loses its members one by one.
 class: resource
 attribution: environment
 signs:
   - name: disk-error
     meaning: fatal
-    says: the kernel reports I/O errors of a disk
+    says: the kernel reports I/O errors on a disk
     anchors: ["I/O error, dev", "Buffer I/O error", "medium error, dev", "target error, dev", ": failed command: ", "EXT4-fs error", "XFS (", "Remounting filesystem read-only", "Aborting journal", "controller is down", "QID ", "Unrecovered read error", "Sense Key : Medium Error", "BTRFS error", "BTRFS critical", "journal commit I/O error", "QMP BLOCK_IO_ERROR"]
     pattern: '(I/O|critical medium|critical target|medium|protection) error, dev (sd|hd|vd|xvd|nvme|mmcblk|dm-)|Buffer I/O error on dev(ice)? \W?(sd|hd|vd|xvd|nvme|mmcblk|dm-|md)|ata[0-9.]+: failed command: (READ|WRITE|FLUSH)|EXT4-fs error \(device|XFS \(\S+\): .*(I/O error|[Cc]orruption)|Remounting filesystem read-only|Aborting journal on device|nvme[0-9]+: (controller is down|.*QID [0-9]+ timeout)|Unrecovered read error|Sense Key : Medium Error|BTRFS (error|critical) \(device.*(IO|I/O|corrupt)|journal commit I/O error|^QMP BLOCK_IO_ERROR\b.*"nospace":false'
     unless: 'grep|echo '
@@ -26,7 +26,7 @@ signs:
       - 'EXT4-fs (vda1): mounted filesystem with ordered data mode'
   - name: mapped-file-lost
     meaning: fatal_unless_recovered
-    says: a program could not read a file it had mapped
+    says: a program failed to read a memory-mapped file
     anchors: ["SIGBUS", "status=7/BUS", "unexpected fault address"]
     pattern: 'SIGBUS: bus error|code=(dumped|killed), status=7/BUS|unexpected fault address'
     unless: 'grep|echo '
@@ -35,7 +35,7 @@ signs:
       - 'k3s.service: Main process exited, code=dumped, status=7/BUS'
   - name: io-error-in-program
     meaning: fatal_unless_recovered
-    says: a program's read or write of a file failed
+    says: a program failed to read or write a file
     anchors: ["nput/output error", "disk I/O error"]
     pattern: '(read|write|open|fsync|fdatasync|sync|wal|member/snap|bbolt|snapshotter|state\.db|containerd|etcd).*[Ii]nput/output error|disk I/O error'
     unless: 'grep|echo |/dev/(fd|sr|tty)'
@@ -50,26 +50,26 @@ signs:
     pattern: 'reboot: (Restarting system|Power down|System halted)'
     examples: ['reboot: Restarting system', 'reboot: Power down']
 rules:
-  - name: the kernel says so
+  - name: reported by the kernel
     all: [[disk-error]]
     none: [{sign: kernel-restarts, when: any, within_s: 5, whole: true}]
     unless_recovered_by: [vm-test-passed]
     confidence: high
-    because: the kernel names the disk that it could not read or write
-  - name: a mapped file lost
+    because: the kernel reports which disk it could not read or write
+  - name: mapped file unreadable
     all: [[mapped-file-lost]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: a program died reading a file that it had mapped; the disk under it failed, or the file was cut short
+    because: a program crashed while reading a memory-mapped file; either the disk failed or the file was truncated
   - name: a program could not read or write
     all: [[io-error-in-program]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: a read or write of a file came back with an I/O error
+    because: reading or writing a file failed with an I/O error
 explains: [FM-1, FM-2, FM-4, NOT-READY-YET, HUNG-IO, DATASTORE-CORRUPT, SLOW-DATASTORE, GUEST-PANIC, VM-NO-ANSWER, CPU-TOO-OLD, ETCD-MEMBERSHIP, NET-VLAN, OVERLAY-DEAD, API-SERVICE-503, RUNNER-LOST, START-TOO-SLOW]
 looks_like: [FM-1, DATASTORE-CORRUPT]
 remedy:
-  - "`dmesg -T | grep -i -e 'I/O error' -e ata -e nvme` and `smartctl -a` on the machine; for a VM look at its host's disk, and whether the host is full (a sparse image)"
-  - "copy what is worth keeping, replace the disk, and let the member rejoin; a cluster of three keeps running meanwhile"
+  - "run `dmesg -T | grep -i -e 'I/O error' -e ata -e nvme` and `smartctl -a` on the machine; for a VM, check the host's disk too, including its free space (images may be sparse)"
+  - "back up your data, replace the disk, and rejoin the member; a three-member cluster keeps running in the meantime"
 prevention:
   - QEMU reports a failing guest disk (BLOCK_IO_ERROR), which ends the wait

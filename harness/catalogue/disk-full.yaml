@@ -2,7 +2,8 @@ id: DISK-FULL
 kind: look-alike
 name: no space left
 summary: >-
-  A file system or etcd's own quota is full, or so nearly full that kubelet evicts pods and takes no new ones (disk pressure).
+  A file system or etcd's quota is full, or so nearly full that the kubelet evicts pods and accepts no new ones (disk
+  pressure).
 class: resource
 attribution: environment
 signs:
@@ -21,7 +22,7 @@ signs:
       - 'level=error msg="inotify_add_watch /sys/fs/cgroup/kubepods: no space left on device"'
   - name: disk-pressure
     meaning: fatal_unless_recovered
-    says: a node is short of disk space and evicts pods
+    says: a node is low on disk space and is evicting pods
     anchors: ["HasDiskPressure", "kubernetes.io/disk-pressure", "resource: ephemeral-storage", "resource: nodefs", "resource: imagefs", "resource: inodes", "attempting to reclaim", "FreeDiskSpaceFailed", "DiskPressure  ", "[DiskPressure", "ImageGCFailed", "garbage collect required amount"]
     pattern: 'NodeHasDiskPressure|(untolerated|had) taint.{0,8}node\.kubernetes\.io/disk-pressure|low on resource: (ephemeral-storage|nodefs|imagefs|inodes)|attempting to reclaim\W+(resourceName=\W*)?ephemeral-storage|FreeDiskSpaceFailed|\bDiskPressure +True|condition: \[DiskPressure|garbage collect required amount of images|ImageGCFailed'
     unless: 'grep|echo '
@@ -36,7 +37,7 @@ signs:
       - 'Node server-1 status is now: NodeHasNoDiskPressure'
   - name: disk-pressure-over
     meaning: recovery
-    says: a node has disk space again
+    says: a node has enough disk space again
     anchors: ["HasNoDiskPressure", "disk pressure is over"]
     pattern: 'NodeHasNoDiskPressure|KubeletHasNoDiskPressure'
     examples: ['Node server-1 status is now: NodeHasNoDiskPressure']
@@ -46,14 +47,14 @@ rules:
     # A node may be Ready, and without disk pressure, while a file system is full.
     unless_recovered_by: [k3s-says-up, vm-test-passed]
     confidence: medium
-    because: a write was refused for lack of space
+    because: a write failed for lack of space
   - name: disk pressure
     all: [[disk-pressure]]
     unless_recovered_by: [disk-pressure-over, vm-test-passed]
     confidence: medium
-    because: kubelet found less disk space than its threshold (85 % used by default for images, 10 % left for pods)
+    because: free disk space fell below the kubelet's threshold (by default 85 % used for images, 10 % free for pods)
 explains: [FM-1, NOT-READY-YET, IMAGE-PULL, API-SERVICE-503, SLOW-DATASTORE, START-TOO-SLOW]
 looks_like: [FM-1]
 remedy:
-  - make room (`df -h` and `df -i`; for a VM on its host, too), or enlarge the root disk
-  - "on a node: `crictl rmi --prune`, old logs below /var/log/pods, old snapshots below /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner remove unused preinstalled software"
+  - free up space (check `df -h` and `df -i`, for a VM also on its host), or enlarge the root disk
+  - "on a node, run `crictl rmi --prune`, and delete old logs in /var/log/pods and old snapshots in /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner, remove unused preinstalled software"

@@ -2,8 +2,8 @@ id: DOWNLOAD-FAILED
 kind: look-alike
 name: k3s (RKE2) could not be downloaded
 summary: >-
-  The installer did not get k3s or RKE2: the release's server does not answer or limits the rate, there is no such version, or the download
-  does not match its checksum (often a proxy's web page).
+  The installer failed to download k3s or RKE2: the release server is down or rate-limiting, the version does not exist, or
+  the checksum is wrong (often because a proxy returned a web page).
 class: artifact
 attribution: environment
 signs:
@@ -21,13 +21,13 @@ signs:
       - 'curl: (7) Failed to connect to 192.168.200.1 port 6443 after 3066 ms: No route to host'
   - name: install-downloading
     meaning: neutral
-    says: the installer began a download
+    says: the installer started a download
     anchors: ["[INFO]  Downloading", "Finding release for channel", "get.k3s.io", "get.rke2.io", "k3s/releases/download", "rke2/releases/download"]
     pattern: '\[INFO\] +(Downloading|[Ff]inding release for channel|downloading)|get\.(k3s|rke2)\.io|(k3s|rke2)/releases/download/v'
     examples: ['[INFO]  Downloading hash https://github.com/k3s-io/k3s/releases/download/v1.31.4+k3s1/sha256sum-amd64.txt']
   - name: transfer-failed
     meaning: symptom
-    says: a transfer over HTTP failed
+    says: an HTTP transfer failed
     anchors: ["curl: (", "requested URL returned error", "unable to resolve host address", "server returned error: HTTP", "onnection timed out"]
     pattern: 'curl: \((6|7|16|18|22|28|35|52|55|56|60|92)\)|requested URL returned error: [45][0-9][0-9]|wget: (unable to resolve host address|server returned error|can.t connect)'
     unless: 'port (6443|9345|2379|2380)\b|:(6443|9345)\b'
@@ -36,7 +36,7 @@ signs:
       - 'curl: (28) Operation timed out after 300000 milliseconds with 12582912 out of 70451200 bytes received'
   - name: page-for-binary
     meaning: fatal
-    says: what was downloaded as k3s (RKE2) is a web page
+    says: the downloaded k3s (RKE2) binary is a web page
     anchors: ["syntax error near unexpected token", ": Not: not found", "Not: command not found", "not in gzip format", "NoSuchKey"]
     pattern: '(k3s|rke2)\S*: (line )?[0-9]+: (Not: (command )?not found|syntax error near unexpected token)|(k3s|rke2).*not in gzip format'
     examples: ['/usr/local/bin/k3s: line 1: syntax error near unexpected token `<''', '/usr/local/bin/k3s: 1: Not: not found']
@@ -47,18 +47,18 @@ signs:
     pattern: '\[INFO\] +(Installing k3s to|Verifying binary download|systemd: |unpacking tarball file|Skipping binary downloaded)'
     examples: ['[INFO]  Installing k3s to /usr/local/bin/k3s']
 rules:
-  - name: the installer says so
+  - name: reported by the installer
     all: [[install-download-failed]]
     unless_recovered_by: &installed [install-done, k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the installer names the download that failed
+    because: the installer reports which download failed
   - name: the transfer failed
     all: [[install-downloading], [transfer-failed]]
     ordered: true
     within_s: 1200
     unless_recovered_by: *installed
     confidence: medium
-    because: a transfer failed after the installer had begun its download
+    because: a transfer failed after the installer started its download
   - name: checksum differs
     all: [[download-differs]]
     unless_recovered_by: *installed
@@ -68,14 +68,14 @@ rules:
     all: [[page-for-binary]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the shell read the file that should be a binary, and it begins like a web page or an error text
+    because: the shell tried to run the binary as a script, and it starts like a web page or an error message
 explains: [NOT-READY-YET, EXEC-MISSING]
 looks_like: [FM-7]
 remedy:
-  - "fetch the URL by hand on the same machine (`curl -vL URL`): a name, a proxy, 403 or 429 (rate limit), or 404 (no such version or channel)"
-  - "name the version instead of a channel (INSTALL_K3S_VERSION, INSTALL_RKE2_VERSION), which saves a request, and keep the file in the CI's cache under its version, architecture and checksum"
-  - "without internet access: put the binary there and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack RKE2's tarball and set INSTALL_RKE2_ARTIFACT_PATH"
+  - "fetch the URL manually on the same machine (`curl -vL URL`) and look for DNS or proxy errors, 403 or 429 (rate limit), or 404 (no such version or channel)"
+  - "pin a version instead of a channel (INSTALL_K3S_VERSION, INSTALL_RKE2_VERSION) to save a request, and cache the file in CI by version, architecture and checksum"
+  - "without internet access, copy the binary to the machine and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack the RKE2 tarball and set INSTALL_RKE2_ARTIFACT_PATH"
 prevention:
-  - downloads are retried, checked by sha256 and kept in a store by content, version and architecture; guests download nothing
+  - downloads are retried, verified by sha256, and cached by content, version and architecture; guests download nothing
 references:
   - https://github.com/k3s-io/k3s/issues/9585

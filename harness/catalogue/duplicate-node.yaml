@@ -2,8 +2,8 @@ id: DUPLICATE-NODE
 kind: look-alike
 name: node name already taken
 summary: >-
-  The server knows this node name with another password. The node was installed again under the same name, or two nodes
-  carry one name.
+  This node name is already registered with a different password. Either the node was reinstalled under the same name, or two
+  nodes share a name.
 class: state
 attribution: harness
 signs:
@@ -19,8 +19,8 @@ rules:
     all: [[node-password]]
     unless_recovered_by: [node-ready]
     confidence: medium
-    because: the server answered and knows the name with another password
+    because: the server responded, and has a different password stored for this name
 explains: [NOT-READY-YET]
 looks_like: [FM-3, FM-2]
 remedy:
-  - check that every node has its own hostname; for a node that was installed again delete its secret (NAME.node-password.k3s in kube-system)
+  - check that every node has a unique hostname; if a node was reinstalled, delete its secret (NAME.node-password.k3s in kube-system)

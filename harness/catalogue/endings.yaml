@@ -1,9 +1,9 @@
-# How jobs, tools and units say that they ended, well or badly. Never a verdict by itself: a log that ends with one of the bad
-# ones is red, whatever else it says, and only one that ends with a good one is healthy.
+# How jobs, tools and units report their results. Never a verdict by itself. A log that ends with a failure counts as failed,
+# whatever else it contains, and only a log that ends with a success is healthy.
 id: ENDINGS
 kind: shared
-name: endings of jobs and tools
-summary: How CI jobs, test and build tools, units and commands say how they ended.
+name: results of jobs and tools
+summary: How CI jobs, test and build tools, units and commands report their results.
 class: state
 attribution: product
 signs:
@@ -11,7 +11,7 @@ signs:
   - name: ci-error
     meaning: ending
     ending: {of: ci marks, scope: job, word: failed}
-    says: the CI marked this line as the job's error
+    says: the CI system marked this line as the job's error
     marked: true
     anchors: ["##[error]", "::error"]
     pattern: '\S'
@@ -240,14 +240,14 @@ signs:
   - name: cargo-failed
     meaning: ending
     ending: {of: cargo, scope: tool, word: failed}
-    says: cargo's tests or build failed
+    says: the cargo tests or build failed
     anchors: ["test result: FAILED", "rror: test failed, to rerun", "rror: test run failed", "rror: could not compile", "tests run: "]
     pattern: '^test result: FAILED|^error: (test failed, to rerun|test run failed|could not compile)|^ *Summary \[.*tests? run: .*[1-9][0-9]* (failed|timed out)'
     examples: ['test result: FAILED. 3 passed; 1 failed; 0 ignored', 'error: test run failed', '     Summary [   1.2s] 10 tests run: 9 passed, 1 failed, 0 skipped']
   - name: cargo-passed
     meaning: ending
     ending: {of: cargo, scope: tool, word: passed}
-    says: cargo's tests passed
+    says: the cargo tests passed
     anchors: ["test result: ok.", "tests run: "]
     pattern: '^test result: ok\. [1-9]|^ *Summary \[.*tests? run: [1-9][0-9]* passed'
     unless: '[1-9][0-9]* (failed|timed out)'
@@ -269,14 +269,14 @@ signs:
   - name: kola-passed-on-rerun
     meaning: ending
     ending: {of: kola, scope: job, word: passed}
-    says: the kola tests that had failed passed when they were run again
+    says: the failed kola tests passed on rerun
     anchors: ["PASS, output in "]
     pattern: '^PASS, output in \S*rerun'
     examples: ['PASS, output in tmp/kola/rerun']
     not_examples: ['PASS, output in tmp/kola/qemu']
   - name: passed-on-rerun
     meaning: contributing
-    says: a test passed only when it was run again
+    says: a test passed only on rerun
     anchors: ["PASS, output in ", " rerun in ", " reruns in ", " flaky", "FLAKY", "Flakes: "]
     pattern: '^PASS, output in \S*rerun|\b[1-9][0-9]* passed, .*\b[1-9][0-9]* reruns? in |passed \([1-9][0-9]* flaky|^ *[1-9][0-9]* flaky$|\bFLAKY, failed in |Flakes: [1-9]'
     examples: ['PASS, output in tmp/kola/rerun', '======= 4 passed, 1 rerun in 12.31s =======', '     Summary [   9.1s] 12 tests run: 12 passed (1 flaky), 0 skipped', '  1 flaky']
@@ -308,7 +308,7 @@ signs:
   - name: ansible-failed
     meaning: ending
     ending: {of: ansible, scope: tool, word: failed}
-    says: an ansible task failed
+    says: an Ansible task failed
     anchors: ["fatal: ["]
     pattern: '^fatal: \[(?P<who>[^\]]+)\]: (FAILED|UNREACHABLE)!'
     examples:
@@ -317,7 +317,7 @@ signs:
   - name: ansible-recap-failed
     meaning: ending
     ending: {of: ansible, scope: tool, word: failed}
-    says: ansible could not do all tasks of a host
+    says: Ansible did not complete all tasks on a host
     anchors: ["unreachable="]
     pattern: '^(?P<who>\S+) +: ok=[0-9]+ .*(unreachable=[1-9]|failed=[1-9])'
     examples:
@@ -327,7 +327,7 @@ signs:
   - name: ansible-passed
     meaning: ending
     ending: {of: ansible, scope: tool, word: passed}
-    says: ansible did all tasks of a host
+    says: Ansible completed all tasks on a host
     anchors: ["unreachable=0"]
     pattern: '^(?P<who>\S+) +: ok=[0-9]+ +changed=[0-9]+ +unreachable=0 +failed=0\b'
     examples: ['srv-1                      : ok=12   changed=3    unreachable=0    failed=0    skipped=2    rescued=0    ignored=0']
@@ -336,7 +336,7 @@ signs:
     # Excludes a service's journal: the service may be restarted.
     sources: [build, curl, ssh, qemu, harness, program]
     ending: {of: command, scope: command, word: failed}
-    says: a command ended with an error
+    says: a command exited with an error
     anchors: ["Error: "]
     pattern: '^(│ |\| )?Error: \S'
     unless: 'Process completed with exit code|exited with status'
@@ -344,7 +344,7 @@ signs:
   - name: terraform-passed
     meaning: ending
     ending: {of: terraform, scope: tool, word: passed}
-    says: terraform applied everything
+    says: terraform apply completed
     anchors: ["Apply complete! Resources", "Destroy complete! Resources"]
     pattern: '^(Apply|Destroy) complete! Resources'
     examples: ['Apply complete! Resources: 3 added, 0 changed, 0 destroyed.']
@@ -367,14 +367,14 @@ signs:
   - name: kubectl-passed
     meaning: ending
     ending: {of: kubectl, scope: tool, word: passed}
-    says: kubectl wait saw what it waited for
+    says: the condition of kubectl wait was met
     anchors: [" condition met"]
     pattern: '^(node|pod|deployment|daemonset|statefulset|job|customresourcedefinition)\S*/\S+ condition met'
     examples: ['node/server-1 condition met', 'deployment.apps/coredns condition met']
   - name: vm-not-made
     meaning: ending
     ending: {of: VM tool, scope: tool, word: failed}
-    says: the VM was not created or did not answer
+    says: the VM was not created or did not respond
     anchors: ["launch failed", "rror while creating domain", "An error occurred in the underlying", "Timed out while waiting for the machine", "rror: Failed to start domain", "following SSH command responded", "cluster creation FAILED", "luster creation FAILED", "ERROR: failed to create cluster"]
     pattern: '^launch failed|^Error while creating domain|^Timed out while waiting for the machine to boot|^error: Failed to start domain|^The following SSH command responded with a non-zero|[Cc]luster creation FAILED|^ERROR: failed to create cluster'
     examples: ['launch failed: The following errors occurred:', 'Error while creating domain: Error saving the server', 'FATA[0052] Cluster creation FAILED, all changes have been rolled back!']
@@ -416,7 +416,7 @@ signs:
     meaning: ending
     sources: [systemd]
     ending: {of: unit, scope: unit, word: failed}
-    says: a systemd unit was restarted again and again
+    says: a systemd unit was restarted repeatedly
     anchors: ["restart counter is at ", "tart request repeated too quickly"]
     pattern: '(?P<who>[\w@.\\:-]+\.service): (Scheduled restart job, restart counter is at ([3-9]|[1-9][0-9]+)\b|[Ss]tart request repeated too quickly)'
     recovered_by: [k3s-up, node-ready]
@@ -426,7 +426,7 @@ signs:
   - name: pod-failing
     meaning: ending
     ending: {of: pod, scope: state, word: failed}
-    says: a pod does not start
+    says: a pod is failing to start
     anchors: [CrashLoopBackOff, ImagePullBackOff, ErrImagePull, FailedScheduling, CreateContainerConfigError, CreateContainerError, RunContainerError, OOMKilled, Evicted, FailedCreatePodSandBox, CreatePodSandboxError, "Back-off restarting failed container"]
     # Once or twice is normal for a starting pod that waits for another.
     pattern: 'BackOff +\S+ \(x([3-9]|[1-9][0-9]+) over .*Back-off restarting failed container|\b(CrashLoopBackOff|ImagePullBackOff|ErrImagePull|FailedScheduling|CreateContainer(Config)?Error|RunContainerError|OOMKilled|Evicted|FailedCreatePodSandBox|CreatePodSandboxError)\b'
@@ -434,7 +434,7 @@ signs:
   - name: pod-in-error
     meaning: ending
     ending: {of: pod, scope: state, word: failed}
-    says: a pod ended with an error
+    says: a pod exited with an error
     anchors: [" Error ", " Init:Error ", " Unknown ", " StartError ", " ContainerStatusUnknown ", " DeadlineExceeded "]
     pattern: ' [0-9]+/[1-9][0-9]* +(Init:|Start)?(Error|Unknown|ContainerStatusUnknown|DeadlineExceeded) +[0-9]+( \([^)]*\))? +[0-9]+[smhd]'
     examples: ['apply-k3s-server-on-srv-1-with-7af95   0/1     Error       0          14m', 'kube-system   web-0   1/2   Error   3 (41s ago)   2m10s']
@@ -442,23 +442,23 @@ signs:
   - name: talos-not-bootstrapped
     meaning: ending
     ending: {of: talos, scope: state, word: failed}
-    says: etcd waits for the cluster to be bootstrapped
+    says: etcd is waiting for the cluster to be bootstrapped
     anchors: ["etcd is waiting to join the cluster"]
     pattern: 'etcd is waiting to join the cluster, if this node is the first'
     examples: ['etcd is waiting to join the cluster, if this node is the first node in the cluster, please run `talosctl bootstrap` against one of the following IPs:']
   - name: volume-not-mounted
     meaning: ending
     ending: {of: volume, scope: state, word: failed}
-    says: a pod waits for its volume
+    says: a pod is waiting for its volume
     anchors: [FailedAttachVolume, FailedMount]
-    # At its start a pod may wait for a mount once.
+    # A starting pod may have to wait for a mount once.
     pattern: '\bFailedAttachVolume\b|\bFailedMount +\S+ \(x[0-9]+ over '
     examples: ['  Warning  FailedMount         4m54s (x2 over 7m9s) kubelet   Unable to attach or mount volumes: unmounted volumes=[data]']
     not_examples: ['  Warning  FailedMount  12s  kubelet  MountVolume.SetUp failed for volume "config"']
   - name: volume-mounted
     meaning: ending
     ending: {of: volume, scope: state, word: recovered}
-    says: a container was started, so that its volumes are there
+    says: a container started, so its volumes are mounted
     anchors: ["Started container"]
     pattern: '\bStarted +[0-9]\S*( \(x[0-9]+ over \S+\))? +kubelet\S* +Started container\b'
     examples: ['  Normal   Started             4m2s                 kubelet   Started container web']
@@ -473,7 +473,7 @@ signs:
   - name: pod-started
     meaning: ending
     ending: {of: waiting pod, scope: state, word: recovered}
-    says: a pod that was waiting has started
+    says: a waiting pod has started
     anchors: [" Running ", " Completed "]
     pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +([1-9][0-9]*/[1-9][0-9]* +Running|0/[1-9][0-9]* +Completed) +[0-9]+( \([^)]*\))? +[0-9]+[smhd]'
     examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   1/1     Running   0          33m']
@@ -481,7 +481,7 @@ signs:
   - name: job-waiting
     meaning: ending
     ending: {of: job of the cluster, scope: state, word: failed}
-    says: a Job or a Deployment of the cluster has not come to its end for minutes
+    says: a Job or Deployment has been pending for minutes
     anchors: [" 0/1 ", " 0/2 ", " 0/3 "]
     pattern: '^(\S+ +)?(?P<who>[a-z0-9][a-z0-9.-]*) +((Running|Failed|Suspended) +)?0/[1-9] +([0-9]+ +0 +)?([5-9]m|[0-9]{2,}m|[0-9]+[hd])[0-9smhd]*( |$)'
     examples:
@@ -492,7 +492,7 @@ signs:
   - name: job-done
     meaning: ending
     ending: {of: job of the cluster, scope: state, word: recovered}
-    says: a Job or a Deployment of the cluster that was pending is complete
+    says: a pending Job or Deployment has completed
     anchors: [" 1/1 ", " 2/2 ", " 3/3 "]
     pattern: '^(\S+ +)?(?P<who>[a-z0-9][a-z0-9.-]*) +(Complete +)?(1/1|2/2|3/3) +([0-9]+ +[0-9]+ +)?[0-9]+[smhd]'
     examples:
@@ -502,7 +502,7 @@ signs:
   - name: job-out-of-time
     meaning: ending
     ending: {of: job of the cluster, scope: state, word: failed}
-    says: a Job of the cluster did not finish in time, or failed too often
+    says: a Kubernetes Job did not finish in time, or failed too many times
     anchors: ["longer than specified deadline", "specified backoff limit", "BackoffLimitExceeded"]
     pattern: 'Job was active longer than specified deadline|Job has reached the specified backoff limit|\bBackoffLimitExceeded\b'
     examples: ['  Warning  DeadlineExceeded  3m23s  job-controller  Job was active longer than specified deadline']
@@ -525,7 +525,7 @@ signs:
   - name: exit-124
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 124: timeout(1) stopped it at its time limit"
+    says: "exit code 124: stopped by timeout(1) at its time limit"
     anchors: ["xit code 124", "xit status 124", "with code 124", "exitCode", "xit Code:", "status=124", "returned 124"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?124\b|exitCode\W{1,3}124\b|Exit Code: +124\b'
     examples: ['command exited with exit code 124']
@@ -548,21 +548,21 @@ signs:
   - name: exit-137
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 137: it was killed (SIGKILL), which the kernel does when out of memory and a runner does at its time limit"
+    says: "exit code 137: killed (SIGKILL), usually by the kernel for lack of memory or by a runner at its time limit"
     anchors: ["xit code 137", "xit status 137", "with code 137", "exitCode", "xit Code:", "status=137", "returned 137"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?137\b|exitCode\W{1,3}137\b|Exit Code: +137\b'
     examples: ['{"terminated":{"exitCode":137,"reason":"OOMKilled"}}', 'command terminated with exit code 137']
   - name: exit-139
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 139: it crashed with a memory fault (SIGSEGV)"
+    says: "exit code 139: crashed with an invalid memory access (SIGSEGV)"
     anchors: ["xit code 139", "xit status 139", "with code 139", "exitCode", "xit Code:", "status=139", "returned 139"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?139\b|exitCode\W{1,3}139\b|Exit Code: +139\b'
     examples: ['exit status 139']
   - name: exit-143
     meaning: ending
     ending: {of: exit code, scope: command, word: failed}
-    says: "exit code 143: it was asked to end (SIGTERM), as a runner does when a job is cancelled or its time is up"
+    says: "exit code 143: terminated (SIGTERM), usually by a runner when a job is cancelled or reaches its time limit"
     anchors: ["xit code 143", "xit status 143", "with code 143", "exitCode", "xit Code:", "status=143", "returned 143"]
     pattern: '([Ee]xit (code|status)|with code|returned|status=)[ :=]*.?143\b|exitCode\W{1,3}143\b|Exit Code: +143\b'
     examples: ['exit code 143']
@@ -570,7 +570,7 @@ signs:
   - name: harness-failed
     meaning: ending
     ending: {of: harness, scope: tool, word: failed}
-    says: a run of the harness failed
+    says: a harness run failed
     anchors: ["FAIL "]
     pattern: '^FAIL (?P<who>\S+) in [0-9.]+ (s|min|h)\b'
     examples: ['FAIL mine in 2 min 05 s, blame: product', 'FAIL mine in 58.3 s: it passed where the scenario expects a failure']
@@ -578,14 +578,14 @@ signs:
   - name: harness-interrupted
     meaning: ending
     ending: {of: harness, scope: tool, word: failed}
-    says: a run of the harness was interrupted
+    says: a harness run was interrupted
     anchors: ["INTERRUPTED "]
     pattern: '^INTERRUPTED (?P<who>\S+) after [0-9.]+ (s|min|h)\b'
     examples: ['INTERRUPTED smoke after 5.00 s', 'INTERRUPTED mine after 2 min 05 s; until then: no space left on server-1 (medium confidence)']
   - name: harness-passed
     meaning: ending
     ending: {of: harness, scope: tool, word: passed}
-    says: a run of the harness passed
+    says: a harness run passed
     anchors: ["PASS "]
     pattern: '^PASS (?P<who>\S+) in [0-9.]+ (s|min|h)\b'
     examples: ['PASS smoke in 58.3 s']
@@ -594,7 +594,7 @@ signs:
     meaning: ending
     # The classifier knows this reporter by name: that run's logged failure does not count against the job.
     ending: {of: expected failure, scope: tool, word: passed}
-    says: its failure is the one that its scenario expects
+    says: the run failed as its scenario expects
     anchors: ["it failed as the scenario expects"]
     pattern: '^PASS (?P<who>\S+) in .+: it failed as the scenario expects'
     examples: ['PASS vlans-broken in 33.1 s: it failed as the scenario expects']

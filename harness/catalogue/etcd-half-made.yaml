@@ -1,16 +1,16 @@
 id: ETCD-HALF-MADE
 kind: look-alike
-name: etcd was ended before it had written its first entry
+name: etcd was stopped before it wrote its first entry
 summary: >-
-  etcd's log on disk exists but is empty: etcd was stopped after it created the log and before the first entry was written. A
-  member that starts from it assumes it is an existing member, knows no member to elect, not even itself, and waits for ever.
+  etcd's log exists on disk but is empty: etcd was stopped after creating the log and before writing the first entry. On
+  restart it assumes it is an existing member, but has no members to elect, not even itself, and waits forever.
 class: state
 attribution: harness
 deliberate_cause: any-node
 signs:
   - name: restarted-empty
     meaning: symptom
-    says: etcd started again from a log without entries
+    says: etcd restarted from an empty log
     anchors: ["restarting local member", "restarting member "]
     pattern: '"restarting local member".*"commit-index":0[,}]|restarting member [0-9a-f]{6,16} in cluster [0-9a-f]+ at commit index 0\b'
     examples:
@@ -21,7 +21,7 @@ signs:
       - '2026-11-21 13:22:02.266007 I | etcdserver: restarting member 628170c800dbcee in cluster babc9795b64f03e3 at commit index 01'
   - name: publish-timeout
     meaning: fatal_unless_recovered
-    says: etcd could not announce itself to its cluster without a leader
+    says: etcd could not publish its member information without a leader
     anchors: ["failed to publish local member to cluster", "publish error: etcdserver"]
     pattern: '(failed to publish local member to cluster.*|publish error: )etcdserver: request timed out'
     examples:
@@ -29,7 +29,7 @@ signs:
       - '2026-11-21 13:22:09.270866 E | etcdserver: publish error: etcdserver: request timed out'
   - name: joins-a-cluster
     meaning: neutral
-    says: etcd was told to join a cluster
+    says: etcd was configured to join a cluster
     anchors: ["Starting etcd to join cluster", "to etcd cluster", initial-cluster-state]
     pattern: 'Starting etcd to join cluster with members|Adding \S+ .*to etcd cluster|"initial-cluster-state":"existing"'
     examples:
@@ -41,20 +41,20 @@ rules:
       - [publish-timeout]
     ordered: true
     within_s: 120
-    # A joiner's log is empty until its leader has written to it: one that restarts before that waits for the leader, and
-    # whatever keeps the leader away is the cause.
+    # A joiner's log is empty until the leader writes to it. A joiner that restarts before then waits for the leader, so the
+    # real cause is whatever makes the leader unreachable.
     none: [{sign: joins-a-cluster, when: before}]
     unless_recovered_by: [leader-elected, k3s-up, node-ready, vm-test-passed]
     ends_wait: after-allowance
     allowance_s: 30
     confidence: medium
-    because: etcd started again at commit index 0, and no leader was elected or found afterwards
+    because: etcd restarted at commit index 0, and no leader was elected or found afterwards
 explains: [NOT-READY-YET]
 looks_like: [FM-1, FM-2]
 remedy:
-  - "stop k3s on the node named above, remove server/db, server/tls, server/cred and server/token below /var/lib/rancher/k3s, and start it again: nothing is in there yet"
-  - "find what stopped k3s within its first seconds: a unit that starts at boot and is configured and restarted right after, a reboot, the kernel's OOM killer"
+  - "stop k3s on the node named above, remove server/db, server/tls, server/cred and server/token under /var/lib/rancher/k3s, and restart it; they hold no data yet"
+  - "find out what stopped k3s in its first seconds: a unit that starts at boot and is then reconfigured and restarted, a reboot, or the kernel's OOM killer"
 remedy_in_run:
-  - where the image enables k3s at boot, leave the sanitize phase on; it removes what such a start left behind
+  - if the image enables k3s at boot, leave the sanitize phase on; it removes the leftover state
 references:
   - https://github.com/etcd-io/etcd/issues/2877

@@ -1,15 +1,16 @@
 id: ETCD-MEMBERSHIP
 kind: look-alike
-name: etcd membership contradicts the node's state
+name: etcd membership conflicts with the node's state
 summary: >-
-  etcd refuses the member: it was removed before, its name is taken, it belongs to another cluster, or another member is
-  still joining. Or the cluster lacks members that it still counts, and admits no new ones. That is left-over or contradictory state, not pressure.
+  etcd rejected the member: it was removed earlier, its name is taken, it belongs to another cluster, or another member is
+  still joining. etcd also admits no new members while too many existing ones are down. The cause is stale or conflicting
+  state, not load.
 class: state
 attribution: harness
 signs:
   - name: member-refused
     meaning: fatal
-    says: etcd refuses the member
+    says: etcd rejected the member
     anchors: ["has already been bootstrapped", "permanently removed from the cluster", "duplicate node name found", "cluster ID mismatch", "member count is unequal", "etcd cluster join failed", "unhealthy cluster", "not enough started members"]
     pattern: 'permanently removed from the cluster|duplicate node name found|cluster ID mismatch|member \S+ has already been bootstrapped|member count is unequal|(level=(fatal|panic)|Shutdown request received: ).*(etcd cluster join failed|unhealthy cluster|not enough started members)|^(FATA\[.*|panic: )(etcd cluster join failed|.*unhealthy cluster)'
     # Logged if no member answered, so this is not a refusal.
@@ -28,34 +29,34 @@ signs:
     examples: ['level=fatal msg="ETCD join failed: etcdserver: too many learner members in cluster"']
   - name: members-unhealthy
     meaning: fatal_unless_recovered
-    says: etcd admits no new member, because too many of its members do not answer
+    says: etcd admits no new members because too many existing ones are not responding
     anchors: ["unhealthy cluster"]
     pattern: 'etcdserver: unhealthy cluster'
     unless: 'grep|echo '
     counts: {at_least: 3, within_s: 900, lasting_s: 240}
 rules:
-  - name: members that are gone
+  - name: members missing
     all: [[members-unhealthy]]
     unless_recovered_by: [k3s-up, node-ready]
     confidence: medium
-    because: the joiner got this error for minutes, and did not get in
+    because: the joiner got this error for minutes and never joined
   - name: another member is joining
     all: [[learner-busy]]
     unless_recovered_by: [k3s-up, node-ready]
     confidence: medium
-    because: etcd says that another member has not finished joining
+    because: etcd reports that another member has not finished joining
   - name: member refused
     all: [[member-refused]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: etcd itself names the contradiction
+    because: etcd itself reports the conflict
 explains: [NOT-READY-YET, FM-1]
 looks_like: [FM-1, FM-2]
 remedy_if:
   - sign: members-unhealthy
     remedy:
-      - "`etcdctl member list` on a server that is up: remove members whose machines are gone (`etcdctl member remove ID`), then start the joiner again"
-      - "etcd 3.6 (k3s and RKE2 from 1.34 on) counts members again that 3.5 had removed: go through the latest 1.33 first, where servers were replaced and not upgraded"
+      - "run `etcdctl member list` on a working server, remove members whose machines no longer exist (`etcdctl member remove ID`), then restart the joiner"
+      - "etcd 3.6 (k3s and RKE2 1.34 and later) can bring back members that 3.5 had removed: if servers were replaced rather than upgraded, upgrade to the latest 1.33 first"
 remedy:
-  - where another member is still joining, let servers join one at a time; systemd's restart fixes it by itself
-  - otherwise remove the node's server/db (and the member, where the list still has it) and let it join again
+  - if another member is still joining, join servers one at a time; systemd's automatic restart also resolves this
+  - otherwise remove the node's server/db (and the member, if it is still listed) and rejoin the node

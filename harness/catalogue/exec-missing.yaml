@@ -1,7 +1,7 @@
 id: EXEC-MISSING
 kind: look-alike
-name: the binary is missing or may not be executed
-summary: systemd could not start the unit because its binary is not there, is not executable, or names an interpreter that is not there.
+name: the binary is missing or not executable
+summary: systemd could not start the unit because its binary is missing, is not executable, or needs an interpreter that is missing.
 class: artifact
 attribution: harness
 signs:
@@ -21,8 +21,8 @@ rules:
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     ends_wait: at-once
     confidence: high
-    because: the line names the file and the reason, and the reason is not its format
+    because: the line gives the file and the reason, which is not the file's format
 explains: [NOT-READY-YET]
 looks_like: [FM-7]
 remedy:
-  - look at the file in the image (`ls -l`, SELinux context, `ldd`), then at the recipe that put it there
+  - inspect the file in the image (`ls -l`, SELinux context, `ldd`), then the recipe that installed it

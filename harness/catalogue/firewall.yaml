@@ -2,8 +2,8 @@ id: FIREWALL
 kind: look-alike
 name: network configuration (a firewall drops or rejects the connection)
 summary: >-
-  The joiner's connection to the server failed because a firewall dropped or rejected it. It will fail every time, however warm
-  the link is.
+  The joiner's connection to the server failed because a firewall dropped or rejected it. Retrying or warming up the link will
+  not help.
 class: configuration
 attribution: configuration
 phases: [prewarm, join, settle, verify]
@@ -33,7 +33,7 @@ signs:
   # With several members in the list it is unknown which one answered.
   - name: joined-through-api
     meaning: neutral
-    says: the joiner talked to the server's API
+    says: the joiner reached the server's API
     anchors: ["to etcd cluster"]
     pattern: 'Adding (member )?\S+ to etcd cluster \[[^ \]=]+=https://(?P<address>[\w.-]+|\[[0-9a-fA-F:]+\]):2380\]'
     not_examples: ['level=info msg="Adding member srv-d-2f9c01aa=https://10.1.0.7:2380 to etcd cluster [srv-a-51c0de77=https://10.1.0.2:2380 srv-b-1=https://10.1.0.3:2380]"']
@@ -49,7 +49,7 @@ signs:
   # A server that is only slow accepts the connection.
   - name: cacerts-dropped-many
     meaning: symptom
-    says: connections for the CA certificates were not answered, repeatedly
+    says: requests for the CA certificates repeatedly got no response
     anchors: ["i/o timeout", "connection timed out"]
     pattern: '(failed to get CA certs|CA cert validation failed|/cacerts).*dial tcp \S+ (i/o timeout|connect: connection timed out)'
     counts: {at_least: 8, within_s: 900}
@@ -60,7 +60,7 @@ rules:
     all: [[cacerts-dropped-many]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: no connection for /cacerts was answered, for minutes; a path that is only slow at first would have opened
+    because: requests for /cacerts got no response for minutes; a path that is only slow at first would have worked by then
   - name: one port answers, another does not
     all: [[api-port-open, joined-through-api], [etcd-port-no-route]]
     same_address: true
@@ -68,15 +68,15 @@ rules:
     within_s: 900
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: the same server answers on 6443 and not on etcd's ports, so it is reachable, and something rejects or drops the rest
-  - name: one port answers when asked, another does not
+    because: the same server responds on 6443 but not on etcd's ports, so it is reachable and those ports are blocked
+  - name: one port responds to a probe, another does not
     all: [[api-asked], [server-answers], [etcd-port-no-route]]
     same_address: true
     scope: lab
     within_s: 900
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: the same server answers on 6443 and not on etcd's ports, so it is reachable, and something rejects or drops the rest
+    because: the same server responds on 6443 but not on etcd's ports, so it is reachable and those ports are blocked
   - name: dropped, then timed out
     all: [[firewall-drop], [cacerts-timeout, cacerts-timeout-fatal]]
     scope: lab

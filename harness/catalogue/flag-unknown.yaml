@@ -1,14 +1,15 @@
 id: FLAG-UNKNOWN
 kind: look-alike
-name: a flag or feature gate of another version
+name: unsupported flag or feature gate
 summary: >-
-  A program was given a flag, a feature gate or a field that its version does not know: removed since, not added yet, or misspelt.
+  A program was given a flag, feature gate or field that its version does not support: it was removed, has not been added yet,
+  or is misspelt.
 class: configuration
 attribution: configuration
 signs:
   - name: flag-not-known
     meaning: fatal_unless_recovered
-    says: the program does not know a flag, feature gate or field
+    says: the program does not recognise a flag, feature gate or field
     anchors: ["provided but not defined", "nknown flag: -", "nknown shorthand flag", "nrecognized feature gate", "nknown feature gate", "cannot set feature gate", "feature is locked to", "Incorrect Usage", "decoding error: unknown field", "ncorrect usage", "nrecognized arguments: -", "nrecognized option", "is not a recognised or supported"]
     pattern: 'flag provided but not defined: -|[Uu]nknown (shorthand )?flag: .?-|[Uu]nrecognized feature gate|[Uu]nknown feature gate|cannot set feature gate|strict decoding error: unknown field|(k3s|rke2|kubelet|kube\S*|etcd|containerd)\b.*(unrecognized (option|arguments)|[Ii]ncorrect [Uu]sage)|^(Error: )?unrecognized (option|arguments):? .?-'
     unless: 'grep|echo |skipping|level=(warning|info)'
@@ -25,13 +26,13 @@ rules:
     all: [[flag-not-known]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the program names the flag, gate or field that it does not know, and exits
+    because: the program reports the unrecognised flag, gate or field, and exits
 explains: [NOT-READY-YET, API-SERVICE-503]
 looks_like: [CONFIG-MISMATCH]
 remedy:
-  - "look in `k3s server --help`, `rke2 server --help` or the component's help for this exact version; removed ones are in the release notes under urgent upgrade notes"
-  - "take it out of /etc/rancher/k3s/config.yaml, /etc/rancher/rke2/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart and /var/lib/kubelet/kubeadm-flags.env, or name the version it is for (INSTALL_K3S_VERSION)"
+  - 'check `k3s server --help`, `rke2 server --help` or the component''s help for this exact version; removals are listed in the release notes under "Urgent Upgrade Notes"'
+  - "remove it from /etc/rancher/k3s/config.yaml, /etc/rancher/rke2/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart and /var/lib/kubelet/kubeadm-flags.env, or install a version that supports it (INSTALL_K3S_VERSION)"
 prevention:
-  - the plan gives k3s only flags that every supported version knows, and `harness plan` shows them
+  - the plan passes k3s only flags that all supported versions accept, and `harness plan` shows them
 references:
   - https://kubernetes.io/docs/reference/command-line-tools-reference/feature-gates-removed/

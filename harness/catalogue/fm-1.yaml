@@ -2,8 +2,8 @@ id: FM-1
 kind: failure
 name: etcd quorum loss under resource pressure
 summary: >-
-  etcd (or a lease kept in it) missed its deadlines, the cluster lost its leader, and k3s exited or its API went away.
-  A cluster of two members needs both: one member that is starved of CPU for a few seconds takes the other one with it.
+  etcd (or a lease stored in it) missed its deadlines, the cluster lost its leader, and k3s exited or its API became
+  unavailable. A two-member cluster needs both members: if one is starved of CPU for a few seconds, the other goes down too.
 class: timing
 attribution: environment
 deliberate_cause: any-node
@@ -12,7 +12,7 @@ signs:
   - name: leader-lost
     meaning: fatal_unless_recovered
     says: etcd lost its leader
-    time_out: &election {says: 5 s without a word from etcd's leader}
+    time_out: &election {says: 5 s for a heartbeat from the etcd leader}
     anchors: ["lost leader", "lost the leader"]
     pattern: '[0-9a-f]{6,16} lost (the )?leader [0-9a-f]{6,16} at term'
     examples:
@@ -67,7 +67,7 @@ signs:
     not_examples: ['raft2026/11/21 02:10:49 INFO: 8e9e05c52164694d is starting a new election at term 1']
   - name: elections-repeated
     meaning: symptom
-    says: etcd started one election after the other
+    says: etcd started repeated elections
     anchors: ["is starting a new election at term"]
     pattern: '[0-9a-f]+ is starting a new election at term [0-9]+'
     counts: {at_least: 3, within_s: 120}
@@ -76,7 +76,7 @@ signs:
       - '{"level":"info","ts":"2026-11-21T02:44:02.1Z","logger":"raft","caller":"etcdserver/zap_raft.go:77","msg":"8e9e05c52164694d is starting a new election at term 4"}'
   - name: elections-many
     meaning: symptom
-    says: etcd held election after election without electing a leader
+    says: etcd held repeated elections without electing a leader
     anchors: ["is starting a new election at term"]
     pattern: '[0-9a-f]+ is starting a new election at term ([2-9]|[1-9][0-9]+)\b'
     counts: {at_least: 4, within_s: 120}
@@ -133,7 +133,7 @@ signs:
       - '{"level":"warn","ts":"2026-11-21T02:34:02.930Z","caller":"wal/wal.go:802","msg":"slow fdatasync","took":"1.2s","expected-duration":"1s"}'
   - name: apply-very-slow
     meaning: contributing
-    says: etcd took a second or more for a request
+    says: an etcd request took a second or more
     anchors: ["took too long"]
     pattern: '(apply request took too long\W{1,6}took\W{1,6}|request .*took too long \()(?P<took>([0-9]+m)?[1-9][0-9.]*s)\b'
     examples:
@@ -143,7 +143,7 @@ signs:
       - '{"level":"warn","ts":"2026-11-21T02:34:01.924Z","caller":"etcdserver/util.go:166","msg":"apply request took too long","took":"143.486417ms","expected-duration":"100ms"}'
   - name: apply-slow
     meaning: symptom
-    says: etcd requests took long
+    says: etcd requests were slow
     anchors: ["took too long"]
     pattern: 'apply request took too long|request .*took too long \([0-9.]+m?s\) to execute'
     counts: {at_least: 10, within_s: 60}
@@ -171,7 +171,7 @@ signs:
       - 'E1018 07:26:17.083490       1 leaderelection.go:357] Failed to update lock: Put "https://10.43.0.1:443/api/v1/namespaces/kube-system/configmaps/cert-manager-cainjector-leader-election": context deadline exceeded'
   - name: leaderelection-lost
     meaning: fatal_unless_recovered
-    says: a control-plane component lost its leader election, which ends k3s
+    says: a control-plane component lost its leader election, which makes k3s exit
     time_out: *lease
     anchors: ["eaderelection lost", "eader election lost", "lost master", "lost lease"]
     pattern: '(server|manager|scheduler)\.go:[0-9]+\]\s*\\?"?[Ll]eader ?election lost|[Ll]eaderelection lost for|(^|msg=\\?"?)[Ll]eader ?election lost|(server|manager|scheduler)\.go:[0-9]+\] .{0,40}err=\\?"leader ?election lost|\] lost master\b|^lost lease$'
@@ -195,7 +195,7 @@ signs:
     not_examples: ['I1121 02:43:59.900000     532 leaderelection.go:278] failed to renew lease kube-system/kube-scheduler: timed out waiting for the condition']
   - name: api-refused
     meaning: symptom
-    says: the API server was gone
+    says: the API server was unavailable
     anchors: ["connection refused", " was refused"]
     pattern: 'The connection to the server \S+:6443 was refused|dial tcp (127\.0\.0\.1|\[::1\]|localhost):644[34]: connect: connection refused'
     counts: {at_least: 3, within_s: 120}
@@ -229,7 +229,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: high
-    because: etcd lost its leader or its deadlines, and a control-plane component made k3s exit as a result
+    because: etcd lost its leader or missed its deadlines, and a control-plane component made k3s exit as a result
   - name: lease lost, then the leader election
     all:
       - [lease-lost, lock-timeout]
@@ -241,8 +241,8 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: a lease was lost, and a control-plane component made k3s exit as a result; what made the datastore slow is not in the evidence
-  - name: etcd lost, then k3s left
+    because: a lease was lost, and a control-plane component made k3s exit as a result; the evidence does not show why the datastore was slow
+  - name: etcd lost, then k3s exited
     all:
       - [leader-lost, quorum-inactive, etcd-timeout, leader-changed, lease-lost]
       - [k3s-exit, k3s-exit-status, k3s-exit-supervised, k3s-ends-itself]
@@ -260,8 +260,8 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: etcd lost its leader or timed out and k3s exited right after, without naming another reason
-  - name: leader election lost, then k3s left
+    because: etcd lost its leader or timed out, and k3s exited right afterwards without giving another reason
+  - name: leader election lost, then k3s exited
     all:
       - [leaderelection-lost]
       - [k3s-exit, k3s-exit-status, k3s-exit-supervised, k3s-ends-itself]
@@ -272,7 +272,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: k3s exited after a lost leader election; the lines before it that would show why are not there
+    because: k3s exited after a lost leader election; the earlier lines that would show why are missing
   - name: leader lost for good
     all:
       - [leader-lost, quorum-inactive]
@@ -284,8 +284,8 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: the etcd leader was lost and one election after the other found no quorum
-  - name: quorum gone and not back
+    because: the etcd leader was lost, and repeated elections failed to reach a quorum
+  - name: quorum lost and not regained
     all:
       - [quorum-inactive]
       - [election-started, peer-lost, read-index-late, etcd-timeout]
@@ -301,7 +301,7 @@ rules:
     unless_recovered_by: [leader-elected, k3s-up, vm-test-passed]
     confidence: medium
     because: the etcd leader stepped down for lack of a quorum and no leader was elected afterwards
-  - name: quorum gone again and again
+  - name: quorum lost repeatedly
     all: [[quorum-inactive-often]]
     none: *on_purpose
     unless_recovered_by: [vm-test-passed]
@@ -316,7 +316,7 @@ rules:
     unless_recovered_by: [k3s-up, vm-test-passed]
     confidence: medium
     because: the etcd leader was lost twice within minutes and requests timed out
-  - name: leader lost again and again
+  - name: leader lost repeatedly
     all:
       - [leader-lost-often]
       - [etcd-timeouts]
@@ -324,7 +324,7 @@ rules:
     none: *on_purpose
     confidence: medium
     because: the etcd leader was lost several times within minutes and requests timed out; a healthy cluster keeps its leader for days
-  - name: leader lost again and again under load
+  - name: leader lost repeatedly under load
     all:
       - [heartbeat-late, disk-sync-slow]
       - [leader-lost-often]
@@ -333,7 +333,7 @@ rules:
     none: *on_purpose
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: heartbeats or the disk were late, the leader was lost several times within minutes, and requests failed as a result; a healthy cluster keeps its leader for days
+    because: heartbeats were late or the disk was slow, the leader was lost several times within minutes, and requests failed as a result; a healthy cluster keeps its leader for days
   - name: no leader, no peer
     all:
       - [elections-many]
@@ -343,14 +343,14 @@ rules:
     unless_recovered_by: [leader-elected, k3s-up]
     last_resort: true
     confidence: low
-    because: election after election found no quorum and a peer was out of reach; what happened before is not in the evidence
-  - name: elections without end
+    because: repeated elections failed to reach a quorum and a peer was unreachable; the evidence does not show what happened earlier
+  - name: endless elections
     all: [[elections-at-high-term]]
     none: *on_purpose
     unless_recovered_by: [leader-elected, k3s-up, vm-test-passed]
     last_resort: true
     confidence: low
-    because: every election raises the term; it is high, and no leader was elected
+    because: the term, which increases with every election, is high, and no leader was elected
   - name: no leader, no peer, no answer
     all:
       - [election-started]
@@ -361,7 +361,7 @@ rules:
     unless_recovered_by: [leader-elected, k3s-up, vm-test-passed]
     last_resort: true
     confidence: low
-    because: an election, a peer out of reach and request timeouts occur together, and no leader was elected afterwards
+    because: an election, an unreachable peer and request timeouts occurred together, and no leader was elected afterwards
   - name: etcd lost, then the API
     all:
       - [leader-lost, quorum-inactive, lease-lost, etcd-timeouts]
@@ -372,14 +372,14 @@ rules:
     none: *on_purpose
     unless_recovered_by: [k3s-up]
     confidence: medium
-    because: the etcd leader or a lease was lost and the API server was gone right after
-  - name: requests timed out and did not stop to
+    because: the etcd leader or a lease was lost, and the API server became unavailable right afterwards
+  - name: requests kept timing out
     all: [[etcd-timeouts]]
     last_resort: true
     none: *on_purpose
     unless_recovered_by: [leader-elected, k3s-up, node-ready, node-registered, vm-test-passed]
     confidence: low
-    because: etcd requests kept timing out and nothing shows that it recovered; the cause is not in the evidence
+    because: etcd requests kept timing out with no sign of recovery; the evidence does not show the cause
   - name: leader election lost, nothing else known
     all: [[leaderelection-lost]]
     last_resort: true
@@ -391,27 +391,27 @@ rules:
       - *fault
       - {sign: pod-lease-lost, when: before, within_s: 10}
     confidence: low
-    because: a control-plane component exited after a lost leader election; nothing else of the chain is in the evidence
+    because: a control-plane component exited after a lost leader election; the evidence does not show what led to it
 explains: [FM-4, NOT-READY-YET, START-TOO-SLOW]
 contributing: [FM-5]
 remedy:
-  - "reduce CPU contention: fewer vCPUs in total than the host has CPUs, one cluster at a time"
-  - "where the disk is named as contributing: a disk that syncs within 10 ms for /var/lib/rancher (`fio --fdatasync=1`), not shared with image pulls; it is the commonest reason"
-  - run it again on a quieter or larger host; it is not the change under test as long as it hits different tests
-  - for a cluster that has to survive it use three servers; two members need both
+  - "reduce CPU contention: use fewer vCPUs in total than the host has CPUs, and run one cluster at a time"
+  - "if the disk is listed as contributing (the most common cause), put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`) and is not shared with image pulls"
+  - rerun on a less busy or larger host; if the failure moves between tests, the change under test is not the cause
+  - use three servers if the cluster must survive this; with two, both must be up
 remedy_host_idle:
-  - "look for what held etcd up in the guest, as the host had CPU to spare: a slow disk under /var/lib/rancher (`fio --fdatasync=1`), too little memory, an etcd that was stopped or traced, a firewall between the servers"
-  - run it again; what comes back on an idle host is no coincidence, and the change under test may well be the reason
+  - "the host had spare CPU, so look for what delayed etcd in the guest: a slow disk under /var/lib/rancher (`fio --fdatasync=1`), too little memory, a paused or traced etcd, or a firewall between the servers"
+  - rerun the test; if it fails again on an idle host, the change under test is a likely cause
 remedy_unscaled:
-  - "where guests are slow: `timing: scaled` in the scenario, which lengthens k3s's own time-outs to suit"
+  - "if guests are slow, set `timing: scaled` in the scenario to extend k3s's own timeouts"
 remedy_in_run:
-  - "`vcpus: auto`; the admission line of the run says what the host was asked for"
+  - "set `vcpus: auto`; the run's admission line shows what was requested from the host"
 prevention:
-  - informational commands never decide a run
+  - informational commands never affect a run's result
   - Restart=always, RestartSec=5 for k3s on every node and profile
-  - "a cluster has to settle before it is joined, and after: etcd, its leases, and the load of its first start"
-  - "`timing: auto`: k3s's own time-outs are lengthened where guests are slow"
-  - a warning before anything starts where a host is too slow for the servers asked for
+  - "the cluster must settle before and after each join: etcd, its leases and the startup load"
+  - "`timing: auto` extends k3s's own timeouts when guests are slow"
+  - the run warns up front if the host is too slow for the requested number of servers
   - a host-wide ledger admits, queues or refuses labs by vCPU and memory
 references:
   - https://etcd.io/docs/v3.5/faq/

@@ -2,15 +2,15 @@ id: FM-2
 kind: failure
 name: stale bootstrap data from an auto-start race
 summary: >-
-  k3s found a datastore on its disk that was initialised with another token and refuses to start. k3s had run on this node
-  before it was configured, usually because the image starts it at boot, and what it left behind was not removed.
+  k3s found a datastore on disk that was initialised with a different token, and refuses to start. k3s ran on this node before
+  it was configured, usually because the image starts it at boot, and its data was not removed.
 class: state
 attribution: harness
 phases: [sanitize, primary, join, settle, verify]
 signs:
   - name: bootstrap-token-differs
     meaning: fatal
-    says: k3s refuses data that was encrypted with another token
+    says: k3s rejected data that was encrypted with a different token
     anchors: ["bootstrap data already found"]
     pattern: 'bootstrap data already found and encrypt'
     unless: 'errors\.New|\bgrep\b|\becho\b|assert|^\s*(#|//|\+ )'
@@ -35,22 +35,22 @@ rules:
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     ends_wait: at-once
     confidence: high
-    because: k3s says so itself, and it will say so again after every restart until the old data is removed
+    because: k3s reports this itself, and will fail on every restart until the old data is removed
 explains: [FM-1, FM-4, NOT-READY-YET, TOKEN-REJECTED, ETCD-MEMBERSHIP]
 remedy:
-  - "on the node named above: stop k3s, then remove server/db, server/tls, server/cred and server/token below /var/lib/rancher/k3s and start it again"
-  - "stopping k3s alone is never enough; better: build the image with its k3s units disabled and without a baked token"
-  - "on a cluster with data worth keeping: start it with the token the data was created with instead"
+  - "on the node named above, stop k3s, remove server/db, server/tls, server/cred and server/token under /var/lib/rancher/k3s, and restart it"
+  - "stopping k3s alone is never enough; ideally, build the image with its k3s units disabled and without a baked-in token"
+  - "if you need to keep the cluster's data, start k3s with the original token instead"
 remedy_if:
   - sign: sql-datastore
     remedy:
-      - "the state is in the SQL datastore, and it is encrypted with the token it was created with: start every server with that token (`--token`, or server/token of the first server)"
-      - "only where the database holds nothing worth keeping: create an empty one, and remove server/tls, server/cred and server/token below /var/lib/rancher/k3s"
+      - "the state in the SQL datastore is encrypted with the original token: start every server with that token (`--token`, or server/token from the first server)"
+      - "only if you do not need the data: create an empty database, and remove server/tls, server/cred and server/token under /var/lib/rancher/k3s"
 remedy_in_run:
-  - do not switch the sanitize phase off for an image that enables k3s
+  - do not disable the sanitize phase for an image that enables k3s
 prevention:
-  - images are built with k3s installed and not enabled
-  - the sanitize phase stops k3s, removes what it left, and verifies that it is gone and that no k3s or containerd process is left
+  - images are built with k3s installed but not enabled
+  - the sanitize phase stops k3s, removes its data, and verifies that no data and no k3s or containerd process remains
 references:
   - https://github.com/k3s-io/k3s/issues/3888
   - https://github.com/rancher/rke2/issues/6250

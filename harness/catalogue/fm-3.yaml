@@ -2,15 +2,15 @@ id: FM-3
 kind: failure
 name: image filename collision between variants
 summary: >-
-  A node is not who it should be: it carries another node's hostname, address, seed or image. Two variants were
-  written to one output name, or a node was given another node's seed.
+  A node has the wrong identity: another node's hostname, address, seed or image. Either two variants were written to the same
+  output file, or a node was given another node's seed.
 class: artifact
 attribution: harness
 phases: [image, boot, identify, sanitize, primary, join, settle, verify]
 signs:
   - name: identity-mismatch
     meaning: fatal
-    says: the node is not the one the plan says
+    says: the node's identity does not match the plan
     anchors: ["plan says", "the plan says"]
     pattern: '(^|\W)(identify|identity)\b.*\bplan says\b|is not the node the plan says|(hostname|seed|address|image|digest|machine[ -]id|MAC)\b.*\bplan says\b'
     examples:
@@ -30,7 +30,7 @@ signs:
       - 'curl: (60) SSL: hostname does not match, expected server-1'
   - name: machine-of-another
     meaning: fatal
-    says: a machine is not the expected one
+    says: a machine has an unexpected identity
     anchors: ["xpected ", "wanted "]
     pattern: '\b([Ee]xpected|wanted) (machine|model|board|device|variant|image|node|host)\W{1,3}[\w.-]+\W{1,3}(but )?((the )?(machine|board|device|node|host|image|it|guest) )?(reports?|got|found|is|has|says|booted)\W{1,3}\w'
     unless: 'certificate|x509|TLS|tls|SSL|ssl'
@@ -40,13 +40,13 @@ signs:
     not_examples: ['expected device to be ready']
   - name: artifact-differs
     meaning: fatal
-    says: an artifact is not the one that was registered
+    says: an artifact differs from the one that was registered
     anchors: ["is not what was registered"]
     pattern: 'is not what was registered'
     examples: ['/cache/images/ab12/root.img is not what was registered: sha256 differs']
   - name: artifact-hash-mismatch
     meaning: fatal
-    says: an image's digest is not the expected one
+    says: an image has an unexpected digest
     anchors: ["ash mismatch", "igest mismatch", "hecksum mismatch", "256 mismatch", "does not match", "doesn't match", "sha256 of"]
     pattern: '(hash|digest|checksum|sha-?256)\b.{0,60}\b(mismatch|does not match|doesn.t match|differs)\b.{0,160}((image|rootfs|variant|artifact)\S*\.(wic|img|raw|qcow2|ext4)|\.wic)\b|((image|rootfs|variant|artifact)\S*\.(wic|img|raw|qcow2|ext4)|\.wic)\b.{0,160}\b(hash|digest|checksum|sha-?256)\b.{0,60}\b(mismatch|does not match|doesn.t match|differs)|sha256 of \S*\.wic\b.{0,120}\b(expected|instead of|not)\b'
     examples:
@@ -64,7 +64,7 @@ signs:
     not_examples: ['WARNING: Expected 192.168.200.1/24 on eth1, got: ']
   - name: artifact-overwritten
     meaning: contributing
-    says: a build wrote over another variant's artifact
+    says: a build overwrote another variant's artifact
     anchors: ["overwrit"]
     pattern: '(overwrit(e|es|ing|ten))\b.{0,120}\.(wic|img|raw|qcow2|ext4)\b|\.(wic|img|raw|qcow2|ext4)\b.{0,120}\boverwrit(e|es|ing|ten)'
     examples: ['WARNING: overwriting existing artifact n3x-image-server-debian-trixie-qemuamd64.wic']
@@ -73,12 +73,12 @@ rules:
     all: [[identity-mismatch]]
     ends_wait: at-once
     confidence: high
-    because: the node's own identity was compared with the plan after it booted
-  - name: another artifact
+    because: the node's identity was compared with the plan after boot
+  - name: wrong artifact
     all: [[artifact-differs]]
     confidence: medium
-    because: the artifact's digest is not the one that was noted when it was registered
-  - name: another image
+    because: the artifact's digest differs from the one recorded when it was registered
+  - name: wrong image
     all: [[artifact-hash-mismatch]]
     confidence: medium
     because: an image differs from the one that was registered under its name
@@ -86,23 +86,23 @@ rules:
     all: [[address-of-another]]
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: the address that was built into the node's image is not the one of this node
-  - name: another machine
+    because: the address built into the node's image does not belong to this node
+  - name: wrong machine
     all: [[machine-of-another]]
     confidence: medium
-    because: the machine says what it is, and it is not the one that the image was made for
+    because: the machine reports a different identity than its image was built for
   - name: another node's hostname
     all: [[hostname-of-another]]
     confidence: medium
-    because: a node carries the hostname of another one
+    because: a node has another node's hostname
 explains: [FM-1, FM-2, FM-4, NET-VLAN, NOT-READY-YET, TOKEN-REJECTED, ETCD-MEMBERSHIP, DUPLICATE-NODE]
 remedy:
-  - look at the two values above; the file for the node's actual name was registered under its expected name
-  - "own images: give every variant an output name of its own, or register each artifact before the next one is built"
+  - compare the two values above; the file for the node's actual name was registered under its expected name
+  - "if you build your own images, give each variant a unique output name, or register each artifact before building the next"
 remedy_in_run:
-  - "`harness image verify`, then run again; images and seeds are addressed by their content"
+  - "run `harness image verify`, then retry; images and seeds are content-addressed"
 prevention:
-  - one base image plus a seed per node, both addressed by content
+  - there is one base image plus a seed per node, both content-addressed
   - every artifact is registered as it is built
   - the identify phase compares seed id, hostname, addresses and image digest with the plan
 references:

@@ -2,8 +2,8 @@ id: FM-4
 kind: failure
 name: slow first TCP connection on bonded VDE links
 summary: >-
-  k3s gave up fetching /cacerts from the server because the connection timed out, although the server was reachable. The
-  first connection over a fresh bond and VLAN can take seconds until ARP and the bond have settled.
+  k3s gave up fetching /cacerts from the server because the connection timed out, although the server was reachable. The first
+  connection over a new bond and VLAN can take several seconds while ARP and the bond settle.
 class: timing
 attribution: environment
 deliberate_cause: any-node
@@ -11,7 +11,7 @@ phases: [prewarm, join, settle]
 signs:
   - name: cacerts-timeout-fatal
     meaning: fatal_unless_recovered
-    says: k3s ended because fetching the CA certificates timed out
+    says: k3s exited because fetching the CA certificates timed out
     anchors: ["failed to get CA certs", "CA cert validation failed", "cacerts"]
     pattern: '(level=fatal|^FATA\[|level=panic|^panic:).*(failed to get CA certs|CA cert validation failed|/cacerts).*(context deadline exceeded|Client\.Timeout|i/o timeout|connection timed out|TLS handshake timeout|timed out)'
     unless: '[Nn]o route to host|connection refused|dial tcp: lookup|no such host|x509'
@@ -31,14 +31,14 @@ signs:
       - 'level=error msg="failed to get CA certs: Get \"https://127.0.0.1:6444/cacerts\": EOF"'
   - name: prewarm-timeout
     meaning: fatal_unless_recovered
-    says: the pre-warm of a joiner's path timed out
+    says: pre-warming a joiner's path timed out
     anchors: ["prewarm: ", "pre-warm"]
     pattern: '(prewarm|pre-warm)\b.*(timed out|timeout|deadline)'
     unless: '[Nn]o route to host|refused|[Uu]nreachable|x509'
     examples: ['prewarm: server-2 to server-1: tcp connect timed out after 15 s (attempt 3 of 3)']
   - name: bond-changes
     meaning: symptom
-    says: a bond changed its links or its active leg
+    says: a bond's links or active member changed
     anchors: [": making interface ", "Enslaving ", "link status definitely ", "NETDEV_CHANGE): bond", "active interface up"]
     pattern: '\bbond\S*: .*(making interface (\S+ )?the new active|Enslaving \S+ as|link status definitely (up|down)|active interface up)|NETDEV_CHANGE\): bond\S*: link becomes ready'
     examples:
@@ -51,7 +51,7 @@ signs:
     pattern: '(failed to get CA certs|CA cert validation failed|/cacerts).*connection refused'
     examples: ['time="2024-02-02T08:45:29Z" level=fatal msg="starting kubernetes: preparing server: failed to get CA certs: Get \"https://10.255.0.101:6443/cacerts\": dial tcp 10.255.0.101:6443: connect: connection refused"']
 rules:
-  - name: cacerts timed out and ended k3s
+  - name: cacerts timed out and k3s exited
     all: [[cacerts-timeout-fatal]]
     none:
       - {sign: join-no-route, when: any}
@@ -61,7 +61,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: medium
-    because: the fetch of /cacerts timed out; it was not refused, and there was a route
+    because: fetching /cacerts timed out; the connection was not refused, and a route existed
   - name: cacerts timed out over a bond
     all: [[bond-changes], [cacerts-timeout-fatal, cacerts-timeout]]
     none:
@@ -72,7 +72,7 @@ rules:
     ordered: true
     within_s: 120
     confidence: high
-    because: a bond had just changed when the fetch of /cacerts timed out; it was not refused, and there was a route
+    because: fetching /cacerts timed out just after a bond changed; the connection was not refused, and a route existed
   - name: cacerts timed out
     all: [[cacerts-timeout]]
     none:
@@ -83,7 +83,7 @@ rules:
     ends_wait: after-allowance
     allowance_s: 120
     confidence: medium
-    because: the fetch of /cacerts timed out; it was not refused, and there was a route; if it never succeeds, look for a firewall or an MTU instead
+    because: fetching /cacerts timed out; the connection was not refused, and a route existed; if it never succeeds, check the firewall and the MTU instead
   - name: pre-warm timed out
     all: [[prewarm-timeout]]
     none:
@@ -94,12 +94,12 @@ rules:
 explains: [NOT-READY-YET]
 contributing: [FM-5]
 remedy:
-  - "run it again; the second connection over the same path is quick (`time curl -ks https://SERVER:6443/cacerts`, twice)"
-  - "open the path before k3s starts: a unit with ExecStartPre that fetches /cacerts until it answers"
-  - "if every attempt times out it is not this: look for a firewall, an MTU that is too large for the VLAN, or a bond whose ends use different legs"
+  - "retry; the second connection over the same path is fast (run `time curl -ks https://SERVER:6443/cacerts` twice)"
+  - "warm up the path before k3s starts: add an ExecStartPre that retries /cacerts until it succeeds"
+  - "if every attempt times out, the cause is different: look for a firewall, an MTU that is too large for the VLAN, or a bond whose two ends use different links"
 remedy_in_run:
-  - leave the prewarm phase on, and look at the first and second latency it recorded
+  - leave the prewarm phase on, and check the first and second latency that it recorded
 prevention:
-  - the prewarm phase opens TCP and TLS on every joiner's path to the server before k3s starts, up to 3 attempts of 15 s, 2 s apart
+  - before k3s starts, the prewarm phase opens a TCP and TLS connection from every joiner to the server (up to 3 attempts of 15 s, 2 s apart)
 references:
   - https://github.com/k3s-io/k3s/issues/12806

@@ -2,14 +2,14 @@ id: FM-5
 kind: failure
 name: vCPU oversubscription
 summary: >-
-  The VMs ask for more vCPUs than the host has CPUs. Everything in them slows down and deadlines are missed; seldom the
-  failure itself, often its cause.
+  The VMs request more vCPUs than the host has CPUs, so everything in them slows down and misses deadlines. This is rarely the
+  failure itself, but often its cause.
 class: resource
 attribution: environment
 signs:
   - name: smp-warning
     meaning: contributing
-    says: QEMU warns that a VM asks for more vCPUs than KVM recommends on this host
+    says: QEMU warns that a VM requests more vCPUs than KVM recommends on this host
     anchors: ["cpus requested ("]
     pattern: 'Number of (SMP|hotpluggable) cpus requested \((?P<asked>[0-9]+)\) exceeds the recommended cpus supported by KVM \((?P<available>[0-9]+)\)'
     examples:
@@ -24,7 +24,7 @@ signs:
     examples: ['watchdog: BUG: soft lockup - CPU#2 stuck for 22s! [k3s-server:632]']
   - name: rcu-stall
     meaning: contributing
-    says: a guest kernel saw an RCU stall
+    says: a guest kernel detected an RCU stall
     anchors: ["rcu_sched ", "rcu_preempt ", "detected stall", "detected expedited stall"]
     pattern: 'rcu: INFO: rcu_\w+ (self-)?detected (expedited )?stalls?|INFO: rcu_\w+ (self-)?detected (expedited )?stalls?|rcu_\w+ kthread (starved|timer wakeup)'
     examples:
@@ -32,7 +32,7 @@ signs:
       - 'rcu: INFO: rcu_preempt detected stalls on CPUs/tasks:'
   - name: admission-ratio
     meaning: contributing
-    says: the harness warned that the VMs ask for more vCPUs than the host has CPUs
+    says: the harness warned that the VMs request more vCPUs than the host has CPUs
     anchors: ["vCPUs, the host has"]
     pattern: 'ask for (?P<asked>[0-9]+) vCPUs, the host has (?P<available>[0-9]+) (cores|CPUs).*oversubscribed'
     examples: ['the nodes ask for 16 vCPUs, the host has 2 cores: oversubscribed 8.0 times (FM-5)']
@@ -42,13 +42,13 @@ rules:
     scope: lab
     last_resort: true
     confidence: medium
-    because: guest CPUs were stuck on a host whose VMs ask for more vCPUs than it has, and nothing else explains a failure
+    because: guest CPUs were stuck on an oversubscribed host, and nothing else explains a failure
   - name: stuck guests, host unknown
     all: [[soft-lockup, rcu-stall]]
     scope: lab
     last_resort: true
     confidence: low
-    because: guest CPUs were stuck, which on a virtual machine means that the host had no CPU for them; nothing else explains a failure
+    because: guest CPUs were stuck, which in a VM means that the host did not schedule them; nothing else explains a failure
   - name: only the warning
     all: [[smp-warning]]
     scope: lab
@@ -64,14 +64,14 @@ rules:
       - {sign: leader-elected}
       - {sign: guest-booted}
     confidence: low
-    because: the warning is all there is in the evidence; it does not say that anything failed
+    because: the warning is the only evidence, and it does not show that anything failed
 explains: []
 remedy:
-  - "ask for fewer vCPUs: `vcpus: auto` gives every VM its share of the host"
-  - run fewer labs at a time, or on a host with more CPUs
+  - "request fewer vCPUs: `vcpus: auto` gives each VM a share of the host's CPUs"
+  - run fewer labs at a time, or use a host with more CPUs
 prevention:
-  - a warning with the ratio before the first VM starts
+  - a warning shows the ratio before the first VM starts
   - "`vcpus: auto`"
-  - a host-wide ledger of vCPUs and memory that admits, queues or refuses labs
+  - a host-wide ledger of vCPUs and memory admits, queues or refuses labs
 references:
   - https://github.com/quickemu-project/quickemu/issues/779

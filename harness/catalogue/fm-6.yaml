@@ -2,15 +2,15 @@ id: FM-6
 kind: failure
 name: sync hang on 9p/drvfs mounts (WSL2)
 summary: >-
-  A tool called sync() (sgdisk does after every change of a partition table) and hangs, because a 9p or drvfs mount of the
-  Windows host does not answer. The build makes no progress and the task cannot be killed.
+  A tool called sync() (sgdisk does after every partition table change) and hung because a 9p or drvfs mount of the Windows
+  host is not responding. The build makes no progress and the task cannot be killed.
 class: resource
 attribution: environment
 phases: [preflight, image]
 signs:
   - name: hung-task
     meaning: fatal_unless_recovered
-    says: the kernel reports a task that hangs
+    says: the kernel reports a hung task
     anchors: ["blocked for more than", "blocked in I/O wait for", "can't die for more than"]
     pattern: 'INFO: task .+:[0-9]+ (blocked (in I/O wait )?|can.t die )for more than [0-9]+ seconds'
     examples:
@@ -19,26 +19,26 @@ signs:
       - "INFO: task mount:410 can't die for more than 143 seconds."
   - name: hung-sync-task
     meaning: fatal_unless_recovered
-    says: a task that calls sync() hangs
+    says: a task that calls sync() is hung
     anchors: ["blocked for more than", "blocked in I/O wait for", "can't die for more than"]
     pattern: 'INFO: task (sgdisk|gdisk|sync|parted|partprobe|mkfs[\w.]*|mke2fs|wic|qemu-img|bmaptool|dd|umount|kpartx|losetup):[0-9]+ (blocked (in I/O wait )?|can.t die )for more than [0-9]+ seconds'
     examples: ['INFO: task sync:8123 blocked for more than 120 seconds.']
     not_examples: ['INFO: task txg_sync:1351 blocked for more than 120 seconds.']
   - name: sync-stack
     meaning: symptom
-    says: the hanging task is in sync()
+    says: the hung task is in sync()
     anchors: ["ksys_sync+", "iterate_supers+", "sync_inodes_one_sb+", "sync_inodes_sb+", "sys_syncfs+", "__sync_filesystem+"]
     pattern: '\b(ksys_sync|iterate_supers|sync_inodes_one_sb|sync_inodes_sb|(__(x64|arm64)_)?sys_syncfs|__sync_filesystem)\+0x'
     examples: [' ksys_sync+0x63/0xb0']
   - name: p9-stack
     meaning: fatal_unless_recovered
-    says: the task hangs in the 9p file system
+    says: the task is hung in the 9p file system
     anchors: ["p9_client_", "v9fs_", "p9_virtio_", "p9_fd_"]
     pattern: '\b(p9_client_|v9fs_|p9_virtio_|p9_fd_)\w+(\.\w+)*\+0x[0-9a-f]+/0x'
     examples: [' p9_client_rpc+0x12e/0x510 [9pnet]', ' v9fs_vfs_lookup.part.0+0x109/0x150']
   - name: p9-blocked
     meaning: fatal_unless_recovered
-    says: a task waits in the 9p file system
+    says: a task is waiting in the 9p file system
     anchors: ["p9_client_", "v9fs_"]
     pattern: '\[<0>\] (p9_client_|v9fs_)\w+'
     examples: ['[<0>] p9_client_rpc+0x12e/0x510']
@@ -53,13 +53,13 @@ signs:
       - 'Linux version 5.15.90.1-microsoft-standard-WSL2 (oe-user@oe-host)'
   - name: other-fs-stack
     meaning: symptom
-    says: the hanging task is in another file system or a disk
+    says: the hung task is waiting for another file system or a disk
     anchors: ["jbd2_", "ext4_", "xfs_", "btrfs_", "nfs4_", "nfs_", "zio_wait", "txg_wait", "fuse_", "blk_mq_", "cv_wait_common"]
     pattern: '\b(jbd2_|ext4_|xfs_|btrfs_|nfs4?_|zio_wait|txg_wait|fuse_|blk_mq_|cv_wait_common)\w*(\.\w+)*\+0x'
     examples: [' jbd2_journal_commit_transaction+0x10c/0x1a20 [jbd2]']
   - name: refused-9p
     meaning: fatal
-    says: a folder lies on 9p or drvfs, or does not complete a sync
+    says: a folder is on 9p or drvfs, or syncing it does not complete
     anchors: [" is on 9p", " is on a 9p", " is on drvfs", " is on v9fs", " lies on 9p", " lies on drvfs", "syncfs", "does not complete a sync"]
     pattern: '\b(is|lies) on (a )?(9p|drvfs|v9fs)\b|syncfs\b.{0,80}\b(did not (finish|return)|timed out|no answer)|does not complete a sync'
     examples:
@@ -68,7 +68,7 @@ signs:
       - 'the file system of /mnt/c/cache does not complete a sync: no answer in 20 s'
   - name: build-stalled
     meaning: fatal_unless_recovered
-    says: a build step makes no progress
+    says: a build step is making no progress
     anchors: ["no progress for", "makes no progress", "made no progress"]
     pattern: '(no progress for|makes no progress|made no progress)'
     sources: [harness, build]
@@ -86,7 +86,7 @@ rules:
     within_s: 15
     ends_wait: at-once
     confidence: high
-    because: the stack of the hanging task is in the 9p file system
+    because: the hung task's stack is in the 9p file system
   - name: sync caller hung, 9p mounted
     all: [[p9-mounted, refused-9p], [hung-sync-task]]
     scope: lab
@@ -94,17 +94,17 @@ rules:
       - {sign: other-fs-stack, when: any, within_s: 10}
     ends_wait: at-once
     confidence: medium
-    because: a tool that calls sync() hangs while 9p or drvfs file systems are mounted; the kernel names the caller, not the mount
+    because: a tool that calls sync() hung while 9p or drvfs file systems were mounted; the kernel reports the caller, not the mount
   - name: hung in sync, 9p mounted
     all: [[p9-mounted], [hung-task], [sync-stack]]
     scope: lab
     none: *another_fs
     confidence: medium
-    because: a task hangs in sync() while 9p or drvfs file systems are mounted
+    because: a task hung in sync() while 9p or drvfs file systems were mounted
   - name: waits in 9p
     all: [[p9-blocked]]
     confidence: medium
-    because: the kernel stack of a task that makes no progress is in the 9p file system
+    because: the kernel stack of a stalled task is in the 9p file system
   - name: sgdisk asleep, 9p mounted
     all: [[p9-mounted], [sgdisk-in-d-state]]
     scope: lab
@@ -119,15 +119,15 @@ rules:
     all: [[refused-9p]]
     ends_wait: at-once
     confidence: high
-    because: the harness checked the folder's file system before it used it
+    because: the harness checked the folder's file system before using it
 explains: [HUNG-IO]
 remedy:
-  - move the work, cache and image folders to a Linux file system (in WSL2 below /home, not below /mnt/c)
-  - "`wsl --shutdown` frees the tasks that hang now"
-  - inside a build container unmount the 9p mounts it does not need
+  - move the work, cache and image folders to a Linux file system (in WSL2, under /home rather than /mnt/c)
+  - "run `wsl --shutdown` to clear the hung tasks"
+  - in a build container, unmount any 9p mounts that it does not need
 prevention:
-  - folders on 9p, drvfs or v9fs are refused for work, cache and images
-  - syncfs is tried on the image folder in a child process with a deadline
-  - image build steps are watched for progress
+  - work, cache and image folders on 9p, drvfs or v9fs are rejected
+  - syncfs is tested on the image folder, in a child process with a timeout
+  - image build steps are monitored for progress
 references:
   - https://github.com/microsoft/WSL/issues/9745

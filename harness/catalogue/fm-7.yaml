@@ -2,8 +2,8 @@ id: FM-7
 kind: failure
 name: download cache architecture collision
 summary: >-
-  A binary for another CPU architecture was run. A download cache that keeps x86_64 and arm64 files under one name hands
-  out the wrong one.
+  A binary for a different CPU architecture was run. A download cache that stores x86_64 and arm64 files under the same name
+  returns the wrong one.
 class: artifact
 attribution: harness
 phases: [image, boot, identify, sanitize, primary, join, settle, verify]
@@ -49,7 +49,7 @@ signs:
       - 'standard_init_linux.go:228: exec user process caused: exec format error'
   - name: exec-format-python
     meaning: fatal_unless_recovered
-    says: Python was to run a binary whose format is wrong for this machine
+    says: Python tried to run a binary that has the wrong format for this machine
     anchors: ["Exec format error"]
     pattern: 'OSError: \[Errno 8\] Exec format error(: ?[''"](?P<thing>[^''"]+))?'
     unless_thing: '\.(sh|py|pl|rb)$'
@@ -65,7 +65,7 @@ signs:
     examples: ['exec /entrypoint.sh: exec format error']
   - name: elf-machine
     meaning: fatal
-    says: a binary is for another machine
+    says: a binary is built for a different architecture
     anchors: ["ELF machine", "elf machine", "ELF: machine", "wrong architecture", "wrong ELF", " is built for "]
     pattern: '(ELF|elf):? machine\b.*\b(aarch64|arm64|x86[_-]64|amd64|arm|riscv64)\b.*\b(expected|wanted|instead|not|but)\b|is built for .+, the guests of this host are|wrong (CPU )?architecture|wrong ELF (class|machine)'
     unless: 'dlopen|cannot open shared object'
@@ -80,7 +80,7 @@ signs:
     examples: ["qemu-x86_64-static: Could not open '/lib64/ld-linux-x86-64.so.2': No such file or directory"]
   - name: platform-differs
     meaning: contributing
-    says: an image is for another platform than the host's
+    says: an image's platform differs from the host's
     anchors: ["does not match the detected host platform", "does not match the expected platform"]
     pattern: 'platform \(?\S+\)? does not match the (detected host|expected) platform'
     examples: ["WARNING: The requested image's platform (linux/amd64) does not match the detected host platform (linux/arm64/v8) and no specific platform was requested"]
@@ -93,48 +93,48 @@ signs:
     examples: ['k3s.service: Main process exited, code=exited, status=203/EXEC']
   - name: not-a-binary
     meaning: symptom
-    says: the file is a web page or a text, not a binary
+    says: the file is a web page or text, not a binary
     anchors: ["syntax error near unexpected token", "NoSuchKey", "Not: not found", "!DOCTYPE"]
     pattern: 'syntax error near unexpected token .?(<|newline)|<Error><Code>|Not: not found|<!DOCTYPE'
     examples: ["/usr/local/bin/kubectl: line 1: syntax error near unexpected token `<'"]
 rules:
-  - name: unit binary of another machine
+  - name: unit binary for another architecture
     all: [[unit-exec-format]]
     none: &not_a_binary
       - {sign: not-a-binary, when: any, within_s: 60}
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     ends_wait: at-once
     confidence: high
-    because: the kernel refuses the binary that systemd was to start; it will after every restart
-  - name: binary of another machine
+    because: the kernel rejected the unit's binary, and will do so on every restart
+  - name: binary for another architecture
     all: [[exec-format, exec-format-process, exec-format-python]]
     none: *not_a_binary
-    # A program of a container may fail for this while its node is Ready.
+    # A program in a container can fail this way while its node is Ready.
     unless_recovered_by: [k3s-says-up, node-registered, vm-test-passed]
     confidence: medium
-    because: the kernel refused a binary for its format; that is what a file for another architecture looks like
-  - name: script under another machine's interpreter
+    because: the kernel rejected a binary's format, which is typical of a file for a different architecture
+  - name: script interpreter for another architecture
     all: [[script-exec-format], [platform-differs]]
     confidence: medium
-    because: the image is for another platform, and the kernel refused the interpreter of its script
+    because: the image is for a different platform, and the kernel rejected its script's interpreter
   - name: checked
     all: [[elf-machine]]
     ends_wait: at-once
     confidence: high
-    because: the machine in the file's ELF header was read and is not the one of the guest
+    because: the architecture in the file's ELF header differs from the guest's
   - name: emulated without a loader
     all: [[foreign-loader]]
     confidence: medium
     because: a binary for another architecture was started under user-mode emulation
 explains: [NOT-READY-YET, EXEC-MISSING, FM-4]
 remedy:
-  - "look at the file: `file /usr/local/bin/k3s` against `uname -m`"
-  - remove the cached download and fetch it again; put the architecture and the version into the cache's key and file name
+  - "compare `file /usr/local/bin/k3s` with `uname -m`"
+  - remove the cached download and fetch it again; include the architecture and version in the cache key and file name
 remedy_in_run:
-  - "`harness image gc --unused-days 0`, then run again (this also removes frozen labs that no run uses)"
+  - "run `harness image gc --unused-days 0`, then retry (this also removes unused frozen labs)"
 prevention:
-  - architecture and version are in every cache key and file name
-  - the ELF machine of every guest binary is checked before it enters an image
+  - every cache key and file name includes the architecture and version
+  - the ELF architecture of every guest binary is checked before it is added to an image
   - the sha256 of every download is checked
 references:
   - https://github.com/k3s-io/k3s/issues/2419

@@ -2,14 +2,14 @@ id: GUEST-HUNG-EARLY
 kind: look-alike
 name: the guest's kernel hung before it had a console
 summary: >-
-  QEMU runs the guest, and the guest does nothing: it reads no disk and prints nothing. Its kernel and the CPU that QEMU gives it are
-  incompatible.
+  QEMU is running, but the guest has not read a disk or printed anything. Its kernel is incompatible with the CPU that QEMU
+  provides.
 class: configuration
 attribution: environment
 signs:
   - name: no-sign-of-life
     meaning: fatal
-    says: the guest has done nothing since it was started
+    says: the guest has shown no activity since it started
     sources: [qemu]
     anchors: ["no sign of life for"]
     pattern: '^the guest shows no sign of life for [0-9]+ s: '
@@ -19,11 +19,11 @@ rules:
   - name: no sign of life
     all: [[no-sign-of-life]]
     confidence: high
-    because: a working guest reads its disks much earlier, however slow it is here
+    because: even a slow guest reads its disks much earlier than this
 explains: [NOT-READY-YET]
 looks_like: [VM-NO-ANSWER, GUEST-PANIC]
 remedy:
-  - "compare the version of QEMU in that line with one where the same image boots; another version, or another kernel in the image, fixes it"
-  - "the address of a vCPU that runs is in the kernel's System.map: it names the function that never returns"
+  - "compare the QEMU version in that line with one that boots the same image; use a different QEMU version, or a different kernel in the image"
+  - "look up the address of a running vCPU in the kernel's System.map to find the function that is stuck"
 prevention:
-  - the emulated CPU advertises no string instructions that a kernel uses unchecked
+  - the emulated CPU does not advertise string instructions that kernels use without checking

@@ -1,7 +1,7 @@
 id: GUEST-PANIC
 kind: look-alike
 name: the guest's kernel panicked
-summary: A guest's kernel panicked; nothing that needs this node can continue.
+summary: A guest's kernel panicked, so nothing that depends on this node can continue.
 class: state
 attribution: product
 deliberate_cause: never
@@ -30,12 +30,12 @@ rules:
     all: [[kernel-panic]]
     ends_wait: at-once
     confidence: high
-    because: the kernel says so
-  - name: panicked, told by QEMU
+    because: the kernel reported the panic
+  - name: panicked, reported by QEMU
     all: [[qmp-guest-panicked]]
     ends_wait: at-once
     confidence: high
-    because: the guest's kernel tells QEMU through its pvpanic device, even where its console stays silent
+    because: the guest's kernel notified QEMU through the pvpanic device, which works even if the console is silent
 explains: [FM-1, FM-4, NOT-READY-YET]
 remedy:
-  - read the console log of this node above the panic
+  - read the lines before the panic in this node's console log

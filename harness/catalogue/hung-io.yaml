@@ -1,7 +1,7 @@
 id: HUNG-IO
 kind: look-alike
-name: tasks hang in I/O
-summary: The kernel reports tasks that wait for I/O for minutes. Nothing shows a 9p or drvfs mount behind it.
+name: tasks are hung on I/O
+summary: The kernel reports tasks that have been waiting for I/O for minutes. There is no sign that a 9p or drvfs mount is involved.
 class: resource
 attribution: environment
 rules:
@@ -13,4 +13,4 @@ rules:
     because: a task hung, and neither its stack nor the mounts point to 9p
 looks_like: [FM-6]
 remedy:
-  - read the stack below the line, it names the file system; then look at the host's disk
+  - read the stack trace after the line to identify the file system, then check the host's disk

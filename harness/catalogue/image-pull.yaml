@@ -2,14 +2,14 @@ id: IMAGE-PULL
 kind: look-alike
 name: images cannot be pulled
 summary: >-
-  A container image did not get onto the node: the registry limits the rate, its name does not resolve, nothing is reachable from here
-  (an air-gapped lab), or there is no such image. Without the pause image no pod starts at all.
+  A node failed to pull a container image: the registry is rate-limiting, its name does not resolve, it is unreachable (as in
+  an air-gapped lab), or the image does not exist. Without the pause image, no pod can start.
 class: configuration
 attribution: environment
 signs:
   - name: pull-rate-limited
     meaning: fatal_unless_recovered
-    says: the registry limits the rate of pulls
+    says: the registry is rate-limiting pulls
     anchors: ["oomanyrequests", "pull rate limit", "429 Too Many Requests"]
     pattern: 'toomanyrequests|TOOMANYREQUESTS|pull rate limit|([Pp]ull|[Ii]mage|manifests|blobs|registry|reference).*429 Too Many Requests'
     unless: 'grep|echo '
@@ -18,7 +18,7 @@ signs:
       - 'failed to copy: httpReadSeeker: failed open: unexpected status code https://registry-1.docker.io/v2/rancher/klipper-lb/manifests/sha256:1: 429 Too Many Requests - Server message: toomanyrequests'
   - name: pull-unreachable
     meaning: fatal_unless_recovered
-    says: the registry cannot be reached from here
+    says: the registry is unreachable
     anchors: ["ull image", "ull and unpack image", "sandbox image", "resolve reference", "/v2/", "ull runtime image", "pinging container registry", "pulling image", "initializing source docker"]
     pattern: '([Pp]ull(ing)? (and unpack |runtime )?(image|\S+/\S+)|sandbox image|resolve reference|https?://\S+/v2/|pinging container registry|initializing source docker).*(no such host|server misbehaving|Temporary failure in name resolution|i/o timeout|[Cc]onnection refused|connection timed out|[Nn]o route to host|[Nn]etwork is unreachable|TLS handshake timeout|context deadline exceeded|Client\.Timeout|request canceled|connection reset by peer)'
     unless: 'no space left|grep|echo |x509'
@@ -48,7 +48,7 @@ signs:
       - 'ERROR: Job failed: failed to pull image "registry.lab/ci:1" with specified policies [always]'
   - name: image-pulled
     meaning: recovery
-    says: an image was pulled after all
+    says: an image was eventually pulled
     anchors: ["uccessfully pulled image", "already present on machine", "returns image reference", "ownloaded newer image", "mage is up to date"]
     pattern: '[Ss]uccessfully pulled image|already present on machine|PullImage .*returns image reference|[Dd]ownloaded newer image|[Ii]mage is up to date'
     examples:
@@ -56,7 +56,7 @@ signs:
       - 'time="2026-11-21T02:44:00Z" level=info msg="PullImage \"rancher/mirrored-pause:3.6\" returns image reference \"sha256:6270bb605e12\""'
   - name: pods-run
     meaning: recovery
-    says: pods run
+    says: pods are running
     anchors: ["1/1     Running", "2/2     Running", "pod/", "Passed:1 "]
     pattern: '\b(1/1|2/2) +Running\b|pod/\S+ condition met'
     examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   1/1     Running   0          2m', 'pod/coredns-1 condition met']
@@ -65,31 +65,31 @@ rules:
     all: [[pull-rate-limited]]
     unless_recovered_by: &pulled [image-pulled, pods-run, vm-test-passed]
     confidence: medium
-    because: the registry answered that too many images were pulled from this address or account
+    because: the registry reported too many pulls from this address or account
   - name: registry not reached
     all: [[pull-unreachable]]
     unless_recovered_by: *pulled
     confidence: medium
-    because: the node asked a registry for an image and did not get through to it; the line says whether the name, the route or the answer was missing
+    because: the node could not reach the registry; the line shows whether DNS, routing or the response was the problem
   - name: refused by the registry
     all: [[pull-refused]]
     unless_recovered_by: *pulled
     confidence: medium
-    because: the registry answered and did not serve the image
+    because: the registry responded but did not serve the image
   - name: not pulled
     all: [[pull-failing]]
     unless_recovered_by: *pulled
     last_resort: true
     confidence: medium
-    because: an image could not be pulled and nothing shows that a later pull succeeded
+    because: an image could not be pulled, and there is no sign that a later pull succeeded
 explains: [NOT-READY-YET, API-SERVICE-503, RUNNER-LOST]
 looks_like: [FM-1]
 remedy:
-  - "try it on the node: `crictl pull IMAGE` (k3s: `k3s crictl`, RKE2: /var/lib/rancher/rke2/bin/crictl); the answer tells rate limit, name, route and credentials apart"
-  - "without internet access put the images there beforehand: the release's airgap tarball into /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"
-  - "for a rate limit log in or use a mirror: /etc/rancher/k3s/registries.yaml, /etc/rancher/rke2/registries.yaml; in GitLab the dependency proxy"
+  - "run `crictl pull IMAGE` on the node (k3s: `k3s crictl`, RKE2: /var/lib/rancher/rke2/bin/crictl); the error shows whether the problem is a rate limit, DNS, routing or credentials"
+  - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"
+  - "to avoid a rate limit, log in or use a mirror (/etc/rancher/k3s/registries.yaml, /etc/rancher/rke2/registries.yaml); in GitLab, use the dependency proxy"
 prevention:
-  - guests have no internet access; where a scenario runs real k3s, the release's airgap images are checked by sha256 and put into the image at build time
+  - guests have no internet access; for real k3s, the release's airgap images are verified by sha256 and added to the image at build time
 references:
   - https://docs.k3s.io/installation/airgap
   - https://docs.docker.com/docker-hub/usage/

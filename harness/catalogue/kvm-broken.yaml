@@ -1,9 +1,9 @@
 id: KVM-BROKEN
 kind: look-alike
-name: KVM gave up on a guest
+name: KVM failed to run a guest
 summary: >-
-  The machine has KVM, and KVM could not keep running a guest: the processor, or the hypervisor around this machine, refused the guest's
-  state. The guest is not the cause.
+  KVM is available but could not keep a guest running: the processor, or the hypervisor hosting this machine, rejected the
+  guest's state. The guest is not the cause.
 class: resource
 attribution: environment
 signs:
@@ -24,14 +24,14 @@ rules:
     all: [[kvm-entry-failed]]
     unless_recovered_by: [vm-answered, vm-test-passed]
     confidence: high
-    because: QEMU prints this only where the kernel could not enter the guest
+    because: QEMU prints this only when the kernel fails to enter the guest
 explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST, FM-1]
 looks_like: [NO-KVM]
 remedy:
-  - "run it on another host: where this one is a VM itself, its nested virtualisation is at fault, and often only intermittently"
-  - "the kernel's log of the machine that runs QEMU, and of its host, says more (`dmesg | grep -i kvm`); a newer kernel there, or a plainer `-cpu` than host, fixes most of these"
-  - "`-accel tcg` runs without KVM, ten times slower"
+  - "try another host; if this one is itself a VM, its nested virtualisation is at fault, often intermittently"
+  - "check the kernel log of the machine that runs QEMU, and of its host (`dmesg | grep -i kvm`); a newer kernel, or a simpler `-cpu` model than host, fixes most cases"
+  - "use `-accel tcg` to run without KVM, about ten times slower"
 prevention:
-  - "KVM is tried with a small guest before a run; a KVM that fails later ends the run at once and is blamed on the environment"
+  - "KVM is tested with a small guest before a run; if it fails later, the run ends immediately and the environment is blamed"
 references:
   - https://docs.kernel.org/virt/kvm/x86/running-nested-guests.html

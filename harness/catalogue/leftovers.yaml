@@ -1,9 +1,9 @@
 id: LEFTOVERS
 kind: look-alike
-name: left-over processes of an earlier RKE2 (k3s) run
+name: leftover processes from an earlier RKE2 (k3s) run
 summary: >-
-  Stopping rke2-server or k3s leaves its containers running, and sometimes its kubelet. One from the previous start still holds a port, a
-  name or a bridge, and the new one cannot start.
+  Stopping rke2-server or k3s leaves its containers running, and sometimes its kubelet. One of them still holds a port, a name
+  or a bridge, so its replacement cannot start.
 class: state
 attribution: configuration
 signs:
@@ -16,7 +16,7 @@ signs:
       - 'E1121 02:44:00.1     811 kuberuntime_sandbox.go:72] "Failed to create sandbox for pod" err="rpc error: code = Unknown desc = failed to reserve sandbox name \"etcd-cp1_kube-system_51c0de_1\": name \"etcd-cp1_kube-system_51c0de_1\" is reserved for \"9a77b1\""'
   - name: static-pod-port-taken
     meaning: fatal_unless_recovered
-    says: etcd, the kubelet or a component of the control plane finds its port taken
+    says: the port of etcd, the kubelet or a control-plane component is already taken
     anchors: ["address already in use"]
     pattern: 'listen tcp \S*:(2379|2380|2381|2382|6443|9345|10250|10257|10259): bind: address already in use'
     unless: 'grep|echo '
@@ -24,12 +24,12 @@ signs:
       - '{"level":"fatal","ts":"2026-11-21T02:44:00.1Z","caller":"etcdmain/etcd.go:204","msg":"discovery failed","error":"listen tcp 127.0.0.1:2380: bind: address already in use"}'
   - name: rke2-here
     meaning: neutral
-    says: the node runs RKE2, whose control plane is in static pods
+    says: the node runs RKE2, whose control plane runs in static pods
     anchors: ["rke2", "RKE2", "crictl ps", "kube-system/etcd-", "static pod"]
     pattern: '\brke2\b|\bRKE2\b|rke2-server|crictl ps|kube-system/etcd-|[Ss]tatic pod'
   - name: bridge-of-before
     meaning: fatal_unless_recovered
-    says: the bridge of an earlier cluster is still there with its address
+    says: the bridge from an earlier cluster still exists, with its old address
     anchors: ["already has an IP address different from"]
     pattern: 'already has an IP address different from'
     examples: ['failed to set bridge addr: "cni0" already has an IP address different from 10.42.1.1/24']
@@ -43,35 +43,35 @@ signs:
     examples: ['rke2-server.service: Found left-over process 2911 (kubelet) in control group while starting unit. Ignoring.']
     not_examples: ['k3s.service: Found left-over process 1822 (containerd-shim) in control group while starting unit. Ignoring.']
 rules:
-  - name: process of the time before
+  - name: leftover process
     all: [[left-over-process], [static-pod-port-taken, port-in-use]]
     within_s: 7200
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: high
-    because: systemd names the process that was left over, and its port is taken
-  - name: name of the time before
+    because: systemd reports a leftover process, and its port is taken
+  - name: leftover container name
     all: [[name-reserved]]
     unless_recovered_by: [pods-run, node-ready, vm-test-passed]
     confidence: medium
     because: containerd still has the container from the previous start under this name
-  - name: port of the time before
+  - name: leftover port
     all: [[rke2-here], [static-pod-port-taken]]
     scope: lab
     within_s: 7200
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: on a node of RKE2 the port of a static pod is taken, which points to a leftover container from the previous start
-  - name: bridge of the time before
+    because: the port of a static pod is taken on an RKE2 node, which suggests a leftover container from the previous start
+  - name: leftover bridge
     all: [[bridge-of-before]]
     unless_recovered_by: [pods-run, vm-test-passed]
     confidence: medium
-    because: the bridge has an address of another pod range than the node has now
+    because: the bridge's address is outside the node's current pod range
 explains: [PORT-IN-USE, NOT-READY-YET, FM-1, API-SERVICE-503]
 looks_like: [PORT-IN-USE, FM-2]
 remedy:
-  - "`rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start: stopping the unit alone leaves the containers; `crictl ps -a` shows duplicates if this happened"
-  - "after a cluster reset or a change of the pod range: reboot the node, or `ip link delete cni0; ip link delete flannel.1`"
+  - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+  - "after resetting the cluster or changing the pod range, reboot the node or run `ip link delete cni0; ip link delete flannel.1`"
 prevention:
-  - before a node is configured, k3s is stopped and it is verified that no k3s or containerd process is left
+  - before configuring a node, the harness stops k3s and verifies that no k3s or containerd process remains
 references:
   - https://github.com/rancher/rke2/issues/3387

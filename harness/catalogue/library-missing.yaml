@@ -1,15 +1,14 @@
 id: LIBRARY-MISSING
 kind: look-alike
-name: a program lacks a shared library
+name: a shared library is missing
 summary: >-
-  A program is linked dynamically, and a library that it needs is not installed, or is older than it wants. It will not start before
-  that has changed.
+  A dynamically linked program needs a library that is missing or too old, so it cannot start.
 class: artifact
 attribution: product
 signs:
   - name: library-missing
     meaning: fatal
-    says: a shared library that the program needs is not there
+    says: a shared library that the program needs is missing
     anchors: ["error while loading shared libraries", "Error loading shared library", "not found (required by"]
     pattern: 'error while loading shared libraries: |^(.*\s)?Error loading shared library \S+: |version .\S+. not found \(required by '
     unless: 'grep|echo '
@@ -20,17 +19,17 @@ signs:
     not_examples:
       - 'the page explains "Error loading shared library"'
 rules:
-  - name: not there
+  - name: library missing
     all: [[library-missing]]
     unless_recovered_by: [k3s-up, node-ready, vm-test-passed]
     confidence: high
-    because: the loader names the library and the program that asked for it
+    because: the loader reports the library and the program that needs it
 explains: [EXEC-MISSING, NOT-READY-YET, FM-1]
 looks_like: [EXEC-MISSING, FM-7]
 remedy:
-  - "`ldd PROGRAM` on the machine lists what is not found; install the packages that have it, or use a statically linked program, as k3s's own releases are"
-  - "a version that is not found means that the program was built on a newer system than it runs on: build it on the older one"
+  - "run `ldd PROGRAM` on the machine to list the missing libraries and install their packages, or use a statically linked program such as an official k3s release"
+  - "a missing library version means that the program was built on a newer system than it runs on: build it on the older one"
 remedy_in_run:
-  - "a recipe of your own adds the packages to the image: `extends:` and `packages:`; `harness run --image NAME` takes it"
+  - "add the packages to the image in your own recipe (`extends:` and `packages:`), and select it with `harness run --image NAME`"
 prevention:
-  - a line of the loader is evidence, and ends up in the verdict
+  - loader errors are collected as evidence and shown in the verdict

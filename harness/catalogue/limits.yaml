@@ -1,15 +1,15 @@
 id: LIMITS
 kind: look-alike
-name: inotify, file or process limits are used up
+name: an inotify, file or process limit was reached
 summary: >-
-  The kernel refused another inotify instance or watch, open file or process. Several clusters or many containers on one machine use up
-  the defaults (128 inotify instances for each user).
+  The kernel refused to allocate another inotify instance or watch, open file or process. Running several clusters or many
+  containers on one machine exhausts the defaults (128 inotify instances per user).
 class: resource
 attribution: environment
 signs:
   - name: inotify-limit
     meaning: fatal_unless_recovered
-    says: no further inotify instance or watch is available
+    says: no more inotify instances or watches are available
     anchors: ["notify_init", "notify_add_watch", "notify watcher", "notify resources exhausted", "file watchers reached", "directory watch: ", "create inotify", "inotify watch", "inotify instance"]
     pattern: 'inotify_init1?\W.{0,40}[Tt]oo many open files|inotify_add_watch .*(no space left on device|No space left on device)|(fs|i)notify watcher\W.{0,60}too many open files|inotify resources exhausted|limit for number of file watchers reached|[Ff]ailed to allocate directory watch: Too many open files|[Ff]ailed to create inotify|inotify (watch|instance)(es|s)?\b.{0,40}(limit|exhausted|reached)'
     # cAdvisor's warnings; they do not stop kubelet.
@@ -21,7 +21,7 @@ signs:
       - 'Error: ENOSPC: System limit for number of file watchers reached, watch ''/src'''
   - name: open-files-limit
     meaning: fatal_unless_recovered
-    says: no further file may be opened
+    says: the limit on open files was reached
     anchors: ["oo many open files"]
     pattern: '[Tt]oo many open files'
     unless: 'notify|directory watch|grep|echo '
@@ -30,7 +30,7 @@ signs:
       - 'OSError: [Errno 24] Too many open files'
   - name: process-limit
     meaning: fatal_unless_recovered
-    says: no further process or thread may be started
+    says: the limit on processes or threads was reached
     anchors: ["esource temporarily unavailable", "create new OS thread", "fork rejected by pids controller", "newosproc"]
     pattern: '(pthread_create|[Ff]ork\b|fork/exec|clone|[Tt]hread).*[Rr]esource temporarily unavailable|failed to create new OS thread|fork rejected by pids controller'
     unless: 'grep|echo '
@@ -49,20 +49,20 @@ rules:
     all: [[process-limit]]
     unless_recovered_by: *up_again
     confidence: high
-    because: the kernel refused a process or thread because of its limit
+    because: the kernel refused to create a process or thread because a limit was reached
   - name: open files
     all: [[open-files-limit]]
     unless_recovered_by: *up_again
     confidence: medium
-    because: the kernel refused another open file because of its limit; some programs report the inotify instance limit this way
+    because: the kernel refused to open another file because a limit was reached; some programs report the inotify instance limit this way
 explains: [DISK-FULL, NOT-READY-YET, FM-1, API-SERVICE-503, VM-NO-ANSWER, START-TOO-SLOW]
 looks_like: [DISK-FULL]
 remedy:
-  - "on the host that runs the nodes: `sysctl -w fs.inotify.max_user_instances=8192 fs.inotify.max_user_watches=524288`, and a file in /etc/sysctl.d to keep it"
-  - "open files: LimitNOFILE of the unit (k3s.service, rke2-server.service have 1048576), `ulimit -n` of the shell or CI job, `--ulimit nofile=` of the container"
-  - "processes: TasksMax of the unit or slice, pids limit of the container or pod (`--pids-limit`), kernel.pid_max, `ulimit -u`"
+  - "on the host that runs the nodes, run `sysctl -w fs.inotify.max_user_instances=8192 fs.inotify.max_user_watches=524288`, and persist it in /etc/sysctl.d"
+  - "for open files, raise the unit's LimitNOFILE (1048576 in k3s.service and rke2-server.service), `ulimit -n` in the shell or CI job, or the container's `--ulimit nofile=`"
+  - "for processes, raise TasksMax for the unit or slice, the pids limit for the container or pod (`--pids-limit`), kernel.pid_max, or `ulimit -u`"
 prevention:
-  - the guest image raises fs.inotify.max_user_instances and max_user_watches, and its k3s units have no limit of files and tasks
+  - the guest image raises fs.inotify.max_user_instances and max_user_watches, and its k3s units have no file or task limits
   - "`harness doctor` checks the host's inotify, file and process limits"
 references:
   - https://kind.sigs.k8s.io/docs/user/known-issues/#pod-errors-due-to-too-many-open-files

@@ -2,20 +2,20 @@ id: LINK-DOWN
 kind: look-alike
 name: a bond or link is down
 summary: >-
-  A node's link does not carry: the bond has no active leg, its LACP partner does not answer, its legs are not monitored (miimon 0), or the
-  NIC has no carrier.
+  A node's link is not passing traffic: the bond has no active member, its LACP partner is not responding, its members are not
+  monitored (miimon 0), or the NIC has no carrier.
 class: configuration
 attribution: configuration
 signs:
   - name: bond-without-leg
     meaning: fatal_unless_recovered
-    says: a bond runs without any active leg
+    says: a bond has no active member
     anchors: ["without any active interface"]
     pattern: 'running without any active interface'
     examples: ['bond0: now running without any active interface!']
   - name: lacp-without-partner
     meaning: fatal_unless_recovered
-    says: a bond's LACP partner does not answer
+    says: a bond's LACP partner is not responding
     anchors: ["No 802.3ad response from the link partner", "artner Mac Address: 00:00:00:00:00:00", "artner churned", "Churn State: churned", "PARTNER: 00:00"]
     pattern: 'No 802\.3ad response from the link partner|[Pp]artner Mac Address: 00:00:00:00:00:00|Partner Churn State: churned'
     examples:
@@ -23,7 +23,7 @@ signs:
       - '	Partner Mac Address: 00:00:00:00:00:00'
   - name: bond-unwatched
     meaning: fatal_unless_recovered
-    says: a bond's legs are not monitored
+    says: a bond's members are not monitored
     anchors: ["miimon", "MII Polling Interval (ms): 0", "will not detect link failures"]
     pattern: 'bonding will not detect link failures|MII Polling Interval \(ms\): 0\b|\bmiimon[= ]0\b'
     examples:
@@ -44,7 +44,7 @@ signs:
       - '4: docker0: <NO-CARRIER,BROADCAST,MULTICAST,UP> mtu 1500 qdisc noqueue state DOWN'
   - name: link-carries
     meaning: recovery
-    says: a link is up, or a bond has an active leg
+    says: a link is up, or a bond has an active member
     anchors: ["ink status definitely up", "ew active one", "active interface up", "bond0: link becomes", "eth0: link becomes", "eth1: link becomes", "eth2: link becomes", "ained carrier", "ink is Up", "ink is up"]
     pattern: 'link status definitely up|the new active one|active interface up|(bond|eth)[0-9]\S*: link becomes ready|Gained carrier|[Ll]ink is [Uu]p'
     examples:
@@ -52,42 +52,42 @@ signs:
       - 'eth1: Gained carrier'
       - 'bond0: active interface up!'
 rules:
-  - name: carrier lost, then no way to the server
+  - name: carrier lost, then no path to the server
     all: [[link-without-carrier], [join-no-route, join-no-route-fatal]]
     ordered: true
     within_s: 600
     unless_recovered_by: [link-carries, k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: a NIC had no carrier, and after that there was no path to the server
-  - name: bond without a leg
+    because: a NIC lost its carrier, and the server was unreachable afterwards
+  - name: bond without an active member
     all: [[bond-without-leg]]
     unless_recovered_by: &link_up [link-carries, k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the bonding driver reports that no leg of the bond is up, and none came up afterwards
+    because: the bonding driver reports that all members of the bond are down, and none came up afterwards
   - name: no LACP partner
     all: [[lacp-without-partner]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the bond runs 802.3ad (LACP) and the other end never answered, so its legs form no aggregate
-  - name: bond not watched
+    because: the bond uses 802.3ad (LACP) and the other end never responded, so its members were not aggregated
+  - name: bond not monitored
     all: [[bond-unwatched]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: the bond's monitoring is off (miimon 0), so it keeps sending over a dead leg
+    because: link monitoring is off (miimon 0), so the bond keeps sending over a dead link
   - name: no carrier
     all: [[link-without-carrier]]
     unless_recovered_by: *link_up
     last_resort: true
     confidence: medium
-    because: a NIC lost its carrier, and nothing says that a link came up afterwards
+    because: a NIC lost its carrier, and there is no sign that a link came up afterwards
 explains: [NET-VLAN, FM-4, FM-1, NOT-READY-YET, NO-LEASE, VM-NO-ANSWER]
 looks_like: [FM-4, NET-VLAN]
 remedy:
-  - "`cat /proc/net/bonding/bond0`: MII Status of every leg, Currently Active Slave, MII Polling Interval (0 is off: set miimon to 100), for LACP the Partner Mac Address (zeros: nobody answers)"
-  - "802.3ad needs a switch that speaks LACP on these very ports; Linux bridges, VDE and most virtual switches do not: use active-backup there"
-  - "no carrier: `ip -br link`, the other end of the cable, or the VM's NIC (`virsh domif-getlink`, QMP set_link)"
+  - "in `cat /proc/net/bonding/bond0`, check each member's MII Status, Currently Active Slave, MII Polling Interval (0 means off: set miimon to 100) and, for LACP, Partner Mac Address (all zeros means no partner)"
+  - "802.3ad needs LACP enabled on these switch ports; Linux bridges, VDE and most virtual switches do not support it, so use active-backup with them"
+  - "if there is no carrier, check `ip -br link`, the other end of the cable, or the VM's NIC (`virsh domif-getlink`, QMP set_link)"
 prevention:
-  - a scenario's bonds are active-backup with their legs monitored, and the network phase compares /proc/net/bonding with the plan
+  - bonds in scenarios use active-backup with link monitoring, and the network phase compares /proc/net/bonding with the plan
 references:
   - https://docs.kernel.org/networking/bonding.html

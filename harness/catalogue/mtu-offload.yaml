@@ -2,8 +2,8 @@ id: MTU-OFFLOAD
 kind: look-alike
 name: MTU or checksum offload on virtio
 summary: >-
-  Small packets pass and large ones do not: the MTU of the overlay, VPN, VLAN or bond is larger than what the path carries, or a virtual
-  NIC hands over packets whose checksum or segmentation was never completed.
+  Small packets get through but large ones do not: the MTU of the overlay, VPN, VLAN or bond is too large for the path, or a
+  virtual NIC delivers packets with incomplete checksum or segmentation offload.
 class: configuration
 attribution: configuration
 signs:
@@ -19,7 +19,7 @@ signs:
       - 'IP 10.81.0.1 > 10.81.0.12: ICMP 10.81.0.10 unreachable - need to frag (mtu 1420), length 556'
   - name: offload-broken
     meaning: fatal_unless_recovered
-    says: the kernel received packets whose checksum or segmentation was never completed
+    says: the kernel received packets with incomplete checksum or segmentation offload
     anchors: ["hw csum failure", "bad gso", "skb_warn_bad_offload", "bad offload", "tx-checksumming", "incorrect checksum"]
     pattern: 'hw csum failure|bad gso: type|skb_warn_bad_offload'
     examples:
@@ -31,20 +31,20 @@ rules:
     unless_recovered_by: [vm-test-passed]
     last_resort: true
     confidence: medium
-    because: the kernel names the NIC whose offload data was invalid
+    because: the kernel reports which NIC had invalid offload data
   - name: packets too large
     all: [[packet-too-large]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, pods-run, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: a packet was refused for its size, and nothing that came after shows that the path carries what is needed
+    because: a packet was rejected as too large, and there is no sign that the path worked afterwards
 explains: [NOT-READY-YET]
 looks_like: [FM-4, OVERLAY-DEAD]
 remedy:
-  - "find what passes: `ping -M do -s 1472 OTHER` (1500), 1372, 1322 … between the nodes; VXLAN takes 50 bytes, WireGuard 60 to 80, a VLAN tag 4"
-  - "set the MTU of the nodes' interface to that, before k3s or RKE2 starts; flannel takes 50 less by itself, calico and cilium have an mtu setting of their own"
-  - "a virtio NIC: `ethtool -K eth1 tx off gso off gro off`; where that helps, a newer kernel, or the NIC's csum and gso features off in the hypervisor (QEMU: csum=off,gso=off)"
+  - "find the path MTU between the nodes: try `ping -M do -s 1472 OTHER` (MTU 1500), then 1372, 1322 …; VXLAN adds 50 bytes, WireGuard 60 to 80, a VLAN tag 4"
+  - "set that MTU on the nodes' interfaces before k3s or RKE2 starts; flannel subtracts 50 automatically, while Calico and Cilium have their own MTU settings"
+  - "on a virtio NIC, try `ethtool -K eth1 tx off gso off gro off`; if that helps, upgrade the kernel or disable the NIC's csum and gso features in the hypervisor (QEMU: csum=off,gso=off)"
 prevention:
-  - all links of a lab carry 1500 bytes and a VLAN tag, and guests do not take an MTU from DHCP
+  - all lab links carry 1500 bytes plus a VLAN tag, and guests ignore the MTU from DHCP
 references:
   - https://docs.k3s.io/networking/basic-network-options

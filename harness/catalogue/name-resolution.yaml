@@ -1,7 +1,7 @@
 id: NAME-RESOLUTION
 kind: look-alike
 name: the server's name does not resolve
-summary: The joiner knows the server by a name that no resolver on it knows.
+summary: The joiner was given a server name that it cannot resolve.
 class: configuration
 attribution: configuration
 signs:
@@ -16,8 +16,8 @@ rules:
     all: [[join-no-name]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: high
-    because: no connection was tried, the name has no address
+    because: the name did not resolve, so no connection was attempted
 explains: [NOT-READY-YET]
 looks_like: [FM-4]
 remedy:
-  - use the server's address, or put the name into /etc/hosts of every node
+  - use the server's IP address, or add the name to /etc/hosts on every node

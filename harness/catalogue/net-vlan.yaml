@@ -2,8 +2,9 @@ id: NET-VLAN
 kind: look-alike
 name: network configuration (a VLAN or bond does not carry the traffic)
 summary: >-
-  There is no path from the joiner to the server. Usually no host on the link answers for its address: the VLAN is not carried by
-  the switch ports in between, or the two ends of a bond use different legs. A firewall that rejects looks the same.
+  There is no path from the joiner to the server. Usually no host on the link answers for its address: the switch ports in
+  between do not carry the VLAN, or the two ends of a bond use different links. A firewall that rejects connections looks the
+  same.
 class: configuration
 attribution: configuration
 deliberate_cause: any-node
@@ -50,7 +51,7 @@ signs:
     examples: ['prewarm: server-2 to 192.168.200.1:6443: no route to host']
   - name: path-not-carried
     meaning: fatal
-    says: a planned path between two nodes carries no TCP
+    says: TCP connections fail on a planned path between two nodes
     anchors: [" does not reach "]
     pattern: '\S+ does not reach \S+ on network \S+ \((VLAN [0-9]+|untagged), '
     examples:
@@ -67,7 +68,7 @@ rules:
     all: [[path-not-carried]]
     ends_wait: at-once
     confidence: high
-    because: both ends have their addresses and yet no TCP connection is established, before any k3s is started
+    because: both ends have their addresses but cannot establish a TCP connection, even before k3s is started
   - name: joiner without a route
     all: [[join-no-route-fatal]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
@@ -93,23 +94,23 @@ rules:
     unless_recovered_by: [leader-elected, k3s-up]
     confidence: medium
     because: no leader was elected, and there is no route to a peer; its machine is off, or the network between them does not carry the traffic
-  - name: prewarm found no way
+  - name: prewarm found no path
     all: [[prewarm-unreachable]]
     ends_wait: at-once
     confidence: high
-    because: the pre-warm of this path got no answer on the link
-  - name: ping found no way
+    because: pre-warming this path got no response on the link
+  - name: ping found no path
     all: [[host-unreachable]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     last_resort: true
     confidence: medium
-    because: pings on the cluster's network got no answer on the link
+    because: pings on the cluster network got no response on the link
 explains: [FM-4, FM-1, NOT-READY-YET, ETCD-MEMBERSHIP]
 looks_like: [FM-4]
 remedy:
-  - compare the VLANs that the switch ports in between carry, tagged and untagged, with those of the nodes
-  - "on the nodes: `ip -d link`, `ip neigh` (FAILED means no answer to ARP), /proc/net/bonding for the active leg of both ends"
+  - compare the tagged and untagged VLANs of the switch ports with those of the nodes
+  - "on the nodes, check `ip -d link`, `ip neigh` (FAILED means no ARP reply), and the active member at both ends in /proc/net/bonding"
 remedy_in_run:
   - compare the VLANs of the switch ports with the plan (`vlan/print`, `port/print` on the switch); a VDE switch drops tagged frames on ports that are not members of the VLAN
 prevention:
-  - the network phase gives every switch port its VLANs and reads them back
+  - the network phase configures the VLANs of every switch port and reads them back

@@ -2,15 +2,15 @@ id: NO-DEFAULT-ROUTE
 kind: look-alike
 name: no default route, or no interface for flannel
 summary: >-
-  k3s, RKE2 or the CNI plugin takes the interface of the default route as the node's interface, and this node has none, or the interface
-  that was named is not there or has no address. Isolated labs hit this first.
+  k3s, RKE2 or the CNI plugin uses the default route to choose the node's interface. Either this node has no default route, or
+  the configured interface is missing or has no address. This is common in isolated labs.
 class: configuration
 attribution: configuration
 phases: [primary, join, settle, verify]
 signs:
   - name: no-default-route
     meaning: fatal_unless_recovered
-    says: there is no default route to find the node's address by
+    says: there is no default route from which to determine the node's address
     anchors: ["o default routes found", "find default route", "failed to get default interface", "determine interface", "from default routes", "direct routing device", "find suitable network address"]
     pattern: '[Nn]o default routes? found|[Uu]nable to find default route|failed to get default interface|[Ff]ound default route but could not determine interface|unable to select an IP from default routes|unable to determine direct routing device|unable to find suitable network address'
     unless: 'grep|echo '
@@ -20,7 +20,7 @@ signs:
       - 'unable to select an IP from default routes.'
   - name: no-such-interface
     meaning: fatal_unless_recovered
-    says: the interface that was named is not there or has no address
+    says: the configured interface is missing or has no address
     anchors: ["unable to find interface", "correct global unicast ip", "global unicast ip from interface name", "nvalid node-ip", "find any valid interface", "find valid interface matching", "find interface to use that matches", "auto-detect an IPv4 address", "no such network interface", "address for interface ", "et default interface"]
     pattern: 'unable to find interface|does not have a correct global unicast ip|unable to get global unicast ip from interface name|invalid node-ip: |[Ff]ind any valid interface to use|[Cc]ould not find valid interface matching|[Ff]ind interface to use that matches|auto-detect an IPv4 address|(flannel|node-ip|iface).*no such network interface|[Ff]ailed to find IPv?[46]* address for interface|[Ff]ailed to get default interface'
     unless: 'grep|echo '
@@ -35,21 +35,21 @@ rules:
     all: [[no-default-route]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: the program says which route it looked for and did not find
+    because: the program reports which route it could not find
   - name: no such interface
     all: [[no-such-interface]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the program says which interface or address it looked for and did not find
+    because: the program reports which interface or address it could not find
 explains: [NOT-READY-YET, OVERLAY-DEAD, API-SERVICE-503]
 looks_like: [NET-VLAN]
 remedy:
-  - "give the node a default route; where it must not lead anywhere: `ip link add dummy0 type dummy && ip addr add 203.0.113.254/31 dev dummy0 && ip link set dummy0 up && ip route add default via 203.0.113.255 dev dummy0 metric 1000`"
-  - "or name what it looks for: --node-ip and --flannel-iface (k3s, RKE2 with canal: /etc/rancher/rke2/config.yaml), --iface of a stand-alone flannel"
-  - "where an interface is named, check that it is up with its address before the unit starts (`ip -br addr`; After=network-online.target)"
+  - "give the node a default route; if it must stay isolated, use a dummy one: `ip link add dummy0 type dummy && ip addr add 203.0.113.254/31 dev dummy0 && ip link set dummy0 up && ip route add default via 203.0.113.255 dev dummy0 metric 1000`"
+  - "or set the address and interface explicitly: --node-ip and --flannel-iface (k3s; RKE2 with Canal: /etc/rancher/rke2/config.yaml), or --iface for standalone flannel"
+  - "if an interface is configured, check that it is up and has its address before the unit starts (`ip -br addr`; After=network-online.target)"
 prevention:
-  - every guest has a default route into the cluster's network, and k3s is given --node-ip and --flannel-iface of the cluster's network
-  - "before k3s starts, the network phase waits until every planned address is there"
+  - every guest has a default route on the cluster network, and k3s is given --node-ip and --flannel-iface for that network
+  - "before k3s starts, the network phase waits until every planned address is assigned"
 references:
   - https://github.com/k3s-io/k3s/issues/1144
   - https://github.com/flannel-io/flannel/issues/1353

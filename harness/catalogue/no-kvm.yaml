@@ -1,15 +1,15 @@
 id: NO-KVM
 kind: look-alike
-name: no hardware virtualisation (no nested KVM) here
+name: hardware virtualisation (nested KVM) is unavailable
 summary: >-
-  VMs were to run on KVM and this machine has none: it is itself a VM without nested virtualisation, virtualisation is off in the
-  firmware, /dev/kvm is not passed to the container, or this user may not open it.
+  The VMs need KVM, which is unavailable: this machine is a VM without nested virtualisation, virtualisation is disabled in
+  the firmware, /dev/kvm is not passed to the container, or this user lacks permission to open it.
 class: configuration
 attribution: environment
 signs:
   - name: kvm-missing
     meaning: fatal_unless_recovered
-    says: KVM is not to be had
+    says: KVM is unavailable
     anchors: ["ccess KVM kernel module", "support KVM extensions", "acceleration can NOT be used", "preferred machine for", "omain requires KVM", "dev/kvm", "devices.kubevirt.io/kvm", "VT-x is ", "AMD-V is ", "VERR_VMX", "VERR_SVM", "rror creating KVM object", "equires KVM", "kvm: no hardware support", "kvm: disabled by bios", "disabled by BIOS", "doesn't have VT-X", "insert 'kvm_", "requires hardware acceleration", "or hardware virtualization", "ested virtualization", "not support any virtualization", "domaintype=kvm", "virt type ", "KVM is not supported", "KVM support is not enabled", "ailed to initialize kvm", "ailed to initialize KVM", "nvalid accelerator kvm", "is not supported by hypervisor"]
     pattern: 'Could not access KVM kernel module|does not support KVM extensions|KVM acceleration can NOT be used|get preferred machine for \S+ type=kvm|[Dd]omain requires KVM|/dev/kvm\W.{0,60}(not present|[Nn]o such (file|device)|[Pp]ermission denied|does not exist|not found|is missing|not available)|(open|opening|access|find|stat) \W?/dev/kvm\W*: |[Ii]nsufficient devices\.kubevirt\.io/kvm|(VT-x|AMD-V) is (not available|disabled)|VERR_(VMX|SVM)_(NO|DISABLED|IN_)|[Ee]rror creating KVM object|CPU model \S+ requires KVM|kvm: (no hardware support|disabled by bios)|(VMX|SVM).{0,40}disabled by BIOS|doesn.t have VT-X|could not insert .kvm_(intel|amd)|emulation currently requires hardware acceleration|for hardware virtualization +: FAIL|does not support any virtualization options|domaintype=kvm|does not support virt type .?kvm|KVM is not supported by|KVM support is not enabled|failed to initialize (kvm|KVM)|invalid accelerator kvm|CPU mode .host-(passthrough|model).* is not supported by hypervisor|[Nn]ested virtualization (is )?(not (supported|enabled|available)|disabled)'
     unless: 'grep|echo |libguestfs: (warning|debug)'
@@ -31,7 +31,7 @@ signs:
       - 'crw-rw---- 1 root kvm 10, 232 Nov 21 02:40 /dev/kvm'
   - name: kvm-busy
     meaning: contributing
-    says: another hypervisor uses the processor's virtualisation
+    says: another hypervisor is using the processor's virtualisation extensions
     anchors: ["KVM_CREATE_VM", "nitialize KVM: Device or resource busy", "VERR_VMX_IN_VMX_ROOT_MODE", "VERR_SVM_IN_USE"]
     pattern: 'KVM_CREATE_VM\) failed: (16|-16|Device or resource busy)|initialize KVM: Device or resource busy|VERR_VMX_IN_VMX_ROOT_MODE|VERR_SVM_IN_USE'
     examples: ['ioctl(KVM_CREATE_VM) failed: 16 Device or resource busy']
@@ -52,19 +52,19 @@ rules:
     none: [{sign: emulation-instead, when: any}]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, vm-test-passed]
     confidence: high
-    because: the program asked for KVM and found it missing or inaccessible
+    because: the program needs KVM, which is missing or inaccessible
 explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST]
 looks_like: [FM-5]
 remedy_if:
   - sign: kvm-busy
     remedy:
-      - "another hypervisor of this machine has the processor's virtualisation: end VirtualBox's or VMware's VMs (`lsmod | grep -E 'vbox|vmmon'`), and start this one again"
+      - "another hypervisor on this machine is using the processor's virtualisation extensions: stop any VirtualBox or VMware VMs (`lsmod | grep -E 'vbox|vmmon'`), then retry"
 remedy:
-  - "`ls -l /dev/kvm` and `kvm-ok`, where the VMs are started: missing in a VM means that its hypervisor has to pass it on (`cat /sys/module/kvm_intel/parameters/nested` there, GCE --enable-nested-virtualization, libvirt host-passthrough)"
-  - "in a container: `--device /dev/kvm` (Docker), devices in the runner's configuration (GitLab: devices = [\"/dev/kvm\"]); permission denied: the group kvm, on hosted runners a udev rule for it"
-  - "without KVM the guests can be emulated, ten times slower: QEMU `-accel tcg`, libvirt `type='qemu'`, KubeVirt `useEmulation: true`"
+  - "run `ls -l /dev/kvm` and `kvm-ok` on the machine that starts the VMs; if it is itself a VM, enable nested virtualisation on its hypervisor (`cat /sys/module/kvm_intel/parameters/nested` there, GCE --enable-nested-virtualization, libvirt host-passthrough)"
+  - 'in a container, pass the device through (Docker: `--device /dev/kvm`, GitLab runner: devices = ["/dev/kvm"]); if permission is denied, join the kvm group, or add a udev rule on hosted runners'
+  - "without KVM, emulate the guests (about ten times slower): QEMU `-accel tcg`, libvirt `type='qemu'`, KubeVirt `useEmulation: true`"
 prevention:
-  - "KVM is tested, not just detected: a small guest has to run within its deadline, otherwise guests are emulated and every deadline is lengthened; `harness doctor` says which"
+  - "KVM is tested, not just detected: unless a small guest runs in time, guests are emulated and all timeouts are extended; `harness doctor` shows the result"
 references:
   - https://github.com/kubevirt/kubevirt/issues/10851
   - https://docs.kernel.org/virt/kvm/x86/running-nested-guests.html

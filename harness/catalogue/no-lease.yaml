@@ -1,9 +1,9 @@
 id: NO-LEASE
 kind: look-alike
-name: no address by DHCP
+name: no DHCP lease
 summary: >-
-  A node asked for its address by DHCP and got none: its DISCOVER does not reach the server (a VLAN or bond that carries
-  nothing), the server has no reservation for its MAC, or the answer does not come back.
+  A node requested an address by DHCP and did not get one: its DISCOVER does not reach the server (a broken VLAN or bond), the
+  server has no reservation for its MAC, or the reply is lost.
 class: configuration
 attribution: configuration
 phases: [network, join, verify]
@@ -31,19 +31,19 @@ rules:
     all: [[lease-not-granted]]
     ends_wait: at-once
     confidence: high
-    because: the DHCP server was there and has not granted the node's address, before any k3s is started
+    because: the DHCP server was running but did not grant the node's address, and k3s had not started yet
   - name: DHCP client without a server
     all: [[client-gave-up]]
     unless_recovered_by: [k3s-up, node-ready]
     confidence: medium
-    because: a DHCP client got no offer, and no k3s came up after it
+    because: a DHCP client got no offer, and k3s did not come up afterwards
 explains: [NET-VLAN, NOT-READY-YET]
 looks_like: [FM-4]
 remedy:
-  - "see on the DHCP server whether the node's DISCOVER arrives (`tcpdump -eni IF port 67`, its log): what does not arrive was lost on a VLAN, a bond or a bridge in between"
-  - what arrives and is not answered comes from a MAC without a reservation, or the range is used up
+  - "check whether the node's DISCOVER reaches the DHCP server (`tcpdump -eni IF port 67`, or its log); if not, it was lost on a VLAN, bond or bridge in between"
+  - if it arrives but gets no reply, either the MAC has no reservation or the address pool is exhausted
 remedy_in_run:
-  - "`dhcp.log` in the run folder has every DHCP message that reached the server; none of the node means that the frames do not get there, so compare its VLAN and switch port with the plan"
-  - a message that was not answered for want of a reservation comes from a NIC with another MAC than the plan's
+  - "`dhcp.log` in the run folder lists every DHCP message that reached the server; if none is from this node, compare its VLAN and switch port with the plan"
+  - if a message was ignored for lack of a reservation, the NIC's MAC differs from the plan
 prevention:
-  - addresses of a lab are reserved by MAC, and the network phase waits for every lease before k3s is started
+  - lab addresses are reserved by MAC, and the network phase waits for every lease before k3s starts

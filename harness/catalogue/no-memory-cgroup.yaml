@@ -2,14 +2,14 @@ id: NO-MEMORY-CGROUP
 kind: look-alike
 name: the kernel lacks the memory cgroup
 summary: >-
-  The kernel was built or booted without the memory cgroup (or the container was given none), and kubelet cannot run without it.
-  k3s and RKE2 exit at once, after every restart.
+  The kernel was built or booted without the memory cgroup (or the container has no access to it), and the kubelet cannot run
+  without it. k3s and RKE2 exit immediately on every start.
 class: configuration
 attribution: configuration
 signs:
   - name: cgroup-missing
     meaning: fatal_unless_recovered
-    says: the kernel offers no memory cgroup
+    says: the memory cgroup is unavailable
     anchors: ["find memory cgroup", "find cpuset cgroup", "find pids cgroup", "equired cgroups", "ubsystem not mounted: [", "missing controllers: ", "emory cgroup is not enabled", "CGROUPS_MEMORY", "CGROUPS_PIDS", "requested cgroup controller", "cgroup controller ", "CONFIG_MEMCG: missing", "/memory.max: no such file", "memory.limit_in_bytes: no such file"]
     pattern: '[Ff]ailed to find (memory|cpuset|pids) cgroup|missing required cgroups?:.*(memory|cpuset|pids)|subsystem not mounted: \[[^\]]*(memory|cpuset)|missing controllers: [^"]*memory|memory cgroup is not enabled|CGROUPS_(MEMORY|PIDS): missing|requested cgroup controller \W*(memory|pids|cpuset|cpu)\W* is not available|cgroup controller \W*memory\W*: unavailable|CONFIG_MEMCG: missing|/sys/fs/cgroup/\S*memory\.(max|limit_in_bytes): no such file'
     unless: 'grep|echo '
@@ -26,7 +26,7 @@ signs:
   - name: k3s-says-up
     meaning: recovery
     start: true
-    says: k3s (RKE2) says that it is up
+    says: k3s (RKE2) reports that it is up
     anchors: ["is up and running"]
     pattern: 'level=info msg=\W{0,2}(k3s|rke2|K3s|RKE2)( agent| server)? is up and running|^INFO\[[^\]]*\] +(k3s|rke2|K3s|RKE2)( agent| server)? is up and running'
     examples:
@@ -41,16 +41,16 @@ rules:
     ends_wait: after-allowance
     allowance_s: 30
     confidence: high
-    because: the program looked for the controller and did not find it; a restart does not bring it
+    because: the program could not find the controller; restarting it will not help
 explains: [NOT-READY-YET, VM-NO-ANSWER, API-SERVICE-503]
 looks_like: [FM-1]
 remedy:
-  - "boot with it: `cgroup_enable=memory cgroup_memory=1` on the kernel's command line (Raspberry Pi: /boot/firmware/cmdline.txt, one line; elsewhere /etc/default/grub, then update-grub), and reboot"
-  - "see what the kernel has: `cat /sys/fs/cgroup/cgroup.controllers` (v2) or `/proc/cgroups` (v1, last column 1); a custom kernel needs CONFIG_MEMCG"
-  - in a container (k3d, kind, Docker) the host's kernel decides, and the container has to be privileged with the host's cgroups; an old k3s image does not know cgroup v2
+  - "add `cgroup_enable=memory cgroup_memory=1` to the kernel command line (Raspberry Pi: /boot/firmware/cmdline.txt, on one line; elsewhere /etc/default/grub, then update-grub), and reboot"
+  - "list the available controllers with `cat /sys/fs/cgroup/cgroup.controllers` (v2) or `/proc/cgroups` (v1, enabled if the last column is 1); a custom kernel needs CONFIG_MEMCG"
+  - a container (k3d, kind, Docker) uses the host's kernel, and must be privileged with access to the host's cgroups; old k3s images do not support cgroup v2
 prevention:
-  - the guest image has a distribution's kernel and systemd's cgroup v2 with the memory controller
-  - "`harness doctor` says whether the host itself has the memory controller"
+  - the guest image uses a distribution kernel and systemd's cgroup v2 with the memory controller
+  - "`harness doctor` reports whether the host has the memory controller"
 references:
   - https://github.com/k3s-io/k3s/issues/170
   - https://github.com/k3d-io/k3d/issues/853

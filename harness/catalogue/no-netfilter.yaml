@@ -2,14 +2,14 @@ id: NO-NETFILTER
 kind: look-alike
 name: the kernel lacks netfilter modules
 summary: >-
-  A netfilter module (ip_tables, nf_conntrack, br_netfilter, a match or a set) is not in this kernel, so that services and pods
-  get no rules. Often the modules' package is missing, or the kernel was updated and not yet booted.
+  This kernel lacks a netfilter module (ip_tables, nf_conntrack, br_netfilter, a match or a set), so no rules can be created
+  for services and pods. Often the modules package is missing, or the kernel was updated without a reboot.
 class: configuration
 attribution: configuration
 signs:
   - name: netfilter-missing
     meaning: fatal_unless_recovered
-    says: the kernel lacks the netfilter table, match or set that was asked for
+    says: the kernel lacks the requested netfilter table, match or set
     anchors: ["initialize iptables table", "initialize ip6tables table", "unable to initialize table", "Failed to initialize nft", "etch rule set generation id", "nf_conntrack_max: no such file", "missing kernel module?", "Cannot open session to kernel", "failed to create NAT chain", "bridge-nf-call-iptables does not exist", "load match ", "load target ", "nf_tables): RULE_APPEND failed", "nf_tables): CHAIN_ADD failed"]
     pattern: 'can.t initialize ip6?tables table .*(does not exist|No such file|insmod)|unable to initialize table|Failed to initialize nft: Protocol not supported|[Ff]etch rule set generation id|nf_conntrack_max: no such file|(match|target|[Ee]xtension) .*missing kernel module\?|ipset.*Cannot open session to kernel|failed to create NAT chain|bridge-nf-call-iptables does not exist|Couldn.t load (match|target) .*No such file|nf_tables\): (RULE_APPEND|CHAIN_ADD) failed \((No such file|Operation not supported)'
     unless: 'grep|echo |[Pp]ermission denied|\(ignored\)'
@@ -23,7 +23,7 @@ signs:
       - "iptables v1.8.7 (legacy): can't initialize iptables table `nat': Permission denied (you must be root)"
   - name: netfilter-module-not-found
     meaning: symptom
-    says: modprobe found no such netfilter module
+    says: modprobe could not find a netfilter module
     anchors: ["not found in directory /lib/modules"]
     pattern: 'Module (ip6?_?tables|ip6?table_\w+|nf_\w+|nft?_\w+|br_netfilter|ip_set\w*|ip_vs\w*|xt_\w+) not found in directory'
     examples: ['modprobe: FATAL: Module ip_tables not found in directory /lib/modules/6.12.0-55.el10.aarch64']
@@ -32,22 +32,22 @@ rules:
     all: [[netfilter-missing]]
     unless_recovered_by: [node-ready, vm-test-passed]
     confidence: medium
-    because: the program asked the kernel for a netfilter table, match or set, and the kernel has none
+    because: the program requested a netfilter table, match or set that the kernel does not have
   - name: module not found
     all: [[netfilter-module-not-found], [other-fatal, k3s-exit, unit-gave-up, ci-job-failed, vm-test-failed]]
     ordered: true
     within_s: 900
-    # A kernel that has it built in has no such module, and all is well.
+    # This is harmless if the module is built into the kernel.
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: low
-    because: modprobe found no such module, and something failed afterwards; a kernel that has it built in prints the same
+    because: modprobe could not find the module, and a failure followed; the same message appears if the module is built in
 explains: [NOT-READY-YET, OVERLAY-DEAD, API-SERVICE-503, FM-1]
 looks_like: [FM-4]
 remedy:
-  - "`uname -r` against `ls /lib/modules`: after a kernel update reboot; install the modules' package (Ubuntu: linux-modules-extra-$(uname -r), RHEL 8 to 10: kernel-modules-extra)"
-  - "`modprobe -a br_netfilter nf_conntrack ip_tables iptable_nat` as root on the node, or on the host where the node is a container, with /lib/modules mounted into it"
-  - where the kernel has nf_tables only (RHEL 10), use a k3s, RKE2 or kube-proxy whose iptables speaks it (not the legacy one)
+  - "compare `uname -r` with `ls /lib/modules`, and reboot if the kernel was updated; install the modules package (Ubuntu: linux-modules-extra-$(uname -r), RHEL 8 to 10: kernel-modules-extra)"
+  - "run `modprobe -a br_netfilter nf_conntrack ip_tables iptable_nat` as root on the node; if the node is a container, run it on the host and mount /lib/modules into the container"
+  - if the kernel has only nf_tables (RHEL 10), use a k3s, RKE2 or kube-proxy with the nft variant of iptables, not the legacy one
 prevention:
   - the guest image's kernel has these modules, and its k3s units load br_netfilter and overlay before k3s starts
 references:

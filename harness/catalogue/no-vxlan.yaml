@@ -26,8 +26,8 @@ rules:
 explains: [NOT-READY-YET, OVERLAY-DEAD, API-SERVICE-503, FM-1]
 looks_like: [FM-4]
 remedy:
-  - "`modprobe vxlan` (or wireguard); where it is not there install it (Ubuntu on Raspberry Pi: linux-modules-extra-raspi) or boot a kernel with CONFIG_VXLAN, and reboot"
-  - where the nodes share one layer-2 network, `--flannel-backend=host-gw` needs no such module
+  - "run `modprobe vxlan` (or wireguard); if the module is missing, install it (Ubuntu on Raspberry Pi: linux-modules-extra-raspi) or a kernel with CONFIG_VXLAN, and reboot"
+  - if the nodes share a layer-2 network, use `--flannel-backend=host-gw`, which does not need the module
 prevention:
   - the guest image's kernel has vxlan as a module
 references:

@@ -2,8 +2,8 @@ id: NOT-READY-YET
 kind: look-alike
 name: the server was not up
 summary: >-
-  A joiner found the server's port closed, or open and not serving k3s. The server had not started, or had stopped; the
-  reason is on the server, not on the joiner.
+  A joiner found the server's port closed, or open but not serving k3s. The server had not started yet, or had stopped; look
+  for the cause on the server, not on the joiner.
 class: timing
 attribution: product
 phases: [prewarm, join, settle, verify, steps]
@@ -16,7 +16,7 @@ signs:
     examples: ['FATA[0000] starting kubernetes: preparing server: failed to get CA certs: Get "https://10.255.0.101:6443/cacerts": dial tcp 10.255.0.101:6443: connect: connection refused']
   - name: join-cut
     meaning: symptom
-    says: the server's port is open and does not serve k3s
+    says: the server's port is open but not serving k3s
     anchors: ["failed to get CA certs", "CA cert validation failed"]
     pattern: '(failed to get CA certs|CA cert validation failed).*(EOF|connection reset by peer|broken pipe|: 50[0-9] |: 40[0-9] )'
     unless: 'unexpected EOF while|x509'
@@ -26,7 +26,7 @@ signs:
       - 'level=error msg="failed to get CA certs: https://127.0.0.1:39935/cacerts: 503 Service Unavailable"'
   - name: join-cut-fatal
     meaning: fatal_unless_recovered
-    says: k3s ended because the server's port does not serve k3s
+    says: k3s exited because the server's port is not serving k3s
     anchors: ["failed to get CA certs", "CA cert validation failed"]
     pattern: '(level=fatal|FATA\[).*(failed to get CA certs|CA cert validation failed).*(EOF|connection reset by peer|broken pipe|: 50[0-9] |: 40[0-9] )'
     unless: 'x509'
@@ -38,13 +38,13 @@ rules:
     none: [{sign: server-answers, when: any, scope: lab}]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: the connection was accepted and then cut or answered with an error, so the network is fine; behind the port there is no k3s server, or a proxy without one
+    because: the connection was accepted, then closed or answered with an error, so the network is fine; the port belongs to another program, or to a proxy without a k3s server behind it
   - name: refused and never up
     all: [[join-refused]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: the connection was refused, which only a reachable machine does; so the network is fine and the server process is not there
+    because: the connection was refused, so the machine is reachable but the server process is not running
 looks_like: [FM-4]
 remedy:
-  - read the server's own journal for the time of the lines above
-  - "if the server came up later: start the joiner after it, or let systemd restart it (Restart=always)"
+  - read the server's journal around the time of the lines above
+  - "if the server came up later, start the joiner after it, or let systemd restart the joiner (Restart=always)"

@@ -2,8 +2,8 @@ id: OOM-KILLED
 kind: look-alike
 name: out of memory
 summary: >-
-  The kernel, a memory limit or the kubelet ran out of memory and killed k3s (RKE2, etcd), QEMU or another virtual machine monitor, or
-  the job itself.
+  Memory ran out, and the kernel, a memory limit or the kubelet killed k3s (RKE2, etcd), QEMU or another virtual machine
+  monitor, or the job itself.
 class: resource
 attribution: environment
 signs:
@@ -12,8 +12,8 @@ signs:
     says: the kernel killed a process for lack of memory
     sources: [systemd, kernel]
     anchors: ["ut of memory: Kill", "oom-kill:", "killed by the OOM killer", "result 'oom-kill'", "emory cgroup out of memory"]
-    # A container can hit its own memory limit while the node has plenty. So of the kills within a memory cgroup, only those of virtual
-    # machine monitors count.
+    # A container can hit its own memory limit while the node has plenty, so a kill within a memory cgroup only counts if it
+    # hits a virtual machine monitor.
     pattern: 'Out of memory:? Kill(ed)? process [0-9]+ \((k3s|rke2|etcd|containerd|kubelet|kube-(apiserver|controller|scheduler|proxy))|ut of memory:? Kill(ed)? process [0-9]+ \((qemu|firecracker|cloud-hyperviso|CPU [0-9]+/KVM)|(k3s|rke2|etcd)\S*\.service: (A process of this unit has been killed by the OOM killer|Failed with result ''oom-kill'')|oom-kill:.*global_oom.*task=(k3s|rke2|etcd|containerd|kubelet|kube-(apiserver|controller|scheduler|proxy))|oom-kill:.*task=(qemu|firecracker|cloud-hyperviso|CPU [0-9]+/KVM)'
     examples:
       - 'Out of memory: Killed process 632 (k3s-server) total-vm:1234kB, anon-rss:1kB'
@@ -40,10 +40,10 @@ signs:
       - 'kubectl invoked oom-killer: gfp_mask=0xcc0(GFP_KERNEL), order=0, oom_score_adj=872'
   - name: oom-reported
     meaning: fatal_unless_recovered
-    says: something was killed for lack of memory
+    says: a process was killed for lack of memory
     anchors: ["OOMKilled", "OOM encountered", "ow on resource: memory", "NodeHasInsufficientMemory", "emory used", "emory pressure", "ystemd-oomd"]
     pattern: '\bOOMKilled\b|[Ss]ystem OOM encountered|low on resource: memory|NodeHasInsufficientMemory|[Kk]illed \S+ due to memory (used|pressure)'
-    # A step of the harness names a container that was killed at its own limit. That is not a node problem either.
+    # A harness step reports a container that was killed at its own limit. That is not a node problem either.
     unless: '"?OOMKilled"?: ?(false|null)|grep|echo |pod \S+( on \S+)?: container \S+ (waits|exited) '
     examples:
       - '{"terminated":{"exitCode":137,"reason":"OOMKilled","startedAt":"2026-11-21T02:40:00Z"}}'
@@ -64,7 +64,7 @@ signs:
       - 'fork/exec /usr/local/bin/k3s: cannot allocate memory'
   - name: killed-by-nobody
     meaning: fatal_unless_recovered
-    says: a process was killed, and nothing shows by what
+    says: a process was killed for an unknown reason
     anchors: ["code 137", "xitCode", "xit status 137", "status=137", "ignal: killed", "Killed   ", "xit Code:    137", "awaiting completion: process killed", "xited with status 137"]
     pattern: '[Ee]xit(ed)? (with )?(code|status):?:? ?\(?137\b|[Ee]xit ?[Cc]ode\W{1,6}137\b|status=137\b|qemu.{0,80}signal: killed|line [0-9]+: +[0-9]+ Killed  |QEMU unexpectedly exited .*process killed'
     unless: 'docker (kill|stop)|grep|echo '
@@ -77,30 +77,30 @@ rules:
     all: [[oom-kill]]
     ends_wait: at-once
     confidence: high
-    because: the kernel names the process it killed
-  - name: memory not given
+    because: the kernel reports which process it killed
+  - name: allocation failed
     all: [[memory-refused]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: the kernel refused a program its memory
-  - name: out of memory in other words
+    because: the kernel refused a program's memory allocation
+  - name: memory limit reported
     all: [[oom-reported, oom-invoked]]
     unless_recovered_by: [node-ready, pods-run, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: whatever enforces the limit reports that memory ran out, and nothing else in the evidence failed before
+    because: a memory limit was reported as exceeded, and the evidence shows no earlier failure
   - name: status 137
     all: [[killed-by-nobody]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     last_resort: true
     confidence: low
-    because: status 137 is SIGKILL from outside, for which a memory limit is the commonest reason and not the only one; the kernel's log of that time would tell
+    because: status 137 means an external SIGKILL, most often but not always from a memory limit; check the kernel log for that time
 explains: [FM-1, FM-4, NOT-READY-YET, GUEST-PANIC, VM-NO-ANSWER, RUNNER-LOST, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
 remedy:
-  - "see what was killed: `dmesg -T | grep -i -e oom -e 'killed process'` on the machine (for a VM on its host, too), `kubectl describe pod` for a container, the job's memory limit in the CI"
-  - give the VM more memory, or run fewer at a time; a k3s server with etcd wants 2 GiB, an RKE2 server 4 GiB
-  - "a VM in a container or cgroup needs its own memory and some hundred MiB for QEMU or Firecracker itself within that limit"
+  - "find out what was killed: run `dmesg -T | grep -i -e oom -e 'killed process'` on the machine (for a VM, also on its host) or `kubectl describe pod` for a container, and check the CI job's memory limit"
+  - give the VM more memory, or run fewer VMs at a time; a k3s server with etcd needs 2 GiB, an RKE2 server 4 GiB
+  - "if a VM runs in a container or cgroup, the limit must cover its memory plus a few hundred MiB for QEMU or Firecracker"
 prevention:
-  - a host-wide ledger admits, queues or refuses labs by the memory they ask for
-  - the kernel's line about a killed QEMU or k3s ends a wait at once
+  - a host-wide ledger admits, queues or refuses labs based on the memory they request
+  - a kernel message about a killed QEMU or k3s ends a wait immediately

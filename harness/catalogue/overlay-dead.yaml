@@ -1,15 +1,16 @@
 id: OVERLAY-DEAD
 kind: look-alike
-name: the overlay between the nodes carries nothing
+name: the overlay network is not passing traffic
 summary: >-
-  Pods do not reach pods or services on other nodes, although the nodes reach each other: VXLAN's UDP port is closed, its checksums are
-  damaged by an offload, flannel chose the wrong interface or too large an MTU, or its own interface is gone.
+  The nodes can reach each other, but pods cannot reach pods or services on other nodes: the VXLAN UDP port is blocked, an
+  offload corrupts its checksums, flannel chose the wrong interface or too large an MTU, or flannel's own interface is
+  missing.
 class: configuration
 attribution: configuration
 signs:
   - name: vxlan-checksum-bad
     meaning: fatal_unless_recovered
-    says: the kernel dropped VXLAN packets for their checksum
+    says: the kernel dropped VXLAN packets with bad checksums
     anchors: ["bad checksum. From", "bad udp cksum"]
     pattern: 'bad checksum\. From .*:(8472|4789)\b|bad udp cksum .*(OTV|VXLAN|8472|4789)|(\.otv|\.8472|\.4789|8472|4789):? .{0,40}bad udp cksum'
     examples:
@@ -17,7 +18,7 @@ signs:
       - '    node1.40029 > node2.otv: [bad udp cksum 0xa7b8 -> 0x1f23!] OTV, flags [I] (0x08), overlay 0, instance 1'
   - name: flannel-gone
     meaning: fatal_unless_recovered
-    says: "device flannel.1 does not exist any more: flannel has lost its interface"
+    says: "flannel has lost its interface: device flannel.1 does not exist"
     anchors: [" does not exist", "AddFDB failed", "AddARP failed", "AddL2 failed", "Cannot find device"]
     pattern: 'Device .?flannel\S* does not exist|Cannot find device .?flannel|(AddFDB|AddARP|AddL2) failed: no such device'
     examples:
@@ -26,7 +27,7 @@ signs:
     not_examples: ['Device "eth7" does not exist.']
   - name: pod-address-timeout
     meaning: symptom
-    says: an address of a pod or service did not answer
+    says: a pod or service address did not respond
     anchors: ["i/o timeout", "onnection timed out", "Client.Timeout", "context deadline exceeded", "o route to host", "error dialing backend"]
     pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*(i/o timeout|[Cc]onnection timed out|Client\.Timeout|context deadline exceeded|[Nn]o route to host)|failed calling webhook.*\.svc[:/].*(context deadline exceeded|i/o timeout|Client\.Timeout)'
     unless: 'grep|echo |:(2379|2380|6443|9345)\b'
@@ -36,7 +37,7 @@ signs:
       - 'Error from server (InternalError): Internal error occurred: failed calling webhook "webhook.cert-manager.io": Post "https://cert-manager-webhook.cert-manager.svc:443/mutate?timeout=10s": context deadline exceeded'
   - name: pod-address-timeouts
     meaning: symptom
-    says: addresses of pods or services did not answer, again and again
+    says: pod or service addresses repeatedly failed to respond
     anchors: ["i/o timeout", "onnection timed out", "Client.Timeout", "context deadline exceeded", "o route to host"]
     pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*(i/o timeout|[Cc]onnection timed out|Client\.Timeout|context deadline exceeded|[Nn]o route to host)|failed calling webhook.*\.svc[:/].*(context deadline exceeded|i/o timeout|Client\.Timeout)'
     unless: 'grep|echo |:(2379|2380|6443|9345)\b'
@@ -58,39 +59,39 @@ rules:
     all: [[flannel-gone]]
     unless_recovered_by: [k3s-up, vm-test-passed]
     confidence: high
-    because: "device flannel.1 does not exist any more; flannel creates it when k3s starts, and only then"
+    because: "device flannel.1 does not exist any more, and flannel creates it only when k3s starts"
   - name: checksums damaged
     all: [[vxlan-checksum-bad]]
     unless_recovered_by: [vm-test-passed]
     scope: lab
     confidence: high
-    because: the overlay's packets came with a wrong checksum and were dropped; an offload of the NIC or of the VXLAN device caused it
+    because: overlay packets arrived with bad checksums and were dropped; the cause is an offload on the NIC or the VXLAN device
   - name: pods do not answer
     all: [[pod-address-timeouts]]
     unless_recovered_by: [pods-run, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: several connections to pod or service addresses timed out while none of the nodes says that it is down
+    because: several connections to pod or service addresses timed out, although no node was reported as down
   - name: pings to pods are lost
     all: [[pod-ping-target], [ping-lost-all]]
     ordered: true
     within_s: 30
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: pings to an address of the overlay were all lost
+    because: all pings to an overlay address were lost
 explains: [API-SERVICE-503, IMAGE-PULL, MTU-OFFLOAD]
 looks_like: [NET-VLAN, FM-4]
 remedy_if:
   - sign: flannel-gone
     remedy:
-      - "start k3s again on that node (`systemctl restart k3s`, on agents k3s-agent): flannel creates its interface only then"
-      - "see what removed it: a restart of the network (ifdown, `systemctl restart networking`, netplan apply), or a NetworkManager that manages flannel.1 and cni0; tell it to leave them alone, or restart k3s after it"
+      - "restart k3s on that node (`systemctl restart k3s`, or k3s-agent on agents): flannel creates its interface only at startup"
+      - "find out what removed it: a network restart (ifdown, `systemctl restart networking`, netplan apply), or NetworkManager managing flannel.1 and cni0; exclude these interfaces, or restart k3s afterwards"
 remedy:
-  - "on two nodes: ping the other's flannel.1 address, and watch `tcpdump -ni any udp port 8472` on both: sent and not received is a firewall (open UDP 8472; RKE2 with cilium or calico: 8472 or 4789) or a hypervisor that keeps that port to itself"
-  - "received and dropped is a checksum: `ethtool -K flannel.1 tx-checksum-ip-generic off`, and where that helps persist it with a udev rule, or use a newer kernel"
-  - "see which address flannel chose: `kubectl get node -o yaml | grep flannel.alpha`; name the right interface with --flannel-iface; on one node only, firewalld or a reset of iptables is the usual reason"
+  - "ping one node's flannel.1 address from another, and watch `tcpdump -ni any udp port 8472` on both: if packets are sent but not received, a firewall blocks them (open UDP 8472; RKE2 with Cilium or Calico: 8472 or 4789) or the hypervisor reserves that port"
+  - "if they are received but dropped, suspect checksums: try `ethtool -K flannel.1 tx-checksum-ip-generic off`, and if that helps, persist it with a udev rule or upgrade the kernel"
+  - "check which address flannel chose (`kubectl get node -o yaml | grep flannel.alpha`), and set the right interface with --flannel-iface; if only one node is affected, the usual cause is firewalld or an iptables reset"
 prevention:
-  - k3s is given the cluster network's interface for flannel and its address as node-ip
+  - k3s is given the cluster network's interface for flannel, and its address as node-ip
 references:
   - https://github.com/flannel-io/flannel/issues/1279
   - https://github.com/k3s-io/k3s/issues/1719

@@ -1,13 +1,13 @@
 id: PORT-IN-USE
 kind: look-alike
 name: a port is taken
-summary: k3s (RKE2, etcd) could not listen because another process has the port, often an earlier k3s that still runs.
+summary: k3s (RKE2, etcd) could not listen on a port because another process is using it, often an earlier k3s that is still running.
 class: state
 attribution: harness
 signs:
   - name: port-in-use
     meaning: fatal
-    says: a port k3s needs is taken
+    says: a port that k3s needs is taken
     anchors: ["address already in use", "port is already allocated"]
     pattern: '(level=(fatal|panic)|^FATA\[|^panic:|"level":"(fatal|panic)"|Shutdown request received: ).*bind: address already in use|failed to listen.*bind: address already in use|Bind for \S+ failed: port is already allocated'
     examples:
@@ -22,4 +22,4 @@ rules:
     because: the kernel refused to bind the port
 explains: [NOT-READY-YET]
 remedy:
-  - "`ss -ltnp` on the node; stop what holds the port and check that no k3s or containerd process is left (`docker ps` for a cluster in containers)"
+  - "run `ss -ltnp` on the node, stop the process that holds the port, and check that no k3s or containerd process remains (`docker ps` for a cluster in containers)"

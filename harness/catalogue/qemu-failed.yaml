@@ -1,7 +1,7 @@
 id: QEMU-FAILED
 kind: look-alike
-name: QEMU did not run the VM
-summary: QEMU exited unexpectedly or could not use what it was given.
+name: QEMU failed to run the VM
+summary: QEMU exited unexpectedly, or could not use its arguments or files.
 class: configuration
 attribution: environment
 deliberate_cause: never
@@ -43,15 +43,15 @@ rules:
     none: [{sign: qemu-fell-back, when: any, within_s: 10}]
     ends_wait: at-once
     confidence: high
-    because: QEMU says so on its stderr
+    because: QEMU reported the error on stderr
   - name: crashed
     all: [[qemu-crashed]]
     confidence: high
-    because: these signals come from an error in the program itself, not from another process
+    because: these signals come from a fault in the program itself, not from another process
 explains: [NOT-READY-YET, FM-4]
 remedy:
-  - "read QEMU's line; where it is about KVM, see `ls -l /dev/kvm` and `kvm-ok`, and `-accel tcg` runs without it, ten times slower"
-  - "a QEMU that has crashed says nothing about what was tested: run it again, as `harness run --reruns 1` does by itself; where it crashes often, use a newer QEMU"
+  - "read QEMU's message; if it mentions KVM, check `ls -l /dev/kvm` and `kvm-ok`, or use `-accel tcg` to run without KVM, about ten times slower"
+  - "a QEMU crash is unrelated to the code under test: retry (`harness run --reruns 1` does so automatically), and upgrade QEMU if it crashes often"
 remedy_in_run:
-  - "`harness doctor` tells whether KVM is usable, and `--accel tcg` does without it"
-  - "where QEMU has crashed, the run says nothing of what was tested: `--reruns 1` makes such a run again, and a newer QEMU may not crash"
+  - "`harness doctor` shows whether KVM is usable; `--accel tcg` runs without it"
+  - "if QEMU crashed, the run is inconclusive: use `--reruns 1` to retry such runs, or try a newer QEMU"

@@ -1,15 +1,15 @@
 id: RUNNER-LOST
 kind: look-alike
-name: the runner was taken away, or the job's time ran out
+name: the runner was lost, or the job hit its time limit
 summary: >-
-  The CI ended the job from outside: its time limit passed, the runner was shut down, or it was lost. If it was a time limit, find out
-  what the job was waiting for.
+  The CI system stopped the job: it hit its time limit, or the runner was shut down or lost. If it was the time limit, find
+  out what the job was waiting for.
 class: resource
 attribution: environment
 signs:
   - name: runner-gone
     meaning: fatal_unless_recovered
-    says: the CI lost the runner, or took it away
+    says: the runner was lost or shut down
     anchors: ["unner has received a shutdown signal", "ost communication with the server", "agent lost", "topped hearing from agent", "annot contact ", "ob failed (system failure)", "runner_system_failure", "gent was removed", "preempted", "pot interruption", "hosted runner encountered an error", "ChannelClosedException"]
     pattern: 'runner has received a shutdown signal|lost communication with the server|\(agent lost\)|[Ss]topped hearing from agent|Cannot contact \S+: (hudson|java|org)\.|Job failed \(system failure\)|runner_system_failure|Agent was removed|([Ii]nstance|VM|[Nn]ode|[Rr]unner).{0,60}\b(was |has been )preempted|[Ss]pot interruption|hosted runner encountered an error|ChannelClosedException'
     examples:
@@ -19,7 +19,7 @@ signs:
       - 'Cannot contact kvm-agent-3: hudson.remoting.ChannelClosedException: Channel "unknown" is closing down or has closed down'
   - name: job-time-out
     meaning: fatal_unless_recovered
-    says: the job's time limit passed
+    says: the job hit its time limit
     anchors: ["exceeded the maximum execution time", "execution took longer than", "exceeded the timeout", "has timed out after", "ran longer than the maximum time", "uild timed out (after", "imeout has been exceeded", "nested steps due to timeout", "Too long with no output", "exceeded the maximum time limit", "No output has been received in the last", "timeout was exceeded", "rocess did not finish before", "stuck_or_timeout_failure", "ipeline timed out"]
     pattern: 'exceeded the maximum execution time|execution took longer than \S+|[Aa]ction .*has timed out after [0-9]+ minutes|ran longer than the maximum time|Build timed out \(after|Timeout has been exceeded|nested steps due to timeout|Too long with no output|exceeded the maximum time limit|No output has been received in the last|because the timeout was exceeded|Process did not finish before \S+ timeout|stuck_or_timeout_failure|[Pp]ipeline timed out'
     examples:
@@ -40,19 +40,19 @@ rules:
     unless_recovered_by: [runner-job-done, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: the CI says that the runner went away, and nothing in the job failed before
+    because: the CI system reports that the runner went away, and nothing in the job had failed before
   - name: time limit
     all: [[job-time-out]]
     unless_recovered_by: [runner-job-done, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: the CI ended the job for its time limit, and nothing else in the evidence says why it took so long
+    because: the CI system stopped the job at its time limit, and the evidence does not show why it took so long
 looks_like: [FM-5]
 remedy:
-  - "a lost or shut-down runner: check the host at that time (memory, disk, a spot instance taken back, an autoscaler, a kubelet that evicted the runner's pod), then run the job again"
-  - "a time limit: see what the last step waited for and give that wait a deadline of its own that is shorter than the job's, so that it can still collect its logs"
-  - "a job whose VMs are emulated (no KVM on the runner) takes ten times as long: see `ls -l /dev/kvm`"
+  - "if the runner was lost or shut down, check the host at that time (memory, disk, a reclaimed spot instance, an autoscaler, an evicted runner pod), then rerun the job"
+  - "if the job hit its time limit, find out what the last step was waiting for, and give that wait a shorter timeout than the job's so that logs can still be collected"
+  - "a job with emulated VMs (no KVM on the runner) takes ten times as long: check `ls -l /dev/kvm`"
 prevention:
-  - every phase has a deadline of its own, and at SIGTERM a run collects what it can, stops its VMs and reports it
+  - every phase has its own timeout, and on SIGTERM a run collects what it can, stops its VMs and reports the result
 references:
   - https://docs.github.com/en/actions/reference/limits

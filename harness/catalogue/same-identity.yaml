@@ -1,15 +1,15 @@
 id: SAME-IDENTITY
 kind: look-alike
-name: one identity on two machines
+name: two machines share an identity
 summary: >-
-  Two machines share one identity: the same IP address, MAC, machine-id or DHCP client id, mostly because one is a clone of the other's
-  disk. They take each other's leases and connections away.
+  Two machines have the same IP address, MAC, machine-id or DHCP client id, usually because one was cloned from the other's
+  disk. They steal each other's leases and connections.
 class: state
 attribution: configuration
 signs:
   - name: address-in-use-elsewhere
     meaning: fatal_unless_recovered
-    says: another machine uses the same address
+    says: another machine is using the same address
     anchors: ["DHCPDECLINE", "bandoning IP address", "onflict detected", "conflict was detected", "in use in the network by host", "uplicate address detected", "duplicate IP address", "duplicate address", "using the IPv4 address", "flip flop", "(DUPLICATE", "uplicate use of "]
     pattern: 'DHCPDECLINE\b|Abandoning IP address \S+: *(declined|pinged before offer)|([Aa]ddress|IP|ACD|DAD)\S* [Cc]onflict detected|address conflict was detected|already in use in the network by host|DAD: duplicate address|[Dd]uplicate (IP|IPv4|IPv6) address|duplicate address detected|already using the IPv4 address|flip flop [0-9.]+ |[Dd]uplicate use of [0-9.]+ detected'
     unless: 'grep|echo '
@@ -37,29 +37,29 @@ signs:
       - 'preflight: machine-id 51f0aa3d9c6e2b47 of srv-02 is the same as that of srv-01'
       - 'level=error msg="duplicate machine-id 51f0aa3d, nodes must not be cloned"'
 rules:
-  - name: one address twice
+  - name: duplicate address
     all: [[address-in-use-elsewhere]]
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: a machine found its address in use by another one, or the DHCP server was told so
-  - name: one MAC twice
+    because: a machine detected an address conflict, or reported one to the DHCP server
+  - name: duplicate MAC
     all: [[mac-in-use-elsewhere]]
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: frames with a machine's own MAC came from elsewhere, or the hypervisor knows the MAC from another VM
-  - name: one machine-id twice
+    because: a machine received frames from elsewhere with its own MAC, or the hypervisor has assigned the MAC to another VM
+  - name: shared machine-id
     all: [[machine-id-twice]]
     unless_recovered_by: [vm-test-passed]
     confidence: medium
-    because: the line says that two machines share an identifier that should be unique
+    because: the line shows that two machines share an identifier that should be unique
 explains: [NOT-READY-YET, FM-4, FM-1, DUPLICATE-NODE, NET-VLAN, NO-LEASE, TLS-TRUST, VM-NO-ANSWER, ETCD-MEMBERSHIP]
 looks_like: [FM-3, DUPLICATE-NODE, NET-VLAN]
 remedy:
-  - "on both machines compare `hostname`, `cat /etc/machine-id`, `ip -br link` and `ip -br addr`; systemd-networkd and netplan make the DHCP client id from the machine-id, so clones get one lease"
-  - "in the template: `truncate -s 0 /etc/machine-id` (and remove /var/lib/dbus/machine-id and the SSH host keys) before it is cloned, or `dhcp-identifier: mac` in netplan, ClientIdentifier=mac in networkd"
-  - "for a node that has joined under the wrong identity: remove it from the cluster, and its data below /var/lib/rancher and /etc/rancher/node"
+  - "compare `hostname`, `cat /etc/machine-id`, `ip -br link` and `ip -br addr` on both machines; systemd-networkd and netplan derive the DHCP client id from the machine-id, so clones compete for one lease"
+  - "before cloning the template, run `truncate -s 0 /etc/machine-id` and remove /var/lib/dbus/machine-id and the SSH host keys; or set `dhcp-identifier: mac` in netplan, or ClientIdentifier=mac in networkd"
+  - "if a node has joined with the wrong identity, remove it from the cluster and delete its data under /var/lib/rancher and /etc/rancher/node"
 prevention:
-  - host name, machine-id, MACs and addresses of every guest are made from the plan, and compared with it after the boot
+  - every guest's hostname, machine-id, MACs and addresses are derived from the plan, and checked after boot
 references:
   - https://github.com/rancher/rancher/issues/38998
   - https://github.com/openSUSE/wicked/issues/929

@@ -8,7 +8,7 @@ deliberate_cause: never
 signs:
   - name: seed-failed
     meaning: fatal
-    says: the guest refused its seed
+    says: the guest rejected its seed
     anchors: ["harness-seed: "]
     pattern: 'harness-seed: FAILED'
     examples: ['harness-seed: FAILED no disk with serial seed']
@@ -17,7 +17,7 @@ rules:
     all: [[seed-failed]]
     ends_wait: at-once
     confidence: high
-    because: the guest's first program says so and halts
+    because: the guest's init program reported the error and halted
 looks_like: [FM-3]
 remedy:
-  - read the reason after FAILED; the seed disk of the node is in its folder in the run
+  - read the reason after FAILED; the seed disk is in the node's folder within the run

@@ -1,14 +1,14 @@
-# Signs several modes use. Never a verdict by itself.
+# Signs that several modes use. Never a verdict by itself.
 id: SHARED
 kind: shared
 name: shared signs
-summary: How programs say that they end, start, stop on purpose, or are well.
+summary: How programs report that they exited, started, were stopped deliberately, or are healthy.
 class: state
 attribution: product
 signs:
   - name: k3s-exit
     meaning: fatal_unless_recovered
-    says: the k3s (RKE2, etcd) unit's main process exited
+    says: the main process of the k3s (RKE2, etcd) unit exited
     sources: [systemd]
     anchors: ["ain process exited"]
     pattern: '(k3s|rke2|etcd)[\w@.-]*\.service: [Mm]ain process exited, code=(exited|dumped), status=[0-9]+'
@@ -23,7 +23,7 @@ signs:
       - 'nginx.service: Main process exited, code=exited, status=1/FAILURE'
   - name: k3s-killed
     meaning: fatal_unless_recovered
-    says: the k3s (RKE2, etcd) unit's main process was killed
+    says: the main process of the k3s (RKE2, etcd) unit was killed
     sources: [systemd]
     anchors: ["ain process exited"]
     pattern: '(k3s|rke2|etcd)[\w@.-]*\.service: [Mm]ain process exited, code=(killed|dumped), status='
@@ -79,7 +79,7 @@ signs:
       - '2021/08/06 13:32:59 [FATAL] k3s exited with: exit status 255'
   - name: k3s-ends-itself
     meaning: fatal_unless_recovered
-    says: k3s ended itself, saying why
+    says: k3s exited with a fatal error
     # From 1.32.10 and 1.34.2 on, k3s logs this if one of its components fails. It then exits with status 0, of which systemd logs nothing.
     anchors: ["hutdown request received: "]
     pattern: 'Shutdown request received: \W*\w'
@@ -93,7 +93,7 @@ signs:
       - 'time="2026-11-21T02:40:00Z" level=error msg="Shutdown request received: \"Managed etcd cluster membership has been reset, restart without --cluster-reset flag now.\""'
   - name: other-fatal
     meaning: fatal_unless_recovered
-    says: the program ended itself, saying why
+    says: the program exited with a fatal error
     anchors: ["level=fatal", "FATA[", "level=panic", "hutdown request received: "]
     pattern: '(^|[ \]])level=(fatal|panic)\b|(^|\s)FATA\[[0-9T:.Z-]+\]|Shutdown request received: \W*\w'
     # k3d shows a node's output before it retries.
@@ -107,7 +107,7 @@ signs:
       - 'time="2019-07-25T08:04:42Z" level=fatal msg="leaderelection lost for k3s"'
   - name: k3s-waits
     meaning: fatal_unless_recovered
-    says: k3s (RKE2) waited for minutes and got no further
+    says: k3s (RKE2) waited for minutes without making progress
     anchors: ["Waiting to retrieve ", "msg=Waiting for ", "Waiting for ", "pod not found, retrying", "Failed to check local etcd status", "Failed to test "]
     pattern: 'level=\w+ msg=\W{0,2}(Waiting (to retrieve|for) |[\w-]+ pod not found, retrying|Failed to (check local etcd status|test (data store|etcd) connection))'
     counts: {at_least: 3, within_s: 900, lasting_s: 300}
@@ -136,7 +136,7 @@ signs:
     not_examples: ['the test said panic: nothing']
   - name: machine-fault
     meaning: symptom
-    says: a disk or the memory of a machine failed
+    says: a machine's disk or memory failed
     anchors: ["I/O error, dev ", "Buffer I/O error on dev", "SIGBUS", "unexpected fault address", "EXT4-fs error", "XFS (", "emounting filesystem read-only", "critical medium error"]
     pattern: '(I/O|critical medium) error, dev (sd|hd|vd|xvd|nvme|mmcblk|dm-)|Buffer I/O error on dev(ice)? \W?(sd|hd|vd|xvd|nvme|mmcblk|dm-)|SIGBUS: bus error|status=7/BUS|unexpected fault address|EXT4-fs error \(device|XFS \(\S+\): .*I/O error|[Rr]emounting filesystem read-only'
     examples:
@@ -151,7 +151,7 @@ signs:
     examples: [pong, '-----BEGIN CERTIFICATE-----', 'Connection to 10.1.0.2 6443 port [tcp/*] succeeded!']
   - name: guest-clock-off
     meaning: contributing
-    says: a guest's clock was off the host's, which makes certificates look expired or not yet valid
+    says: a guest's clock was off compared with the host's, which makes certificates look expired or not yet valid
     sources: [harness]
     anchors: ["the guest's clock is "]
     pattern: "the guest's clock is [0-9.]+ s (behind|ahead of) the host's"
@@ -178,7 +178,7 @@ signs:
       - 'k3s.service holdoff time over, scheduling restart.'
   - name: deliberate-stop
     meaning: deliberate
-    says: somebody stopped k3s (RKE2, etcd)
+    says: k3s (RKE2, etcd) was stopped deliberately
     anchors: ["Stopping Lightweight", "Stopping k3s", "Stopping K3s", "Stopping Rancher", "Stopping rke2", "Stopping etcd", "signal; shutting down", "signal, shutting down", "Signal received: ", "econd shutdown signal received: "]
     pattern: 'Stopping (Lightweight Kubernetes|k3s|K3s|Rancher Kubernetes|rke2|etcd)|received (terminated |interrupt )?signal[;,] shutting down|msg="(Signal|Second shutdown signal) received: '
     examples:

@@ -1,9 +1,9 @@
 id: SLOW-DATASTORE
 kind: look-alike
-name: the SQL datastore was too slow, locked or gone
+name: the SQL datastore was too slow, locked or unavailable
 summary: >-
-  This k3s keeps its state in SQL (SQLite or an external database) through kine, not in etcd. Queries took too long, SQLite's database
-  was locked, or the database refused connections; there is no quorum to lose.
+  This k3s stores its state in SQL (SQLite or an external database) through kine, not in etcd, so there is no quorum to lose.
+  Queries took too long, the SQLite database was locked, or the database refused connections.
 class: resource
 attribution: environment
 signs:
@@ -21,12 +21,12 @@ signs:
       - 'logger=sqlstore level=error msg="grafana" error="database is locked"'
   - name: sql-slow
     meaning: symptom
-    says: SQL queries of the datastore were slow
+    says: the datastore's SQL queries were slow
     anchors: ["Slow SQL"]
     pattern: 'Slow SQL'
   - name: sql-locked
     meaning: symptom
-    says: SQLite's database was locked
+    says: the SQLite database was locked
     anchors: ["database is locked", "SQLITE_BUSY"]
     pattern: 'sqlite3\.Error\{Code:5|(Compact failed|node lease|apiserver received an error|error in txn|kine|level=fatal|Shutdown request|leaderelection).*database is locked|SQLITE_BUSY'
     unless: 'grafana|logger=|grep|echo '
@@ -34,14 +34,14 @@ signs:
       - 'E0912 09:17:33.120373    5120 controller.go:159] failed to update node lease, error: database is locked'
   - name: sql-locked-often
     meaning: fatal_unless_recovered
-    says: SQLite's database was locked again and again
+    says: the SQLite database was locked repeatedly
     anchors: ["database is locked", "SQLITE_BUSY"]
     pattern: 'sqlite3\.Error\{Code:5|(Compact failed|node lease|apiserver received an error|error in txn|kine|level=fatal|Shutdown request|leaderelection).*database is locked|SQLITE_BUSY'
     unless: 'grafana|logger=|grep|echo '
     counts: {at_least: 3, within_s: 600}
   - name: sql-refused
     meaning: fatal_unless_recovered
-    says: the external database refused k3s
+    says: the external database rejected k3s's connection
     anchors: ["building kine", "creating storage endpoint", "oo many connections", "remaining connection slots", "bad connection", "database system is starting up"]
     pattern: '(building kine|creating storage endpoint): |(Error 1040.*|kine.*)[Tt]oo many connections|remaining connection slots are reserved|(kine|datastore).*driver: bad connection'
     unless: 'grep|echo '
@@ -68,21 +68,21 @@ rules:
       - {sign: deliberate-stop, when: before, within_s: 90}
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: SQLite's database was locked, and k3s lost its leases or exited right after
-  - name: database locked again and again
+    because: the SQLite database was locked, and k3s lost its leases or exited right afterwards
+  - name: database locked repeatedly
     all: [[sql-locked-often]]
     unless_recovered_by: [k3s-says-up, node-ready, pods-run, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: SQLite's database was locked several times within minutes
-  - name: database refuses
+    because: the SQLite database was locked several times within minutes
+  - name: database rejects connections
     all: [[sql-refused]]
     unless_recovered_by: [k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: k3s names the database that it could not use
+    because: k3s reports which database it could not use
 explains: [FM-1, NOT-READY-YET, API-SERVICE-503, START-TOO-SLOW]
 looks_like: [FM-1]
 remedy:
-  - look at the database's or the disk's latency; on a small machine keep /var/lib/rancher off SD cards and network disks
-  - "SQLite locked: check that only one k3s uses server/db/state.db (`fuser -v`), that the disk keeps up (`iostat -x 1`), and how large the file is; a busy cluster wants etcd (`--cluster-init` moves it there)"
-  - "an external database: its address and credentials in --datastore-endpoint, its max_connections, and --datastore-max-open-connections of k3s"
+  - check the latency of the database or disk; on a small machine, keep /var/lib/rancher off SD cards and network disks
+  - "if SQLite is locked, check that only one k3s uses server/db/state.db (`fuser -v`), that the disk keeps up (`iostat -x 1`), and how large the file is; a busy cluster needs etcd (`--cluster-init` migrates to it)"
+  - "for an external database, check the address and credentials in --datastore-endpoint, its max_connections, and k3s's --datastore-max-open-connections"

@@ -1,17 +1,17 @@
 id: START-TOO-SLOW
 kind: look-alike
-name: k3s gave up a start that was too slow
+name: k3s took too long to start
 summary: >-
-  A step of k3s's own start took longer than k3s allows, so k3s exited, or continued without its kubelet. On a starved machine that happens
-  at every start, and no flag lengthens these timeouts.
+  A startup step exceeded one of k3s's own timeouts, so k3s exited or continued without its kubelet. On a CPU-starved machine
+  this happens on every start, and no flag extends these timeouts.
 class: timing
 attribution: environment
 phases: [primary, join, settle]
 signs:
   - name: spec-timed-out
     meaning: fatal_unless_recovered
-    says: the API server could not read its own description in time
-    time_out: {says: 60 s for the API server to read its own description, fixed: true}
+    says: the API server could not load its own API description in time
+    time_out: {says: 60 s for the API server to load its own API description, fixed: true}
     anchors: ["retrieve openAPI spec"]
     pattern: 'exited: .*retrieve openAPI spec.*request timed out'
     unless: 'grep|echo '
@@ -33,8 +33,8 @@ signs:
       - 'time="2026-12-20T06:57:04Z" level=fatal msg="flannel exited: failed to acquire lease: nodes \"server-1\" is forbidden: User \"system:node\" cannot patch resource \"nodes\""'
   - name: start-hook-timed-out
     meaning: fatal_unless_recovered
-    says: the API server could not write its first objects in time
-    time_out: {says: 30 s for the API server to write its first objects, fixed: true}
+    says: the API server could not create its initial objects in time
+    time_out: {says: 30 s for the API server to create its initial objects, fixed: true}
     anchors: ["PostStartHook"]
     pattern: 'PostStartHook \\?"(scheduling/bootstrap-system-priority-classes|rbac/bootstrap-roles)\\?" failed: .*(timed out waiting for the condition|context deadline exceeded|in the time allotted)'
     unless: 'grep|echo '
@@ -44,8 +44,8 @@ signs:
       - 'F1023 11:50:17.992836   69307 hooks.go:202] PostStartHook "scheduling/bootstrap-system-priority-classes" failed: unable to add default system priority classes: the server could not find the requested resource'
   - name: fair-queues-timed-out
     meaning: fatal_unless_recovered
-    says: the API server could not write its rules for fair queues in time
-    time_out: {says: 5 min for the API server to write its rules for fair queues, fixed: true}
+    says: the API server could not create its priority and fairness rules in time
+    time_out: {says: 5 min for the API server to create its priority and fairness rules, fixed: true}
     anchors: ["unable to initialize APF"]
     pattern: 'PostStartHook \\?"priority-and-fairness-config-producer\\?" failed: unable to initialize APF bootstrap configuration'
     unless: 'grep|echo '
@@ -53,7 +53,7 @@ signs:
       - 'F1221 15:43:16.544124     171 hooks.go:202] PostStartHook "priority-and-fairness-config-producer" failed: unable to initialize APF bootstrap configuration'
   - name: kubelet-gave-up
     meaning: fatal_unless_recovered
-    says: the kubelet gave up on its node, which then never becomes Ready
+    says: the kubelet stopped waiting for its node, which will never become Ready
     time_out: {says: 25 s for the kubelet's node to be registered, fixed: true}
     anchors: ["initialize CSINode after retrying"]
     pattern: 'Failed to initialize CSINode after retrying: timed out waiting for the condition'
@@ -77,32 +77,32 @@ rules:
       - {sign: machine-fault, when: before, within_s: 900, scope: lab}
     unless_recovered_by: [node-ready, vm-test-passed]
     confidence: medium
-    because: the kubelet gave up on a node that the API server was not ready to register, and k3s continued without a kubelet
-  - name: a step of the start took too long
+    because: the kubelet stopped waiting before the API server was ready to register its node, and k3s continued without a kubelet
+  - name: a startup step took too long
     all: [[spec-timed-out, overlay-lease-timed-out, start-hook-timed-out, fair-queues-timed-out]]
     none:
       - {sign: sql-datastore, when: any}
       - {sign: machine-fault, when: before, within_s: 900, scope: lab}
     unless_recovered_by: [k3s-up, node-ready, vm-test-passed]
     confidence: medium
-    because: k3s named a startup timeout as the reason why it exited
+    because: k3s reported a startup timeout as its reason for exiting
 explains: [NOT-READY-YET]
 contributing: [FM-5]
 looks_like: [FM-1]
 remedy:
-  - "give the machine more of its CPUs while k3s starts: fewer VMs at a time, two vCPUs instead of one, no image pulls beside it"
-  - "a disk that syncs within 10 ms for /var/lib/rancher (`fio --fdatasync=1`)"
-  - "a unit that starts k3s again (Restart=always): the next start finds part of the work done"
+  - "give the machine more CPU time while k3s starts: run fewer VMs at a time, use two vCPUs instead of one, and avoid concurrent image pulls"
+  - "put /var/lib/rancher on a disk that syncs within 10 ms (`fio --fdatasync=1`)"
+  - "let systemd restart k3s (Restart=always): the next start has less work to do"
 remedy_host_idle:
-  - "look for what k3s waited for, as the host had CPU to spare: a slow disk under /var/lib/rancher (`fio --fdatasync=1`), too little memory, a registry or a server that does not answer"
-  - "a unit that starts k3s again (Restart=always): the next start finds part of the work done"
+  - "the host had spare CPU, so find out what k3s was waiting for: a slow disk under /var/lib/rancher (`fio --fdatasync=1`), too little memory, or an unresponsive registry or server"
+  - "let systemd restart k3s (Restart=always): the next start has less work to do"
 remedy_in_run:
-  - "`lean: true` in the scenario: k3s starts less of itself"
+  - "set `lean: true` in the scenario, so that k3s starts fewer components"
 prevention:
   - Restart=always, RestartSec=5 for k3s on every node and profile
-  - a k3s that is up without a kubelet is started again, twice at most
-  - one node starts at a time, and a cluster has to be quiet before it is joined
-  - a warning before anything starts where a host is too slow for the servers asked for
+  - if k3s comes up without a kubelet, it is restarted, at most twice
+  - nodes start one at a time, and the cluster must be idle before the next one joins
+  - the run warns up front if the host is too slow for the requested number of servers
 references:
   - https://github.com/kubernetes/kubernetes/issues/123089
   - https://github.com/k3s-io/k3s/issues/2425

@@ -1,13 +1,13 @@
 id: SWAP-ON
 kind: look-alike
 name: swap is in use
-summary: kubelet refuses to run on a machine with swap unless it is told otherwise.
+summary: By default, the kubelet refuses to run on a machine with swap enabled.
 class: configuration
 attribution: configuration
 signs:
   - name: swap-refused
     meaning: fatal_unless_recovered
-    says: kubelet refuses to run with swap
+    says: the kubelet refuses to run with swap enabled
     anchors: ["unning with swap on is not supported", "[ERROR Swap]", "swap is enabled; production", "please disable swap"]
     pattern: '[Rr]unning with swap on is not supported|\[ERROR Swap\]|please disable swap'
     unless: 'WARNING Swap|grep|echo '
@@ -21,11 +21,11 @@ rules:
     all: [[swap-refused]]
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: high
-    because: kubelet reports this and exits, after every restart
+    because: the kubelet reports this and exits on every start
 explains: [NOT-READY-YET]
 remedy:
-  - "`swapoff -a`, and take the line out of /etc/fstab (systemd: mask the .swap unit; zram: remove zram-generator), so that it stays off after a reboot"
-  - "where swap is wanted: failSwapOn: false in kubelet's configuration (k3s and RKE2: kubelet-arg fail-swap-on=false, which recent ones set themselves)"
+  - "run `swapoff -a`, and remove the entry from /etc/fstab (systemd: mask the .swap unit; zram: remove zram-generator) so that swap stays off after a reboot"
+  - "to keep swap, set failSwapOn: false in the kubelet's configuration (k3s and RKE2: kubelet-arg fail-swap-on=false, the default in recent versions)"
 prevention:
   - the guest image has no swap
 references:

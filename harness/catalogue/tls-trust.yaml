@@ -2,14 +2,13 @@ id: TLS-TRUST
 kind: look-alike
 name: certificate not trusted
 summary: >-
-  A certificate was refused: the address is not among its names, it is not valid at this time, or it was signed by another
-  cluster's CA.
+  A certificate was rejected: it does not cover this address, is not currently valid, or was signed by another cluster's CA.
 class: configuration
 attribution: configuration
 signs:
   - name: join-x509
     meaning: fatal_unless_recovered
-    says: the server's certificate was refused
+    says: the server's certificate was rejected
     anchors: ["x509: "]
     pattern: '(level=(fatal|error)|^(FATA|ERRO)\[|failed to get CA certs|CA cert validation failed|failed to validate connection|curl: \().*x509: '
     examples:
@@ -19,8 +18,8 @@ rules:
     all: [[join-x509]]
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: medium
-    because: the connection was made and the certificate was refused; network and timing are not the reason
+    because: the connection was established and the certificate was rejected, so neither the network nor timing is the cause
 explains: [NOT-READY-YET]
 looks_like: [FM-4]
 remedy:
-  - look at the reason after `x509:`; a missing address needs `--tls-san`, "not yet valid" needs a correct clock, "unknown authority" a token of this cluster
+  - read the reason after `x509:`; for a missing address add `--tls-san`, for "not yet valid" fix the clock, and for "unknown authority" use this cluster's token

@@ -1,7 +1,7 @@
 id: TOKEN-REJECTED
 kind: look-alike
 name: join token rejected
-summary: The server answered and did not accept the joiner's token, or the data it sent cannot be read with it.
+summary: The server responded but rejected the joiner's token, or sent data that the token cannot decrypt.
 class: configuration
 attribution: configuration
 deliberate_cause: any-node
@@ -23,8 +23,8 @@ rules:
     ends_wait: after-allowance
     allowance_s: 60
     confidence: high
-    because: the server says that the token is not its own
+    because: the server reports that the token is wrong
 explains: [NOT-READY-YET]
 looks_like: [FM-2]
 remedy:
-  - give the joiner the content of /var/lib/rancher/k3s/server/token of the first server
+  - give the joiner the token from /var/lib/rancher/k3s/server/token on the first server

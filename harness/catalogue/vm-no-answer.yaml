@@ -1,9 +1,9 @@
 id: VM-NO-ANSWER
 kind: look-alike
-name: a VM never answered
+name: a VM never responded
 summary: >-
-  A VM was started and was not reached in time: it did not boot, got no address, its SSH did not answer, or its cloud-init did not
-  finish. The reason is in the VM's own console log.
+  A VM was started but did not become reachable in time: it did not boot, got no address, did not respond over SSH, or did not
+  finish cloud-init. The VM's console log shows the reason.
 class: timing
 attribution: environment
 signs:
@@ -26,7 +26,7 @@ signs:
       - ' INFO retryable: Retryable exception raised: #<Fog::Errors::TimeoutError: The specified wait_for timeout (2 seconds) was exceeded>'
   - name: vm-unreachable-for-ansible
     meaning: fatal_unless_recovered
-    says: ansible did not reach a machine
+    says: Ansible could not reach a machine
     anchors: ["onnect to the host via ssh", "hen waiting for "]
     pattern: 'Failed to connect to the host via ssh: .*(timed out|[Nn]o route to host|[Cc]onnection refused|closed by)|Timeout when waiting for \S+:22\b'
     examples:
@@ -41,7 +41,7 @@ signs:
     examples: ['ssh: connect to host 192.168.122.14 port 22: No route to host']
   - name: ci-job-failed
     meaning: neutral
-    says: the CI reports the job as failed
+    says: the CI system reports that the job failed
     anchors: ["ERROR: Job failed", "inished: FAILURE", "cript returned exit code", "rocess completed with exit code"]
     pattern: 'ERROR: Job failed|Finished: FAILURE|script returned exit code [1-9]|Process completed with exit code [1-9]'
     examples: ['ERROR: Job failed: exit code 1', 'Finished: FAILURE']
@@ -66,48 +66,48 @@ signs:
       - 'status: error'
   - name: vm-answered
     meaning: recovery
-    says: the VM was reached after all
+    says: the VM eventually became reachable
     anchors: ["Machine booted and ready", "Launched: ", "READY. Run ", "SSH command responded", "Connected to SSH", "boot-finished"]
     pattern: 'Machine booted and ready|^Launched: \S|READY\. Run .limactl|Connected to SSH!'
     examples: ['==> server1: Machine booted and ready!', 'Launched: k3s-1']
 rules:
-  - name: waited in vain
+  - name: wait timed out
     all: [[vm-wait-timed-out]]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium
-    because: the tool gave up waiting for the VM; no line says that it ever answered
+    because: the tool gave up waiting for the VM, and there is no sign that it ever responded
   - name: boot stopped
     all: [[boot-stopped]]
     unless_recovered_by: [guest-booted, vm-answered, k3s-says-up, node-ready, vm-test-passed]
     confidence: medium
-    because: the guest's own console says where its boot stopped
+    because: the guest's console shows where the boot stopped
   - name: cloud-init failed
     all: [[cloud-init-failed]]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: medium
     because: cloud-init, which sets the VM up, did not complete
-  - name: SSH never came about
+  - name: SSH never connected
     all: [[ssh-no-answer], [ci-job-failed]]
     ordered: true
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: low
-    because: several SSH connections to a machine failed before the job did, and nothing else in the evidence says why
+    because: several SSH connections to a machine failed before the job did, and the evidence shows no other cause
   - name: not reached by ansible
     all: [[vm-unreachable-for-ansible]]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
     last_resort: true
     confidence: medium
-    because: no SSH connection to the machine was established, and nothing else in the evidence failed before
+    because: no SSH connection to the machine was established, and the evidence shows no earlier failure
 explains: [NOT-READY-YET]
 looks_like: [FM-4, FM-5]
 remedy:
-  - "read the VM's console: `virsh console NAME`, `multipass exec NAME -- cloud-init status --long`, Lima's serial.log, kola's console.txt; it says whether the kernel, the network or cloud-init stopped it"
-  - "see whether it is only slow: without hardware KVM a boot takes ten times as long, so raise the tool's timeout (vagrant: config.vm.boot_timeout, multipass: --timeout)"
-  - "no address: look at the bridge's DHCP server (`virsh net-dhcp-leases default`); cloud-init: `cloud-init status --long` and /var/log/cloud-init-output.log; package mirrors that do not answer are the commonest cause"
+  - "read the VM's console (`virsh console NAME`, `multipass exec NAME -- cloud-init status --long`, Lima's serial.log, kola's console.txt) to see whether the kernel, the network or cloud-init got stuck"
+  - "check whether it is just slow: booting takes ten times as long without KVM, so raise the tool's timeout (vagrant: config.vm.boot_timeout, multipass: --timeout)"
+  - "if it has no address, check the bridge's DHCP server (`virsh net-dhcp-leases default`); for cloud-init, check `cloud-init status --long` and /var/log/cloud-init-output.log; unresponsive package mirrors are the most common cause"
 prevention:
-  - every wait for a guest ends if its QEMU dies or its console prints a fatal line, and its deadline grows with the measured speed of the machine
+  - every wait for a guest ends if its QEMU dies or its console prints a fatal line, and its timeout scales with the measured speed of the machine
   - guests need neither cloud-init nor a package mirror; their seed is a disk
 references:
   - https://github.com/canonical/multipass/issues/1039
