@@ -1,5 +1,5 @@
 name: dual-stack
-description: "two servers whose cluster has both IPv4 and IPv6"
+description: "two servers in a dual-stack (IPv4 and IPv6) cluster"
 profile: dual-stack
 k3s: release:v1.35.0+k3s1
 image: debian-k3s

@@ -1,5 +1,5 @@
 name: smoke
-description: "one server on a flat network: the shortest run that proves the machinery"
+description: "one server on a flat network: the quickest end-to-end check"
 profile: simple
 k3s: release:v1.35.0+k3s1
 image: debian-k3s

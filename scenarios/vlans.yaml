@@ -1,5 +1,5 @@
 name: vlans
-description: "two servers on a VLAN trunk, cluster and storage apart"
+description: "two servers on a VLAN trunk, with separate cluster and storage networks"
 profile: vlans
 k3s: release:v1.35.0+k3s1
 image: debian-k3s

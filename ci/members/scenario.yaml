@@ -1,6 +1,6 @@
 # What k3s and its kubelet do when a node comes and goes. `ci/real-k3s members` runs it. One server, so that it also passes on slow hosts.
 name: members
-description: the cluster is whole again whatever happens to a node
+description: the cluster recovers from any disruption of a node
 profile: bonding-vlans
 image: debian-k3s
 nodes:
@@ -8,7 +8,7 @@ nodes:
   - {name: agent-1, role: agent, memory_mib: 1536}
 steps:
   - include: cluster-network
-  - name: the other leg takes over
+  - name: the other bond member takes over
     unplug: eth1
     on: server-1
     during:
@@ -17,7 +17,7 @@ steps:
       - run: curl -skfo /dev/null https://$HARNESS_IP_SERVER_1:6443/cacerts
         on: agent-1
         within: 10s
-  - name: the cluster is whole on a slow link, too
+  - name: the cluster stays healthy on a slow link
     slow: eth1
     on: server-1
     delay: 100ms
@@ -37,7 +37,7 @@ steps:
   - wait: cluster
   - node: off
     on: agent-1
-  - name: a node without power is noticed
+  - name: a powered-off node is detected
     wait: node/agent-1
     for: Ready=Unknown
   - node: on

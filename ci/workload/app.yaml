@@ -12,7 +12,7 @@ spec:
   template:
     metadata: {labels: {app: app}}
     spec:
-      # So it needs no network plugin, which a k3s built from sources may lack.
+      # Avoids the need for a network plugin, which a k3s built from source may lack.
       hostNetwork: true
       terminationGracePeriodSeconds: 1
       volumes: [{name: pages, configMap: {name: app}}]

@@ -1,14 +1,14 @@
-# What only a kubelet can show: pods that run, before and after what steps do to k3s. `ci/real-k3s workload` runs it.
+# Needs a real kubelet: checks that pods run before and after steps disrupt k3s. `ci/real-k3s workload` runs it.
 name: workload
-description: a workload runs on, or comes back, whatever is done to k3s
+description: a workload keeps running, or recovers, when k3s is disrupted
 profile: simple
 image: debian-k3s
-# The node has no way out: all that its pods run is made of its own busybox.
+# The node has no internet access, so its pods run an image built from its own busybox.
 k3s_config: {pause-image: docker.io/library/box:1}
 nodes:
   - {name: server-1, role: server}
 before_k3s:
-  - name: an image of busybox, for k3s to import
+  - name: build a busybox image for k3s to import
     run: |
       cd $(mktemp -d)
       install -D /usr/bin/busybox root/bin/busybox
@@ -30,7 +30,7 @@ steps:
     save_as: GOOD
   - k3s: restart
   - wait: cluster
-  - name: its container was not started again
+  - name: its container was not restarted
     run: k3s kubectl get pods -l app=app -o jsonpath='{.items[*].status.containerStatuses[*].restartCount}'
     expect: {output: "0"}
   - delete: app.yaml

@@ -1,6 +1,6 @@
 # cluster.yaml, with app.yaml beside it
 name: cluster
-description: the app answers on every node, also with a cable out
+description: the app answers on every node, even with a cable unplugged
 profile: bonding-vlans                  # two switches, a bond over both, VLANs
 registries: [docker.io]                 # nodes pull images through this machine, which caches them
 nodes:

@@ -1,5 +1,5 @@
 name: bonding-vlans
-description: "two NICs on two joined switches as an active-backup bond, cluster and storage on a VLAN each"
+description: "an active-backup bond of two NICs on two linked switches, with cluster and storage VLANs"
 switches: [access-a, access-b]
 joined: true
 nics:

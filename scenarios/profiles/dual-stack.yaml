@@ -1,5 +1,5 @@
 name: dual-stack
-description: "one NIC as an 802.1Q trunk, the cluster's VLAN with IPv4 and IPv6, storage with IPv6 alone"
+description: "one NIC as an 802.1Q trunk, with a dual-stack cluster VLAN and an IPv6-only storage VLAN"
 switches: [access]
 nics:
   - {name: eth1, switch: access}

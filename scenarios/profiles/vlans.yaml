@@ -1,5 +1,5 @@
 name: vlans
-description: "one NIC as an 802.1Q trunk, cluster and storage on a VLAN each"
+description: "one NIC as an 802.1Q trunk, with cluster and storage VLANs"
 switches: [access]
 nics:
   - {name: eth1, switch: access}

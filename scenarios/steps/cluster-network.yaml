@@ -1,11 +1,11 @@
-description: nodes reach each other on every VLAN, nothing crosses from one to another, and pods reach pods
+description: nodes reach each other on every VLAN, the VLANs are isolated, and pods reach pods
 steps:
-  - name: every node sends back what it gets
+  - name: start an echo server on every node
     on: all
     run: |
       socat TCP6-LISTEN:7007,ipv6only=0,fork,reuseaddr PIPE >/dev/null 2>&1 &
       socat UDP6-RECVFROM:7007,ipv6only=0,fork PIPE >/dev/null 2>&1 &
-      # Linux answers for its IPv4 addresses on every link; from now on only on the one that has the address.
+      # By default Linux answers ARP requests on every link. Answer only on the link that has the address.
       sysctl -n net.ipv4.conf.all.arp_ignore >/run/arp_ignore
       sysctl -qw net.ipv4.conf.all.arp_ignore=1
   - name: nodes reach each other on every VLAN, by TCP, UDP and full-size frames
@@ -18,18 +18,18 @@ steps:
           echo "$HARNESS_NODE to $ip by $protocol" >&3
           timeout 10 head -n 1 <&3 | grep "$HARNESS_NODE"
         done
-        case $ip in *:*) size=1452 ;; *) size=1472 ;; esac   # what IPv6's longer header leaves
+        case $ip in *:*) size=1452 ;; *) size=1472 ;; esac   # the IPv6 header is 20 bytes longer
         busybox ping -q -c 1 -W 5 -s $size $ip
       done
-  - name: nothing crosses from one VLAN to another
+  - name: the VLANs are isolated from each other
     on: all
     run: |
       link_to() { ip route get $1 | grep -o 'dev [^ ]*' | cut -c 5-; }
-      # Whether an address answers on a link within some seconds.
+      # answers ADDRESS LINK SECONDS: whether the address responds on the link in time.
       answers() {
         case $1 in
           *:*)
-            # A route that only what is bound to the link goes by.
+            # This route applies only to sockets bound to the link.
             ip route replace $1 dev $2 table 7007
             ip -6 rule add oif $2 lookup 7007
             busybox ping -q -c 1 -W $3 -I $2 $1 && answered=0 || answered=1
@@ -53,8 +53,8 @@ steps:
           fi
         done
       done
-  - name: pods that run
-    # Those of jobs may end at any moment.
+  - name: list the running pods
+    # Skip the pods of Jobs, which may exit at any moment.
     run: >-
       k3s kubectl get pods -A --field-selector status.phase=Running,spec.restartPolicy=Always
       -o jsonpath='{.items[*].status.podIPs[*].ip}'
@@ -63,12 +63,12 @@ steps:
     on: all
     run: |
       for pod in $(ip netns list | grep -o '^cni-[^ ]*'); do
-        # Pods that are being started or ended are left out.
+        # Skip pods that are starting or terminating.
         own=$(ip netns exec $pod ip -o address) || continue
         grep -qwF "$(printf '%s\n' $PODS)" <<<"$own" || continue
         for ip in $PODS; do ip netns exec $pod busybox ping -q -c 1 -W 5 $ip; done
       done
-  - name: nodes are as before
+  - name: clean up the nodes
     on: all
     run: pkill -f :7007 || true; sysctl -qw net.ipv4.conf.all.arp_ignore=$(cat /run/arp_ignore)
     always: true

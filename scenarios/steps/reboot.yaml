@@ -1,4 +1,4 @@
-description: every node is rebooted, and comes back by itself
+description: every node is rebooted and recovers on its own
 steps:
   - node: reboot
     on: all

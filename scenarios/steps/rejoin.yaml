@@ -1,4 +1,4 @@
-description: one node after the other leaves the cluster, forgets it, and joins it again through another server
+description: each node in turn leaves the cluster, drops its state, and rejoins through another server
 steps:
   - k3s: rejoin
   - wait: cluster

@@ -1,4 +1,4 @@
-description: the certificates of every server are renewed, one server after the other
+description: the certificates of every server are renewed, one server at a time
 steps:
   - k3s: rotate-certificates
   - wait: cluster

@@ -1,4 +1,4 @@
-description: a snapshot of etcd is saved and restored, and the servers are one cluster again
+description: an etcd snapshot is saved and restored, and the cluster recovers
 steps:
   - k3s: snapshot
     save_as: SNAPSHOT

@@ -96,7 +96,7 @@ fn vlans_forms_and_is_resumed() {
     bench.write("scenarios/vlans.yaml", &scenario.replace("expect: {outcome: pass}", steps::ON_VLANS));
     let joined = bench.run("vlans", &["--warm"]);
     joined.assert_exit(0);
-    assert_eq!(joined.json("verdict.json")["failure"]["step"], "12 nothing crosses from one VLAN to another");
+    assert_eq!(joined.json("verdict.json")["failure"]["step"], "12 the VLANs are isolated from each other");
     // The scenario's expectation applies to its steps, which this run omits.
     crate::keep::freeze_and_thaw_by_name(&bench, "vlans");
     bench.assert_clean();
