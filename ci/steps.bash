@@ -30,7 +30,7 @@ record() {
     rows+=("$(printf '%-12s %3d:%02d  %s%s' "$1" $(($3 / 60)) $(($3 % 60)) $result "${4:-}")")
 }
 
-# step NAME COMMAND…: runs a step. A failure is recorded, and the script continues. `set -e` is off in a function that is run so.
+# step NAME COMMAND…: runs a step. A failure is recorded, and the script continues. `set -e` is off in a function that is run this way.
 step() {
     local began=$SECONDS status=0
     heading "$1"

@@ -2,61 +2,61 @@
 # into your repository and `include: {local: ci/harness.yml}` it:
 #
 #   a merge request                    one run
-#   a schedule                         `harness detect`: does it form dependably?
-#   a pipeline with HARNESS_ATTEMPTS   so many attempts, divided among four jobs, and one answer
+#   a schedule                         `harness detect`: does the cluster form reliably?
+#   a pipeline with HARNESS_ATTEMPTS   that many attempts, split across four jobs, with a merged result
 #
-# The jobs are in the stage `test`. Where your `stages:` have none, add `stage: ONE_OF_YOURS` to `.harness` below. GitLab takes
-# HARNESS_ATTEMPTS only from those whom Settings > CI/CD > Variables, "Minimum role to use pipeline variables", allows.
+# The jobs are in the `test` stage. If your `stages:` do not include it, add `stage: ONE_OF_YOURS` to `.harness` below. Who can set
+# HARNESS_ATTEMPTS is controlled by "Minimum role to use pipeline variables" in Settings > CI/CD > Variables.
 variables:
   HARNESS_SCENARIO:
     value: bonding-vlans
-    description: A scenario's name, or the path of its file
+    description: Scenario name or file path
   HARNESS_ATTEMPTS:
     value: ""
-    description: How many attempts a campaign makes (1 to 1000); none is made without
+    description: Number of attempts in a campaign (1 to 1000); leave empty for no campaign
 
 .harness:
   tags: [harness]
   interruptible: true
   timeout: 6h
   variables:
-    # Without these, GitLab ends a job that runs out of time before its records are kept.
+    # Without these, GitLab kills a job that times out before its records are uploaded.
     RUNNER_SCRIPT_TIMEOUT: 5h40m
     RUNNER_AFTER_SCRIPT_TIMEOUT: 10m
   before_script:
-    # Beside the checkout, whose files are those of whoever pushed a branch. No project has a name with a tilde. Each job removes this
-    # folder, so the path is not among the variables above: a variable of the project would win over it.
+    # Outside the checkout, which anyone who pushes a branch controls. Project names cannot contain a tilde. Each job deletes this
+    # folder, so the path is not set under `variables`, where a project variable would override it.
     - export HARNESS_STATE_DIR="$CI_PROJECT_DIR~harness"
-    # GitLab keeps only what lies in the checkout. What the jobs leave there is in .harness, which has to be theirs alone.
+    # GitLab only uploads artifacts from the checkout. The jobs write theirs to .harness, which must be reserved for them.
     - |
       if [ -n "$(git ls-files .harness)" ]; then
-        echo "this repository has a file .harness, or files in it, where the harness leaves its reports: rename them"
+        echo "this repository tracks files at .harness, where the harness writes its reports: rename them"
         exit 2
       fi
-      # What lies there is no part of the sources that are tested.
+      # These files are not part of the sources under test.
       mkdir -p .harness .git/info
       grep -qsx /.harness .git/info/exclude || echo /.harness >> .git/info/exclude
-    # What a job left that was killed.
+    # Clean up after any killed job.
     - harness clean || true
     - rm -rf "$HARNESS_STATE_DIR"
-    # Labs of several merge requests wait for each other, and ten minutes, the default, are too few for that. A value of your own
-    # counts, as a variable or in harness.yaml.
+    # Labs of different merge requests wait for each other, and the default of ten minutes is too short for that. Your own setting,
+    # as a variable or in harness.yaml, takes precedence.
     - |
       if harness config show | grep '^run\.wait_for_host .* default$' > /dev/null; then
         export HARNESS_WAIT_FOR_HOST=4h
       fi
     - harness --version
 
-# GitLab ends only the shell of a job that is cancelled or out of time. So the harness takes the shell's place in its last line, and is
-# asked to end when what started it has ended (`setpriv --pdeathsig`).
+# When a job is cancelled or times out, GitLab only terminates its shell. So the last line replaces the shell with the harness,
+# which also gets SIGTERM when its parent exits (`setpriv --pdeathsig`).
 .runs:
   extends: .harness
   after_script:
-    # GitLab starts another shell for these.
+    # GitLab runs these in a new shell.
     - export HARNESS_STATE_DIR="$CI_PROJECT_DIR~harness"
-    # One that was asked to end takes its lab down first, and writes its verdict.
+    # Give an interrupted harness time to tear down its lab and write its verdict.
     - timeout 60 tail --pid="$(cat .harness/pid)" -f /dev/null || harness stop --all || true
-    # A run that was killed has left its disks. Whatever fails here, the records are kept.
+    # A killed run leaves its disks behind. The records are uploaded even if this fails.
     - harness clean || true
     - |
       set -- "$HARNESS_STATE_DIR"/runs/*/
@@ -65,8 +65,8 @@ variables:
         harness report "$@" --format html --out .harness/report.html || true
         # The runner's own history outlives the job's folder.
         env -u HARNESS_STATE_DIR harness history import "$HARNESS_STATE_DIR/runs" || true
-        # With a token in GITLAB_TOKEN, the merge request is told what failed, and when it is mended. Whoever can push a branch can
-        # read it: make a token of this project alone, with the scope api and the lowest role that may comment (Reporter).
+        # If GITLAB_TOKEN is set, comment on the merge request when it fails and when it is fixed. Anyone who can push a branch can
+        # read the token, so use a project token with the api scope and the lowest role that can comment (Reporter).
         if [ -n "${GITLAB_TOKEN:-}" ] && [ -n "${CI_MERGE_REQUEST_IID:-}" ]; then
           case $CI_JOB_STATUS in
             success) env -u HARNESS_STATE_DIR harness comment "$1" --only-update || true ;;
@@ -116,7 +116,7 @@ shard:
   rules:
     - if: $HARNESS_ATTEMPTS
   needs: [campaign]
-  # As many as above, 200 at most: `harness shards --engine gitlab` prints this section.
+  # Must match --shards above, at most 200. `harness shards --engine gitlab` prints this section.
   parallel:
     matrix:
       - SHARD: ["1/4", "2/4", "3/4", "4/4"]
@@ -124,17 +124,17 @@ shard:
     - echo "$BASHPID" > .harness/pid
     - exec setpriv --pdeathsig TERM harness detect --campaign .harness/campaign.json --shard "$SHARD" --pack ".harness/part-$CI_NODE_INDEX.zip"
   artifacts:
-    # In place of the paths above: a part has the records in it.
+    # Replaces the paths above: each pack already contains its records.
     paths:
       - .harness/part-*.zip
 
 merge:
   extends: .harness
-  # After all others. A job that `needs` the shards could have 50 of them at most. A job of yours that `needs: [merge]` has to be
-  # in this stage, too.
+  # Runs last, because `needs` would allow at most 50 shards. Any job of yours with `needs: [merge]` must also be
+  # in this stage.
   stage: .post
   rules:
-    # Also where a part failed: what is missing has to be said.
+    # Runs even if a shard failed, to report what is missing.
     - if: $HARNESS_ATTEMPTS
       when: always
   dependencies: [campaign, shard]

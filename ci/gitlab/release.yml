@@ -1,5 +1,5 @@
-# For the harness's own repository, for a runner with the shell executor, the tag `harness` and Rust: a tag makes a release of
-# the package, with its sha256 and the runner's statement of what it was built from. `include: {local: ci/gitlab/release.yml}`
+# For the harness's own repository. Needs a shell runner with Rust and the tag `harness`. A git tag creates a release with
+# the package, its sha256 and the runner's provenance statement. Use with `include: {local: ci/gitlab/release.yml}`.
 .release:
   tags: [harness]
   rules:
@@ -9,34 +9,34 @@ package:
   extends: .release
   timeout: 1h
   variables:
-    # The same compiler makes the same bytes.
+    # Pinned for reproducible builds.
     RUSTUP_TOOLCHAIN: 1.95.0
-    # The statement: artifacts-metadata.json, beside the artifacts.
+    # Writes the provenance statement, artifacts-metadata.json, next to the artifacts.
     RUNNER_GENERATE_ARTIFACTS_METADATA: "true"
   script:
     - rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
     - package=$(ci/package --verify | tail -n 1)
     - ci/installed "$package"
-    # As the README says it, by cargo.
+    # Tests installing with cargo, as described in the README.
     - ci/installed
   artifacts:
     name: package
     paths:
       - target/package/
 
-# What was built by many crates' build scripts is published by a job that runs none of them.
+# A separate job, so that no crate's build script runs while publishing.
 release:
   extends: .release
   needs: [package]
   timeout: 10m
   variables:
-    # What an earlier job has left in the folder is no part of this release.
+    # Keep files left by earlier jobs out of the release.
     GIT_STRATEGY: empty
   script:
     - cd target/package
     - sha256sum --check ./*.sha256
     - |
-      # Every user of the machine can read a command line: the token is in none.
+      # Keep the token off the command line, which every user on the machine can read.
       api() { curl --fail --silent --show-error --retry 3 --header @<(printf 'JOB-TOKEN: %s' "$CI_JOB_TOKEN") "$@"; }
       project=$CI_API_V4_URL/projects/$CI_PROJECT_ID
       links='[]'

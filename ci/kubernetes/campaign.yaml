@@ -1,18 +1,18 @@
-# The shards of a campaign, each in a pod with /dev/kvm. Made for 10 shards: `harness shards … --shards 10`. The container's image
-# is made by the Containerfile beside this. A plain pod is enough: it needs no privileges.
+# Runs each shard of a campaign in a pod with /dev/kvm. Set up for 10 shards: `harness shards … --shards 10`. Build the image
+# from the Containerfile in this folder. The pods need no privileges.
 #
-#   kubectl delete --ignore-not-found job/campaign job/merge configmap/campaign     # those of an earlier campaign
+#   kubectl delete --ignore-not-found job/campaign job/merge configmap/campaign     # left by an earlier campaign
 #   kubectl create configmap campaign --from-file=campaign.json
 #   kubectl apply -f campaign.yaml
 #   until kubectl get job/campaign -o jsonpath='{.status.conditions[*].type}' | grep -qE 'Complete|Failed'; do sleep 30; done
 #   kubectl apply -f merge.yaml
 #   until kubectl get job/merge -o jsonpath='{.status.conditions[*].type}' | grep -qE 'Complete|Failed'; do sleep 5; done
 #   kubectl logs job/merge
-#   kubectl wait --for=condition=complete --timeout=0 job/merge     # fails where the merge did
+#   kubectl wait --for=condition=complete --timeout=0 job/merge     # fails if the merge failed
 #
-# A shard that was lost is the merge's to tell: the campaign is incomplete then.
-# A shard that exits well has made its attempts, whatever came of them. One whose environment failed (exit code 3) is made
-# again, perhaps on the same node; one that was given something wrong (2), or met a bug of the harness (4), is not.
+# If a shard is lost, the merge reports the campaign as incomplete.
+# A shard exits with 0 once it has run its attempts, whatever their results. It is retried, possibly on the same node, if its
+# environment failed (exit code 3), but not after a configuration error (2) or a harness bug (4).
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -24,7 +24,7 @@ spec:
   backoffLimitPerIndex: 2
   podFailurePolicy:
     rules:
-      # The node was drained, or the pod was preempted: that is no failure.
+      # A drained node or a preempted pod does not count as a failure.
       - action: Ignore
         onPodConditions:
           - type: DisruptionTarget
@@ -45,7 +45,7 @@ spec:
         app.kubernetes.io/name: harness
     spec:
       restartPolicy: Never
-      # Enough for a run to end in order.
+      # Enough time for a run to shut down cleanly.
       terminationGracePeriodSeconds: 60
       affinity:
         podAntiAffinity:
@@ -58,7 +58,7 @@ spec:
                     app.kubernetes.io/name: harness
       containers:
         - name: harness
-          # Yours. Named by its digest (`…/harness@sha256:…`), it is the same for all shards.
+          # Your image. Pin it by digest (`…/harness@sha256:…`) so that all shards use the same one.
           image: registry.example.org/harness
           # Packs are named by campaign and shard.
           args: [detect, --campaign, /campaign/campaign.json, --shard, index, --pack, /packs]

@@ -1,4 +1,4 @@
-# Puts the shards' packs together. Exit code 0: every part is there and no test is flaky; 1: one is; 6: a part is missing.
+# Merges the shards' packs. Exit codes: 0 if all shards are present and no test is flaky, 1 if a test is flaky, 6 if a shard is missing.
 apiVersion: batch/v1
 kind: Job
 metadata:

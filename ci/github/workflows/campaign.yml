@@ -1,17 +1,17 @@
-# How often does it fail? Many attempts, divided among machines, and one answer. A part that is lost is never green.
+# Measures the failure rate: splits many attempts across machines and merges the results. Fails if a shard is lost.
 name: campaign
 
 on:
   workflow_dispatch:
     inputs:
       scenario:
-        description: A scenario's name, or the path of its file
+        description: Scenario name or file path
         default: bonding-vlans
       attempts:
-        description: How many attempts (1 to 1000)
+        description: Number of attempts (1 to 1000)
         default: "20"
       shards:
-        description: Among how many machines (1 to 256)
+        description: Number of machines (1 to 256)
         default: "5"
 
 permissions: {}
@@ -26,7 +26,7 @@ concurrency:
 
 jobs:
   plan:
-    name: Divide it
+    name: Plan the campaign
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -40,7 +40,7 @@ jobs:
       - uses: $/.github/actions/harness
         with:
           command: install
-      - name: Divide the attempts
+      - name: Split the attempts into shards
         id: shards
         env:
           SCENARIO: ${{ inputs.scenario }}
@@ -56,7 +56,7 @@ jobs:
           if-no-files-found: error
 
   shard:
-    name: Part ${{ matrix.shard }}
+    name: Shard ${{ matrix.shard }}
     needs: plan
     runs-on: ubuntu-24.04
     timeout-minutes: 350
@@ -92,9 +92,9 @@ jobs:
           if-no-files-found: warn
 
   merge:
-    name: Put it together
+    name: Merge the results
     needs: [plan, shard]
-    # Also where a part failed: what is missing has to be said.
+    # Runs even if a shard failed, to report what is missing.
     if: always() && needs.plan.result == 'success'
     runs-on: ubuntu-24.04
     timeout-minutes: 10
@@ -113,11 +113,11 @@ jobs:
           pattern: part-*
           path: ${{ runner.temp }}/parts
           merge-multiple: true
-      - name: Put the parts together
+      - name: Merge the shards
         run: |
           mkdir -p "$RUNNER_TEMP/parts"
           code=0
           harness merge --campaign "$RUNNER_TEMP/campaign.json" "$RUNNER_TEMP/parts" > "$RUNNER_TEMP/answer.txt" 2>&1 || code=$?
-          # Four blanks make it text, for the page as for the runner.
+          # Indent by four spaces, so that neither Markdown nor the runner interprets the text.
           sed 's/^/    /' "$RUNNER_TEMP/answer.txt" | tee -a "$GITHUB_STEP_SUMMARY"
           exit "$code"

@@ -1,10 +1,10 @@
-# Tells a pull request why its cluster did not form, and how often that happens: in one comment, which is made once and then
-# updated, also when the cluster forms again. This workflow may write, and so runs nothing of the pull request. The records it
-# reads are data that anybody could have made up: the harness checks them as it takes them over, and shows what is in them as text.
+# Comments on a pull request with why its cluster failed to form, and how often. The same comment is updated by later runs,
+# including passing ones. This workflow has write access, so it runs no code from the pull request. The records that it reads
+# are untrusted: the harness validates them on import, and shows their content as plain text.
 name: comment
 
 on:
-  workflow_run: # zizmor: ignore[dangerous-triggers] nothing of the pull request is checked out or run
+  workflow_run: # zizmor: ignore[dangerous-triggers] no code from the pull request is checked out or run
     workflows: [cluster]
     types: [completed]
 
@@ -14,7 +14,7 @@ defaults:
   run:
     shell: bash
 
-# Two at the same moment could each make a comment.
+# Two concurrent runs could each create a comment.
 concurrency:
   group: comment-${{ github.event.workflow_run.head_repository.id }}-${{ github.event.workflow_run.head_branch }}
   cancel-in-progress: false
@@ -22,7 +22,7 @@ concurrency:
 jobs:
   comment:
     name: Comment on the pull request
-    # A job that ran into its own `timeout-minutes` is cancelled. One that newer commits have cancelled finds no pull request below.
+    # A job that hits its `timeout-minutes` counts as cancelled. If newer commits cancelled it, no pull request is found below.
     if: github.event.workflow_run.event == 'pull_request' && contains(fromJSON('["failure", "success", "timed_out", "cancelled"]'), github.event.workflow_run.conclusion)
     runs-on: ubuntu-24.04
     timeout-minutes: 10
@@ -48,7 +48,7 @@ jobs:
           CONCLUSION: ${{ github.event.workflow_run.conclusion }}
         run: |
           export GH_HOST=${GITHUB_SERVER_URL#https://}
-          # What the run itself says of its pull request is empty where that comes from a fork.
+          # The event does not identify the pull request if it comes from a fork.
           number=$(gh api --method GET "repos/$GITHUB_REPOSITORY/pulls" --raw-field state=open --raw-field "head=$HEAD" \
               --jq '[.[] | select(.head.sha == env.SHA) | .number][0] // empty')
           if [ -z "$number" ]; then
@@ -57,11 +57,11 @@ jobs:
           fi
           export HARNESS_STATE_DIR=$RUNNER_TEMP/state
           # A job that failed before its run has no records.
-          harness history import "$RUNNER_TEMP/records" || echo "not all records could be taken over"
-          # A job that ran out of time has interrupted its run, or killed it.
+          harness history import "$RUNNER_TEMP/records" || echo "failed to import some records"
+          # A job that timed out has interrupted or killed its run.
           results=(failed interrupted unfinished) options=()
           if [ "$CONCLUSION" = success ]; then
-              # Good news only where there was bad news.
+              # Report a pass only by updating an existing comment.
               results=(passed) options=(--only-update)
           fi
           for result in "${results[@]}"; do

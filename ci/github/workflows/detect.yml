@@ -1,5 +1,5 @@
-# Every night: does the cluster form dependably? Ends when that is settled, after 15 good attempts with the usual rates.
-# On hosted runners, it also keeps the images for all pull requests: these share the cache of the default branch alone.
+# Checks nightly that the cluster forms reliably. Stops once the result is clear: after 15 passes with the default rates.
+# On hosted runners, it also caches the images for pull requests, which can only share the default branch's cache.
 name: detect
 
 on:
@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      # Where pull requests are tested with a k3s of yours, build it here, and add the same `k3s: file:./k3s` below.
+      # If pull requests test your own k3s, build it here too, and add the same `k3s: file:./k3s` below.
       - uses: $/.github/actions/harness
         with:
           command: detect

@@ -1,9 +1,9 @@
-# A cluster has to form before a change is merged. Where it does not, it is found out how often.
+# Checks that a cluster forms before a change is merged. If it does not, measures how often it fails.
 name: cluster
 
 on:
   pull_request:
-  merge_group: # a merge queue asks again
+  merge_group: # also run in merge queues
 
 permissions: {}
 
@@ -22,14 +22,14 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      # Build your k3s here, keep it as an artifact, and add `k3s: file:./k3s` below.
+      # Build your k3s here, upload it as an artifact, and add `k3s: file:./k3s` below.
       - uses: $/.github/actions/harness
         with:
           scenario: bonding-vlans
-          # comment.yml reads them.
+          # comment.yml reads the records.
           keep: always
 
-  # With the change in it, and so without a right to anything: comment.yml tells the pull request what came of it.
+  # This job runs the pull request's code, so it has no write permissions. comment.yml posts the result.
   again:
     name: How often does it fail?
     needs: cluster
@@ -42,7 +42,7 @@ jobs:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
           persist-credentials: false
-      # Download your k3s here, and add `k3s: file:./k3s` below: built once more it would be another one, with another rate.
+      # Download your k3s here, and add `k3s: file:./k3s` below. A rebuilt binary would have its own failure rate.
       - uses: $/.github/actions/harness
         with:
           command: detect

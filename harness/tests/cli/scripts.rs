@@ -177,7 +177,7 @@ fn a_tool_that_is_damaged_or_missing_is_not_installed() {
         let (mut damaged, mut missing) = (tool_releases(), tool_releases());
         damaged.iter_mut().find(|(path, _)| path.ends_with(file)).unwrap().1.push(0);
         missing.retain(|path, _| !path.ends_with(file));
-        for (files, message) in [(damaged, "wrong checksum of "), (missing, "failed to download ")] {
+        for (files, message) in [(damaged, "checksum mismatch for "), (missing, "failed to download ")] {
             let names_file = predicate::str::contains(message).and(predicate::str::contains(file));
             tools(&dir, tool, files).assert().code(3).stdout("").stderr(names_file);
             assert_eq!(fs::read_dir(dir.path().join("tools")).unwrap().count(), 0);
