@@ -28,7 +28,6 @@ impl CommandError {
         Self { blame, chain: vec![message.into()], hint: None }
     }
 
-    /// Adds a hint on how to fix the error.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
@@ -62,10 +61,10 @@ impl CommandError {
 
 /// The hint for a full disk. It names `--unused-days 0` because garbage collection by default keeps whatever was used
 /// in the last two weeks, which is often everything.
-pub const NO_SPACE_HINT: &str = "make room (`df -h`, `harness clean`; `harness image gc --unused-days 0` removes all images and frozen labs that no run uses), or choose other folders with --state-dir and --cache-dir";
+pub const NO_SPACE_HINT: &str = "free up disk space (`df -h`, `harness clean`; `harness image gc --unused-days 0` removes all unused images and frozen labs), or choose other folders with --state-dir and --cache-dir";
 
 /// The hint for a folder that is not writable.
-const NOT_WRITABLE_HINT: &str = "choose folders that can be written with --state-dir and --cache-dir";
+const NOT_WRITABLE_HINT: &str = "choose writable folders with --state-dir and --cache-dir";
 
 /// Returns a hint if the root cause of `error` is a full or unwritable folder.
 #[must_use]
@@ -108,7 +107,7 @@ mod tests {
     #[test]
     fn storage_hint_is_given_for_folders_but_not_devices() {
         let folder = |errno: i32| RecordError::Io {
-            action: "making the folder",
+            action: "create the folder",
             path: "/x".into(),
             source: std::io::Error::from_raw_os_error(errno),
         };
@@ -118,11 +117,12 @@ mod tests {
         assert_eq!(storage_hint(&folder(eacces)), Some(NOT_WRITABLE_HINT));
         assert_eq!(storage_hint(&folder(enoent)), None);
         assert_eq!(storage_hint(&std::io::Error::from_raw_os_error(eacces)), None);
-        let shown = CommandError::new(Blame::Environment, "making the lab's folders", &folder(enospc)).render();
+        let shown =
+            CommandError::new(Blame::Environment, "failed to create the lab's folders", &folder(enospc)).render();
         assert_eq!(
             shown,
             format!(
-                "error: making the lab's folders\n  caused by: making the folder /x\n  \
+                "error: failed to create the lab's folders\n  caused by: failed to create the folder /x\n  \
                  caused by: No space left on device (os error 28)\nhint: {NO_SPACE_HINT}\n"
             )
         );

@@ -27,7 +27,6 @@ pub struct Event {
 /// A separately reported part of a run: a phase, one node's share of a phase, or a step.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Part {
-    /// The phase.
     pub phase: Phase,
     /// The node, if the part belongs to a single node.
     pub node: Option<String>,

@@ -63,7 +63,6 @@ impl Failure {
         Self::new(Blame::Environment, message)
     }
 
-    /// A failure for which the product is to blame.
     pub fn product(message: impl Into<String>) -> Self {
         Self::new(Blame::Product, message)
     }
@@ -82,7 +81,6 @@ impl Failure {
         self
     }
 
-    /// Adds a hint on how to fix the failure.
     #[must_use]
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());

@@ -11,27 +11,20 @@ use crate::RecordError;
 
 /// Creates a file that only its owner can read. An existing file is truncated; a symlink is an error and is not
 /// followed.
-///
-/// # Errors
-/// Fails if the file cannot be opened.
 pub fn private_file(path: &Utf8Path) -> io::Result<fs::File> {
     let mut options = fs::OpenOptions::new();
     options.create(true).truncate(true).write(true).mode(0o600).custom_flags(OFlag::O_NOFOLLOW.bits()).open(path)
 }
 
 /// Creates a folder and its parents, readable by the owner only.
-///
-/// # Errors
-/// [`RecordError::Io`].
 pub fn make_private_dir(path: &Utf8Path) -> Result<(), RecordError> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|source| RecordError::Io {
-        action: "making the folder",
+        action: "create the folder",
         path: path.to_owned(),
         source,
     })
 }
 
-/// The harness's folders.
 #[derive(Debug, Clone)]
 pub struct Folders {
     /// Records of runs and live labs: `$XDG_STATE_HOME/harness`.
@@ -45,9 +38,6 @@ pub struct Folders {
 
 impl Folders {
     /// Finds the folders by the XDG base directory rules. The arguments override them.
-    ///
-    /// # Errors
-    /// [`RecordError::NoHome`].
     pub fn find(state: Option<Utf8PathBuf>, cache: Option<Utf8PathBuf>) -> Result<Self, RecordError> {
         let absolute = |name: &str| -> Option<Utf8PathBuf> {
             let path = Utf8PathBuf::from(std::env::var(name).ok()?);
@@ -60,7 +50,7 @@ impl Folders {
                 .or_else(|| home.as_ref().map(|home| home.join(below_home).join("harness")))
                 .ok_or(RecordError::NoHome { what, flag, variable: xdg })
         };
-        let state = pick(state, "XDG_STATE_HOME", ".local/state", "the records", "--state-dir")?;
+        let state = pick(state, "XDG_STATE_HOME", ".local/state", "run records", "--state-dir")?;
         let cache = pick(cache, "XDG_CACHE_HOME", ".cache", "images and downloads", "--cache-dir")?;
         let runtime = runtime_folder(absolute("XDG_RUNTIME_DIR"), nix::unistd::geteuid().as_raw());
         Ok(Self { state: absolute_path(state), cache: absolute_path(cache), runtime })

@@ -12,7 +12,6 @@ const OFFSET_WARNING_MS: u64 = 3_000;
 /// `nodes/NAME/clock.json`: the last measured offset of a guest's clock from the host's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuestClock {
-    /// Schema version of this document.
     pub schema_version: u32,
     /// When it was measured, on the host's clock.
     pub measured_at: Timestamp,

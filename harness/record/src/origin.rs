@@ -72,7 +72,6 @@ pub struct Origin {
     /// The CI job it is part of.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ci: Option<CiJob>,
-    /// The machine.
     pub runner: Runner,
 }
 
@@ -101,7 +100,6 @@ pub struct CiJob {
     pub service: String,
     /// The run or pipeline.
     pub run: String,
-    /// The job.
     pub job: String,
     /// The URL of its web page.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -10,7 +10,6 @@ use crate::exit::Blame;
 pub enum Outcome {
     /// It passed, or failed as was expected.
     Passed,
-    /// It failed.
     Failed,
     /// It was interrupted, so it has no result for its test.
     Interrupted,

@@ -36,17 +36,15 @@ const EVENTS_MAX_BYTES: u64 = 64 * 1024 * 1024;
 #[derive(Debug, Error)]
 pub enum RecordError {
     /// A folder or file could not be created or written.
-    #[error("{action} {path}")]
+    #[error("failed to {action} {path}")]
     Io {
-        /// What was tried.
+        /// A verb phrase, such as "create the folder".
         action: &'static str,
-        /// The folder or file.
         path: Utf8PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// The disk has stopped responding.
-    #[error("the disk of {path} does not answer: given up after {:.1} s, with {waiting} records to be written", after.as_secs_f64())]
+    #[error("the disk holding {path} is not responding: timed out after {:.1} s with {waiting} records unwritten", after.as_secs_f64())]
     Stalled {
         /// The run folder.
         path: Utf8PathBuf,
@@ -56,7 +54,7 @@ pub enum RecordError {
         after: Duration,
     },
     /// No setting specifies the folder.
-    #[error("no folder for {what}: neither {flag} nor {variable} nor HOME is set")]
+    #[error("cannot determine the folder for {what}: set {flag}, {variable} or HOME")]
     NoHome {
         /// What the folder is for.
         what: &'static str,
@@ -70,27 +68,21 @@ pub enum RecordError {
 /// `run.json`: what a run was asked to do, known before it does anything.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RunHeader {
-    /// Schema version of this document.
     pub schema_version: u32,
-    /// The run's id.
     pub run: String,
     /// The lab's id: prefix of every name the run gives to a process, socket or file.
     pub lab: String,
-    /// The scenario.
     pub scenario: String,
     /// A description of the k3s under test.
     pub k3s: String,
     /// When the run began.
     pub started: Timestamp,
-    /// The command line.
     pub command: Vec<String>,
     /// The options that select what is tested and how, as `--name=value`, including those from environment variables
     /// and `harness.yaml`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
-    /// Version of the harness.
     pub harness_version: String,
-    /// Process id of the harness.
     pub pid: u32,
     /// What was tested.
     #[serde(default)]
@@ -108,7 +100,6 @@ pub struct RunHeader {
 struct LogFile {
     name: String,
     max_bytes: u64,
-    /// Whether its lines are JSON.
     json: bool,
     /// Whether it is the file of the run's events.
     is_events: bool,
@@ -198,7 +189,7 @@ impl RunDir {
         let queue = Arc::new(Queue::default());
         let producer = Arc::new(Producer(Arc::clone(&queue)));
         writer::start(path.clone(), queue, redactor.clone(), sink.clone()).map_err(|source| RecordError::Io {
-            action: "starting a thread for",
+            action: "start a writer thread for",
             path: path.clone(),
             source,
         })?;
@@ -229,9 +220,6 @@ impl RunDir {
     }
 
     /// Creates the folder for one node's records.
-    ///
-    /// # Errors
-    /// [`RecordError`].
     pub async fn make_node(&self, node: &str) -> Result<(), RecordError> {
         let name = format!("nodes/{node}");
         self.request(Wait::Long, |answer| Job::Folder { name, answer }).await
@@ -249,7 +237,6 @@ impl RunDir {
         self.lines(LogFile { name: name.to_owned(), max_bytes, json: true, is_events: false })
     }
 
-    /// `events.ndjson`.
     #[must_use]
     pub fn events(&self) -> RecordLog {
         let name = "events.ndjson".to_owned();
@@ -282,7 +269,7 @@ impl RunDir {
     pub fn write_json_detached<T: Serialize>(&self, name: &str, value: &T) {
         match json_text(value) {
             Ok(text) => self.put(Job::Document { name: name.to_owned(), text, json: true, answer: None }),
-            Err(error) => self.sink.warn(format!("{name} cannot be encoded: {error}")),
+            Err(error) => self.sink.warn(format!("failed to encode {name}: {error}")),
         }
     }
 
@@ -292,7 +279,7 @@ impl RunDir {
     /// [`RecordError`], including when the disk does not respond.
     pub async fn write_json<T: Serialize>(&self, name: &str, value: &T) -> Result<(), RecordError> {
         let text = json_text(value).map_err(|error| RecordError::Io {
-            action: "encoding",
+            action: "encode",
             path: self.path.join(name),
             source: io::Error::other(error),
         })?;
@@ -317,17 +304,11 @@ impl RunDir {
 
     /// Waits until everything that was recorded before this is written, or lost. Gives up on a slow disk after seconds;
     /// the records stay queued.
-    ///
-    /// # Errors
-    /// [`RecordError::Stalled`].
     pub async fn flush(&self) -> Result<(), RecordError> {
         self.request(Wait::Brief, |answer| Job::Barrier { answer }).await
     }
 
     /// Like [`RunDir::flush`], but waits minutes for a slow disk.
-    ///
-    /// # Errors
-    /// [`RecordError::Stalled`].
     pub async fn drain(&self) -> Result<(), RecordError> {
         self.request(Wait::Long, |answer| Job::Barrier { answer }).await
     }
@@ -346,8 +327,9 @@ impl RunDir {
             return;
         }
         let minutes = SLOW_DISK_MAX.as_secs() / 60;
-        self.sink
-            .warn(format!("waiting up to {minutes} minutes for the disk of {folder}; press Ctrl-C to stop waiting"));
+        self.sink.warn(format!(
+            "waiting up to {minutes} minutes for the disk holding {folder}; press Ctrl-C to stop waiting"
+        ));
         let _ = tokio::time::timeout(SLOW_DISK_MAX, haste.wait_for(|requested| *requested)).await;
     }
 

@@ -328,7 +328,10 @@ fn an_attempt_without_records_says_why() {
     fs::write(machine.path().join("state/runs"), "").unwrap();
     let (code, stdout, stderr) = machine.run(&["detect", "--command", "true", "--runs", "1", "--reruns", "0"]);
     assert_eq!(code, Some(3), "{stdout}{stderr}");
-    assert!(stdout.contains("set aside: making the run folder: ") && stdout.contains("(os error "), "{stdout}");
+    assert!(
+        stdout.contains("set aside: failed to create the run folder: ") && stdout.contains("(os error "),
+        "{stdout}"
+    );
 }
 
 #[test]

@@ -17,7 +17,7 @@ fn waiting_run(state: &Path) -> (Child, Lines<BufReader<ChildStdout>>, PathBuf) 
     command.current_dir(state).env("HARNESS_STATE_DIR", state).env("HARNESS_CACHE_DIR", state.join("cache"));
     let mut run = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
     let mut events = BufReader::new(run.stdout.take().unwrap()).lines();
-    let warned = events.any(|event| event.unwrap().contains("waiting up to 3 minutes for the disk of "));
+    let warned = events.any(|event| event.unwrap().contains("waiting up to 3 minutes for the disk holding "));
     assert!(warned, "the run did not wait for its disk");
     let folder = std::fs::read_dir(state.join("runs")).unwrap().next().unwrap().unwrap().path();
     (run, events, folder)
@@ -39,7 +39,7 @@ fn a_signal_ends_the_wait_for_the_disk() {
     let (mut run, mut events, _) = waiting_run(state.path());
     let signalled = Instant::now();
     kill(Pid::from_raw(run.id().cast_signed()), Signal::SIGINT).unwrap();
-    assert!(events.any(|event| event.unwrap().contains("the verdict is not kept: the disk of ")));
+    assert!(events.any(|event| event.unwrap().contains("the verdict is not kept: the disk holding ")));
     assert_eq!(run.wait().unwrap().code(), Some(3));
     assert!(signalled.elapsed() < Duration::from_secs(60), "{:?}", signalled.elapsed());
 }

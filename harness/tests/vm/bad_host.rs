@@ -58,7 +58,7 @@ fn a_disk_with_too_little_space_is_refused_before_anything_starts() {
         printed.contains("no space left for the lab: 899 MiB are free in ") || printed.contains("900 MiB are free in "),
         "{printed}"
     );
-    assert!(printed.contains("a node may need 1024 MiB") && printed.contains("make room"), "{printed}");
+    assert!(printed.contains("a node may need 1024 MiB") && printed.contains("free up disk space"), "{printed}");
     assert!(!printed.contains("boot "), "{printed}");
 
     // The image store: nothing is built in a folder that is too small for it.
@@ -129,7 +129,7 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
         let failure = verdict["failure"].to_string();
         assert!(failure.contains("No space left on device"), "{phase}: {failure}");
         assert!(failure.contains(" MiB are free in ") && failure.contains("may need 1024 MiB"), "{phase}: {failure}");
-        assert!(failure.contains("make room"), "{phase}: {failure}");
+        assert!(failure.contains("free up disk space"), "{phase}: {failure}");
         if later {
             assert!(failure.contains("BLOCK_IO_ERROR"), "{phase}: {failure}");
         }

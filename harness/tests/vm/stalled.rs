@@ -67,7 +67,8 @@ impl Scene {
         assert!(since.elapsed() < END, "{:?}", since.elapsed());
         assert_eq!(self.bench.processes(), Vec::<String>::new());
         assert!(events.last().unwrap()["event"]["run-finished"].is_object(), "{events:#?}");
-        let reported = events.iter().any(|event| event.to_string().contains("the verdict is not kept: the disk of "));
+        let reported =
+            events.iter().any(|event| event.to_string().contains("the verdict is not kept: the disk holding "));
         assert!(reported, "{events:#?}");
         (events, self.fs, self.bench)
     }
@@ -168,12 +169,12 @@ fn a_run_survives_a_stall_and_loses_no_record() {
         is_wait_for(event, "runs")
     });
     assert!(scene.fs.hangs());
-    assert!(seen.iter().any(|event| event.contains("the disk of the run folder has not answered for ")), "{seen:#?}");
+    assert!(seen.iter().any(|event| event.contains("the run folder's disk has not responded for ")), "{seen:#?}");
     scene.fs.stall(Stalled::Nothing);
     let (code, rest) = scene.run.finish();
     assert_eq!(code, Some(0), "{rest:#?}");
     seen.extend(rest.iter().map(|event| event["event"].to_string()));
-    assert!(seen.iter().any(|event| event.contains("the disk of the run folder answers again")), "{seen:#?}");
+    assert!(seen.iter().any(|event| event.contains("the run folder's disk is responding again")), "{seen:#?}");
     scene.bench.assert_clean();
     let dir = scene.bench.newest_run();
     let verdict = scene.bench.verdict();

@@ -84,7 +84,6 @@ pub struct Events {
 /// The result of reading without waiting.
 #[derive(Debug)]
 pub enum Next {
-    /// An event.
     Event(Box<Event>),
     /// The queue is empty.
     Nothing,
@@ -116,12 +115,10 @@ impl EventSink {
         self.producer.0.wake();
     }
 
-    /// Emits a [`EventKind::Warning`].
     pub fn warn(&self, message: impl Into<String>) {
         self.emit(EventKind::Warning { message: message.into() });
     }
 
-    /// Emits a [`EventKind::PhaseProgress`].
     pub fn progress(&self, part: Part, message: impl Into<String>) {
         let Part { phase, node, step } = part;
         self.emit(EventKind::PhaseProgress { phase, node, step, message: message.into() });
@@ -207,7 +204,7 @@ impl State {
         // Report dropped events only once the reader has caught up, so that it does not get one notice per event.
         let last = matches!(self.waiting.front(), None | Some((Event { event: EventKind::RunFinished { .. }, .. }, _)));
         if self.dropped > 0 && (last || self.waiting.len() < MINOR_MAX / 2) {
-            let message = format!("{} events came faster than they were read here and are left out", self.dropped);
+            let message = format!("dropped {} events that arrived faster than they could be read", self.dropped);
             self.dropped = 0;
             let (at, elapsed_ms) = self.waiting.front().map_or(self.newest, |(event, _)| (event.at, event.elapsed_ms));
             let notice = Event { at, elapsed_ms, event: EventKind::Warning { message } };
@@ -224,7 +221,6 @@ impl State {
     }
 }
 
-/// An event's size as JSON.
 fn json_size(event: &Event) -> usize {
     struct Count(usize);
     impl io::Write for Count {
@@ -287,10 +283,10 @@ mod tests {
         assert!(matches!(&seen[0], EventKind::PhaseFinished { note, .. } if note == "first"), "{:?}", seen[0]);
         let notices: Vec<_> = seen
             .iter()
-            .filter(|event| matches!(event, EventKind::Warning { message } if message.ends_with("are left out")))
+            .filter(|event| matches!(event, EventKind::Warning { message } if message.ends_with("faster than they could be read")))
             .collect();
         assert_eq!(notices.len(), 1, "{notices:?}");
-        let expected = format!("{} events came faster", 100_000 - MINOR_MAX);
+        let expected = format!("dropped {} events that arrived faster", 100_000 - MINOR_MAX);
         assert!(matches!(notices[0], EventKind::Warning { message } if message.starts_with(&expected)), "{notices:?}");
     }
 
@@ -334,7 +330,9 @@ mod tests {
         let event = EventKind::Warning { message: "x".repeat(MINOR_BYTES_MAX) };
         sink.pass(Event { at: run_clock::now(), elapsed_ms: 7000, event });
         let Next::Event(notice) = events.try_next() else { panic!("there is no notice") };
-        assert!(matches!(&notice.event, EventKind::Warning { message } if message.ends_with("left out")));
+        assert!(
+            matches!(&notice.event, EventKind::Warning { message } if message.ends_with("faster than they could be read"))
+        );
         assert_eq!(notice.elapsed_ms, 7000);
     }
 

@@ -87,19 +87,43 @@ pub(super) type Late = Box<dyn FnOnce(Option<RecordsLost>) -> String + Send>;
 /// Something for the writer to do.
 pub(super) enum Job {
     /// Create the run folder, which must not exist yet.
-    Begin { answer: Answer<()> },
-    /// Create a node's folder.
-    Folder { name: String, answer: Answer<()> },
+    Begin {
+        answer: Answer<()>,
+    },
+    Folder {
+        name: String,
+        answer: Answer<()>,
+    },
     /// Add a line to a file.
-    Line { file: Arc<LogFile>, text: String },
+    Line {
+        file: Arc<LogFile>,
+        text: String,
+    },
     /// Write a document, replacing any existing one.
-    Document { name: String, text: String, json: bool, answer: Option<Answer<()>> },
+    Document {
+        name: String,
+        text: String,
+        json: bool,
+        answer: Option<Answer<()>>,
+    },
     /// Like `Document`, but generated right before it is written. With `once`, an existing document is not replaced.
-    Late { name: String, make: Late, once: bool, answer: Answer<Option<RecordsLost>> },
+    Late {
+        name: String,
+        make: Late,
+        once: bool,
+        answer: Answer<Option<RecordsLost>>,
+    },
     /// Like `Document`, for a text of many MiB. The next one is not queued until `turn` is dropped.
-    Large { name: String, text: String, turn: OwnedMutexGuard<()>, answer: Answer<()> },
+    Large {
+        name: String,
+        text: String,
+        turn: OwnedMutexGuard<()>,
+        answer: Answer<()>,
+    },
     /// Answer when everything before this is done.
-    Barrier { answer: Answer<()> },
+    Barrier {
+        answer: Answer<()>,
+    },
 }
 
 impl Job {
@@ -181,7 +205,7 @@ impl Queue {
         }
         let (file, bytes) = job.record()?;
         let lost = FileLost { records: 1, bytes: bytes as u64 };
-        let why = "the disk does not take the records as fast as they come".to_owned();
+        let why = "the disk cannot keep up".to_owned();
         state.record_loss(Loss { file: file.to_owned(), lost, why })
     }
 
@@ -226,7 +250,7 @@ impl Queue {
         state.longest = state.longest.max(took);
         let mut warnings: Vec<String> = losses.into_iter().filter_map(|loss| state.record_loss(loss)).collect();
         if std::mem::take(&mut state.stall_reported) {
-            warnings.push(format!("the disk of the run folder answers again, after {:.1} s", took.as_secs_f64()));
+            warnings.push(format!("the run folder's disk is responding again after {:.1} s", took.as_secs_f64()));
         }
         warnings
     }
@@ -273,7 +297,7 @@ impl State {
         let Loss { file, lost, why } = loss;
         let is_listed = self.lost.files.contains_key(&file);
         let file = if is_listed || self.lost.files.len() < FILES_MAX { file } else { OTHER_FILES.to_owned() };
-        let warning = (!self.lost.files.contains_key(&file)).then(|| format!("{file} is not complete: {why}"));
+        let warning = (!self.lost.files.contains_key(&file)).then(|| format!("{file} is incomplete: {why}"));
         let sum = self.lost.files.entry(file).or_default();
         sum.records += lost.records;
         sum.bytes += lost.bytes;
@@ -287,8 +311,8 @@ impl State {
             return None;
         }
         Some(format!(
-            "the disk of the run folder has not answered for {:.1} s: the run goes on, and its records wait in memory, \
-             {} MiB at most, and one artifact of a step",
+            "the run folder's disk has not responded for {:.1} s; the run continues and buffers its records in memory \
+             (up to {} MiB, plus one step artifact)",
             took.as_secs_f64(),
             DOCUMENT_BYTES_MAX / (1024 * 1024)
         ))

@@ -60,7 +60,7 @@ async fn two_runs_never_share_a_folder() {
     let state = tempfile::tempdir().unwrap();
     create(&state).await.unwrap();
     let again = create(&state).await.unwrap_err();
-    assert!(again.to_string().starts_with("making the run folder"), "{again}");
+    assert!(again.to_string().starts_with("failed to create the run folder"), "{again}");
 }
 
 #[tokio::test]
@@ -127,12 +127,12 @@ async fn stalled_write_neither_blocks_callers_nor_loses_records() {
     other.line("last");
     let messages = warnings(&mut events);
     assert_eq!(messages.len(), 1, "{messages:?}");
-    assert!(messages[0].starts_with("the disk of the run folder has not answered for "), "{messages:?}");
+    assert!(messages[0].starts_with("the run folder's disk has not responded for "), "{messages:?}");
     let reader = std::thread::spawn(move || fs::read_to_string(path).unwrap());
     assert_eq!(read(&run, "other.log").await.lines().count(), 1001);
     assert_eq!(run.lost(), None);
     let messages = warnings(&mut events);
-    assert!(messages.len() == 1 && messages[0].contains("answers again, after "), "{messages:?}");
+    assert!(messages.len() == 1 && messages[0].contains("is responding again after "), "{messages:?}");
     drop((run, blocked, other));
     assert_eq!(reader.join().unwrap(), "one\n");
 }
@@ -159,7 +159,7 @@ async fn full_queue_counts_drops_and_still_accepts_events_and_documents() {
         let (run, mut events, path, records, _state) = flood(bytes).await;
         assert!(run.producer.0.bytes() <= 8 * 1024 * 1024, "{} bytes wait", run.producer.0.bytes());
         let messages = warnings(&mut events);
-        let first = messages.iter().filter(|message| message.starts_with("flood.log is not complete: ")).count();
+        let first = messages.iter().filter(|message| message.starts_with("flood.log is incomplete: ")).count();
         assert_eq!(first, 1, "{messages:?}");
         run.events().line("{}");
         run.write_json_detached("plan.json", &1);
@@ -222,11 +222,11 @@ async fn full_disk_warns_once_per_file_and_later_writes_are_still_tried() {
     run.drain().await.unwrap();
     let messages = warnings(&mut events);
     assert_eq!(messages.len(), 1, "{messages:?}");
-    assert!(messages[0].starts_with("full.log is not complete: No space left on device"), "{messages:?}");
+    assert!(messages[0].starts_with("full.log is incomplete: No space left on device"), "{messages:?}");
     fs::remove_file(run.path().join("full.log")).unwrap();
     fs::write(run.path().join("full.log"), "").unwrap();
     let error = run.write_verdict(false, |_| 1).await.unwrap_err();
-    assert!(error.to_string().starts_with("writing "), "{error}");
+    assert!(error.to_string().starts_with("failed to write "), "{error}");
     assert_eq!(run.write_verdict(false, |lost| lost).await.unwrap().unwrap().files.len(), 2);
 }
 
@@ -242,7 +242,7 @@ async fn deleted_log_is_recreated_and_its_lines_count_as_lost() {
     log.line("three");
     assert_eq!(read(&run, "nodes/a/x.log").await, "three\n");
     assert_eq!(run.lost().unwrap().files["nodes/a/x.log"], FileLost { records: 2, bytes: 8 });
-    assert_eq!(warnings(&mut events), ["nodes/a/x.log is not complete: somebody has removed it"]);
+    assert_eq!(warnings(&mut events), ["nodes/a/x.log is incomplete: the file was deleted"]);
 }
 
 #[tokio::test]
@@ -254,7 +254,7 @@ async fn log_at_its_size_limit_keeps_earlier_lines() {
         log.line(line);
     }
     assert_eq!(read(&run, "x.log").await, "one\ntwo\n");
-    assert_eq!(warnings(&mut events), ["x.log is not complete: it has reached its largest size"]);
+    assert_eq!(warnings(&mut events), ["x.log is incomplete: the file reached its size limit"]);
     assert_eq!(run.lost().unwrap().files["x.log"], FileLost { records: 2, bytes: 11 });
 }
 
@@ -285,7 +285,7 @@ async fn verdict_waits_minutes_for_a_slow_disk_and_says_so() {
     let (run, mut events, path) = blocked(&state).await;
     let mut written = Box::pin(run.write_verdict(false, |_| "kept"));
     tokio::time::timeout(Duration::from_secs(120), &mut written).await.unwrap_err();
-    let expected = format!("waiting up to 3 minutes for the disk of {}; press Ctrl-C to stop waiting", run.path());
+    let expected = format!("waiting up to 3 minutes for the disk holding {}; press Ctrl-C to stop waiting", run.path());
     assert!(warnings(&mut events).contains(&expected));
     tokio::time::resume();
     let _reader = fs::File::open(path).unwrap();

@@ -22,9 +22,6 @@ use crate::folders::make_private_dir;
 const OPEN_MAX: usize = 128;
 
 /// Starts the writer thread. It exits when the queue is closed and empty.
-///
-/// # Errors
-/// Fails if the thread cannot be spawned.
 pub(super) fn start(root: Utf8PathBuf, queue: Arc<Queue>, redactor: Redactor, sink: EventSink) -> io::Result<()> {
     let mut files = Files { root, redactor, open: BTreeMap::new() };
     std::thread::Builder::new().name("records".to_owned()).spawn(move || {
@@ -108,7 +105,7 @@ impl Files {
             make_private_dir(runs)?;
         }
         fs::DirBuilder::new().mode(0o700).create(&self.root).map_err(|source| RecordError::Io {
-            action: "making the run folder",
+            action: "create the run folder",
             path: self.root.clone(),
             source,
         })
@@ -146,7 +143,7 @@ impl Files {
             }
             let lost = FileLost { records: 1, bytes: cleaned.len() as u64 };
             losses.push(Loss { file: name.to_owned(), lost, why: source.to_string() });
-            RecordError::Io { action: "writing", path, source }
+            RecordError::Io { action: "write", path, source }
         })
     }
 
@@ -163,7 +160,7 @@ impl Files {
             losses.push(Loss { file: log.name.clone(), lost: FileLost { records, bytes }, why: why.to_owned() });
         };
         if let Some(gone) = self.close_if_deleted(&log.name) {
-            lose(gone.records, gone.bytes, "somebody has removed it");
+            lose(gone.records, gone.bytes, "the file was deleted");
         }
         let total_bytes: usize = cleaned.iter().map(String::len).sum();
         let fits = self.open.get(&log.name).map_or(0, |open| open.content.bytes) + total_bytes as u64 <= log.max_bytes;
@@ -173,7 +170,7 @@ impl Files {
         for line in &cleaned {
             let size = self.open.get(&log.name).map_or(0, |open| open.content.bytes);
             if size + line.len() as u64 > log.max_bytes {
-                lose(1, line.len() as u64, "it has reached its largest size");
+                lose(1, line.len() as u64, "the file reached its size limit");
             } else if let Err(error) = self.write(log, line, 1) {
                 lose(1, line.len() as u64, &error.to_string());
             }
