@@ -21,7 +21,9 @@ pub(super) fn spool(stream: &mut dyn Read, limits: &Limits) -> io::Result<File> 
     let copied = io::copy(&mut stream.take(limits.spool_bytes_max + 1), &mut file)?;
     if copied > limits.spool_bytes_max {
         let max = mib(limits.spool_bytes_max);
-        return Err(io::Error::other(format!("the archive is larger than {max}; unpack it and name the folder")));
+        return Err(io::Error::other(format!(
+            "the archive is larger than {max}; unpack it and pass the folder instead"
+        )));
     }
     file.seek(SeekFrom::Start(0))?;
     Ok(file)
@@ -64,18 +66,14 @@ impl Skipped {
             notes.add(format!("{label}: {} links were not followed", self.links));
         }
         if self.unsupported > 0 {
-            notes.add(format!(
-                "{label}: {} files were not read: sparse, or of another kind than a file",
-                self.unsupported
-            ));
+            notes.add(format!("{label}: skipped {} sparse or special files", self.unsupported));
         }
         if self.encrypted > 0 {
-            notes.add_lost_log(format!("{label}: {} encrypted files were not read", self.encrypted));
+            notes.add_lost_log(format!("{label}: skipped {} encrypted files", self.encrypted));
         }
     }
 }
 
-/// A zip archive.
 pub(super) struct Zip {
     archive: ZipArchive<Metered>,
     members: Vec<Member>,
@@ -92,7 +90,7 @@ impl Zip {
         let mut skipped = Skipped::default();
         for key in 0..archive.len() {
             if members.len() >= limits.files_max {
-                notes.add_lost_log(format!("{label} has more than {} files; the rest was not read", limits.files_max));
+                notes.add_lost_log(format!("{label} has more than {} files; skipped the rest", limits.files_max));
                 break;
             }
             let Ok(entry) = archive.by_index_raw(key) else {
@@ -130,7 +128,6 @@ impl Tree for Zip {
     }
 }
 
-/// A tar archive.
 pub(super) struct Tar {
     file: File,
     members: Vec<Member>,
@@ -148,13 +145,13 @@ impl Tar {
         // Use raw entries, since the crate would otherwise read name records of any size into memory.
         for entry in archive.entries_with_seek()?.raw(true) {
             if members.len() >= limits.files_max {
-                notes.add_lost_log(format!("{label} has more than {} files; the rest was not read", limits.files_max));
+                notes.add_lost_log(format!("{label} has more than {} files; skipped the rest", limits.files_max));
                 break;
             }
             let mut entry = match entry {
                 Ok(entry) => entry,
                 Err(error) => {
-                    notes.add_lost_log(format!("{label}: ends early: {error}"));
+                    notes.add_lost_log(format!("{label}: truncated: {error}"));
                     break;
                 }
             };

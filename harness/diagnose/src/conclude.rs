@@ -20,7 +20,7 @@ impl Session {
         if self.logs.is_empty() && self.runs.is_empty() {
             let why = match (notes.is_empty(), self.empty) {
                 (false, _) => format!("nothing to read:\n{}", notes.join("\n")),
-                (true, 0) => "nothing to read: there is no file".to_owned(),
+                (true, 0) => "nothing to read: no files found".to_owned(),
                 (true, 1) => "nothing to read: the input is empty".to_owned(),
                 (true, n) => format!("nothing to read: all {n} files are empty"),
             };
@@ -29,7 +29,7 @@ impl Session {
         // Test and coverage reports are web pages too and often accompany logs, so only warn if there is nothing else.
         if self.web_pages > 0 && self.web_pages == self.logs.len() {
             notes.push(
-                "it is a web page, not a log: save the raw log (a download without permission often gives the sign-in page)"
+                "the input is a web page, not a log: save the raw log (an unauthenticated download often returns the sign-in page)"
                     .to_owned(),
             );
         }
@@ -41,7 +41,7 @@ impl Session {
         let last_lines = verdict.last_words.iter().flat_map(|tail| &tail.lines).map(|line| &line.text);
         if verdict.evidence.iter().map(|line| &line.text).chain(last_lines).any(|text| text.contains('\u{fffd}')) {
             notes.push(
-                "some letters are shown as \u{fffd}: a log is neither in UTF-8 nor in UTF-16; `iconv -f WINDOWS-1252 -t UTF-8 LOG` may help"
+                "some characters are shown as \u{fffd} because a log is neither UTF-8 nor UTF-16; try `iconv -f WINDOWS-1252 -t UTF-8 LOG`"
                     .to_owned(),
             );
         }
@@ -74,12 +74,12 @@ impl Session {
                 listed += &format!(" and {} more", others.len() - RUNS_LISTED_MAX);
             }
             self.notes.add(format!(
-                "several runs failed; the host, the phase and the errors are those of {}. Diagnose them one by one: {listed}",
+                "several runs failed; the host, phase and errors shown are from {}. Diagnose each run separately: {listed}",
                 chosen.id
             ));
         }
         if chosen.unfinished {
-            self.notes.add(format!("run {} has no verdict.json: it was killed, or it still goes on", chosen.id));
+            self.notes.add(format!("run {} has no verdict.json: it was killed, or is still running", chosen.id));
         }
         chosen.context
     }

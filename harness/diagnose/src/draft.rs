@@ -17,37 +17,21 @@ const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Why no mode could be drafted.
 #[derive(Debug, thiserror::Error)]
 pub enum DraftError {
-    /// The log cannot be diagnosed.
-    #[error("reading the log")]
+    #[error("failed to read the log")]
     Diagnose(#[source] crate::Error),
     /// A line has to be picked, and there are several logs.
-    #[error("{path} has {logs} logs: name the one that has the line")]
-    Several {
-        /// The folder or archive.
-        path: Utf8PathBuf,
-        /// How many logs it has.
-        logs: usize,
-    },
+    #[error("{path} contains {logs} logs: specify the one that contains the line")]
+    Several { path: Utf8PathBuf, logs: usize },
     /// The log has fewer lines than the number that was asked for.
     #[error("{path} has no line {line}")]
-    NoLine {
-        /// The log.
-        path: Utf8PathBuf,
-        /// The line asked for.
-        line: u64,
-    },
+    NoLine { path: Utf8PathBuf, line: u64 },
     /// There is no line to draft a mode from.
-    #[error("{why}; name a line that tells the failure with --line")]
-    NothingToPick {
-        /// Why there is nothing.
-        why: String,
-    },
+    #[error("{why}; use --line to select a line that shows the failure")]
+    NothingToPick { why: String },
     /// The log's last error is only a consequence, common to many different failures.
-    #[error("the log's last error names no cause: line {line}, {text:?}{}", says.as_ref().map_or_else(String::new, |says| format!(" ({says})")))]
+    #[error("the log's last error does not state a cause: line {line}, {text:?}{}", says.as_ref().map_or_else(String::new, |says| format!(" ({says})")))]
     Consequence {
-        /// The line's number.
         line: u64,
-        /// The line.
         text: String,
         /// The catalogue's description of the line.
         says: Option<String>,
@@ -55,33 +39,19 @@ pub enum DraftError {
         others: Vec<(u64, String)>,
     },
     /// A line has no distinctive text, or only echoes a command.
-    #[error("line {line:?} has no words to find it by, or only shows a command")]
-    NoWords {
-        /// The line.
-        line: String,
-    },
-    /// The id is not valid.
-    #[error("{id:?} is no id: letters, digits, `-`, `_` and `.`")]
-    Id {
-        /// The id.
-        id: String,
-    },
-    /// The file cannot be written.
-    #[error("writing {path}")]
-    Write {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    #[error("line {line:?} has no distinctive text to match, or only echoes a command")]
+    NoWords { line: String },
+    #[error("invalid id {id:?}: expected letters, digits, `-`, `_` and `.`, such as `SITE-1`")]
+    Id { id: String },
+    #[error("failed to write {path}")]
+    Write { path: Utf8PathBuf, source: io::Error },
 }
 
 /// The description of the catch-all sign for fatal lines. Such a line does name a cause.
-const SAYS_WHY: &str = "the program ended itself, saying why";
+const SAYS_WHY: &str = "the program exited with a fatal error";
 /// Maximum number of alternative lines suggested to the user.
 const OTHERS_MAX: usize = 5;
 
-/// The input for a drafted mode.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DraftInput {
     /// The proposed name of the failure.
@@ -155,10 +125,10 @@ fn pick_last_error(log: &Utf8Path, catalogue: &Catalogue) -> Result<DraftInput, 
     let verdict = diagnosis.verdict;
     let nothing = |why: &str| DraftError::NothingToPick { why: why.to_owned() };
     if verdict.id.is_some() || verdict.look_alike.is_some() {
-        return Err(nothing(&format!("it is known already: {}", verdict.headline())));
+        return Err(nothing(&format!("this failure is already known: {}", verdict.headline())));
     }
-    let tail = verdict.last_words.as_ref().ok_or_else(|| nothing("the log says nothing before its end"))?;
-    let line = tail.headline.as_ref().ok_or_else(|| nothing("no line of the log says that anything failed"))?;
+    let tail = verdict.last_words.as_ref().ok_or_else(|| nothing("the log has no usable lines near its end"))?;
+    let line = tail.headline.as_ref().ok_or_else(|| nothing("no line in the log reports a failure"))?;
     let signs = || catalogue.signs_of(&line.text).filter(|sign| sign.says != SAYS_WHY);
     // Signs of the kind `Ending` only report that a command failed. A line without any other sign can become a new
     // mode.
@@ -216,7 +186,7 @@ fn quoted(text: &str) -> String {
 fn yaml(mode: &Mode, log: &Utf8Path) -> String {
     let mut out = String::new();
     let log = quoted(log.as_str());
-    let _ = writeln!(out, "# Made of lines of {log} by `harness catalogue new`. The examples are its test.");
+    let _ = writeln!(out, "# Generated from {log} by `harness catalogue new`. The examples serve as tests.");
     let _ = writeln!(out, "id: {}", mode.id);
     let _ = writeln!(out, "name: {}", quoted(&mode.name));
     let _ = writeln!(out, "summary: {}", quoted(&mode.summary));
@@ -243,7 +213,9 @@ fn yaml(mode: &Mode, log: &Utf8Path) -> String {
         let groups: Vec<String> = rule.all.iter().map(|group| format!("[{}]", group.join(", "))).collect();
         let _ = writeln!(out, "    all: [{}]", groups.join(", "));
         out.push_str("    scope: lab\n");
-        out.push_str("    # low: every mode that is surer comes first; medium or high once it has proved right\n");
+        out.push_str(
+            "    # low: modes with higher confidence win; raise to medium or high once the rule has proved reliable\n",
+        );
         let _ = writeln!(out, "    confidence: {}", rule.confidence);
         let _ = writeln!(out, "    because: {}", quoted(&rule.because));
     }

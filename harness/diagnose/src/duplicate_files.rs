@@ -24,7 +24,6 @@ pub(super) struct SeenFiles {
     open: usize,
 }
 
-/// A file that was read.
 struct SeenFile {
     name: String,
     content: Content,

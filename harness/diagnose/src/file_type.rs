@@ -17,7 +17,6 @@ const NUL_PCT: usize = 30;
 /// draws boxes and moves its cursor has 2.
 const CONTROL_PCT: usize = 5;
 
-/// The detected type of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileType {
     /// Lines, in whatever encoding.
@@ -26,13 +25,11 @@ pub(super) enum FileType {
     BareUtf16(bool),
     /// A page that was saved in place of a log, or of an archive.
     WebPage,
-    /// Nothing at all.
     Empty,
     /// RFC 1952, one or more members.
     Gzip,
     /// RFC 8878, one or more frames.
     Zstd,
-    /// A zip archive.
     Zip,
     /// A POSIX or GNU tar archive.
     Tar,
@@ -46,13 +43,13 @@ const MAGICS: [(&[u8], FileType); 15] = [
     (b"\xfd7zXZ\x00", FileType::Other("xz-compressed", Some("xz -dc FILE | harness diagnose -"))),
     (b"BZh", FileType::Other("bzip2-compressed", Some("bzip2 -dc FILE | harness diagnose -"))),
     (b"\x04\x22\x4d\x18", FileType::Other("lz4-compressed", Some("lz4 -dc FILE | harness diagnose -"))),
-    (b"7z\xbc\xaf\x27\x1c", FileType::Other("a 7z archive", Some("unpack it and name the folder"))),
+    (b"7z\xbc\xaf\x27\x1c", FileType::Other("a 7z archive", Some("unpack it and pass the folder instead"))),
     (b"LPKSHHRH", FileType::Other("a binary journal", Some("journalctl --file FILE -o export | harness diagnose -"))),
-    (b"\x7fELF", FileType::Other("a program", None)),
+    (b"\x7fELF", FileType::Other("an executable", None)),
     (b"QFI\xfb", FileType::Other("a disk image", None)),
     (b"SQLite format 3\x00", FileType::Other("an SQLite database", None)),
-    (b"\x89PNG", FileType::Other("a picture", None)),
-    (b"\xff\xd8\xff", FileType::Other("a picture", None)),
+    (b"\x89PNG", FileType::Other("an image file", None)),
+    (b"\xff\xd8\xff", FileType::Other("an image file", None)),
     (b"%PDF-", FileType::Other("a PDF document", None)),
     (b"!<arch>\n", FileType::Other("a library or Debian package", None)),
     (b"hsqs", FileType::Other("a squashfs image", None)),

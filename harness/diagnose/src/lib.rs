@@ -54,11 +54,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 pub enum Input {
     /// A file, a folder or a named pipe.
     Path(PathBuf),
-    /// Standard input.
     Stdin,
 }
 
-/// A log that was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRead {
     /// Its name, below the input it was found in.
@@ -69,14 +67,12 @@ pub struct LogRead {
     pub source: SourceKind,
     /// Its decompressed size, in bytes.
     pub bytes: u64,
-    /// Its number of lines.
     pub lines: u64,
 }
 
 /// A verdict and the logs that it is based on.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Diagnosis {
-    /// The verdict.
     pub verdict: Verdict,
     /// The logs that were read, in that order.
     pub logs: Vec<LogRead>,
@@ -87,20 +83,11 @@ pub struct Diagnosis {
 /// Why there is no verdict.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// An input cannot be opened.
-    #[error("opening {}", path.display())]
-    Open {
-        /// The input.
-        path: PathBuf,
-        /// The underlying I/O error.
-        source: io::Error,
-    },
+    #[error("failed to open {}", path.display())]
+    Open { path: PathBuf, source: io::Error },
     /// None of the inputs is a non-empty log.
     #[error("{why}")]
-    NothingRead {
-        /// Why nothing was read.
-        why: String,
-    },
+    NothingRead { why: String },
 }
 
 /// Reads all inputs and concludes with a verdict.
@@ -140,7 +127,7 @@ fn find(path: &Path, name: String) -> Result<ResolvedInput, Error> {
         path if kind.is_dir() => Ok(ResolvedInput::Folder(name, path)),
         path if kind.is_file() => Ok(ResolvedInput::File(name, path)),
         path if kind.is_fifo() => Ok(ResolvedInput::Pipe(name, path)),
-        _ => Err(failed(io::Error::other("neither a file nor a folder nor a pipe"))),
+        _ => Err(failed(io::Error::other("not a file, folder or pipe"))),
     }
 }
 
@@ -193,7 +180,6 @@ impl Session {
         }
     }
 
-    /// Reads all inputs.
     fn read(&mut self, inputs: &[Input]) -> Result<(), Error> {
         // Lines without a timestamp are ordered as read. Sort the inputs by name, so that argument order does not
         // matter.
@@ -243,7 +229,7 @@ impl Session {
         }
         let passed = runs.iter().filter(|run| run.passed()).count();
         if failed && passed > 0 {
-            self.notes.add(format!("{name}: {passed} of {} runs passed and were not read", runs.len()));
+            self.notes.add(format!("{name}: skipped {passed} of {} runs because they passed", runs.len()));
         }
         let members = tree.members().to_vec();
         if nesting.archives == 0 {
@@ -254,7 +240,7 @@ impl Session {
         let mut unpacked = 0_u64;
         let steps = github_step_logs::duplicate_step_logs(&members);
         if !steps.is_empty() {
-            self.notes.add(format!("{name}: the logs of single steps were not read, the jobs' logs have them too"));
+            self.notes.add(format!("{name}: skipped the per-step logs, which the job logs already include"));
         }
         // In a pack of runs, the files next to the runs (a list, a page) are derived from them and are not evidence.
         let is_pack = !runs.is_empty() && members.iter().any(|member| member.path == "pack.json");
@@ -263,7 +249,7 @@ impl Session {
         for member in &members {
             if nesting.archives > 0 && self.archive_members_visited >= self.limits.files_max {
                 self.notes.add_lost_log(format!(
-                    "{name}/{}: {} files were looked at; the rest was not",
+                    "{name}/{}: checked {} files; skipped the rest",
                     member.path, self.limits.files_max
                 ));
                 break;
@@ -284,8 +270,7 @@ impl Session {
             }
             let label = format!("{name}/{}", member.path);
             if self.logs.len() >= self.limits.files_max {
-                self.notes
-                    .add_lost_log(format!("{label}: {} files were read; the rest was not", self.limits.files_max));
+                self.notes.add_lost_log(format!("{label}: read {} files; skipped the rest", self.limits.files_max));
                 break;
             }
             let had_lost_log = self.notes.has_lost_log;
@@ -296,7 +281,7 @@ impl Session {
             let opened = tree.open(member, &mut |source| self.read_member(&label, source, nesting));
             self.classifier.booted_at(None);
             if let Err(error) = opened {
-                self.notes.add_lost_log(format!("{label}: not read: {error}"));
+                self.notes.add_lost_log(format!("{label}: skipped: {error}"));
             }
             if is_of_passed {
                 std::mem::swap(&mut self.classifier, &mut self.passed_runs_classifier);
@@ -306,7 +291,7 @@ impl Session {
         }
         if unpacked > 0 {
             self.notes.add(format!(
-                "{name}: left out the files that are also there unpacked: {}",
+                "{name}: skipped {} also present in unpacked form",
                 support::text::count_of(unpacked, "file")
             ));
         }
@@ -323,7 +308,7 @@ impl Session {
     /// The type of a file that starts with `head`.
     fn type_of(&self, head: &[u8]) -> FileType {
         if own_reports::is_report(head, &self.run_ids) {
-            return FileType::Other("a report of the runs here, and quotes their logs", None);
+            return FileType::Other("a report that quotes the logs of these runs", None);
         }
         file_type::of(head)
     }
@@ -334,10 +319,10 @@ impl Session {
             Source::File(file) => {
                 let head = match head_of_file(&file) {
                     Ok(head) => head,
-                    Err(error) => return self.notes.add_lost_log(format!("{name}: not read: {error}")),
+                    Err(error) => return self.notes.add_lost_log(format!("{name}: skipped: {error}")),
                 };
                 if let Some(first) = self.seen.find_duplicate(name, &file, &head) {
-                    return self.notes.add(format!("{name}: the same as {first}; read once"));
+                    return self.notes.add(format!("{name}: skipped: identical to {first}"));
                 }
                 let form = self.type_of(&head);
                 match form {
@@ -395,15 +380,15 @@ impl Session {
             }
             FileType::Gzip | FileType::Zstd => self.read_compressed(name, form, stream, nesting),
             FileType::Zip | FileType::Tar if nesting.archives >= ARCHIVES_MAX => {
-                self.notes.add_lost_log(format!("{name}: not read: an archive within an archive within an archive"));
+                self.notes.add_lost_log(format!("{name}: skipped: archives are nested too deeply"));
             }
             FileType::Zip | FileType::Tar => match archive::spool(stream, &self.limits) {
                 Ok(file) => self.read_archive(name, form, file, nesting),
-                Err(error) => self.notes.add_lost_log(format!("{name}: not read: {error}")),
+                Err(error) => self.notes.add_lost_log(format!("{name}: skipped: {error}")),
             },
             FileType::Other(what, hint) => {
                 // Only types that may contain a log have a hint.
-                let note = format!("{name}: not read: it is {what}");
+                let note = format!("{name}: skipped: it is {what}");
                 match hint {
                     Some(hint) => self.notes.add_lost_log(format!("{note}; try: {hint}")),
                     None => self.notes.add(note),
@@ -414,7 +399,7 @@ impl Session {
 
     fn read_compressed(&mut self, name: &str, form: FileType, stream: &mut dyn Read, nesting: Nesting) {
         if nesting.compressions >= COMPRESSIONS_MAX {
-            return self.notes.add_lost_log(format!("{name}: not read: compressed more than {COMPRESSIONS_MAX} times"));
+            return self.notes.add_lost_log(format!("{name}: skipped: compressed more than {COMPRESSIONS_MAX} times"));
         }
         let inner = Nesting { compressions: nesting.compressions + 1, ..nesting };
         let raw = LenientReader::new(stream);
@@ -426,7 +411,7 @@ impl Session {
         }
         match zstd::stream::read::Decoder::with_buffer(raw) {
             Ok(decoder) => self.detect_and_read(name, &mut LenientReader::bounded(decoder, bound), inner),
-            Err(error) => self.notes.add_lost_log(format!("{name}: not read: {error}")),
+            Err(error) => self.notes.add_lost_log(format!("{name}: skipped: {error}")),
         }
     }
 
@@ -440,7 +425,7 @@ impl Session {
         };
         match listed {
             Ok(mut tree) => self.read_tree(name, &mut *tree, inner),
-            Err(error) => self.notes.add_lost_log(format!("{name}: not read: {error}")),
+            Err(error) => self.notes.add_lost_log(format!("{name}: skipped: {error}")),
         }
     }
 
@@ -452,13 +437,13 @@ impl Session {
         if let Some(wanted) = &mut self.wanted {
             return wanted
                 .read(reader)
-                .unwrap_or_else(|error| self.notes.add_lost_log(format!("{name}: ends early: {error}")));
+                .unwrap_or_else(|error| self.notes.add_lost_log(format!("{name}: truncated: {error}")));
         }
         match verdict::scan_reader(name, reader, &mut self.classifier) {
             Ok(scan) if scan.bytes == 0 => self.empty += 1,
             Ok(scan) => {
                 if scan.binary {
-                    self.notes.add(format!("{name}: some of it is no text"));
+                    self.notes.add(format!("{name}: contains binary data"));
                 }
                 let log = LogRead {
                     name: name.to_owned(),
@@ -469,7 +454,7 @@ impl Session {
                 };
                 self.logs.push(log);
             }
-            Err(error) => self.notes.add_lost_log(format!("{name}: ends early: {error}")),
+            Err(error) => self.notes.add_lost_log(format!("{name}: truncated: {error}")),
         }
         if let Some(why) = fault.take() {
             self.notes.add_lost_log(format!("{name}: {why}"));

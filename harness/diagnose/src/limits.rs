@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
 use std::rc::Rc;
 
-/// Resource limits for a diagnosis.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum number of files read from all folders and archives together. Also limits the archive members visited.
@@ -65,7 +64,7 @@ impl Bound {
         self.budget.set(left.saturating_sub(fresh));
         if fresh > left {
             return Some(format!(
-                "more than {} come out of compressed files; the rest was not read",
+                "compressed files expand to more than {}; skipped the rest",
                 mib(self.limits.expanded_bytes_max)
             ));
         }
@@ -73,7 +72,7 @@ impl Bound {
         let over = out > self.limits.ratio_from_bytes && out / self.compressed.get().max(1) > self.limits.ratio_max;
         over.then(|| {
             format!(
-                "{} come out of {} KiB: this looks like a decompression bomb; the rest was not read",
+                "expanded to {} from {} KiB, which looks like a decompression bomb; skipped the rest",
                 mib(out),
                 self.compressed.get().div_ceil(1024)
             )
@@ -86,12 +85,10 @@ pub(super) fn mib(bytes: u64) -> String {
 }
 
 impl<R: Read> LenientReader<R> {
-    /// Creates a reader without limits.
     pub(super) fn new(inner: R) -> Self {
         Self { inner, count: Rc::default(), fault: Rc::default(), bound: None }
     }
 
-    /// Creates a reader that stops at `bound`.
     pub(super) fn bounded(inner: R, bound: Bound) -> Self {
         Self { inner, count: Rc::default(), fault: Rc::default(), bound: Some(bound) }
     }
@@ -116,7 +113,7 @@ impl<R: Read> Read for LenientReader<R> {
             Ok(count) => count,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(error),
             Err(error) => {
-                self.fault.replace(Some(format!("ends early: {error}")));
+                self.fault.replace(Some(format!("truncated: {error}")));
                 return Ok(0);
             }
         };
@@ -147,7 +144,7 @@ mod tests {
         let mut out = String::new();
         lenient.read_to_string(&mut out).unwrap();
         assert_eq!((out.as_str(), lenient.count().get()), ("abc", 3));
-        assert_eq!(lenient.fault().borrow().as_deref(), Some("ends early: cut"));
+        assert_eq!(lenient.fault().borrow().as_deref(), Some("truncated: cut"));
     }
 
     #[test]

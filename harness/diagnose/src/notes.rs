@@ -31,7 +31,7 @@ impl Notes {
 
     pub(super) fn into_texts(mut self) -> Vec<String> {
         if self.more > 0 {
-            self.texts.push(format!("and {} notes more", self.more));
+            self.texts.push(format!("and {} more notes", self.more));
         }
         self.texts
     }

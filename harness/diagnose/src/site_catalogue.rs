@@ -27,7 +27,6 @@ const FILES_MAX: usize = 256;
 /// Maximum length of an id, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
-/// A file and the mode in it.
 struct SiteFile {
     name: String,
     text: String,
@@ -54,7 +53,7 @@ pub fn load(dir: &Utf8Path) -> Result<Catalogue, Error> {
         let Some(file) = files.iter().find(|file| file.mode.id == id) else { continue };
         let index = file.mode.signs.iter().position(|one| one.name == sign).unwrap_or(0);
         let path: Vec<Segment> = vec!["signs".into(), index.into(), "name".into()];
-        let message = format!("sign {sign:?} is wrong about its example: {example}");
+        let message = format!("sign {sign:?} gives the wrong result for this example: {example}");
         return Err(Error::Yaml(Box::new(YamlError::at(&file.text, &file.name, &path, message))));
     }
     Ok(catalogue)
@@ -109,7 +108,7 @@ fn read(dir: &Utf8Path) -> Result<Vec<SiteFile>, Error> {
         }
     }
     if paths.is_empty() {
-        return Err(io(io::Error::other("no *.yaml file is in it")));
+        return Err(io(io::Error::other("no *.yaml files found")));
     }
     paths.sort();
     paths
@@ -132,14 +131,14 @@ fn check_id(file: &SiteFile, shipped: &[Mode], files: &[SiteFile]) -> Result<(),
     };
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(plain) {
-        return wrong(format!("{id:?} is no id: letters, digits, `-`, `_` and `.`, at most {ID_BYTES_MAX}"));
+        return wrong(format!("invalid id {id:?}: use at most {ID_BYTES_MAX} letters, digits, `-`, `_` and `.`"));
     }
     if shipped.iter().any(|mode| mode.kind != Kind::LookAlike && mode.id.eq_ignore_ascii_case(id)) {
-        return wrong(format!("{id} is one of the harness's own modes"));
+        return wrong(format!("{id} is a built-in mode"));
     }
     let first = files.iter().find(|other| other.mode.id.eq_ignore_ascii_case(id));
     match first.filter(|first| first.name != file.name) {
-        Some(first) => wrong(format!("{id} is defined in {} too", first.name)),
+        Some(first) => wrong(format!("{id} is already defined in {}", first.name)),
         None => Ok(()),
     }
 }
@@ -201,7 +200,7 @@ mod tests {
         let with = |example: &str| GOOD.replace("rules:", &format!("    examples: ['{example}']\nrules:"));
         load(&[("a.yaml", &with("gi0/7: port err-disabled"))]).unwrap();
         let error = load(&[("a.yaml", &with("gi0/7: port is down"))]).unwrap_err();
-        assert!(error.contains("a.yaml") && error.contains("wrong about its example"), "{error}");
+        assert!(error.contains("a.yaml") && error.contains("gives the wrong result for this example"), "{error}");
     }
 
     #[test]
@@ -238,9 +237,9 @@ mod tests {
     #[test]
     fn errors_have_file_line_and_column() {
         let cases = [
-            (GOOD.replace("id: SITE-1", "id: FM-2"), "DIR/a.yaml:1:5: FM-2 is one of the harness's own modes"),
+            (GOOD.replace("id: SITE-1", "id: FM-2"), "DIR/a.yaml:1:5: FM-2 is a built-in mode"),
             (GOOD.replace("id: SITE-1", "id: fm-2"), "DIR/a.yaml:1:5: fm-2 is one"),
-            (GOOD.replace("id: SITE-1", "id: 'a b'"), "DIR/a.yaml:1:5: \"a b\" is no id"),
+            (GOOD.replace("id: SITE-1", "id: 'a b'"), "DIR/a.yaml:1:5: invalid id \"a b\""),
             (GOOD.replace("class: configuration", "class: weather"), "DIR/a.yaml:4:8: "),
             (
                 GOOD.replace("pattern: 'port", "pattern: '(port"),
@@ -249,7 +248,7 @@ mod tests {
             (GOOD.replace("[\"port err-disabled\"]", "[abc]"), "DIR/a.yaml:7:11: sign"),
             (
                 GOOD.replace("[[switch-ate-it]]", "[[nobody]]"),
-                "DIR/a.yaml:13:11: rule \"seen\" of SITE-1: no sign is called",
+                "DIR/a.yaml:13:11: rule \"seen\" of SITE-1: unknown sign",
             ),
             (format!("{GOOD}explains: [FM-99]\n"), "DIR/a.yaml:17:11: mode SITE-1: explains names FM-99"),
         ];
@@ -258,9 +257,9 @@ mod tests {
             assert!(got.starts_with(want), "want {want}\ngot {got}");
         }
         let twice = load(&[("a.yaml", GOOD), ("b.yaml", &GOOD.replace("switch-ate-it", "other"))]).unwrap_err();
-        assert!(twice.starts_with("DIR/b.yaml:1:5: SITE-1 is defined in DIR/a.yaml too"), "{twice}");
+        assert!(twice.starts_with("DIR/b.yaml:1:5: SITE-1 is already defined in DIR/a.yaml"), "{twice}");
         let twice = load(&[("a.yaml", GOOD), ("b.yaml", &GOOD.replace("SITE-1", "SITE-2"))]).unwrap_err();
         assert!(twice.starts_with("DIR/b.yaml:7:11: sign \"switch-ate-it\" is defined by SITE-1"), "{twice}");
-        assert!(load(&[]).unwrap_err().starts_with("reading the catalogue DIR"));
+        assert!(load(&[]).unwrap_err().starts_with("failed to read the catalogue DIR"));
     }
 }

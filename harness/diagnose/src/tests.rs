@@ -103,7 +103,7 @@ fn a_log_that_was_copied_from_a_screen_gives_the_same_answer() {
         let got = read("input", copy.as_bytes()).unwrap();
         let (id, node) = (got.verdict.id.as_deref(), got.verdict.node.as_deref());
         assert_eq!((id, node), (Some("FM-2"), Some("server-2")), "{what}: {copy}");
-        assert_eq!(got.notes.iter().any(|note| note.contains("it is a web page")), what == "a browser");
+        assert_eq!(got.notes.iter().any(|note| note.contains("the input is a web page")), what == "a browser");
     }
 }
 
@@ -122,22 +122,22 @@ fn bad_input_gets_an_answer_or_a_clear_error() {
     corrupt_zip[end..].fill(0xee);
     assert_eq!(show("e", b""), "error: nothing to read: the input is empty");
     assert_eq!(show("e.gz", &gz(b"")), "error: nothing to read: the input is empty");
-    assert!(show("x.gz", &intact[..12]).starts_with("error: nothing to read:\nx.gz: ends early: "));
+    assert!(show("x.gz", &intact[..12]).starts_with("error: nothing to read:\nx.gz: truncated: "));
     assert!(
-        show("x.gz", &early[..early.len() / 2]).starts_with("FM-2 1 [\"x.gz: ends early: "),
+        show("x.gz", &early[..early.len() / 2]).starts_with("FM-2 1 [\"x.gz: truncated: "),
         "what stands before is read"
     );
-    assert!(show("x.gz", &intact[..intact.len() - 9]).contains("x.gz: ends early: "));
-    assert!(show("x.zst", &zstd[..zstd.len() - 3]).contains("x.zst: ends early: "));
-    assert!(show("prog", b"\x7fELF\x02\x01").ends_with("prog: not read: it is a program"));
-    assert!(show("zeros", &[0; 4096]).ends_with("zeros: not read: it is binary"));
+    assert!(show("x.gz", &intact[..intact.len() - 9]).contains("x.gz: truncated: "));
+    assert!(show("x.zst", &zstd[..zstd.len() - 3]).contains("x.zst: truncated: "));
+    assert!(show("prog", b"\x7fELF\x02\x01").ends_with("prog: skipped: it is an executable"));
+    assert!(show("zeros", &[0; 4096]).ends_with("zeros: skipped: it is binary"));
     assert!(show("a.xz", b"\xfd7zXZ\x00\x00").contains("try: xz -dc FILE | harness diagnose -"));
-    assert!(show("a.zip", &three).ends_with("c.zip: not read: an archive within an archive within an archive"));
-    assert!(show("a.zip", &corrupt_zip).starts_with("error: nothing to read:\na.zip: not read: "));
+    assert!(show("a.zip", &three).ends_with("c.zip: skipped: archives are nested too deeply"));
+    assert!(show("a.zip", &corrupt_zip).starts_with("error: nothing to read:\na.zip: skipped: "));
     assert!(show("a.tar", &tar_of(&[("x.log", FM2.as_bytes())])[..700]).starts_with("FM-2 1"), "a tar cut in a file");
-    assert!(show("gz3", &gz(&gz(&gz(FM2.as_bytes())))).ends_with("gz3: not read: compressed more than 2 times"));
+    assert!(show("gz3", &gz(&gz(&gz(FM2.as_bytes())))).ends_with("gz3: skipped: compressed more than 2 times"));
     let noise = show("noise", b"\xc3\x28\xff\xfe\x80 caf\xe9 \x1b[31m\r\n");
-    assert!(noise.starts_with("- 1 [\"some letters are shown as \u{fffd}: "), "{noise}");
+    assert!(noise.starts_with("- 1 [\"some characters are shown as \u{fffd} "), "{noise}");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn decompression_bombs_are_cut_off() {
     let inner = zip_of(&[("a.txt", b""), ("b.txt", b""), ("c.txt", b"")]);
     let outer = zip_of(&[("1.zip", &inner), ("2.zip", &inner), ("3.zip", &inner)]);
     let (_, notes) = run("nested.zip", &outer);
-    assert!(notes.contains("2.zip/a.txt: 5 files were looked at; the rest was not"), "{notes}");
+    assert!(notes.contains("2.zip/a.txt: checked 5 files; skipped the rest"), "{notes}");
     // Archive members do not use up the limit for the files next to the archive.
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("a.zip"), &outer).unwrap();
@@ -209,7 +209,7 @@ fn archive_names_are_sanitized_and_links_skipped() {
     header.set_cksum();
     out.append_data(&mut header, "dev", &b""[..]).unwrap();
     let text = read("l.tar", &out.into_inner().unwrap()).unwrap_err().to_string();
-    assert!(text.contains("1 links were not followed") && text.contains("1 files were not read"), "{text}");
+    assert!(text.contains("1 links were not followed") && text.contains("skipped 1 sparse or special files"), "{text}");
 }
 
 #[test]
@@ -225,7 +225,10 @@ fn a_file_that_is_there_twice_is_read_once() {
     let got = diagnose(&inputs, &catalogue(), &Limits::default()).unwrap();
     assert_eq!(got.logs.len(), 2, "{:?}", got.logs);
     assert_eq!(
-        got.notes.iter().filter(|note| note.ends_with("a/server-2.log; read once")).count(),
+        got.notes
+            .iter()
+            .filter(|note| note.contains(": skipped: identical to ") && note.ends_with("a/server-2.log"))
+            .count(),
         2,
         "{:?}",
         got.notes
@@ -274,9 +277,7 @@ fn an_archive_beside_its_own_files_is_read_once() {
     let read: Vec<&str> = got.logs.iter().map(|log| log.name.split_once('/').unwrap().1).collect();
     assert_eq!(read, ["artifacts.zip/server-2/k3s.log", "server-1/k3s.log"]);
     assert!(
-        got.notes
-            .iter()
-            .any(|note| note.ends_with("artifacts.zip: left out the files that are also there unpacked: 1 file")),
+        got.notes.iter().any(|note| note.ends_with("artifacts.zip: skipped 1 file also present in unpacked form")),
         "{:?}",
         got.notes
     );
@@ -389,7 +390,7 @@ fn a_line_is_picked_by_the_number_that_a_diagnosis_shows() {
     assert_eq!(pick(&gz(text.as_bytes()), 4).unwrap_err(), "LOG has no line 4");
     assert!(pick(b"\xfd7zXZ\x00", 1).unwrap_err().contains("it is xz-compressed"));
     let two = zip_of(&[("a.log", text.as_bytes()), ("b.log", text.as_bytes())]);
-    assert_eq!(pick(&two, 3).unwrap_err(), "LOG has 2 logs: name the one that has the line");
+    assert_eq!(pick(&two, 3).unwrap_err(), "LOG contains 2 logs: specify the one that contains the line");
 }
 
 /// Mutates real inputs with a fixed seed, 20,000 times (or 100 times `HARNESS_FUZZ_BATCHES`, which

@@ -56,7 +56,6 @@ pub(super) fn printable_name(path: &str) -> String {
     out
 }
 
-/// A folder.
 pub(super) struct Folder {
     members: Vec<Member>,
     paths: Vec<PathBuf>,
@@ -74,7 +73,7 @@ impl Folder {
                 Ok(entries) => entries,
                 Err(error) if depth == 0 => return Err(error),
                 Err(error) => {
-                    notes.add_lost_log(format!("{}: not read: {error}", printable_name(&prefix)));
+                    notes.add_lost_log(format!("{}: skipped: {error}", printable_name(&prefix)));
                     continue;
                 }
             };
@@ -91,7 +90,7 @@ impl Folder {
                 visited += 1;
                 if visited > visited_max || this.members.len() >= limits.files_max {
                     notes.add_lost_log(format!(
-                        "{} has more than {} files; the rest was not read",
+                        "{} has more than {} files; skipped the rest",
                         root.display(),
                         limits.files_max
                     ));
@@ -118,14 +117,14 @@ impl Folder {
         }
         let root = root.display();
         for (count, what) in
-            [(links, "symbolic links were not followed"), (special, "pipes, sockets or devices were not read")]
+            [(links, "symbolic links were not followed"), (special, "pipes, sockets or devices were skipped")]
         {
             if count > 0 {
                 notes.add(format!("{root}: {count} {what}"));
             }
         }
         if deep > 0 {
-            notes.add_lost_log(format!("{root}: {deep} folders are nested too deeply and were not read"));
+            notes.add_lost_log(format!("{root}: skipped {deep} folders that are nested too deeply"));
         }
         this.members.sort();
         Ok(this)
@@ -143,7 +142,7 @@ impl Tree for Folder {
         let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
         let file = OpenOptions::new().read(true).custom_flags(flags.bits()).open(path)?;
         if !file.metadata()?.is_file() {
-            return Err(io::Error::other("no longer a file"));
+            return Err(io::Error::other("no longer a regular file"));
         }
         then(Source::File(file));
         Ok(())

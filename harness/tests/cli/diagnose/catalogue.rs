@@ -23,13 +23,13 @@ fn a_site_has_modes_of_its_own() {
             .args(["--catalogue", "site"])
             .assert()
             .code(2)
-            .stderr(predicate::str::contains("site/port.yaml:1:5: FM-3 is one of the harness's own modes"));
+            .stderr(predicate::str::contains("site/port.yaml:1:5: FM-3 is a built-in mode"));
     }
     harness(dir)
         .args(["catalogue", "list", "--catalogue", "nowhere"])
         .assert()
         .code(2)
-        .stderr(predicate::str::contains("reading the catalogue nowhere"));
+        .stderr(predicate::str::contains("failed to read the catalogue nowhere"));
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn an_attempt_gets_a_verdict_despite_invalid_site_modes() {
     harness(&["shards", "--command", "true", "--runs", "1", "--shards", "1"], 0);
     put(dir, &[("site/port.yaml", wrong)]);
     let part = harness(&["detect", "--campaign", "campaign.json", "--shard", "1/1"], 2);
-    part.stderr(predicate::str::contains("site/port.yaml:1:5: FM-3 is one of the harness's own modes"));
+    part.stderr(predicate::str::contains("site/port.yaml:1:5: FM-3 is a built-in mode"));
     // An attempt in other sources may find a different catalogue from the one that the campaign checked.
     harness(&["attempt", "--name", "t", "--time-limit", "1m", "--", "sh", "-c", "echo no; exit 1"], 1);
     put(dir, &[("site/port.yaml", right)]);
@@ -78,24 +78,24 @@ fn a_new_mode_recognises_the_failure_it_was_created_from() {
     assert_eq!(known["id"], "SITE-1");
     assert_eq!(verdict(harness(dir).args(["diagnose", "other.log"]), 5)["id"], Value::Null);
     new(&["SITE-1", "--from", "job.log", "--line", "2"], 3, "site-1.yaml");
-    new(&["SITE-2", "--from", "job.log"], 2, "it is known already: SITE-1");
+    new(&["SITE-2", "--from", "job.log"], 2, "this failure is already known: SITE-1");
     new(&["SITE-2", "--from", "job.log", "--line", "9"], 2, "has no line 9");
-    new(&["../x", "--from", "job.log", "--line", "2"], 2, "is no id");
-    new(&["no-kvm", "--from", "job.log", "--line", "2", "--catalogue", "mine"], 2, "one of the harness's own");
+    new(&["../x", "--from", "job.log", "--line", "2"], 2, "invalid id");
+    new(&["no-kvm", "--from", "job.log", "--line", "2", "--catalogue", "mine"], 2, "is a built-in mode");
     assert!(!dir.join("mine").exists());
     new(
         &["SITE-3", "--from", "job.log", "--line", "2", "--line", "3", "--name", "sw", "--catalogue", "two"],
         0,
         "2 lines",
     );
-    new(&["SITE-4", "--from", "job.log", "--line", "1"], 2, "only shows a command");
+    new(&["SITE-4", "--from", "job.log", "--line", "1"], 2, "only echoes a command");
     let file = dir.join("failures/site-1.yaml");
     fs::write(&file, fs::read_to_string(&file).unwrap().replace("no answer from switch sw-7", "an answer")).unwrap();
     harness(dir)
         .args(["diagnose", "other.log", "--catalogue", "failures"])
         .assert()
         .code(2)
-        .stderr(predicate::str::contains("wrong about its example"));
+        .stderr(predicate::str::contains("gives the wrong result for this example"));
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn no_mode_is_created_from_a_consequence() {
     let dir = dir.path();
     let log = "lab: rack b answers late\nerror: timed out waiting for the condition on nodes/agent-2\n";
     put(dir, &[("job.log", log.as_bytes().to_vec())]);
-    let why = predicate::str::contains("the log's last error names no cause: line 2")
+    let why = predicate::str::contains("the log's last error does not state a cause: line 2")
         .and(predicate::str::contains("--line N"))
         .and(predicate::str::contains("1: lab: rack b answers late"));
     harness(dir).args(["catalogue", "new", "SITE-1", "--from", "job.log"]).assert().code(2).stderr(why);
@@ -117,7 +117,7 @@ fn no_mode_is_created_from_a_consequence() {
     ] {
         put(dir, &[("end.log", format!("lab: rack b answers late\n{end}\n").into_bytes())]);
         let refused = harness(dir).args(["catalogue", "new", "SITE-1", "--from", "end.log"]).assert().code(2);
-        refused.stderr(predicate::str::contains("the log's last error names no cause"));
+        refused.stderr(predicate::str::contains("the log's last error does not state a cause"));
     }
     assert!(!dir.join("failures").exists());
     put(dir, &[("quota.log", b"Error: quota of project line4 is used up\n".to_vec())]);

@@ -253,7 +253,7 @@ fn reports_next_to_a_run_are_not_read_as_logs() {
     let stdout = stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     for format in formats {
         assert!(
-            stdout.contains(&format!("job/{format}: not read: it is a report of the runs here")),
+            stdout.contains(&format!("job/{format}: skipped: it is a report that quotes the logs of these runs")),
             "{format}: {stdout}"
         );
     }
@@ -274,7 +274,7 @@ fn only_the_logs_of_failed_runs_count() {
         .args(["diagnose", "runs"])
         .assert()
         .code(5)
-        .stdout(predicate::str::contains("1 of 2 runs passed and were not read"));
+        .stdout(predicate::str::contains("skipped 1 of 2 runs because they passed"));
     fs::remove_file(dir.join("runs/20260102T000000Z-bad/verdict.json")).unwrap();
     harness(dir)
         .args(["diagnose", "runs/20260102T000000Z-bad"])
@@ -298,16 +298,16 @@ fn exit_codes_show_whether_there_is_a_verdict() {
     let stderr = |command: &mut Command, code: i32, text: &str| {
         command.assert().code(code).stdout("").stderr(predicate::str::contains(text.to_owned()));
     };
-    stderr(harness(dir).args(["diagnose", "missing.log"]), 3, "opening missing.log");
+    stderr(harness(dir).args(["diagnose", "missing.log"]), 3, "failed to open missing.log");
     stderr(harness(dir).args(["diagnose", "-"]).write_stdin(""), 3, "the input is empty");
-    stderr(harness(dir).args(["diagnose", "."]), 3, "there is no file");
-    stderr(harness(dir).args(["diagnose", "/dev/null"]), 3, "neither a file nor a folder nor a pipe");
+    stderr(harness(dir).args(["diagnose", "."]), 3, "no files found");
+    stderr(harness(dir).args(["diagnose", "/dev/null"]), 3, "not a file, folder or pipe");
     stderr(harness(dir).args(["diagnose", "-", "-"]), 2, "only once");
     stderr(harness(dir).arg("diagnose"), 2, "PATH");
     fs::write(dir.join("cut.gz"), &gzip(b"hello\n")[..9]).unwrap();
-    stderr(harness(dir).args(["diagnose", "cut.gz"]), 3, "cut.gz: ends early");
+    stderr(harness(dir).args(["diagnose", "cut.gz"]), 3, "cut.gz: truncated");
     fs::write(dir.join("prog.log"), b"\x7fELF\x02\x01\x01\0leaderelection lost").unwrap();
-    stderr(harness(dir).args(["diagnose", "prog.log"]), 3, "prog.log: not read: it is a program");
+    stderr(harness(dir).args(["diagnose", "prog.log"]), 3, "prog.log: skipped: it is an executable");
 }
 
 #[test]
@@ -344,7 +344,7 @@ fn the_advice_names_a_log_by_its_path_and_keeps_its_other_words() {
     let dir = tempfile::tempdir().unwrap();
     put(dir.path(), &[("log", b"lab: error: no answer from the switch\nERROR: Job failed: exit code 1\n".to_vec())]);
     harness(dir.path()).args(["diagnose", "./log"]).assert().code(5).stdout(
-        predicate::str::contains("begin with line 1 of ./log: ")
+        predicate::str::contains("start with line 1 of ./log: ")
             .and(predicate::str::contains("`harness catalogue new SITE-1")),
     );
 }
