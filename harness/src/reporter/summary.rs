@@ -197,7 +197,7 @@ mod tests {
         let printed = summary(&report(&classifier));
         assert!(printed.starts_with("\nINTERRUPTED smoke after 5.00 s\n"), "{printed}");
         assert!(printed.contains("\n  ended in preflight: interrupted by SIGTERM\n"), "{printed}");
-        assert!(!printed.contains("failure mode") && !printed.contains("worth reading"), "{printed}");
+        assert!(!printed.contains("failure mode") && !printed.contains("Start with the lines"), "{printed}");
 
         let text = "panic: bootstrap data already found and encrypted with different token";
         let _ = classifier.observe(&Evidence::new(Some("server-2"), Source::journal(), None, text));

@@ -41,11 +41,9 @@ pub struct Fatal {
     pub name: String,
     /// Who is to blame for it.
     pub attribution: Blame,
-    /// The rule that matched.
     pub rule: String,
     /// Why the rule is sufficient.
     pub because: String,
-    /// The node.
     pub node: Option<String>,
     /// The supporting lines.
     pub evidence: Vec<EvidenceLine>,
@@ -58,7 +56,6 @@ pub struct Pending {
     pub id: Option<String>,
     /// Name of the mode or look-alike.
     pub name: String,
-    /// The node.
     pub node: Option<String>,
     /// When the failure began, on the clock of the evidence.
     pub since: Option<Timestamp>,
@@ -135,7 +132,6 @@ impl Classifier {
         }
     }
 
-    /// Advances to the next sequence number.
     fn advance(&mut self) {
         self.observed += 1;
         match self.direction {

@@ -33,7 +33,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         }
     }
     let rule = Rule {
-        name: "all of it seen".to_owned(),
+        name: "all signs seen".to_owned(),
         all: signs.iter().map(|sign| vec![sign.name.clone()]).collect(),
         ordered: false,
         same_address: false,
@@ -48,7 +48,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         allowance_s: None,
         // Modes with higher confidence take precedence until the user raises this value.
         confidence: Confidence::Low,
-        because: "the lines that were picked for it are there".to_owned(),
+        because: "the log contains the selected lines".to_owned(),
     };
     Ok(Mode {
         id: id.to_owned(),
@@ -64,7 +64,7 @@ pub fn mode(id: &str, name: &str, lines: &[&[u8]]) -> Result<Mode, usize> {
         explains: Vec::new(),
         contributing: Vec::new(),
         looks_like: Vec::new(),
-        remedy: vec!["say here what to do".to_owned()],
+        remedy: vec!["describe the fix here".to_owned()],
         remedy_if: Vec::new(),
         remedy_in_run: Vec::new(),
         remedy_host_idle: Vec::new(),
@@ -88,7 +88,7 @@ fn sign(name: String, raw: &[u8]) -> Option<Sign> {
     Some(Sign {
         name,
         meaning: Meaning::FatalUnlessRecovered,
-        says: "the line that was picked for it".to_owned(),
+        says: "the selected line".to_owned(),
         time_out: None,
         anchors: vec![anchor],
         pattern,

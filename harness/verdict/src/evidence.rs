@@ -89,7 +89,6 @@ pub struct Source {
 }
 
 impl Source {
-    /// A source of a known kind.
     pub fn new(kind: SourceKind, origin: impl Into<String>) -> Self {
         Self { kind, origin: origin.into() }
     }
@@ -110,7 +109,6 @@ impl Source {
         Self::new(SourceKind::Unknown, "console")
     }
 
-    /// QEMU's stderr.
     pub fn qemu() -> Self {
         Self::new(SourceKind::Qemu, "qemu")
     }
@@ -130,7 +128,6 @@ impl Source {
         Self::new(SourceKind::Vde, "vde")
     }
 
-    /// The lab's DHCP servers.
     pub fn dhcp() -> Self {
         Self::new(SourceKind::Dhcp, "dhcp")
     }
@@ -141,7 +138,6 @@ impl Source {
     }
 }
 
-/// One line of evidence.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Evidence {

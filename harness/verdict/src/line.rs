@@ -57,7 +57,6 @@ impl Level {
     }
 }
 
-/// A parsed log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line<'a> {
     /// When the line was logged: the outermost non-CI wrapper's timestamp, else the program's own, else that of the CI
@@ -71,11 +70,9 @@ pub struct Line<'a> {
     pub node: Option<Cow<'a, str>>,
     /// Program or syslog identifier.
     pub unit: Option<Cow<'a, str>>,
-    /// Process id.
     pub pid: Option<u32>,
     /// Best guess at the program.
     pub kind: SourceKind,
-    /// Level.
     pub level: Option<Level>,
     /// Whether it belongs to a goroutine dump, which the classifier skips.
     pub trace: bool,

@@ -47,7 +47,6 @@ struct Reporter {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct LogEnd {
     pub(crate) log: usize,
-    /// Number of lines in the log.
     pub(crate) lines: u64,
     /// Line number of the last error among the log's last lines.
     pub(crate) last_error: Option<u64>,

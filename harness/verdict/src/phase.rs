@@ -57,7 +57,6 @@ impl Phase {
         Self::Teardown,
     ];
 
-    /// The phase's name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

@@ -88,7 +88,7 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
         if let Some(look_alike) = &verdict.look_alike {
             let of = match look_alike.not.as_slice() {
                 [] => String::new(),
-                not => format!(", which looks like {} and is not", not.join(" or ")),
+                not => format!(", which can be mistaken for {}", not.join(" or ")),
             };
             let _ = writeln!(out, "  id     none; this is {}{of}", look_alike.id);
         }
@@ -137,7 +137,7 @@ fn write_last_lines(out: &mut Screen, tail: &LastWords) {
     if let Some(running) = &tail.running {
         write_item(out, "running ", running);
     }
-    let _ = writeln!(out, "said last in {}", tail.origin);
+    let _ = writeln!(out, "last lines of {}", tail.origin);
     let digits = tail.lines.iter().map(|line| line.line.to_string().len()).max().unwrap_or(0);
     for line in &tail.lines {
         let times = if line.count > 1 { format!(" ({} times)", line.count) } else { String::new() };
@@ -151,7 +151,7 @@ fn write_last_lines(out: &mut Screen, tail: &LastWords) {
             let _ = writeln!(out, "  {number:>digits$} | {text}");
         }
     }
-    write_list(out, "what is missing", &tail.missing, "- ");
+    write_list(out, "missing logs", &tail.missing, "- ");
 }
 
 /// Splits at the closing quote. Returns the unescaped text before it and the rest.

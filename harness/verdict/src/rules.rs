@@ -15,7 +15,6 @@ pub(crate) struct RuleMatch {
     pub(crate) cause: Moment,
     /// The moment of its latest match.
     pub(crate) last: Moment,
-    /// Number of matches.
     pub(crate) count: u64,
     /// The signs of its first match, as (sign, node, line).
     pub(crate) evidence: Vec<(usize, usize, Sample)>,
@@ -160,7 +159,6 @@ struct Recovery {
     is_start: bool,
 }
 
-/// The earliest of some moments.
 fn earliest(moments: impl Iterator<Item = Moment>) -> Option<Moment> {
     moments.reduce(|a, b| if later(a, b) { b } else { a })
 }

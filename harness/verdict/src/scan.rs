@@ -38,9 +38,7 @@ pub(crate) const STEP_ANCHORS: [&str; 4] = ["##[group]Run ", "##[section]Startin
 /// Statistics and metadata of a scanned log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Scan {
-    /// Bytes read.
     pub bytes: u64,
-    /// Lines read.
     pub lines: u64,
     /// Lines that passed the prefilter and were unwrapped and matched.
     pub examined: u64,

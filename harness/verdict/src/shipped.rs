@@ -18,7 +18,6 @@ const FILES: &[(&str, &str)] = embed! {
     "vm-no-answer"
 };
 
-/// Why the embedded modes cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}")]

@@ -24,7 +24,7 @@ pub const UNEXPLAINED: &str = "no known failure mode";
 
 /// The advice for a failure that may be transient.
 pub const RUN_AGAIN: &str =
-    "run it again: if the same test fails again, suspect the code; if another one fails, suspect the environment";
+    "rerun it: if the same test fails again, suspect the code; if another one fails, suspect the environment";
 
 /// Maximum number of evidence lines in a verdict.
 pub const EVIDENCE_LINES_MAX: usize = 10;

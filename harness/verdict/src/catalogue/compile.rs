@@ -12,7 +12,6 @@ use crate::error::CatalogueError;
 /// The largest `at_least` of a sign. The time of each occurrence is kept until that many have been seen.
 const AT_LEAST_MAX: u32 = 1000;
 
-/// A compiled sign.
 #[derive(Debug)]
 pub(crate) struct CompiledSign {
     pub(crate) sign: Sign,
@@ -27,7 +26,6 @@ pub(crate) struct CompiledSign {
     pub(crate) recovered_by: Vec<usize>,
 }
 
-/// A compiled exclusion.
 #[derive(Debug)]
 pub(crate) struct CompiledExclude {
     pub(crate) sign: usize,
@@ -50,7 +48,6 @@ pub(crate) struct CompiledRule {
     pub(crate) recovered_by: Vec<usize>,
 }
 
-/// The compiled catalogue.
 #[derive(Debug)]
 pub(crate) struct Compiled {
     pub(crate) modes: Vec<Mode>,
@@ -135,18 +132,18 @@ pub(super) fn compile_signs(modes: &[Mode]) -> Result<(Vec<CompiledSign>, HashMa
             }
             let bad = |why: String| CatalogueError::Sign { mode: mode.id.clone(), sign: sign.name.clone(), why };
             if sign.anchors.is_empty() {
-                return Err(bad("it has no anchors; every line would have to be searched for it".to_owned()));
+                return Err(bad("at least one anchor is required".to_owned()));
             }
             for anchor in &sign.anchors {
                 if anchor.len() < ANCHOR_BYTES_MIN {
                     return Err(bad(format!("anchor {anchor:?} is shorter than {ANCHOR_BYTES_MIN} bytes")));
                 }
                 if anchor.bytes().any(|b| !(b' '..=b'~').contains(&b) || b"\"\\<>&".contains(&b)) {
-                    return Err(bad(format!("anchor {anchor:?} has a character that JSON wrapping may change")));
+                    return Err(bad(format!("anchor {anchor:?} contains a character that JSON may escape")));
                 }
             }
             if sign.counts.is_some_and(|counts| counts.at_least > AT_LEAST_MAX) {
-                return Err(bad(format!("`at_least` is more than {AT_LEAST_MAX}")));
+                return Err(bad(format!("`at_least` must be at most {AT_LEAST_MAX}")));
             }
             if sign.meaning == Meaning::Ending && sign.ending.is_none() {
                 return Err(bad("`meaning: ending` needs `ending`".to_owned()));
@@ -178,7 +175,7 @@ pub(super) fn compile_signs(modes: &[Mode]) -> Result<(Vec<CompiledSign>, HashMa
             let found = index.get(name.as_str()).copied().ok_or_else(|| CatalogueError::Sign {
                 mode: modes[compiled.mode].id.clone(),
                 sign: compiled.sign.name.clone(),
-                why: format!("no sign is called {name:?}"),
+                why: format!("unknown sign {name:?}"),
             })?;
             compiled.recovered_by.push(found);
         }
@@ -194,17 +191,16 @@ pub(super) fn compile_rules(modes: &[Mode], signs: &HashMap<&str, usize>) -> Res
     for (m, mode) in modes.iter().enumerate() {
         for rule in &mode.rules {
             let bad = |why: String| CatalogueError::Rule { mode: mode.id.clone(), rule: rule.name.clone(), why };
-            let find = |name: &String| {
-                signs.get(name.as_str()).copied().ok_or_else(|| bad(format!("no sign is called {name:?}")))
-            };
+            let find =
+                |name: &String| signs.get(name.as_str()).copied().ok_or_else(|| bad(format!("unknown sign {name:?}")));
             if mode.kind == Kind::Shared {
-                return Err(bad("a mode of shared signs has no verdict, so it can have no rules".to_owned()));
+                return Err(bad("a mode with `kind: shared` cannot have rules".to_owned()));
             }
             if rule.all.is_empty() || rule.all.iter().any(Vec::is_empty) {
                 return Err(bad("a group of signs is empty".to_owned()));
             }
             if rule.ends_wait == EndsWait::AfterAllowance && rule.allowance_s.is_none() {
-                return Err(bad("ends_wait: after-allowance needs allowance_s".to_owned()));
+                return Err(bad("`ends_wait: after-allowance` needs `allowance_s`".to_owned()));
             }
             let all = rule.all.iter().map(|g| g.iter().map(find).collect()).collect::<Result<Vec<Vec<usize>>, _>>()?;
             let none = rule

@@ -55,7 +55,6 @@ impl Pattern {
         self.regex()?.captures(text)
     }
 
-    /// Whether it has a group of that name.
     pub(crate) fn has_group(&self, name: &str) -> bool {
         ["(?P<", "(?<"].iter().any(|open| self.text.contains(&format!("{open}{name}>")))
     }

@@ -11,13 +11,11 @@ type Fields = serde_json::Map<String, serde_json::Value>;
 pub struct Unwrapped {
     /// The wrapped line.
     pub message: Vec<u8>,
-    /// Its time.
     pub at: Option<Timestamp>,
     /// Host name.
     pub node: Option<String>,
     /// Program.
     pub unit: Option<String>,
-    /// Process id.
     pub pid: Option<u32>,
 }
 

@@ -11,17 +11,14 @@ use crate::line::Level;
 pub struct LineMetadata {
     /// The program, if the format of the line identifies it.
     pub kind: Option<SourceKind>,
-    /// The level.
     pub level: Option<Level>,
     /// The timestamp in the line.
     pub at: Option<Timestamp>,
-    /// Whether that time has a year.
     pub has_year: bool,
     /// UTC offset in seconds, if the zone was printed.
     pub zone_s: Option<i64>,
 }
 
-/// Reads a program's line.
 #[must_use]
 pub fn read(message: &[u8], year: i16) -> LineMetadata {
     match message.first() {

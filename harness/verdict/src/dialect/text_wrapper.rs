@@ -35,7 +35,6 @@ pub struct Head<'a> {
     pub node: Option<&'a [u8]>,
     /// Program.
     pub unit: Option<&'a [u8]>,
-    /// Process id.
     pub pid: Option<u32>,
     /// The line carries the kernel's time stamp and no program.
     pub kernel: bool,

@@ -35,7 +35,6 @@ fn digits(text: &[u8], count: usize) -> Option<(i64, &[u8])> {
     Some((value, &text[count..]))
 }
 
-/// Reads one or two digits.
 fn one_or_two_digits(text: &[u8]) -> Option<(i64, &[u8])> {
     digits(text, 2).or_else(|| digits(text, 1))
 }

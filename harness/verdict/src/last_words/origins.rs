@@ -12,7 +12,6 @@ pub(crate) struct LogOrigins {
     pub(crate) server: bool,
     /// An agent's k3s.
     pub(crate) agent: bool,
-    /// systemd.
     pub(crate) systemd: bool,
     /// A tool that creates VMs.
     pub(crate) vm_tool: bool,
@@ -60,15 +59,15 @@ impl LogOrigins {
         let mut out = Vec::new();
         if self.systemd && !of_node {
             out.push(format!(
-                "this is only systemd's side: fetch what the unit said itself, `journalctl -b -u UNIT` ({server}, {agent})"
+                "this log only has systemd's messages: fetch the unit's own log with `journalctl -b -u UNIT` ({server}, {agent})"
             ));
         } else if self.orchestrator && !of_node && !self.pods_described {
             out.push(format!(
-                "this log only shows a client of the cluster: fetch `journalctl -u {server}` of the servers"
+                "this log only shows a client of the cluster: fetch `journalctl -u {server}` from the servers"
             ));
         } else if self.agent && !self.server {
             out.push(format!(
-                "this is only the agent's side: fetch `journalctl -u {server}` of the servers for the same time"
+                "this is only the agent's side: fetch `journalctl -u {server}` from the servers for the same period"
             ));
         }
         if self.rke2 && self.server && !self.pod_logs {
@@ -88,7 +87,7 @@ impl LogOrigins {
         ];
         let of_pods: Vec<&str> = of_pods.into_iter().filter(|(lacks, _)| *lacks).map(|(_, command)| command).collect();
         if self.pods && !of_pods.is_empty() {
-            out.push(format!("more of the pods: {}", of_pods.join(", ")));
+            out.push(format!("for details on the pods: {}", of_pods.join(", ")));
         }
         out
     }

@@ -343,7 +343,7 @@ mod tests {
             ("##[error]Process completed with exit code 1.", Weight::Generic),
             ("ERROR: Job failed: exit code 1", Weight::Generic),
             ("FAIL mine in 2 min 05 s, blame: product", Weight::Generic),
-            ("no known failure mode: no line of the evidence names a cause", Weight::Generic),
+            ("no known failure mode: the evidence does not show a cause", Weight::Generic),
             ("k3s.service: Main process exited, code=exited, status=1/FAILURE", Weight::Generic),
             ("FATA[0000] Cluster creation FAILED: exit status 1", Weight::Generic),
             ("Error processing tar file(exit status 1): write /k3s: no space left on device", Weight::Error),

@@ -68,7 +68,7 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     let mut attribution = mode.attribution;
     let mut reasons = vec![rule.rule.because.clone()];
     if let Some(phase) = context.phase.filter(|phase| !occurs_in(mode, *phase)) {
-        reasons.push(format!("the phase that failed ({phase}) is not one it usually shows in"));
+        reasons.push(format!("this failure does not usually occur in the {phase} phase"));
     }
     let (mut host_was_idle, mut too_slow) = (false, None);
     if is_caused_by_starved_host(mode) {
@@ -85,19 +85,19 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
                 confidence = confidence.lowered();
                 attribution = Blame::Product;
                 reasons.push(format!(
-                    "but the host was not short of CPU ({why}), so the environment is not the likely reason"
+                    "but the host was not short of CPU ({why}), so the environment is unlikely to be the cause"
                 ));
             }
             None => {}
         }
     }
     if let Some((held, attempts)) = rules::attempts(rule, &all.tally, firing.node).filter(|(_, all)| *all > 1) {
-        reasons.push(format!("{held} of {attempts} attempts in the evidence ended so"));
+        reasons.push(format!("{held} of {attempts} attempts in the evidence ended this way"));
     }
     if rule.rule.ends_wait == EndsWait::AfterAllowance
         && rules::recovered(&rule.recovered_by, &all.compiled, &all.tally, firing)
     {
-        reasons.push("it came back afterwards".to_owned());
+        reasons.push("it recovered afterwards".to_owned());
     }
     // This harness played no part in a log from elsewhere, so blame the configuration of the machines instead.
     if context.health == Health::Unknown && attribution == Blame::Harness {
@@ -106,12 +106,12 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     match context.blame.filter(|step| *step != attribution) {
         Some(Blame::Harness) => {
             attribution = Blame::Harness;
-            reasons.push("but the run ended over a fault of the harness".to_owned());
+            reasons.push("but the run was ended by a fault in the harness".to_owned());
         }
         // A low-confidence guess does not override the blame that the failed step suggests.
         Some(step) if confidence < Confidence::Medium => {
             attribution = step;
-            reasons.push("too unsure to say who is to blame: that is what the failed step points to".to_owned());
+            reasons.push("confidence is low, so the blame is based on the failed step".to_owned());
         }
         _ => {}
     }
@@ -125,7 +125,7 @@ pub(super) fn cpu_starved(context: &Context) -> Option<(bool, String)> {
     let waits = context.vms.iter().filter_map(|vm| vm.cpu_wait_pct.map(|w| (w, vm.name.as_str())));
     if let Some((wait, name)) = waits.max_by(|a, b| a.0.total_cmp(&b.0)) {
         starved |= wait >= CPU_WAIT_PCT;
-        figures.push(format!("the vCPU threads of {name} waited for {wait:.0} % of their time"));
+        figures.push(format!("the vCPU threads of {name} spent {wait:.0} % of their time waiting for a CPU"));
     }
     if let Some(pressure) = context.host.as_ref().and_then(|h| h.cpu_pressure_some_avg10) {
         starved |= pressure >= CPU_PRESSURE_PCT;

@@ -196,7 +196,7 @@ fn passed(all: &Classifier, context: &Context, candidates: &[Candidate<'_>]) -> 
         .map(|c| format!("signs of {} were seen{recovered}", title(&all.compiled.modes[c.mode])))
         .take(CONSEQUENCES_MAX)
         .collect();
-    let summary = expected.map(|error| format!("It failed as its scenario expects: {error}."));
+    let summary = expected.map(|error| format!("The run failed as its scenario expects: {error}."));
     Verdict {
         outcome: Outcome::Passed,
         name: "passed".to_owned(),
@@ -242,12 +242,12 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
     let Assessment { confidence, attribution, mut reasons, host_was_idle, too_slow } =
         assess(all, context, mode, firing);
     let faster =
-        too_slow.map(|_| "a faster host, with virtualisation in hardware, or fewer servers on this one".to_owned());
+        too_slow.map(|_| "use a faster host with hardware virtualisation, or run fewer servers on this one".to_owned());
     let evidence = evidence(all, candidate, firing);
     let (no_year, year): (Vec<Timestamp>, Vec<Timestamp>) =
         evidence.iter().filter_map(|line| line.at).partition(|at| is_without_year(*at));
     if !no_year.is_empty() && !year.is_empty() {
-        reasons.push("some of its lines have no year, so they are ordered as they were read".to_owned());
+        reasons.push("some timestamps have no year, so the lines are in the order they were read".to_owned());
     }
     let node = all.tally.node_name(firing.node).map(str::to_owned).or_else(|| context.node.clone());
     let interrupted = context.health == Health::Interrupted;
@@ -343,7 +343,7 @@ fn consequences(
     for (_, other) in candidates.iter().enumerate().filter(|(index, _)| *index != primary) {
         let mode = &modes[other.mode];
         let follows = modes[candidates[primary].mode].explains.contains(&mode.id);
-        let link = if follows { "which follows from it" } else { "seen as well" };
+        let link = if follows { "as a consequence" } else { "also seen" };
         out.push(format!("{}{}, {link}", title(mode), place(other.best(all).node)));
     }
     for sign in failure_signs(all) {
@@ -411,7 +411,6 @@ fn adapt_to_rke2(text: &str) -> String {
     WORDS.iter().fold(text.to_owned(), |text, (k3s, rke2)| text.replace(k3s, rke2))
 }
 
-/// Class of a mode, for the renderer.
 pub(crate) fn class_name(class: Option<Class>) -> String {
     class.map_or_else(|| "unknown".to_owned(), |c| c.to_string())
 }

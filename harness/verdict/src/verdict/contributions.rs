@@ -42,8 +42,8 @@ fn expired_timeouts(all: &Classifier, context: &Context) -> Option<Contribution>
             continue;
         };
         let note = match (one.fixed, lengthened) {
-            (true, _) => " (no flag changes it)",
-            (false, true) => " (longer in this run)",
+            (true, _) => " (not configurable)",
+            (false, true) => " (extended in this run)",
             (false, false) => "",
         };
         let text = format!("{}{note}", one.says);
@@ -51,7 +51,7 @@ fn expired_timeouts(all: &Classifier, context: &Context) -> Option<Contribution>
             hit.push(text);
         }
     }
-    let text = format!("k3s ran into time-outs of its own: {}", hit.join(", "));
+    let text = format!("k3s hit its own timeouts: {}", hit.join(", "));
     (!hit.is_empty()).then_some(Contribution { id: None, text, ratio: None })
 }
 
@@ -62,7 +62,7 @@ fn oversubscription(context: &Context) -> Option<Contribution> {
     let asked: u32 = host.vcpus_asked.or_else(of_vms)?;
     let cores = host.cores.filter(|c| *c > 0)?;
     let ratio = f64::from(asked) / f64::from(cores);
-    let text = format!("{asked} vCPUs on {}: {ratio:.1} vCPUs for each CPU", support::text::count_of(cores, "CPU"));
+    let text = format!("{asked} vCPUs on {}: {ratio:.1} vCPUs per CPU", support::text::count_of(cores, "CPU"));
     (ratio > 1.0).then(|| Contribution { id: Some("FM-5".to_owned()), text, ratio: Some(ratio) })
 }
 
@@ -97,7 +97,7 @@ fn contributing_sign(
     let text = match figures {
         Some((asked, available)) => {
             let ratio = asked / available;
-            format!("{}: {asked} vCPUs asked, {available} recommended, ratio {ratio:.1}", compiled.sign.says)
+            format!("{}: {asked} vCPUs requested, {available} recommended, ratio {ratio:.1}", compiled.sign.says)
         }
         None if count > 1 || longest.is_some() => {
             let times = if count > 1 { format!(", {count} times") } else { String::new() };

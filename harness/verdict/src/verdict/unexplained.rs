@@ -35,14 +35,14 @@ pub(super) fn verdict(all: &Classifier, context: &Context) -> Verdict {
 pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
     let evidence = evidence(all, &[], true);
     let reason = if evidence.is_empty() {
-        "nothing in the evidence speaks of a failure until then"
+        "there was no sign of a failure before the interruption"
     } else {
-        "no known failure mode explains what was seen until then"
+        "no known failure mode explains the evidence from before the interruption"
     };
     Verdict {
         outcome: Outcome::Interrupted,
         name: "interrupted".to_owned(),
-        summary: "The run was asked to end before it had passed or failed.".to_owned(),
+        summary: "The run was interrupted before it passed or failed.".to_owned(),
         confidence: Confidence::Low,
         reason: reason.to_owned(),
         evidence,
@@ -105,8 +105,8 @@ fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
         _ => UNEXPLAINED.to_owned(),
     };
     let summary = match run_error {
-        Some(error) => format!("The run failed: {error}. These are the lines worth reading first."),
-        None => "No mode of the catalogue explains it. This is what is worth reading first.".to_owned(),
+        Some(error) => format!("The run failed: {error}. Start with the lines below."),
+        None => "This failure is not in the catalogue. Start with the lines below.".to_owned(),
     };
     Verdict {
         outcome: Outcome::Failed,
@@ -155,11 +155,11 @@ fn remedy(all: &Classifier, ends: &Summary, tail: Option<&LastWords>) -> Vec<Str
         _ if !is_persistent && (is_transient || of_test) => remedy.push(RUN_AGAIN.to_owned()),
         Some((tail, cause)) => {
             let why = if is_persistent {
-                "what it names does not pass by itself, another start ends the same way"
+                "this error is persistent, so a retry will not help"
             } else {
                 "it is the best clue to the cause"
             };
-            remedy.push(format!("begin with line {} of {}: {why}", cause.line, tail.origin));
+            remedy.push(format!("start with line {} of {}: {why}", cause.line, tail.origin));
         }
         None => {}
     }
@@ -205,7 +205,7 @@ fn reason(all: &Classifier, ends: &Summary) -> String {
     match reasons.is_empty() {
         false => reasons.join("; "),
         true if ends.ends_in_error => "the log ends in an error".to_owned(),
-        true => "no line of the evidence names a cause".to_owned(),
+        true => "the evidence does not show a cause".to_owned(),
     }
 }
 
@@ -220,7 +220,7 @@ fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdic
     Verdict {
         outcome: Outcome::Healthy,
         name: "healthy".to_owned(),
-        summary: "It ends with a success, and nothing speaks against it.".to_owned(),
+        summary: "The log ends in success, and nothing contradicts that.".to_owned(),
         confidence: if job { Confidence::High } else { Confidence::Medium },
         reason: says.join("; "),
         evidence: evidence(all, passed, false),
@@ -232,24 +232,19 @@ fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdic
 fn nothing_recognised(all: &Classifier, context: &Context) -> Verdict {
     let evidence = evidence(all, &[], false);
     let reason = match evidence.len() {
-        0 => "no sign of a failure was found, and none of a success at the end".to_owned(),
-        1 => "a kind of warning was found that a healthy cluster prints too, and no sign of a success at the end"
-            .to_owned(),
-        n => format!(
-            "{n} kinds of warnings were found that a healthy cluster prints too, and no sign of a success at the end"
-        ),
+        0 => "found no sign of failure, and no sign of success at the end".to_owned(),
+        1 => "found one kind of warning that healthy clusters also print, and no sign of success at the end".to_owned(),
+        n => format!("found {n} kinds of warnings that healthy clusters also print, and no sign of success at the end"),
     };
     Verdict {
         outcome: Outcome::NothingRecognised,
         name: "nothing recognised".to_owned(),
-        summary: "The logs tell neither a failure nor a success.".to_owned(),
+        summary: "The logs show neither a failure nor a success.".to_owned(),
         confidence: Confidence::Low,
         reason,
         evidence,
         contributing: contributions(all, context, None),
-        remedy: vec![
-            "if something failed: give the whole log to its end, the job's own and those of the nodes".to_owned(),
-        ],
+        remedy: vec!["if something failed, pass the complete logs of both the job and the nodes".to_owned()],
         last_words: last_words(all, None),
         ..empty(context)
     }

@@ -5,22 +5,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use verdict::{Catalogue, Classifier, Context, Mode, Outcome, Verdict, scan_reader};
+use verdict::{Catalogue, Classifier, Context, Outcome, Verdict, scan_reader};
 
-/// Reads `harness/catalogue/*.yaml`.
 pub(crate) fn catalogue() -> Catalogue {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../catalogue");
-    let mut files: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|e| e.unwrap().path()).collect();
-    files.retain(|f| f.extension().is_some_and(|e| e == "yaml"));
-    files.sort();
-    let modes: Vec<Mode> = files
-        .iter()
-        .map(|file| {
-            let text = std::fs::read_to_string(file).unwrap();
-            support::text::yaml::parse(&text, &file.display().to_string()).unwrap_or_else(|e| panic!("{e}"))
-        })
-        .collect();
-    Catalogue::from_modes(modes).unwrap_or_else(|e| panic!("{e}"))
+    verdict::shipped::catalogue().unwrap_or_else(|e| panic!("{e}"))
 }
 
 /// A log and its expected verdict.

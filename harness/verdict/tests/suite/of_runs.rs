@@ -34,8 +34,8 @@ fn the_hosts_figures_decide_who_is_to_blame() {
     assert_eq!((id(&idle), idle.confidence, idle.attribution), (Some("FM-1"), Confidence::Low, Some(Blame::Product)));
     assert!(idle.reason.contains("not short of CPU"), "{}", idle.reason);
     let advice = |verdict: &Verdict| verdict.remedy.join("\n");
-    assert!(advice(&busy).contains("it is not the change under test"), "{busy}");
-    assert!(advice(&idle).contains("the change under test may well be the reason"), "{idle}");
+    assert!(advice(&busy).contains("the change under test is not the cause"), "{busy}");
+    assert!(advice(&idle).contains("the change under test is a likely cause"), "{idle}");
     assert!(!advice(&idle).contains("fewer vCPUs"), "{idle}");
 }
 
@@ -92,13 +92,13 @@ fn slow_host_is_reported_before_its_effects() {
     assert!(starved.reason.contains("CPU pressure 97 %"), "{}", starved.reason);
     assert!(starved.remedy[0].contains("a faster host") && starved.remedy[1].contains("timing: scaled"), "{starved}");
     let hit = |verdict: &Verdict, phrase: &str| verdict.contributing.iter().any(|c| c.text.contains(phrase));
-    assert!(hit(&starved, "time-outs of its own: 5 s without a word from etcd's leader, 10 s for"), "{starved}");
+    assert!(hit(&starved, "its own timeouts: 5 s for a heartbeat from the etcd leader, 10 s for"), "{starved}");
     // Longer timeouts are not suggested if the run already had them, and a host with spare CPU is not blamed.
     let scaled = run.classifier.conclude(&context(97.0, 8));
-    assert!(hit(&scaled, "renew its lease (longer in this run)"), "{scaled}");
+    assert!(hit(&scaled, "renew its lease (extended in this run)"), "{scaled}");
     assert!(!scaled.remedy.iter().any(|text| text.contains("timing: scaled")), "{scaled}");
     let idle = run.classifier.conclude(&context(1.0, 8));
-    assert!(!idle.summary.contains("too slow") && !hit(&idle, "time-outs of its own"), "{idle}");
+    assert!(!idle.summary.contains("too slow") && !hit(&idle, "its own timeouts"), "{idle}");
     assert!(idle.remedy.iter().any(|text| text.contains("fewer vCPUs")), "its guests are slow all the same: {idle}");
     // The slow host is also mentioned if no mode explains the failure.
     let unknown = Run::new().classifier.conclude(&context(97.0, 8));
@@ -118,7 +118,7 @@ fn fixed_timeout_is_reported() {
     let starved = run.classifier.conclude(&context(97.0));
     assert_eq!(starved.look_alike.as_ref().map(|known| known.id.as_str()), Some("START-TOO-SLOW"), "{starved}");
     assert_eq!((starved.confidence, starved.attribution), (Confidence::High, Some(Blame::Environment)));
-    let fixed = "60 s for the API server to read its own description (no flag changes it)";
+    let fixed = "60 s for the API server to load its own API description (not configurable)";
     assert!(starved.contributing.iter().any(|c| c.text.contains(fixed)), "{starved}");
     let idle = run.classifier.conclude(&context(1.0));
     assert_eq!(idle.attribution, Some(Blame::Product), "{idle}");
@@ -133,7 +133,7 @@ fn low_confidence_does_not_override_the_blame_of_the_step() {
         }
         let verdict = run.classifier.conclude(&Context { health: Health::Failed, ..context });
         assert_eq!((id(&verdict), verdict.confidence), (Some("FM-1"), Confidence::Low), "{verdict}");
-        (verdict.attribution, verdict.reason.contains("too unsure to say who is to blame"))
+        (verdict.attribution, verdict.reason.contains("the blame is based on the failed step"))
     };
     let calm = HostFacts { cpu_pressure_some_avg10: Some(1.0), ..HostFacts::default() };
     let on_a_calm_host = |blame| timeouts(Context { host: Some(calm.clone()), blame, ..Context::default() });
@@ -172,7 +172,7 @@ fn a_run_that_failed_as_its_scenario_expects_has_passed() {
     let errors = vec!["k3s on server-1 ended".to_owned()];
     let verdict = run.classifier.conclude(&Context { health: Health::Passed, errors, ..Context::default() });
     assert_eq!((verdict.outcome, id(&verdict)), (Outcome::Passed, None));
-    assert_eq!(verdict.summary, "It failed as its scenario expects: k3s on server-1 ended.");
+    assert_eq!(verdict.summary, "The run failed as its scenario expects: k3s on server-1 ended.");
     assert!(verdict.consequences[0].ends_with(" were seen"), "{:?}", verdict.consequences);
 }
 
