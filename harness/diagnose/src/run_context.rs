@@ -5,10 +5,9 @@ use std::io::Read as _;
 
 use jiff::Timestamp;
 use record::GuestClock;
-use record::read_back::{DOCUMENT_BYTES_MAX, known_or_default};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use verdict::{Context, Evidence, Health, HostFacts, UnitRestarts, VmFacts};
+use record::read_back::{DOCUMENT_BYTES_MAX, StoredHeader, StoredNode, StoredPlan, StoredVerdict, parse};
+use serde::Deserialize as _;
+use verdict::{Context, Evidence, Health, HostFacts, VmFacts};
 
 use crate::tree::{Member, Source, Tree, printable_name};
 
@@ -31,73 +30,6 @@ pub(super) struct Run {
     pub(super) unfinished: bool,
     /// Whether it passed by a failure that its scenario expects.
     pub(super) has_failed_as_expected: bool,
-}
-
-/// The relevant part of `run.json`.
-#[derive(Deserialize)]
-struct Header {
-    run: String,
-    #[expect(dead_code, reason = "that it is there tells our run.json from another program's")]
-    lab: String,
-}
-
-/// The relevant part of `verdict.json`, as written by any version. Values that only later versions know are ignored.
-#[derive(Deserialize)]
-struct Report {
-    run: String,
-    /// Its presence also distinguishes our verdict.json from another program's.
-    passed: bool,
-    #[serde(default, deserialize_with = "known_or_default")]
-    failure: Option<Failure>,
-    #[serde(default, deserialize_with = "known_or_default")]
-    restarts: Vec<UnitRestarts>,
-    /// The full context, if the run saved it.
-    #[serde(default, deserialize_with = "known_or_default")]
-    context: Option<Context>,
-}
-
-#[derive(Deserialize)]
-struct Failure {
-    #[serde(default)]
-    phase: Option<serde_json::Value>,
-    #[serde(default)]
-    node: Option<String>,
-    #[serde(default)]
-    chain: Vec<String>,
-}
-
-/// The relevant part of `plan.json`.
-#[derive(Deserialize)]
-struct Plan {
-    host: PlanHost,
-    oversubscription: Oversubscription,
-    #[serde(default)]
-    nodes: Vec<PlanNode>,
-}
-
-#[derive(Deserialize)]
-struct PlanHost {
-    cores: u32,
-    accel: String,
-    memory_available_mib: u64,
-    #[serde(default)]
-    too_slow: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Oversubscription {
-    vcpus: u32,
-}
-
-#[derive(Deserialize)]
-struct PlanNode {
-    name: String,
-    vm: PlanVm,
-}
-
-#[derive(Deserialize)]
-struct PlanVm {
-    vcpus: u32,
 }
 
 /// Finds the run folders of a tree, in the order of their paths. `before` are those found in other trees.
@@ -125,10 +57,11 @@ fn split(path: &str) -> (&str, &str) {
 }
 
 fn read_run(tree: &mut dyn Tree, root: String) -> Option<Run> {
-    let report: Option<Report> = document(tree, &format!("{root}verdict.json"));
-    let header: Option<Header> = document(tree, &format!("{root}run.json"));
-    let id = report.as_ref().map(|report| report.run.clone()).or(header.map(|header| header.run))?;
-    let plan: Option<Plan> = document(tree, &format!("{root}plan.json"));
+    let mut read = |name: &str| document(tree, &format!("{root}{name}")).unwrap_or_default();
+    let report = StoredVerdict::salvage(&read("verdict.json"));
+    let id =
+        report.as_ref().map(|report| report.run.clone()).or_else(|| StoredHeader::salvage_id(&read("run.json")))?;
+    let plan = StoredPlan::salvage(&read("plan.json"));
     let unfinished = report.is_none();
     let context = report.map(context).unwrap_or_default();
     let context = plan.map_or(context.clone(), |plan| with_plan(context, &plan));
@@ -142,11 +75,11 @@ fn clocks(tree: &mut dyn Tree, root: &str) -> BTreeMap<String, GuestClock> {
     let nodes = format!("{root}nodes/");
     let of_node = |path: &str| Some(path.strip_prefix(&nodes)?.strip_suffix("/clock.json")?.to_owned());
     let found: Vec<_> = tree.members().iter().filter_map(|m| Some((of_node(&m.path)?, m.path.clone()))).collect();
-    let read = |(node, path): (String, String)| Some((node, document(tree, &path)?));
+    let read = |(node, path): (String, String)| Some((node, parse(&document(tree, &path)?).ok()?));
     found.into_iter().take(NODES_MAX).filter_map(read).collect()
 }
 
-fn document<T: DeserializeOwned>(tree: &mut dyn Tree, path: &str) -> Option<T> {
+fn document(tree: &mut dyn Tree, path: &str) -> Option<Vec<u8>> {
     let found = tree.members().binary_search_by(|member| member.path.as_str().cmp(path)).ok()?;
     let member: Member = tree.members()[found].clone();
     let mut bytes = Vec::new();
@@ -160,11 +93,11 @@ fn document<T: DeserializeOwned>(tree: &mut dyn Tree, path: &str) -> Option<T> {
         };
     };
     tree.open(&member, &mut read).ok()?;
-    serde_json::from_str(&support::text::encoding::decode(bytes).ok()?).ok()
+    Some(bytes)
 }
 
-fn context(report: Report) -> Context {
-    if let Some(mut context) = report.context {
+fn context(report: StoredVerdict) -> Context {
+    if let Ok(mut context) = Context::deserialize(report.context) {
         // An expected failure is a pass. A run in which no phase failed can still fail by leaving something behind.
         context.health = match context.health {
             _ if report.passed => Health::Passed,
@@ -173,11 +106,11 @@ fn context(report: Report) -> Context {
         };
         return context;
     }
-    let failure = report.failure.unwrap_or(Failure { phase: None, node: None, chain: Vec::new() });
+    let failure = report.failure.unwrap_or_default();
     Context {
         health: if report.passed { Health::Passed } else { Health::Failed },
         // A phase that this version does not know is left out.
-        phase: failure.phase.and_then(|phase| serde_json::from_value(phase).ok()),
+        phase: failure.phase.and_then(|phase| serde_json::from_value(phase.into()).ok()),
         node: failure.node,
         errors: failure.chain,
         restarts: report.restarts,
@@ -185,15 +118,16 @@ fn context(report: Report) -> Context {
     }
 }
 
-fn with_plan(mut context: Context, plan: &Plan) -> Context {
+fn with_plan(mut context: Context, plan: &StoredPlan) -> Context {
+    let (Some(planned), Some(asked)) = (&plan.host, &plan.oversubscription) else { return context };
     let host = context.host.get_or_insert_with(HostFacts::default);
-    host.cores = host.cores.or(Some(plan.host.cores));
-    host.vcpus_asked = host.vcpus_asked.or(Some(plan.oversubscription.vcpus));
-    host.memory_available_mib = host.memory_available_mib.or(Some(plan.host.memory_available_mib));
-    host.accel.get_or_insert_with(|| plan.host.accel.clone());
-    host.too_slow = host.too_slow.take().or_else(|| plan.host.too_slow.clone());
+    host.cores = host.cores.or(Some(planned.cores));
+    host.vcpus_asked = host.vcpus_asked.or(Some(asked.vcpus));
+    host.memory_available_mib = host.memory_available_mib.or(Some(planned.memory_available_mib));
+    host.accel.get_or_insert_with(|| planned.accel.clone());
+    host.too_slow = host.too_slow.take().or_else(|| planned.too_slow.clone());
     if context.vms.is_empty() {
-        let vm = |node: &PlanNode| VmFacts { name: node.name.clone(), vcpus: node.vm.vcpus, ..VmFacts::default() };
+        let vm = |node: &StoredNode| VmFacts { name: node.name.clone(), vcpus: node.vm.vcpus, ..VmFacts::default() };
         context.vms = plan.nodes.iter().map(vm).collect();
     }
     context

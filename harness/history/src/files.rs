@@ -1,7 +1,7 @@
 //! File access for run folders: size-limited reads that do not follow symlinks, and atomic writes.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
@@ -17,14 +17,10 @@ const DEPTH_MAX: usize = 8;
 
 /// Reads a file of at most `max` bytes, rejecting symlinks; `None` if it does not exist.
 pub(crate) fn read_bounded(path: &Utf8Path, max: u64) -> Result<Option<Vec<u8>>, Error> {
-    let failed = |source| Error::Io { action: "reading", path: path.to_owned(), source };
-    let Some(file) = record::read_back::open(path).map_err(failed)? else { return Ok(None) };
-    let mut bytes = Vec::new();
-    file.take(max + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 > max {
-        return Err(Error::Document { path: path.to_string(), why: format!("it has more than {max} bytes") });
-    }
-    Ok(Some(bytes))
+    record::read_back::read_file(path, max).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => Error::Document { path: path.to_string(), why: source.to_string() },
+        _ => Error::Io { action: "reading", path: path.to_owned(), source },
+    })
 }
 
 /// Writes a private file under a temporary name and then renames it: a reader sees the old file, the new one or none.

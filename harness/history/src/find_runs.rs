@@ -130,15 +130,10 @@ impl RunsSource {
             (Self::Zip(archive), Location::Members(_)) => {
                 let member =
                     archive.by_index(entry.at).map_err(|error| damaged(&found_run.path, &entry.name, &error))?;
-                let mut bytes = Vec::new();
-                member
-                    .take(max + 1)
-                    .read_to_end(&mut bytes)
-                    .map_err(|error| damaged(&found_run.path, &entry.name, &error))?;
-                if bytes.len() as u64 > max {
-                    return Err(Error::Document { path: path(), why: format!("it has more than {max} bytes") });
-                }
-                Ok(bytes)
+                record::read_back::read_at_most(member, max).map_err(|error| match error.kind() {
+                    io::ErrorKind::FileTooLarge => Error::Document { path: path(), why: error.to_string() },
+                    _ => damaged(&found_run.path, &entry.name, &error),
+                })
             }
             (Self::Folder, Location::Members(_)) => Ok(Vec::new()),
         }

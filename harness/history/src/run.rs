@@ -116,9 +116,6 @@ pub struct PhaseDuration {
     pub elapsed_ms: u64,
     /// How many attempts it took.
     pub attempts: u32,
-    /// The step, as `verdict.json` has it. In the history it is always `None`, and `phase` has the step's name.
-    #[serde(skip_serializing)]
-    pub step: Option<String>,
 }
 
 /// A line of evidence.

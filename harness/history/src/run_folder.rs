@@ -1,17 +1,13 @@
 //! Reads a run folder into a [`Run`]. This is the trust boundary: all content is validated and size-limited here.
-//!
-//! Folders come from other machines and other versions of the harness. Fields that an older version did not write are
-//! unknown, and fields that only a newer version writes are ignored. An unrecognized name, such as a new phase, is kept
-//! as text.
 
 use std::io;
 
 use camino::Utf8Path;
 use record::origin::{Attempt, CiJob, Origin, Runner, Sources, Tested};
 use record::read_back::{
-    DOCUMENT_BYTES_MAX, KeptHeader, failed_at_its_end, known_failure, known_or_default, part_name,
+    self, DOCUMENT_BYTES_MAX, StoredFailure, StoredHeader, StoredVerdict, failed_at_its_end, known_failure, part_name,
 };
-use serde::Deserialize;
+use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 use verdict::Blame;
@@ -127,21 +123,20 @@ impl Documents {
 
     /// Parses the documents into the run that they describe; errors name `place`.
     pub(crate) fn run(&self, place: &str, bytes: u64) -> Result<Run, Error> {
-        let header: KeptHeader = parse(&self.header, place, "run.json")?;
+        let header: StoredHeader = parse(&self.header, place, "run.json")?;
         let invalid = |name: &str, why: String| Error::Document { path: format!("{place}/{name}"), why };
         if !is_run_id(&header.run) {
             return Err(invalid("run.json", format!("{:?} is no run's id", bounded_name(&header.run))));
         }
-        let report: Option<Report> =
+        let report: Option<StoredVerdict> =
             self.verdict.as_deref().map(|bytes| parse(bytes, place, "verdict.json")).transpose()?;
-        if let Some(report) = report.as_ref().filter(|report| report.run != header.run) {
-            let why = format!("it is of the run {:?}, and run.json of {}", bounded_name(&report.run), header.run);
-            return Err(invalid("verdict.json", why));
+        if let Some(report) = &report {
+            report.check_run(&header).map_err(|why| invalid("verdict.json", why))?;
         }
         if !STARTED_MS.contains(&header.started.as_millisecond()) {
             return Err(invalid("run.json", format!("no run began at {}", header.started)));
         }
-        if let Some((what, ms)) = report.as_ref().and_then(Report::too_long) {
+        if let Some((what, ms)) = report.as_ref().and_then(too_long) {
             return Err(invalid("verdict.json", format!("{what} took {ms} ms, which is more than a year")));
         }
         let annotation = self.annotation.as_deref().map(|bytes| parse(bytes, place, "annotation.json")).transpose()?;
@@ -151,123 +146,28 @@ impl Documents {
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8], place: &str, name: &str) -> Result<T, Error> {
-    let invalid = |why: String| Error::Document { path: format!("{place}/{name}"), why };
-    // An editor on another machine may have saved the file in another encoding.
-    let text = support::text::encoding::decode(bytes.to_vec()).map_err(|error| invalid(error.to_string()))?;
-    serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))
+    read_back::parse(bytes).map_err(|error| Error::Document { path: format!("{place}/{name}"), why: error.to_string() })
 }
 
 /// How many of a run's container images the history keeps.
 const PULLED_IMAGES_MAX: usize = 256;
 
-/// The parts of `verdict.json` that are needed.
-#[derive(Deserialize)]
-struct Report {
-    run: String,
-    passed: bool,
-    #[serde(default, deserialize_with = "known_or_default")]
-    blame: Option<Blame>,
-    #[serde(default)]
-    failure: Option<Failure>,
-    #[serde(default)]
-    failure_expected: bool,
-    #[serde(default)]
-    leftovers: Vec<String>,
-    #[serde(default)]
-    verdict: Verdict,
-    #[serde(default)]
-    context: Context,
-    #[serde(default)]
-    caveats: Vec<String>,
-    #[serde(default)]
-    phases: Vec<PhaseDuration>,
-    #[serde(default)]
-    elapsed_ms: u64,
-    #[serde(default)]
-    image: Option<String>,
-    #[serde(default)]
-    pulled_images: Vec<record::run_result::PulledImage>,
-    #[serde(default)]
-    slowdown: Option<f64>,
+/// The run or phase that took longer than [`ELAPSED_MS_MAX`], and how long it took.
+fn too_long(report: &StoredVerdict) -> Option<(String, u64)> {
+    let phases = report.phases.iter().map(|took| (format!("the phase {}", bounded_name(&took.phase)), took.elapsed_ms));
+    let mut all = std::iter::once(("it".to_owned(), report.elapsed_ms)).chain(phases);
+    all.find(|(_, ms)| *ms > ELAPSED_MS_MAX)
 }
 
-impl Report {
-    /// The run or phase that took longer than [`ELAPSED_MS_MAX`], and how long it took.
-    fn too_long(&self) -> Option<(String, u64)> {
-        let phases =
-            self.phases.iter().map(|took| (format!("the phase {}", bounded_name(&took.phase)), took.elapsed_ms));
-        let mut all = std::iter::once(("it".to_owned(), self.elapsed_ms)).chain(phases);
-        all.find(|(_, ms)| *ms > ELAPSED_MS_MAX)
-    }
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Failure {
-    phase: Option<String>,
-    node: Option<String>,
-    step: Option<String>,
-    chain: Vec<String>,
-}
-
-impl Failure {
-    /// The phase or step that failed. The step number is omitted, so the name stays the same when an earlier step is
-    /// added.
-    fn part(&mut self) -> Option<String> {
-        let name =
-            self.step.take().map(|step| step.split_once(' ').map_or_else(|| step.clone(), |(_, name)| name.to_owned()));
-        name.map(|name| format!("step {name}")).or_else(|| self.phase.take())
-    }
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Verdict {
-    id: Option<String>,
-    look_alike: Option<LookAlike>,
-    name: String,
-    node: Option<String>,
-    phase: Option<String>,
-    evidence: Vec<EvidenceLine>,
-    contributing: Vec<Contribution>,
-    last_words: Option<LastWords>,
-}
-
-#[derive(Deserialize)]
-struct LookAlike {
-    id: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Contribution {
-    text: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct LastWords {
-    headline: Option<Contribution>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Context {
-    #[serde(deserialize_with = "known_or_default")]
-    host: Option<ObservedHost>,
-}
-
-#[derive(Default, Deserialize)]
-struct ObservedHost {
-    #[serde(flatten)]
-    host: Host,
-    #[serde(default)]
-    accel: Option<String>,
+/// The phase or step that failed. The step number is omitted, so the name stays the same when an earlier step is added.
+fn failed_part(failure: &StoredFailure) -> Option<String> {
+    let Some(step) = failure.step.as_deref() else { return failure.phase.clone() };
+    Some(part_name("", Some(step.split_once(' ').map_or(step, |(_, name)| name))))
 }
 
 fn build_run(
-    header: KeptHeader,
-    report: Option<Report>,
+    header: StoredHeader,
+    report: Option<StoredVerdict>,
     annotation: Option<Annotation>,
     record: RecordDigest,
     bytes: u64,
@@ -318,47 +218,46 @@ fn build_run(
 }
 
 /// Adds the contents of `verdict.json` to the run.
-fn add_report(run: &mut Run, report: Report) {
-    let (verdict, mut failure) = (report.verdict, report.failure.unwrap_or_default());
-    let blame = report.blame.filter(|_| !report.passed);
-    run.outcome = Outcome::of(report.passed, blame);
-    run.blame = blame.and_then(Blame::unless_interrupted);
+fn add_report(run: &mut Run, report: StoredVerdict) {
+    run.outcome = report.outcome();
+    let (verdict, failure) = (report.found, report.failure.unwrap_or_default());
+    run.blame = report.blame.filter(|_| !report.passed).and_then(Blame::unless_interrupted);
     run.elapsed_ms = Some(report.elapsed_ms);
     run.image = report.image.as_deref().map(bounded_name);
     run.slowdown = report.slowdown.filter(|slowdown| slowdown.is_finite());
-    run.mode = verdict.id.or(verdict.look_alike.map(|look_alike| look_alike.id)).as_deref().map(bounded_name);
-    run.phase = failure.part().or(verdict.phase).as_deref().map(bounded_name);
-    run.node = verdict.node.or(failure.node).as_deref().map(bounded_name);
-    let seen = report.context.host.unwrap_or_default();
-    run.accel = seen.accel.as_deref().map(bounded_name);
+    run.mode = verdict.mode().map(bounded_name);
+    run.phase = failed_part(&failure).as_deref().or(verdict.phase.as_deref()).map(bounded_name);
+    run.node = verdict.node.as_deref().or(failure.node.as_deref()).map(bounded_name);
+    let host = &report.context["host"];
+    run.accel = host["accel"].as_str().map(bounded_name);
     let finding = run.mode.as_ref().map(|mode| bounded_line(&known_failure(mode, &verdict.name, run.node.as_deref())));
     let first_lines: Vec<&str> = failure.chain.iter().filter_map(|part| part.lines().next()).take(LINES_MAX).collect();
     let mut headline = first_lines.join(": ");
     if headline.is_empty() && !report.passed {
         headline = failed_at_its_end(&report.leftovers, report.failure_expected).unwrap_or_default();
     }
-    let evidence = verdict.evidence.into_iter().take(LINES_MAX).map(|seen| EvidenceLine {
+    let evidence = verdict.evidence.iter().take(LINES_MAX).map(|seen| EvidenceLine {
         sign: bounded_name(&seen.sign),
         says: bounded_line(&seen.says),
         node: seen.node.as_deref().map(bounded_name),
         text: bounded_line(&seen.text),
     });
     let phases = report.phases.into_iter().take(PHASES_MAX).map(|took| PhaseDuration {
-        phase: bounded_name(&part_name(&took.phase, took.step.as_deref())),
-        step: None,
+        phase: bounded_name(&took.phase),
         node: took.node.as_deref().map(bounded_name),
         outcome: bounded_name(&took.outcome),
-        ..took
+        elapsed_ms: took.elapsed_ms,
+        attempts: took.attempts,
     });
     let pulled = report.pulled_images.iter().take(PULLED_IMAGES_MAX);
     run.details = Details {
         headline: bounded_line(&headline),
         finding,
-        last_words: verdict.last_words.and_then(|tail| tail.headline).map(|headline| bounded_line(&headline.text)),
+        last_words: verdict.last_message().map(bounded_line),
         phases: phases.collect(),
         contributing: verdict.contributing.iter().take(LINES_MAX).map(|one| bounded_line(&one.text)).collect(),
         evidence: evidence.collect(),
-        host: seen.host,
+        host: Host::deserialize(host).unwrap_or_default(),
         caveats: report.caveats.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect(),
         pulled_images: pulled.map(|image| (bounded_line(&image.name), bounded_name(&image.digest))).collect(),
         ..std::mem::take(&mut run.details)

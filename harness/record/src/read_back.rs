@@ -1,17 +1,24 @@
 //! Reads records back, from this machine or another, and of any version of the harness.
 //!
 //! Fields that an older version did not write get their defaults. Fields that only a newer version writes are ignored.
+//! An unrecognized name, such as a new phase, is kept as text. Texts are untrusted: callers truncate and escape them.
+
+mod plan;
+mod verdict;
 
 use std::fs::{File, OpenOptions};
-use std::io;
+use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 
 use camino::Utf8Path;
 use jiff::Timestamp;
 use nix::fcntl::OFlag;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
+use serde_json::{Map, Value};
 
+pub use self::plan::{StoredNode, StoredPlan};
+pub use self::verdict::{StoredEvidence, StoredFailure, StoredPhase, StoredTest, StoredVerdict};
 use crate::exit::Blame;
 use crate::origin::{Attempt, Origin, Tested};
 
@@ -36,37 +43,78 @@ pub fn open(path: &Utf8Path) -> io::Result<Option<File>> {
     if file.metadata()?.is_file() { Ok(Some(file)) } else { Err(io::Error::other("it is not a file")) }
 }
 
+/// Reads a file that [`open`] accepts, as [`read_at_most`] does.
+pub fn read_file(path: &Utf8Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+    open(path)?.map(|file| read_at_most(file, bytes_max)).transpose()
+}
+
+/// Reads to the end. Fails with [`io::ErrorKind::FileTooLarge`] if there are more than `bytes_max` bytes.
+pub fn read_at_most(from: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    from.take(bytes_max + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("file is larger than {bytes_max} bytes")));
+    }
+    Ok(bytes)
+}
+
+/// Parses a document, which an editor on another machine may have saved in another encoding.
+pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
+    serde_json::from_str(&support::text::encoding::decode(bytes.to_vec()).map_err(serde_json::Error::custom)?)
+}
+
+/// Reads and parses a document; `None` if it is missing, too large or invalid.
+#[must_use]
+pub fn load<T: DeserializeOwned>(path: &Utf8Path) -> Option<T> {
+    parse(&read_file(path, DOCUMENT_BYTES_MAX).ok()??).ok()
+}
+
+/// Like [`parse`], but drops the top-level fields that are invalid. `minimal` is the smallest valid document.
+fn salvage<T: DeserializeOwned>(bytes: &[u8], minimal: &Value) -> Option<T> {
+    parse(bytes).ok().or_else(|| {
+        let mut fields: Map<String, Value> = parse(bytes).ok()?;
+        fields.retain(|name, value| {
+            let mut alone = minimal.clone();
+            alone[name] = value.clone();
+            T::deserialize(alone).is_ok()
+        });
+        T::deserialize(Value::Object(fields)).ok()
+    })
+}
+
 /// The parts of `run.json` that are read back.
 #[derive(Debug, Deserialize)]
-pub struct KeptHeader {
-    /// The run's id.
+pub struct StoredHeader {
     pub run: String,
     /// The scenario's name, or the command's.
     pub scenario: String,
-    /// When it began.
     pub started: Timestamp,
     /// A description of the k3s under test.
     #[serde(default)]
     pub k3s: String,
-    /// The command line.
     #[serde(default)]
     pub command: Vec<String>,
     /// The options that select what is tested and how, as `--name=value`, including those from environment variables
     /// and `harness.yaml`.
     #[serde(default)]
     pub options: Vec<String>,
-    /// Version of the harness.
     #[serde(default)]
     pub harness_version: String,
-    /// What was tested.
     #[serde(default, deserialize_with = "known_or_default")]
     pub tested: Tested,
-    /// The sources, the CI job and the machine it was started from.
     #[serde(default, deserialize_with = "known_or_default")]
     pub origin: Origin,
-    /// The attempt it was, if any.
     #[serde(default, deserialize_with = "known_or_default")]
     pub attempt: Option<Attempt>,
+}
+
+impl StoredHeader {
+    /// Reads only the run's id. `None` for another program's `run.json`, which names no lab.
+    #[must_use]
+    pub fn salvage_id(bytes: &[u8]) -> Option<String> {
+        let header: Value = parse(bytes).ok()?;
+        header["lab"].as_str().and(header["run"].as_str()).map(str::to_owned)
+    }
 }
 
 /// Deserializes a field that a newer harness may have written. An unrecognized value becomes the default, so the rest
@@ -75,7 +123,7 @@ pub struct KeptHeader {
 /// # Errors
 /// Fails if the value is not valid JSON.
 pub fn known_or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(from: D) -> Result<T, D::Error> {
-    let value = serde_json::Value::deserialize(from)?;
+    let value = Value::deserialize(from)?;
     Ok(serde_json::from_value(value).unwrap_or_default())
 }
 

@@ -1,16 +1,14 @@
 //! Parses the documents of a run folder into a [`Run`]. Past this boundary, every text is length-limited and printable.
-//!
-//! Folders come from other machines and versions. Fields that an older version did not write are unknown, and fields
-//! that only a newer version writes are ignored.
 
-use record::read_back::KeptHeader;
-use serde::de::DeserializeOwned;
+use record::read_back::{self, StoredHeader, StoredPlan, StoredVerdict};
+use serde::Deserialize as _;
 use serde_json::Value;
 use support::text::printable::printable;
 use support::text::redact::Redactor;
 
+use crate::plan::PlannedSteps;
 use crate::printable::one_line;
-use crate::run::{Log, Outcome, Run, Verdict};
+use crate::run::{Log, Outcome, Run};
 use crate::run_folder::ReadError;
 use crate::timeline::Timeline;
 
@@ -46,23 +44,19 @@ impl Documents {
     /// # Errors
     /// [`ReadError::Document`] if `run.json` or `verdict.json` is invalid, or they belong to different runs.
     pub fn run(mut self, redactor: &Redactor) -> Result<Run, ReadError> {
-        let header: KeptHeader = parse("run.json", &self.header, redactor)?;
-        let verdict: Option<Verdict> =
-            self.verdict.as_deref().map(|bytes| parse("verdict.json", bytes, redactor)).transpose()?;
-        if let Some(other) = verdict.as_ref().map(|verdict| &verdict.run).filter(|run| **run != header.run) {
-            let why = format!("it is of the run {other:?}, and run.json of {:?}", header.run);
-            return Err(ReadError::Document { name: "verdict.json".to_owned(), why });
-        }
-        let ended = |verdict: &Verdict| Outcome::of(verdict.passed, verdict.blame);
-        let outcome = verdict.as_ref().map_or(Outcome::Unfinished, ended);
-        let plan = self.plan.as_deref().map(|bytes| parse("plan.json", bytes, redactor)).transpose();
+        let header = parse("run.json", &self.header, redactor, StoredHeader::deserialize)?;
+        let read_verdict = |bytes| parse("verdict.json", bytes, redactor, |document| verdict_of(&header, document));
+        let verdict = self.verdict.as_deref().map(read_verdict).transpose()?;
+        let outcome = verdict.as_ref().map_or(Outcome::Unfinished, StoredVerdict::outcome);
+        let with_steps = |plan: Value| Ok((StoredPlan::deserialize(&plan)?, PlannedSteps::deserialize(&plan)?));
+        let plan = self.plan.as_deref().map(|bytes| parse("plan.json", bytes, redactor, with_steps)).transpose();
         let plan = plan.unwrap_or_else(|error| {
             self.lacks.push(format!("its plan: {error}"));
             None
         });
-        let plan = plan.unwrap_or_default();
+        let (plan, steps) = plan.unwrap_or_default();
         let mut timeline = Timeline::read(&self.events, &self.host, &|value| sanitize(value, redactor));
-        timeline.place_steps(&plan);
+        timeline.place_steps(&steps);
         if timeline.unread_lines > 0 {
             self.lacks.push(format!("{} lines of its events that are not understood", timeline.unread_lines));
         }
@@ -91,9 +85,25 @@ impl Documents {
     }
 }
 
-fn parse<T: DeserializeOwned>(name: &str, bytes: &[u8], redactor: &Redactor) -> Result<T, ReadError> {
-    let read = || serde_json::from_value(sanitize(serde_json::from_slice(bytes)?, redactor));
-    read().map_err(|error: serde_json::Error| ReadError::Document { name: name.to_owned(), why: error.to_string() })
+/// Parses and sanitizes a document, and converts it with `read`.
+fn parse<T>(
+    name: &str,
+    bytes: &[u8],
+    redactor: &Redactor,
+    read: impl FnOnce(Value) -> serde_json::Result<T>,
+) -> Result<T, ReadError> {
+    let parsed = read_back::parse(bytes).and_then(|document| read(sanitize(document, redactor)));
+    parsed.map_err(|error| ReadError::Document { name: name.to_owned(), why: error.to_string() })
+}
+
+fn verdict_of(header: &StoredHeader, mut document: Value) -> serde_json::Result<StoredVerdict> {
+    // A partial verdict is reported as a failure.
+    if let Some(fields) = document.as_object_mut() {
+        fields.entry("passed").or_insert(Value::Bool(false));
+    }
+    let verdict = StoredVerdict::deserialize(document)?;
+    verdict.check_run(header).map_err(serde::de::Error::custom)?;
+    Ok(verdict)
 }
 
 /// Truncates and redacts every string in a value, and escapes terminal control characters.

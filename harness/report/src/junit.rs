@@ -13,11 +13,12 @@ use quick_junit::{
     FlakyOrRerun, NonSuccessKind, Report, SerializeError, TestCase, TestCaseStatus, TestRerun, TestSuite,
 };
 use record::exit::Blame;
+use record::read_back::{StoredPhase, StoredTest};
 use support::text::printable::defuse_ci_commands;
 
 use crate::attempt_runs::{Tries, by_attempt};
 use crate::printable::one_line;
-use crate::run::{Outcome, PhaseDuration, Run, TestDuration};
+use crate::run::{Outcome, Run};
 
 /// GitLab reads files below 30 MB.
 pub const JUNIT_BYTES_MAX: usize = 29_000_000;
@@ -191,7 +192,7 @@ fn description(run: &Run) -> String {
 fn phases(tries: &Tries<'_>) -> Vec<TestCase> {
     let run = tries.last();
     let mut names: Vec<String> = Vec::new();
-    let mut parts: BTreeMap<String, Vec<&PhaseDuration>> = BTreeMap::new();
+    let mut parts: BTreeMap<String, Vec<&StoredPhase>> = BTreeMap::new();
     for phase in &run.verdict.phases {
         // The node name is not truncated, because it distinguishes parts with the same name.
         let node = phase.node.as_ref().map_or_else(String::new, |node| format!(" {node}"));
@@ -215,7 +216,7 @@ fn phases(tries: &Tries<'_>) -> Vec<TestCase> {
 }
 
 /// A test case of a program that a step has run.
-fn test_case(tries: &Tries<'_>, step: &PhaseDuration, test: &TestDuration) -> TestCase {
+fn test_case(tries: &Tries<'_>, step: &StoredPhase, test: &StoredTest) -> TestCase {
     let mut text = one_line(&test.message, 700);
     let mut status = match test.outcome.as_str() {
         "ok" => TestCaseStatus::success(),
@@ -238,9 +239,9 @@ fn test_case(tries: &Tries<'_>, step: &PhaseDuration, test: &TestDuration) -> Te
     case
 }
 
-fn phase_status(run: &Run, phase: &PhaseDuration) -> TestCaseStatus {
+fn phase_status(run: &Run, phase: &StoredPhase) -> TestCaseStatus {
     // Every failed step is reported, including those that ran after the first failure.
-    let ended_the_run = phase.is_step
+    let ended_the_run = phase.step.is_some()
         || run.verdict.failure.as_ref().is_some_and(|failure| {
             failure.phase.as_ref() == Some(&phase.phase) && (failure.node == phase.node || phase.node.is_none())
         });

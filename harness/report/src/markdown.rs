@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use support::text::human_ms;
 
 use crate::printable::one_line;
-use crate::run::{Outcome, Run};
+use crate::run::{Outcome, Run, summarize_tests};
 
 /// Largest summary of a step that GitHub accepts.
 pub const SUMMARY_BYTES_MAX: usize = 1 << 20;
@@ -151,7 +151,7 @@ fn details(run: &Run) -> String {
                 if phase.note.is_empty() { String::new() } else { format!(" {}", code(&one_line(&phase.note, 200))) };
             let (name, outcome, took) = (prose(&phase.phase), prose(&phase.outcome), human_ms(phase.elapsed_ms));
             let _ = writeln!(out, "| {name} | {node} | {took} | {outcome}{tries}{note} |");
-            let Some((failed, all)) = phase.summarize_tests(TESTS_SHOWN) else { continue };
+            let Some((failed, all)) = summarize_tests(&phase.tests, TESTS_SHOWN) else { continue };
             for test in failed {
                 let (name, text) = (code(&one_line(&test.name, 200)), code(&one_line(&test.message, 300)));
                 let _ =

@@ -4,11 +4,12 @@ use jiff::Timestamp;
 use record::exit::Blame;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
-use record::read_back::{failed_at_its_end, part_name, step_at_fault};
+use record::read_back::{
+    StoredPlan, StoredTest, StoredVerdict, failed_at_its_end, known_failure, part_name, step_at_fault,
+};
 use record::run_result::{Quarantined, without_primary_failure};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use crate::plan::Plan;
 use crate::printable::one_line;
 use crate::recent::Recent;
 use crate::timeline::Timeline;
@@ -44,9 +45,9 @@ pub struct Run {
     /// How it ended.
     pub outcome: Outcome,
     /// How it ended, in detail; empty if it has no verdict.
-    pub verdict: Verdict,
+    pub verdict: StoredVerdict,
     /// The planned machines and network; empty for a command.
-    pub plan: Plan,
+    pub plan: StoredPlan,
     /// What happened when.
     pub timeline: Timeline,
     /// Logs of its nodes and of a command.
@@ -58,210 +59,18 @@ pub struct Run {
     pub lacks: Vec<String>,
 }
 
-/// The parts of `verdict.json` that reports show.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Verdict {
-    /// The run's id.
-    pub run: String,
-    /// Whether the run passed, an expected failure included.
-    pub passed: bool,
-    /// Who is to blame; `None` if the run passed, or if this version does not know the value.
-    #[serde(deserialize_with = "record::read_back::known_or_default")]
-    pub blame: Option<Blame>,
-    /// The entry of the project's quarantine that excuses the failure, if any.
-    #[serde(deserialize_with = "record::read_back::known_or_default", skip_serializing_if = "Option::is_none")]
-    pub quarantined: Option<Quarantined>,
-    /// The first thing that went wrong.
-    pub failure: Option<Failure>,
-    /// Whether the scenario expects a failure.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub failure_expected: bool,
-    /// Processes and files of the lab that teardown failed to remove.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub leftovers: Vec<String>,
-    /// What the evidence shows.
-    #[serde(rename = "verdict")]
-    pub found: Finding,
-    /// What was different from k3s's defaults or left out, such as longer timeouts.
-    pub caveats: Vec<String>,
-    /// The phases with their times, in the order they ended.
-    pub phases: Vec<PhaseDuration>,
-    /// How long the run took.
-    pub elapsed_ms: u64,
-    /// The guest image its nodes had.
-    pub image: Option<String>,
-}
-
-/// The first thing that went wrong.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Failure {
-    /// The phase.
-    pub phase: Option<String>,
-    /// The node.
-    pub node: Option<String>,
-    /// The step, if it was one: `3 the app answers`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub step: Option<String>,
-    /// The error and its causes, outermost first.
-    pub chain: Vec<String>,
-    /// How to fix it.
-    pub hint: Option<String>,
-}
-
-/// What the classifier found.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Finding {
-    /// The failure mode.
-    pub id: Option<String>,
-    /// A known explanation that is not a failure mode.
-    pub look_alike: Option<LookAlike>,
-    /// Its name.
-    pub name: String,
-    /// What happened.
-    pub summary: String,
-    /// The node the cause is on.
-    pub node: Option<String>,
-    /// The confidence: `high`, `medium` or `low`.
-    pub confidence: String,
-    /// The reason for that confidence.
-    pub reason: String,
-    /// The lines that it is based on.
-    pub evidence: Vec<Evidence>,
-    /// What followed from it.
-    pub consequences: Vec<String>,
-    /// What made it more likely.
-    pub contributing: Vec<LogLine>,
-    /// What to do, in order.
-    pub remedy: Vec<String>,
-    /// The last lines of the log, if no mode explains the failure.
-    pub last_words: Option<LastWords>,
-}
-
-/// A known explanation that is not a failure mode.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LookAlike {
-    /// Its id.
-    pub id: String,
-}
-
-/// A line that the verdict is based on.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Evidence {
-    /// What it means.
-    pub says: String,
-    /// The node, if known.
-    pub node: Option<String>,
-    /// The stream or file it was read from.
-    pub origin: String,
-    /// Line number there, from 1, if counted.
-    pub line: Option<u64>,
-    /// When it was printed, on the host's clock.
-    pub at: Option<Timestamp>,
-    /// The line.
-    pub text: String,
-    /// How many lines like it there were.
-    pub count: u64,
-}
-
-/// A line of a log.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LogLine {
-    /// The text.
-    pub text: String,
-}
-
-/// The last lines of a log.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LastWords {
-    /// The line to read first.
-    pub headline: Option<LogLine>,
-    /// The lines around it.
-    pub lines: Vec<LogLine>,
-}
-
-/// A phase as stored in `verdict.json`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct WrittenPhase {
-    phase: String,
-    node: Option<String>,
-    step: Option<String>,
-    outcome: String,
-    elapsed_ms: u64,
-    attempts: u32,
-    note: String,
-    tests: Vec<TestDuration>,
-}
-
-impl From<WrittenPhase> for PhaseDuration {
-    fn from(stored: WrittenPhase) -> Self {
-        let WrittenPhase { phase, node, step, outcome, elapsed_ms, attempts, note, tests } = stored;
-        let (phase, is_step) = (part_name(&phase, step.as_deref()), step.is_some());
-        Self { phase, node, outcome, elapsed_ms, attempts, note, is_step, tests }
-    }
-}
-
-/// A test case of a program that a step has run.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TestDuration {
-    /// Its name.
-    pub name: String,
-    /// `ok`, `failed` or `skipped`.
-    pub outcome: String,
-    /// How long it took.
-    pub elapsed_ms: u64,
-    /// Why it did not pass.
-    pub message: String,
-}
-
-/// How long a phase took, or one node's part of it, or a step.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "WrittenPhase")]
-pub struct PhaseDuration {
-    /// The phase; `step 3 the app answers` for a step.
-    pub phase: String,
-    /// The node, if the phase runs per node.
-    pub node: Option<String>,
-    /// `ok`, `failed`, `interrupted` or `skipped`.
-    pub outcome: String,
-    /// How long it took.
-    pub elapsed_ms: u64,
-    /// How many attempts it took.
-    pub attempts: u32,
-    /// A description of the outcome.
-    pub note: String,
-    /// Whether it is a step of the scenario.
-    #[serde(skip)]
-    pub is_step: bool,
-    /// The test cases of the program that it has run.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub tests: Vec<TestDuration>,
-}
-
-impl PhaseDuration {
-    /// Returns at most `max` failed test cases and a summary of all outcomes; `None` if there are no test cases.
-    pub(crate) fn summarize_tests(&self, max: usize) -> Option<(Vec<&TestDuration>, String)> {
-        let count = |outcome: &str| self.tests.iter().filter(|test| test.outcome == outcome).count();
-        let (passed, skipped) = (count("ok"), count("skipped"));
-        let failed = self.tests.len() - passed - skipped;
-        let counts = [(failed, "failed"), (passed, "passed"), (skipped, "skipped")];
-        let counts: Vec<String> =
-            counts.iter().filter(|(count, _)| *count > 0).map(|(count, how)| format!("{count} {how}")).collect();
-        let is_failed = |test: &&TestDuration| !matches!(test.outcome.as_str(), "ok" | "skipped");
-        let left_out =
-            if failed > max { format!("; {} failed ones are not listed", failed - max) } else { String::new() };
-        let all =
-            format!("{}: {}{left_out}", support::text::count_of(self.tests.len() as u64, "test"), counts.join(", "));
-        (!self.tests.is_empty()).then(|| (self.tests.iter().filter(is_failed).take(max).collect(), all))
-    }
+/// Returns at most `max` failed test cases of a step and a summary of all outcomes; `None` if there are no test cases.
+pub(crate) fn summarize_tests(tests: &[StoredTest], max: usize) -> Option<(Vec<&StoredTest>, String)> {
+    let count = |outcome: &str| tests.iter().filter(|test| test.outcome == outcome).count();
+    let (passed, skipped) = (count("ok"), count("skipped"));
+    let failed = tests.len() - passed - skipped;
+    let counts = [(failed, "failed"), (passed, "passed"), (skipped, "skipped")];
+    let counts: Vec<String> =
+        counts.iter().filter(|(count, _)| *count > 0).map(|(count, how)| format!("{count} {how}")).collect();
+    let is_failed = |test: &&StoredTest| !matches!(test.outcome.as_str(), "ok" | "skipped");
+    let left_out = if failed > max { format!("; {} failed ones are not listed", failed - max) } else { String::new() };
+    let all = format!("{}: {}{left_out}", support::text::count_of(tests.len() as u64, "test"), counts.join(", "));
+    (!tests.is_empty()).then(|| (tests.iter().filter(is_failed).take(max).collect(), all))
 }
 
 /// A log of a run.
@@ -308,9 +117,7 @@ impl Run {
     /// explanation: see [`Run::known_cause`].
     #[must_use]
     pub fn mode(&self) -> Option<&str> {
-        let found = &self.verdict.found;
-        let id = found.id.as_deref().or_else(|| found.look_alike.as_ref().map(|look_alike| look_alike.id.as_str()));
-        id.filter(|_| self.outcome != Outcome::Passed)
+        self.verdict.found.mode().filter(|_| self.outcome != Outcome::Passed)
     }
 
     /// The failure mode or look-alike that caused a failure, for machine-readable output. `None` if a step is the
@@ -323,7 +130,7 @@ impl Run {
     /// The run's own failure message, in one line; empty if there is none.
     #[must_use]
     pub fn failure_message(&self) -> String {
-        let Verdict { failure, leftovers, failure_expected, .. } = &self.verdict;
+        let StoredVerdict { failure, leftovers, failure_expected, .. } = &self.verdict;
         let step = failure.iter().filter_map(|failure| failure.step.as_ref()).map(|step| format!("step {step}"));
         let chain = failure.iter().flat_map(|failure| &failure.chain);
         let chain = chain.filter_map(|part| part.lines().next()).map(str::to_owned);
@@ -341,7 +148,8 @@ impl Run {
         let failure = self.verdict.failure.as_ref();
         let step = failure.and_then(|failure| failure.step.as_deref()).map(|step| part_name("", Some(step)));
         let node = failure.and_then(|failure| failure.node.as_deref());
-        let failed = self.verdict.phases.iter().filter(|part| part.is_step && part.outcome == "failed").collect();
+        let failed =
+            self.verdict.phases.iter().filter(|part| part.step.is_some() && part.outcome == "failed").collect();
         let later =
             without_primary_failure(failed, (step.as_deref(), node), |part| (Some(&part.phase), part.node.as_deref()));
         let lines = later.into_iter().map(|part| {
@@ -360,8 +168,7 @@ impl Run {
     /// Describes the failure mode and the node it was seen on.
     fn finding(&self) -> Option<String> {
         let found = &self.verdict.found;
-        let on = found.node.as_ref().map_or_else(String::new, |node| format!(" on {node}"));
-        self.mode().map(|mode| format!("{mode} {}{on}", found.name))
+        self.mode().map(|mode| known_failure(mode, &found.name, found.node.as_deref()))
     }
 
     /// Whether a step of the scenario is the cause.
@@ -387,11 +194,10 @@ impl Run {
             Outcome::Unfinished if self.verdict.failure.is_some() => self.failure_message(),
             Outcome::Unfinished => "the run goes on, or was killed".to_owned(),
             Outcome::Failed if self.is_caused_by_step() => self.failure_message(),
-            Outcome::Failed | Outcome::Interrupted => {
-                let last =
-                    found.last_words.as_ref().and_then(|tail| tail.headline.as_ref()).map(|headline| &headline.text);
-                self.finding().or_else(|| last.cloned()).unwrap_or_else(|| self.failure_message())
-            }
+            Outcome::Failed | Outcome::Interrupted => self
+                .finding()
+                .or_else(|| found.last_message().map(str::to_owned))
+                .unwrap_or_else(|| self.failure_message()),
         }
     }
 

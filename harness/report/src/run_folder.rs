@@ -5,13 +5,13 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
-use record::read_back::DOCUMENT_BYTES_MAX;
+use record::read_back::{DOCUMENT_BYTES_MAX, StoredFailure, read_file};
 use serde_json::json;
 use support::text::printable::printable;
 use support::text::redact::Redactor;
 
 use crate::documents::{Documents, sanitize_text};
-use crate::run::{Failure, Log, Run};
+use crate::run::{Log, Run};
 
 /// Maximum bytes read from each of `events.ndjson` and `host.ndjson`, enough for hours of a run. The middle of a larger
 /// file is skipped.
@@ -104,7 +104,7 @@ pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> R
         .find_map(|header| Documents { header, lacks: vec![why.clone()], ..Documents::default() }.run(redactor).ok());
     let mut run = run.ok_or(error)?;
     let chain = vec!["its records cannot be read".to_owned(), why];
-    run.verdict.failure = Some(Failure { chain, ..Failure::default() });
+    run.verdict.failure = Some(StoredFailure { chain, ..StoredFailure::default() });
     Ok(run)
 }
 
@@ -113,15 +113,7 @@ fn open(path: &Utf8Path) -> Result<Option<File>, ReadError> {
 }
 
 fn read_document(path: &Utf8Path) -> Result<Option<Vec<u8>>, ReadError> {
-    let Some(file) = open(path)? else { return Ok(None) };
-    let failed = |source| ReadError::Io { path: path.to_owned(), source };
-    let mut bytes = Vec::new();
-    file.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-        return Err(failed(io::Error::other(format!("it has more than {DOCUMENT_BYTES_MAX} bytes"))));
-    }
-    let text = support::text::encoding::decode(bytes).map_err(|error| failed(io::Error::other(error)))?;
-    Ok(Some(text.into_bytes()))
+    read_file(path, DOCUMENT_BYTES_MAX).map_err(|source| ReadError::Io { path: path.to_owned(), source })
 }
 
 /// Reads the logs of a run's nodes, and a command's `output.log`. The budget that small logs leave unused goes to
@@ -281,7 +273,7 @@ mod tests {
         let (_dir, path) = folder();
         fs::write(path.join("verdict.json"), Record::passed(2).verdict.unwrap().to_string()).unwrap();
         let read_error = |path: &Utf8Path| read(path, 0, &Redactor::new()).unwrap_err().to_string();
-        assert!(read_error(&path).starts_with("verdict.json: it is of the run"), "{}", read_error(&path));
+        assert!(read_error(&path).starts_with("verdict.json: belongs to run"), "{}", read_error(&path));
         assert!(read_error(&path.join("nodes")).ends_with("has no run.json, so it is no run folder"));
     }
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::plan::Plan;
+use crate::plan::PlannedSteps;
 
 /// Maximum number of phases, and of marks, that are kept.
 const KEPT_MAX: usize = 4000;
@@ -193,7 +193,7 @@ impl Timeline {
     }
 
     /// Assigns steps that are recorded as one part for several nodes to those nodes, using the plan.
-    pub(crate) fn place_steps(&mut self, plan: &Plan) {
+    pub(crate) fn place_steps(&mut self, plan: &PlannedSteps) {
         for span in self.spans.iter_mut().filter(|span| span.node.is_none() && is_step(&span.phase)) {
             span.on = plan.nodes_of_step(&span.phase).to_vec();
         }

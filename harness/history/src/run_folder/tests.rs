@@ -92,9 +92,9 @@ fn invalid_documents_are_reported() {
     std::fs::write(&verdict, "{\"run\": ").unwrap();
     assert!(read_error().contains("verdict.json: EOF"), "{}", read_error());
     std::fs::write(&verdict, Record::new(2).verdict.unwrap().to_string()).unwrap();
-    assert!(read_error().contains("it is of the run \"20261217T000200Z"), "{}", read_error());
+    assert!(read_error().contains("belongs to run \"20261217T000200Z"), "{}", read_error());
     std::fs::File::create(&verdict).unwrap().set_len(DOCUMENT_BYTES_MAX + 1).unwrap();
-    assert!(read_error().contains("more than 16777216 bytes"), "{}", read_error());
+    assert!(read_error().contains("larger than 16777216 bytes"), "{}", read_error());
     std::fs::remove_file(&verdict).unwrap();
     std::os::unix::fs::symlink("/etc/passwd", &verdict).unwrap();
     assert!(read_error().starts_with("reading"), "{}", read_error());

@@ -2,9 +2,10 @@
 //! evidence is highlighted.
 
 use maud::{Markup, html};
+use record::read_back::StoredEvidence;
 use support::text::count_of;
 
-use crate::run::{Evidence, Log, Run};
+use crate::run::{Log, Run};
 
 /// Lines in a part.
 const PART_LINES: usize = 400;
@@ -27,7 +28,7 @@ pub(super) fn places(run: &Run) -> Vec<Option<Place>> {
     run.verdict.found.evidence.iter().map(|evidence_line| place(run, evidence_line)).collect()
 }
 
-fn place(run: &Run, evidence_line: &Evidence) -> Option<Place> {
+fn place(run: &Run, evidence_line: &StoredEvidence) -> Option<Place> {
     let text: String =
         evidence_line.text.lines().next()?.trim().chars().take_while(|c| *c != '…').take(COMPARED_CHARS).collect();
     let text = text.split("[redacted]").next().filter(|text| !text.is_empty())?;

@@ -11,11 +11,12 @@ mod time;
 
 use base64::Engine as _;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+use record::read_back::StoredTest;
 use sha2::{Digest as _, Sha256};
 use support::text::human_ms;
 
 use crate::printable::{defuse_ci_commands, one_line};
-use crate::run::{Outcome, Run, TestDuration};
+use crate::run::{Outcome, Run, summarize_tests};
 
 const CSS: &str = include_str!("page.css");
 const JS: &str = include_str!("page.js");
@@ -200,7 +201,7 @@ fn phases(run: &Run) -> Markup {
                                         (phase.note)
                                     }
                                 }
-                                @if let Some((failed, all)) = phase.summarize_tests(TESTS_SHOWN) { (tests(&failed, &all)) }
+                                @if let Some((failed, all)) = summarize_tests(&phase.tests, TESTS_SHOWN) { (tests(&failed, &all)) }
                             }
                         }
                     }
@@ -211,7 +212,7 @@ fn phases(run: &Run) -> Markup {
 }
 
 /// The table rows for a step's test cases: the failed ones, then the totals.
-fn tests(failed: &[&TestDuration], all: &str) -> Markup {
+fn tests(failed: &[&StoredTest], all: &str) -> Markup {
     html! {
         @for test in failed {
             tr {

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
+use record::read_back::{StoredNode, StoredPlan};
 use support::text::count_of;
 
 use super::svg::{WIDTH, f, fitting, label, picture, px};
-use crate::plan::{Node, Plan};
 
 /// Where a node's box ends and its wires begin.
 const BOX: f64 = 330.0;
@@ -19,7 +19,7 @@ const ROW: f64 = 30.0;
 const DRAWN_MAX: usize = 60;
 
 /// Draws the network; empty if the run has no switches.
-pub(super) fn draw(plan: &Plan, active_legs: &BTreeMap<String, String>) -> Markup {
+pub(super) fn draw(plan: &StoredPlan, active_legs: &BTreeMap<String, String>) -> Markup {
     if plan.switches.is_empty() {
         return html! {};
     }
@@ -68,8 +68,8 @@ pub(super) fn draw(plan: &Plan, active_legs: &BTreeMap<String, String>) -> Marku
 
 /// Draws a node, marking the active leg of its bond if known.
 fn draw_node(
-    plan: &Plan,
-    (node, active): (&Node, Option<&str>),
+    plan: &StoredPlan,
+    (node, active): (&StoredNode, Option<&str>),
     top: f64,
     height: f64,
     rail: &impl Fn(&str) -> Option<f64>,
@@ -105,7 +105,7 @@ fn draw_node(
 }
 
 /// Draws a wire to a port, labelled with the port's VLANs and the bond leg's role. A spare leg is dashed.
-fn wire(plan: &Plan, (switch, number): (&str, u16), y: f64, leg: &str, rail: Option<f64>) -> Markup {
+fn wire(plan: &StoredPlan, (switch, number): (&str, u16), y: f64, leg: &str, rail: Option<f64>) -> Markup {
     let Some(to) = rail else { return html! {} };
     let (text, is_spare) = (plan.vlans(switch, number) + leg, leg == ", spare");
     html! {

@@ -11,9 +11,8 @@ use record::blocking::blocking;
 use record::event::{Event, EventKind};
 use record::exit::Blame;
 use record::origin::{TestKind, Tested};
-use record::read_back::{DOCUMENT_BYTES_MAX, KeptHeader};
+use record::read_back::{self, StoredHeader};
 use record::run_result::RunReport;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::git::Checkout;
@@ -189,19 +188,11 @@ fn read_run_records(events: &Utf8Path) -> Option<RunRecords> {
     let event: Event = serde_json::from_str(&first).ok()?;
     let EventKind::RunStarted { run, run_dir, .. } = event.event else { return None };
     let folder = Utf8Path::new(&run_dir);
-    let header: Option<KeptHeader> = read_document(&folder.join("run.json"));
-    let is_scenario = |header: &&KeptHeader| header.tested.kind == TestKind::Scenario;
+    let header: Option<StoredHeader> = read_back::load(&folder.join("run.json"));
+    let is_scenario = |header: &&StoredHeader| header.tested.kind == TestKind::Scenario;
     let k3s = header.as_ref().filter(is_scenario).map(|header| header.k3s.clone());
     let tested = header.map(|header| header.tested);
-    Some(RunRecords { run, k3s, tested, report: read_document(&folder.join("verdict.json")) })
-}
-
-/// Reads a JSON document of a run folder. Returns `None` if it cannot be read.
-fn read_document<T: DeserializeOwned>(path: &Utf8Path) -> Option<T> {
-    let file = std::fs::File::open(path).ok()?;
-    let mut text = String::new();
-    file.take(DOCUMENT_BYTES_MAX).read_to_string(&mut text).ok()?;
-    serde_json::from_str(&text).ok()
+    Some(RunRecords { run, k3s, tested, report: read_back::load(&folder.join("verdict.json")) })
 }
 
 /// The try that a run's verdict describes.
@@ -235,7 +226,7 @@ mod tests {
     fn a_known_failure_has_the_same_text_as_in_the_history() {
         let runs = Utf8Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/released/af782fd/runs");
         let folder = runs.join("20261222T170309Z-full-xr5eju");
-        let report: RunReport = read_document(&folder.join("verdict.json")).unwrap();
+        let report: RunReport = read_back::load(&folder.join("verdict.json")).unwrap();
         let message = try_from_report(report.run.clone(), &report).words;
         assert_eq!(message, "DISK-FULL no space left");
         assert_eq!(history::read_run(&folder).unwrap().details.finding, Some(message));
