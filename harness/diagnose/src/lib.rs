@@ -161,7 +161,7 @@ struct Session {
     notes: Notes,
     empty: u64,
     web_pages: usize,
-    runs: Vec<run_context::Run>,
+    runs: Vec<run_context::RunFolder>,
     /// The ids of all runs that were found so far.
     run_ids: Vec<String>,
     /// Number of archive members visited, read or not. Files in folders do not count, since the user put them there.
@@ -310,7 +310,7 @@ impl Session {
                 support::text::count_of(unpacked, "file")
             ));
         }
-        self.runs.extend(runs.into_iter().map(run_context::Run::without_clocks));
+        self.runs.extend(runs.into_iter().map(run_context::RunFolder::without_clocks));
     }
 
     /// Whether a larger archive member also exists in a folder with the same path and size. As with [`SeenFiles`],

@@ -16,7 +16,7 @@ const NODES_MAX: usize = 256;
 
 /// A run folder within a tree.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Run {
+pub(super) struct RunFolder {
     /// Where it is below the tree: empty, or a path that ends with `/`.
     pub(super) root: String,
     /// The run's id.
@@ -33,16 +33,17 @@ pub(super) struct Run {
 }
 
 /// Finds the run folders of a tree, in the order of their paths. `before` are those found in other trees.
-pub(super) fn find(tree: &mut dyn Tree, before: &[Run]) -> Vec<Run> {
+pub(super) fn find(tree: &mut dyn Tree, before: &[RunFolder]) -> Vec<RunFolder> {
     let of_run = |member: &Member| {
         let (root, file) = split(&member.path);
         matches!(file, "run.json" | "verdict.json").then(|| root.to_owned())
     };
     let roots: BTreeSet<String> = tree.members().iter().filter_map(of_run).collect();
-    let mut runs: Vec<Run> = Vec::new();
+    let mut runs: Vec<RunFolder> = Vec::new();
     for mut run in roots.into_iter().filter_map(|root| read_run(tree, root)) {
         let mut earlier_runs = before.iter().chain(&runs);
-        let needs_context = earlier_runs.clone().next().is_none() || (!run.passed() && earlier_runs.all(Run::passed));
+        let needs_context =
+            earlier_runs.clone().next().is_none() || (!run.passed() && earlier_runs.all(RunFolder::passed));
         if !needs_context {
             // These files are untrusted and may be large. Keeping the context of every run could use too much memory.
             run.context = Context { health: run.context.health, ..Context::default() };
@@ -56,7 +57,7 @@ fn split(path: &str) -> (&str, &str) {
     path.rfind('/').map_or(("", path), |at| path.split_at(at + 1))
 }
 
-fn read_run(tree: &mut dyn Tree, root: String) -> Option<Run> {
+fn read_run(tree: &mut dyn Tree, root: String) -> Option<RunFolder> {
     let mut read = |name: &str| document(tree, &format!("{root}{name}")).unwrap_or_default();
     let report = StoredVerdict::salvage(&read("verdict.json"));
     let id =
@@ -67,7 +68,7 @@ fn read_run(tree: &mut dyn Tree, root: String) -> Option<Run> {
     let context = plan.map_or(context.clone(), |plan| with_plan(context, &plan));
     let clocks = clocks(tree, &root);
     let has_failed_as_expected = context.health == Health::Passed && !context.errors.is_empty();
-    Some(Run { root, id: printable_name(&id), context, clocks, unfinished, has_failed_as_expected })
+    Some(RunFolder { root, id: printable_name(&id), context, clocks, unfinished, has_failed_as_expected })
 }
 
 /// Reads the run's measurements of its nodes' clocks from `nodes/NAME/clock.json`.
@@ -133,7 +134,7 @@ fn with_plan(mut context: Context, plan: &StoredPlan) -> Context {
     context
 }
 
-impl Run {
+impl RunFolder {
     /// Whether a file is evidence: something that the run's own classifier saw, rather than the harness's records of
     /// the run. `has` returns whether the tree has a non-empty file at a path.
     pub(super) fn is_evidence(&self, path: &str, has: &dyn Fn(&str) -> bool) -> bool {

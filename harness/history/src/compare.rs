@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::run::{PhaseDuration, Run};
+use crate::run::{IndexedRun, PhaseDuration};
 
 /// A phase counts as much slower if it took at least this many times as long …
 const LONGER_TIMES: u64 = 2;
@@ -84,9 +84,9 @@ impl PhasePair {
 
 /// Compares two runs.
 #[must_use]
-pub fn compare(first: &Run, second: &Run) -> Comparison {
+pub fn compare(first: &IndexedRun, second: &IndexedRun) -> Comparison {
     let phases = phases(&first.details.phases, &second.details.phases);
-    let signs = |run: &Run, other: &Run| {
+    let signs = |run: &IndexedRun, other: &IndexedRun| {
         let other_has = |sign: &str| other.details.evidence.iter().any(|line| line.sign == sign);
         let own = run.details.evidence.iter().filter(|line| !other_has(&line.sign));
         let mut says: Vec<String> = own.map(|line| line.says.clone()).collect();
@@ -178,7 +178,7 @@ fn pair(first: Option<&PhaseDuration>, second: Option<&PhaseDuration>) -> PhaseP
 const UNKNOWN: &str = "unknown";
 
 /// Reads a fact of a run; `None` if it is not known.
-type Fact = fn(&Run) -> Option<String>;
+type Fact = fn(&IndexedRun) -> Option<String>;
 
 /// What was tested.
 const INPUTS: [(&str, Fact); 7] =
@@ -212,7 +212,7 @@ const CONDITIONS: [(&str, Fact); 9] = [
 ];
 
 /// The container images that both runs pulled under one name, with different digests.
-fn changed_images(first: &Run, second: &Run) -> Vec<Difference> {
+fn changed_images(first: &IndexedRun, second: &IndexedRun) -> Vec<Difference> {
     let short = |digest: &str| short_digest(digest.trim_start_matches("sha256:")).unwrap_or_default();
     let changed = first.details.pulled_images.iter().filter_map(|(name, digest)| {
         let other = second.details.pulled_images.get(name).filter(|other| *other != digest)?;
@@ -221,7 +221,7 @@ fn changed_images(first: &Run, second: &Run) -> Vec<Difference> {
     changed.collect()
 }
 
-fn differences(facts: &[(&'static str, Fact)], first: &Run, second: &Run) -> Vec<Difference> {
+fn differences(facts: &[(&'static str, Fact)], first: &IndexedRun, second: &IndexedRun) -> Vec<Difference> {
     let unknown = || UNKNOWN.to_owned();
     facts
         .iter()

@@ -6,7 +6,7 @@ use camino::Utf8Path;
 use record::read_back::DOCUMENT_BYTES_MAX;
 
 use crate::find_runs::{FoundRun, RunsSource};
-use crate::run::{Relation, Run};
+use crate::run::{IndexedRun, Relation};
 use crate::run_folder::{ANNOTATION_BYTES_MAX, Documents, HEADER_BYTES_MAX, read_run};
 use crate::store::rows;
 use crate::{Error, Store, files, pack};
@@ -106,7 +106,7 @@ impl Store {
         Ok(imported)
     }
 
-    fn put_all(&mut self, runs: &[Run]) -> Result<(), Error> {
+    fn put_all(&mut self, runs: &[IndexedRun]) -> Result<(), Error> {
         self.write(|tx| runs.iter().try_for_each(|run| rows::put(tx, run)))
     }
 
@@ -116,9 +116,9 @@ impl Store {
         runs_source: &mut RunsSource,
         found_run: &FoundRun,
         (mover, bytes_left): (&files::RunMover, &mut u64),
-        pending: &mut Vec<Run>,
+        pending: &mut Vec<IndexedRun>,
         imported: &mut Imported,
-    ) -> Result<Option<Run>, Error> {
+    ) -> Result<Option<IndexedRun>, Error> {
         let entries = runs_source.entries(found_run)?;
         let mut document = |name: &str, max| match entries.iter().find(|entry| entry.name == name) {
             Some(entry) => runs_source.read(found_run, entry, max).map(Some),
@@ -177,7 +177,7 @@ impl Store {
     }
 
     /// Deletes the imported annotation from the staged folder if the local one is newer.
-    fn discard_older_annotation(&self, run: &Run, folder: &Utf8Path) -> Result<(), Error> {
+    fn discard_older_annotation(&self, run: &IndexedRun, folder: &Utf8Path) -> Result<(), Error> {
         let (ours, path) = (self.run(&run.id)?.run.annotation, folder.join("annotation.json"));
         if ours.zip(run.annotation.as_ref()).is_some_and(|(ours, theirs)| ours.order() > theirs.order()) {
             std::fs::remove_file(&path).map_err(|source| Error::Io { action: "removing", path, source })?;

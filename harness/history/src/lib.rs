@@ -7,7 +7,7 @@
 //! | file | concern |
 //! |---|---|
 //! | `run` | what the history knows of a run |
-//! | `run_folder` | reads a run folder from any machine and any version into a [`Run`] |
+//! | `run_folder` | reads a run folder from any machine and any version into a [`IndexedRun`] |
 //! | `files` | size-limited reads and atomic writes |
 //! | `schema.sql` | the tables, and the definition of flaky |
 //! | `store` | opens, migrates, writes and synchronizes the index |
@@ -48,8 +48,8 @@ pub use error::Error;
 pub use gc::{Bounds, Collected, RemovedRun};
 pub use import::Imported;
 pub use k3s_builds::{is_own_build, k3s_of};
-pub use query::{Count, Episode, Failure, Filter, FilterValues, Listed, LostTime, Point, Series};
-pub use run::{Annotation, Details, EvidenceLine, Host, Outcome, PhaseDuration, RecordDigest, Relation, Run};
+pub use query::{Count, Episode, FailedRun, Filter, FilterValues, Listed, LostTime, Point, Series};
+pub use run::{Annotation, Details, EvidenceLine, Host, IndexedRun, Outcome, PhaseDuration, RecordDigest, Relation};
 pub use run_folder::{is_run_id, read_run};
 pub use store::{Store, Synced};
 pub use totals::Total;

@@ -18,7 +18,7 @@ use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipWriter};
 
 use crate::find_runs::{self, FILE_BYTES_MAX, FoundRun, RunsSource};
-use crate::run::{RecordDigest, Run};
+use crate::run::{IndexedRun, RecordDigest};
 use crate::run_folder::Documents;
 use crate::{Error, is_run_id};
 
@@ -70,7 +70,7 @@ pub struct Pack {
     /// Its list of runs.
     pub list: PackList,
     /// Its runs, in the order of the list.
-    pub runs: Vec<Run>,
+    pub runs: Vec<IndexedRun>,
 }
 
 /// Writes the records of runs into a pack. The file appears at `path` only once it is complete.
@@ -155,7 +155,11 @@ pub(crate) fn add_run(
 type FileVisitor<'a> = &'a mut dyn FnMut(&str, &str, Vec<u8>) -> Result<Vec<u8>, Error>;
 
 /// Passes the files of a run to `visit`, `run.json` first and the others in name order, and builds the run's [`Unit`].
-fn pack_run(runs_source: &mut RunsSource, found_run: &FoundRun, visit: FileVisitor<'_>) -> Result<(Unit, Run), Error> {
+fn pack_run(
+    runs_source: &mut RunsSource,
+    found_run: &FoundRun,
+    visit: FileVisitor<'_>,
+) -> Result<(Unit, IndexedRun), Error> {
     let (mut documents, mut digest, mut left_out) = (Documents::default(), Sha256::new(), Vec::new());
     let (mut id, mut total_bytes) = (String::new(), 0);
     let entries = runs_source.entries(found_run)?;

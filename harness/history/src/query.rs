@@ -11,7 +11,7 @@ use serde_json::json;
 use verdict::Blame;
 
 use crate::store::rows::{parse_enum, read_row, timestamp, unsigned};
-use crate::{Error, Outcome, Run, Store, k3s_of};
+use crate::{Error, IndexedRun, Outcome, Store, k3s_of};
 
 /// Matches a scenario name against a run's name, which may have a steps suffix: see [`record::origin::scenario_of`].
 const OF_SCENARIO: &str = "? IN (name, substr(name, 1, instr(name || ', ', ', ') - 1))";
@@ -81,7 +81,7 @@ impl Filter {
 pub struct Listed {
     /// The run.
     #[serde(flatten)]
-    pub run: Run,
+    pub run: IndexedRun,
     /// Whether it failed and the same test also passed.
     pub flaky: bool,
 }
@@ -107,12 +107,12 @@ pub struct Point {
     /// The guest image, if the run got that far.
     pub image: Option<Arc<str>>,
     /// How it failed; none for a run that passed.
-    pub failure: Option<Box<Failure>>,
+    pub failure: Option<Box<FailedRun>>,
 }
 
 /// How a point's run failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct FailedRun {
     /// The run.
     pub run: String,
     /// How long it took.
@@ -185,9 +185,9 @@ impl Interner {
 /// An episode: the runs of one test on one state of the sources, counted by outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Episode {
-    /// See [`Failure::test`].
+    /// See [`FailedRun::test`].
     pub test: String,
-    /// See [`Failure::sources`].
+    /// See [`FailedRun::sources`].
     pub sources: String,
     /// The scenario's name, or the command's.
     pub name: String,
@@ -275,7 +275,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Index`].
-    pub fn same_test(&self, run: &Run) -> Result<Filter, Error> {
+    pub fn same_test(&self, run: &IndexedRun) -> Result<Filter, Error> {
         let branch = run.origin.sources.as_ref().and_then(|sources| sources.branch.clone());
         let query = "SELECT DISTINCT k3s FROM runs WHERE name = ?";
         let mut labels: Vec<String> = self.rows(query, &[Value::from(run.name.clone())], |row| row.get(0))?;
@@ -466,8 +466,8 @@ fn episode(row: &Row<'_>) -> rusqlite::Result<Episode> {
 }
 
 /// Reads a failure from the eighth and later columns.
-fn failure(row: &Row<'_>, interner: &mut Interner) -> rusqlite::Result<Failure> {
-    Ok(Failure {
+fn failure(row: &Row<'_>, interner: &mut Interner) -> rusqlite::Result<FailedRun> {
+    Ok(FailedRun {
         run: row.get(7)?,
         elapsed_ms: row.get::<_, Option<i64>>(8)?.map_or(0, unsigned),
         is_command: row.get(9)?,

@@ -11,7 +11,7 @@ use verdict::Blame;
 
 /// A run, as read from its folder.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Run {
+pub struct IndexedRun {
     /// Its id, also the name of its folder.
     pub id: String,
     /// Distinguishes two records with the same id.
@@ -58,7 +58,7 @@ pub struct Run {
     pub details: Details,
 }
 
-impl Run {
+impl IndexedRun {
     /// Whether only its result is left: [`crate::Store::collect`] has removed its logs.
     #[must_use]
     pub fn is_only_result(&self) -> bool {

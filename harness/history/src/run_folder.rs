@@ -1,4 +1,4 @@
-//! Reads a run folder into a [`Run`]. This is the trust boundary: all content is validated and size-limited here.
+//! Reads a run folder into a [`IndexedRun`]. This is the trust boundary: all content is validated and size-limited here.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use verdict::Blame;
 
 use crate::Error;
 use crate::files::{bytes_below, read_bounded};
-use crate::run::{Annotation, Details, EvidenceLine, Host, Outcome, PhaseDuration, RecordDigest, Run};
+use crate::run::{Annotation, Details, EvidenceLine, Host, IndexedRun, Outcome, PhaseDuration, RecordDigest};
 
 /// Largest `run.json`, bytes.
 pub(crate) const HEADER_BYTES_MAX: u64 = 1 << 20;
@@ -82,7 +82,7 @@ pub(crate) fn is_torn(folder: &Utf8Path) -> bool {
 ///
 /// # Errors
 /// [`Error`] if it has no valid `run.json`, or another of its documents is damaged.
-pub fn read_run(folder: &Utf8Path) -> Result<Run, Error> {
+pub fn read_run(folder: &Utf8Path) -> Result<IndexedRun, Error> {
     let documents = Documents {
         header: read_bounded(&folder.join("run.json"), HEADER_BYTES_MAX)?.ok_or_else(|| Error::Document {
             path: folder.to_string(),
@@ -122,7 +122,7 @@ impl Documents {
     }
 
     /// Parses the documents into the run that they describe; errors name `place`.
-    pub(crate) fn run(&self, place: &str, bytes: u64) -> Result<Run, Error> {
+    pub(crate) fn run(&self, place: &str, bytes: u64) -> Result<IndexedRun, Error> {
         let header: StoredHeader = parse(&self.header, place, "run.json")?;
         let invalid = |name: &str, why: String| Error::Document { path: format!("{place}/{name}"), why };
         if !is_run_id(&header.run) {
@@ -141,7 +141,7 @@ impl Documents {
         }
         let annotation = self.annotation.as_deref().map(|bytes| parse(bytes, place, "annotation.json")).transpose()?;
         let run = build_run(header, report, annotation.map(bounded), self.digest(), bytes);
-        Ok(Run { result_bytes: self.bytes(), ..run })
+        Ok(IndexedRun { result_bytes: self.bytes(), ..run })
     }
 }
 
@@ -171,9 +171,9 @@ fn build_run(
     annotation: Option<Annotation>,
     record: RecordDigest,
     bytes: u64,
-) -> Run {
+) -> IndexedRun {
     let lines = |lines: Vec<String>| lines.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect();
-    let mut run = Run {
+    let mut run = IndexedRun {
         id: header.run,
         record,
         started: header.started,
@@ -218,7 +218,7 @@ fn build_run(
 }
 
 /// Adds the contents of `verdict.json` to the run.
-fn add_report(run: &mut Run, report: StoredVerdict) {
+fn add_report(run: &mut IndexedRun, report: StoredVerdict) {
     run.outcome = report.outcome();
     let (verdict, failure) = (report.found, report.failure.unwrap_or_default());
     run.blame = report.blame.filter(|_| !report.passed).and_then(Blame::unless_interrupted);

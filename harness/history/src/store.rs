@@ -16,7 +16,7 @@ use nix::sys::statfs::{
 };
 use rusqlite::{Connection, ErrorCode, OpenFlags, Transaction, TransactionBehavior};
 
-use crate::run::Run;
+use crate::run::IndexedRun;
 use crate::{Error, files};
 pub use sync::Synced;
 
@@ -182,7 +182,7 @@ impl Store {
     ///
     /// # Errors
     /// [`Error::Index`].
-    pub fn record(&mut self, run: &Run) -> Result<(), Error> {
+    pub fn record(&mut self, run: &IndexedRun) -> Result<(), Error> {
         self.write(|tx| rows::put(tx, run))
     }
 

@@ -6,7 +6,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use serde_json::{Value, json};
 
 use crate::store::rows;
-use crate::{Run, Store, read_run};
+use crate::{IndexedRun, Store, read_run};
 
 /// A temporary state folder.
 pub(crate) struct State(tempfile::TempDir);
@@ -30,7 +30,7 @@ impl State {
     }
 
     /// Opens this folder's index and inserts these runs, without creating folders for them.
-    pub(crate) fn index(&self, runs: &[Run]) -> Store {
+    pub(crate) fn index(&self, runs: &[IndexedRun]) -> Store {
         let mut store = Store::open(self.path()).unwrap().0;
         store.write(|tx| runs.iter().try_for_each(|run| rows::put(tx, run))).unwrap();
         store
@@ -113,7 +113,7 @@ impl Record {
     }
 
     /// The run as it would be read from its folder.
-    pub(crate) fn run(&self) -> Run {
+    pub(crate) fn run(&self) -> IndexedRun {
         let elsewhere = State::new();
         read_run(&elsewhere.add(self)).unwrap()
     }

@@ -1,29 +1,29 @@
 //! The runs of one attempt of a campaign, in chronological order.
 
-use crate::run::Run;
+use crate::run::ReportedRun;
 
 /// The runs of one attempt, earliest first; never empty. The last one counts, because an attempt is only rerun if the
 /// earlier runs gave no result for the test.
 pub(crate) struct Tries<'a> {
-    runs: Vec<&'a Run>,
+    runs: Vec<&'a ReportedRun>,
     /// A name that no other attempt of the report has.
     pub(crate) name: String,
 }
 
 impl<'a> Tries<'a> {
     /// The run that counts.
-    pub(crate) fn last(&self) -> &'a Run {
+    pub(crate) fn last(&self) -> &'a ReportedRun {
         self.runs[self.runs.len() - 1]
     }
 
     /// The runs before the last.
-    pub(crate) fn earlier(&self) -> &[&'a Run] {
+    pub(crate) fn earlier(&self) -> &[&'a ReportedRun] {
         &self.runs[..self.runs.len() - 1]
     }
 }
 
 /// Groups runs by attempt, in the order given. A run outside a campaign forms its own group.
-pub(crate) fn by_attempt(runs: &[Run]) -> Vec<Tries<'_>> {
+pub(crate) fn by_attempt(runs: &[ReportedRun]) -> Vec<Tries<'_>> {
     let mut all: Vec<Tries<'_>> = Vec::new();
     let mut group_indices = std::collections::BTreeMap::new();
     for run in runs {

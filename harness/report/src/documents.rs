@@ -1,4 +1,4 @@
-//! Parses the documents of a run folder into a [`Run`]. Past this boundary, every text is length-limited and printable.
+//! Parses the documents of a run folder into a [`ReportedRun`]. Past this boundary, every text is length-limited and printable.
 
 use record::read_back::{self, StoredHeader, StoredPlan, StoredVerdict};
 use serde::Deserialize as _;
@@ -8,7 +8,7 @@ use support::text::redact::Redactor;
 
 use crate::plan::PlannedSteps;
 use crate::printable::one_line;
-use crate::run::{Log, Outcome, Run};
+use crate::run::{Log, Outcome, ReportedRun};
 use crate::run_folder::ReadError;
 use crate::timeline::Timeline;
 
@@ -43,7 +43,7 @@ impl Documents {
     ///
     /// # Errors
     /// [`ReadError::Document`] if `run.json` or `verdict.json` is invalid, or they belong to different runs.
-    pub fn run(mut self, redactor: &Redactor) -> Result<Run, ReadError> {
+    pub fn run(mut self, redactor: &Redactor) -> Result<ReportedRun, ReadError> {
         let header = parse("run.json", &self.header, redactor, StoredHeader::deserialize)?;
         let read_verdict = |bytes| parse("verdict.json", bytes, redactor, |document| verdict_of(&header, document));
         let verdict = self.verdict.as_deref().map(read_verdict).transpose()?;
@@ -63,7 +63,7 @@ impl Documents {
         if timeline.left_out > 0 {
             self.lacks.push(format!("{} more phases, restarts and signs", timeline.left_out));
         }
-        Ok(Run {
+        Ok(ReportedRun {
             id: one_line(&header.run, NAME_CHARS_MAX),
             name: one_line(&header.scenario, NAME_CHARS_MAX),
             k3s: one_line(&header.k3s, NAME_CHARS_MAX),

@@ -3,14 +3,14 @@
 use serde_json::json;
 use support::text::printable::printable_json;
 
-use crate::run::Run;
+use crate::run::ReportedRun;
 
 /// Schema version of the document.
 const SCHEMA_VERSION: u32 = 1;
 
 /// The runs with their verdicts, plans and times, but without their logs, which are in the run folders.
 #[must_use]
-pub fn json(runs: &[Run]) -> String {
+pub fn json(runs: &[ReportedRun]) -> String {
     printable_json(&json!({ "schema_version": SCHEMA_VERSION, "runs": runs }).to_string()).into_owned() + "\n"
 }
 

@@ -18,7 +18,7 @@ use support::text::printable::defuse_ci_commands;
 
 use crate::attempt_runs::{Tries, by_attempt};
 use crate::printable::one_line;
-use crate::run::{Outcome, Run};
+use crate::run::{Outcome, ReportedRun};
 
 /// GitLab reads files below 30 MB.
 pub const JUNIT_BYTES_MAX: usize = 29_000_000;
@@ -36,7 +36,7 @@ enum Detail {
 ///
 /// # Errors
 /// [`SerializeError`] if it cannot be written as XML.
-pub fn junit(runs: &[Run], bytes_max: usize) -> Result<String, SerializeError> {
+pub fn junit(runs: &[ReportedRun], bytes_max: usize) -> Result<String, SerializeError> {
     let attempts = by_attempt(runs);
     let write = |detail| report(&attempts, detail).to_string().map(|xml| defuse_ci_commands(&xml).into_owned());
     for detail in [Detail::All, Detail::NoPhases] {
@@ -84,7 +84,7 @@ fn suite(name: &str, attempts: &[&Tries<'_>]) -> TestSuite {
     suite
 }
 
-fn duration(run: &Run) -> Duration {
+fn duration(run: &ReportedRun) -> Duration {
     Duration::from_millis(run.verdict.elapsed_ms)
 }
 
@@ -118,7 +118,7 @@ fn case(tries: &Tries<'_>, detail: Detail) -> TestCase {
 
 /// Classifies a run for JUnit: a failure if the product is to blame, an error if it did not pass for another reason,
 /// and `None` if it passed.
-fn kind(run: &Run) -> Option<NonSuccessKind> {
+fn kind(run: &ReportedRun) -> Option<NonSuccessKind> {
     match (run.outcome, run.verdict.blame) {
         (Outcome::Passed, _) => None,
         (Outcome::Failed, Some(Blame::Product)) => Some(NonSuccessKind::Failure),
@@ -126,12 +126,12 @@ fn kind(run: &Run) -> Option<NonSuccessKind> {
     }
 }
 
-fn type_of(run: &Run) -> &'static str {
+fn type_of(run: &ReportedRun) -> &'static str {
     if run.outcome == Outcome::Unfinished { "no verdict" } else { run.blamed() }
 }
 
 /// A one-line message with everything important, since many consumers show nothing else.
-fn message(run: &Run) -> String {
+fn message(run: &ReportedRun) -> String {
     let mut message = match run.outcome {
         Outcome::Unfinished | Outcome::Interrupted => format!("{}: {}", run.outcome.word(), run.why()),
         Outcome::Failed | Outcome::Passed => format!("{} is to blame: {}", run.blamed(), run.why()),
@@ -146,13 +146,13 @@ fn message(run: &Run) -> String {
 }
 
 /// The text inside of a `failure` or `error` element: the message, then the details.
-fn content(run: &Run, detail: Detail) -> String {
+fn content(run: &ReportedRun, detail: Detail) -> String {
     let description = if detail == Detail::MessagesOnly { String::new() } else { description(run) };
     format!("{}\n{description}", message(run))
 }
 
 /// The verdict as multi-line text.
-fn description(run: &Run) -> String {
+fn description(run: &ReportedRun) -> String {
     let found = &run.verdict.found;
     let mut out = String::new();
     let mut add_line = |what: &str, text: &str| {
@@ -239,7 +239,7 @@ fn test_case(tries: &Tries<'_>, step: &StoredPhase, test: &StoredTest) -> TestCa
     case
 }
 
-fn phase_status(run: &Run, phase: &StoredPhase) -> TestCaseStatus {
+fn phase_status(run: &ReportedRun, phase: &StoredPhase) -> TestCaseStatus {
     // Every failed step is reported, including those that ran after the first failure.
     let ended_the_run = phase.step.is_some()
         || run.verdict.failure.as_ref().is_some_and(|failure| {
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
     use crate::testing::{HOSTILE, Record};
 
-    fn xml(runs: &[Run]) -> String {
+    fn xml(runs: &[ReportedRun]) -> String {
         junit(runs, JUNIT_BYTES_MAX).unwrap()
     }
 
@@ -287,7 +287,8 @@ mod tests {
         killed.verdict = None;
         let unknown = Record::failed(6, "weather", "x");
         let others = ["environment", "harness", "configuration", "interrupted"];
-        let mut runs: Vec<Run> = others.iter().zip(1..).map(|(blame, n)| Record::failed(n, blame, "x").run()).collect();
+        let mut runs: Vec<ReportedRun> =
+            others.iter().zip(1..).map(|(blame, n)| Record::failed(n, blame, "x").run()).collect();
         runs.extend([killed.run(), unknown.run(), Record::failed(7, "product", "x").run(), Record::passed(8).run()]);
         let report = read(&xml(&runs));
         let suite = &report.test_suites[0];
@@ -411,7 +412,7 @@ mod tests {
 
     #[test]
     fn least_important_details_are_dropped_first() {
-        let runs: Vec<Run> = (0..50).map(|n| Record::failed(n, "product", &"x<".repeat(900)).run()).collect();
+        let runs: Vec<ReportedRun> = (0..50).map(|n| Record::failed(n, "product", &"x<".repeat(900)).run()).collect();
         let all = xml(&runs).len();
         let less = junit(&runs, all - 1).unwrap();
         assert!(less.len() < all && less.contains("left out, as the file") && !less.contains(": phases"));

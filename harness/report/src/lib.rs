@@ -4,7 +4,7 @@
 //! | file | concern |
 //! |---|---|
 //! | `run` | what a report knows of a run |
-//! | `documents` | parses the documents of a run folder, of any version, into a [`Run`] with bounded, printable texts |
+//! | `documents` | parses the documents of a run folder, of any version, into a [`ReportedRun`] with bounded, printable texts |
 //! | `run_folder` | reads a run folder, with size limits |
 //! | `plan`, `timeline` | the nodes that each step acts on; what happened when |
 //! | `attempt_runs` | the runs of one attempt, in order |
@@ -48,5 +48,5 @@ pub use otlp::{TraceContext, VariableError, otlp, pairs};
 pub use page::{PAGE_LOGS_BYTES_MAX, html};
 pub use perfetto::trace;
 pub use recent::{Recent, RecentRun};
-pub use run::{Log, Outcome, Run};
+pub use run::{Log, Outcome, ReportedRun};
 pub use run_folder::{ReadError, read, unreadable};

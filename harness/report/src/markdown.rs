@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use support::text::human_ms;
 
 use crate::printable::one_line;
-use crate::run::{Outcome, Run, summarize_tests};
+use crate::run::{Outcome, ReportedRun, summarize_tests};
 
 /// Largest summary of a step that GitHub accepts.
 pub const SUMMARY_BYTES_MAX: usize = 1 << 20;
@@ -25,14 +25,15 @@ const PASSES_SHOWN: usize = 500;
 /// Renders runs as Markdown of at most `bytes_max` bytes. Runs that did not pass are shown in full, and passed runs are
 /// collapsed.
 #[must_use]
-pub fn markdown(runs: &[Run], bytes_max: usize) -> String {
-    let (passed, others): (Vec<&Run>, Vec<&Run>) = runs.iter().partition(|run| run.outcome == Outcome::Passed);
+pub fn markdown(runs: &[ReportedRun], bytes_max: usize) -> String {
+    let (passed, others): (Vec<&ReportedRun>, Vec<&ReportedRun>) =
+        runs.iter().partition(|run| run.outcome == Outcome::Passed);
     let mut out = String::new();
     if runs.len() > 1 {
-        let _ = writeln!(out, "## {}\n", Run::describe_pass_count(runs));
+        let _ = writeln!(out, "## {}\n", ReportedRun::describe_pass_count(runs));
     }
     let alone = runs.len() == 1;
-    let in_full: &[&Run] = if alone && others.is_empty() { &passed } else { &others };
+    let in_full: &[&ReportedRun] = if alone && others.is_empty() { &passed } else { &others };
     let mut bytes_left = bytes_max.saturating_sub(out.len() + END_BYTES);
     // Add all verdicts first, then their details if they fit.
     let mut parts: Vec<(String, String)> = Vec::new();
@@ -74,7 +75,7 @@ pub fn markdown(runs: &[Run], bytes_max: usize) -> String {
 }
 
 /// The essential part: how the run ended, why, and the evidence.
-fn verdict(run: &Run) -> String {
+fn verdict(run: &ReportedRun) -> String {
     let found = &run.verdict.found;
     let time = if run.outcome == Outcome::Unfinished {
         String::new()
@@ -130,7 +131,7 @@ fn verdict(run: &Run) -> String {
 }
 
 /// The reference part: remedies and phases.
-fn details(run: &Run) -> String {
+fn details(run: &ReportedRun) -> String {
     let (mut out, verdict) = (String::new(), &run.verdict);
     let failure_message = run.failure_message();
     if !failure_message.is_empty() && failure_message != run.why() {
@@ -165,7 +166,7 @@ fn details(run: &Run) -> String {
     out
 }
 
-fn passes(runs: &[&Run]) -> String {
+fn passes(runs: &[&ReportedRun]) -> String {
     if runs.is_empty() {
         return String::new();
     }
@@ -266,7 +267,7 @@ mod tests {
 
     #[test]
     fn size_limit_is_respected_and_omissions_are_noted() {
-        let runs: Vec<Run> = (0..60)
+        let runs: Vec<ReportedRun> = (0..60)
             .map(|n| Record::failed(n, "product", &"|".repeat(900)).run())
             .chain([Record::passed(1).run()])
             .collect();

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use support::text::printable::printable_json;
 
-use crate::run::{Outcome, Run};
+use crate::run::{Outcome, ReportedRun};
 use crate::timeline::Span;
 
 /// Maximum number of events per span; OpenTelemetry's default.
@@ -113,12 +113,12 @@ impl Parent {
 
 /// The runs as traces: the body of a request to `/v1/traces`.
 #[must_use]
-pub fn otlp(runs: &[Run], context: &TraceContext) -> String {
+pub fn otlp(runs: &[ReportedRun], context: &TraceContext) -> String {
     let resources: Vec<Value> = runs.iter().map(|run| resource(run, context)).collect();
     printable_json(&json!({ "resourceSpans": resources }).to_string()).into_owned() + "\n"
 }
 
-fn resource(run: &Run, context: &TraceContext) -> Value {
+fn resource(run: &ReportedRun, context: &TraceContext) -> Value {
     let host = &run.origin.runner.name;
     let mut values = BTreeMap::from([("service.version", run.harness_version.as_str()), ("host.name", host)]);
     values.extend(context.resource.iter().map(|(name, value)| (name.as_str(), value.as_str())));
@@ -136,7 +136,7 @@ fn resource(run: &Run, context: &TraceContext) -> Value {
 }
 
 /// The root span of a run.
-fn root_span(run: &Run, trace: &str, parent: Option<&Parent>) -> Value {
+fn root_span(run: &ReportedRun, trace: &str, parent: Option<&Parent>) -> Value {
     let (verdict, timeline) = (&run.verdict, &run.timeline);
     let (status, code) = match run.outcome {
         Outcome::Passed => ("success", STATUS_OK),
@@ -188,7 +188,7 @@ fn root_span(run: &Run, trace: &str, parent: Option<&Parent>) -> Value {
 }
 
 /// The span of a phase, or of a node's part of it.
-fn phase(run: &Run, trace: &str, at: usize, span: &Span) -> Value {
+fn phase(run: &ReportedRun, trace: &str, at: usize, span: &Span) -> Value {
     let outcome = if span.outcome.is_empty() { "did not end" } else { &span.outcome };
     let is_failure = span.outcome == "failed";
     let texts = [
@@ -221,12 +221,12 @@ fn attribute(name: &str, value: &str) -> Option<Value> {
 }
 
 /// A deterministic id of `bytes` bytes for a part of a run.
-fn id(run: &Run, part: &str, bytes: usize) -> String {
+fn id(run: &ReportedRun, part: &str, bytes: usize) -> String {
     support::text::hex(&Sha256::digest(format!("{}\n{part}", run.id))[..bytes])
 }
 
 /// Nanoseconds since 1970, as a string, which OTLP's JSON encoding requires.
-fn nanos(run: &Run, after_ms: u64) -> String {
+fn nanos(run: &ReportedRun, after_ms: u64) -> String {
     let zero: Timestamp = run.timeline.zero.unwrap_or(run.started);
     let after = SignedDuration::from_millis(i64::try_from(after_ms).unwrap_or(i64::MAX));
     zero.checked_add(after).unwrap_or(Timestamp::MAX).as_nanosecond().max(0).to_string()
@@ -253,7 +253,7 @@ mod tests {
         context
     }
 
-    fn run(line: &str) -> Run {
+    fn run(line: &str) -> ReportedRun {
         let mut run = Record::failed(1, "product", line).attempt(3, 0).run();
         let node = Some("server-1".to_owned());
         run.timeline.zero = Some(run.started);

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use support::text::printable::printable_json;
 
-use crate::run::Run;
+use crate::run::ReportedRun;
 use crate::timeline::Span;
 
 /// Maximum number of threads per node. Overlapping phases get one each.
@@ -11,7 +11,7 @@ const LANES_MAX: usize = 100;
 
 /// Renders runs as one trace, with a process per run and a thread for the lab and for each node.
 #[must_use]
-pub fn trace(runs: &[Run]) -> String {
+pub fn trace(runs: &[ReportedRun]) -> String {
     let first = runs.iter().filter_map(|run| run.timeline.zero).min();
     let mut events = Vec::new();
     for (run, pid) in runs.iter().zip(1_usize..) {
@@ -24,7 +24,7 @@ pub fn trace(runs: &[Run]) -> String {
     printable_json(&json!({ "displayTimeUnit": "ms", "traceEvents": events }).to_string()).into_owned()
 }
 
-fn add_run_events(events: &mut Vec<Value>, run: &Run, pid: usize, begun_ms: u64) {
+fn add_run_events(events: &mut Vec<Value>, run: &ReportedRun, pid: usize, begun_ms: u64) {
     let timeline = &run.timeline;
     let us = |ms: u64| (begun_ms + ms) * 1000;
     let mut rows: Vec<Option<&str>> = vec![None];
@@ -76,7 +76,7 @@ mod tests {
     use crate::testing::{HOSTILE, Record};
     use crate::timeline::{Mark, MarkKind, Share};
 
-    fn run(minute: u32, line: &str) -> Run {
+    fn run(minute: u32, line: &str) -> ReportedRun {
         let mut run = Record::failed(minute, "product", line).run();
         let timeline = &mut run.timeline;
         timeline.zero = Some(run.started);

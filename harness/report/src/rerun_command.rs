@@ -2,7 +2,7 @@
 
 use record::origin::TestKind;
 
-use crate::run::Run;
+use crate::run::ReportedRun;
 
 /// Options that affect how a run was observed, not what it did.
 const OBSERVER_OPTIONS: [&str; 2] = ["--format=", "--wait-for-host="];
@@ -10,7 +10,7 @@ const OBSERVER_OPTIONS: [&str; 2] = ["--format=", "--wait-for-host="];
 /// Returns the run's command line with the same seed. Options from environment variables or `harness.yaml` are made
 /// explicit, since those may differ where the command is pasted. Every argument is shell-quoted, because the records
 /// are untrusted.
-pub(crate) fn command(run: &Run) -> String {
+pub(crate) fn command(run: &ReportedRun) -> String {
     let args: Vec<&str> = match run.tested.kind {
         // The command that `harness detect --command` has run comes after its own options and `--`.
         TestKind::Command => run.command.iter().skip_while(|arg| *arg != "--").skip(1).map(String::as_str).collect(),

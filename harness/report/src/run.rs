@@ -19,7 +19,7 @@ const LATER_FAILURES_MAX: usize = 10;
 
 /// A run, as read from its folder. Every text in it is length-limited and free of terminal control characters.
 #[derive(Debug, Clone, Serialize)]
-pub struct Run {
+pub struct ReportedRun {
     /// Its id, also the name of its folder.
     pub id: String,
     /// The scenario's name, or a description of the command.
@@ -86,7 +86,7 @@ pub struct Log {
     pub cut_bytes: u64,
 }
 
-impl Run {
+impl ReportedRun {
     /// Describes how many of the runs passed.
     pub(crate) fn describe_pass_count(runs: &[Self]) -> String {
         match runs.iter().filter(|run| run.outcome != Outcome::Passed).count() {
@@ -114,7 +114,7 @@ impl Run {
     }
 
     /// The failure mode or look-alike that explains a failure. If a step is the cause, it is only a possible
-    /// explanation: see [`Run::known_cause`].
+    /// explanation: see [`ReportedRun::known_cause`].
     #[must_use]
     pub fn mode(&self) -> Option<&str> {
         self.verdict.found.mode().filter(|_| self.outcome != Outcome::Passed)

@@ -11,7 +11,7 @@ use support::text::printable::printable;
 use support::text::redact::Redactor;
 
 use crate::documents::{Documents, sanitize_text};
-use crate::run::{Log, Run};
+use crate::run::{Log, ReportedRun};
 
 /// Maximum bytes read from each of `events.ndjson` and `host.ndjson`, enough for hours of a run. The middle of a larger
 /// file is skipped.
@@ -47,8 +47,8 @@ pub enum ReadError {
 ///
 /// # Errors
 /// [`ReadError`] if it has no valid `run.json` or its verdict is damaged. Other unreadable files are listed in
-/// [`Run::lacks`].
-pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Result<Run, ReadError> {
+/// [`ReportedRun::lacks`].
+pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Result<ReportedRun, ReadError> {
     let mut lacks = Vec::new();
     let header = read_document(&folder.join("run.json"))?.ok_or_else(|| ReadError::NoRun(folder.to_owned()))?;
     let verdict = read_document(&folder.join("verdict.json"))?;
@@ -85,7 +85,7 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
 ///
 /// # Errors
 /// Returns `error` if the folder does not exist or has no name to report it by.
-pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> Result<Run, ReadError> {
+pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> Result<ReportedRun, ReadError> {
     if !folder.is_dir() {
         return Err(error);
     }

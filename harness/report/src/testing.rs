@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use support::text::redact::Redactor;
 
 use crate::documents::Documents;
-use crate::run::Run;
+use crate::run::ReportedRun;
 
 /// Hostile guest output: markup, escape sequences and CI commands.
 pub(crate) const HOSTILE: &str = "</pre><script>alert(1)</script> ]]> <![CDATA[ | a | `b` ```\n::set-output name=x::y\n  ::error::z\n##[add-path]/x ##vso[task.setvariable] ${{ secrets.X }} @someone #1 \x1b[31mred\x1b[0m \u{202e}txt.exe &amp; [l](http://x.example) ![i](http://x.example/i.png) $a$ <img src=http://x.example onerror=alert(1)>\"' onload=x";
@@ -97,7 +97,7 @@ impl Record {
         self
     }
 
-    pub(crate) fn run(self) -> Run {
+    pub(crate) fn run(self) -> ReportedRun {
         let documents = Documents {
             header: self.header.to_string().into(),
             verdict: self.verdict.map(|verdict| verdict.to_string().into()),

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use history::campaign::{Conclusion, Manifest, Merged, PlannedAttempt, Returned, merge};
-use history::{Run, pack};
+use history::{IndexedRun, pack};
 use model::config::Quarantine;
 use record::error::CommandError;
 use record::exit::Blame;
@@ -50,7 +50,7 @@ pub(super) struct Args {
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let manifest = read_manifest(&args.campaign)?;
     let mut returned = Vec::new();
-    let mut seen: BTreeMap<String, (Run, &Utf8Path)> = BTreeMap::new();
+    let mut seen: BTreeMap<String, (IndexedRun, &Utf8Path)> = BTreeMap::new();
     let packs = find_packs(&args.packs)?;
     for (path, named) in &packs {
         let pack = pack::read(path).map_err(|error| {
@@ -135,7 +135,7 @@ fn entries(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, CommandError> {
 }
 
 /// The result of a run's attempt. Returns `None` for an interrupted run, so that its attempt counts as missing.
-fn as_returned(run: &Run) -> Option<Returned> {
+fn as_returned(run: &IndexedRun) -> Option<Returned> {
     let attempt = run.attempt.clone()?;
     Some(Returned {
         run: run.id.clone(),

@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use camino::Utf8PathBuf;
 use history::trends::LatestRun;
-use history::{Filter, Outcome, Run, Series, Store};
+use history::{Filter, IndexedRun, Outcome, Series, Store};
 use model::config::Config;
 use record::error::CommandError;
 use record::exit::Blame;
@@ -110,7 +110,7 @@ fn send_notifications(global: &Global, args: &Args) -> Result<Vec<CommandError>,
 fn new_alerts(
     global: &Global,
     config: &Config,
-    run: &Run,
+    run: &IndexedRun,
     passed_before: Option<bool>,
 ) -> Result<Vec<String>, CommandError> {
     let rules = config.notify.rules(&config.check);
@@ -143,7 +143,7 @@ fn latest_passed(store: &Store, runs: &Filter) -> Result<Option<bool>, history::
 }
 
 /// Whether a run passed. Returns `None` if it says nothing about its test.
-fn passed(run: &Run) -> Option<bool> {
+fn passed(run: &IndexedRun) -> Option<bool> {
     match run.outcome {
         Outcome::Passed => Some(true),
         Outcome::Failed => Some(false),

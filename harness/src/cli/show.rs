@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use history::{Episode, Listed, Outcome, Run};
+use history::{Episode, IndexedRun, Listed, Outcome};
 use record::error::CommandError;
 use record::read_back::is_step;
 use support::text::human_ms;
@@ -121,7 +121,7 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
 }
 
 /// A prefix that names the failed step, since its reason does not. Empty if no step failed.
-fn failed_step(run: &Run) -> String {
+fn failed_step(run: &IndexedRun) -> String {
     run.phase.as_deref().filter(|part| is_step(part)).map_or_else(String::new, |step| format!("{step}: "))
 }
 

@@ -154,7 +154,7 @@ struct Named {
 }
 
 #[derive(Deserialize)]
-struct Failure {
+struct StatusObject {
     #[serde(default)]
     message: String,
     #[serde(default)]
@@ -204,7 +204,7 @@ impl NodeEvent {
             }
             "BOOKMARK" => Ok(Self::Bookmark),
             "ERROR" => {
-                let Of::<Failure> { object } = json::read(line)?;
+                let Of::<StatusObject> { object } = json::read(line)?;
                 Ok(Self::Failed(object.status()))
             }
             other => Err(Refused::new("type", format!("`{}` is no kind of event", excerpt(other)))),
@@ -215,13 +215,14 @@ impl NodeEvent {
 impl ApiStatus {
     /// Parses the body of a non-200 response: a `Status` object, or any text.
     pub fn parse(code: u16, body: &[u8]) -> Self {
-        let status = json::read::<Failure>(body).ok().map(Failure::status).filter(|status| !status.message.is_empty());
+        let status =
+            json::read::<StatusObject>(body).ok().map(StatusObject::status).filter(|status| !status.message.is_empty());
         let message = status.map_or_else(|| excerpt(&String::from_utf8_lossy(body)), |status| status.message);
         Self { code, message }
     }
 }
 
-impl Failure {
+impl StatusObject {
     fn status(self) -> ApiStatus {
         let text_or_reason = if self.message.is_empty() { &self.reason } else { &self.message };
         ApiStatus { code: self.code, message: excerpt_with_end(text_or_reason) }

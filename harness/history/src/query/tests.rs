@@ -65,12 +65,12 @@ fn runs_of_the_same_test_and_sources_are_found_and_no_others() {
         let record = Record::new(minute).run();
         let mut sources = record.origin.sources.clone().unwrap();
         sources.dirty = Some(true);
-        Run { origin: record::origin::Origin { sources: Some(sources), ..record.origin.clone() }, ..record }
+        IndexedRun { origin: record::origin::Origin { sources: Some(sources), ..record.origin.clone() }, ..record }
     };
     let elsewhere = Record::new(3).with("/origin/sources/commit", "c2").run();
     let state = State::new();
     let store = state.index(&[first.clone(), Record::new(2).run(), elsewhere, dirty(4), dirty(5)]);
-    let same_as = |run: &Run| minutes(&store, &Filter { same_as: Some(run.id.clone()), ..Filter::default() });
+    let same_as = |run: &IndexedRun| minutes(&store, &Filter { same_as: Some(run.id.clone()), ..Filter::default() });
     assert_eq!(same_as(&first), ["02", "01"]);
     assert_eq!(same_as(&dirty(4)), ["04"], "what was changed is not known: it is like no other");
 }
@@ -87,7 +87,7 @@ fn a_run_is_compared_with_those_that_had_the_same_k3s() {
     ];
     let state = State::new();
     let store = state.index(&runs);
-    let compared_with = |run: &Run| minutes(&store, &store.same_test(run).unwrap());
+    let compared_with = |run: &IndexedRun| minutes(&store, &store.same_test(run).unwrap());
     assert_eq!(compared_with(&runs[2]), ["03", "01"]);
     assert_eq!(compared_with(&runs[4]), ["05", "04"], "a build of one's own changes from commit to commit");
 }
@@ -102,7 +102,7 @@ fn a_scenario_without_some_of_its_steps_is_another_test() {
     let runs = [Record::new(1).run(), part(2), Record::new(3).failed("product", None).run(), part(4)];
     let state = State::new();
     let store = state.index(&runs);
-    let compared_with = |run: &Run| minutes(&store, &store.same_test(run).unwrap());
+    let compared_with = |run: &IndexedRun| minutes(&store, &store.same_test(run).unwrap());
     assert_eq!(compared_with(&runs[0]), ["03", "01"]);
     assert_eq!(compared_with(&runs[1]), ["04", "02"]);
     let names = |of: Series| store.points(&of).unwrap().iter().map(|point| point.name.to_string()).collect::<Vec<_>>();

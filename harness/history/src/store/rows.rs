@@ -7,7 +7,7 @@ use rusqlite::{Connection, OptionalExtension as _, Row, ToSql, named_params};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::run::{Annotation, Details, Outcome, RecordDigest, Run};
+use crate::run::{Annotation, Details, IndexedRun, Outcome, RecordDigest};
 
 /// Returns the record digest that the index holds for a run.
 pub(crate) fn record_of(connection: &Connection, id: &str) -> rusqlite::Result<Option<RecordDigest>> {
@@ -16,7 +16,7 @@ pub(crate) fn record_of(connection: &Connection, id: &str) -> rusqlite::Result<O
 }
 
 /// Inserts or replaces a run's row.
-pub(crate) fn put(connection: &Connection, run: &Run) -> rusqlite::Result<()> {
+pub(crate) fn put(connection: &Connection, run: &IndexedRun) -> rusqlite::Result<()> {
     let (tested, origin) = (&run.tested, &run.origin);
     let (sources, ci, attempt) = (origin.sources.as_ref(), origin.ci.as_ref(), run.attempt.as_ref());
     let annotation = run.annotation.as_ref();
@@ -95,7 +95,7 @@ pub(crate) fn annotate(connection: &Connection, id: &str, annotation: &Annotatio
 }
 
 /// Reads a row of `judged` joined with `documents`. Also returns whether the run is flaky.
-pub(crate) fn read_row(row: &Row<'_>) -> rusqlite::Result<(Run, bool)> {
+pub(crate) fn read_row(row: &Row<'_>) -> rusqlite::Result<(IndexedRun, bool)> {
     let text = |name: &str| row.get::<_, Option<String>>(name).map(Option::unwrap_or_default);
     let commit: Option<String> = row.get("source")?;
     let sources = match commit {
@@ -131,7 +131,7 @@ pub(crate) fn read_row(row: &Row<'_>) -> rusqlite::Result<(Run, bool)> {
         k3s_sha256: text("k3s_sha256")?,
         ..Tested::default()
     };
-    let run = Run {
+    let run = IndexedRun {
         id: row.get("id")?,
         record: RecordDigest(row.get("record")?),
         started: timestamp(row.get("started_ms")?)?,

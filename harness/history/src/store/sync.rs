@@ -8,7 +8,7 @@ use camino::Utf8Path;
 use rusqlite::OptionalExtension as _;
 
 use super::{Store, rows};
-use crate::run::Run;
+use crate::run::IndexedRun;
 use crate::run_folder::{ELAPSED_MS_MAX, STARTED_MS, is_named_as_a_run, is_run_id, is_torn, read_run};
 use crate::{Error, totals};
 
@@ -132,7 +132,7 @@ impl Store {
     fn add(&mut self, runs: &Utf8Path, ids: &[&String], synced: &mut Synced) -> Result<bool, Error> {
         let mut all_read = true;
         for batch in ids.chunks(BATCH) {
-            let mut read: Vec<Run> = Vec::with_capacity(batch.len());
+            let mut read: Vec<IndexedRun> = Vec::with_capacity(batch.len());
             for id in batch {
                 let folder = runs.join(id);
                 match read_named(&folder, id) {
@@ -159,7 +159,7 @@ impl Store {
 }
 
 /// Reads a run folder, and checks that the run has the folder's name.
-fn read_named(folder: &Utf8Path, id: &str) -> Result<Run, Error> {
+fn read_named(folder: &Utf8Path, id: &str) -> Result<IndexedRun, Error> {
     let run = read_run(folder)?;
     if run.id == id {
         return Ok(run);

@@ -33,7 +33,7 @@ fn nineteen_passes_and_a_failure_are_one_flaky_run() {
         let record = Record::new(minute);
         if minute == 7 { record.failed("product", None).run() } else { record.run() }
     };
-    let store = state.index(&(0..20).map(one).collect::<Vec<Run>>());
+    let store = state.index(&(0..20).map(one).collect::<Vec<IndexedRun>>());
     assert_eq!(flaky(&store), [Record::new(7).id()]);
     let episode = store.episode_of(Record::new(7).id()).unwrap().unwrap();
     assert_eq!((episode.runs, episode.passed, episode.failed, episode.flaky), (20, 19, 1, 1));
@@ -48,7 +48,7 @@ fn tree_with_unknown_changes_only_matches_within_its_campaign() {
             campaign.map_or_else(Default::default, |name| serde_json::json!({"campaign": name, "number": minute}));
         record.run()
     };
-    let judged = |runs: &[Run]| flaky(&State::new().index(runs)).len();
+    let judged = |runs: &[IndexedRun]| flaky(&State::new().index(runs)).len();
     assert_eq!(judged(&[dirty(0, None), dirty(1, None)]), 0);
     assert_eq!(judged(&[dirty(0, Some("a")), dirty(1, Some("b"))]), 0);
     assert_eq!(judged(&[dirty(0, Some("a")), dirty(1, Some("a"))]), 1);
@@ -221,7 +221,7 @@ fn a_run_is_found_by_either_end_of_its_id() {
 }
 
 /// Generates runs of only a few tests, so that many are alike.
-fn runs() -> impl Strategy<Value = Vec<Run>> {
+fn runs() -> impl Strategy<Value = Vec<IndexedRun>> {
     let one = (0..4_usize, 0..2_u8, 0..2_u8, 0..3_u8, 0..3_u8, 0..5_u8, (0..3_u8, 0..2_u8));
     proptest::collection::vec(one, 1..40).prop_map(|all| {
         let template = Record::new(0).run();
@@ -247,8 +247,8 @@ fn runs() -> impl Strategy<Value = Vec<Run>> {
 }
 
 /// An independent implementation of the view's definition.
-fn same_test(a: &Run, b: &Run) -> bool {
-    let known = |run: &Run| {
+fn same_test(a: &IndexedRun, b: &IndexedRun) -> bool {
+    let known = |run: &IndexedRun| {
         let (tested, sources) = (&run.tested, &run.origin.sources);
         let test = !tested.digest.is_empty() && (tested.kind == TestKind::Command || !tested.k3s_sha256.is_empty());
         let from = match sources {
@@ -258,8 +258,8 @@ fn same_test(a: &Run, b: &Run) -> bool {
         };
         (test, from)
     };
-    let from = |run: &Run| run.origin.sources.clone().map(|sources| (sources.commit, sources.changes));
-    let campaign = |run: &Run| run.attempt.as_ref().map(|attempt| attempt.campaign.clone());
+    let from = |run: &IndexedRun| run.origin.sources.clone().map(|sources| (sources.commit, sources.changes));
+    let campaign = |run: &IndexedRun| run.attempt.as_ref().map(|attempt| attempt.campaign.clone());
     let images = a.image.is_none() || b.image.is_none() || a.image == b.image;
     let one_campaign = campaign(a).is_some() && campaign(a) == campaign(b);
     a.tested == b.tested

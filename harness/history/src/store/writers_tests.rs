@@ -45,7 +45,7 @@ fn several_writers_at_once_lose_nothing() {
                 for n in 0..RUNS {
                     // Reopen the index each time, since every real run is a separate process.
                     let mut store = Store::open(state.path()).unwrap().0;
-                    store.record(&Run { id: format!("w{writer}-{n}"), ..template.clone() }).unwrap();
+                    store.record(&IndexedRun { id: format!("w{writer}-{n}"), ..template.clone() }).unwrap();
                 }
             });
         }

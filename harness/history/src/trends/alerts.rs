@@ -1,7 +1,7 @@
 //! Checks the history against the alert rules in `harness.yaml`: all rules for a scheduled job (`harness check`), or
 //! only the new alerts for a test right after it has run.
 
-use crate::{Failure, Point};
+use crate::{FailedRun, Point};
 use jiff::Timestamp;
 use model::config::{Check, Quarantine, Rate};
 use record::origin::scenario_of;
@@ -67,7 +67,7 @@ struct RateRule {
     /// A description of the failures that count, worded to follow "runs fail".
     of: &'static str,
     /// Whether a failure counts towards the rate.
-    counts: fn(&Failure) -> bool,
+    counts: fn(&FailedRun) -> bool,
     is_of_test: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::Failure;
+use crate::FailedRun;
 use record::read_back::{blames_test, is_step, step_at_fault};
 use serde::Serialize;
 use verdict::{Blame, UNEXPLAINED};
@@ -42,7 +42,7 @@ pub(crate) struct Key<'a> {
 }
 
 impl<'a> Key<'a> {
-    pub(crate) fn of(failure: &'a Failure) -> Self {
+    pub(crate) fn of(failure: &'a FailedRun) -> Self {
         let mode = mode_of(failure);
         Self { blame: failure.blame, mode, phase: failure.phase.as_deref().filter(|_| mode.is_none()) }
     }
@@ -62,12 +62,12 @@ impl<'a> Key<'a> {
 }
 
 /// Applies [`blames_test`] to a failure.
-pub(crate) fn is_of_test(failure: &Failure) -> bool {
+pub(crate) fn is_of_test(failure: &FailedRun) -> bool {
     blames_test(failure.blame)
 }
 
 /// The failure mode that caused a failure; `None` if a step is the cause (see [`step_at_fault`]).
-pub(crate) fn mode_of(failure: &Failure) -> Option<&str> {
+pub(crate) fn mode_of(failure: &FailedRun) -> Option<&str> {
     failure.mode.as_deref().filter(|_| step_at_fault(failure.blame, failure.phase.as_deref()).is_none())
 }
 
@@ -85,7 +85,7 @@ impl<'a> FailureFilter<'a> {
     /// run that the environment ended does not show what the product would have done, so it is excluded from the rates
     /// of the test's own failures. Environment rates include every run. Passed runs always count as non-failures and
     /// need no classification.
-    pub(crate) fn classify(self, failure: &Failure) -> Option<bool> {
+    pub(crate) fn classify(self, failure: &FailedRun) -> Option<bool> {
         let is_match = match self {
             Self::OfTest => is_of_test(failure),
             Self::Of(key) => Key::of(failure) == key,

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use crate::{Failure, Point};
+use crate::{FailedRun, Point};
 use serde::Serialize;
 use support::stats::{Tally, Threshold, Trend, compare};
 use support::text::count_of;
@@ -40,7 +40,7 @@ pub enum Pattern {
 /// The runs of a test, and its failures with their indices among the runs.
 struct Observations<'a> {
     runs: &'a [&'a Point],
-    failures: &'a [(usize, &'a Failure)],
+    failures: &'a [(usize, &'a FailedRun)],
 }
 
 /// Infers a test's pattern from its runs. Also returns the reason, in one sentence.
@@ -56,17 +56,17 @@ pub(crate) fn judge(runs: &RunSeries<'_>) -> (Pattern, String) {
 
 impl Observations<'_> {
     /// Whether at least half of `failures` are the test's own.
-    fn blame_the_test<'f>(failures: impl Iterator<Item = &'f Failure>) -> bool {
+    fn blame_the_test<'f>(failures: impl Iterator<Item = &'f FailedRun>) -> bool {
         let (own, others): (Vec<_>, Vec<_>) = failures.partition(|failure| is_of_test(failure));
         own.len() >= others.len()
     }
 
-    fn within(&self, range: &Range<usize>) -> impl Iterator<Item = &Failure> {
+    fn within(&self, range: &Range<usize>) -> impl Iterator<Item = &FailedRun> {
         self.failures.iter().filter(|(at, _)| range.contains(at)).map(|(_, failure)| *failure)
     }
 
     /// Returns the count of the most frequent cause, and the number of distinct causes.
-    fn causes<'f>(failures: impl Iterator<Item = &'f Failure>) -> (usize, usize) {
+    fn causes<'f>(failures: impl Iterator<Item = &'f FailedRun>) -> (usize, usize) {
         let mut counts = std::collections::HashMap::new();
         failures.for_each(|failure| *counts.entry(Key::of(failure)).or_insert(0) += 1);
         (counts.values().copied().max().unwrap_or(0), counts.len())

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 
-use crate::{Failure, Point};
+use crate::{FailedRun, Point};
 use jiff::Timestamp;
 use serde::Serialize;
 use support::stats::{Interval, Tally, Threshold, Trend, compare};
@@ -134,7 +134,7 @@ pub(crate) fn flake(comparable_runs: &ComparableRuns<'_>) -> Flake {
 
 pub(crate) fn counted(filter: FailureFilter<'_>, runs: &RunSeries<'_>) -> Counted {
     let failures = runs.failed.iter().filter(|(_, failure)| filter.classify(failure) == Some(true));
-    let failures: Vec<(&Point, &Failure)> = failures.map(|(at, failure)| (runs.all[*at], *failure)).collect();
+    let failures: Vec<(&Point, &FailedRun)> = failures.map(|(at, failure)| (runs.all[*at], *failure)).collect();
     let episodes: HashSet<_> = failures.iter().map(|(_, failure)| (&failure.test, &failure.sources)).collect();
     let (half, all) = (runs.all.len() / 2, runs.all.len());
     let (earlier, later) = (runs.tally(0..half, filter), runs.tally(half..all, filter));
@@ -157,7 +157,7 @@ pub(crate) fn counted(filter: FailureFilter<'_>, runs: &RunSeries<'_>) -> Counte
     }
 }
 
-fn modes_seen(failures: &[(&Point, &Failure)]) -> Vec<ModeSeen> {
+fn modes_seen(failures: &[(&Point, &FailedRun)]) -> Vec<ModeSeen> {
     let mut seen: BTreeMap<&str, u64> = BTreeMap::new();
     for mode in failures.iter().filter_map(|(_, failure)| failure.mode.as_deref()) {
         *seen.entry(mode).or_default() += 1;

@@ -19,7 +19,7 @@
 //! | `page` | the history as an HTML page; `axis`: its time axis; `durations`: phase durations along it |
 //! | `quarantine_entries` | suggested quarantine entries, and how often the existing ones match |
 //!
-//! Whether a run is flaky is defined by the history ([`crate::Failure::flaky`]), and nowhere else.
+//! Whether a run is flaky is defined by the history ([`crate::FailedRun::flaky`]), and nowhere else.
 //!
 //! Architecture invariant: no I/O and no clock. The same runs and the same time give the same answer.
 

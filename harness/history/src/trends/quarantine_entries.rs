@@ -1,6 +1,6 @@
 //! Suggests quarantine entries, and counts how often the existing ones match.
 
-use crate::{Failure, Point};
+use crate::{FailedRun, Point};
 use jiff::Timestamp;
 use jiff::civil::Date;
 use model::config::{Age, Quarantine};
@@ -116,7 +116,7 @@ pub fn entry_use(points: &[Point], quarantine: &[Quarantine], today: Date) -> Ve
     let one = |entry: &Quarantine| {
         let named = points.iter().filter(|point| {
             let names =
-                |failure: &Failure| entry.covers(scenario_of(&point.name), mode_of(failure), is_of_test(failure));
+                |failure: &FailedRun| entry.covers(scenario_of(&point.name), mode_of(failure), is_of_test(failure));
             point.failure.as_deref().is_some_and(names)
         });
         let last = named.clone().next_back().map(|point| point.started);

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
-use crate::{Failure, Point, is_own_build, k3s_of};
+use crate::{FailedRun, Point, is_own_build, k3s_of};
 use jiff::Timestamp;
 use serde::Serialize;
 use support::stats::Tally;
@@ -48,7 +48,7 @@ pub(crate) struct Test<'a> {
 pub(crate) struct RunSeries<'a> {
     pub(crate) all: Vec<&'a Point>,
     /// The failures, each with the index of its run.
-    pub(crate) failed: Vec<(usize, &'a Failure)>,
+    pub(crate) failed: Vec<(usize, &'a FailedRun)>,
 }
 
 impl<'a> RunSeries<'a> {
@@ -57,7 +57,7 @@ impl<'a> RunSeries<'a> {
         self.all.push(run);
     }
 
-    pub(crate) fn failures(&self) -> impl Iterator<Item = &'a Failure> {
+    pub(crate) fn failures(&self) -> impl Iterator<Item = &'a FailedRun> {
         self.failed.iter().map(|(_, failure)| *failure)
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{Failure, Point};
+use crate::{FailedRun, Point};
 use jiff::{SignedDuration, Timestamp};
 use verdict::Blame;
 
@@ -28,7 +28,7 @@ pub(crate) fn passed(at: i64) -> Point {
 
 /// A failed run. It is flaky if the product is to blame and `FM-1` explains it.
 pub(crate) fn failed(at: i64, blame: Blame, mode: &str) -> Point {
-    let failure = Failure {
+    let failure = FailedRun {
         run: format!("run-{at}"),
         elapsed_ms: 600_000,
         is_command: false,

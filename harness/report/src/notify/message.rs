@@ -1,6 +1,6 @@
 //! The service-independent message about a run.
 
-use crate::{Outcome, Run};
+use crate::{Outcome, ReportedRun};
 use jiff::Timestamp;
 use serde::{Serialize, Serializer};
 use support::text::human_ms;
@@ -56,7 +56,7 @@ pub struct Message {
 impl Message {
     /// The message about `run`.
     #[must_use]
-    pub fn new(run: &Run, passed_before: Option<bool>) -> Self {
+    pub fn new(run: &ReportedRun, passed_before: Option<bool>) -> Self {
         let found = &run.verdict.found;
         let (title, took) = (run.title(), human_ms(run.verdict.elapsed_ms));
         let headline = match (run.outcome, passed_before) {
@@ -126,7 +126,7 @@ fn as_map<S: Serializer>(facts: &[(&'static str, String)], to: S) -> Result<S::O
     to.collect_map(facts.iter().map(|(name, value)| (name, value)))
 }
 
-fn facts(run: &Run, passed_before: Option<bool>) -> Vec<(&'static str, String)> {
+fn facts(run: &ReportedRun, passed_before: Option<bool>) -> Vec<(&'static str, String)> {
     let sources = run.origin.sources.as_ref();
     let before = passed_before.map(|passed| if passed { "passed" } else { "failed" }.to_owned());
     let all = [

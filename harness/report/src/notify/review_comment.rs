@@ -11,7 +11,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::{COMMENT_BYTES_MAX, Run, markdown};
+use crate::{COMMENT_BYTES_MAX, ReportedRun, markdown};
 use reqwest::{RequestBuilder, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -150,7 +150,12 @@ impl ReviewComment {
     ///
     /// # Errors
     /// [`SendError`] of the last attempt.
-    pub async fn post(&self, run: &Run, how_often: Option<&str>, retry_config: &RetryConfig) -> Result<(), SendError> {
+    pub async fn post(
+        &self,
+        run: &ReportedRun,
+        how_often: Option<&str>,
+        retry_config: &RetryConfig,
+    ) -> Result<(), SendError> {
         let client = Client::new(&self.api, retry_config)?.repeatable();
         let is_wanted = |before: Option<&str>| before.is_some() || !self.only_update;
         let text = |before: Option<&str>| is_wanted(before).then(|| comment(run, how_often, before));
@@ -236,7 +241,7 @@ impl ReviewComment {
 
 /// Builds the comment's new text for `run`. `how_often` describes its test's failure rate, and `before` is the current
 /// text.
-pub(crate) fn comment(run: &Run, how_often: Option<&str>, before: Option<&str>) -> String {
+pub(crate) fn comment(run: &ReportedRun, how_often: Option<&str>, before: Option<&str>) -> String {
     let headline = Message::new(run, None).headline;
     let latest = truncate_escaped(&format!("{}: {headline}", run.id), RESULT_MAX, |c, out| {
         out.push(if c == '`' { '\'' } else { c })

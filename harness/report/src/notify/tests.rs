@@ -1,6 +1,6 @@
 //! Messages of synthetic runs, as people see them.
 
-use crate::{Documents, Run};
+use crate::{Documents, ReportedRun};
 use serde_json::{Value, json};
 use support::text::redact::Redactor;
 
@@ -13,7 +13,7 @@ const HOSTILE: &str =
 
 const ID: &str = "20261217T201500Z-smoke-aaaa15";
 
-fn run(verdict: Option<Value>) -> Run {
+fn run(verdict: Option<Value>) -> ReportedRun {
     let header = json!({
         "run": ID, "scenario": "smoke", "k3s": "stand-in (NOT real k3s)",
         "started": "2026-12-17T20:15:00Z",
@@ -24,11 +24,11 @@ fn run(verdict: Option<Value>) -> Run {
     documents.run(&Redactor::new()).unwrap()
 }
 
-fn passed() -> Run {
+fn passed() -> ReportedRun {
     run(Some(json!({ "run": ID, "passed": true, "elapsed_ms": 42_000 })))
 }
 
-fn failed(output: &str, lines: usize) -> Run {
+fn failed(output: &str, lines: usize) -> ReportedRun {
     let evidence = vec![json!({ "node": "server-2", "text": output }); lines];
     run(Some(json!({
         "run": ID, "passed": false, "blame": "product", "elapsed_ms": 42_000,
@@ -93,7 +93,7 @@ fn quarantined_failure_shows_expiry_and_reason() {
 
 #[test]
 fn headline_matches_the_outcome() {
-    let headline = |run: &Run, before| Message::new(run, before).headline;
+    let headline = |run: &ReportedRun, before| Message::new(run, before).headline;
     assert_eq!(headline(&passed(), Some(false)), "✓ smoke passes again, in 42.0 s");
     assert_eq!(headline(&passed(), None), "✓ smoke passed in 42.0 s");
     let mut only_some_steps = passed();

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use record::read_back::StoredEvidence;
 use support::text::count_of;
 
-use crate::run::{Log, Run};
+use crate::run::{Log, ReportedRun};
 
 /// Lines in a part.
 const PART_LINES: usize = 400;
@@ -24,11 +24,11 @@ pub(super) struct Place {
 }
 
 /// Locates each line of evidence; `None` if its log is missing or that part of it was cut.
-pub(super) fn places(run: &Run) -> Vec<Option<Place>> {
+pub(super) fn places(run: &ReportedRun) -> Vec<Option<Place>> {
     run.verdict.found.evidence.iter().map(|evidence_line| place(run, evidence_line)).collect()
 }
 
-fn place(run: &Run, evidence_line: &StoredEvidence) -> Option<Place> {
+fn place(run: &ReportedRun, evidence_line: &StoredEvidence) -> Option<Place> {
     let text: String =
         evidence_line.text.lines().next()?.trim().chars().take_while(|c| *c != '…').take(COMPARED_CHARS).collect();
     let text = text.split("[redacted]").next().filter(|text| !text.is_empty())?;
@@ -46,7 +46,7 @@ fn place(run: &Run, evidence_line: &StoredEvidence) -> Option<Place> {
 }
 
 /// A line of evidence with its surrounding lines.
-pub(super) fn context(run: &Run, place: Place) -> Markup {
+pub(super) fn context(run: &ReportedRun, place: Place) -> Markup {
     let from = place.line.saturating_sub(AROUND_LINES);
     let lines = run.logs[place.log].text.lines().skip(from).take(place.line - from + 1 + AROUND_LINES);
     html! {
@@ -65,7 +65,7 @@ pub(super) fn anchor(run_number: usize, place: Place) -> String {
 }
 
 /// All logs, with a search field.
-pub(super) fn logs(run: &Run, run_number: usize, places: &[Option<Place>]) -> Markup {
+pub(super) fn logs(run: &ReportedRun, run_number: usize, places: &[Option<Place>]) -> Markup {
     let mut nodes: Vec<&str> = run.logs.iter().filter_map(|log| log.node.as_deref()).collect();
     nodes.dedup();
     html! {

@@ -16,7 +16,7 @@ use sha2::{Digest as _, Sha256};
 use support::text::human_ms;
 
 use crate::printable::{defuse_ci_commands, one_line};
-use crate::run::{Outcome, Run, summarize_tests};
+use crate::run::{Outcome, ReportedRun, summarize_tests};
 
 const CSS: &str = include_str!("page.css");
 const JS: &str = include_str!("page.js");
@@ -29,8 +29,8 @@ const TESTS_SHOWN: usize = 200;
 
 /// Renders runs as a page. Runs that did not pass come first and are expanded; passed runs are collapsed.
 #[must_use]
-pub fn html(runs: &[Run]) -> String {
-    let mut failures_first: Vec<(&Run, usize)> = runs.iter().zip(0..).collect();
+pub fn html(runs: &[ReportedRun]) -> String {
+    let mut failures_first: Vec<(&ReportedRun, usize)> = runs.iter().zip(0..).collect();
     failures_first.sort_by_key(|(run, _)| run.outcome == Outcome::Passed);
     let inside = html! {
         h1 { (heading(runs)) }
@@ -72,25 +72,25 @@ pub fn document(title: &str, script: Option<&str>, inside: &Markup) -> String {
     defuse_ci_commands(&page.into_string())
 }
 
-fn class(run: &Run) -> &'static str {
+fn class(run: &ReportedRun) -> &'static str {
     if run.outcome == Outcome::Passed { "passed" } else { "failed" }
 }
 
-fn heading(runs: &[Run]) -> String {
+fn heading(runs: &[ReportedRun]) -> String {
     match runs {
         [run] => format!("{}, {}", run.title(), run.started.strftime("%F %H:%M UTC")),
-        _ => Run::describe_pass_count(runs),
+        _ => ReportedRun::describe_pass_count(runs),
     }
 }
 
-fn title(runs: &[Run]) -> String {
+fn title(runs: &[ReportedRun]) -> String {
     match runs {
         [run] => format!("{} {}", run.title(), run.outcome.word()),
-        _ => Run::describe_pass_count(runs),
+        _ => ReportedRun::describe_pass_count(runs),
     }
 }
 
-fn headline(run: &Run) -> String {
+fn headline(run: &ReportedRun) -> String {
     let (sign, time) = (run.outcome.mark(), human_ms(run.verdict.elapsed_ms));
     match run.outcome {
         Outcome::Passed => format!("{sign} {} passed in {time}", run.title()),
@@ -100,7 +100,7 @@ fn headline(run: &Run) -> String {
     }
 }
 
-fn render_run(run: &Run, number: usize) -> Markup {
+fn render_run(run: &ReportedRun, number: usize) -> Markup {
     let places = logs::places(run);
     html! {
         (verdict(run))
@@ -121,7 +121,7 @@ fn render_run(run: &Run, number: usize) -> Markup {
     }
 }
 
-fn verdict(run: &Run) -> Markup {
+fn verdict(run: &ReportedRun) -> Markup {
     let found = &run.verdict.found;
     let (why, failure_message) = (run.why(), run.failure_message());
     let (later, may_explain) = (run.later_failures(), run.may_explain());
@@ -150,7 +150,7 @@ fn verdict(run: &Run) -> Markup {
     }
 }
 
-fn evidence(run: &Run, number: usize, places: &[Option<logs::Place>]) -> Markup {
+fn evidence(run: &ReportedRun, number: usize, places: &[Option<logs::Place>]) -> Markup {
     let found = &run.verdict.found;
     html! {
         @if !found.evidence.is_empty() {
@@ -180,7 +180,7 @@ fn evidence(run: &Run, number: usize, places: &[Option<logs::Place>]) -> Markup 
     }
 }
 
-fn phases(run: &Run) -> Markup {
+fn phases(run: &ReportedRun) -> Markup {
     html! {
         @if !run.verdict.phases.is_empty() {
             // Expanded if a failed step has test cases to show.
@@ -227,7 +227,7 @@ fn tests(failed: &[&StoredTest], all: &str) -> Markup {
 }
 
 /// How to repeat the run, and what its inputs were.
-fn reproduction(run: &Run) -> Markup {
+fn reproduction(run: &ReportedRun) -> Markup {
     let sources = run.origin.sources.as_ref();
     let host = [&run.origin.runner.name, &run.origin.runner.kind].map(String::as_str).join(", ");
     html! {
@@ -263,7 +263,7 @@ mod tests {
         &text[start..start + text[start..].find(to).unwrap()]
     }
 
-    fn with_log(text: &str, line: &str) -> Run {
+    fn with_log(text: &str, line: &str) -> ReportedRun {
         let mut run = Record::failed(1, "product", line).run();
         let log = Log {
             node: Some("server-1".to_owned()),

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use support::text::human_ms;
 
 use super::svg::{LETTER, WIDTH, f, fitting, label, picture, px};
-use crate::run::Run;
+use crate::run::ReportedRun;
 use crate::timeline::{Mark, MarkKind, Share, Span, Timeline, as_f64};
 
 /// Where the time axis begins, to the right of the names.
@@ -19,7 +19,7 @@ const TRACK: f64 = 20.0;
 const ROWS_MAX: usize = 80;
 
 /// Draws the timeline; empty if the run has neither phases nor marks.
-pub(super) fn draw(run: &Run) -> Markup {
+pub(super) fn draw(run: &ReportedRun) -> Markup {
     let timeline = &run.timeline;
     if timeline.spans.is_empty() && timeline.marks.is_empty() {
         return html! {};
@@ -68,7 +68,7 @@ fn axis(timeline: &Timeline, bottom: f64) -> Markup {
 }
 
 /// Draws the row of a node or of the lab. Also returns its height.
-fn row(run: &Run, node: Option<&str>, top: f64) -> (Markup, f64) {
+fn row(run: &ReportedRun, node: Option<&str>, top: f64) -> (Markup, f64) {
     let timeline = &run.timeline;
     let spans = timeline.row(node);
     let marks: Vec<&Mark> = timeline.marks.iter().filter(|mark| mark.node.as_deref() == node).collect();
@@ -142,7 +142,7 @@ struct Track<'a> {
 }
 
 /// The available memory and disk metrics of a VM.
-fn tracks<'a>(run: &'a Run, node: Option<&str>) -> Vec<Track<'a>> {
+fn tracks<'a>(run: &'a ReportedRun, node: Option<&str>) -> Vec<Track<'a>> {
     let Some(node) = node else { return Vec::new() };
     let highest = |points: &[(u64, f64)], least| points.iter().map(|(_, value)| *value).fold(least, f64::max);
     let mut tracks = Vec::new();
@@ -170,7 +170,7 @@ fn track(timeline: &Timeline, Track { name, points, full_scale }: &Track<'_>, to
 }
 
 /// Draws the CPU time that a VM used, and the time it waited for a CPU.
-fn cpu(run: &Run, node: Option<&str>, shares: &[Share], top: f64) -> Markup {
+fn cpu(run: &ReportedRun, node: Option<&str>, shares: &[Share], top: f64) -> Markup {
     let vcpus = run.plan.nodes.iter().find(|planned| Some(planned.name.as_str()) == node).map_or(0, |node| node.vcpus);
     let full_scale = shares.iter().map(|share| share.ran + share.waited).fold(f64::from(vcpus).max(1.0), f64::max);
     let y = |cpus: f64| top + CPU * (1.0 - cpus / full_scale);

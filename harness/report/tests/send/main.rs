@@ -8,7 +8,7 @@ mod server;
 use std::time::{Duration, Instant};
 
 use report::notify::{Guess, Model, RetryConfig, ReviewComment, SendError, Target, send};
-use report::{Documents, Run};
+use report::{Documents, ReportedRun};
 use serde_json::{Value, json};
 use support::retry::Policy;
 use support::text::redact::Redactor;
@@ -130,7 +130,7 @@ fn only_https_leaves_the_machine() {
     }
 }
 
-fn run() -> Run {
+fn run() -> ReportedRun {
     let header = json!({ "run": "run-2", "scenario": "smoke", "started": "2026-12-17T20:15:00Z" });
     let verdict = json!({ "run": "run-2", "passed": true, "elapsed_ms": 42_000 });
     let (header, verdict) = (header.to_string().into(), Some(verdict.to_string().into()));

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use history::campaign::{AttemptResult, Conclusion, End, Goal, PlannedAttempt, Rules, Try, conclude};
-use history::{Filter, Outcome, Run};
+use history::{Filter, IndexedRun, Outcome};
 use record::error::CommandError;
 use record::exit::Blame;
 use record::origin::TestKind;
@@ -17,14 +17,14 @@ use crate::cli::common::open_history::with_history;
 const RUNS_MAX: usize = 1000;
 
 /// Returns a key that is equal for runs of the same test, the same k3s and the same sources.
-pub(in crate::cli) fn tested(run: &Run) -> String {
+pub(in crate::cli) fn tested(run: &IndexedRun) -> String {
     let sources = run.origin.sources.clone().unwrap_or_default();
     let tested = [&run.tested.digest, &run.tested.k3s_sha256, &sources.commit, &sources.changes.unwrap_or_default()];
     tested.map(String::as_str).join(" ")
 }
 
 /// Converts a run to a try of its test. Returns `None` for an interrupted run.
-pub(in crate::cli) fn try_of(run: &Run) -> Option<Try> {
+pub(in crate::cli) fn try_of(run: &IndexedRun) -> Option<Try> {
     let end = match run.outcome {
         Outcome::Passed => End::Passed,
         // As in a campaign on one machine, a run without a verdict says nothing about its test.
@@ -67,7 +67,7 @@ pub(in crate::cli) fn how_often(
 
 /// Drops the runs that started before the first attempt of any campaign. A campaign is often started only because such
 /// a run failed, so counting that run would bias the rate upwards.
-fn representative(runs: Vec<Run>) -> Vec<Run> {
+fn representative(runs: Vec<IndexedRun>) -> Vec<IndexedRun> {
     let attempts = || runs.iter().filter_map(|run| Some((run.attempt.as_ref()?, run.started)));
     // `harness run --reruns` only repeats attempt 1, so it does not count as a campaign.
     let campaigns: HashSet<&str> =
@@ -91,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    fn run(blame: &str) -> Run {
+    fn run(blame: &str) -> IndexedRun {
         serde_json::from_value(serde_json::json!({
             "id": "r1", "record": "d", "started": "2026-12-17T18:27:12Z", "outcome": "failed", "name": "smoke",
             "tested": record::origin::Tested::default(), "k3s": "k", "origin": record::origin::Origin::default(),
@@ -103,13 +103,15 @@ mod tests {
 
     #[test]
     fn the_run_that_prompted_a_campaign_is_not_counted() {
-        let at =
-            |minute: u32, run: Run| Run { started: format!("2026-12-17T18:{minute:02}:00Z").parse().unwrap(), ..run };
+        let at = |minute: u32, run: IndexedRun| IndexedRun {
+            started: format!("2026-12-17T18:{minute:02}:00Z").parse().unwrap(),
+            ..run
+        };
         let attempt = |campaign: &str, number, outcome| {
             let campaign = campaign.to_owned();
-            Run { attempt: Some(Attempt { campaign, number, ..Attempt::default() }), outcome, ..run("product") }
+            IndexedRun { attempt: Some(Attempt { campaign, number, ..Attempt::default() }), outcome, ..run("product") }
         };
-        let rate = |first: Run, others: u32, later: &[Run]| {
+        let rate = |first: IndexedRun, others: u32, later: &[IndexedRun]| {
             let others = (1..=others).map(|number| attempt("again", number, Outcome::Passed));
             let runs = [first].into_iter().chain(others).chain(later.iter().cloned());
             let runs = representative((0..).zip(runs).map(|(minute, run)| at(minute, run)).collect());

@@ -1,7 +1,7 @@
 //! Finds a run by any of its names. All commands accept the same forms.
 
 use camino::{Utf8Path, Utf8PathBuf};
-use history::{Episode, Listed, Run, Store};
+use history::{Episode, IndexedRun, Listed, Store};
 use record::error::CommandError;
 use record::exit::Blame;
 
@@ -84,7 +84,7 @@ impl NamedRun {
 
 /// Returns the error for a command that needs a run's logs, if `harness history gc` has removed them.
 pub(in crate::cli) fn logs_removed(folder: &Utf8Path) -> Option<CommandError> {
-    let run = history::read_run(folder).ok().filter(Run::is_only_result)?;
+    let run = history::read_run(folder).ok().filter(IndexedRun::is_only_result)?;
     let why = format!("the logs of run {} were removed, and only its result was kept", run.id);
     Some(CommandError::plain(Blame::Configuration, why).hint(format!("`harness show {}` has its result", run.id)))
 }

@@ -4,7 +4,7 @@ mod charts;
 
 use std::cmp::Reverse;
 
-use crate::{Failure, Point, Series};
+use crate::{FailedRun, Point, Series};
 use jiff::Timestamp;
 use maud::{Markup, html};
 use report::page::document;
@@ -182,7 +182,7 @@ fn lost_by_blame(axis: &Axis, points: &[Point]) -> Vec<Layer> {
         (Some(Blame::Harness), "the harness"),
         (None, "nobody known"),
     ];
-    let failed: Vec<(usize, &Failure)> =
+    let failed: Vec<(usize, &FailedRun)> =
         points.iter().filter_map(|point| Some((axis.part_of(point.started), point.failure.as_deref()?))).collect();
     let layer = |(blame, name): (Option<Blame>, &str)| {
         let mut amounts = vec![0; axis.count];
