@@ -134,9 +134,8 @@ impl Collector {
         let (content_type, body) = match encoding {
             Encoding::Json => ("application/json", traces.as_bytes().to_vec()),
             Encoding::Protobuf => {
-                let traces =
-                    serde_json::from_str(traces).map_err(|error| client.invalid_response(&error.to_string()))?;
-                (protobuf::CONTENT_TYPE, protobuf::traces(&traces))
+                let body = protobuf::traces(traces).map_err(|error| client.invalid_response(&error.to_string()))?;
+                (protobuf::CONTENT_TYPE, body)
             }
         };
         let attempt = || async {

@@ -1,150 +1,174 @@
-//! Encodes OTLP messages as protobuf, and decodes a collector's responses
-//! (<https://protobuf.dev/programming-guides/encoding>).
+//! Encodes OTLP messages as protobuf, and decodes a collector's responses.
 //!
-//! A trace is built once, as JSON. OTLP has the same fields in both encodings, so a table of field numbers is enough to
-//! convert it.
+//! A trace is built once, as JSON. OTLP has the same fields in both encodings, so the messages are deserialized from it.
+//! They have only the fields of `opentelemetry/proto/trace/v1/trace.proto` that the harness uses.
 
-use serde_json::Value;
+use prost::Message;
+use serde::{Deserialize, Deserializer};
 
-/// The content type of requests and answers in protobuf.
 pub(crate) const CONTENT_TYPE: &str = "application/x-protobuf";
 
-/// How a value is written, in JSON and in protobuf.
-enum Kind {
-    Text,
-    /// Bytes, which are hexadecimal digits in JSON.
-    Id,
-    /// A varint. JSON has the 64-bit ones as strings.
-    Number,
-    /// A fixed-width 64-bit number.
-    Fixed,
-    Message(&'static [Field]),
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Traces {
+    #[prost(message, repeated, tag = "1")]
+    resource_spans: Vec<ResourceSpans>,
 }
 
-/// A field's name in JSON, its number, and how it is written.
-type Field = (&'static str, u64, Kind);
-
-const TRACES: &[Field] = &[("resourceSpans", 1, Kind::Message(RESOURCE_SPANS))];
-const RESOURCE_SPANS: &[Field] =
-    &[("resource", 1, Kind::Message(&[ATTRIBUTES])), ("scopeSpans", 2, Kind::Message(SCOPE_SPANS))];
-const SCOPE_SPANS: &[Field] = &[("scope", 1, Kind::Message(SCOPE)), ("spans", 2, Kind::Message(SPAN))];
-const SCOPE: &[Field] = &[("name", 1, Kind::Text), ("version", 2, Kind::Text)];
-const SPAN: &[Field] = &[
-    ("traceId", 1, Kind::Id),
-    ("spanId", 2, Kind::Id),
-    ("parentSpanId", 4, Kind::Id),
-    ("name", 5, Kind::Text),
-    ("kind", 6, Kind::Number),
-    ("startTimeUnixNano", 7, Kind::Fixed),
-    ("endTimeUnixNano", 8, Kind::Fixed),
-    ("attributes", 9, Kind::Message(ATTRIBUTE)),
-    ("events", 11, Kind::Message(EVENT)),
-    ("droppedEventsCount", 12, Kind::Number),
-    ("status", 15, Kind::Message(&[("message", 2, Kind::Text), ("code", 3, Kind::Number)])),
-];
-const EVENT: &[Field] =
-    &[("timeUnixNano", 1, Kind::Fixed), ("name", 2, Kind::Text), ("attributes", 3, Kind::Message(ATTRIBUTE))];
-const ATTRIBUTES: Field = ("attributes", 1, Kind::Message(ATTRIBUTE));
-const ATTRIBUTE: &[Field] = &[
-    ("key", 1, Kind::Text),
-    ("value", 2, Kind::Message(&[("stringValue", 1, Kind::Text), ("intValue", 3, Kind::Number)])),
-];
-
-/// Writes traces as protobuf, from their JSON.
-pub(crate) fn traces(document: &Value) -> Vec<u8> {
-    encode_message(document, TRACES)
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct ResourceSpans {
+    #[prost(message, optional, tag = "1")]
+    resource: Option<Resource>,
+    #[prost(message, repeated, tag = "2")]
+    scope_spans: Vec<ScopeSpans>,
 }
 
-fn encode_message(document: &Value, fields: &[Field]) -> Vec<u8> {
-    let is_known = |name: &String| fields.iter().any(|(expected, ..)| expected == name);
-    debug_assert!(document.as_object().is_some_and(|values| values.keys().all(is_known)), "{document}");
-    let mut out = Vec::new();
-    for (name, number, kind) in fields {
-        let values = document
-            .get(name)
-            .map_or(&[][..], |value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
-        for value in values {
-            let text = value.as_str().unwrap_or_default();
-            let integer = || value.as_u64().or_else(|| text.parse().ok()).unwrap_or_default();
-            let (wire_type, content) = match kind {
-                Kind::Number => (0, varint(integer())),
-                Kind::Fixed => (1, integer().to_le_bytes().to_vec()),
-                Kind::Text => (2, text.as_bytes().to_vec()),
-                Kind::Id => (2, decode_hex(text)),
-                Kind::Message(fields) => (2, encode_message(value, fields)),
-            };
-            out.extend(varint(number << 3 | wire_type));
-            if wire_type == 2 {
-                out.extend(varint(content.len() as u64));
-            }
-            out.extend(content);
-        }
-    }
-    out
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Resource {
+    #[prost(message, repeated, tag = "1")]
+    attributes: Vec<KeyValue>,
 }
 
-/// Encodes a varint: seven bits per byte, lowest first, with the high bit set if more bytes follow.
-fn varint(mut value: u64) -> Vec<u8> {
-    let mut out = Vec::new();
-    while value > 0x7f {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-    out
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct ScopeSpans {
+    #[prost(message, optional, tag = "1")]
+    scope: Option<Scope>,
+    #[prost(message, repeated, tag = "2")]
+    spans: Vec<Span>,
 }
 
-/// Decodes hexadecimal digits.
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Scope {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(string, tag = "2")]
+    version: String,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Span {
+    #[prost(bytes = "vec", tag = "1")]
+    #[serde(deserialize_with = "hex")]
+    trace_id: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    #[serde(deserialize_with = "hex")]
+    span_id: Vec<u8>,
+    #[prost(bytes = "vec", tag = "4")]
+    #[serde(deserialize_with = "hex")]
+    parent_span_id: Vec<u8>,
+    #[prost(string, tag = "5")]
+    name: String,
+    #[prost(uint32, tag = "6")]
+    kind: u32,
+    #[prost(fixed64, tag = "7")]
+    #[serde(deserialize_with = "decimal")]
+    start_time_unix_nano: u64,
+    #[prost(fixed64, tag = "8")]
+    #[serde(deserialize_with = "decimal")]
+    end_time_unix_nano: u64,
+    #[prost(message, repeated, tag = "9")]
+    attributes: Vec<KeyValue>,
+    #[prost(message, repeated, tag = "11")]
+    events: Vec<Event>,
+    #[prost(uint32, tag = "12")]
+    dropped_events_count: u32,
+    #[prost(message, optional, tag = "15")]
+    status: Option<Status>,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Event {
+    #[prost(fixed64, tag = "1")]
+    #[serde(deserialize_with = "decimal")]
+    time_unix_nano: u64,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(message, repeated, tag = "3")]
+    attributes: Vec<KeyValue>,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct Status {
+    #[prost(string, tag = "2")]
+    message: String,
+    #[prost(uint32, tag = "3")]
+    code: u32,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct KeyValue {
+    #[prost(string, tag = "1")]
+    key: String,
+    #[prost(message, optional, tag = "2")]
+    value: Option<AnyValue>,
+}
+
+#[derive(Message, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct AnyValue {
+    #[prost(string, optional, tag = "1")]
+    string_value: Option<String>,
+    #[prost(uint64, optional, tag = "3")]
+    #[serde(deserialize_with = "decimal")]
+    int_value: Option<u64>,
+}
+
+/// `ExportTraceServiceResponse`.
+#[derive(Message)]
+struct Response {
+    #[prost(message, optional, tag = "1")]
+    partial_success: Option<Rejection>,
+}
+
+/// `ExportTracePartialSuccess`, and `google.rpc.Status`, whose first field is a code.
+#[derive(Message)]
+struct Rejection {
+    #[prost(uint64, tag = "1")]
+    count: u64,
+    /// Bytes, so that invalid UTF-8 does not hide the rejection.
+    #[prost(bytes = "vec", tag = "2")]
+    message: Vec<u8>,
+}
+
+/// JSON has 64-bit numbers as strings.
+fn decimal<'de, D: Deserializer<'de>, T: From<u64>>(from: D) -> Result<T, D::Error> {
+    Ok(String::deserialize(from)?.parse::<u64>().unwrap_or_default().into())
+}
+
+/// JSON has ids as hexadecimal digits.
+fn hex<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<u8>, D::Error> {
+    String::deserialize(from).map(|digits| decode_hex(&digits))
+}
+
 fn decode_hex(digits: &str) -> Vec<u8> {
     let pairs = digits.as_bytes().chunks(2).filter_map(|pair| std::str::from_utf8(pair).ok());
     pairs.filter_map(|pair| u8::from_str_radix(pair, 16).ok()).collect()
 }
 
-/// Returns how many spans the collector rejected, and why (`ExportTraceServiceResponse`).
+/// Converts traces from JSON to protobuf.
+pub(crate) fn traces(json: &str) -> serde_json::Result<Vec<u8>> {
+    serde_json::from_str(json).map(|traces: Traces| traces.encode_to_vec())
+}
+
+/// Returns how many spans the collector rejected, and why.
 pub(crate) fn rejected(answer: &[u8]) -> Option<(u64, String)> {
-    let (_, part) = find_field(answer, 1)?;
-    Some((
-        find_field(part, 1)?.0,
-        find_field(part, 2).map(|(_, why)| String::from_utf8_lossy(why).into_owned()).unwrap_or_default(),
-    ))
+    let part = Response::decode(answer).ok()?.partial_success.filter(|part| part.count > 0)?;
+    Some((part.count, String::from_utf8_lossy(&part.message).into_owned()))
 }
 
-/// Why a request was refused (`google.rpc.Status`).
+/// Why a request was refused. A response that was truncated within its message is returned as it is.
 pub(crate) fn reason(answer: &[u8]) -> String {
-    find_field(answer, 2).map(|(_, text)| String::from_utf8_lossy(text).into_owned()).unwrap_or_default()
-}
-
-/// Finds a field by number, and returns its varint value or its bytes. Returns `None` for malformed data.
-fn find_field(mut message: &[u8], wanted: u64) -> Option<(u64, &[u8])> {
-    loop {
-        let key = read_varint(&mut message)?;
-        let (value, length) = match key & 7 {
-            0 => (read_varint(&mut message)?, 0),
-            1 => (0, 8),
-            2 => (0, usize::try_from(read_varint(&mut message)?).ok()?),
-            5 => (0, 4),
-            _ => return None,
-        };
-        // The last field of a truncated response may be incomplete. Use the part that is there.
-        let (content, rest) = message.split_at(length.min(message.len()));
-        if key >> 3 == wanted {
-            return Some((value, content));
-        }
-        message = rest;
-    }
-}
-
-fn read_varint(message: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = message.split_first()?;
-        *message = rest;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
+    let mut status = Rejection::default();
+    let is_truncated = status.merge(answer).is_err() && status.message.is_empty();
+    String::from_utf8_lossy(if is_truncated { answer } else { &status.message }).into_owned()
 }
 
 #[cfg(test)]
@@ -173,16 +197,23 @@ mod tests {
         });
         let resource = json!({"attributes": [{"key": "service.name", "value": {"stringValue": "k3s tests"}}]});
         let scope = json!({"name": "harness", "version": "0.1.0"});
-        let encoded = traces(&json!({
+        let document = json!({
             "resourceSpans": [{"resource": resource, "scopeSpans": [{"scope": scope, "spans": [span]}]}],
-        }));
-        assert_eq!(support::text::hex(&encoded), REFERENCE_ENCODING);
+        });
+        assert_eq!(support::text::hex(&traces(&document.to_string()).unwrap()), REFERENCE_ENCODING);
+    }
+
+    #[test]
+    fn every_field_of_a_run_has_a_number() {
+        let run = crate::testing::Record::failed(1, "product", "lost leader").attempt(3, 0).run();
+        traces(&crate::otlp(&[run], &crate::TraceContext::default())).unwrap();
     }
 
     #[test]
     fn reference_responses_are_decoded() {
         assert_eq!(rejected(&decode_hex("0a0c08ac021207746f6f206f6c64")), Some((300, "too old".to_owned())));
         assert_eq!(reason(&decode_hex("080312086e6f207370616e73")), "no spans");
+        assert!(reason(&decode_hex("080312086e6f207370")).ends_with("no sp"));
         for nothing in
             [&b""[..], b"\x0a\x00", b"\x0a\xff", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff\xff", b"ok", b"<html>"]
         {
