@@ -17,7 +17,7 @@ impl Store {
     pub fn annotate(&mut self, id: &str, cause: Option<&str>, fix: Option<&str>) -> Result<Annotation, Error> {
         let folder = self.runs_dir().join(id);
         if !folder.join("run.json").exists() {
-            return Err(Error::NoSuchRun(format!("no run folder is called {id:?}")));
+            return Err(Error::NoSuchRun(format!("run folder {id:?} not found")));
         }
         // Never overwrite an unreadable annotation: fail with an error that names the file.
         let before = read_annotation(&folder)?;

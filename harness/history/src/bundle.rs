@@ -60,7 +60,7 @@ pub fn unpack(archive: &Utf8Path, to: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Err
     let invalid = |why: String| Error::Document { path: archive.to_string(), why };
     let (mut runs_source, found_runs) = RunsSource::open(archive)?;
     if found_runs.is_empty() {
-        return Err(invalid("there is no run.json in it, so no run".to_owned()));
+        return Err(invalid("no runs found (it contains no run.json)".to_owned()));
     }
     let (mut folders, mut bytes_left) = (Vec::with_capacity(found_runs.len()), UNPACKED_BYTES_MAX);
     for (number, found_run) in found_runs.iter().enumerate() {
@@ -68,7 +68,12 @@ pub fn unpack(archive: &Utf8Path, to: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Err
         files::make_folder(&folder)?;
         let entries = runs_source.entries(found_run)?;
         let bytes = entries.iter().filter(|entry| entry.is_copied).map(|entry| entry.bytes).sum();
-        let too_much = || invalid(format!("its runs have more than {} MiB: import them", UNPACKED_BYTES_MAX >> 20));
+        let too_much = || {
+            invalid(format!(
+                "runs are larger than {} MiB in total; try `harness history import`",
+                UNPACKED_BYTES_MAX >> 20
+            ))
+        };
         bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_much)?;
         runs_source.copy(found_run, &entries, &folder)?;
         folders.push(folder);

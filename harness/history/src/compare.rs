@@ -43,7 +43,6 @@ pub struct Difference {
 /// A phase in both runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PhasePair {
-    /// The phase.
     pub phase: String,
     /// The node, if the phase runs per node. If a step targeted different nodes, this is the first run's.
     pub node: Option<String>,
@@ -180,11 +179,10 @@ const UNKNOWN: &str = "unknown";
 /// Reads a fact of a run; `None` if it is not known.
 type Fact = fn(&IndexedRun) -> Option<String>;
 
-/// What was tested.
 const INPUTS: [(&str, Fact); 7] =
     [
         ("test", |run| Some(run.name.clone())),
-        ("its definition", |run| short_digest(&run.tested.digest)),
+        ("test definition", |run| short_digest(&run.tested.digest)),
         ("k3s", |run| Some(run.k3s.clone())),
         ("k3s binary", |run| short_digest(&run.tested.k3s_sha256)),
         ("image", |run| run.image.as_deref().and_then(short_digest)),
@@ -204,8 +202,8 @@ const CONDITIONS: [(&str, Fact); 9] = [
     ("machine", |run| Some(run.origin.runner.kind.clone()).filter(|kind| !kind.is_empty())),
     ("acceleration", |run| run.accel.clone()),
     // Rounded, so that small differences in speed do not show.
-    ("guests slower by", |run| run.slowdown.map(|slowdown| format!("{slowdown:.0}x"))),
-    ("vCPUs asked for", |run| run.details.host.vcpus_asked.map(|vcpus| vcpus.to_string())),
+    ("guest slowdown", |run| run.slowdown.map(|slowdown| format!("{slowdown:.0}x"))),
+    ("vCPUs requested", |run| run.details.host.vcpus_asked.map(|vcpus| vcpus.to_string())),
     ("CPU pressure", |run| run.details.host.cpu_pressure_some_avg10.map(|percent| round_to_tens(percent, " %"))),
     ("load", |run| run.details.host.load_1m.map(|load| format!("{load:.0}"))),
     ("caveats", |run| Some(run.details.caveats.join("; ")).filter(|caveats| !caveats.is_empty())),
@@ -251,14 +249,7 @@ mod tests {
     use crate::testing::Record;
 
     fn took(phase: &str, outcome: &str, elapsed_ms: u64) -> PhaseDuration {
-        PhaseDuration {
-            phase: phase.to_owned(),
-            node: None,
-            outcome: outcome.to_owned(),
-            elapsed_ms,
-            attempts: 1,
-            step: None,
-        }
+        PhaseDuration { phase: phase.to_owned(), node: None, outcome: outcome.to_owned(), elapsed_ms, attempts: 1 }
     }
 
     #[test]

@@ -8,52 +8,29 @@ use thiserror::Error;
 /// Why the history could not do what was asked.
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The index could not be read or written.
-    #[error("using the index of runs {path}")]
-    Index {
-        /// Its file.
-        path: Utf8PathBuf,
-        /// The SQLite error.
-        source: rusqlite::Error,
-    },
+    #[error("failed to access the run index {path}")]
+    Index { path: Utf8PathBuf, source: rusqlite::Error },
     /// The index was written by a newer harness.
-    #[error("the index of runs {path} has version {found}; this harness knows versions up to {newest}")]
+    #[error("the run index {path} has version {found}, but this harness only supports versions up to {newest}")]
     Newer {
-        /// Its file.
         path: Utf8PathBuf,
-        /// Its version.
         found: i64,
         /// The newest version that this harness supports.
         newest: i64,
     },
-    /// A folder or file could not be read or written.
-    #[error("{action} {path}")]
+    #[error("failed to {action} {path}")]
     Io {
-        /// What was tried.
+        /// A verb, such as `read`.
         action: &'static str,
-        /// The folder or file.
         path: Utf8PathBuf,
-        /// The underlying error.
         source: io::Error,
     },
     /// A document or archive is not valid.
     #[error("{path}: {why}")]
-    Document {
-        /// Where it is.
-        path: String,
-        /// What is wrong with it.
-        why: String,
-    },
+    Document { path: String, why: String },
     /// Two runs have the same id but different records.
-    #[error("the run {id} is there twice with different records: {ours} and {theirs}")]
-    Conflict {
-        /// The id.
-        id: String,
-        /// Where the first one is.
-        ours: String,
-        /// Where the second one is.
-        theirs: String,
-    },
+    #[error("found two different runs with the id {id}: {ours} and {theirs}")]
+    Conflict { id: String, ours: String, theirs: String },
     /// No run, or more than one, matches what was given.
     #[error("{0}")]
     NoSuchRun(String),
@@ -74,14 +51,12 @@ impl Error {
             CannotOpen, DatabaseBusy, DatabaseLocked, DiskFull, PermissionDenied, ReadOnly, SystemIoFailure,
         };
         if matches!(self, Self::Newer { .. }) {
-            return Some(
-                "use the newer harness, or remove the file: it is made again from the run folders, which stay as they are",
-            );
+            return Some("upgrade the harness, or delete the file; it will be rebuilt from the run folders");
         }
         match self.code()? {
             DiskFull | SystemIoFailure => Some(record::error::NO_SPACE_HINT),
-            DatabaseBusy | DatabaseLocked => Some("another harness is writing it; try again"),
-            CannotOpen | PermissionDenied | ReadOnly => Some("choose a folder that can be written with --state-dir"),
+            DatabaseBusy | DatabaseLocked => Some("another harness process is writing to the index; try again"),
+            CannotOpen | PermissionDenied | ReadOnly => Some("use --state-dir to choose a writable folder"),
             _ => None,
         }
     }

@@ -19,13 +19,13 @@ const DEPTH_MAX: usize = 8;
 pub(crate) fn read_bounded(path: &Utf8Path, max: u64) -> Result<Option<Vec<u8>>, Error> {
     record::read_back::read_file(path, max).map_err(|source| match source.kind() {
         io::ErrorKind::FileTooLarge => Error::Document { path: path.to_string(), why: source.to_string() },
-        _ => Error::Io { action: "reading", path: path.to_owned(), source },
+        _ => Error::Io { action: "read", path: path.to_owned(), source },
     })
 }
 
 /// Writes a private file under a temporary name and then renames it: a reader sees the old file, the new one or none.
 pub(crate) fn write_atomically(path: &Utf8Path, bytes: &[u8]) -> Result<(), Error> {
-    let failed = |source| Error::Io { action: "writing", path: path.to_owned(), source };
+    let failed = |source| Error::Io { action: "write", path: path.to_owned(), source };
     let folder = path.parent().unwrap_or(Utf8Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(folder).map_err(failed)?;
     file.write_all(bytes).map_err(failed)?;
@@ -41,7 +41,7 @@ pub(crate) fn write_below(folder: &Utf8Path, name: &str, bytes: &[u8]) -> Result
         make_folder(parent)?;
     }
     let written = record::private_file(&path).and_then(|mut file| file.write_all(bytes));
-    written.map_err(|source| Error::Io { action: "writing", path, source })
+    written.map_err(|source| Error::Io { action: "write", path, source })
 }
 
 /// Creates an empty file that only its owner can read, unless it exists.
@@ -51,7 +51,7 @@ pub(crate) fn make_private(path: &Utf8Path) -> Result<(), Error> {
     if path.symlink_metadata().is_ok() {
         return Ok(());
     }
-    let failed = |source| Error::Io { action: "making", path: path.to_owned(), source };
+    let failed = |source| Error::Io { action: "create", path: path.to_owned(), source };
     let folder = path.parent().unwrap_or(Utf8Path::new("."));
     let empty = tempfile::NamedTempFile::new_in(folder).map_err(failed)?.into_temp_path();
     match empty.persist_noclobber(path) {
@@ -85,7 +85,7 @@ pub(crate) fn bytes_below(folder: &Utf8Path) -> u64 {
 /// Opens a lock file.
 fn lock_file(path: &Utf8Path) -> Result<File, Error> {
     OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path).map_err(|source| Error::Io {
-        action: "opening",
+        action: "open",
         path: path.to_owned(),
         source,
     })
@@ -101,7 +101,7 @@ impl Lock {
     pub(crate) fn take(state: &Utf8Path) -> Result<Self, Error> {
         let path = state.join("history.lock");
         let held = Flock::lock(lock_file(&path)?, FlockArg::LockExclusive).map_err(|(_, errno)| Error::Io {
-            action: "locking",
+            action: "lock",
             path,
             source: errno.into(),
         })?;
@@ -130,7 +130,7 @@ impl RunMover {
         let lock = Lock::take(state)?;
         let open = |path: &Utf8Path| {
             let path = path.to_owned();
-            move |source| Error::Io { action: "opening", path, source }
+            move |source| Error::Io { action: "open", path, source }
         };
         let staging = state.join(STAGING);
         make_folder(runs)?;
@@ -146,7 +146,6 @@ impl RunMover {
         })
     }
 
-    /// The runs folder.
     pub(crate) fn runs(&self) -> &Utf8Path {
         self.runs.path()
     }
@@ -169,7 +168,7 @@ impl RunMover {
     /// is kept if the new run has none.
     pub(crate) fn install(&self, id: &str) -> Result<(), Error> {
         let run_dir = self.runs().join(id);
-        let failed = |source| Error::Io { action: "moving into place", path: run_dir.clone(), source };
+        let failed = |source| Error::Io { action: "move a run to", path: run_dir.clone(), source };
         let (old, new) = (run_dir.join("annotation.json"), self.staging.path().join(id).join("annotation.json"));
         if old.exists() && !new.exists() {
             fs::copy(&old, &new).map_err(failed)?;
@@ -189,7 +188,7 @@ impl RunMover {
 
     /// Removes everything from a run folder except `files`.
     pub(crate) fn keep_only(&self, id: &str, files: &[&str]) -> Result<(), Error> {
-        let failed = |source| Error::Io { action: "opening", path: self.runs().join(id), source };
+        let failed = |source| Error::Io { action: "open", path: self.runs().join(id), source };
         let folder = self.runs.folder(id).map_err(failed)?;
         let names = folder.names().map_err(failed)?;
         let others = names.iter().filter(|name| !files.contains(&name.as_str()));
@@ -209,7 +208,7 @@ impl RunMover {
         let is_free = |name: &String| self.staging.path().join(name).symlink_metadata().is_err();
         let gone = (0_u32..).map(|number| format!("{DELETED_PREFIX}{number}")).find(is_free).unwrap_or_default();
         let moved = self.runs.rename(id, &self.staging, &gone);
-        moved.map_err(|source| Error::Io { action: "removing", path: self.runs().join(id), source })?;
+        moved.map_err(|source| Error::Io { action: "remove", path: self.runs().join(id), source })?;
         Ok(gone)
     }
 }
@@ -223,11 +222,11 @@ impl Drop for RunMover {
 
 pub(crate) fn make_folder(path: &Utf8Path) -> Result<(), Error> {
     record::make_private_dir(path).map_err(|error| match error {
-        record::RecordError::Io { action, path, source } => Error::Io { action, path, source },
+        record::RecordError::Io { path, source, .. } => Error::Io { action: "create the folder", path, source },
         other => Error::Document { path: path.to_string(), why: other.to_string() },
     })
 }
 
 fn remove(folder: &Folder, name: &str) -> Result<(), Error> {
-    folder.remove(name).map_err(|source| Error::Io { action: "removing", path: folder.path().join(name), source })
+    folder.remove(name).map_err(|source| Error::Io { action: "remove", path: folder.path().join(name), source })
 }

@@ -89,7 +89,7 @@ fn exclude_oversized(entries: &mut [Entry]) {
 impl RunsSource {
     /// Finds the runs in a folder or an archive.
     pub(crate) fn open(path: &Utf8Path) -> Result<(Self, Vec<FoundRun>), Error> {
-        let failed = |source| Error::Io { action: "reading", path: path.to_owned(), source };
+        let failed = |source| Error::Io { action: "read", path: path.to_owned(), source };
         if fs::metadata(path).map_err(failed)?.is_dir() {
             return Ok((Self::Folder, runs_in_folder(path)?));
         }
@@ -114,7 +114,7 @@ impl RunsSource {
         };
         entries.sort_by(|a, b| a.name.cmp(&b.name));
         if entries.len() > FILES_MAX {
-            let why = format!("it has more than {FILES_MAX} files");
+            let why = format!("run has more than {FILES_MAX} files");
             return Err(Error::Document { path: found_run.path.clone(), why });
         }
         exclude_oversized(&mut entries);
@@ -126,7 +126,7 @@ impl RunsSource {
         let path = || format!("{}/{}", found_run.path, entry.name);
         match (self, &found_run.at) {
             (_, Location::Folder(folder)) => files::read_bounded(&folder.join(&entry.name), max)?
-                .ok_or_else(|| Error::Document { path: path(), why: "it is gone".to_owned() }),
+                .ok_or_else(|| Error::Document { path: path(), why: "file no longer exists".to_owned() }),
             (Self::Zip(archive), Location::Members(_)) => {
                 let member =
                     archive.by_index(entry.at).map_err(|error| damaged(&found_run.path, &entry.name, &error))?;
@@ -149,22 +149,22 @@ impl RunsSource {
 }
 
 pub(crate) fn damaged(place: &str, name: &str, error: &dyn std::error::Error) -> Error {
-    Error::Document { path: format!("{place}/{name}"), why: format!("it is damaged: {error}") }
+    Error::Document { path: format!("{place}/{name}"), why: format!("file is corrupt: {error}") }
 }
 
 /// Opens an archive and reads its table of contents.
 pub(crate) fn open_archive(path: &Utf8Path) -> Result<ZipArchive<Metered>, Error> {
-    let failed = |source| Error::Io { action: "reading", path: path.to_owned(), source };
+    let failed = |source| Error::Io { action: "read", path: path.to_owned(), source };
     // Opening a named pipe would wait for a writer.
     if !fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(Error::Document { path: path.to_string(), why: "it is neither a folder nor a file".to_owned() });
+        return Err(Error::Document { path: path.to_string(), why: "not a folder or a regular file".to_owned() });
     }
     let file = File::open(path).map_err(failed)?;
     let left = Rc::new(Cell::new(CONTENTS_BYTES_MAX));
     let metered = Metered { file: BufReader::new(file), left: Rc::clone(&left) };
     let archive = ZipArchive::new(metered).map_err(|error| Error::Document {
         path: path.to_string(),
-        why: format!("it is not a complete zip archive: {error}"),
+        why: format!("invalid or truncated zip archive: {error}"),
     })?;
     left.set(u64::MAX);
     Ok(archive)
@@ -180,7 +180,7 @@ impl Read for Metered {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.file.read(buffer)?;
         let left = self.left.get().checked_sub(count as u64);
-        self.left.set(left.ok_or_else(|| io::Error::other("its table of contents is too large"))?);
+        self.left.set(left.ok_or_else(|| io::Error::other("the archive's table of contents is too large"))?);
         Ok(count)
     }
 }
@@ -201,7 +201,7 @@ fn runs_in_folder(path: &Utf8Path) -> Result<Vec<FoundRun>, Error> {
             if found.len() > RUNS_MAX {
                 return Err(Error::Document {
                     path: path.to_string(),
-                    why: format!("it has more than {RUNS_MAX} runs"),
+                    why: format!("contains more than {RUNS_MAX} runs"),
                 });
             }
         } else if depth < DEPTH_MAX {
@@ -215,7 +215,7 @@ fn runs_in_folder(path: &Utf8Path) -> Result<Vec<FoundRun>, Error> {
 }
 
 fn children(folder: &Utf8Path) -> Result<Vec<(Utf8PathBuf, fs::FileType)>, Error> {
-    let failed = |source| Error::Io { action: "listing", path: folder.to_owned(), source };
+    let failed = |source| Error::Io { action: "list", path: folder.to_owned(), source };
     let mut children = Vec::new();
     for entry in fs::read_dir(folder).map_err(failed)? {
         let entry = entry.map_err(failed)?;
@@ -270,11 +270,14 @@ fn runs_in_archive(path: &Utf8Path, archive: &mut ZipArchive<Metered>) -> Result
         let Some(root) = ends.map(|end| &name[..end]).find(|root| roots.contains(root)) else { continue };
         let file = name[root.len()..].to_owned();
         if runs.entry(root).or_default().insert(file, *at).is_some() {
-            return Err(Error::Document { path: format!("{path}/{name}"), why: "it is there twice".to_owned() });
+            return Err(Error::Document {
+                path: format!("{path}/{name}"),
+                why: "duplicate entry in the archive".to_owned(),
+            });
         }
     }
     if runs.len() > RUNS_MAX {
-        return Err(Error::Document { path: path.to_string(), why: format!("it has more than {RUNS_MAX} runs") });
+        return Err(Error::Document { path: path.to_string(), why: format!("contains more than {RUNS_MAX} runs") });
     }
     let place = |(root, files): (&str, _)| FoundRun {
         path: format!("{path}/{root}").trim_end_matches('/').to_owned(),

@@ -42,9 +42,7 @@ struct Candidate {
 /// A run whose logs are removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RemovedRun {
-    /// Its id.
     pub id: String,
-    /// How it ended.
     pub outcome: Outcome,
     /// When it began, or its folder's modification time if its records are unreadable.
     pub started: Timestamp,

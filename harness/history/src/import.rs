@@ -76,7 +76,7 @@ impl Store {
         if found_runs.is_empty() {
             return Err(Error::Document {
                 path: from.to_string(),
-                why: "there is no run.json in it, so no run".to_owned(),
+                why: "no runs found (it contains no run.json)".to_owned(),
             });
         }
         self.sync()?;
@@ -158,7 +158,7 @@ impl Store {
         }
         *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| Error::Document {
             path: found_run.path.clone(),
-            why: "the import has reached its size limit: import the rest again".to_owned(),
+            why: "import size limit reached; run the import again for the remaining runs".to_owned(),
         })?;
         let folder = mover.create_staged(&run.id)?;
         runs_source.copy(found_run, &entries, &folder)?;
@@ -180,7 +180,7 @@ impl Store {
     fn discard_older_annotation(&self, run: &IndexedRun, folder: &Utf8Path) -> Result<(), Error> {
         let (ours, path) = (self.run(&run.id)?.run.annotation, folder.join("annotation.json"));
         if ours.zip(run.annotation.as_ref()).is_some_and(|(ours, theirs)| ours.order() > theirs.order()) {
-            std::fs::remove_file(&path).map_err(|source| Error::Io { action: "removing", path, source })?;
+            std::fs::remove_file(&path).map_err(|source| Error::Io { action: "remove", path, source })?;
         }
         Ok(())
     }

@@ -34,20 +34,17 @@ const UNITS_MAX: usize = 10_000;
 /// `pack.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PackList {
-    /// Schema version of this document.
     pub schema_version: u32,
     /// The campaign whose attempts these are; empty for a bundle, which has one run.
     pub campaign: String,
     /// The shard, `3/10`.
     pub shard: Option<String>,
-    /// The runs.
     pub units: Vec<Unit>,
 }
 
 /// A run of a pack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unit {
-    /// The run's id.
     pub run: String,
     /// The scenario's name, or the command's.
     pub name: String,
@@ -65,9 +62,7 @@ pub struct Unit {
 /// A pack that has been read and verified.
 #[derive(Debug, Clone)]
 pub struct Pack {
-    /// The path it was read from.
     pub path: Utf8PathBuf,
-    /// Its list of runs.
     pub list: PackList,
     /// Its runs, in the order of the list.
     pub runs: Vec<IndexedRun>,
@@ -79,7 +74,7 @@ pub struct Pack {
 /// [`Error`] if a run folder cannot be read or the pack cannot be written.
 pub fn write(path: &Utf8Path, campaign: &str, shard: Option<&str>, runs: &[Utf8PathBuf]) -> Result<PackList, Error> {
     if runs.len() > UNITS_MAX {
-        let why = format!("{} runs are more than a pack takes, {UNITS_MAX}", runs.len());
+        let why = format!("a pack holds at most {UNITS_MAX} runs, found {}", runs.len());
         return Err(Error::Document { path: path.to_string(), why });
     }
     let mut archive = Archive::begin(path)?;
@@ -131,7 +126,7 @@ impl<'a> Archive<'a> {
 }
 
 fn write_error(path: &Utf8Path, source: io::Error) -> Error {
-    Error::Io { action: "writing", path: path.to_owned(), source }
+    Error::Io { action: "write", path: path.to_owned(), source }
 }
 
 /// Adds a run folder. `transform` receives the name and content of each file, and returns the content to write.
@@ -142,7 +137,7 @@ pub(crate) fn add_run(
 ) -> Result<Unit, Error> {
     let (mut runs_source, found_runs) = RunsSource::open(run)?;
     let [found_run] = &found_runs[..] else {
-        return Err(Error::Document { path: run.to_string(), why: "it is no run folder".to_owned() });
+        return Err(Error::Document { path: run.to_string(), why: "not a run folder".to_owned() });
     };
     let mut add = |id: &str, name: &str, bytes| {
         let bytes = transform(name, bytes);
@@ -209,9 +204,6 @@ pub fn is_pack(path: &Utf8Path) -> Result<bool, Error> {
 }
 
 /// Reads a pack, and checks every run in it against the list.
-///
-/// # Errors
-/// [`Error`] that names the pack and what is wrong with it.
 pub fn read(path: &Utf8Path) -> Result<Pack, Error> {
     let invalid = |why: String| Error::Document { path: path.to_string(), why };
     let list = read_list(path)?;
@@ -222,16 +214,16 @@ pub fn read(path: &Utf8Path) -> Result<Pack, Error> {
     for unit in &list.units {
         let home = format!("{path}/runs/{}", unit.run);
         let found_run =
-            unlisted.remove(home.as_str()).ok_or_else(|| invalid(format!("the run {} is missing", unit.run)))?;
+            unlisted.remove(home.as_str()).ok_or_else(|| invalid(format!("run {} is missing", unit.run)))?;
         let (found, run) = pack_run(&mut runs_source, found_run, &mut |_, _, bytes| Ok(bytes))?;
         let as_listed = Unit { left_out: unit.left_out.clone(), ..found };
         if as_listed != *unit {
-            return Err(invalid(format!("the run {} was altered: its files are not those that were packed", unit.run)));
+            return Err(invalid(format!("run {} was modified after it was packed", unit.run)));
         }
         runs.push(run);
     }
     if let Some(place) = unlisted.keys().next() {
-        return Err(invalid(format!("{place} is not in its list")));
+        return Err(invalid(format!("{place} is not listed in {LIST}")));
     }
     Ok(Pack { path: path.to_owned(), list, runs })
 }
@@ -240,7 +232,7 @@ fn read_list(path: &Utf8Path) -> Result<PackList, Error> {
     use std::io::Read as _;
     let invalid = |why: String| Error::Document { path: path.to_string(), why };
     let mut archive = find_runs::open_archive(path)?;
-    let at = archive.index_for_name(LIST).ok_or_else(|| invalid(format!("it is no pack: it has no {LIST}")))?;
+    let at = archive.index_for_name(LIST).ok_or_else(|| invalid(format!("not a pack: {LIST} is missing")))?;
     let mut text = Vec::new();
     let member = archive.by_index(at).map_err(|error| find_runs::damaged(path.as_str(), LIST, &error))?;
     member
@@ -250,15 +242,15 @@ fn read_list(path: &Utf8Path) -> Result<PackList, Error> {
     let list: PackList =
         serde_json::from_slice(&text).map_err(|error| find_runs::damaged(path.as_str(), LIST, &error))?;
     if list.schema_version != SCHEMA_VERSION {
-        return Err(invalid(format!("it has version {}; this harness reads {SCHEMA_VERSION}", list.schema_version)));
+        return Err(invalid(format!("expected pack version {SCHEMA_VERSION}, found {}", list.schema_version)));
     }
     let mut seen = HashSet::new();
     let invalid_unit = list.units.iter().find(|unit| !is_run_id(&unit.run) || !seen.insert(&unit.run));
     if let Some(unit) = invalid_unit {
-        return Err(invalid(format!("its list has {:?} twice, or that is no run's id", unit.run)));
+        return Err(invalid(format!("duplicate or invalid run id {:?} in {LIST}", unit.run)));
     }
     if list.units.len() > UNITS_MAX {
-        return Err(invalid(format!("it has more than {UNITS_MAX} runs")));
+        return Err(invalid(format!("contains more than {UNITS_MAX} runs")));
     }
     Ok(list)
 }

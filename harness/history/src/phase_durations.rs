@@ -29,9 +29,6 @@ struct Part<'a> {
 impl Store {
     /// Calls `each` for every passed run of a series, with its test, its start time and its phase durations in
     /// milliseconds. Skipped phases are omitted. The runs are in no particular order.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn phases(&self, of: &Series, mut each: impl FnMut(&str, Timestamp, &[(Phase, u64)])) -> Result<(), Error> {
         let query = format!(
             "SELECT name, started_ms, document FROM runs JOIN documents USING (number)

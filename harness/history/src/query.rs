@@ -38,7 +38,6 @@ pub struct Filter {
     pub blame: Option<Blame>,
     /// Attempts of this campaign.
     pub campaign: Option<String>,
-    /// How they ended.
     pub outcome: Option<Outcome>,
     /// Excludes runs that failed because of the environment or the harness, like [`record::read_back::blames_test`].
     pub is_of_test: bool,
@@ -79,7 +78,6 @@ impl Filter {
 /// A run, and whether it is flaky.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Listed {
-    /// The run.
     #[serde(flatten)]
     pub run: IndexedRun,
     /// Whether it failed and the same test also passed.
@@ -92,13 +90,10 @@ pub struct Listed {
 /// Strings are shared between points, because a series may have 100,000 of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Point {
-    /// When the run began.
     pub started: Timestamp,
     /// The scenario's name, or the command's.
     pub name: Arc<str>,
-    /// The commit, if known.
     pub commit: Option<Arc<str>>,
-    /// The branch, if known.
     pub branch: Option<Arc<str>>,
     /// The name of the machine, if known.
     pub runner: Option<Arc<str>>,
@@ -113,9 +108,7 @@ pub struct Point {
 /// How a point's run failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedRun {
-    /// The run.
     pub run: String,
-    /// How long it took.
     pub elapsed_ms: u64,
     /// Whether the test is a command rather than a scenario.
     pub is_command: bool,
@@ -125,7 +118,6 @@ pub struct FailedRun {
     pub sources: Arc<str>,
     /// Whether the same test also passed.
     pub flaky: bool,
-    /// Who is to blame.
     pub blame: Option<Blame>,
     /// The mode or look-alike that explains it.
     pub mode: Option<Arc<str>>,
@@ -195,13 +187,9 @@ pub struct Episode {
     pub first: Timestamp,
     /// When its last run began.
     pub last: Timestamp,
-    /// The number of runs.
     pub runs: u64,
-    /// How many passed.
     pub passed: u64,
-    /// How many failed.
     pub failed: u64,
-    /// How many are flaky.
     pub flaky: u64,
 }
 
@@ -219,7 +207,6 @@ pub struct LostTime {
     /// The step that caused them, if any: `step the app answers`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// Who is to blame.
     pub blame: Option<Blame>,
     /// How many there were.
     pub failures: u64,
@@ -234,9 +221,7 @@ pub struct LostTime {
 pub struct Count {
     /// How many match.
     pub runs: u64,
-    /// How many failed.
     pub failed: u64,
-    /// How many are flaky.
     pub flaky: u64,
 }
 
@@ -258,9 +243,6 @@ const CANDIDATES_MAX: usize = 5;
 
 impl Store {
     /// Returns at most `limit` matching runs with their details, newest first.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn runs(&self, filter: &Filter, limit: usize) -> Result<Vec<Listed>, Error> {
         let (conditions, values) = filter.conditions();
         let query = format!(
@@ -272,9 +254,6 @@ impl Store {
 
     /// Returns a filter for the runs that `run` is compared with: the same test, k3s and branch. If its branch is
     /// unknown, any branch matches.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn same_test(&self, run: &IndexedRun) -> Result<Filter, Error> {
         let branch = run.origin.sources.as_ref().and_then(|sources| sources.branch.clone());
         let query = "SELECT DISTINCT k3s FROM runs WHERE name = ?";
@@ -284,9 +263,6 @@ impl Store {
     }
 
     /// How many runs match.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn count(&self, filter: &Filter) -> Result<Count, Error> {
         let (conditions, values) = filter.conditions();
         let number = |row: &Row<'_>, at: usize| row.get::<_, i64>(at).map(unsigned);
@@ -301,9 +277,6 @@ impl Store {
     }
 
     /// All values of the history that a filter can select.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn filter_values(&self) -> Result<FilterValues, Error> {
         let distinct_values = |query| self.rows(query, &[], |row| row.get(0));
         Ok(FilterValues {
@@ -317,9 +290,6 @@ impl Store {
     }
 
     /// Returns the time lost to failures: latest week first, and within a week the costliest cause first.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn lost_time(&self, filter: &Filter) -> Result<Vec<LostTime>, Error> {
         let (conditions, values) = filter.conditions();
         let query = format!(
@@ -344,9 +314,6 @@ impl Store {
     }
 
     /// The runs of a series as points, oldest first.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn points(&self, of: &Series) -> Result<Vec<Point>, Error> {
         let mut interner = Interner::default();
         let since = of.since.map_or(i64::MIN, Timestamp::as_millisecond);
@@ -386,9 +353,6 @@ impl Store {
     }
 
     /// The episode of a run.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn episode_of(&self, id: &str) -> Result<Option<Episode>, Error> {
         let query =
             "SELECT test, sources, max(name) AS name, min(started_ms) AS first_ms, max(started_ms) AS last_ms, count(*) AS runs,
@@ -419,12 +383,12 @@ impl Store {
             if let Some(more) = ids.get_mut(CANDIDATES_MAX) {
                 *more = "…";
             }
-            return Err(Error::NoSuchRun(format!("{named:?} could be more than one run: {}", ids.join(", "))));
+            return Err(Error::NoSuchRun(format!("{named:?} matches more than one run: {}", ids.join(", "))));
         }
         found.pop().ok_or_else(|| {
             Error::NoSuchRun(match named {
-                "last" => "there is no run yet".to_owned(),
-                _ => format!("no run is called {named:?}"),
+                "last" => "there are no runs yet".to_owned(),
+                _ => format!("no run matches {named:?}"),
             })
         })
     }
@@ -449,7 +413,6 @@ impl Store {
     }
 }
 
-/// Reads the row of an episode.
 fn episode(row: &Row<'_>) -> rusqlite::Result<Episode> {
     let count = |name: &str| row.get::<_, i64>(name).map(unsigned);
     Ok(Episode {

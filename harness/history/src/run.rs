@@ -16,16 +16,13 @@ pub struct IndexedRun {
     pub id: String,
     /// Distinguishes two records with the same id.
     pub record: RecordDigest,
-    /// When it began.
     pub started: Timestamp,
     /// How long it took; none if it has no verdict.
     pub elapsed_ms: Option<u64>,
-    /// How it ended.
     pub outcome: Outcome,
     /// The scenario's name, or a description of the command. It includes the steps if only some were selected: see
     /// [`Tested::name`].
     pub name: String,
-    /// What was tested.
     pub tested: Tested,
     /// A description of the k3s, including whether it was real k3s.
     pub k3s: String,
@@ -95,9 +92,7 @@ pub struct Details {
     /// The digests of the container images that its nodes pulled, by their names.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub pulled_images: BTreeMap<String, String>,
-    /// The command line.
     pub command: Vec<String>,
-    /// Version of the harness.
     pub harness_version: String,
 }
 
@@ -105,16 +100,13 @@ pub struct Details {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PhaseDuration {
-    /// The phase.
     pub phase: String,
     /// The node, if the phase runs per node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
     /// `ok`, `failed`, `interrupted` or `skipped`.
     pub outcome: String,
-    /// How long it took.
     pub elapsed_ms: u64,
-    /// How many attempts it took.
     pub attempts: u32,
 }
 
@@ -126,10 +118,8 @@ pub struct EvidenceLine {
     pub sign: String,
     /// What that means.
     pub says: String,
-    /// The node, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// The line.
     pub text: String,
 }
 
@@ -152,7 +142,6 @@ pub struct Host {
 /// `annotation.json`: a user's notes on a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Annotation {
-    /// Schema version of this document.
     pub schema_version: u32,
     /// The root cause.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -86,7 +86,7 @@ pub fn read_run(folder: &Utf8Path) -> Result<IndexedRun, Error> {
     let documents = Documents {
         header: read_bounded(&folder.join("run.json"), HEADER_BYTES_MAX)?.ok_or_else(|| Error::Document {
             path: folder.to_string(),
-            why: "it has no run.json, so it is no run folder".to_owned(),
+            why: "not a run folder: run.json is missing".to_owned(),
         })?,
         verdict: read_bounded(&folder.join("verdict.json"), DOCUMENT_BYTES_MAX)?,
         annotation: read_bounded(&folder.join("annotation.json"), ANNOTATION_BYTES_MAX)?,
@@ -126,7 +126,13 @@ impl Documents {
         let header: StoredHeader = parse(&self.header, place, "run.json")?;
         let invalid = |name: &str, why: String| Error::Document { path: format!("{place}/{name}"), why };
         if !is_run_id(&header.run) {
-            return Err(invalid("run.json", format!("{:?} is no run's id", bounded_name(&header.run))));
+            return Err(invalid(
+                "run.json",
+                format!(
+                    "invalid run id {:?}: expected an id such as 20261217T182712Z-smoke-syttzt",
+                    bounded_name(&header.run)
+                ),
+            ));
         }
         let report: Option<StoredVerdict> =
             self.verdict.as_deref().map(|bytes| parse(bytes, place, "verdict.json")).transpose()?;
@@ -134,7 +140,7 @@ impl Documents {
             report.check_run(&header).map_err(|why| invalid("verdict.json", why))?;
         }
         if !STARTED_MS.contains(&header.started.as_millisecond()) {
-            return Err(invalid("run.json", format!("no run began at {}", header.started)));
+            return Err(invalid("run.json", format!("start time {} is out of range", header.started)));
         }
         if let Some((what, ms)) = report.as_ref().and_then(too_long) {
             return Err(invalid("verdict.json", format!("{what} took {ms} ms, which is more than a year")));
@@ -154,8 +160,8 @@ const PULLED_IMAGES_MAX: usize = 256;
 
 /// The run or phase that took longer than [`ELAPSED_MS_MAX`], and how long it took.
 fn too_long(report: &StoredVerdict) -> Option<(String, u64)> {
-    let phases = report.phases.iter().map(|took| (format!("the phase {}", bounded_name(&took.phase)), took.elapsed_ms));
-    let mut all = std::iter::once(("it".to_owned(), report.elapsed_ms)).chain(phases);
+    let phases = report.phases.iter().map(|took| (format!("phase {}", bounded_name(&took.phase)), took.elapsed_ms));
+    let mut all = std::iter::once(("the run".to_owned(), report.elapsed_ms)).chain(phases);
     all.find(|(_, ms)| *ms > ELAPSED_MS_MAX)
 }
 

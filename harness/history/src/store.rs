@@ -49,7 +49,6 @@ const LOCAL_FILE_SYSTEMS: [FsType; 6] =
 #[derive(Debug)]
 pub struct Store {
     connection: Connection,
-    /// Its file.
     path: Utf8PathBuf,
     /// The state folder that it indexes.
     state: Utf8PathBuf,
@@ -100,7 +99,7 @@ impl Store {
         // If another harness has replaced the index in the meantime, keep the new one.
         if index_inode(state) == inode {
             let renamed = std::fs::rename(&path, &aside);
-            renamed.map_err(|source| Error::Io { action: "setting aside", path: path.clone(), source })?;
+            renamed.map_err(|source| Error::Io { action: "rename", path: path.clone(), source })?;
             for suffix in ["-wal", "-shm", "-journal"] {
                 // These files belong to the damaged index. They may not exist.
                 let _ = std::fs::remove_file(format!("{path}{suffix}"));
@@ -110,7 +109,7 @@ impl Store {
         let mut store = Self::open_without_recovery(state)?;
         store.sync()?;
         let why = record::error::chain_of(error).join(": ");
-        Ok((store, format!("{why}; it lies in {aside} now, and a new one was made from the run folders")))
+        Ok((store, format!("{why}; moved it to {aside} and rebuilt the index from the run folders")))
     }
 
     fn open_without_recovery(state: &Utf8Path) -> Result<Self, Error> {
@@ -120,7 +119,7 @@ impl Store {
         // With `NOFOLLOW`, SQLite rejects a symlink anywhere in the path. Only the file itself must not be one: the
         // state folder may well be behind a symlink to a larger disk.
         let folder = state.canonicalize_utf8();
-        let real = folder.map_err(|source| Error::Io { action: "finding", path: state.to_owned(), source })?;
+        let real = folder.map_err(|source| Error::Io { action: "resolve", path: state.to_owned(), source })?;
         let flags =
             OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX | OpenFlags::SQLITE_OPEN_NOFOLLOW;
         let connection = Connection::open_with_flags(real.join(FILE_NAME), flags)
@@ -179,9 +178,6 @@ impl Store {
     }
 
     /// Inserts or replaces a run in the index.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn record(&mut self, run: &IndexedRun) -> Result<(), Error> {
         self.write(|tx| rows::put(tx, run))
     }
@@ -199,7 +195,6 @@ impl Store {
         Ok(done)
     }
 
-    /// The runs folder.
     pub(crate) fn runs_dir(&self) -> Utf8PathBuf {
         self.state.join("runs")
     }

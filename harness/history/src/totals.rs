@@ -14,9 +14,7 @@ use crate::{Error, Outcome, Store};
 pub struct Total {
     /// The scenario's name, or the command's.
     pub name: String,
-    /// How they ended.
     pub outcome: Outcome,
-    /// Who is to blame.
     pub blame: Option<Blame>,
     /// The mode or look-alike that caused them; `None` if there is none or a step is the cause.
     pub mode: Option<String>,
@@ -42,9 +40,6 @@ fn counted_columns(flaky: &str) -> String {
 
 impl Store {
     /// Counts all runs, sorted by name. Runs that were removed from the index still count, unless they were unfinished.
-    ///
-    /// # Errors
-    /// [`Error::Index`].
     pub fn totals(&self) -> Result<Vec<Total>, Error> {
         let was_flaky = "coalesce((SELECT flaky FROM removed WHERE removed.id = judged.id), 0)";
         let totals = format!(

@@ -51,14 +51,14 @@ impl Documents {
         let with_steps = |plan: Value| Ok((StoredPlan::deserialize(&plan)?, PlannedSteps::deserialize(&plan)?));
         let plan = self.plan.as_deref().map(|bytes| parse("plan.json", bytes, redactor, with_steps)).transpose();
         let plan = plan.unwrap_or_else(|error| {
-            self.lacks.push(format!("its plan: {error}"));
+            self.lacks.push(format!("the plan: {error}"));
             None
         });
         let (plan, steps) = plan.unwrap_or_default();
         let mut timeline = Timeline::read(&self.events, &self.host, &|value| sanitize(value, redactor));
         timeline.place_steps(&steps);
         if timeline.unread_lines > 0 {
-            self.lacks.push(format!("{} lines of its events that are not understood", timeline.unread_lines));
+            self.lacks.push(format!("{} event lines that could not be parsed", timeline.unread_lines));
         }
         if timeline.left_out > 0 {
             self.lacks.push(format!("{} more phases, restarts and signs", timeline.left_out));

@@ -33,9 +33,6 @@ enum Detail {
 
 /// Renders runs as JUnit XML. Details are dropped until it fits into `bytes_max` bytes. The messages are kept even if
 /// they alone exceed the limit.
-///
-/// # Errors
-/// [`SerializeError`] if it cannot be written as XML.
 pub fn junit(runs: &[ReportedRun], bytes_max: usize) -> Result<String, SerializeError> {
     let attempts = by_attempt(runs);
     let write = |detail| report(&attempts, detail).to_string().map(|xml| defuse_ci_commands(&xml).into_owned());
@@ -58,7 +55,7 @@ fn report(attempts: &[Tries<'_>], detail: Detail) -> Report {
     for (name, attempts) in &suites {
         let mut suite = suite(name, attempts);
         if detail != Detail::All {
-            suite.set_system_out("left out, as the file would be too large: the phases of each run");
+            suite.set_system_out("the phases of each run were omitted to keep this file within the size limit");
         }
         suite.add_test_cases(attempts.iter().map(|tries| case(tries, detail)));
         report.add_test_suite(suite);
@@ -165,16 +162,16 @@ fn description(run: &ReportedRun) -> String {
     add_line("known", &run.quarantine().unwrap_or_default());
     add_line("failed", &run.failure_message());
     for later in run.later_failures() {
-        add_line("then failed in", &later);
+        add_line("also failed in", &later);
     }
-    add_line("what may explain it", &run.may_explain().unwrap_or_default());
+    add_line("possible cause", &run.may_explain().unwrap_or_default());
     add_line("what happened", &found.summary);
     for seen in found.evidence.iter().take(10) {
         let node = seen.node.as_ref().map_or_else(String::new, |node| format!("{node}: "));
-        add_line("seen", &format!("{node}{}: {}", seen.says, seen.text));
+        add_line("evidence", &format!("{node}{}: {}", seen.says, seen.text));
     }
     for line in found.last_words.iter().flat_map(|tail| &tail.lines).take(20) {
-        add_line("said last", &line.text);
+        add_line("last output", &line.text);
     }
     for cause in found.contributing.iter().take(5) {
         add_line("contributing", &cause.text);

@@ -65,11 +65,10 @@ pub fn markdown(runs: &[ReportedRun], bytes_max: usize) -> String {
     }
     out.push_str(&folded);
     if missing > 0 {
-        let _ = writeln!(out, "**{missing} more runs did not pass**; there is no room for them here.\n");
+        let _ = writeln!(out, "**{missing} more runs did not pass** and were omitted to fit the size limit.\n");
     }
     if cut > 0 {
-        let _ =
-            writeln!(out, "Some details are left out, as there is no room; `harness report --format html` has them.");
+        let _ = writeln!(out, "Some details were omitted to fit the size limit; see `harness report --format html`.");
     }
     out
 }
@@ -103,10 +102,10 @@ fn verdict(run: &ReportedRun) -> String {
         let _ = writeln!(out, "**{}**{confidence}\n", prose(&one_line(&why, 500)));
     }
     for later in run.later_failures() {
-        let _ = writeln!(out, "then failed in {}\n", prose(&later));
+        let _ = writeln!(out, "also failed in {}\n", prose(&later));
     }
     if let Some(finding) = may_explain {
-        let _ = writeln!(out, "What may explain it: {}{confidence}\n", prose(&one_line(&finding, 500)));
+        let _ = writeln!(out, "Possible cause: {}{confidence}\n", prose(&one_line(&finding, 500)));
     }
     if run.mode().is_some() && !found.summary.is_empty() {
         let _ = writeln!(out, "{}\n", prose(&one_line(&found.summary, 500)));
@@ -135,7 +134,7 @@ fn details(run: &ReportedRun) -> String {
     let (mut out, verdict) = (String::new(), &run.verdict);
     let failure_message = run.failure_message();
     if !failure_message.is_empty() && failure_message != run.why() {
-        let _ = writeln!(out, "- what the run says: {}", code(&one_line(&failure_message, 500)));
+        let _ = writeln!(out, "- error: {}", code(&one_line(&failure_message, 500)));
     }
     let contributing = verdict.found.contributing.iter().map(|cause| (run.contributing_word(), &cause.text));
     let remedy = verdict.found.remedy.iter().map(|step| ("to do", step));
@@ -144,7 +143,7 @@ fn details(run: &ReportedRun) -> String {
         let _ = writeln!(out, "- {what}: {}", prose(&one_line(text, 500)));
     }
     if !verdict.phases.is_empty() {
-        out.push_str("\n<details><summary>Phases</summary>\n\n| phase | node | took | |\n|---|---|--:|---|\n");
+        out.push_str("\n<details><summary>Phases</summary>\n\n| phase | node | duration | |\n|---|---|--:|---|\n");
         for phase in &verdict.phases {
             let node = phase.node.as_deref().map(code).unwrap_or_default();
             let tries = if phase.attempts > 1 { format!(", {} attempts", phase.attempts) } else { String::new() };

@@ -40,18 +40,13 @@ struct Parent {
 
 /// An environment variable has an invalid value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{variable} is not {expected}")]
+#[error("{variable} must be {expected}")]
 pub struct VariableError {
-    /// Its name.
     pub variable: &'static str,
-    /// What it should be.
     pub expected: &'static str,
 }
 
 /// Parses `name=value,name=value` with percent-encoded special characters: the format of `OTEL_RESOURCE_ATTRIBUTES`.
-///
-/// # Errors
-/// [`VariableError`] with the variable's name.
 pub fn pairs(variable: &'static str, text: &str) -> Result<Vec<(String, String)>, VariableError> {
     let pair = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
@@ -59,7 +54,7 @@ pub fn pairs(variable: &'static str, text: &str) -> Result<Vec<(String, String)>
         Some((decode(name).filter(|name| !name.is_empty())?, decode(value)?))
     };
     let pairs = text.split(',').filter(|part| !part.trim().is_empty()).map(pair).collect::<Option<_>>();
-    pairs.ok_or(VariableError { variable, expected: "a list like name=value,name=value" })
+    pairs.ok_or(VariableError { variable, expected: "a list such as name=value,name=value" })
 }
 
 impl TraceContext {
@@ -106,7 +101,7 @@ impl Parent {
             let parent = Self { trace: trace.to_owned(), span: span.to_owned(), is_sampled };
             (is_valid && is_id(trace) && is_id(span)).then_some(parent)
         };
-        let expected = "like 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        let expected = "a W3C trace context such as 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
         parse().ok_or(VariableError { variable, expected })
     }
 }
@@ -320,7 +315,7 @@ mod tests {
         for wrong in ["team", "=x", "a=%ff", "good=1,team"] {
             let (found, ignored) = find(&[("OTEL_RESOURCE_ATTRIBUTES", wrong)]);
             assert_eq!(found, context(&[]), "{wrong}");
-            assert_eq!(ignored, ["OTEL_RESOURCE_ATTRIBUTES is not a list like name=value,name=value"], "{wrong}");
+            assert_eq!(ignored, ["OTEL_RESOURCE_ATTRIBUTES is not a list such as name=value,name=value"], "{wrong}");
         }
     }
 

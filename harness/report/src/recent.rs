@@ -20,11 +20,8 @@ pub struct Recent {
 /// One of the latest runs.
 #[derive(Debug, Clone, Serialize)]
 pub struct RecentRun {
-    /// Its id.
     pub id: String,
-    /// When it began.
     pub started: Timestamp,
-    /// How it ended.
     pub outcome: Outcome,
     /// Who is to blame for a failure: `product`, `configuration`, `environment` or `harness`.
     pub blame: Option<String>,
@@ -52,9 +49,9 @@ impl Recent {
 }
 
 impl RecentRun {
-    /// Describes the outcome: `failed of the environment: FM-1, flaky`.
+    /// Describes the outcome: `failed because of the environment: FM-1, flaky`.
     pub(crate) fn describe(&self) -> String {
-        let blame = self.blame.as_ref().map_or_else(String::new, |blame| format!(" of the {blame}"));
+        let blame = self.blame.as_ref().map_or_else(String::new, |blame| format!(" because of the {blame}"));
         let cause = self.step.as_ref().or(self.mode.as_ref()).map_or_else(String::new, |cause| format!(": {cause}"));
         let flaky = if self.flaky { ", flaky" } else { "" };
         match self.outcome {

@@ -26,23 +26,18 @@ pub struct ReportedRun {
     pub name: String,
     /// A description of the k3s, including whether it was real k3s.
     pub k3s: String,
-    /// When it began.
     pub started: Timestamp,
-    /// The command line.
     pub command: Vec<String>,
     /// The options that selected what was tested and how, including those not given on the command line; empty if
     /// unknown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<String>,
-    /// Version of the harness.
     pub harness_version: String,
-    /// What was tested.
     pub tested: Tested,
     /// The sources, the CI job and the machine it was started from.
     pub origin: Origin,
     /// Which attempt of a campaign it is.
     pub attempt: Option<Attempt>,
-    /// How it ended.
     pub outcome: Outcome,
     /// How it ended, in detail; empty if it has no verdict.
     pub verdict: StoredVerdict,
@@ -68,7 +63,7 @@ pub(crate) fn summarize_tests(tests: &[StoredTest], max: usize) -> Option<(Vec<&
     let counts: Vec<String> =
         counts.iter().filter(|(count, _)| *count > 0).map(|(count, how)| format!("{count} {how}")).collect();
     let is_failed = |test: &&StoredTest| !matches!(test.outcome.as_str(), "ok" | "skipped");
-    let left_out = if failed > max { format!("; {} failed ones are not listed", failed - max) } else { String::new() };
+    let left_out = if failed > max { format!("; {} more failures not shown", failed - max) } else { String::new() };
     let all = format!("{}: {}{left_out}", support::text::count_of(tests.len() as u64, "test"), counts.join(", "));
     (!tests.is_empty()).then(|| (tests.iter().filter(is_failed).take(max).collect(), all))
 }
@@ -80,7 +75,6 @@ pub struct Log {
     pub node: Option<String>,
     /// Name of its file, such as `journal.log`.
     pub name: String,
-    /// The text.
     pub text: String,
     /// The number of bytes omitted from the middle. A line in `text` marks the gap.
     pub cut_bytes: u64,
@@ -160,7 +154,7 @@ impl ReportedRun {
         let more = lines.len().saturating_sub(LATER_FAILURES_MAX);
         if more > 0 {
             lines.truncate(LATER_FAILURES_MAX);
-            lines.push(format!("{more} more, which are among the phases"));
+            lines.push(format!("{more} more (see the list of phases)"));
         }
         lines
     }
@@ -192,7 +186,7 @@ impl ReportedRun {
             Outcome::Passed if self.verdict.failure.is_some() => "it failed as the scenario expects".to_owned(),
             Outcome::Passed => String::new(),
             Outcome::Unfinished if self.verdict.failure.is_some() => self.failure_message(),
-            Outcome::Unfinished => "the run goes on, or was killed".to_owned(),
+            Outcome::Unfinished => "the run is still in progress or was killed".to_owned(),
             Outcome::Failed if self.is_caused_by_step() => self.failure_message(),
             Outcome::Failed | Outcome::Interrupted => self
                 .finding()

@@ -22,25 +22,12 @@ const LOGS_MAX: usize = 300;
 /// Why a run folder could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// A file could not be read.
-    #[error("reading {path}")]
-    Io {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// It is not a run folder.
-    #[error("{0} has no run.json, so it is no run folder")]
+    #[error("failed to read {path}")]
+    Io { path: Utf8PathBuf, source: io::Error },
+    #[error("{0} is not a run folder: run.json is missing")]
     NoRun(Utf8PathBuf),
-    /// A document is not valid.
     #[error("{name}: {why}")]
-    Document {
-        /// Its name.
-        name: String,
-        /// What is wrong with it.
-        why: String,
-    },
+    Document { name: String, why: String },
 }
 
 /// Reads a run folder, with at most `logs_bytes_max` bytes of its logs.
@@ -53,7 +40,7 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
     let header = read_document(&folder.join("run.json"))?.ok_or_else(|| ReadError::NoRun(folder.to_owned()))?;
     let verdict = read_document(&folder.join("verdict.json"))?;
     let plan = read_document(&folder.join("plan.json")).unwrap_or_else(|error| {
-        lacks.push(format!("its plan: {error}"));
+        lacks.push(format!("the plan: {error}"));
         None
     });
     let mut lines = |name: &str| {
@@ -75,7 +62,7 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
     let (events, host) = (lines("events.ndjson"), lines("host.ndjson"));
     let logs = logs(folder, logs_bytes_max, redactor, &mut lacks);
     if verdict.is_some() && plan.is_none() && events.is_empty() && lacks.is_empty() {
-        lacks.push("its plan, events and logs: they were removed, and only its result was kept".to_owned());
+        lacks.push("the plan, events and logs: they were cleaned up, and only the result remains".to_owned());
     }
     Documents { header, verdict, plan, events, host, logs, lacks }.run(redactor)
 }
@@ -103,7 +90,7 @@ pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> R
         .chain(std::iter::once_with(fallback_header))
         .find_map(|header| Documents { header, lacks: vec![why.clone()], ..Documents::default() }.run(redactor).ok());
     let mut run = run.ok_or(error)?;
-    let chain = vec!["its records cannot be read".to_owned(), why];
+    let chain = vec!["failed to read the run's records".to_owned(), why];
     run.verdict.failure = Some(StoredFailure { chain, ..StoredFailure::default() });
     Ok(run)
 }
@@ -125,12 +112,12 @@ fn logs(folder: &Utf8Path, bytes_max: u64, redactor: &Redactor, lacks: &mut Vec<
         match open(&path).map(|file| file.and_then(|file| Some((file.metadata().ok()?.len(), file)))) {
             Ok(Some((0, _)) | None) => {}
             Ok(Some((bytes, file))) => opened.push((node, name, file, bytes)),
-            Err(error) => lacks.push(format!("{name} could not be read: {error}")),
+            Err(error) => lacks.push(format!("{name}: {error}")),
         }
     }
     if bytes_max == 0 {
         if !opened.is_empty() {
-            lacks.push(format!("its {} logs, which are in its run folder", opened.len()));
+            lacks.push(format!("{} (see the run folder)", support::text::count_of(opened.len(), "log")));
         }
         return Vec::new();
     }
@@ -146,12 +133,12 @@ fn logs(folder: &Utf8Path, bytes_max: u64, redactor: &Redactor, lacks: &mut Vec<
                 left -= (bytes - cut_bytes).min(left);
                 let text = match cut_bytes {
                     0 => head,
-                    _ => format!("{head}[… {cut_bytes} bytes are left out here; the run folder has them …]\n{tail}"),
+                    _ => format!("{head}[… {cut_bytes} bytes omitted; see the run folder for the full log …]\n{tail}"),
                 };
                 let clean = redactor.clean(&text);
                 logs.push(Log { node, name, text: printable(&clean).into_owned(), cut_bytes });
             }
-            Err(error) => lacks.push(format!("{name} could not be read: {error}")),
+            Err(error) => lacks.push(format!("{name}: {error}")),
         }
     }
     logs.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
@@ -246,7 +233,7 @@ mod tests {
         assert!(journal.text.starts_with("line 0\nline 1\n") && journal.text.ends_with("\nline 9999\n"));
         let kept = lines.len() as u64 - journal.cut_bytes;
         assert!((7900..=8000).contains(&kept), "{kept}");
-        let marker = format!("\n[… {} bytes are left out here; the run folder has them …]\nline ", journal.cut_bytes);
+        let marker = format!("\n[… {} bytes omitted; see the run folder for the full log …]\nline ", journal.cut_bytes);
         assert!(journal.text.contains(&marker), "{}", journal.text);
     }
 
@@ -286,7 +273,7 @@ mod tests {
             assert_eq!((run.outcome, run.lacks.len()), (crate::Outcome::Unfinished, 1));
             (run.name.clone(), run.why())
         };
-        let why = |document: &str| format!("its records cannot be read: {document}: ");
+        let why = |document: &str| format!("failed to read the run's records: {document}: ");
         fs::write(path.join("verdict.json"), "{").unwrap();
         let (name, reason) = name_and_reason();
         assert!(name == "smoke" && reason.starts_with(&why("verdict.json")), "{name}: {reason}");

@@ -50,14 +50,11 @@ pub struct Timeline {
 /// A phase, or one node's part of it.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Span {
-    /// The phase.
     pub phase: String,
-    /// The node.
     pub node: Option<String>,
     /// The nodes it acted on, if it is recorded as one part for several nodes.
     #[serde(skip)]
     pub on: Vec<String>,
-    /// When it began.
     pub from_ms: u64,
     /// When it ended; `None` if no event records that.
     pub to_ms: Option<u64>,
@@ -65,7 +62,6 @@ pub struct Span {
     pub outcome: String,
     /// What it waited for.
     pub waits_for: String,
-    /// A description of the outcome.
     pub note: String,
 }
 
@@ -106,22 +102,16 @@ impl MarkKind {
 /// A point event in the run.
 #[derive(Debug, Clone, Serialize)]
 pub struct Mark {
-    /// What it is.
     pub kind: MarkKind,
-    /// The node.
     pub node: Option<String>,
-    /// When.
     pub at_ms: u64,
-    /// A description.
     pub text: String,
 }
 
 /// What a VM's vCPU threads did between two samples, in CPUs.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Share {
-    /// When it began.
     pub from_ms: u64,
-    /// When it ended.
     pub to_ms: u64,
     /// CPUs they ran on.
     pub ran: f64,
@@ -267,7 +257,7 @@ impl Timeline {
                     self.active_legs.insert(node, fields.leg);
                 }
             }
-            "interrupted" => mark(MarkKind::Interrupted, None, format!("asked to end by {}", fields.signal)),
+            "interrupted" => mark(MarkKind::Interrupted, None, format!("interrupted by {}", fields.signal)),
             _ => {}
         }
     }

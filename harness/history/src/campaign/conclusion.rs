@@ -21,7 +21,7 @@ const OUTAGE_FAILURES_MIN: u64 = 6;
 pub enum Goal {
     /// After this many attempts.
     Runs(u32),
-    /// When it is settled whether the test is sound.
+    /// Once it is decided whether the test is sound or flaky.
     Confidence(Hypotheses),
 }
 
@@ -61,7 +61,7 @@ pub struct Conclusion {
     pub set_aside: u32,
     /// Attempts in which no try has a result.
     pub unknown: u32,
-    /// Attempts that do not count because they came after the decision, or after an attempt that is still open.
+    /// Attempts that do not count because they came after the decision, or after an unfinished attempt.
     pub not_counted: u32,
     /// The failures by kind, the most frequent first.
     pub failures: Vec<FailureKind>,
@@ -92,17 +92,17 @@ pub const fn is_outage(set_aside: u64, results: u64) -> bool {
     set_aside >= OUTAGE_FAILURES_MIN && set_aside > results
 }
 
-/// Failures that look alike.
+/// A group of similar failures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FailureKind {
     /// The failure mode or look-alike; absent if none explains them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
-    /// The message of the first of them.
+    /// The message of the first failure.
     pub words: String,
-    /// How many.
+    /// The number of failures.
     pub count: u32,
-    /// Numbers of the attempts.
+    /// The numbers of the attempts that failed this way.
     pub attempts: Vec<u32>,
     /// Ids of runs to inspect.
     pub runs: Vec<String>,

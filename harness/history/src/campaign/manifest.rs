@@ -65,7 +65,7 @@ pub struct KnownFailure {
     /// failures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
-    /// Until when, and why.
+    /// The expiry date and the reason.
     #[serde(flatten)]
     pub entry: Quarantined,
 }
@@ -119,50 +119,22 @@ pub enum CampaignError {
     #[error("{0}")]
     TooMany(String),
     /// The manifest contradicts itself.
-    #[error("the campaign's file is damaged: {0}")]
+    #[error("invalid campaign file: {0}")]
     Damaged(String),
     /// The campaign has no such shard.
-    #[error("shard {shard}: the campaign has {of}")]
-    NoShard {
-        /// The shard that was asked for.
-        shard: Shard,
-        /// How many shards the campaign has.
-        of: u32,
-    },
+    #[error("invalid shard {shard}: the campaign's shard count is {of}")]
+    NoShard { shard: Shard, of: u32 },
     /// A run belongs to another campaign, attempt or seed.
-    #[error("run {run} is of {found}, not of {wanted}")]
-    Foreign {
-        /// The run.
-        run: String,
-        /// What the run belongs to.
-        found: String,
-        /// What it should belong to.
-        wanted: String,
-    },
+    #[error("run {run} does not match the campaign: expected {wanted}, found {found}")]
+    Foreign { run: String, found: String, wanted: String },
     /// Runs under the same name did not test the same thing.
     #[error(
-        "runs {first} and {second} of {test} did not test the same: another k3s, scenario, commit or uncommitted files"
+        "runs {first} and {second} of {test} tested different things: the k3s, scenario, commit or uncommitted changes differ"
     )]
-    Mixed {
-        /// The test.
-        test: String,
-        /// One run.
-        first: String,
-        /// The other.
-        second: String,
-    },
+    Mixed { test: String, first: String, second: String },
     /// The same try was run twice.
-    #[error("attempt {number} of {test} was made twice: runs {first} and {second}")]
-    Doubled {
-        /// The test.
-        test: String,
-        /// The attempt.
-        number: u32,
-        /// One run.
-        first: String,
-        /// The other.
-        second: String,
-    },
+    #[error("attempt {number} of {test} was run twice: runs {first} and {second}")]
+    Doubled { test: String, number: u32, first: String, second: String },
 }
 
 impl fmt::Display for Shard {
@@ -178,7 +150,7 @@ impl FromStr for Shard {
         let parsed = text.split_once('/').and_then(|(number, of)| Some((number.parse().ok()?, of.parse().ok()?)));
         match parsed {
             Some((number, of)) if (1..=of).contains(&number) && of <= SHARDS_MAX => Ok(Self { number, of }),
-            _ => Err("expected one like 3/10, of 256 at most"),
+            _ => Err("expected a shard such as 3/10, with at most 256 shards"),
         }
     }
 }
@@ -187,9 +159,6 @@ impl Manifest {
     /// Divides `attempts` attempts of each test among `shards`, longest first, each to the least loaded shard. If there
     /// are fewer attempts than shards, the last shards stay empty, because CI services start as many jobs as their
     /// configuration says.
-    ///
-    /// # Errors
-    /// [`CampaignError::TooMany`].
     pub fn divide(
         (campaign, seed): (String, u64),
         judging: Judging,
@@ -199,10 +168,10 @@ impl Manifest {
     ) -> Result<Self, CampaignError> {
         let total = tests.len().saturating_mul(attempts as usize);
         if total > UNITS_MAX || total == 0 {
-            return Err(CampaignError::TooMany(format!("{total} attempts: expected 1 to {UNITS_MAX}")));
+            return Err(CampaignError::TooMany(format!("expected 1 to {UNITS_MAX} attempts, found {total}")));
         }
         if !(1..=SHARDS_MAX).contains(&shards) {
-            return Err(CampaignError::TooMany(format!("{shards} shards: expected 1 to {SHARDS_MAX}")));
+            return Err(CampaignError::TooMany(format!("expected 1 to {SHARDS_MAX} shards, found {shards}")));
         }
         let mut longest_first: Vec<&Test> = tests.iter().collect();
         longest_first.sort_by_key(|test| std::cmp::Reverse(test.expected_ms));
@@ -221,38 +190,32 @@ impl Manifest {
     }
 
     /// Checks that a deserialized manifest is consistent, like those from [`Manifest::divide`].
-    ///
-    /// # Errors
-    /// [`CampaignError::Damaged`].
     pub fn check(&self) -> Result<(), CampaignError> {
         let damaged = |why: String| Err(CampaignError::Damaged(why));
         let names: BTreeSet<&str> = self.tests.iter().map(|test| test.name.as_str()).collect();
         let mut seen = BTreeSet::new();
         if self.schema_version != SCHEMA_VERSION {
-            return damaged(format!("it has version {}, this harness reads {SCHEMA_VERSION}", self.schema_version));
+            return damaged(format!("expected schema version {SCHEMA_VERSION}, found {}", self.schema_version));
         }
         if self.units.is_empty() || self.units.len() > UNITS_MAX || !(1..=SHARDS_MAX).contains(&self.shards) {
-            return damaged(format!("it has {} attempts for {} shards", self.units.len(), self.shards));
+            return damaged(format!("unsupported size: {} attempts in {} shards", self.units.len(), self.shards));
         }
         if names.len() != self.tests.len() {
-            return damaged("two tests have one name".to_owned());
+            return damaged("two tests have the same name".to_owned());
         }
         for Assigned { unit, shard } in &self.units {
             let what = format!("attempt {} of {}", unit.number, unit.test);
             if !names.contains(unit.test.as_str()) || !(1..=self.shards).contains(shard) {
-                return damaged(format!("{what} is of no test, or of no shard"));
+                return damaged(format!("{what} refers to an unknown test or shard"));
             }
             if !seen.insert((unit.test.as_str(), unit.number)) {
-                return damaged(format!("{what} is in it twice"));
+                return damaged(format!("{what} is listed twice"));
             }
         }
         Ok(())
     }
 
     /// The attempts that a shard has to run.
-    ///
-    /// # Errors
-    /// [`CampaignError::NoShard`].
     pub fn part(&self, shard: Shard) -> Result<Vec<PlannedAttempt>, CampaignError> {
         if shard.of != self.shards || shard.number > self.shards {
             return Err(CampaignError::NoShard { shard, of: self.shards });

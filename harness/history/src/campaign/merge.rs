@@ -11,17 +11,14 @@ use crate::campaign::manifest::{Assigned, CampaignError, Manifest};
 /// A run returned by a shard.
 #[derive(Debug, Clone)]
 pub struct Returned {
-    /// The run's id.
     pub run: String,
     /// The campaign that the run's records name.
     pub campaign: String,
-    /// The attempt.
     pub unit: PlannedAttempt,
     /// How often the attempt had been run before.
     pub rerun: u32,
     /// What was tested, and from which sources; it has to be the same for all runs of one test.
     pub tested: String,
-    /// How it went.
     pub result: Try,
 }
 

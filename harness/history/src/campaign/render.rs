@@ -16,25 +16,25 @@ const RUNS_TO_BE_BROKEN: u64 = 5;
 pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
     let (runs, failures) = (conclusion.tally.runs, conclusion.tally.failures);
     let Some(severity) = conclusion.severity else {
-        return "nothing is known: no attempt says anything of the test".to_owned();
+        return "inconclusive: no attempt produced a test result".to_owned();
     };
     let observed = describe_tally(runs, failures);
     match (rules.goal, conclusion.decision) {
         (Goal::Confidence(tested), Some(Decision::Sound)) => format!(
-            "sound: fails in under {} of runs, wrong in {} of 100 such statements; {observed}",
+            "sound: fails in under {} of runs ({} chance of error); {observed}",
             percent(tested.flaky_rate()),
-            hundredths(tested.beta())
+            percent(tested.beta())
         ),
         (Goal::Confidence(tested), Some(Decision::Flaky)) => format!(
-            "flaky: fails in over {} of runs, wrong in {} of 100 such statements; {observed}",
+            "flaky: fails in over {} of runs ({} chance of error); {observed}",
             percent(tested.sound_rate()),
-            hundredths(tested.alpha())
+            percent(tested.alpha())
         ),
         _ if severity == Severity::Critical && runs >= RUNS_TO_BE_BROKEN => {
-            format!("broken: {observed}: a bug, not a flake")
+            format!("broken: {observed}; this is a bug, not a flake")
         }
-        (Goal::Confidence(_), _) => format!("not settled: {observed}; {}", interval(conclusion)),
-        (Goal::Runs(_), _) if failures == 0 => format!("no failure: {observed}; {}", interval(conclusion)),
+        (Goal::Confidence(_), _) => format!("undecided: {observed}; {}", interval(conclusion)),
+        (Goal::Runs(_), _) if failures == 0 => format!("no failures: {observed}; {}", interval(conclusion)),
         // A test that has never passed may be broken, so it is not called flaky.
         (Goal::Runs(_), _) if failures == runs => format!("{observed}; {}", interval(conclusion)),
         (Goal::Runs(_), _) => format!("flaky: {observed}; {}", interval(conclusion)),
@@ -58,7 +58,7 @@ fn describe_tally(runs: u64, failures: u64) -> String {
     if failures == 0 { runs } else { format!("{failures} of {runs} failed") }
 }
 
-/// `the true rate is 3 to 38 %, with a confidence of 95 %`.
+/// `the true rate is 3 to 38 % (95 % confidence)`.
 fn interval(conclusion: &Conclusion) -> String {
     let (low, high) = (conclusion.interval.low, conclusion.interval.high);
     let rate = if low <= 0.0 {
@@ -68,12 +68,7 @@ fn interval(conclusion: &Conclusion) -> String {
     } else {
         format!("{} to {}", percent(low).trim_end_matches(" %"), percent(high))
     };
-    format!("the true rate is {rate}, with a confidence of {}", percent(CONFIDENCE))
-}
-
-/// `5`, `0.5`.
-fn hundredths(error: f64) -> String {
-    percent(error).trim_end_matches(" %").to_owned()
+    format!("the true rate is {rate} ({} confidence)", percent(CONFIDENCE))
 }
 
 impl Conclusion {
@@ -93,14 +88,14 @@ impl Conclusion {
             let _ = writeln!(out, "  set aside {}", line(kind));
         }
         if self.unknown > 0 {
-            let _ = writeln!(out, "  {} of the attempts say nothing of the test", self.unknown);
+            let _ = writeln!(out, "  {} produced no test result", count_of(self.unknown, "attempt"));
         }
         if self.not_counted > 0 {
             let why = match self.decision {
-                Some(Decision::Undecided) => "came after an attempt that has no result",
-                _ => "ended after it was settled",
+                Some(Decision::Undecided) => "an earlier attempt has no result",
+                _ => "the result was already decided",
             };
-            let _ = writeln!(out, "  {} more {why}, and do not count", self.not_counted);
+            let _ = writeln!(out, "  {} more not counted: {why}", self.not_counted);
         }
         out
     }

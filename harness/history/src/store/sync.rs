@@ -93,9 +93,6 @@ impl Store {
     }
 
     /// Rebuilds the index from the run folders.
-    ///
-    /// # Errors
-    /// As [`Store::sync`].
     pub fn rebuild(&mut self) -> Result<Synced, Error> {
         // Sync first, so that runs whose folders were deleted since the last sync stay in the totals.
         self.sync()?;
@@ -164,7 +161,7 @@ fn read_named(folder: &Utf8Path, id: &str) -> Result<IndexedRun, Error> {
     if run.id == id {
         return Ok(run);
     }
-    Err(Error::Document { path: folder.to_string(), why: format!("it has the records of {}", run.id) })
+    Err(Error::Document { path: folder.to_string(), why: format!("folder name does not match the run id {}", run.id) })
 }
 
 /// Returns the items only in `first` and those only in `second`. Both must be sorted. For 100,000 runs, this is several
@@ -187,7 +184,7 @@ fn differences<'a>(first: &'a [String], second: &'a [String]) -> (Vec<&'a String
 
 /// Lists the subfolders of the runs folder that are valid run ids, sorted.
 fn list_run_ids(runs: &Utf8Path) -> Result<Vec<String>, Error> {
-    let failed = |source| Error::Io { action: "listing", path: runs.to_owned(), source };
+    let failed = |source| Error::Io { action: "list", path: runs.to_owned(), source };
     let entries = match fs::read_dir(runs) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -208,7 +205,7 @@ fn changed_at(folder: &Utf8Path) -> Result<Option<SystemTime>, Error> {
     match fs::metadata(folder).and_then(|meta| meta.modified()) {
         Ok(changed) => Ok(Some(changed)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(Error::Io { action: "looking at", path: folder.to_owned(), source }),
+        Err(source) => Err(Error::Io { action: "access", path: folder.to_owned(), source }),
     }
 }
 

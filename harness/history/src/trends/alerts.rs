@@ -21,9 +21,7 @@ const QUARANTINE_RULE: &str = "quarantine_days";
 /// The result of checking all rules.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Checked {
-    /// Schema version of this document.
     pub schema_version: u32,
-    /// The rules.
     pub rules: Check,
     /// Runs of the window that passed or failed.
     pub runs: u64,
@@ -80,21 +78,21 @@ pub fn check(points: &[Point], rules: &Check, quarantine: &[Quarantine], now: Ti
         RateRule {
             name: "max_failure_rate",
             limit: rules.max_failure_rate,
-            of: "of the product or the scenario",
+            of: "because of the product or the scenario",
             counts: is_of_test,
             is_of_test: true,
         },
         RateRule {
             name: "max_flaky_rate",
             limit: rules.max_flaky_rate,
-            of: "where the same sources also pass",
+            of: "on sources that also passed",
             counts: |failure| is_of_test(failure) && failure.flaky,
             is_of_test: true,
         },
         RateRule {
             name: "max_environment_rate",
             limit: rules.max_environment_rate,
-            of: "of their environment or the harness",
+            of: "because of the environment or the harness",
             counts: |failure| !is_of_test(failure),
             is_of_test: false,
         },
@@ -129,18 +127,20 @@ impl RateRule {
             if !is_over(tally) {
                 let all = Tally { failures: tally.failures + excused, ..tally };
                 if is_over(all) {
-                    judged
-                        .notes
-                        .push(format!("{title} is over it, but for its quarantine: {}", number_format::of(all)));
+                    judged.notes.push(format!(
+                        "{title} would exceed the limit without its quarantine: {}",
+                        number_format::of(all)
+                    ));
                 }
                 continue;
             }
             let (of, rate) = (number_format::of(tally), number_format::rate(tally));
             if tally.runs < u64::from(min_runs) {
-                judged.notes.push(format!("{title} is over it, with too few runs to say: {of}"));
+                judged.notes.push(format!("{title} exceeds the limit, but has too few runs to judge: {of}"));
                 continue;
             }
-            let outage = if only_with_outages { "; with its runs in an outage, which may be why" } else { "" };
+            let outage =
+                if only_with_outages { "; includes runs during an outage, which may be the cause" } else { "" };
             let text = format!("{title}: {of} runs failed {}, {rate}{outage}", self.of);
             let (test, inputs) = (Some(comparable.name.to_owned()), comparable.inputs.clone());
             judged.alerts.push(Alert { test, inputs, tally: Some(tally), text });
@@ -188,8 +188,11 @@ fn check_quarantine_expiry(quarantine: &[Quarantine], days: u16, now: Timestamp)
     let alert = |entry: &Quarantine| {
         let left = today.until(entry.expires).map_or(0, |span| span.get_days());
         let Quarantine { expires, owner, tracker, .. } = entry;
-        let when =
-            if left < 0 { format!("ended with {expires}, and fails its runs") } else { format!("ends with {expires}") };
+        let when = if left < 0 {
+            format!("expired on {expires} and now fails its runs")
+        } else {
+            format!("expires on {expires}")
+        };
         (left <= i32::from(days)).then(|| Alert {
             test: Some(entry.name().to_owned()),
             inputs: None,
@@ -199,7 +202,7 @@ fn check_quarantine_expiry(quarantine: &[Quarantine], days: u16, now: Timestamp)
     };
     RuleResult {
         rule: QUARANTINE_RULE,
-        allows: format!("no quarantine ends within {}", count_of(days, "day")),
+        allows: format!("no quarantine expires within {}", count_of(days, "day")),
         alerts: quarantine.iter().filter_map(alert).collect(),
         notes: Vec::new(),
     }
@@ -218,10 +221,9 @@ impl Checked {
         self.runs > 0 || self.judged.iter().all(|judged| judged.rule == QUARANTINE_RULE)
     }
 
-    /// Renders the result as text.
     #[must_use]
     pub fn render(&self) -> String {
-        let mut out = format!("the last {}: {}\n", self.rules.window, count_of(self.runs, "run"));
+        let mut out = format!("last {}: {}\n", self.rules.window, count_of(self.runs, "run"));
         for RuleResult { rule, allows, alerts, notes } in &self.judged {
             let word = match (alerts.is_empty(), self.runs > 0 || *rule == QUARANTINE_RULE) {
                 (false, _) => "BROKEN",
@@ -237,7 +239,7 @@ impl Checked {
             out.push_str(&number_format::outages(&self.outages));
         }
         if !self.is_known() {
-            out.push_str("nothing can be said: there is no run\n");
+            out.push_str("inconclusive: there are no runs\n");
         }
         out
     }
@@ -246,9 +248,7 @@ impl Checked {
 /// A test's latest run.
 #[derive(Debug, Clone, Copy)]
 pub struct LatestRun<'a> {
-    /// The test.
     pub test: &'a str,
-    /// When the run began.
     pub at: Timestamp,
     /// When the test's previous run began, on any branch.
     pub before: Option<Timestamp>,

@@ -47,7 +47,7 @@ struct Observations<'a> {
 pub(crate) fn judge(runs: &RunSeries<'_>) -> (Pattern, String) {
     let observations = Observations { runs: &runs.all, failures: &runs.failed };
     if observations.failures.len() < FAILURES_MIN {
-        return (Pattern::TooFew, "too few failures to tell chance from code".to_owned());
+        return (Pattern::TooFew, "too few failures to show a pattern".to_owned());
     }
     let found =
         observations.detect_streak().or_else(|| observations.on_one_machine()).or_else(|| observations.rotating());
@@ -107,17 +107,17 @@ impl Observations<'_> {
         };
         if streak.end < runs {
             let failed = self.failures.iter().filter(|(at, _)| *at >= streak.end).count();
-            let after = format!("{failed} of the {} after them", count_of(runs - streak.end, "run"));
+            let after = format!("then {failed} of {} failed", count_of(runs - streak.end, "run"));
             let why = format!("{} failed in a row{began}, {after}", count_of(streak.len(), "run"));
             return Some((Pattern::Mended, why));
         }
         let same_commit = commit.is_some() && before.is_some_and(|before| before.commit == first.commit);
         let points_to = if !Self::blame_the_test(self.within(&streak)) {
-            "it needs something that its machines lack"
+            "the machines probably lack something that the test needs"
         } else if same_commit {
-            "neither chance nor a change of the code: the same commit passed before"
+            "not random, and not a code change, since the same commit passed before"
         } else {
-            "the code, not chance"
+            "probably a bug, not a flake"
         };
         let failed = if before.is_none() { "every run failed".to_owned() } else { format!("every run failed{began}") };
         Some((Pattern::Persistent, format!("{failed} ({} in a row): {points_to}", streak.len())))
@@ -136,7 +136,7 @@ impl Observations<'_> {
         let differs = compare(elsewhere, here, &Threshold::default()).trend == Trend::Worse;
         let why = || {
             format!(
-                "{} runs failed on {runner}, {} elsewhere: that machine",
+                "{} runs failed on {runner}, {} elsewhere: probably a problem with that machine",
                 number_format::of(here),
                 number_format::of(elsewhere)
             )
@@ -150,7 +150,7 @@ impl Observations<'_> {
         let failures = self.failures.len();
         let why = || {
             format!(
-                "{failures} failures of {kinds} causes, with passes between them: the machines rather than the code"
+                "{failures} intermittent failures with {kinds} different causes: probably the machines, not the code"
             )
         };
         (kinds >= 3 && 2 * top_count <= failures).then(|| (Pattern::Rotating, why()))
@@ -162,19 +162,19 @@ impl Observations<'_> {
         if !Self::blame_the_test(failures()) {
             return (
                 Pattern::ComesAndGoes,
-                "its environment fails now and then: the machines, not the code".to_owned(),
+                "the environment fails intermittently: check the machines, not the code".to_owned(),
             );
         }
         if !failures().any(|failure| failure.flaky) {
             let sources: HashSet<_> = failures().map(|failure| (&failure.test, &failure.sources)).collect();
             let why = if sources.len() < self.failures.len() {
-                "no sources both passed and failed: the code of some commits"
+                "no sources both passed and failed: some commits are probably broken"
             } else {
-                "no sources that failed were run twice: `harness detect` tells a flake from broken code"
+                "the failing sources were only run once: try `harness detect` to tell a flake from a bug"
             };
             return (Pattern::BySources, why.to_owned());
         }
-        let why = "the same sources pass and fail: a race in the product, or in the test";
+        let why = "the same sources both pass and fail: probably a race in the product or the test";
         (Pattern::ComesAndGoes, why.to_owned())
     }
 }

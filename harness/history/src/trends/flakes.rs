@@ -22,7 +22,6 @@ const MODES_MAX: usize = 5;
 /// The failures of many runs, by test.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Flakes {
-    /// Schema version of this document.
     pub schema_version: u32,
     /// Only runs since this time are counted.
     pub since: Timestamp,
@@ -170,7 +169,6 @@ fn modes_seen(failures: &[(&Point, &FailedRun)]) -> Vec<ModeSeen> {
 }
 
 impl Flakes {
-    /// Renders the counts as text.
     #[must_use]
     pub fn render(&self) -> String {
         let names: HashSet<&str> = self.tests.iter().map(|test| test.test.as_str()).collect();
@@ -198,10 +196,10 @@ impl Flake {
         let Self { own, reason, .. } = self;
         let test = self.title();
         let mut out = match own.tally {
-            Tally { runs: 0, .. } => format!("{test}: no run has a result for it"),
+            Tally { runs: 0, .. } => format!("{test}: no run produced a result"),
             Tally { failures: 0, runs } => {
                 let high = support::text::percent(own.interval.high);
-                format!("{test}: none of {} failed of the product, a rate under {high}", count_of(runs, "run"))
+                format!("{test}: no product failures in {}, so the rate is under {high}", count_of(runs, "run"))
             }
             tally => {
                 format!(
@@ -216,9 +214,9 @@ impl Flake {
         let _ = writeln!(out, "  {reason}");
         if self.own_in_outages > 0 {
             let more = count_of(self.own_in_outages, "failure");
-            let _ = writeln!(out, "  {more} in outages besides, see above");
+            let _ = writeln!(out, "  plus {more} during outages (see above)");
         }
-        let heading = ["FAILED OF", "RUNS", "RATE", "FLAKY", "EPISODES", "SEEN", "LOST", ""].map(str::to_owned);
+        let heading = ["CAUSE", "RUNS", "RATE", "FLAKY", "EPISODES", "SEEN", "LOST", ""].map(str::to_owned);
         let rows: Vec<_> = std::iter::once(heading).chain(self.causes.iter().flat_map(Counted::rows)).collect();
         if rows.len() > 1 {
             out.push_str(&number_format::table(2, &rows));

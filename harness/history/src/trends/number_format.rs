@@ -76,22 +76,29 @@ pub(crate) fn outages(outages: &[Outage]) -> String {
         let (first, last, lost) = (minute(outage.first), minute(outage.last), minutes(outage.lost_ms));
         let place = outage.runner.as_ref().map_or_else(String::new, |runner| format!(" on {runner}"));
         let who = match (environment, harness) {
-            (_, 0) => "their environment".to_owned(),
+            (_, 0) => "the environment".to_owned(),
             (0, _) => "the harness".to_owned(),
-            _ => format!("their environment ({environment}) or the harness ({harness})"),
+            _ => format!("the environment ({environment}) or the harness ({harness})"),
         };
         let failed = environment + harness;
-        let _ = writeln!(out, "outage {first} to {last}{place}: {failed} of {runs} runs failed of {who}, {lost} lost");
+        let _ = writeln!(
+            out,
+            "outage {first} to {last}{place}: {failed} of {runs} runs failed because of {who}, {lost} lost"
+        );
         for one in &outage.meanwhile {
             let (times, run) = (count_of(one.failures, "time"), &one.run);
-            let _ = writeln!(out, "  it does not excuse {} ({}), {times}: harness show {run}", one.test, one.cause);
+            let _ = writeln!(
+                out,
+                "  not explained by the outage: {} ({}), {times}: harness show {run}",
+                one.test, one.cause
+            );
         }
     }
     if outages.len() > OUTAGES_SHOWN {
         let _ = writeln!(out, "and {} earlier", count_of(outages.len() - OUTAGES_SHOWN, "outage"));
     }
     if !outages.is_empty() {
-        out.push_str("the runs of outages enter no rate\n");
+        out.push_str("runs during outages are excluded from all rates\n");
     }
     out
 }

@@ -52,7 +52,6 @@ pub struct Outage {
 /// A test's own failures during an outage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct OutageFailures {
-    /// The test.
     pub test: String,
     /// Why it failed.
     pub cause: Cause,

@@ -34,43 +34,43 @@ struct Family {
 const RUNS: Family = Family {
     name: "harness_runs_total",
     kind: "counter",
-    help: "Runs that have ended, by how they ended and who is to blame.",
+    help: "Finished runs, by outcome and blame.",
     labels: &["scenario", "outcome", "blame"],
 };
 const FLAKY: Family = Family {
     name: "harness_flaky_runs_total",
     kind: "counter",
-    help: "Failed runs where the same test of the same sources also passed.",
+    help: "Failed runs whose test also passed on the same sources.",
     labels: &["scenario", "blame"],
 };
 const FAILURES: Family = Family {
     name: "harness_failures_total",
     kind: "counter",
-    help: "Failed runs by the failure mode that is their cause.",
+    help: "Failed runs, by failure mode.",
     labels: &["scenario", "mode"],
 };
 const LOST: Family = Family {
     name: "harness_lost_seconds_total",
     kind: "counter",
-    help: "Time that failed runs took.",
+    help: "Time spent on failed runs.",
     labels: &["scenario", "blame"],
 };
 const DURATION: Family = Family {
     name: "harness_run_duration_seconds",
     kind: "summary",
-    help: "How long runs took.",
+    help: "Duration of runs.",
     labels: &["scenario", "outcome"],
 };
 const LAST: Family = Family {
     name: "harness_last_run_timestamp_seconds",
     kind: "gauge",
-    help: "When the last run began that ended so.",
+    help: "Start time of the latest run with this outcome.",
     labels: &["scenario", "outcome"],
 };
 const UNFINISHED: Family = Family {
     name: "harness_unfinished_runs",
     kind: "gauge",
-    help: "Runs without a verdict: they go on, or were killed.",
+    help: "Runs without a verdict: still running, or killed.",
     labels: &["scenario"],
 };
 

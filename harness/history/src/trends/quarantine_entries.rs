@@ -20,9 +20,7 @@ const FLAKY_MIN: u64 = 2;
 /// A suggested entry for the quarantine.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Entry {
-    /// The test.
     pub test: String,
-    /// Whether it is a command, not a scenario.
     pub is_command: bool,
     /// The failure mode; `None` for all failures that are the test's own.
     pub mode: Option<String>,
@@ -78,15 +76,15 @@ pub fn suggestions_yaml(entries: &[Entry], owner: Option<&str>, tracker: Option<
         let last = counted.last_run.as_deref().unwrap_or_default();
         let (failed, rate) = (number_format::of(counted.tally), number_format::rate(counted.tally));
         let key = if *is_command { "test" } else { "scenario" };
-        out.push_str(&format!("  # {rate}; {} flaky; the last one: harness show {last}\n", counted.flaky));
+        out.push_str(&format!("  # {rate}; {} flaky; latest failure: harness show {last}\n", counted.flaky));
         out.push_str(&format!("  - {key}: {}\n", yaml_scalar(test)));
         match mode {
             Some(mode) => out.push_str(&format!("    mode: {}\n", yaml_scalar(mode))),
-            None => out.push_str("    # no mode explains it: this names every failure of the test\n"),
+            None => out.push_str("    # no known failure mode: this entry covers every failure of the test\n"),
         }
         let (who, place) = (
-            owner.map_or_else(|| "''  # who mends it".to_owned(), yaml_scalar),
-            tracker.map_or_else(|| "''  # where".to_owned(), yaml_scalar),
+            owner.map_or_else(|| "''  # who will fix it".to_owned(), yaml_scalar),
+            tracker.map_or_else(|| "''  # link to the issue".to_owned(), yaml_scalar),
         );
         out.push_str(&format!(
             "    owner: {who}\n    reason: {failed} runs failed\n    tracker: {place}\n    expires: {expires}\n"
@@ -98,7 +96,6 @@ pub fn suggestions_yaml(entries: &[Entry], owner: Option<&str>, tracker: Option<
 /// How often an entry of the quarantine has matched lately.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct EntryUse {
-    /// The entry.
     #[serde(flatten)]
     pub entry: Quarantine,
     /// Whether the entry has expired. The harness then refuses to run its scenario until the entry is updated; the
@@ -132,8 +129,8 @@ pub fn entry_use_table(all: &[EntryUse], window: Age) -> String {
     let rows = all.iter().map(|EntryUse { entry, is_expired, failures, last }| {
         let ended = match (*is_expired, &entry.test) {
             (false, _) => "",
-            (true, None) => " (ended: its runs are refused)",
-            (true, Some(_)) => " (ended: its failures count again)",
+            (true, None) => " (expired: the scenario will not run)",
+            (true, Some(_)) => " (expired: failures count again)",
         };
         let last = last.map_or_else(String::new, |last| format!(", last {}", number_format::day(last)));
         let failed = format!("{} in {window}{last}", count_of(*failures, "time"));
@@ -175,7 +172,7 @@ mod tests {
         let yaml = suggestions_yaml(&found, Some("anna: the first"), Some("#12"), day);
         insta::assert_snapshot!(yaml, @r##"
     quarantine:
-      # 10 % (4.7 to 20 %); 6 flaky; the last one: harness show run-59
+      # 10 % (4.7 to 20 %); 6 flaky; latest failure: harness show run-59
       - scenario: smoke
         mode: FM-1
         owner: "anna: the first"
@@ -230,7 +227,7 @@ mod tests {
         let entry_use = entry_use(&points(), &entries, "2026-12-03".parse().unwrap());
         insta::assert_snapshot!(entry_use_table(&entry_use, Age::days(30)), @r"
     TEST          UNTIL                                     OWNER  FAILED                          REASON               TRACKER
-    smoke (FM-1)  2026-12-02 (ended: its runs are refused)  anna   6 times in 30 days, last 3 Dec  6 of 60 runs failed  #12
+    smoke (FM-1)  2026-12-02 (expired: the scenario will not run)  anna   6 times in 30 days, last 3 Dec  6 of 60 runs failed  #12
     ");
     }
 }

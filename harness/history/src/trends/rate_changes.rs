@@ -12,7 +12,6 @@ use crate::trends::runs::image_of;
 /// A run as a point in time, with its commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Place {
-    /// When it began.
     pub at: Timestamp,
     /// Its commit, if known.
     pub commit: Option<String>,
@@ -82,7 +81,7 @@ impl RateChange {
 
     /// Describes the change. `is_code` is false for environment failures, for which times are given instead of commits.
     pub(crate) fn describe(&self, is_code: bool) -> String {
-        let image = if self.new_image { ", with another guest image" } else { "" };
+        let image = if self.new_image { ", with a different guest image" } else { "" };
         let rates = format!(
             "{} runs failed before, {} since{image}",
             number_format::of(self.before),
@@ -90,12 +89,15 @@ impl RateChange {
         );
         let (from, to) = (number_format::minute(self.after.at), number_format::minute(self.until.at));
         if !is_code {
-            return format!("since {}: {rates}; surely between {from} and {to}", number_format::minute(self.likely.at));
+            return format!(
+                "since {}: {rates}; the change happened between {from} and {to}",
+                number_format::minute(self.likely.at)
+            );
         }
         let (likely, after, until) = (self.likely.describe(), self.after.describe(), self.until.describe());
         if self.is_on_one_commit() {
-            return format!("within {likely}: {rates}; between {from} and {to}, and not by a change of the code");
+            return format!("at {likely}: {rates}; the change happened between {from} and {to}, without a new commit");
         }
-        format!("since {likely}: {rates}; surely after {after} and no later than {until}")
+        format!("since {likely}: {rates}; the change happened after {after} and no later than {until}")
     }
 }

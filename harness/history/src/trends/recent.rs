@@ -26,12 +26,12 @@ pub fn recent(runs: &[Listed], branch: Option<&str>) -> Option<Recent> {
     }
     let on = branch.map_or_else(String::new, |branch| format!(" on {branch}"));
     let passed = match passes.runs {
-        0 => "none tells anything of the test".to_owned(),
+        0 => "none produced a test result".to_owned(),
         _ => format!("{} passed, {}", number_format::of(passes), number_format::rate(passes)),
     };
     let more = match others {
         0 => String::new(),
-        _ => format!("; {others} more failed of the environment or the harness"),
+        _ => format!("; {others} more failed because of the environment or the harness"),
     };
     let outcomes: Vec<Outcome> = runs.iter().map(|listed| listed.run.outcome).collect();
     let neither = without_result(&outcomes);
@@ -56,9 +56,9 @@ fn without_result(outcomes: &[Outcome]) -> String {
     let has_no_result = |outcome: &&Outcome| matches!(outcome, Outcome::Interrupted | Outcome::Unfinished);
     match (outcomes.iter().filter(has_no_result).count(), outcomes.first().as_ref().is_some_and(has_no_result)) {
         (0, _) => String::new(),
-        (1, true) => "; this one has neither passed nor failed".to_owned(),
-        (1, false) => "; 1 has neither passed nor failed".to_owned(),
-        (more, _) => format!("; {more} have neither passed nor failed"),
+        (1, true) => "; this run has no result".to_owned(),
+        (1, false) => "; 1 has no result".to_owned(),
+        (more, _) => format!("; {more} have no result"),
     }
 }
 
@@ -69,9 +69,9 @@ mod tests {
     #[test]
     fn a_run_that_was_interrupted_has_neither_passed_nor_failed() {
         use Outcome::{Failed, Interrupted, Passed, Unfinished};
-        assert_eq!(without_result(&[Interrupted, Passed]), "; this one has neither passed nor failed");
-        assert_eq!(without_result(&[Passed, Interrupted, Failed]), "; 1 has neither passed nor failed");
-        assert_eq!(without_result(&[Unfinished, Interrupted, Passed]), "; 2 have neither passed nor failed");
+        assert_eq!(without_result(&[Interrupted, Passed]), "; this run has no result");
+        assert_eq!(without_result(&[Passed, Interrupted, Failed]), "; 1 has no result");
+        assert_eq!(without_result(&[Unfinished, Interrupted, Passed]), "; 2 have no result");
         assert_eq!(without_result(&[Passed, Failed]), "");
     }
 }

@@ -54,7 +54,6 @@ impl Windows {
 /// How each test, and each cause of its failures, compares with the baseline.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Regress {
-    /// Schema version of this document.
     pub schema_version: u32,
     /// The periods that were compared.
     pub windows: Windows,
@@ -80,7 +79,6 @@ pub struct Regress {
 /// A test without runs before the sample.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct NewTest {
-    /// The test.
     pub test: String,
     /// The k3s and image of these runs, if the test was run with several.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,16 +90,13 @@ pub struct NewTest {
 /// How often something fails, now and before.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Compared {
-    /// The test.
     pub test: String,
     /// The k3s and image of these runs, if the test was run with several: only runs with the same ones are compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inputs: Option<Inputs>,
     /// The cause that is compared; `None` for all failures that are the test's own.
     pub cause: Option<Cause>,
-    /// The baseline's runs.
     pub baseline: Tally,
-    /// The sample's runs.
     pub sample: Tally,
     /// The direction of the change, and its significance.
     #[serde(flatten)]
@@ -274,15 +269,14 @@ impl Regress {
         self.comparable > 0
     }
 
-    /// Renders the comparison as text.
     #[must_use]
     pub fn render(&self) -> String {
         let Self { windows, compared, .. } = self;
         let (sample, baseline) = (count_of(self.sample_runs, "run"), count_of(self.baseline_runs, "run"));
         let (last, before) = (windows.sample, windows.baseline);
-        let mut out = format!("the last {last} ({sample}) against the {before} before ({baseline})\n");
+        let mut out = format!("last {last} ({sample}) compared with the previous {before} ({baseline})\n");
         if !self.is_known() {
-            out.push_str("nothing can be said: there is nothing to compare\n");
+            out.push_str("inconclusive: there is nothing to compare\n");
         }
         out.push_str(&number_format::outages(&self.outages));
         let with = |trend| compared.iter().filter(move |one| one.comparison.trend == trend);
@@ -296,13 +290,13 @@ impl Regress {
             out.push_str(&number_format::table(2, &unsettled[..unsettled.len().min(UNSETTLED_SHOWN)]));
         }
         if unsettled.len() > UNSETTLED_SHOWN {
-            out.push_str(&format!("  and {} more; --json has all\n", unsettled.len() - UNSETTLED_SHOWN));
+            out.push_str(&format!("  and {} more; use --json to see all\n", unsettled.len() - UNSETTLED_SHOWN));
         }
         let new = |new: &NewTest| {
             format!("{} ({} failed)", titled(&new.test, new.inputs.as_ref()), number_format::of(new.sample))
         };
         let new: Vec<String> = self.new_tests.iter().map(new).collect();
-        for (tests, what) in [(&new, "new, nothing to compare with"), (&self.not_run, "did not run lately")] {
+        for (tests, what) in [(&new, "new, nothing to compare with"), (&self.not_run, "not run recently")] {
             if !tests.is_empty() {
                 let more = if tests.len() > TESTS_NAMED { ", …" } else { "" };
                 let named = tests[..tests.len().min(TESTS_NAMED)].join(", ");
@@ -312,10 +306,12 @@ impl Regress {
         if !compared.is_empty() {
             let (effect, sure) = (percent(windows.least_effect.get()), percent(windows.confidence));
             let all = count_of(compared.len(), "comparison");
-            out.push_str(&format!("\na change is a difference of {effect} or more, {sure} sure over all {all}\n"));
+            out.push_str(&format!(
+                "\na change means a difference of at least {effect}, with {sure} confidence across {all}\n"
+            ));
         }
         if self.branches > 1 {
-            out.push_str(&format!("the runs are of {} branches; --branch looks at one\n", self.branches));
+            out.push_str(&format!("the runs come from {} branches; use --branch to select one\n", self.branches));
         }
         out
     }
@@ -337,29 +333,31 @@ impl Compared {
     fn rates(&self) -> String {
         let side =
             |tally: Tally| format!("{} ({})", tally.rate().map_or_else(String::new, percent), number_format::of(tally));
-        format!("{}, before {}", side(self.sample), side(self.baseline))
+        format!("{}, previously {}", side(self.sample), side(self.baseline))
     }
 
     fn render(&self) -> String {
         let word = if self.comparison.trend == Trend::Worse { "WORSE " } else { "better" };
         let mut out = format!("{word} {}: fails in {}\n", self.title(), self.rates());
         if self.in_outage {
-            out.push_str("       only with its runs in an outage, which may be why; the outage does not excuse it\n");
+            out.push_str("       only when runs during an outage are included; the outage may be the cause, but this still counts\n");
         }
         if let Some(since) = &self.since {
             out.push_str(&format!("       {}\n", since.describe(self.is_of_test())));
         }
         if let Some(Quarantine { expires, owner, .. }) = &self.quarantine {
-            out.push_str(&format!("       in quarantine until {expires}, owner {owner}: it does not count\n"));
+            out.push_str(&format!(
+                "       in quarantine until {expires}, owner {owner}: not counted as a regression\n"
+            ));
         }
         out
     }
 
     fn row(&self) -> [String; 4] {
         let settled = match self.comparison.runs_to_settle {
-            Some(runs) => format!("{} would settle it at this rate", count_of(runs, "more run")),
-            None if self.sample.runs == 0 => "no run has a result for it".to_owned(),
-            None => "too small a difference to matter, or too small a baseline".to_owned(),
+            Some(runs) => format!("{} needed to decide at this rate", count_of(runs, "more run")),
+            None if self.sample.runs == 0 => "no run produced a result".to_owned(),
+            None => "the difference or the baseline is too small".to_owned(),
         };
         let since = self
             .since
@@ -368,6 +366,6 @@ impl Compared {
         let side = |tally: Tally| {
             format!("{} ({})", number_format::of(tally), tally.rate().map_or_else(|| "?".to_owned(), percent))
         };
-        [self.title(), side(self.sample), format!("before {}", side(self.baseline)), format!("{settled}{since}")]
+        [self.title(), side(self.sample), format!("previously {}", side(self.baseline)), format!("{settled}{since}")]
     }
 }

@@ -138,7 +138,6 @@ impl Inputs {
 
 /// Runs of a test that can be compared with each other: those with the same k3s and image.
 pub(crate) struct ComparableRuns<'a> {
-    /// The test.
     pub(crate) name: &'a str,
     /// The k3s and image of these runs, if the test was run with several.
     pub(crate) inputs: Option<Inputs>,

@@ -38,7 +38,7 @@ impl Encoding {
             "http/protobuf" => Ok(Some(Self::Protobuf)),
             "grpc" => Err(CollectorError::Protocol),
             other => {
-                tracing::warn!("{other:?} is no protocol of OTLP (http/protobuf, http/json): it is ignored");
+                tracing::warn!("ignoring unknown OTLP protocol {other:?}: expected http/protobuf or http/json");
                 Ok(None)
             }
         }
@@ -48,12 +48,11 @@ impl Encoding {
 /// Why no collector can be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CollectorError {
-    /// A variable is invalid.
     #[error(transparent)]
     Variable(#[from] VariableError),
     /// gRPC was requested, but only HTTP is supported.
     #[error(
-        "OTEL_EXPORTER_OTLP_PROTOCOL is grpc, and only http is spoken: set it to http/protobuf, with the port for that (4318)"
+        "OTEL_EXPORTER_OTLP_PROTOCOL is grpc, but only HTTP is supported: set it to http/protobuf and use the collector's HTTP port (4318)"
     )]
     Protocol,
     /// The collector's URL is unusable.
@@ -61,16 +60,12 @@ pub enum CollectorError {
     Url {
         /// The variable with the URL.
         variable: &'static str,
-        /// What is wrong with it.
         source: SendError,
     },
 }
 
 impl Collector {
     /// Finds the collector from the environment variables; `None` if they name none or disable traces.
-    ///
-    /// # Errors
-    /// [`CollectorError`].
     pub fn find(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, CollectorError> {
         let get = |name: &'static str| {
             let value = variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
@@ -91,7 +86,8 @@ impl Collector {
         let encoding = protocol.map(|(_, protocol)| Encoding::of(&protocol)).transpose()?.flatten();
         let mut headers = HeaderMap::new();
         if let Some((name, list)) = either("OTEL_EXPORTER_OTLP_TRACES_HEADERS", "OTEL_EXPORTER_OTLP_HEADERS") {
-            let invalid = || VariableError { variable: name, expected: "a list of headers like name=value,name=value" };
+            let invalid =
+                || VariableError { variable: name, expected: "a list of headers such as name=value,name=value" };
             for (header, value) in pairs(name, &list)? {
                 let mut value = HeaderValue::from_str(&value).map_err(|_| invalid())?;
                 value.set_sensitive(true);
@@ -145,7 +141,7 @@ impl Collector {
             let rejected = if encoding == Encoding::Json { rejected(&answer) } else { protobuf::rejected(&answer) };
             match rejected {
                 Some((count, why)) if count > 0 => {
-                    Err(client.invalid_response(&format!("{count} spans were not taken: {why}")))
+                    Err(client.invalid_response(&format!("{count} spans were rejected: {why}")))
                 }
                 _ => Ok(()),
             }
@@ -167,8 +163,8 @@ fn certificates(
         file("OTEL_EXPORTER_OTLP_TRACES_CLIENT_KEY", key),
     );
     match own {
-        (Some(_), None) => missing(key, "set beside the client's certificate"),
-        (None, Some(_)) => missing(chain, "set beside the client's key"),
+        (Some(_), None) => missing(key, "set together with the client certificate"),
+        (None, Some(_)) => missing(chain, "set together with the client key"),
         (own, key) => Ok(support::web::Certificates { authorities, client_identity: own.zip(key) }),
     }
 }

@@ -13,15 +13,11 @@ const STEPS_MAX: usize = 6;
 /// The message about a run. Webhooks get it as JSON. Its texts may come from the run's guests, and are not trusted.
 #[derive(Debug, Clone, Serialize)]
 pub struct Message {
-    /// Schema version of this document.
     pub schema_version: u32,
-    /// The run's id.
     pub run: String,
     /// The scenario's name, or a description of the command.
     pub name: String,
-    /// When the run began.
     pub started: Timestamp,
-    /// How it ended.
     pub outcome: Outcome,
     /// Who is to blame, in a word.
     pub blame: &'static str,
@@ -60,7 +56,7 @@ impl Message {
         let found = &run.verdict.found;
         let (title, took) = (run.title(), human_ms(run.verdict.elapsed_ms));
         let headline = match (run.outcome, passed_before) {
-            (Outcome::Passed, Some(false)) => format!("✓ {title} passes again, in {took}"),
+            (Outcome::Passed, Some(false)) => format!("✓ {title} is passing again ({took})"),
             (Outcome::Passed, _) => format!("✓ {title} passed in {took}"),
             (Outcome::Failed, _) => format!("✗ {title} failed in {took}, {}", run.blamed_in_headline()),
             (outcome @ (Outcome::Interrupted | Outcome::Unfinished), _) => {
@@ -87,7 +83,7 @@ impl Message {
             why: one_line(&run.why()),
             later_failures: run.later_failures().iter().map(|later| one_line(later)).collect(),
             summary: match run.may_explain() {
-                Some(finding) => format!("What may explain it: {finding}. {}", found.summary),
+                Some(finding) => format!("Possible cause: {finding}. {}", found.summary),
                 None if is_explained => found.summary.clone(),
                 None => String::new(),
             },
@@ -105,7 +101,7 @@ impl Message {
 
     /// Joins the alerts, the quarantine, the reason, the later failures and the summary, one per line.
     pub(crate) fn reason(&self) -> String {
-        let later = self.later_failures.iter().map(|later| format!("then failed in {later}"));
+        let later = self.later_failures.iter().map(|later| format!("also failed in {later}"));
         let own = self.news.iter().chain(&self.quarantined).chain([&self.why]).cloned();
         let parts = own.chain(later).chain([self.summary.clone()]);
         parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
@@ -141,7 +137,6 @@ fn facts(run: &ReportedRun, passed_before: Option<bool>) -> Vec<(&'static str, S
     present.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// The text in one line.
 fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

@@ -70,11 +70,10 @@ type BuildText<'a> = &'a dyn Fn(Option<&str>) -> Option<String>;
 /// Why no pull or merge request can be commented on.
 #[derive(Debug, thiserror::Error)]
 pub enum PlaceError {
-    /// A variable is missing or invalid.
-    #[error("{0} is not set, or is malformed")]
+    #[error("{0} is missing or invalid")]
     Variable(&'static str),
     /// The job does not belong to a pull or merge request, and no number was given.
-    #[error("this is no job of a pull or merge request: give its number with --number")]
+    #[error("this job does not belong to a pull or merge request; specify one with --number")]
     Number,
     /// The service's URL is unusable.
     #[error(transparent)]
@@ -83,9 +82,6 @@ pub enum PlaceError {
 
 impl ReviewComment {
     /// Finds the request from a CI job's environment variables. `number` overrides the number in them.
-    ///
-    /// # Errors
-    /// [`PlaceError`].
     pub fn find(variable: impl Fn(&str) -> Option<String>, number: Option<u32>) -> Result<Self, PlaceError> {
         let get =
             |name: &'static str| variable(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty());
@@ -183,7 +179,7 @@ impl ReviewComment {
             let response: Value = parse_json(client, &answer.bytes)?;
             let Some(error) = response.pointer("/errors/0/message") else { return Ok(response) };
             // GraphQL reports errors, including rate limits, with status 200.
-            let error = error.as_str().unwrap_or("an error without a message");
+            let error = error.as_str().unwrap_or("unknown error");
             Err(match rate_limit_pause(error) {
                 Some(pause) => client.status_error(StatusCode::OK, error, answer.retry_after.or(Some(pause)), true),
                 None => client.invalid_response(error),
@@ -207,7 +203,7 @@ impl ReviewComment {
             let (query, id) = ours.map_or((CREATE, &request.id), |ours| (UPDATE, &ours.id));
             return graphql(query, json!({ "id": id, "body": body })).await.map(drop);
         }
-        Err(client.invalid_response("there are too many comments to look for ours"))
+        Err(client.invalid_response("too many comments to search for the harness's own"))
     }
 
     async fn on_gitlab(&self, client: &Client<'_>, project: u64, text: BuildText<'_>) -> Result<(), SendError> {
@@ -235,7 +231,7 @@ impl ReviewComment {
             };
             return client.send_request(with_token(request), 0).await.map(drop);
         }
-        Err(client.invalid_response("there are too many comments to look for ours"))
+        Err(client.invalid_response("too many comments to search for the harness's own"))
     }
 }
 
@@ -248,7 +244,7 @@ pub(crate) fn comment(run: &ReportedRun, how_often: Option<&str>, before: Option
     });
     // A run that is reported twice is listed once.
     let earlier = before.into_iter().flat_map(results).filter(|result| *result != latest).take(RESULTS_MAX - 1);
-    let mut list = String::from("<details><summary>All results, the latest first</summary>\n\n");
+    let mut list = String::from("<details><summary>All results, newest first</summary>\n\n");
     for result in std::iter::once(latest.as_str()).chain(earlier) {
         let _ = writeln!(list, "- `{result}`");
     }

@@ -66,9 +66,6 @@ impl std::fmt::Debug for Target {
 
 impl Target {
     /// Parses a service URL. It must be https, or http on a loopback address.
-    ///
-    /// # Errors
-    /// [`SendError::Url`].
     pub fn parse(url: &str) -> Result<Self, SendError> {
         Self::of(url, false)
     }
@@ -80,10 +77,12 @@ impl Target {
 
     fn of(url: &str, has_no_secret: bool) -> Result<Self, SendError> {
         let url = Url::parse(url.trim()).map_err(|error| SendError::Url { reason: error.to_string() })?;
-        let Some(name) = url.host_str() else { return Err(SendError::Url { reason: "it has no host".to_owned() }) };
+        let Some(name) = url.host_str() else {
+            return Err(SendError::Url { reason: "the host is missing".to_owned() });
+        };
         let allows_http = is_loopback(name) || (has_no_secret && url.username().is_empty() && url.password().is_none());
         if url.scheme() != "https" && !(url.scheme() == "http" && allows_http) {
-            return Err(SendError::Url { reason: "only https is supported, and http to this machine".to_owned() });
+            return Err(SendError::Url { reason: "expected https (http is only allowed for localhost)".to_owned() });
         }
         let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
         Ok(Self { url, host, certificates: support::web::Certificates::default() })
@@ -104,53 +103,27 @@ fn is_loopback(host: &str) -> bool {
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
     /// The URL cannot be used. It may be secret, so it is not in the error.
-    #[error("its URL cannot be used: {reason}")]
-    Url {
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The HTTP client could not be built.
-    #[error("the http client cannot be set up: {reason}")]
-    Client {
-        /// The reason.
-        reason: String,
-    },
-    /// The connection failed.
-    #[error("no connection to {host}: {reason}")]
-    Connect {
-        /// The host.
-        host: String,
-        /// The system's error.
-        reason: String,
-    },
+    #[error("invalid URL: {reason}")]
+    Url { reason: String },
+    #[error("failed to set up the HTTP client: {reason}")]
+    Client { reason: String },
+    #[error("failed to connect to {host}: {reason}")]
+    Connect { host: String, reason: String },
     /// The message was sent, and the connection broke before the answer.
-    #[error("{host} broke the connection instead of answering: {reason}; the message may have arrived")]
-    Broken {
-        /// The host.
-        host: String,
-        /// The cause.
-        reason: String,
-    },
-    /// The request timed out.
-    #[error("{host} did not answer within {} s; the message may have arrived", .after.as_secs_f64())]
+    #[error("{host} closed the connection without responding: {reason}; the message may have arrived")]
+    Broken { host: String, reason: String },
+    #[error("request to {host} timed out after {} s; the message may have arrived", .after.as_secs_f64())]
     Silent {
-        /// The host.
         host: String,
         /// How long the harness has waited.
         after: Duration,
     },
     /// The response is unusable.
-    #[error("{host} gave an answer that is of no use: {reason}")]
-    Answer {
-        /// The host.
-        host: String,
-        /// What is wrong with it.
-        reason: String,
-    },
+    #[error("unexpected response from {host}: {reason}")]
+    Answer { host: String, reason: String },
     /// The service responded with an error.
-    #[error("{host} answered {status}{}", if .reason.is_empty() { String::new() } else { format!(": {}", .reason) })]
+    #[error("{host} returned {status}{}", if .reason.is_empty() { String::new() } else { format!(": {}", .reason) })]
     Status {
-        /// The host.
         host: String,
         /// The code and its meaning.
         status: String,
@@ -267,7 +240,7 @@ impl<'a> Client<'a> {
             if let SendError::Status { retry_after: Some(wait), .. } = error {
                 wait_until.set(Some(Instant::now() + *wait));
                 if *wait > UNLOGGED_PAUSE_MAX {
-                    tracing::warn!("{error}: it is asked again in {} s", wait.as_secs());
+                    tracing::warn!("{error}; retrying in {} s", wait.as_secs());
                 }
             }
         };
@@ -310,7 +283,7 @@ impl<'a> Client<'a> {
                 && let Some(chunk) = answer.chunk().await.map_err(broken)?
             {
                 if bytes.len() + chunk.len() > bytes_max {
-                    return Err(self.invalid_response(&format!("it has more than {bytes_max} bytes")));
+                    return Err(self.invalid_response(&format!("the body is larger than {bytes_max} bytes")));
                 }
                 bytes.extend_from_slice(&chunk);
             }
@@ -336,7 +309,7 @@ fn http_client(to: &Target) -> Result<reqwest::Client, SendError> {
     let support::web::Client { builder, has_authorities } =
         support::web::client(&to.certificates).map_err(|error| fail(error.to_string()))?;
     if to.url.scheme() == "https" && !has_authorities {
-        return Err(fail("this host has no certificate authorities (apt-get install ca-certificates)".to_owned()));
+        return Err(fail("no CA certificates found on this host (try `apt-get install ca-certificates`)".to_owned()));
     }
     // A proxy could read what is sent over http.
     let builder = if to.url.scheme() == "http" { builder.no_proxy() } else { builder };

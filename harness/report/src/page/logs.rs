@@ -75,7 +75,7 @@ pub(super) fn logs(run: &ReportedRun, run_number: usize, places: &[Option<Place>
                 label { "Node" select { option value="" { "all" } @for node in nodes { option { (node) } } } }
                 output {}
             }
-            div .hits tabindex="0" role="group" aria-label="Lines found" {}
+            div .hits tabindex="0" role="group" aria-label="Matching lines" {}
             @for (log, number) in run.logs.iter().zip(0..) {
                 (render_log(log, run_number, places.iter().flatten().filter(|place| place.log == number).copied().collect()))
             }
@@ -92,7 +92,7 @@ fn render_log(log: &Log, run_number: usize, mut marked: Vec<Place>) -> Markup {
         details data-log=(name) data-node=(log.node.as_deref().unwrap_or_default()) {
             summary {
                 (name) ", " (count_of(lines.len(), "line"))
-                @if log.cut_bytes > 0 { ", " (log.cut_bytes) " bytes in the middle left out" }
+                @if log.cut_bytes > 0 { ", " (log.cut_bytes) " bytes omitted from the middle" }
             }
             div .lines tabindex="0" role="group" aria-label=(name) {
                 @for (part, number) in lines.chunks(PART_LINES).zip(0..) {

@@ -36,7 +36,7 @@ pub(super) fn draw(plan: &StoredPlan, active_legs: &BTreeMap<String, String>) ->
         y += f(rows) * ROW + 14.0;
     }
     for server in &plan.dhcp {
-        let text = format!("DHCP server of {} {}", server.network, server.address);
+        let text = format!("DHCP server for {} {}", server.network, server.address);
         drawn.push(html! {
             (label(14.0, y + 18.0, "", &fitting(&text, BOX).unwrap_or_default()))
             (wire(plan, (&server.switch, server.port), y + 14.0, "", rail(&server.switch)))

@@ -1,5 +1,5 @@
 'use strict';
-// Search over the logs of a run, and the way from a line to its place. Without this script everything is still there to be read.
+// Log search, and links to log lines. The page is fully readable without this script.
 const HITS_MAX = 300;
 
 function reveal(element) {
@@ -13,7 +13,7 @@ function follow() {
   target.scrollIntoView({ block: 'center' });
 }
 
-// The place of a character in an element that may have marks in it.
+// The text node and offset of a character in an element that may contain marks.
 function placeOf(element, offset) {
   const walker = document.createTreeWalker(element, NodeFilter.SHOW_TEXT);
   for (let node = walker.nextNode(); node; node = walker.nextNode()) {
@@ -55,7 +55,7 @@ function search(finder) {
       if (node.value && part.node !== node.value) continue;
       part.text ??= part.pre.textContent;
       part.lower ??= part.text.toLowerCase();
-      // Some letters have another length in lower case; then the places are those of the lower text, and only nearly right.
+      // Some letters change length in lower case, which makes these offsets approximate.
       let [number, counted] = [part.first, 0];
       for (let at = part.lower.indexOf(wanted); at >= 0;) {
         const from = part.lower.lastIndexOf('\n', at) + 1;
@@ -78,7 +78,7 @@ function search(finder) {
       }
     }
     hits.replaceChildren(found);
-    output.textContent = !wanted ? '' : count > HITS_MAX ? `${count} lines, the first ${HITS_MAX} are shown` : `${count} line${count === 1 ? '' : 's'}`;
+    output.textContent = !wanted ? '' : count > HITS_MAX ? `${count} lines, showing the first ${HITS_MAX}` : `${count} line${count === 1 ? '' : 's'}`;
   };
   let waiting = 0;
   const soon = () => {

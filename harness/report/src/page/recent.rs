@@ -14,10 +14,10 @@ pub(super) fn draw(recent: &Recent) -> Markup {
         }
         p .soft { (recent.summary) }
         details {
-            summary { "These runs" }
+            summary { "Recent runs" }
             p .soft {
-                "✓ passed. A letter is who a failure is of: P the product, C the configuration, E the environment, H the harness. "
-                "~ flaky: the same sources also passed. · interrupted, or without a verdict. The last one, framed, is the run of this report."
+                "✓ passed. A letter shows who is to blame for a failure: P product, C configuration, E environment, H harness. "
+                "~ flaky: the same sources also passed. · interrupted or no verdict. The last, outlined mark is this run."
             }
             div .wide tabindex="0" role="group" aria-label="The latest runs of the same test" {
                 table {

@@ -9,7 +9,6 @@ use crate::timeline::{Mark, MarkKind, Share, Span, Timeline, as_f64};
 
 /// Where the time axis begins, to the right of the names.
 const LEFT: f64 = 120.0;
-/// Height of a phase.
 const LANE: f64 = 20.0;
 /// Height of a VM's CPU time.
 const CPU: f64 = 40.0;
@@ -43,10 +42,10 @@ pub(super) fn draw(run: &ReportedRun) -> Markup {
         @for row in drawn { (row) }
     };
     html! {
-        (picture(y + 4.0, "What each node was doing, and what its VM got of the CPU, the memory and the disks; the table of phases has the times", &inside))
+        (picture(y + 4.0, "Each node's phases and its VM's CPU, memory and disk usage; see the phase table for durations", &inside))
         p .soft {
-            "↻ a unit was restarted, ✗ a fatal sign, ! the machine or a signal. Of a node, filled: the CPUs its VM ran on; dashed: those it would "
-            "have run on, had the host let it; below, what it had of the host's memory, and how much it read from disks and wrote to them. Of the lab, dashed: how much of the time something on the host waited for a CPU."
+            "↻ unit restart, ✗ fatal sign, ! machine event or signal. For each node, the filled area is the VM's CPU usage and the dashed line adds the time "
+            "it waited for a host CPU; its memory usage and disk throughput are below. For the lab, the dashed line is the share of time in which a task on the host waited for a CPU."
         }
     }
 }
@@ -128,7 +127,7 @@ fn pressure(timeline: &Timeline, top: f64) -> Markup {
         |(ms, percent): &(u64, f64)| format!("{:.1},{:.1} ", x(timeline, *ms), top + CPU * (1.0 - percent / 100.0));
     html! {
         (label(4.0, top + 14.0, "soft", "CPU pressure,"))
-        (label(4.0, top + 28.0, "soft", "to 100 %"))
+        (label(4.0, top + 28.0, "soft", "max 100 %"))
         polyline .waited points=(timeline.pressure.iter().map(point).collect::<String>()) {}
     }
 }
@@ -149,11 +148,11 @@ fn tracks<'a>(run: &'a ReportedRun, node: Option<&str>) -> Vec<Track<'a>> {
     if let Some(points) = run.timeline.memory_mib.get(node) {
         let given = run.plan.nodes.iter().find(|planned| planned.name == node).map_or(0, |node| node.memory_mib);
         let full_scale = highest(points, as_f64(given.into()).max(1.0));
-        tracks.push(Track { name: format!("RAM, to {:.1} GiB", full_scale / 1024.0), points, full_scale });
+        tracks.push(Track { name: format!("RAM, max {:.1} GiB", full_scale / 1024.0), points, full_scale });
     }
     if let Some(points) = run.timeline.disk_mib_s.get(node) {
         let full_scale = highest(points, 1.0);
-        tracks.push(Track { name: format!("disk, to {full_scale:.0} MiB/s"), points, full_scale });
+        tracks.push(Track { name: format!("disk, max {full_scale:.0} MiB/s"), points, full_scale });
     }
     tracks
 }
@@ -181,7 +180,7 @@ fn cpu(run: &ReportedRun, node: Option<&str>, shares: &[Share], top: f64) -> Mar
     let (from, to) = (shares[0].from_ms, shares[shares.len() - 1].to_ms);
     let base = format!("{:.1},{:.1} {:.1},{:.1}", x(&run.timeline, to), y(0.0), x(&run.timeline, from), y(0.0));
     html! {
-        (label(4.0, top + 22.0, "soft", &format!("CPU, to {full_scale:.1}")))
+        (label(4.0, top + 22.0, "soft", &format!("CPU, max {full_scale:.1}")))
         polygon .ran points=(steps(|share| share.ran) + &base) {}
         polyline .waited points=(steps(|share| share.ran + share.waited)) {}
     }

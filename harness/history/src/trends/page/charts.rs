@@ -14,7 +14,6 @@ use crate::trends::{CONFIDENCE, number_format};
 
 /// Where the time axis begins, to the right of the names.
 const LEFT: f64 = 100.0;
-/// Height of a chart.
 const HEIGHT: f64 = 120.0;
 /// Height of a phase's line.
 const PHASE: f64 = 46.0;
@@ -105,7 +104,7 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
         rates.iter().map(|(part, rate)| format!("{:.1},{:.1} ", middle(axis, *part), y(*rate))).collect();
     let tooltip = |part: usize| {
         let more = if parts[part].others > 0 {
-            format!("; {} more failed of the environment or the harness", parts[part].others)
+            format!("; {} more failed because of the environment or the harness", parts[part].others)
         } else {
             String::new()
         };
@@ -123,7 +122,7 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
             line .axis x1=(px(LEFT)) x2=(px(WIDTH)) y1=(px(y(share))) y2=(px(y(share))) {}
             (label(4.0, y(share) + 4.0, "soft", name))
         }
-        @for outage in outages { (band(axis, "outage", (outage.first, outage.last), "an outage: its runs enter no rate")) }
+        @for outage in outages { (band(axis, "outage", (outage.first, outage.last), "outage: these runs are excluded from all rates")) }
         @for (change, number) in changes.iter().zip(1..) {
             @let at = x(axis, axis.position_of(change.likely.at));
             (band(axis, "band", (change.after.at, change.until.at), &change.describe(true)))
@@ -139,11 +138,11 @@ pub(super) fn rate(axis: &Axis, parts: &[Part], changes: &[RateChange], outages:
         (figures_below(axis, bottom, "runs", |part| parts[part].own.runs))
         (figures_below(axis, bottom + 16.0, "environment", |part| parts[part].others))
     };
-    let heads = ["Passed", "Rate", "Failed of the environment or the harness"].map(str::to_owned);
+    let heads = ["Passed", "Rate", "Environment or harness failures"].map(str::to_owned);
     html! {
-        (picture(bottom + 42.0, "How often it passed, over time; the table below has the figures", &inside))
+        (picture(bottom + 42.0, "Pass rate over time; the table below has the figures", &inside))
         @for (change, number) in changes.iter().zip(1..) { p { "▼" (number) " " (change.describe(true)) } }
-        (table(axis, "How often it passed", &heads, |part| {
+        (table(axis, "Pass rate", &heads, |part| {
             let Part { own, others } = parts[part];
             let passes = passes(&parts[part]);
             (own.runs + others > 0).then(|| vec![number_format::of(passes), number_format::rate(passes), others.to_string()])
@@ -190,7 +189,7 @@ pub(super) fn stack(axis: &Axis, what: &str, layers: &[Layer], format_amount: fn
     };
     let heads: Vec<String> = layers.iter().map(|layer| layer.name.clone()).collect();
     html! {
-        (picture(HEIGHT + 44.0, &format!("{what}, over time; the table below has the figures"), &inside))
+        (picture(HEIGHT + 44.0, &format!("{what} over time; the table below has the figures"), &inside))
         ul .legend { @for (layer, number) in layers.iter().zip(0..) { li { b class=(format!("s{number}")) { (letter(number)) } (layer.name) } } }
         (table(axis, what, &heads, |part| {
             let cell = |layer: &Layer| if layer.amounts[part] > 0 { format_amount(layer.amounts[part]) } else { String::new() };
@@ -207,12 +206,12 @@ pub(super) fn phases(axis: &Axis, phases: &[(Phase, Vec<Option<Percentiles>>)]) 
     };
     let heads: Vec<String> = phases.iter().map(|(phase, _)| phase.to_string()).collect();
     let cell = |took: Option<Percentiles>| {
-        took.map_or_else(String::new, |took| format!("{}, 95 %: {}", human_ms(took.median_ms), human_ms(took.p95_ms)))
+        took.map_or_else(String::new, |took| format!("{}, p95: {}", human_ms(took.median_ms), human_ms(took.p95_ms)))
     };
     html! {
-        (picture(40.0 + PHASE * f(phases.len()), "What phases took, over time; the table below has the figures", &inside))
-        p .soft { "Of the runs that passed. Line: half of them took no longer. Dashed: 95 % took no longer." }
-        (table(axis, "What phases took", &heads, |part| {
+        (picture(40.0 + PHASE * f(phases.len()), "Phase durations over time; the table below has the figures", &inside))
+        p .soft { "Passed runs only. Solid line: median. Dashed line: 95th percentile." }
+        (table(axis, "Phase durations", &heads, |part| {
             let row: Vec<String> = phases.iter().map(|(_, parts)| cell(parts[part])).collect();
             row.iter().any(|cell| !cell.is_empty()).then_some(row)
         }))
@@ -230,12 +229,12 @@ fn phase_line(axis: &Axis, phase: Phase, parts: &[Option<Percentiles>], top: f64
     html! {
         line .axis x1="0" x2=(px(WIDTH)) y1=(px(top + PHASE - 4.0)) y2=(px(top + PHASE - 4.0)) {}
         (label(4.0, top + 16.0, "name", phase.as_str()))
-        (label(4.0, top + 31.0, "soft", &format!("to {}", human_ms(p95_ms))))
+        (label(4.0, top + 31.0, "soft", &format!("max {}", human_ms(p95_ms))))
         polyline .waited points=(line(|took| took.p95_ms)) {}
         polyline .median points=(line(|took| took.median_ms)) {}
         @for (part, took) in &durations {
             circle .median cx=(px(middle(axis, *part))) cy=(px(y(took.median_ms))) r="3" {
-                title { (axis.name_of(*part)) ": " (phase) " " (human_ms(took.median_ms)) ", 95 %: " (human_ms(took.p95_ms)) }
+                title { (axis.name_of(*part)) ": " (phase) " " (human_ms(took.median_ms)) ", p95: " (human_ms(took.p95_ms)) }
             }
         }
     }
