@@ -6,8 +6,8 @@ use jiff::SignedDuration;
 use record::error::CommandError;
 use record::exit::Blame;
 use report::{
-    COMMENT_BYTES_MAX, JUNIT_BYTES_MAX, Outcome, PAGE_LOGS_BYTES_MAX, ReadError, Run, SUMMARY_BYTES_MAX, html, json,
-    junit, markdown, otlp, trace,
+    COMMENT_BYTES_MAX, JUNIT_BYTES_MAX, Outcome, PAGE_LOGS_BYTES_MAX, ReadError, ReportedRun, SUMMARY_BYTES_MAX, html,
+    json, junit, markdown, otlp, trace,
 };
 
 use crate::cli::bundle::{Unpacked, unpack};
@@ -96,7 +96,7 @@ pub(super) fn deliver(text: &str, out: Option<&Utf8Path>) -> Result<(), CommandE
 
 /// Adds the earlier runs of the same test with the same k3s on the same branch. Does nothing for a run that is not in
 /// this machine's history. A history error is only a warning.
-pub(super) fn add_recent(global: &Global, run: &mut Run) {
+pub(super) fn add_recent(global: &Global, run: &mut ReportedRun) {
     let Ok(folders) = global.folders() else { return };
     if !is_run_id(&run.id) || !folders.state.join("runs").join(&run.id).is_dir() {
         return;
@@ -133,7 +133,7 @@ fn find<'a>(global: &Global, named: &'a [String]) -> Result<(NamedFolders<'a>, V
 }
 
 /// Reads a run folder, with at most `logs_bytes_max` bytes of its logs.
-pub(super) fn read(named: &str, folder: &Utf8Path, logs_bytes_max: u64) -> Result<Run, CommandError> {
+pub(super) fn read(named: &str, folder: &Utf8Path, logs_bytes_max: u64) -> Result<ReportedRun, CommandError> {
     report::read(folder, logs_bytes_max, redactor()).map_err(|error| read_error(named, &error))
 }
 
@@ -144,7 +144,7 @@ fn read_error(named: &str, error: &ReadError) -> CommandError {
 /// Reads the runs. An HTML page includes the logs of a single run, or of those among several runs that did not pass,
 /// with an equal share of the space each. Among several runs, an unreadable one is reported without a verdict and does
 /// not affect the others.
-fn read_all(folders: &NamedFolders<'_>, with_logs: bool) -> Result<Vec<Run>, CommandError> {
+fn read_all(folders: &NamedFolders<'_>, with_logs: bool) -> Result<Vec<ReportedRun>, CommandError> {
     if let [(named, folder)] = &folders[..] {
         return Ok(vec![read(named, folder, if with_logs { PAGE_LOGS_BYTES_MAX } else { 0 })?]);
     }
@@ -153,8 +153,8 @@ fn read_all(folders: &NamedFolders<'_>, with_logs: bool) -> Result<Vec<Run>, Com
         let run = run.or_else(|error| report::unreadable(folder, error, redactor()));
         run.map_err(|error| read_error(named, &error))
     };
-    let mut runs = folders.iter().map(|found| read_one(found, 0)).collect::<Result<Vec<Run>, _>>()?;
-    let is_wanted = |run: &Run| with_logs && run.outcome != Outcome::Passed;
+    let mut runs = folders.iter().map(|found| read_one(found, 0)).collect::<Result<Vec<ReportedRun>, _>>()?;
+    let is_wanted = |run: &ReportedRun| with_logs && run.outcome != Outcome::Passed;
     let count = runs.iter().filter(|run| is_wanted(run)).count().max(1) as u64;
     for (found, run) in folders.iter().zip(&mut runs).filter(|(_, run)| is_wanted(run)) {
         *run = read_one(found, PAGE_LOGS_BYTES_MAX / count)?;
