@@ -1,6 +1,6 @@
 -- Version 1 of the index. Times are milliseconds since 1970.
 
--- A run, with what is searched and counted by.
+-- One row per run, with the columns used for filtering and counting.
 CREATE TABLE runs (
     number      INTEGER PRIMARY KEY,
     id          TEXT NOT NULL UNIQUE,
@@ -40,14 +40,14 @@ CREATE TABLE runs (
     fix         TEXT,
     annotated_ms INTEGER,
 
-    -- What was tested. Where that is not known, a run is like no other than those of its campaign.
+    -- What was tested. If that is unknown, a run is only comparable within its campaign.
     test TEXT NOT NULL GENERATED ALWAYS AS (
         kind || ' ' || coalesce(digest, '') || ' ' || coalesce(k3s_sha256, '')
         || CASE WHEN digest IS NULL OR (kind = 'scenario' AND k3s_sha256 IS NULL)
                 THEN ' unknown: ' || name || ' of ' || coalesce(campaign, id) ELSE '' END) VIRTUAL,
 
-    -- The sources it was tested from. The same holds for a work tree with changes that nobody has looked at, and for a command
-    -- outside of any. A scenario outside of any is all in its digest and that of k3s, and a CI checks out a commit as it is.
+    -- The sources. They are unknown for a work tree with unrecorded changes, and for a command outside a work tree.
+    -- A scenario outside a work tree is identified by its digest and that of k3s. A CI checkout counts as clean.
     sources TEXT NOT NULL GENERATED ALWAYS AS (
         coalesce(source, '') || coalesce(' with ' || changes, '')
         || CASE WHEN (source IS NULL AND kind = 'command')
@@ -58,24 +58,24 @@ CREATE TABLE runs (
 CREATE INDEX runs_by_time ON runs (started_ms);
 CREATE INDEX runs_by_test ON runs (test, sources, outcome, image);
 CREATE INDEX runs_to_finish ON runs (id) WHERE outcome = 'unfinished';
--- What a series of runs is made of: most runs pass, and of those nothing else is asked.
+-- Covers the columns that a series reads from passed runs, which are the majority.
 CREATE INDEX passes_by_time ON runs (started_ms, name, source, branch, runner) WHERE outcome = 'passed';
 CREATE INDEX failures_by_time ON runs (started_ms) WHERE outcome = 'failed';
 
--- What is shown of a single run, as JSON.
+-- The details of a run, as JSON.
 CREATE TABLE documents (
     number   INTEGER PRIMARY KEY REFERENCES runs (number) ON DELETE CASCADE,
     document TEXT NOT NULL
 ) STRICT;
 
--- What was last seen of the folder of runs.
+-- The state of the runs folder at the last sync.
 CREATE TABLE seen (
     what  TEXT PRIMARY KEY,
     value INTEGER NOT NULL
 ) STRICT;
 
--- The one definition of flaky: a run that failed, where the same test of the same sources also passed, whichever came first.
--- Two images that differ are two tests; an image that is not known is none that differs. Whoever counts, counts here.
+-- The one definition of flaky: a failed run whose test also passed on the same sources, earlier or later.
+-- Runs with different images are different tests; an unknown image matches any. All counts use this view.
 CREATE VIEW judged AS
 SELECT runs.*,
        outcome = 'failed' AND EXISTS (

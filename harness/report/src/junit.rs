@@ -164,7 +164,7 @@ fn description(run: &ReportedRun) -> String {
     for later in run.later_failures() {
         add_line("also failed in", &later);
     }
-    add_line("possible cause", &run.may_explain().unwrap_or_default());
+    add_line("possible explanation", &run.may_explain().unwrap_or_default());
     add_line("what happened", &found.summary);
     for seen in found.evidence.iter().take(10) {
         let node = seen.node.as_ref().map_or_else(String::new, |node| format!("{node}: "));
@@ -412,7 +412,7 @@ mod tests {
         let runs: Vec<ReportedRun> = (0..50).map(|n| Record::failed(n, "product", &"x<".repeat(900)).run()).collect();
         let all = xml(&runs).len();
         let less = junit(&runs, all - 1).unwrap();
-        assert!(less.len() < all && less.contains("left out, as the file") && !less.contains(": phases"));
+        assert!(less.len() < all && less.contains("omitted to keep this file") && !less.contains(": phases"));
         let least = junit(&runs, 0).unwrap();
         assert!(least.len() < less.len() / 2 && least.contains("[run 2026"));
         assert_eq!(read(&least).failures, 50);

@@ -105,7 +105,7 @@ fn verdict(run: &ReportedRun) -> String {
         let _ = writeln!(out, "also failed in {}\n", prose(&later));
     }
     if let Some(finding) = may_explain {
-        let _ = writeln!(out, "Possible cause: {}{confidence}\n", prose(&one_line(&finding, 500)));
+        let _ = writeln!(out, "Possible explanation: {}{confidence}\n", prose(&one_line(&finding, 500)));
     }
     if run.mode().is_some() && !found.summary.is_empty() {
         let _ = writeln!(out, "{}\n", prose(&one_line(&found.summary, 500)));
@@ -276,7 +276,7 @@ mod tests {
             let text = markdown(&runs, bytes_max);
             assert!(text.len() <= bytes_max, "{} of {bytes_max}", text.len());
             assert!(text.starts_with("## 60 of 61 runs did not pass"));
-            let is_complete = !text.contains("no room");
+            let is_complete = !text.contains("omitted to fit");
             assert_eq!(is_complete, bytes_max > all, "{bytes_max}");
         }
     }

@@ -308,14 +308,14 @@ mod tests {
             let (found, ignored) = find(&[("TRACEPARENT", wrong)]);
             assert_eq!(found, context(&[]), "{wrong}");
             assert!(
-                ignored.len() == 1 && ignored[0].starts_with("TRACEPARENT is not like 00-"),
+                ignored.len() == 1 && ignored[0].starts_with("TRACEPARENT must be a W3C trace context such as 00-"),
                 "{wrong}: {ignored:?}"
             );
         }
         for wrong in ["team", "=x", "a=%ff", "good=1,team"] {
             let (found, ignored) = find(&[("OTEL_RESOURCE_ATTRIBUTES", wrong)]);
             assert_eq!(found, context(&[]), "{wrong}");
-            assert_eq!(ignored, ["OTEL_RESOURCE_ATTRIBUTES is not a list such as name=value,name=value"], "{wrong}");
+            assert_eq!(ignored, ["OTEL_RESOURCE_ATTRIBUTES must be a list such as name=value,name=value"], "{wrong}");
         }
     }
 

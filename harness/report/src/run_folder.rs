@@ -90,7 +90,7 @@ pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> R
         .chain(std::iter::once_with(fallback_header))
         .find_map(|header| Documents { header, lacks: vec![why.clone()], ..Documents::default() }.run(redactor).ok());
     let mut run = run.ok_or(error)?;
-    let chain = vec!["failed to read the run's records".to_owned(), why];
+    let chain = vec!["failed to read the run folder".to_owned(), why];
     run.verdict.failure = Some(StoredFailure { chain, ..StoredFailure::default() });
     Ok(run)
 }
@@ -261,7 +261,7 @@ mod tests {
         fs::write(path.join("verdict.json"), Record::passed(2).verdict.unwrap().to_string()).unwrap();
         let read_error = |path: &Utf8Path| read(path, 0, &Redactor::new()).unwrap_err().to_string();
         assert!(read_error(&path).starts_with("verdict.json: belongs to run"), "{}", read_error(&path));
-        assert!(read_error(&path.join("nodes")).ends_with("has no run.json, so it is no run folder"));
+        assert!(read_error(&path.join("nodes")).ends_with("is not a run folder: run.json is missing"));
     }
 
     #[test]
@@ -273,7 +273,7 @@ mod tests {
             assert_eq!((run.outcome, run.lacks.len()), (crate::Outcome::Unfinished, 1));
             (run.name.clone(), run.why())
         };
-        let why = |document: &str| format!("failed to read the run's records: {document}: ");
+        let why = |document: &str| format!("failed to read the run folder: {document}: ");
         fs::write(path.join("verdict.json"), "{").unwrap();
         let (name, reason) = name_and_reason();
         assert!(name == "smoke" && reason.starts_with(&why("verdict.json")), "{name}: {reason}");

@@ -165,7 +165,7 @@ fn foreign_and_truncated_packs_are_rejected_by_name() {
     }
     let (code, _, stderr) = machine.run(&["merge", "--campaign", "a.json", "a.json.zip", "b.json.zip"]);
     assert_eq!(code, Some(2));
-    assert!(stderr.contains("is of campaign"), "{stderr}");
+    assert!(stderr.contains("found campaign"), "{stderr}");
 
     let intact = fs::read(machine.path().join("a.json.zip")).unwrap();
     fs::write(machine.path().join("cut.zip"), &intact[..intact.len() - 100]).unwrap();
@@ -197,7 +197,7 @@ fn an_attempt_stopped_after_enough_results_is_dropped() {
         ["detect", "--command", "./hangs-last", "--parallel", "9", "--sound-rate", "0.01", "--flaky-rate", "0.9"];
     let (code, stdout, stderr) = machine.run(&args);
     assert_eq!(code, Some(1), "{stderr}");
-    assert!(stdout.contains("failed") && !stdout.contains("say nothing"), "{stdout}");
+    assert!(stdout.contains("failed") && !stdout.contains("produced no test result"), "{stdout}");
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn parts_that_tested_different_things_are_not_merged() {
     }
     let (code, _, stderr) = machine.run(&["merge", "--campaign", "campaign.json", "1.zip", "2.zip"]);
     assert_eq!(code, Some(2));
-    assert!(stderr.contains("did not test the same"), "{stderr}");
+    assert!(stderr.contains("tested different things"), "{stderr}");
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn shards_run_in_turn_in_one_checkout_are_merged() {
     fs::write(machine.path().join("source"), "").unwrap();
     part("2/2", "packs/part 2");
     let (code, _, stderr) = merge();
-    assert!(code == Some(2) && stderr.contains("commit or uncommitted files"), "{stderr}");
+    assert!(code == Some(2) && stderr.contains("commit or uncommitted changes"), "{stderr}");
 }
 
 #[test]

@@ -269,7 +269,7 @@ fn a_finished_run_is_in_the_history_and_keeps_its_annotation() {
     assert_eq!(json(&["show", "last"])["run"]["annotation"]["cause"], "no QEMU");
     assert_eq!(json(&["compare", "last", &id])["comparison"]["first"], serde_json::Value::Null);
     assert_eq!(json(&["history", "lost"])["weeks"][0]["lost"]["failures"], 1);
-    harness(&dir).args(["show", "nothing"]).assert().code(2).stderr(predicate::str::contains("no run is called"));
+    harness(&dir).args(["show", "nothing"]).assert().code(2).stderr(predicate::str::contains("no run matches"));
     harness(&dir).args(["history", "gc", "--max-runs", "0"]).assert().success();
     let mut left: Vec<_> =
         std::fs::read_dir(state.join("runs").join(&id)).unwrap().map(|file| file.unwrap().file_name()).collect();
@@ -338,7 +338,7 @@ fn an_empty_history_is_reported() {
     let dir = dir();
     harness(&dir).arg("history").assert().success().stdout("there is no run yet\n");
     for command in [&["show", "last"][..], &["diagnose", "last"], &["report", "last", "--format", "markdown"]] {
-        harness(&dir).args(command).assert().code(2).stderr(predicate::str::contains("there is no run yet"));
+        harness(&dir).args(command).assert().code(2).stderr(predicate::str::contains("there are no runs yet"));
     }
 }
 

@@ -190,7 +190,7 @@ fn the_page_of_the_history() {
         "▼1",
         "product: API-SERVICE-503",
         "<h2>Outages</h2>",
-        "What its phases took",
+        "Phase durations",
         "environment: FM-1",
     ] {
         assert!(all.contains(expected), "{expected:?} is missing");

@@ -328,7 +328,7 @@ mod tests {
             (Some(Decision::Undecided), 4, 11)
         );
         let rendered = conclusion.render();
-        assert!(rendered.contains("11 more came after an attempt that has no result, and do not count"), "{rendered}");
+        assert!(rendered.contains("11 more not counted: an earlier attempt has no result"), "{rendered}");
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Campaigns of `harness detect`: which attempts of a test to run, and what to conclude from their results. The
-//! attempts themselves are run elsewhere (`harness/src/attempts/`).
+//! attempts themselves are run by the `runner` crate.
 //!
 //! | file | concern |
 //! |---|---|

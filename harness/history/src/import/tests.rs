@@ -144,11 +144,11 @@ fn archive_members_cannot_escape_their_run_folder() {
     let evil = Record::new(1).with("/run", "../../evil").header.to_string();
     zip(&path, &[("run.json", evil.as_bytes())]);
     let imported = store.import(&path).unwrap();
-    assert!(imported.refused[0].contains("is no run's id"), "{imported:?}");
+    assert!(imported.refused[0].contains("invalid run id"), "{imported:?}");
     zip(&path, &[("notes.txt", b"x")]);
-    assert!(store.import(&path).unwrap_err().to_string().contains("no run.json in it"));
+    assert!(store.import(&path).unwrap_err().to_string().contains("it contains no run.json"));
     fs::write(&path, "PK, or not").unwrap();
-    assert!(store.import(&path).unwrap_err().to_string().contains("a.zip: it is not a complete zip archive"));
+    assert!(store.import(&path).unwrap_err().to_string().contains("a.zip: invalid or truncated zip archive"));
 }
 
 #[test]
@@ -197,15 +197,15 @@ fn missing_or_unlisted_run_in_a_pack_is_reported() {
         zip(&path, members);
         pack::read(&path).unwrap_err().to_string()
     };
-    assert!(read_error(&[("pack.json", &list)]).contains("the run 20261217T000100Z-smoke-l0001 is missing"));
+    assert!(read_error(&[("pack.json", &list)]).contains("run 20261217T000100Z-smoke-l0001 is missing"));
     let (header, verdict) = parts(&one);
     let (other, _) = parts(&two);
     let (at, at_verdict, at_other) = (home(&one, "run.json"), home(&one, "verdict.json"), home(&two, "run.json"));
     let intact: [(&str, &[u8]); 3] = [("pack.json", &list), (&at, &header), (&at_verdict, &verdict)];
-    assert!(read_error(&intact[..2]).contains("was altered"));
+    assert!(read_error(&intact[..2]).contains("was modified"));
     let more = [intact[0], intact[1], intact[2], (&at_other, &other)];
-    assert!(read_error(&more).contains("is not in its list"));
-    assert!(read_error(&intact[1..]).contains("it is no pack"));
+    assert!(read_error(&more).contains("is not listed in pack.json"));
+    assert!(read_error(&intact[1..]).contains("not a pack"));
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn member_larger_than_its_declared_size_is_rejected() {
     }
     fs::write(&path, bytes).unwrap();
     let error = bundle::unpack(&path, &here.path().join("unpacked")).unwrap_err().to_string();
-    assert!(error.contains("nodes/a/journal.log: it is damaged"), "{error}");
+    assert!(error.contains("nodes/a/journal.log: file is corrupt"), "{error}");
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn import_is_size_limited_and_resumable() {
     for (added, known, refused) in [(1, 0, 2), (1, 1, 1), (1, 2, 0), (0, 3, 0)] {
         let imported = store.import_at_most(there.path(), 150_000).unwrap();
         assert_eq!((imported.added, imported.known, imported.refused_count), (added, known, refused), "{imported:?}");
-        assert!(imported.refused.iter().all(|why| why.contains("import the rest again")), "{imported:?}");
+        assert!(imported.refused.iter().all(|why| why.contains("run the import again")), "{imported:?}");
     }
 }
 
@@ -312,7 +312,7 @@ fn windows_archive_is_imported_and_fifo_is_rejected() {
     let pipe = here.path().join("pipe");
     nix::unistd::mkfifo(pipe.as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let refused = store(&here).import(&pipe).unwrap_err().to_string();
-    assert!(refused.contains("it is neither a folder nor a file"), "{refused}");
+    assert!(refused.contains("not a folder or a regular file"), "{refused}");
 }
 
 #[test]

@@ -42,7 +42,7 @@ fn ids_are_validated_and_text_is_sanitized() {
         let documents =
             Documents { header: Record::new(1).with("/run", id).header.to_string().into(), ..Documents::default() };
         let error = documents.run("here", 0).unwrap_err().to_string();
-        assert!(error.starts_with("here/run.json: ") && error.ends_with("is no run's id"), "{error}");
+        assert!(error.starts_with("here/run.json: invalid run id "), "{error}");
     }
     let run = Record::new(1).with("/scenario", format!("a\nb\x1b[2J{}", "x".repeat(1000))).run();
     assert!(run.name.starts_with("a b [2Jx") && run.name.chars().count() == NAME_CHARS_MAX);
@@ -58,10 +58,13 @@ fn impossible_times_are_rejected() {
     };
     type Change = fn(&mut Record);
     let wrong: [(Change, &str); 4] = [
-        (|record| record.verdict.as_mut().unwrap()["elapsed_ms"] = u64::MAX.into(), "it took 18446744073709551615 ms"),
-        (|record| record.verdict.as_mut().unwrap()["phases"][0]["elapsed_ms"] = u64::MAX.into(), "the phase boot took"),
-        (|record| record.header["started"] = "-009998-01-02T00:00:00Z".into(), "no run began at -009998"),
-        (|record| record.header["started"] = "9999-01-02T00:00:00Z".into(), "no run began at 9999"),
+        (
+            |record| record.verdict.as_mut().unwrap()["elapsed_ms"] = u64::MAX.into(),
+            "the run took 18446744073709551615 ms",
+        ),
+        (|record| record.verdict.as_mut().unwrap()["phases"][0]["elapsed_ms"] = u64::MAX.into(), "phase boot took"),
+        (|record| record.header["started"] = "-009998-01-02T00:00:00Z".into(), "start time -009998"),
+        (|record| record.header["started"] = "9999-01-02T00:00:00Z".into(), "start time 9999"),
     ];
     for (change, why) in wrong {
         let error = read_modified(change).unwrap_err();
@@ -97,7 +100,7 @@ fn invalid_documents_are_reported() {
     assert!(read_error().contains("larger than 16777216 bytes"), "{}", read_error());
     std::fs::remove_file(&verdict).unwrap();
     std::os::unix::fs::symlink("/etc/passwd", &verdict).unwrap();
-    assert!(read_error().starts_with("reading"), "{}", read_error());
+    assert!(read_error().starts_with("failed to read"), "{}", read_error());
     std::fs::remove_file(&verdict).unwrap();
     nix::unistd::mkfifo(verdict.as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let error = read_run(&folder).unwrap_err();

@@ -76,7 +76,7 @@ fn runs_come_and_go_with_their_folders() {
     std::fs::create_dir(state.runs().join("no-run")).unwrap();
     let synced = store.sync().unwrap();
     assert_eq!((synced.added, synced.removed, synced.unreadable_count), (2, 0, 1));
-    assert!(synced.unreadable[0].contains("no run.json"), "{synced:?}");
+    assert!(synced.unreadable[0].contains("run.json is missing"), "{synced:?}");
     // The run finishes without changing the runs folder itself.
     std::fs::remove_dir(state.runs().join("no-run")).unwrap();
     let long_ago = std::time::SystemTime::now() - Duration::from_secs(100);
@@ -214,10 +214,10 @@ fn a_run_is_found_by_either_end_of_its_id() {
     assert_eq!(found("20261217T0102").unwrap(), Record::new(62).id());
     assert_eq!(found("last").unwrap(), Record::new(62).id());
     assert!(
-        found("2026").unwrap_err().contains("could be more than one run: 20261217T010200Z-smoke-l0102, 20261217T0001")
+        found("2026").unwrap_err().contains("matches more than one run: 20261217T010200Z-smoke-l0102, 20261217T0001")
     );
-    assert_eq!(found("").unwrap_err(), "no run is called \"\"");
-    assert_eq!(found("%").unwrap_err(), "no run is called \"%\"");
+    assert_eq!(found("").unwrap_err(), "no run matches \"\"");
+    assert_eq!(found("%").unwrap_err(), "no run matches \"%\"");
 }
 
 /// Generates runs of only a few tests, so that many are alike.

@@ -295,7 +295,7 @@ mod tests {
             let latest = LatestRun { at: hour(at), before: before.map(hour), ..SMOKE };
             new_alerts(&[], &rules, &[entry("smoke"), entry("simple")], &latest)
         };
-        let ends = ["the quarantine of smoke ends with 2026-12-10: anna, #7"];
+        let ends = ["the quarantine of smoke expires on 2026-12-10: anna, #7"];
         let day = |day: i64| (day - 1) * 24;
         assert_eq!(alerts(Some(day(5)), day(6)), [""; 0]);
         assert_eq!(alerts(Some(day(6)), day(7)), ends);
@@ -313,7 +313,7 @@ mod tests {
         let alerts =
             |rate, failed| new_alerts(&points, &rules(rate), &[], &LatestRun { at: hour(20), failed, ..SMOKE });
         let [alert] = &alerts(0.2, true)[..] else { panic!("{:?}", alerts(0.2, true)) };
-        assert!(alert.starts_with("smoke: 5 of 20 runs failed where the same sources also pass"), "{alert}");
+        assert!(alert.starts_with("smoke: 5 of 20 runs failed on sources that also passed"), "{alert}");
         assert_eq!((alerts(0.2, false).len(), alerts(0.3, true).len()), (0, 0));
     }
 }

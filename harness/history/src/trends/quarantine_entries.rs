@@ -226,7 +226,7 @@ mod tests {
         let entries = Project::parse(yaml, "harness.yaml".into()).unwrap().config().quarantine.clone();
         let entry_use = entry_use(&points(), &entries, "2026-12-03".parse().unwrap());
         insta::assert_snapshot!(entry_use_table(&entry_use, Age::days(30)), @r"
-    TEST          UNTIL                                     OWNER  FAILED                          REASON               TRACKER
+    TEST          UNTIL                                            OWNER  FAILED                          REASON               TRACKER
     smoke (FM-1)  2026-12-02 (expired: the scenario will not run)  anna   6 times in 30 days, last 3 Dec  6 of 60 runs failed  #12
     ");
     }

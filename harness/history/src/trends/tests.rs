@@ -196,7 +196,7 @@ fn an_outage_does_not_hide_a_regression() {
     let rules = Check { max_failure_rate: Some("0.05".parse().unwrap()), ..Check::default() };
     let checked = check(&points[240..], &rules, &[], hour(168));
     assert!(
-        checked.is_alert() && checked.render().contains("smoke: 6 of 6 runs failed of the product"),
+        checked.is_alert() && checked.render().contains("smoke: 6 of 6 runs failed because of the product"),
         "{}",
         checked.render()
     );
@@ -237,7 +237,7 @@ fn too_few_runs_are_inconclusive() {
     let one = regress(&one, &Windows { sample: "1h".parse().unwrap(), ..windows(122) }, &[]);
     assert_eq!((one.compared[0].sample, one.is_worse()), (tally(1, 1), false));
     let two = check(&hours(0..2, |at| of_product(at, "FM-1")), &rules, &[], hour(3));
-    assert!(!two.is_alert() && two.render().contains("too few runs to say: 2 of 2"), "{}", two.render());
+    assert!(!two.is_alert() && two.render().contains("too few runs to judge: 2 of 2"), "{}", two.render());
     let ending = Check { quarantine_days: Some(7), ..Check::default() };
     assert!(check(&[], &ending, &[], hour(0)).is_known());
 }
@@ -283,7 +283,7 @@ fn an_upgraded_image_hides_no_regression() {
     let points = hours(0..43, |at| if at < 33 { passed(at) } else { with_new_image(at) });
     let found = regress(&points, &Windows { sample: "10h".parse().unwrap(), ..windows(43) }, &[]);
     assert!(found.is_worse(), "{}", found.render());
-    assert!(found.render().contains("8 of 10 since, with another guest image;"), "{}", found.render());
+    assert!(found.render().contains("8 of 10 since, with a different guest image;"), "{}", found.render());
     let rules = Check { max_failure_rate: Some("0.1".parse().unwrap()), min_runs: 12, ..Check::default() };
     let checked = check(&points, &rules, &[], hour(43));
     assert!(checked.render().contains("smoke: 8 of 43 runs failed"), "{}", checked.render());

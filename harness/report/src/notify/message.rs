@@ -83,7 +83,7 @@ impl Message {
             why: one_line(&run.why()),
             later_failures: run.later_failures().iter().map(|later| one_line(later)).collect(),
             summary: match run.may_explain() {
-                Some(finding) => format!("Possible cause: {finding}. {}", found.summary),
+                Some(finding) => format!("Possible explanation: {finding}. {}", found.summary),
                 None if is_explained => found.summary.clone(),
                 None => String::new(),
             },

@@ -74,8 +74,8 @@ fn a_step_has_its_own_reason_first_and_all_that_failed_is_told() {
     assert_eq!(message.mode, None, "the step is the cause");
     insta::assert_snapshot!(message.reason(), @r"
     step 2 curl: it exited 7
-    then failed in step 2 curl on agent-1: it exited 7
-    What may explain it: FM-2 token mismatch on server-2. bootstrap data encrypted with different token
+    also failed in step 2 curl on agent-1: it exited 7
+    Possible explanation: FM-2 token mismatch on server-2. bootstrap data encrypted with different token
     ");
 }
 
@@ -94,11 +94,11 @@ fn quarantined_failure_shows_expiry_and_reason() {
 #[test]
 fn headline_matches_the_outcome() {
     let headline = |run: &ReportedRun, before| Message::new(run, before).headline;
-    assert_eq!(headline(&passed(), Some(false)), "✓ smoke passes again, in 42.0 s");
+    assert_eq!(headline(&passed(), Some(false)), "✓ smoke is passing again (42.0 s)");
     assert_eq!(headline(&passed(), None), "✓ smoke passed in 42.0 s");
     let mut only_some_steps = passed();
     only_some_steps.tested.steps = "until 3".to_owned();
-    assert_eq!(headline(&only_some_steps, Some(false)), "✓ smoke, steps until 3 passes again, in 42.0 s");
+    assert_eq!(headline(&only_some_steps, Some(false)), "✓ smoke, steps until 3 is passing again (42.0 s)");
     assert_eq!(headline(&run(None), Some(true)), "· smoke: no verdict");
     let mail = mail(&Message::new(&run(None), Some(true)));
     assert!(mail.starts_with("Subject: [harness] smoke: no verdict\n"), "{mail}");

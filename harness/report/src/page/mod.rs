@@ -135,7 +135,7 @@ fn verdict(run: &ReportedRun) -> Markup {
             p { strong { (why) } @if may_explain.is_none() { (confidence) } }
         }
         @for later in &later { p { "also failed in " (later) } }
-        @if let Some(finding) = &may_explain { p { "Possible cause: " (finding) (confidence) } }
+        @if let Some(finding) = &may_explain { p { "Possible explanation: " (finding) (confidence) } }
         @if run.outcome != Outcome::Passed && !found.summary.is_empty() { p { (found.summary) } }
         dl {
             @if !failure_message.is_empty() && failure_message != why { dt { "error" } dd { (failure_message) } }

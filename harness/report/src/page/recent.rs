@@ -82,8 +82,11 @@ mod tests {
         let runs = vec![run(1, None, false), run(2, Some("environment"), true), run(3, Some("product"), false)];
         let recent = Recent { summary: "the last 3 runs: …".to_owned(), runs };
         let strip = draw(&recent).into_string();
-        insta::assert_snapshot!(&strip[..strip.find("</div>").unwrap()], @r#"<div class="recent" role="img" aria-label="the last 3 runs: …"><span title="17 Dec 20:01: passed">✓</span><span class="bad" title="17 Dec 20:02: failed of the environment: &lt;FM-1&gt;, flaky">E~</span><span class="bad this" title="this run, 17 Dec 20:03: failed of the product: &lt;FM-1&gt;">P</span>"#);
-        assert!(strip.contains("<td>failed of the environment: &lt;FM-1&gt;, flaky</td><td>run-2</td>"), "{strip}");
+        insta::assert_snapshot!(&strip[..strip.find("</div>").unwrap()], @r#"<div class="recent" role="img" aria-label="the last 3 runs: …"><span title="17 Dec 20:01: passed">✓</span><span class="bad" title="17 Dec 20:02: failed because of the environment: &lt;FM-1&gt;, flaky">E~</span><span class="bad this" title="this run, 17 Dec 20:03: failed because of the product: &lt;FM-1&gt;">P</span>"#);
+        assert!(
+            strip.contains("<td>failed because of the environment: &lt;FM-1&gt;, flaky</td><td>run-2</td>"),
+            "{strip}"
+        );
 
         let mut reported = Record::passed(3).run();
         assert!(!crate::html(std::slice::from_ref(&reported)).contains("class=\"recent\""));

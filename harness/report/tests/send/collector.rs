@@ -43,12 +43,12 @@ async fn retries_follow_the_otlp_rules() {
         matches!(send_trace(&[Reply::HangsUp, OK], &retry_config()).await, (Ok(()), requests) if requests.len() == 2)
     );
     for (reply, expected) in [
-        (BAD, "answered 400 Bad Request: invalid blocks"),
-        (BROKEN, "answered 500 Internal Server Error"),
-        (MOVED, "answered 307 Temporary Redirect"),
+        (BAD, "returned 400 Bad Request: invalid blocks"),
+        (BROKEN, "returned 500 Internal Server Error"),
+        (MOVED, "returned 307 Temporary Redirect"),
         (
             Reply::Json(r#"{"partialSuccess":{"rejectedSpans":"3","errorMessage":"too old"}}"#),
-            "of no use: 3 spans were not taken: too old",
+            ": 3 spans were rejected: too old",
         ),
     ] {
         let (result, requests) = send_trace(&[reply], &retry_config()).await;
@@ -99,9 +99,9 @@ async fn a_collector_gets_the_encoding_that_it_reads() {
         assert!(result.is_ok() && requests.iter().eq(expected), "{protocol}: {result:?} {requests:?}");
     }
     for (protocol, reply, expected) in [
-        ("http/json", NO_JSON, "answered 415 Unsupported Media Type"),
-        ("http/protobuf", PARTLY, "of no use: 3 spans were not taken: too old"),
-        ("http/protobuf", REFUSED, "answered 400 Bad Request: no spans"),
+        ("http/json", NO_JSON, "returned 415 Unsupported Media Type"),
+        ("http/protobuf", PARTLY, ": 3 spans were rejected: too old"),
+        ("http/protobuf", REFUSED, "returned 400 Bad Request: no spans"),
     ] {
         let (result, requests) = send_with_protocol(protocol, &[reply]).await;
         let error = result.unwrap_err().to_string();
@@ -151,10 +151,10 @@ fn collector_is_configured_by_environment_variables() {
         assert_eq!(find(&[endpoint, off]), Ok(false));
     }
     for (wrong, expected) in [
-        (("OTEL_EXPORTER_OTLP_HEADERS", "SECRET"), "OTEL_EXPORTER_OTLP_HEADERS is not a list"),
-        (("OTEL_EXPORTER_OTLP_HEADERS", "a b=SECRET"), "OTEL_EXPORTER_OTLP_HEADERS is not a list"),
+        (("OTEL_EXPORTER_OTLP_HEADERS", "SECRET"), "OTEL_EXPORTER_OTLP_HEADERS must be a list"),
+        (("OTEL_EXPORTER_OTLP_HEADERS", "a b=SECRET"), "OTEL_EXPORTER_OTLP_HEADERS must be a list"),
         (("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"), "OTEL_EXPORTER_OTLP_PROTOCOL is grpc"),
-        (("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "x.pem"), "OTEL_EXPORTER_OTLP_CLIENT_KEY is not set beside"),
+        (("OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE", "x.pem"), "OTEL_EXPORTER_OTLP_CLIENT_KEY must be set together with"),
         (("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "ftp://otel.example"), "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"),
     ] {
         let error = find(&[endpoint, wrong]).unwrap_err();

@@ -47,10 +47,10 @@ async fn accepted_message_is_sent_once() {
 #[tokio::test]
 async fn a_refusal_is_final_and_says_why() {
     for (reply, expected) in [
-        (BAD, "answered 400 Bad Request: invalid blocks"),
-        (GONE, "answered 404 Not Found"),
-        (MOVED, "answered 307 Temporary Redirect"),
-        (BUSY_LONG, "answered 429 Too Many Requests"),
+        (BAD, "returned 400 Bad Request: invalid blocks"),
+        (GONE, "returned 404 Not Found"),
+        (MOVED, "returned 307 Temporary Redirect"),
+        (BUSY_LONG, "returned 429 Too Many Requests"),
     ] {
         let (result, requests) = send_message(&[reply], &retry_config()).await;
         let error = result.unwrap_err().to_string();
@@ -62,7 +62,7 @@ async fn a_refusal_is_final_and_says_why() {
 async fn transient_errors_are_retried_up_to_the_limit() {
     assert!(matches!(send_message(&[BROKEN, BROKEN, OK], &retry_config()).await, (Ok(()), 3)));
     let (result, requests) = send_message(&[BROKEN, BROKEN, BROKEN], &retry_config()).await;
-    assert!(result.unwrap_err().to_string().ends_with("answered 500 Internal Server Error") && requests == 3);
+    assert!(result.unwrap_err().to_string().ends_with("returned 500 Internal Server Error") && requests == 3);
     let began = Instant::now();
     assert!(matches!(send_message(&[BUSY, OK], &retry_config()).await, (Ok(()), 2)));
     assert!(began.elapsed() >= Duration::from_secs(1), "it asked to wait");
@@ -126,7 +126,7 @@ fn only_https_leaves_the_machine() {
     }
     for bad in ["http://hooks.slack.com/SECRET", "http://localhost.example/SECRET", "file:///SECRET", "SECRET", ""] {
         let error = Target::parse(bad).unwrap_err().to_string();
-        assert!(error.starts_with("its URL cannot be used: ") && !error.contains("SECRET"), "{error}");
+        assert!(error.starts_with("invalid URL: ") && !error.contains("SECRET"), "{error}");
     }
 }
 
@@ -202,7 +202,10 @@ async fn pull_request_gets_one_comment_with_earlier_results() {
 
     let refused = Reply::Json(r#"{"data":null,"errors":[{"message":"Resource not accessible by integration"}]}"#);
     let error = post_comment("github", &[refused]).await.0.unwrap_err().to_string();
-    assert!(error.ends_with("of no use: Resource not accessible by integration"), "{error}");
+    assert!(
+        error.starts_with("unexpected response") && error.ends_with(": Resource not accessible by integration"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
@@ -215,7 +218,7 @@ async fn graphql_rate_limit_is_detected_despite_status_200() {
     let (result, requests) = post_comment("github", &[over, Reply::Json(OURS), Reply::Json(r#"{"data":{}}"#)]).await;
     assert!(result.is_ok() && requests.len() == 3, "{result:?}");
     let error = post_comment("github", &[limited("Retry-After: 1800\r\n")]).await.0.unwrap_err().to_string();
-    assert!(error.ends_with("answered 200 OK: API rate limit already exceeded for user ID 1."), "{error}");
+    assert!(error.ends_with("returned 200 OK: API rate limit already exceeded for user ID 1."), "{error}");
 }
 
 #[tokio::test]
@@ -315,14 +318,14 @@ async fn missing_model_answer_is_an_error() {
     const SILENT: Reply =
         Reply::Json(r#"{"choices":[{"message":{"role":"assistant","content":null,"refusal":null}}]}"#);
     for (reply, expected) in
-        [(REFUSES, "the model refuses: I cannot help with that."), (SILENT, "the model said nothing")]
+        [(REFUSES, "the model refused: I cannot help with that."), (SILENT, "the model's reply is empty")]
     {
         let error = ask_model(&[reply], &retry_config()).await.0.unwrap_err().to_string();
         assert!(error.ends_with(expected), "{error}");
     }
     for reply in [Reply::Json("<html>"), Reply::Json("{}"), Reply::Json(r#"{"choices":[]}"#), BAD] {
         let error = ask_model(&[reply], &retry_config()).await.0.unwrap_err().to_string();
-        assert!(error.contains("of no use") || error.contains("400 Bad Request"), "{error}");
+        assert!(error.contains("unexpected response") || error.contains("400 Bad Request"), "{error}");
     }
     let retry_config = RetryConfig { answer_timeout: Duration::from_secs(1), ..retry_config() };
     assert!(matches!(ask_model(&[Reply::Never], &retry_config).await.0, Err(SendError::Silent { .. })));

@@ -156,12 +156,12 @@ mod tests {
         assert!(of(&[End::Failed]).is_none());
         let rate = of(&[End::Failed, End::Passed, End::Failed, End::SetAside]).unwrap();
         insta::assert_snapshot!(rate.render(), @r"
-        smoke: flaky: 2 of 3 runs failed; the true rate is 9.4 to 99 %, with a confidence of 95 %
+        smoke: flaky: 2 of 3 runs failed; the true rate is 9.4 to 99 % (95 % confidence)
           k3s: k3s v1
           severity: high
           failed 2 times: k3s left (attempts 1, 3; harness show r1)
           set aside once: k3s left (attempt 4; harness show r1)
-          1 of the attempts say nothing of the test
+          1 attempt produced no test result
         ");
     }
 }

@@ -55,7 +55,7 @@ impl Project {
 fn from_run_folders_to_exit_codes() {
     let project = Project::new();
     for nothing in [&["regress"][..], &["check", "--max-failure-rate", "0.3"]] {
-        project.harness(nothing).assert().code(5).stdout(predicate::str::contains("nothing can be said"));
+        project.harness(nothing).assert().code(5).stdout(predicate::str::contains("inconclusive"));
     }
     project.harness(&["check"]).assert().code(2).stderr(predicate::str::contains("--max-failure-rate"));
     // The test passed for a week, with one environment failure. Since yesterday, every other run fails.
@@ -75,7 +75,7 @@ fn from_run_folders_to_exit_codes() {
     project.harness(&["regress", "--sample", "1d", "--baseline", "7d"]).assert().code(1).stdout(worse);
     project.harness(&["regress", "--branch", "other"]).assert().code(5);
     let check = ["check", "--max-failure-rate", "0.3"];
-    project.harness(&check).assert().success().stdout(predicate::str::starts_with("the last 7 days: 167 runs\nok "));
+    project.harness(&check).assert().success().stdout(predicate::str::starts_with("last 7 days: 167 runs\nok "));
     project.write("check: {window: 20h}\n");
     project.harness(&check).assert().code(1).stdout(predicate::str::contains("smoke: 9 of 19 runs failed"));
 
@@ -83,7 +83,7 @@ fn from_run_folders_to_exit_codes() {
     project.write(&String::from_utf8(suggested.stdout).unwrap());
     let listed = predicate::str::contains("smoke (FM-2)").and(predicate::str::contains("11 times in 30 days"));
     project.harness(&["quarantine", "list"]).assert().success().stdout(listed);
-    let known = predicate::str::contains("it does not count");
+    let known = predicate::str::contains("not counted as a regression");
     project.harness(&["regress", "--sample", "1d", "--baseline", "7d"]).assert().success().stdout(known);
 }
 
@@ -109,7 +109,7 @@ fn runs_with_different_k3s_are_counted_separately() {
         change("verdict.json", "phases", json!([{"phase": "primary", "outcome": "ok", "elapsed_ms": elapsed_ms}]));
     }
     let counted = predicate::str::contains("smoke with k3s v1.35.0+k3s1 (release): 10 of 20 runs failed")
-        .and(predicate::str::contains("smoke with stand-in v1 (NOT real k3s): none of 20 runs failed"))
+        .and(predicate::str::contains("smoke with stand-in v1 (NOT real k3s): no product failures in 20 runs"))
         .and(predicate::str::contains("40 runs of 1 test"));
     project.harness(&["flakes"]).assert().success().stdout(counted);
     let longer = "the first phase that took much longer in one of them is primary: 10.0 s in A, 40.0 s in B\n";
@@ -236,7 +236,7 @@ fn changes_are_notified_and_delivery_errors_are_not_fatal() {
         ("run-9", None),
         ("run-8", Some("smoke failed in 60.0 s, blame: product")),
         ("run-7", None),
-        ("run-6", Some("smoke passes again, in 60.0 s")),
+        ("run-6", Some("smoke is passing again (60.0 s)")),
         ("run-5", Some("smoke failed in 60.0 s, blame: environment")),
         ("run-4", None),
         ("run-3", Some("smoke failed in 60.0 s, blame: product")),
@@ -254,22 +254,26 @@ fn changes_are_notified_and_delivery_errors_are_not_fatal() {
     let unset = "not told: Slack: HARNESS_SLACK_URL is not set\n";
     project.harness(&["notify", "run-9", "--slack"]).assert().success().stderr(unset);
     project.harness(&["notify", "run-9", "--slack", "--strict"]).assert().code(2).stderr(unset);
-    project.harness(&["notify", "nothing", "--slack"]).assert().success().stderr(predicate::str::contains("no run is"));
+    project
+        .harness(&["notify", "nothing", "--slack"])
+        .assert()
+        .success()
+        .stderr(predicate::str::contains("no run matches"));
     let mut to_nobody = project.harness(&["notify", "run-9", "--webhook", "--strict"]);
     let secret = to_nobody.env("HARNESS_WEBHOOK_URL", "http://hooks.example/SECRET").assert().code(2);
-    secret.stderr(predicate::str::contains("only https").and(predicate::str::contains("SECRET").not()));
+    secret.stderr(predicate::str::contains("expected https").and(predicate::str::contains("SECRET").not()));
 }
 
 #[test]
 fn a_failure_to_comment_is_not_fatal() {
     let project = Project::new();
     project.run(1, None);
-    let nowhere = "not told: finding where to comment: GITHUB_REPOSITORY is not set, or is malformed\n";
+    let nowhere = "not told: finding where to comment: GITHUB_REPOSITORY is missing or invalid\n";
     project.harness(&["comment", "last"]).assert().success().stderr(nowhere);
     project.harness(&["comment", "last", "--strict"]).assert().code(2).stderr(nowhere);
     let mut no_request = project.harness(&["comment", "last"]);
     let no_request = no_request.env("GITHUB_REPOSITORY", "o/r").env("GITHUB_REF", "refs/heads/main").assert().success();
-    no_request.stderr(predicate::str::contains("give its number with --number"));
+    no_request.stderr(predicate::str::contains("specify one with --number"));
 }
 
 #[test]
@@ -395,16 +399,12 @@ fn flaky_tests_and_expiring_quarantines_are_notified() {
     project.write("notify: {when: []}\n");
     assert_eq!(mail("run-1"), "");
     project.write("notify: {when: [], max_flaky_rate: 0.3}\n");
-    assert!(
-        mail("run-1").contains("\nsmoke: 5 of 10 runs failed where the same sources also pass"),
-        "{}",
-        mail("run-1")
-    );
+    assert!(mail("run-1").contains("\nsmoke: 5 of 10 runs failed on sources that also passed"), "{}", mail("run-1"));
     let soon = (Timestamp::now() + SignedDuration::from_hours(48)).strftime("%F").to_string();
     let entry = format!("quarantine:\n  - {{scenario: smoke, owner: a, reason: b, tracker: '#7', expires: {soon}}}\n");
     project.write(&format!("notify: {{when: [], quarantine_days: 3}}\n{entry}"));
     assert_eq!(mail("run-1"), "", "the run before was near enough to it, too");
-    assert!(mail("run-10").contains(&format!("\nthe quarantine of smoke ends with {soon}: a, #7\n")));
+    assert!(mail("run-10").contains(&format!("\nthe quarantine of smoke expires on {soon}: a, #7\n")));
 }
 
 /// A server that accepts one request, and may leave it unanswered. The thread returns the request's body.
@@ -455,12 +455,12 @@ fn a_run_exports_a_trace_and_export_errors_are_warnings() {
     let (url, served) = collector(Some("HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"));
     let mut command = project.harness(&attempt);
     command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &url).env("TRACEPARENT", "x");
-    let ignored = |text: &str| text.lines().count() == 1 && text.contains("TRACEPARENT is not like 00-");
+    let ignored = |text: &str| text.lines().count() == 1 && text.contains("TRACEPARENT must be a W3C trace context");
     command.assert().code(1).stderr(predicate::function(ignored));
     assert!(served.join().unwrap().contains("harness run unit"));
 
     let refused = "HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\n\r\nbad";
-    for (answer, why) in [(Some(refused), "answered 400 Bad Request: bad"), (None, "did not answer within 3 s")] {
+    for (answer, why) in [(Some(refused), "returned 400 Bad Request: bad"), (None, "timed out after 3 s")] {
         let (url, served) = collector(answer);
         let warned = predicate::str::contains("the trace of this run was not sent").and(predicate::str::contains(why));
         run(&url).stderr(warned.and(predicate::function(|text: &str| text.lines().count() == 1)));

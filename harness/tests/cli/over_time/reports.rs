@@ -14,7 +14,7 @@ fn an_unreadable_run_does_not_affect_the_others_in_a_report() {
         |runs: &[&str], format: &str| project.harness(&[&["report", "--format", format][..], runs].concat()).assert();
     let (torn, intact) = ("state/runs/run-1/", "state/runs/run-2/");
     for format in ["junit", "markdown", "html", "json"] {
-        let why = "its records cannot be read";
+        let why = "failed to read the run folder";
         let both = predicate::str::contains(why).and(predicate::str::contains("run-2"));
         report(&[torn, intact], format).success().stdout(both);
     }
