@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::run::{PhaseDuration, Run};
+use crate::run::{IndexedRun, PhaseDuration};
 
 /// A phase counts as much slower if it took at least this many times as long …
 const LONGER_TIMES: u64 = 2;
@@ -43,7 +43,6 @@ pub struct Difference {
 /// A phase in both runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PhasePair {
-    /// The phase.
     pub phase: String,
     /// The node, if the phase runs per node. If a step targeted different nodes, this is the first run's.
     pub node: Option<String>,
@@ -84,9 +83,9 @@ impl PhasePair {
 
 /// Compares two runs.
 #[must_use]
-pub fn compare(first: &Run, second: &Run) -> Comparison {
+pub fn compare(first: &IndexedRun, second: &IndexedRun) -> Comparison {
     let phases = phases(&first.details.phases, &second.details.phases);
-    let signs = |run: &Run, other: &Run| {
+    let signs = |run: &IndexedRun, other: &IndexedRun| {
         let other_has = |sign: &str| other.details.evidence.iter().any(|line| line.sign == sign);
         let own = run.details.evidence.iter().filter(|line| !other_has(&line.sign));
         let mut says: Vec<String> = own.map(|line| line.says.clone()).collect();
@@ -178,13 +177,12 @@ fn pair(first: Option<&PhaseDuration>, second: Option<&PhaseDuration>) -> PhaseP
 const UNKNOWN: &str = "unknown";
 
 /// Reads a fact of a run; `None` if it is not known.
-type Fact = fn(&Run) -> Option<String>;
+type Fact = fn(&IndexedRun) -> Option<String>;
 
-/// What was tested.
 const INPUTS: [(&str, Fact); 7] =
     [
         ("test", |run| Some(run.name.clone())),
-        ("its definition", |run| short_digest(&run.tested.digest)),
+        ("test definition", |run| short_digest(&run.tested.digest)),
         ("k3s", |run| Some(run.k3s.clone())),
         ("k3s binary", |run| short_digest(&run.tested.k3s_sha256)),
         ("image", |run| run.image.as_deref().and_then(short_digest)),
@@ -204,15 +202,15 @@ const CONDITIONS: [(&str, Fact); 9] = [
     ("machine", |run| Some(run.origin.runner.kind.clone()).filter(|kind| !kind.is_empty())),
     ("acceleration", |run| run.accel.clone()),
     // Rounded, so that small differences in speed do not show.
-    ("guests slower by", |run| run.slowdown.map(|slowdown| format!("{slowdown:.0}x"))),
-    ("vCPUs asked for", |run| run.details.host.vcpus_asked.map(|vcpus| vcpus.to_string())),
+    ("guest slowdown", |run| run.slowdown.map(|slowdown| format!("{slowdown:.0}x"))),
+    ("vCPUs requested", |run| run.details.host.vcpus_asked.map(|vcpus| vcpus.to_string())),
     ("CPU pressure", |run| run.details.host.cpu_pressure_some_avg10.map(|percent| round_to_tens(percent, " %"))),
     ("load", |run| run.details.host.load_1m.map(|load| format!("{load:.0}"))),
     ("caveats", |run| Some(run.details.caveats.join("; ")).filter(|caveats| !caveats.is_empty())),
 ];
 
 /// The container images that both runs pulled under one name, with different digests.
-fn changed_images(first: &Run, second: &Run) -> Vec<Difference> {
+fn changed_images(first: &IndexedRun, second: &IndexedRun) -> Vec<Difference> {
     let short = |digest: &str| short_digest(digest.trim_start_matches("sha256:")).unwrap_or_default();
     let changed = first.details.pulled_images.iter().filter_map(|(name, digest)| {
         let other = second.details.pulled_images.get(name).filter(|other| *other != digest)?;
@@ -221,7 +219,7 @@ fn changed_images(first: &Run, second: &Run) -> Vec<Difference> {
     changed.collect()
 }
 
-fn differences(facts: &[(&'static str, Fact)], first: &Run, second: &Run) -> Vec<Difference> {
+fn differences(facts: &[(&'static str, Fact)], first: &IndexedRun, second: &IndexedRun) -> Vec<Difference> {
     let unknown = || UNKNOWN.to_owned();
     facts
         .iter()
@@ -251,14 +249,7 @@ mod tests {
     use crate::testing::Record;
 
     fn took(phase: &str, outcome: &str, elapsed_ms: u64) -> PhaseDuration {
-        PhaseDuration {
-            phase: phase.to_owned(),
-            node: None,
-            outcome: outcome.to_owned(),
-            elapsed_ms,
-            attempts: 1,
-            step: None,
-        }
+        PhaseDuration { phase: phase.to_owned(), node: None, outcome: outcome.to_owned(), elapsed_ms, attempts: 1 }
     }
 
     #[test]

@@ -6,7 +6,7 @@ use camino::Utf8Path;
 use record::read_back::DOCUMENT_BYTES_MAX;
 
 use crate::find_runs::{FoundRun, RunsSource};
-use crate::run::{Relation, Run};
+use crate::run::{IndexedRun, Relation};
 use crate::run_folder::{ANNOTATION_BYTES_MAX, Documents, HEADER_BYTES_MAX, read_run};
 use crate::store::rows;
 use crate::{Error, Store, files, pack};
@@ -76,7 +76,7 @@ impl Store {
         if found_runs.is_empty() {
             return Err(Error::Document {
                 path: from.to_string(),
-                why: "there is no run.json in it, so no run".to_owned(),
+                why: "no runs found (it contains no run.json)".to_owned(),
             });
         }
         self.sync()?;
@@ -106,7 +106,7 @@ impl Store {
         Ok(imported)
     }
 
-    fn put_all(&mut self, runs: &[Run]) -> Result<(), Error> {
+    fn put_all(&mut self, runs: &[IndexedRun]) -> Result<(), Error> {
         self.write(|tx| runs.iter().try_for_each(|run| rows::put(tx, run)))
     }
 
@@ -116,9 +116,9 @@ impl Store {
         runs_source: &mut RunsSource,
         found_run: &FoundRun,
         (mover, bytes_left): (&files::RunMover, &mut u64),
-        pending: &mut Vec<Run>,
+        pending: &mut Vec<IndexedRun>,
         imported: &mut Imported,
-    ) -> Result<Option<Run>, Error> {
+    ) -> Result<Option<IndexedRun>, Error> {
         let entries = runs_source.entries(found_run)?;
         let mut document = |name: &str, max| match entries.iter().find(|entry| entry.name == name) {
             Some(entry) => runs_source.read(found_run, entry, max).map(Some),
@@ -158,7 +158,7 @@ impl Store {
         }
         *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| Error::Document {
             path: found_run.path.clone(),
-            why: "the import has reached its size limit: import the rest again".to_owned(),
+            why: "import size limit reached; run the import again for the remaining runs".to_owned(),
         })?;
         let folder = mover.create_staged(&run.id)?;
         runs_source.copy(found_run, &entries, &folder)?;
@@ -177,10 +177,10 @@ impl Store {
     }
 
     /// Deletes the imported annotation from the staged folder if the local one is newer.
-    fn discard_older_annotation(&self, run: &Run, folder: &Utf8Path) -> Result<(), Error> {
+    fn discard_older_annotation(&self, run: &IndexedRun, folder: &Utf8Path) -> Result<(), Error> {
         let (ours, path) = (self.run(&run.id)?.run.annotation, folder.join("annotation.json"));
         if ours.zip(run.annotation.as_ref()).is_some_and(|(ours, theirs)| ours.order() > theirs.order()) {
-            std::fs::remove_file(&path).map_err(|source| Error::Io { action: "removing", path, source })?;
+            std::fs::remove_file(&path).map_err(|source| Error::Io { action: "remove", path, source })?;
         }
         Ok(())
     }

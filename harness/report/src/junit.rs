@@ -13,11 +13,12 @@ use quick_junit::{
     FlakyOrRerun, NonSuccessKind, Report, SerializeError, TestCase, TestCaseStatus, TestRerun, TestSuite,
 };
 use record::exit::Blame;
+use record::read_back::{StoredPhase, StoredTest};
 use support::text::printable::defuse_ci_commands;
 
 use crate::attempt_runs::{Tries, by_attempt};
 use crate::printable::one_line;
-use crate::run::{Outcome, PhaseDuration, Run, TestDuration};
+use crate::run::{Outcome, ReportedRun};
 
 /// GitLab reads files below 30 MB.
 pub const JUNIT_BYTES_MAX: usize = 29_000_000;
@@ -32,10 +33,7 @@ enum Detail {
 
 /// Renders runs as JUnit XML. Details are dropped until it fits into `bytes_max` bytes. The messages are kept even if
 /// they alone exceed the limit.
-///
-/// # Errors
-/// [`SerializeError`] if it cannot be written as XML.
-pub fn junit(runs: &[Run], bytes_max: usize) -> Result<String, SerializeError> {
+pub fn junit(runs: &[ReportedRun], bytes_max: usize) -> Result<String, SerializeError> {
     let attempts = by_attempt(runs);
     let write = |detail| report(&attempts, detail).to_string().map(|xml| defuse_ci_commands(&xml).into_owned());
     for detail in [Detail::All, Detail::NoPhases] {
@@ -57,7 +55,7 @@ fn report(attempts: &[Tries<'_>], detail: Detail) -> Report {
     for (name, attempts) in &suites {
         let mut suite = suite(name, attempts);
         if detail != Detail::All {
-            suite.set_system_out("left out, as the file would be too large: the phases of each run");
+            suite.set_system_out("the phases of each run were omitted to keep this file within the size limit");
         }
         suite.add_test_cases(attempts.iter().map(|tries| case(tries, detail)));
         report.add_test_suite(suite);
@@ -83,7 +81,7 @@ fn suite(name: &str, attempts: &[&Tries<'_>]) -> TestSuite {
     suite
 }
 
-fn duration(run: &Run) -> Duration {
+fn duration(run: &ReportedRun) -> Duration {
     Duration::from_millis(run.verdict.elapsed_ms)
 }
 
@@ -117,7 +115,7 @@ fn case(tries: &Tries<'_>, detail: Detail) -> TestCase {
 
 /// Classifies a run for JUnit: a failure if the product is to blame, an error if it did not pass for another reason,
 /// and `None` if it passed.
-fn kind(run: &Run) -> Option<NonSuccessKind> {
+fn kind(run: &ReportedRun) -> Option<NonSuccessKind> {
     match (run.outcome, run.verdict.blame) {
         (Outcome::Passed, _) => None,
         (Outcome::Failed, Some(Blame::Product)) => Some(NonSuccessKind::Failure),
@@ -125,12 +123,12 @@ fn kind(run: &Run) -> Option<NonSuccessKind> {
     }
 }
 
-fn type_of(run: &Run) -> &'static str {
+fn type_of(run: &ReportedRun) -> &'static str {
     if run.outcome == Outcome::Unfinished { "no verdict" } else { run.blamed() }
 }
 
 /// A one-line message with everything important, since many consumers show nothing else.
-fn message(run: &Run) -> String {
+fn message(run: &ReportedRun) -> String {
     let mut message = match run.outcome {
         Outcome::Unfinished | Outcome::Interrupted => format!("{}: {}", run.outcome.word(), run.why()),
         Outcome::Failed | Outcome::Passed => format!("{} is to blame: {}", run.blamed(), run.why()),
@@ -145,13 +143,13 @@ fn message(run: &Run) -> String {
 }
 
 /// The text inside of a `failure` or `error` element: the message, then the details.
-fn content(run: &Run, detail: Detail) -> String {
+fn content(run: &ReportedRun, detail: Detail) -> String {
     let description = if detail == Detail::MessagesOnly { String::new() } else { description(run) };
     format!("{}\n{description}", message(run))
 }
 
 /// The verdict as multi-line text.
-fn description(run: &Run) -> String {
+fn description(run: &ReportedRun) -> String {
     let found = &run.verdict.found;
     let mut out = String::new();
     let mut add_line = |what: &str, text: &str| {
@@ -164,16 +162,16 @@ fn description(run: &Run) -> String {
     add_line("known", &run.quarantine().unwrap_or_default());
     add_line("failed", &run.failure_message());
     for later in run.later_failures() {
-        add_line("then failed in", &later);
+        add_line("also failed in", &later);
     }
-    add_line("what may explain it", &run.may_explain().unwrap_or_default());
+    add_line("possible explanation", &run.may_explain().unwrap_or_default());
     add_line("what happened", &found.summary);
     for seen in found.evidence.iter().take(10) {
         let node = seen.node.as_ref().map_or_else(String::new, |node| format!("{node}: "));
-        add_line("seen", &format!("{node}{}: {}", seen.says, seen.text));
+        add_line("evidence", &format!("{node}{}: {}", seen.says, seen.text));
     }
     for line in found.last_words.iter().flat_map(|tail| &tail.lines).take(20) {
-        add_line("said last", &line.text);
+        add_line("last output", &line.text);
     }
     for cause in found.contributing.iter().take(5) {
         add_line("contributing", &cause.text);
@@ -191,7 +189,7 @@ fn description(run: &Run) -> String {
 fn phases(tries: &Tries<'_>) -> Vec<TestCase> {
     let run = tries.last();
     let mut names: Vec<String> = Vec::new();
-    let mut parts: BTreeMap<String, Vec<&PhaseDuration>> = BTreeMap::new();
+    let mut parts: BTreeMap<String, Vec<&StoredPhase>> = BTreeMap::new();
     for phase in &run.verdict.phases {
         // The node name is not truncated, because it distinguishes parts with the same name.
         let node = phase.node.as_ref().map_or_else(String::new, |node| format!(" {node}"));
@@ -215,7 +213,7 @@ fn phases(tries: &Tries<'_>) -> Vec<TestCase> {
 }
 
 /// A test case of a program that a step has run.
-fn test_case(tries: &Tries<'_>, step: &PhaseDuration, test: &TestDuration) -> TestCase {
+fn test_case(tries: &Tries<'_>, step: &StoredPhase, test: &StoredTest) -> TestCase {
     let mut text = one_line(&test.message, 700);
     let mut status = match test.outcome.as_str() {
         "ok" => TestCaseStatus::success(),
@@ -238,9 +236,9 @@ fn test_case(tries: &Tries<'_>, step: &PhaseDuration, test: &TestDuration) -> Te
     case
 }
 
-fn phase_status(run: &Run, phase: &PhaseDuration) -> TestCaseStatus {
+fn phase_status(run: &ReportedRun, phase: &StoredPhase) -> TestCaseStatus {
     // Every failed step is reported, including those that ran after the first failure.
-    let ended_the_run = phase.is_step
+    let ended_the_run = phase.step.is_some()
         || run.verdict.failure.as_ref().is_some_and(|failure| {
             failure.phase.as_ref() == Some(&phase.phase) && (failure.node == phase.node || phase.node.is_none())
         });
@@ -267,7 +265,7 @@ mod tests {
     use super::*;
     use crate::testing::{HOSTILE, Record};
 
-    fn xml(runs: &[Run]) -> String {
+    fn xml(runs: &[ReportedRun]) -> String {
         junit(runs, JUNIT_BYTES_MAX).unwrap()
     }
 
@@ -286,7 +284,8 @@ mod tests {
         killed.verdict = None;
         let unknown = Record::failed(6, "weather", "x");
         let others = ["environment", "harness", "configuration", "interrupted"];
-        let mut runs: Vec<Run> = others.iter().zip(1..).map(|(blame, n)| Record::failed(n, blame, "x").run()).collect();
+        let mut runs: Vec<ReportedRun> =
+            others.iter().zip(1..).map(|(blame, n)| Record::failed(n, blame, "x").run()).collect();
         runs.extend([killed.run(), unknown.run(), Record::failed(7, "product", "x").run(), Record::passed(8).run()]);
         let report = read(&xml(&runs));
         let suite = &report.test_suites[0];
@@ -410,10 +409,10 @@ mod tests {
 
     #[test]
     fn least_important_details_are_dropped_first() {
-        let runs: Vec<Run> = (0..50).map(|n| Record::failed(n, "product", &"x<".repeat(900)).run()).collect();
+        let runs: Vec<ReportedRun> = (0..50).map(|n| Record::failed(n, "product", &"x<".repeat(900)).run()).collect();
         let all = xml(&runs).len();
         let less = junit(&runs, all - 1).unwrap();
-        assert!(less.len() < all && less.contains("left out, as the file") && !less.contains(": phases"));
+        assert!(less.len() < all && less.contains("omitted to keep this file") && !less.contains(": phases"));
         let least = junit(&runs, 0).unwrap();
         assert!(least.len() < less.len() / 2 && least.contains("[run 2026"));
         assert_eq!(read(&least).failures, 50);

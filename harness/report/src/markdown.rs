@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use support::text::human_ms;
 
 use crate::printable::one_line;
-use crate::run::{Outcome, Run};
+use crate::run::{Outcome, ReportedRun, summarize_tests};
 
 /// Largest summary of a step that GitHub accepts.
 pub const SUMMARY_BYTES_MAX: usize = 1 << 20;
@@ -25,14 +25,15 @@ const PASSES_SHOWN: usize = 500;
 /// Renders runs as Markdown of at most `bytes_max` bytes. Runs that did not pass are shown in full, and passed runs are
 /// collapsed.
 #[must_use]
-pub fn markdown(runs: &[Run], bytes_max: usize) -> String {
-    let (passed, others): (Vec<&Run>, Vec<&Run>) = runs.iter().partition(|run| run.outcome == Outcome::Passed);
+pub fn markdown(runs: &[ReportedRun], bytes_max: usize) -> String {
+    let (passed, others): (Vec<&ReportedRun>, Vec<&ReportedRun>) =
+        runs.iter().partition(|run| run.outcome == Outcome::Passed);
     let mut out = String::new();
     if runs.len() > 1 {
-        let _ = writeln!(out, "## {}\n", Run::describe_pass_count(runs));
+        let _ = writeln!(out, "## {}\n", ReportedRun::describe_pass_count(runs));
     }
     let alone = runs.len() == 1;
-    let in_full: &[&Run] = if alone && others.is_empty() { &passed } else { &others };
+    let in_full: &[&ReportedRun] = if alone && others.is_empty() { &passed } else { &others };
     let mut bytes_left = bytes_max.saturating_sub(out.len() + END_BYTES);
     // Add all verdicts first, then their details if they fit.
     let mut parts: Vec<(String, String)> = Vec::new();
@@ -64,17 +65,16 @@ pub fn markdown(runs: &[Run], bytes_max: usize) -> String {
     }
     out.push_str(&folded);
     if missing > 0 {
-        let _ = writeln!(out, "**{missing} more runs did not pass**; there is no room for them here.\n");
+        let _ = writeln!(out, "**{missing} more runs did not pass** and were omitted to fit the size limit.\n");
     }
     if cut > 0 {
-        let _ =
-            writeln!(out, "Some details are left out, as there is no room; `harness report --format html` has them.");
+        let _ = writeln!(out, "Some details were omitted to fit the size limit; see `harness report --format html`.");
     }
     out
 }
 
 /// The essential part: how the run ended, why, and the evidence.
-fn verdict(run: &Run) -> String {
+fn verdict(run: &ReportedRun) -> String {
     let found = &run.verdict.found;
     let time = if run.outcome == Outcome::Unfinished {
         String::new()
@@ -102,10 +102,10 @@ fn verdict(run: &Run) -> String {
         let _ = writeln!(out, "**{}**{confidence}\n", prose(&one_line(&why, 500)));
     }
     for later in run.later_failures() {
-        let _ = writeln!(out, "then failed in {}\n", prose(&later));
+        let _ = writeln!(out, "also failed in {}\n", prose(&later));
     }
     if let Some(finding) = may_explain {
-        let _ = writeln!(out, "What may explain it: {}{confidence}\n", prose(&one_line(&finding, 500)));
+        let _ = writeln!(out, "Possible explanation: {}{confidence}\n", prose(&one_line(&finding, 500)));
     }
     if run.mode().is_some() && !found.summary.is_empty() {
         let _ = writeln!(out, "{}\n", prose(&one_line(&found.summary, 500)));
@@ -130,11 +130,11 @@ fn verdict(run: &Run) -> String {
 }
 
 /// The reference part: remedies and phases.
-fn details(run: &Run) -> String {
+fn details(run: &ReportedRun) -> String {
     let (mut out, verdict) = (String::new(), &run.verdict);
     let failure_message = run.failure_message();
     if !failure_message.is_empty() && failure_message != run.why() {
-        let _ = writeln!(out, "- what the run says: {}", code(&one_line(&failure_message, 500)));
+        let _ = writeln!(out, "- error: {}", code(&one_line(&failure_message, 500)));
     }
     let contributing = verdict.found.contributing.iter().map(|cause| (run.contributing_word(), &cause.text));
     let remedy = verdict.found.remedy.iter().map(|step| ("to do", step));
@@ -143,7 +143,7 @@ fn details(run: &Run) -> String {
         let _ = writeln!(out, "- {what}: {}", prose(&one_line(text, 500)));
     }
     if !verdict.phases.is_empty() {
-        out.push_str("\n<details><summary>Phases</summary>\n\n| phase | node | took | |\n|---|---|--:|---|\n");
+        out.push_str("\n<details><summary>Phases</summary>\n\n| phase | node | duration | |\n|---|---|--:|---|\n");
         for phase in &verdict.phases {
             let node = phase.node.as_deref().map(code).unwrap_or_default();
             let tries = if phase.attempts > 1 { format!(", {} attempts", phase.attempts) } else { String::new() };
@@ -151,7 +151,7 @@ fn details(run: &Run) -> String {
                 if phase.note.is_empty() { String::new() } else { format!(" {}", code(&one_line(&phase.note, 200))) };
             let (name, outcome, took) = (prose(&phase.phase), prose(&phase.outcome), human_ms(phase.elapsed_ms));
             let _ = writeln!(out, "| {name} | {node} | {took} | {outcome}{tries}{note} |");
-            let Some((failed, all)) = phase.summarize_tests(TESTS_SHOWN) else { continue };
+            let Some((failed, all)) = summarize_tests(&phase.tests, TESTS_SHOWN) else { continue };
             for test in failed {
                 let (name, text) = (code(&one_line(&test.name, 200)), code(&one_line(&test.message, 300)));
                 let _ =
@@ -165,7 +165,7 @@ fn details(run: &Run) -> String {
     out
 }
 
-fn passes(runs: &[&Run]) -> String {
+fn passes(runs: &[&ReportedRun]) -> String {
     if runs.is_empty() {
         return String::new();
     }
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn size_limit_is_respected_and_omissions_are_noted() {
-        let runs: Vec<Run> = (0..60)
+        let runs: Vec<ReportedRun> = (0..60)
             .map(|n| Record::failed(n, "product", &"|".repeat(900)).run())
             .chain([Record::passed(1).run()])
             .collect();
@@ -276,7 +276,7 @@ mod tests {
             let text = markdown(&runs, bytes_max);
             assert!(text.len() <= bytes_max, "{} of {bytes_max}", text.len());
             assert!(text.starts_with("## 60 of 61 runs did not pass"));
-            let is_complete = !text.contains("no room");
+            let is_complete = !text.contains("omitted to fit");
             assert_eq!(is_complete, bytes_max > all, "{bytes_max}");
         }
     }

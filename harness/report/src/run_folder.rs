@@ -5,13 +5,13 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use jiff::Timestamp;
-use record::read_back::DOCUMENT_BYTES_MAX;
+use record::read_back::{DOCUMENT_BYTES_MAX, StoredFailure, read_file};
 use serde_json::json;
 use support::text::printable::printable;
 use support::text::redact::Redactor;
 
 use crate::documents::{Documents, sanitize_text};
-use crate::run::{Failure, Log, Run};
+use crate::run::{Log, ReportedRun};
 
 /// Maximum bytes read from each of `events.ndjson` and `host.ndjson`, enough for hours of a run. The middle of a larger
 /// file is skipped.
@@ -22,38 +22,25 @@ const LOGS_MAX: usize = 300;
 /// Why a run folder could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// A file could not be read.
-    #[error("reading {path}")]
-    Io {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The underlying error.
-        source: io::Error,
-    },
-    /// It is not a run folder.
-    #[error("{0} has no run.json, so it is no run folder")]
+    #[error("failed to read {path}")]
+    Io { path: Utf8PathBuf, source: io::Error },
+    #[error("{0} is not a run folder: run.json is missing")]
     NoRun(Utf8PathBuf),
-    /// A document is not valid.
     #[error("{name}: {why}")]
-    Document {
-        /// Its name.
-        name: String,
-        /// What is wrong with it.
-        why: String,
-    },
+    Document { name: String, why: String },
 }
 
 /// Reads a run folder, with at most `logs_bytes_max` bytes of its logs.
 ///
 /// # Errors
 /// [`ReadError`] if it has no valid `run.json` or its verdict is damaged. Other unreadable files are listed in
-/// [`Run::lacks`].
-pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Result<Run, ReadError> {
+/// [`ReportedRun::lacks`].
+pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Result<ReportedRun, ReadError> {
     let mut lacks = Vec::new();
     let header = read_document(&folder.join("run.json"))?.ok_or_else(|| ReadError::NoRun(folder.to_owned()))?;
     let verdict = read_document(&folder.join("verdict.json"))?;
     let plan = read_document(&folder.join("plan.json")).unwrap_or_else(|error| {
-        lacks.push(format!("its plan: {error}"));
+        lacks.push(format!("the plan: {error}"));
         None
     });
     let mut lines = |name: &str| {
@@ -75,7 +62,7 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
     let (events, host) = (lines("events.ndjson"), lines("host.ndjson"));
     let logs = logs(folder, logs_bytes_max, redactor, &mut lacks);
     if verdict.is_some() && plan.is_none() && events.is_empty() && lacks.is_empty() {
-        lacks.push("its plan, events and logs: they were removed, and only its result was kept".to_owned());
+        lacks.push("the plan, events and logs: they were cleaned up, and only the result remains".to_owned());
     }
     Documents { header, verdict, plan, events, host, logs, lacks }.run(redactor)
 }
@@ -85,7 +72,7 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
 ///
 /// # Errors
 /// Returns `error` if the folder does not exist or has no name to report it by.
-pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> Result<Run, ReadError> {
+pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> Result<ReportedRun, ReadError> {
     if !folder.is_dir() {
         return Err(error);
     }
@@ -103,8 +90,8 @@ pub fn unreadable(folder: &Utf8Path, error: ReadError, redactor: &Redactor) -> R
         .chain(std::iter::once_with(fallback_header))
         .find_map(|header| Documents { header, lacks: vec![why.clone()], ..Documents::default() }.run(redactor).ok());
     let mut run = run.ok_or(error)?;
-    let chain = vec!["its records cannot be read".to_owned(), why];
-    run.verdict.failure = Some(Failure { chain, ..Failure::default() });
+    let chain = vec!["failed to read the run folder".to_owned(), why];
+    run.verdict.failure = Some(StoredFailure { chain, ..StoredFailure::default() });
     Ok(run)
 }
 
@@ -113,15 +100,7 @@ fn open(path: &Utf8Path) -> Result<Option<File>, ReadError> {
 }
 
 fn read_document(path: &Utf8Path) -> Result<Option<Vec<u8>>, ReadError> {
-    let Some(file) = open(path)? else { return Ok(None) };
-    let failed = |source| ReadError::Io { path: path.to_owned(), source };
-    let mut bytes = Vec::new();
-    file.take(DOCUMENT_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-        return Err(failed(io::Error::other(format!("it has more than {DOCUMENT_BYTES_MAX} bytes"))));
-    }
-    let text = support::text::encoding::decode(bytes).map_err(|error| failed(io::Error::other(error)))?;
-    Ok(Some(text.into_bytes()))
+    read_file(path, DOCUMENT_BYTES_MAX).map_err(|source| ReadError::Io { path: path.to_owned(), source })
 }
 
 /// Reads the logs of a run's nodes, and a command's `output.log`. The budget that small logs leave unused goes to
@@ -133,12 +112,12 @@ fn logs(folder: &Utf8Path, bytes_max: u64, redactor: &Redactor, lacks: &mut Vec<
         match open(&path).map(|file| file.and_then(|file| Some((file.metadata().ok()?.len(), file)))) {
             Ok(Some((0, _)) | None) => {}
             Ok(Some((bytes, file))) => opened.push((node, name, file, bytes)),
-            Err(error) => lacks.push(format!("{name} could not be read: {error}")),
+            Err(error) => lacks.push(format!("{name}: {error}")),
         }
     }
     if bytes_max == 0 {
         if !opened.is_empty() {
-            lacks.push(format!("its {} logs, which are in its run folder", opened.len()));
+            lacks.push(format!("{} (see the run folder)", support::text::count_of(opened.len(), "log")));
         }
         return Vec::new();
     }
@@ -154,12 +133,12 @@ fn logs(folder: &Utf8Path, bytes_max: u64, redactor: &Redactor, lacks: &mut Vec<
                 left -= (bytes - cut_bytes).min(left);
                 let text = match cut_bytes {
                     0 => head,
-                    _ => format!("{head}[… {cut_bytes} bytes are left out here; the run folder has them …]\n{tail}"),
+                    _ => format!("{head}[… {cut_bytes} bytes omitted; see the run folder for the full log …]\n{tail}"),
                 };
                 let clean = redactor.clean(&text);
                 logs.push(Log { node, name, text: printable(&clean).into_owned(), cut_bytes });
             }
-            Err(error) => lacks.push(format!("{name} could not be read: {error}")),
+            Err(error) => lacks.push(format!("{name}: {error}")),
         }
     }
     logs.sort_by(|a, b| (&a.node, &a.name).cmp(&(&b.node, &b.name)));
@@ -254,7 +233,7 @@ mod tests {
         assert!(journal.text.starts_with("line 0\nline 1\n") && journal.text.ends_with("\nline 9999\n"));
         let kept = lines.len() as u64 - journal.cut_bytes;
         assert!((7900..=8000).contains(&kept), "{kept}");
-        let marker = format!("\n[… {} bytes are left out here; the run folder has them …]\nline ", journal.cut_bytes);
+        let marker = format!("\n[… {} bytes omitted; see the run folder for the full log …]\nline ", journal.cut_bytes);
         assert!(journal.text.contains(&marker), "{}", journal.text);
     }
 
@@ -281,8 +260,8 @@ mod tests {
         let (_dir, path) = folder();
         fs::write(path.join("verdict.json"), Record::passed(2).verdict.unwrap().to_string()).unwrap();
         let read_error = |path: &Utf8Path| read(path, 0, &Redactor::new()).unwrap_err().to_string();
-        assert!(read_error(&path).starts_with("verdict.json: it is of the run"), "{}", read_error(&path));
-        assert!(read_error(&path.join("nodes")).ends_with("has no run.json, so it is no run folder"));
+        assert!(read_error(&path).starts_with("verdict.json: belongs to run"), "{}", read_error(&path));
+        assert!(read_error(&path.join("nodes")).ends_with("is not a run folder: run.json is missing"));
     }
 
     #[test]
@@ -294,7 +273,7 @@ mod tests {
             assert_eq!((run.outcome, run.lacks.len()), (crate::Outcome::Unfinished, 1));
             (run.name.clone(), run.why())
         };
-        let why = |document: &str| format!("its records cannot be read: {document}: ");
+        let why = |document: &str| format!("failed to read the run folder: {document}: ");
         fs::write(path.join("verdict.json"), "{").unwrap();
         let (name, reason) = name_and_reason();
         assert!(name == "smoke" && reason.starts_with(&why("verdict.json")), "{name}: {reason}");

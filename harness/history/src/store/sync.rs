@@ -8,7 +8,7 @@ use camino::Utf8Path;
 use rusqlite::OptionalExtension as _;
 
 use super::{Store, rows};
-use crate::run::Run;
+use crate::run::IndexedRun;
 use crate::run_folder::{ELAPSED_MS_MAX, STARTED_MS, is_named_as_a_run, is_run_id, is_torn, read_run};
 use crate::{Error, totals};
 
@@ -93,9 +93,6 @@ impl Store {
     }
 
     /// Rebuilds the index from the run folders.
-    ///
-    /// # Errors
-    /// As [`Store::sync`].
     pub fn rebuild(&mut self) -> Result<Synced, Error> {
         // Sync first, so that runs whose folders were deleted since the last sync stay in the totals.
         self.sync()?;
@@ -132,7 +129,7 @@ impl Store {
     fn add(&mut self, runs: &Utf8Path, ids: &[&String], synced: &mut Synced) -> Result<bool, Error> {
         let mut all_read = true;
         for batch in ids.chunks(BATCH) {
-            let mut read: Vec<Run> = Vec::with_capacity(batch.len());
+            let mut read: Vec<IndexedRun> = Vec::with_capacity(batch.len());
             for id in batch {
                 let folder = runs.join(id);
                 match read_named(&folder, id) {
@@ -159,12 +156,12 @@ impl Store {
 }
 
 /// Reads a run folder, and checks that the run has the folder's name.
-fn read_named(folder: &Utf8Path, id: &str) -> Result<Run, Error> {
+fn read_named(folder: &Utf8Path, id: &str) -> Result<IndexedRun, Error> {
     let run = read_run(folder)?;
     if run.id == id {
         return Ok(run);
     }
-    Err(Error::Document { path: folder.to_string(), why: format!("it has the records of {}", run.id) })
+    Err(Error::Document { path: folder.to_string(), why: format!("folder name does not match the run id {}", run.id) })
 }
 
 /// Returns the items only in `first` and those only in `second`. Both must be sorted. For 100,000 runs, this is several
@@ -187,7 +184,7 @@ fn differences<'a>(first: &'a [String], second: &'a [String]) -> (Vec<&'a String
 
 /// Lists the subfolders of the runs folder that are valid run ids, sorted.
 fn list_run_ids(runs: &Utf8Path) -> Result<Vec<String>, Error> {
-    let failed = |source| Error::Io { action: "listing", path: runs.to_owned(), source };
+    let failed = |source| Error::Io { action: "list", path: runs.to_owned(), source };
     let entries = match fs::read_dir(runs) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -208,7 +205,7 @@ fn changed_at(folder: &Utf8Path) -> Result<Option<SystemTime>, Error> {
     match fs::metadata(folder).and_then(|meta| meta.modified()) {
         Ok(changed) => Ok(Some(changed)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(Error::Io { action: "looking at", path: folder.to_owned(), source }),
+        Err(source) => Err(Error::Io { action: "access", path: folder.to_owned(), source }),
     }
 }
 

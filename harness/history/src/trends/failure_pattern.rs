@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use crate::{Failure, Point};
+use crate::{FailedRun, Point};
 use serde::Serialize;
 use support::stats::{Tally, Threshold, Trend, compare};
 use support::text::count_of;
@@ -40,14 +40,14 @@ pub enum Pattern {
 /// The runs of a test, and its failures with their indices among the runs.
 struct Observations<'a> {
     runs: &'a [&'a Point],
-    failures: &'a [(usize, &'a Failure)],
+    failures: &'a [(usize, &'a FailedRun)],
 }
 
 /// Infers a test's pattern from its runs. Also returns the reason, in one sentence.
 pub(crate) fn judge(runs: &RunSeries<'_>) -> (Pattern, String) {
     let observations = Observations { runs: &runs.all, failures: &runs.failed };
     if observations.failures.len() < FAILURES_MIN {
-        return (Pattern::TooFew, "too few failures to tell chance from code".to_owned());
+        return (Pattern::TooFew, "too few failures to show a pattern".to_owned());
     }
     let found =
         observations.detect_streak().or_else(|| observations.on_one_machine()).or_else(|| observations.rotating());
@@ -56,17 +56,17 @@ pub(crate) fn judge(runs: &RunSeries<'_>) -> (Pattern, String) {
 
 impl Observations<'_> {
     /// Whether at least half of `failures` are the test's own.
-    fn blame_the_test<'f>(failures: impl Iterator<Item = &'f Failure>) -> bool {
+    fn blame_the_test<'f>(failures: impl Iterator<Item = &'f FailedRun>) -> bool {
         let (own, others): (Vec<_>, Vec<_>) = failures.partition(|failure| is_of_test(failure));
         own.len() >= others.len()
     }
 
-    fn within(&self, range: &Range<usize>) -> impl Iterator<Item = &Failure> {
+    fn within(&self, range: &Range<usize>) -> impl Iterator<Item = &FailedRun> {
         self.failures.iter().filter(|(at, _)| range.contains(at)).map(|(_, failure)| *failure)
     }
 
     /// Returns the count of the most frequent cause, and the number of distinct causes.
-    fn causes<'f>(failures: impl Iterator<Item = &'f Failure>) -> (usize, usize) {
+    fn causes<'f>(failures: impl Iterator<Item = &'f FailedRun>) -> (usize, usize) {
         let mut counts = std::collections::HashMap::new();
         failures.for_each(|failure| *counts.entry(Key::of(failure)).or_insert(0) += 1);
         (counts.values().copied().max().unwrap_or(0), counts.len())
@@ -107,17 +107,17 @@ impl Observations<'_> {
         };
         if streak.end < runs {
             let failed = self.failures.iter().filter(|(at, _)| *at >= streak.end).count();
-            let after = format!("{failed} of the {} after them", count_of(runs - streak.end, "run"));
+            let after = format!("then {failed} of {} failed", count_of(runs - streak.end, "run"));
             let why = format!("{} failed in a row{began}, {after}", count_of(streak.len(), "run"));
             return Some((Pattern::Mended, why));
         }
         let same_commit = commit.is_some() && before.is_some_and(|before| before.commit == first.commit);
         let points_to = if !Self::blame_the_test(self.within(&streak)) {
-            "it needs something that its machines lack"
+            "the machines probably lack something that the test needs"
         } else if same_commit {
-            "neither chance nor a change of the code: the same commit passed before"
+            "not random, and not a code change, since the same commit passed before"
         } else {
-            "the code, not chance"
+            "probably a bug, not a flake"
         };
         let failed = if before.is_none() { "every run failed".to_owned() } else { format!("every run failed{began}") };
         Some((Pattern::Persistent, format!("{failed} ({} in a row): {points_to}", streak.len())))
@@ -136,7 +136,7 @@ impl Observations<'_> {
         let differs = compare(elsewhere, here, &Threshold::default()).trend == Trend::Worse;
         let why = || {
             format!(
-                "{} runs failed on {runner}, {} elsewhere: that machine",
+                "{} runs failed on {runner}, {} elsewhere: probably a problem with that machine",
                 number_format::of(here),
                 number_format::of(elsewhere)
             )
@@ -150,7 +150,7 @@ impl Observations<'_> {
         let failures = self.failures.len();
         let why = || {
             format!(
-                "{failures} failures of {kinds} causes, with passes between them: the machines rather than the code"
+                "{failures} intermittent failures with {kinds} different causes: probably the machines, not the code"
             )
         };
         (kinds >= 3 && 2 * top_count <= failures).then(|| (Pattern::Rotating, why()))
@@ -162,19 +162,19 @@ impl Observations<'_> {
         if !Self::blame_the_test(failures()) {
             return (
                 Pattern::ComesAndGoes,
-                "its environment fails now and then: the machines, not the code".to_owned(),
+                "the environment fails intermittently: check the machines, not the code".to_owned(),
             );
         }
         if !failures().any(|failure| failure.flaky) {
             let sources: HashSet<_> = failures().map(|failure| (&failure.test, &failure.sources)).collect();
             let why = if sources.len() < self.failures.len() {
-                "no sources both passed and failed: the code of some commits"
+                "no sources both passed and failed: some commits are probably broken"
             } else {
-                "no sources that failed were run twice: `harness detect` tells a flake from broken code"
+                "the failing sources were only run once: try `harness detect` to tell a flake from a bug"
             };
             return (Pattern::BySources, why.to_owned());
         }
-        let why = "the same sources pass and fail: a race in the product, or in the test";
+        let why = "the same sources both pass and fail: probably a race in the product or the test";
         (Pattern::ComesAndGoes, why.to_owned())
     }
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Write as _;
 
-use crate::{Failure, Point};
+use crate::{FailedRun, Point};
 use jiff::Timestamp;
 use serde::Serialize;
 use support::stats::{Interval, Tally, Threshold, Trend, compare};
@@ -22,7 +22,6 @@ const MODES_MAX: usize = 5;
 /// The failures of many runs, by test.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Flakes {
-    /// Schema version of this document.
     pub schema_version: u32,
     /// Only runs since this time are counted.
     pub since: Timestamp,
@@ -134,7 +133,7 @@ pub(crate) fn flake(comparable_runs: &ComparableRuns<'_>) -> Flake {
 
 pub(crate) fn counted(filter: FailureFilter<'_>, runs: &RunSeries<'_>) -> Counted {
     let failures = runs.failed.iter().filter(|(_, failure)| filter.classify(failure) == Some(true));
-    let failures: Vec<(&Point, &Failure)> = failures.map(|(at, failure)| (runs.all[*at], *failure)).collect();
+    let failures: Vec<(&Point, &FailedRun)> = failures.map(|(at, failure)| (runs.all[*at], *failure)).collect();
     let episodes: HashSet<_> = failures.iter().map(|(_, failure)| (&failure.test, &failure.sources)).collect();
     let (half, all) = (runs.all.len() / 2, runs.all.len());
     let (earlier, later) = (runs.tally(0..half, filter), runs.tally(half..all, filter));
@@ -157,7 +156,7 @@ pub(crate) fn counted(filter: FailureFilter<'_>, runs: &RunSeries<'_>) -> Counte
     }
 }
 
-fn modes_seen(failures: &[(&Point, &Failure)]) -> Vec<ModeSeen> {
+fn modes_seen(failures: &[(&Point, &FailedRun)]) -> Vec<ModeSeen> {
     let mut seen: BTreeMap<&str, u64> = BTreeMap::new();
     for mode in failures.iter().filter_map(|(_, failure)| failure.mode.as_deref()) {
         *seen.entry(mode).or_default() += 1;
@@ -170,7 +169,6 @@ fn modes_seen(failures: &[(&Point, &Failure)]) -> Vec<ModeSeen> {
 }
 
 impl Flakes {
-    /// Renders the counts as text.
     #[must_use]
     pub fn render(&self) -> String {
         let names: HashSet<&str> = self.tests.iter().map(|test| test.test.as_str()).collect();
@@ -198,10 +196,10 @@ impl Flake {
         let Self { own, reason, .. } = self;
         let test = self.title();
         let mut out = match own.tally {
-            Tally { runs: 0, .. } => format!("{test}: no run has a result for it"),
+            Tally { runs: 0, .. } => format!("{test}: no run produced a result"),
             Tally { failures: 0, runs } => {
                 let high = support::text::percent(own.interval.high);
-                format!("{test}: none of {} failed of the product, a rate under {high}", count_of(runs, "run"))
+                format!("{test}: no product failures in {}, so the rate is under {high}", count_of(runs, "run"))
             }
             tally => {
                 format!(
@@ -216,9 +214,9 @@ impl Flake {
         let _ = writeln!(out, "  {reason}");
         if self.own_in_outages > 0 {
             let more = count_of(self.own_in_outages, "failure");
-            let _ = writeln!(out, "  {more} in outages besides, see above");
+            let _ = writeln!(out, "  plus {more} during outages (see above)");
         }
-        let heading = ["FAILED OF", "RUNS", "RATE", "FLAKY", "EPISODES", "SEEN", "LOST", ""].map(str::to_owned);
+        let heading = ["CAUSE", "RUNS", "RATE", "FLAKY", "EPISODES", "SEEN", "LOST", ""].map(str::to_owned);
         let rows: Vec<_> = std::iter::once(heading).chain(self.causes.iter().flat_map(Counted::rows)).collect();
         if rows.len() > 1 {
             out.push_str(&number_format::table(2, &rows));

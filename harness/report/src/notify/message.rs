@@ -1,6 +1,6 @@
 //! The service-independent message about a run.
 
-use crate::{Outcome, Run};
+use crate::{Outcome, ReportedRun};
 use jiff::Timestamp;
 use serde::{Serialize, Serializer};
 use support::text::human_ms;
@@ -13,15 +13,11 @@ const STEPS_MAX: usize = 6;
 /// The message about a run. Webhooks get it as JSON. Its texts may come from the run's guests, and are not trusted.
 #[derive(Debug, Clone, Serialize)]
 pub struct Message {
-    /// Schema version of this document.
     pub schema_version: u32,
-    /// The run's id.
     pub run: String,
     /// The scenario's name, or a description of the command.
     pub name: String,
-    /// When the run began.
     pub started: Timestamp,
-    /// How it ended.
     pub outcome: Outcome,
     /// Who is to blame, in a word.
     pub blame: &'static str,
@@ -56,11 +52,11 @@ pub struct Message {
 impl Message {
     /// The message about `run`.
     #[must_use]
-    pub fn new(run: &Run, passed_before: Option<bool>) -> Self {
+    pub fn new(run: &ReportedRun, passed_before: Option<bool>) -> Self {
         let found = &run.verdict.found;
         let (title, took) = (run.title(), human_ms(run.verdict.elapsed_ms));
         let headline = match (run.outcome, passed_before) {
-            (Outcome::Passed, Some(false)) => format!("✓ {title} passes again, in {took}"),
+            (Outcome::Passed, Some(false)) => format!("✓ {title} is passing again ({took})"),
             (Outcome::Passed, _) => format!("✓ {title} passed in {took}"),
             (Outcome::Failed, _) => format!("✗ {title} failed in {took}, {}", run.blamed_in_headline()),
             (outcome @ (Outcome::Interrupted | Outcome::Unfinished), _) => {
@@ -87,7 +83,7 @@ impl Message {
             why: one_line(&run.why()),
             later_failures: run.later_failures().iter().map(|later| one_line(later)).collect(),
             summary: match run.may_explain() {
-                Some(finding) => format!("What may explain it: {finding}. {}", found.summary),
+                Some(finding) => format!("Possible explanation: {finding}. {}", found.summary),
                 None if is_explained => found.summary.clone(),
                 None => String::new(),
             },
@@ -105,7 +101,7 @@ impl Message {
 
     /// Joins the alerts, the quarantine, the reason, the later failures and the summary, one per line.
     pub(crate) fn reason(&self) -> String {
-        let later = self.later_failures.iter().map(|later| format!("then failed in {later}"));
+        let later = self.later_failures.iter().map(|later| format!("also failed in {later}"));
         let own = self.news.iter().chain(&self.quarantined).chain([&self.why]).cloned();
         let parts = own.chain(later).chain([self.summary.clone()]);
         parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
@@ -126,7 +122,7 @@ fn as_map<S: Serializer>(facts: &[(&'static str, String)], to: S) -> Result<S::O
     to.collect_map(facts.iter().map(|(name, value)| (name, value)))
 }
 
-fn facts(run: &Run, passed_before: Option<bool>) -> Vec<(&'static str, String)> {
+fn facts(run: &ReportedRun, passed_before: Option<bool>) -> Vec<(&'static str, String)> {
     let sources = run.origin.sources.as_ref();
     let before = passed_before.map(|passed| if passed { "passed" } else { "failed" }.to_owned());
     let all = [
@@ -141,7 +137,6 @@ fn facts(run: &Run, passed_before: Option<bool>) -> Vec<(&'static str, String)> 
     present.filter(|(_, value)| !value.is_empty()).collect()
 }
 
-/// The text in one line.
 fn one_line(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

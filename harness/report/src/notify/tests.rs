@@ -1,6 +1,6 @@
 //! Messages of synthetic runs, as people see them.
 
-use crate::{Documents, Run};
+use crate::{Documents, ReportedRun};
 use serde_json::{Value, json};
 use support::text::redact::Redactor;
 
@@ -13,7 +13,7 @@ const HOSTILE: &str =
 
 const ID: &str = "20261217T201500Z-smoke-aaaa15";
 
-fn run(verdict: Option<Value>) -> Run {
+fn run(verdict: Option<Value>) -> ReportedRun {
     let header = json!({
         "run": ID, "scenario": "smoke", "k3s": "stand-in (NOT real k3s)",
         "started": "2026-12-17T20:15:00Z",
@@ -24,11 +24,11 @@ fn run(verdict: Option<Value>) -> Run {
     documents.run(&Redactor::new()).unwrap()
 }
 
-fn passed() -> Run {
+fn passed() -> ReportedRun {
     run(Some(json!({ "run": ID, "passed": true, "elapsed_ms": 42_000 })))
 }
 
-fn failed(output: &str, lines: usize) -> Run {
+fn failed(output: &str, lines: usize) -> ReportedRun {
     let evidence = vec![json!({ "node": "server-2", "text": output }); lines];
     run(Some(json!({
         "run": ID, "passed": false, "blame": "product", "elapsed_ms": 42_000,
@@ -74,8 +74,8 @@ fn a_step_has_its_own_reason_first_and_all_that_failed_is_told() {
     assert_eq!(message.mode, None, "the step is the cause");
     insta::assert_snapshot!(message.reason(), @r"
     step 2 curl: it exited 7
-    then failed in step 2 curl on agent-1: it exited 7
-    What may explain it: FM-2 token mismatch on server-2. bootstrap data encrypted with different token
+    also failed in step 2 curl on agent-1: it exited 7
+    Possible explanation: FM-2 token mismatch on server-2. bootstrap data encrypted with different token
     ");
 }
 
@@ -93,12 +93,12 @@ fn quarantined_failure_shows_expiry_and_reason() {
 
 #[test]
 fn headline_matches_the_outcome() {
-    let headline = |run: &Run, before| Message::new(run, before).headline;
-    assert_eq!(headline(&passed(), Some(false)), "✓ smoke passes again, in 42.0 s");
+    let headline = |run: &ReportedRun, before| Message::new(run, before).headline;
+    assert_eq!(headline(&passed(), Some(false)), "✓ smoke is passing again (42.0 s)");
     assert_eq!(headline(&passed(), None), "✓ smoke passed in 42.0 s");
     let mut only_some_steps = passed();
     only_some_steps.tested.steps = "until 3".to_owned();
-    assert_eq!(headline(&only_some_steps, Some(false)), "✓ smoke, steps until 3 passes again, in 42.0 s");
+    assert_eq!(headline(&only_some_steps, Some(false)), "✓ smoke, steps until 3 is passing again (42.0 s)");
     assert_eq!(headline(&run(None), Some(true)), "· smoke: no verdict");
     let mail = mail(&Message::new(&run(None), Some(true)));
     assert!(mail.starts_with("Subject: [harness] smoke: no verdict\n"), "{mail}");

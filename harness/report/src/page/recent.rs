@@ -14,10 +14,10 @@ pub(super) fn draw(recent: &Recent) -> Markup {
         }
         p .soft { (recent.summary) }
         details {
-            summary { "These runs" }
+            summary { "Recent runs" }
             p .soft {
-                "✓ passed. A letter is who a failure is of: P the product, C the configuration, E the environment, H the harness. "
-                "~ flaky: the same sources also passed. · interrupted, or without a verdict. The last one, framed, is the run of this report."
+                "✓ passed. A letter shows who is to blame for a failure: P product, C configuration, E environment, H harness. "
+                "~ flaky: the same sources also passed. · interrupted or no verdict. The last, outlined mark is this run."
             }
             div .wide tabindex="0" role="group" aria-label="The latest runs of the same test" {
                 table {
@@ -82,8 +82,11 @@ mod tests {
         let runs = vec![run(1, None, false), run(2, Some("environment"), true), run(3, Some("product"), false)];
         let recent = Recent { summary: "the last 3 runs: …".to_owned(), runs };
         let strip = draw(&recent).into_string();
-        insta::assert_snapshot!(&strip[..strip.find("</div>").unwrap()], @r#"<div class="recent" role="img" aria-label="the last 3 runs: …"><span title="17 Dec 20:01: passed">✓</span><span class="bad" title="17 Dec 20:02: failed of the environment: &lt;FM-1&gt;, flaky">E~</span><span class="bad this" title="this run, 17 Dec 20:03: failed of the product: &lt;FM-1&gt;">P</span>"#);
-        assert!(strip.contains("<td>failed of the environment: &lt;FM-1&gt;, flaky</td><td>run-2</td>"), "{strip}");
+        insta::assert_snapshot!(&strip[..strip.find("</div>").unwrap()], @r#"<div class="recent" role="img" aria-label="the last 3 runs: …"><span title="17 Dec 20:01: passed">✓</span><span class="bad" title="17 Dec 20:02: failed because of the environment: &lt;FM-1&gt;, flaky">E~</span><span class="bad this" title="this run, 17 Dec 20:03: failed because of the product: &lt;FM-1&gt;">P</span>"#);
+        assert!(
+            strip.contains("<td>failed because of the environment: &lt;FM-1&gt;, flaky</td><td>run-2</td>"),
+            "{strip}"
+        );
 
         let mut reported = Record::passed(3).run();
         assert!(!crate::html(std::slice::from_ref(&reported)).contains("class=\"recent\""));
