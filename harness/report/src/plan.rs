@@ -1,5 +1,8 @@
 //! The parts of `plan.json` that reports show. Missing fields get their defaults.
 
+use std::collections::BTreeMap;
+
+use model::scenario::steps::has_one_record;
 use record::read_back::part_name;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -31,17 +34,9 @@ pub struct Step {
     name: String,
     nodes: Vec<String>,
     during: Vec<Step>,
+    /// The step as written: its verb and its options.
     #[serde(rename = "step")]
-    verb: Verb,
-}
-
-/// The verbs that act on nodes but are recorded as a single part for all of them.
-#[derive(Debug, Clone, Copy, Default, Deserialize)]
-#[serde(default)]
-struct Verb {
-    k3s: Option<IgnoredAny>,
-    unplug: Option<IgnoredAny>,
-    slow: Option<IgnoredAny>,
+    keys: BTreeMap<String, IgnoredAny>,
 }
 
 impl Plan {
@@ -49,8 +44,7 @@ impl Plan {
     pub(crate) fn nodes_of_step(&self, part: &str) -> &[String] {
         let mut steps = self.steps.iter().flat_map(|step| std::iter::once(step).chain(&step.during));
         let found = steps.find(|step| part_name("", Some(&format!("{} {}", step.number, step.name))) == part);
-        let Verb { k3s, unplug, slow } = found.map(|step| step.verb).unwrap_or_default();
-        found.filter(|_| k3s.or(unplug).or(slow).is_some()).map_or(&[], |step| &step.nodes)
+        found.filter(|step| step.keys.keys().any(|key| has_one_record(key))).map_or(&[], |step| &step.nodes)
     }
 }
 

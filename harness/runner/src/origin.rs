@@ -12,7 +12,7 @@ use images::K3sSource;
 use images::k3s::K3sBinary;
 use kvm::Supervisor;
 use model::plan::NodePlan;
-use model::scenario::steps::{Action, K3sStep, ManifestSource, Step};
+use model::scenario::steps::{ManifestSource, Step};
 use model::scenario::{Loaded, NodeFile, Scenario, WarmStart};
 use record::origin::{Attempt, CiJob, Origin, Runner, Sources, TestKind, Tested};
 use sha2::{Digest as _, Sha256};
@@ -75,7 +75,7 @@ pub fn tested(loaded: &Loaded, recipe: &images::recipe::Recipe, k3s: &K3sBinary)
     parts.extend(scenario.files.iter().chain(of_nodes).map(|file| file.bytes.clone()));
     let steps = scenario.before_k3s.iter().chain(&scenario.steps).flat_map(Step::with_inner);
     // Stop at the first `host` step: it may regenerate the files of later steps in every run.
-    parts.extend(steps.take_while(|step| !matches!(step.action, Action::Host(_))).flat_map(step_inputs));
+    parts.extend(steps.take_while(|step| !step.action.may_write_files()).flat_map(step_inputs));
     parts.extend(k3s.airgap_images.iter().map(|images| images.sha256.clone().into_bytes()));
     let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
     let k3s_sha256 = k3s.sha256.clone();
@@ -85,12 +85,7 @@ pub fn tested(loaded: &Loaded, recipe: &images::recipe::Recipe, k3s: &K3sBinary)
 /// The content of the files that a step uses, which the serialized scenario only names: the objects of manifests, and a
 /// fingerprint of every other file.
 fn step_inputs(step: &Step) -> Vec<Vec<u8>> {
-    let files: Vec<&Utf8Path> = match &step.action {
-        Action::Files(files) => files.iter().filter_map(|file| file.from.as_deref()).collect(),
-        Action::Images(tarballs) => tarballs.iter().map(Utf8PathBuf::as_path).collect(),
-        Action::K3s(K3sStep { to: Some(K3sSource::File(binary)), .. }) => vec![binary],
-        _ => Vec::new(),
-    };
+    let files = step.action.input_files();
     let objects = step.read_manifests().unwrap_or_default().into_iter().flat_map(|source| match source {
         ManifestSource::Objects(all) => all.iter().map(|manifest| manifest.object.to_string().into_bytes()).collect(),
         ManifestSource::Kustomization(kustomization) => kustomization.files.into_values().collect::<Vec<_>>(),

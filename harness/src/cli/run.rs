@@ -234,7 +234,7 @@ pub(super) fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> 
 fn check_files(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), CommandError> {
     let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)).filter(|(number, _)| is_wanted(*number));
     let all = steps.flat_map(|(_, step)| step.with_inner());
-    let mut missing = all.take_while(|step| !matches!(step.action, Action::Host(_))).flat_map(Step::missing_files);
+    let mut missing = all.take_while(|step| !step.action.may_write_files()).flat_map(Step::missing_files);
     missing.next().map_or(Ok(()), |file| {
         let message = format!("a step needs {file}, which is not there, and the steps that may write it are left out");
         Err(CommandError::plain(Blame::Configuration, message))

@@ -7,7 +7,7 @@ use kvm::PortSpec;
 
 use super::model::{GuestCheck, NodePlan, PhasePlan, PhaseScope, Plan};
 use super::steps::StepPlan;
-use crate::scenario::steps::Action;
+use crate::scenario::steps::Scope;
 use crate::scenario::{ExpectedOutcome, Joins};
 
 /// Widest line the page tries to keep to, in characters.
@@ -169,9 +169,9 @@ impl Plan {
 
     /// Where a step is carried out.
     fn place_of(&self, step: &StepPlan) -> String {
-        match (&step.step.action, step.nodes.as_slice()) {
-            (Action::Host(_), _) => "this machine".to_owned(),
-            (Action::Wait(_) | Action::Apply(_) | Action::Delete(_), _) => "the cluster".to_owned(),
+        match (step.step.action.scope(), step.nodes.as_slice()) {
+            (Scope::Host, _) => "this machine".to_owned(),
+            (Scope::Cluster, _) => "the cluster".to_owned(),
             (_, nodes) if nodes.len() > 1 && nodes.iter().eq(self.members().map(|node| &node.name)) => {
                 "all nodes".to_owned()
             }

@@ -1,20 +1,12 @@
 //! The steps of a scenario, with the nodes each is about and its deadline.
 
-use crate::scenario::steps::{Action, K3sAction, Machine, Members, WaitTarget};
+use crate::scenario::steps::{Action, Machine, Members, WaitTarget};
 use crate::scenario::{Datastore, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use support::text::millis;
 
 use crate::plan::model::{NodePlan, Plan, TimingPlan};
 use crate::plan::phases::{factor, scale};
-
-/// How long a step may take on hardware, by its kind, unless it sets `within`.
-const RUN_MS: u64 = 5 * 60_000;
-const HOST_MS: u64 = 30 * 60_000;
-const OBJECT_MS: u64 = 2 * 60_000;
-const FILES_MS: u64 = 5 * 60_000;
-/// How long it may take to start k3s or the machine again, for each node.
-const START_MS: u64 = 3 * 60_000;
 
 /// A step, with its place in the run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -111,21 +103,17 @@ impl Plan {
 
 /// The names of the saved values that steps use as k3s's token.
 pub(super) fn tokens<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> impl Iterator<Item = &'a str> {
-    steps.into_iter().flat_map(|planned| planned.step.with_inner()).filter_map(|step| match &step.action {
-        Action::K3s(k3s) => k3s.token.as_deref(),
-        _ => None,
-    })
+    steps
+        .into_iter()
+        .flat_map(|planned| planned.step.with_inner())
+        .filter_map(|step| step.action.k3s()?.token.as_deref())
 }
 
 /// Warnings about commands with a character that only looks like a space, which a shell treats as a letter.
 pub(super) fn space_lookalike_warnings(steps: &[StepPlan]) -> impl Iterator<Item = String> {
     let all = steps.iter().flat_map(|planned| planned.step.with_inner().map(move |step| (planned, step)));
     all.filter_map(|(planned, step)| {
-        let command = match &step.action {
-            Action::Run(run) => &run.script,
-            Action::Host(host) => &host.command,
-            _ => return None,
-        };
+        let (command, _) = step.action.program()?;
         let blank = support::text::yaml::space_lookalike(command)?;
         Some(format!("step {}: the command has {blank}, which a shell takes for a letter", planned.number))
     })
@@ -177,7 +165,8 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     for (at, inner) in (1..).zip(&step.during) {
         during.push(planned(number, format!("{name}, {at}: {}", inner.name), inner, members, factor));
     }
-    let own_ms = step.within.map_or_else(|| own_time(step, affected_count), |within| millis(within.get()));
+    let own_ms =
+        step.within.map_or_else(|| step.action.default_deadline_ms(affected_count), |within| millis(within.get()));
     let (base_ms, deadline_ms) = match during.as_slice() {
         // The time for which a condition has to hold is not scaled: it passes equally fast on every host.
         [] => (
@@ -198,31 +187,11 @@ fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -
             millis(timing.held(wait).saturating_sub(wait.hold.unwrap_or_default()) + timing.longer_grace(wait))
         }
         _ if plan.step.within.is_some() => 0,
-        Action::Wait(WaitTarget::Cluster) => settle_ms,
-        Action::K3s(k3s) if matches!(k3s.action, K3sAction::Join | K3sAction::Rejoin) => {
-            settle_ms * plan.nodes.len().max(1) as u64
-        }
-        _ => 0,
+        action => settle_ms * action.settle_periods(plan.nodes.len() as u64),
     };
     let longer = own + plan.during.iter_mut().map(|inner| add_unscaled_time(inner, timing, settle_ms)).sum::<u64>();
     plan.deadline_ms += longer;
     longer
-}
-
-fn own_time(step: &Step, nodes: u64) -> u64 {
-    match &step.action {
-        Action::Wait(WaitTarget::Cluster) => START_MS,
-        Action::Wait(WaitTarget::Object(_)) | Action::Apply(_) | Action::Delete(_) => OBJECT_MS,
-        Action::Run(run) => run.timeout.map_or(RUN_MS, |timeout| RUN_MS.max(millis(timeout))),
-        Action::Host(_) => HOST_MS,
-        Action::Files(_) | Action::Images(_) => FILES_MS,
-        Action::K3s(k3s) if k3s.action == K3sAction::Snapshot => OBJECT_MS,
-        // The images of the new release are copied to all nodes at once, and imported there.
-        Action::K3s(k3s) if k3s.action == K3sAction::Upgrade => FILES_MS + START_MS * nodes.max(1),
-        Action::K3s(_) | Action::Node(_) => START_MS * nodes.max(1),
-        // Changing a link takes no time. The steps that are carried out meanwhile have deadlines of their own.
-        Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => 0,
-    }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use super::Phase;
 use super::datastore::Datastore;
 use super::k3s::{K3sConfig, K3sFlags};
 use super::node_files::{Environment, NodeFile};
-use super::steps::{Action, Step};
+use super::steps::Step;
 use super::token::Token;
 
 /// The k3s used if a scenario names none.
@@ -102,10 +102,7 @@ impl Scenario {
 
     /// Each k3s that a step upgrades to.
     pub fn upgrades(&self) -> impl Iterator<Item = &K3sSource> {
-        self.steps.iter().flat_map(Step::with_inner).filter_map(|step| match &step.action {
-            Action::K3s(k3s) => k3s.to.as_ref(),
-            _ => None,
-        })
+        self.steps.iter().flat_map(Step::with_inner).filter_map(|step| step.action.k3s()?.to.as_ref())
     }
 
     /// The flags of k3s that are set for all nodes.

@@ -3,7 +3,7 @@
 use camino::{Utf8Path, Utf8PathBuf};
 use kvm::{CommandSpec, OutputPosition, Sink};
 use model::scenario::Step;
-use model::scenario::steps::{Action, Kustomization, MANIFEST_MAX_BYTES, Manifest};
+use model::scenario::steps::{Kustomization, MANIFEST_MAX_BYTES, Manifest};
 use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -28,7 +28,7 @@ const OFFLINE: [(&str, &str); 5] = [
 /// # Errors
 /// An environment failure.
 pub fn check_kubectl<'a>(steps: impl Iterator<Item = &'a Step>) -> Result<(), Failure> {
-    let mut before_host = steps.flat_map(Step::with_inner).take_while(|step| !matches!(step.action, Action::Host(_)));
+    let mut before_host = steps.flat_map(Step::with_inner).take_while(|step| !step.action.may_write_files());
     if before_host.any(Step::has_kustomization) { find_kubectl().map(drop) } else { Ok(()) }
 }
 

@@ -145,11 +145,6 @@ impl<'a> Steps<'a> {
     }
 }
 
-/// Whether this action is expected to make the cluster log errors.
-fn disturbs(action: &Action) -> bool {
-    matches!(action, Action::K3s(_) | Action::Node(_) | Action::Unplug(_) | Action::Slow(_))
-}
-
 // A panic while a lock was held ends the run anyway.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -187,11 +182,7 @@ pub struct CurrentStep<'a> {
 pub fn check_variables(scenario: &Scenario, is_wanted: impl Fn(usize) -> bool) -> Result<(), String> {
     let steps = (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps));
     let wanted = steps.filter(|(number, _)| is_wanted(*number)).flat_map(|(_, step)| step.with_inner());
-    let named = wanted.flat_map(|step| match &step.action {
-        Action::Run(run) => run.program_options.secrets.as_slice(),
-        Action::Host(host) => host.program_options.secrets.as_slice(),
-        _ => &[],
-    });
+    let named = wanted.filter_map(|step| step.action.program()).flat_map(|(_, options)| &options.secrets);
     named.into_iter().find(|name| std::env::var_os(name).is_none()).map_or(Ok(()), |name| Err(name.clone()))
 }
 
@@ -255,7 +246,7 @@ impl<'a> CurrentStep<'a> {
 
     async fn execute(&self) -> Result<(), Failure> {
         let recorder = &self.steps.cx.recorder;
-        let _disturbance = disturbs(&self.plan.step.action).then(|| recorder.announce_disturbance());
+        let _disturbance = self.plan.step.action.disturbs().then(|| recorder.announce_disturbance());
         let done = match self.filled_in() {
             Ok(None) => self.execute_action().await,
             Ok(Some(plan)) => CurrentStep::new(self.steps, &plan, self.guard.clone()).execute_action().await,

@@ -68,7 +68,7 @@ impl OnNodes {
     }
 }
 
-/// What a step does.
+/// What a step does. The properties of each variant are in `verbs.rs`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Waits until a condition holds.
@@ -401,42 +401,16 @@ pub enum Removal {
 }
 
 impl Action {
-    /// The target NICs, by their guest names.
-    #[must_use]
-    pub fn nics(&self) -> &[String] {
-        match self {
-            Self::Unplug(nics) | Self::Slow(Slow { nics, .. }) => nics,
-            _ => &[],
-        }
+    /// The details of a `k3s` step.
+    pub(crate) fn k3s(&self) -> Option<&K3sStep> {
+        if let Self::K3s(step) = self { Some(step) } else { None }
     }
+}
 
-    /// The target object, if the action has one.
-    pub(super) fn object(&self) -> Option<&Object> {
-        match self {
-            Self::Wait(WaitTarget::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
-                Some(object)
-            }
-            _ => None,
-        }
-    }
-
-    /// The target object, mutably.
-    pub(super) fn object_mut(&mut self) -> Option<&mut Object> {
-        match self {
-            Self::Wait(WaitTarget::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
-                Some(object)
-            }
-            _ => None,
-        }
-    }
-
-    /// The target nodes if the step names none.
-    pub(super) fn default_nodes(&self) -> OnNodes {
-        match self {
-            Self::K3s(step) if matches!(step.action, K3sAction::Snapshot | K3sAction::Restore) => OnNodes::FirstServer,
-            Self::Host(_) | Self::K3s(_) | Self::Files(_) | Self::Images(_) => OnNodes::All,
-            _ => OnNodes::FirstServer,
-        }
+impl K3sStep {
+    /// Whether its target must run etcd.
+    pub(super) fn needs_etcd(&self) -> bool {
+        matches!(self.action, K3sAction::Snapshot | K3sAction::Restore)
     }
 }
 

@@ -7,7 +7,6 @@ use serde_json::Value;
 use support::text::yaml::{self, Part, Segment, YamlError};
 
 use super::Step;
-use super::action::{Action, Removal};
 use super::kustomization::{self, Kustomization};
 use super::step_files::Origin;
 
@@ -60,34 +59,22 @@ impl Step {
     /// # Errors
     /// Fails on the first manifest that cannot be used.
     pub fn read_manifests(&self) -> Result<Vec<ManifestSource>, ManifestError> {
-        read(&self.folder, self.manifests())
+        read(&self.folder, self.action.manifests())
     }
 
     /// Whether the step names a folder with a kustomization. Accesses the file system.
     #[must_use]
     pub fn has_kustomization(&self) -> bool {
-        self.manifests().iter().any(|path| kustomization::is_in(&self.folder, path))
-    }
-
-    /// The files and folders of manifests that it names.
-    fn manifests(&self) -> &[Utf8PathBuf] {
-        match &self.action {
-            Action::Apply(paths) | Action::Delete(Removal::Manifests(paths)) => paths,
-            _ => &[],
-        }
+        self.action.manifests().iter().any(|path| kustomization::is_in(&self.folder, path))
     }
 
     /// Returns the files that the step names but that do not exist; an earlier step may still write them. Accesses the
     /// file system.
     #[must_use]
     pub fn missing_files(&self) -> Vec<Utf8PathBuf> {
-        let sources: Vec<&Utf8PathBuf> = match &self.action {
-            Action::Files(files) => files.iter().filter_map(|file| file.from.as_ref()).collect(),
-            Action::Images(tarballs) => tarballs.iter().collect(),
-            _ => Vec::new(),
-        };
-        let manifests = self.manifests().iter().filter(|path| is_missing(&self.folder, path));
-        manifests.chain(sources.into_iter().filter(|path| !path.exists())).cloned().collect()
+        let manifests = self.action.manifests().iter().filter(|path| is_missing(&self.folder, path));
+        let others = self.action.input_files().into_iter().filter(|path| !path.exists());
+        manifests.cloned().chain(others.map(Utf8Path::to_owned)).collect()
     }
 }
 

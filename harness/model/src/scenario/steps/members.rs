@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Step, WaitTarget};
+use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Scope, Step};
 use crate::scenario::{Datastore, Joins, Parts, Role, Scenario};
 
 /// The flag that makes a server initialize embedded etcd.
@@ -109,8 +109,7 @@ impl Members {
     /// Returns the first running server with the part that an action needs: etcd for snapshots, the control plane
     /// otherwise. If all such servers are off, returns the first of them.
     fn first_server_for(&self, action: &Action) -> Option<&str> {
-        let needs_etcd =
-            matches!(action, Action::K3s(k3s) if matches!(k3s.action, K3sAction::Snapshot | K3sAction::Restore));
+        let needs_etcd = action.k3s().is_some_and(K3sStep::needs_etcd);
         let has_part = |parts: Parts| if needs_etcd { parts.etcd } else { parts.control_plane };
         let mut servers = self.machines.iter().filter(|machine| machine.is_in && has_part(machine.parts));
         let first = servers.clone().find(|server| !self.is_off(server)).or_else(|| servers.next());
@@ -138,18 +137,13 @@ impl Members {
         self.machines.iter().filter(is_meant).map(|machine| machine.name.as_str()).collect()
     }
 
-    /// Whether a step needs a formed cluster: it uses the API, changes k3s, or waits for the k3s of a booting machine.
+    /// Whether a step needs a formed cluster.
     #[must_use]
     pub fn needs_cluster(&self, step: &Step) -> bool {
-        use Action::{Apply, Delete, Images, K3s, Node, Wait};
-        match &step.action {
-            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
-            Node(NodeAction::Reboot | NodeAction::On) => match step.on {
-                OnNodes::Saved(_) => self.first_server().is_some(),
-                _ => self.targets(step).into_iter().any(|name| self.is_in(name)),
-            },
-            _ => false,
-        }
+        step.action.needs_cluster(match step.on {
+            OnNodes::Saved(_) => self.first_server().is_some(),
+            _ => self.targets(step).into_iter().any(|name| self.is_in(name)),
+        })
     }
 
     /// The roles of the cluster nodes that a step targets.
@@ -168,7 +162,9 @@ impl Members {
             // Any machine that was off may be on now.
             Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => return self.off.clear(),
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
-            _ => return,
+            Action::Node(NodeAction::Reboot) | Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => return,
+            Action::Wait(_) | Action::Run(_) | Action::Host(_) | Action::Files(_) | Action::Images(_) => return,
+            Action::Apply(_) | Action::Delete(_) => return,
         };
         match k3s.action {
             // A node whose join is expected to fail is not in the cluster afterwards.
@@ -191,10 +187,8 @@ impl Members {
     /// The number of machines that a step works on. A restore on one server starts k3s on all nodes of the cluster.
     #[must_use]
     pub fn affected_count(&self, step: &Step) -> usize {
-        match &step.action {
-            Action::K3s(k3s) if k3s.action == K3sAction::Restore => {
-                self.machines.iter().filter(|one| one.is_in).count()
-            }
+        match step.action.k3s() {
+            Some(k3s) if k3s.action == K3sAction::Restore => self.machines.iter().filter(|one| one.is_in).count(),
             _ => self.targets(step).len(),
         }
     }
@@ -229,7 +223,7 @@ impl Members {
             return refused(step.verb(), message, "a scenario with a server, or `run`, `files`, `host` and `node`");
         }
         let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
-        if meant.is_empty() && !matches!((&step.action, &step.on), (Action::Host(_), _) | (_, OnNodes::Saved(_))) {
+        if meant.is_empty() && step.action.scope() != Scope::Host && !matches!(step.on, OnNodes::Saved(_)) {
             return refused(
                 "on",
                 "no node matches at this point of the steps".to_owned(),
@@ -240,11 +234,10 @@ impl Members {
         if !step.always {
             self.check_machines(step, &meant)?;
         }
-        let k3s = match &step.action {
-            Action::K3s(k3s) => Some(k3s),
-            Action::Images(_) => None,
-            _ => return Ok(()),
-        };
+        if !step.action.needs_k3s() {
+            return Ok(());
+        }
+        let k3s = step.action.k3s();
         if let Some(helper) = meant.iter().find(|machine| !machine.role.in_cluster()) {
             return refused("on", format!("`{}` is a helper and has no k3s", helper.name), "nodes of the cluster");
         }
@@ -281,18 +274,18 @@ impl Members {
     /// Checks that the machines a step needs are on.
     fn check_machines(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
-        if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| needs_machines(&step.action)) {
+        if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| step.action.needs_machines()) {
             let message = format!("`{}` is switched off at this point", off.name);
             return refused("on", message, "`node: on` before this step, or other nodes");
         }
         let mut members = self.machines.iter().filter(|machine| machine.is_in);
-        if needs_all_members(&step.action, meant)
+        if step.action.needs_all_members(meant)
             && let Some(off) = members.clone().find(|member| self.is_off(member))
         {
             let message = format!("`{}` is of the cluster, and is switched off at this point", off.name);
             return refused(step.verb(), message, "`node: on` before this step, or `k3s: leave` on that node");
         }
-        if needs_api(&step.action, meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
+        if step.action.needs_api(meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
             let message = "all servers with an API are switched off at this point".to_owned();
             return refused(step.verb(), message, "`node: on` for one of them before this step");
         }
@@ -372,45 +365,6 @@ impl Members {
 
     fn machine(&self, name: &str) -> Option<&Machine> {
         self.machines.iter().find(|machine| machine.name == name)
-    }
-}
-
-/// Whether an action needs its target machines to be on.
-fn needs_machines(action: &Action) -> bool {
-    use Action::{Files, Images, K3s, Node, Run, Slow};
-    match action {
-        Run(_) | Files(_) | Images(_) | Slow(_) | Node(NodeAction::Reboot) => true,
-        // A node that is off can leave the cluster.
-        K3s(k3s) => k3s.action != K3sAction::Leave,
-        _ => false,
-    }
-}
-
-/// Whether an action needs all machines of the cluster to be on.
-fn needs_all_members(action: &Action, meant: &[&Machine]) -> bool {
-    match action {
-        Action::Wait(WaitTarget::Cluster) => true,
-        // On a machine outside the cluster, a restore starts a new cluster. Without a snapshot, the cluster continues
-        // without the machines that are off.
-        Action::K3s(k3s) => {
-            k3s.action == K3sAction::Restore && k3s.from.is_some() && meant.iter().any(|machine| machine.is_in)
-        }
-        _ => false,
-    }
-}
-
-/// Whether an action needs the API of any running server.
-fn needs_api(action: &Action, meant: &[&Machine]) -> bool {
-    match action {
-        Action::Wait(_) | Action::Apply(_) | Action::Delete(_) => true,
-        // `stop` needs no API. Otherwise, nodes join through a server, and only the API shows whether an agent is up.
-        Action::K3s(k3s) if k3s.action == K3sAction::Stop => false,
-        // A refused start is observed on the node itself.
-        Action::K3s(k3s) if k3s.refusal.is_some() && matches!(k3s.action, K3sAction::Restart | K3sAction::Start) => {
-            false
-        }
-        Action::K3s(k3s) => k3s.action == K3sAction::Join || meant.iter().any(|machine| machine.role == Role::Agent),
-        _ => false,
     }
 }
 

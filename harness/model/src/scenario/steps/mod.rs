@@ -16,6 +16,7 @@ mod saved_targets;
 mod slow;
 mod step_files;
 mod syntax;
+mod verbs;
 
 use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
@@ -32,9 +33,11 @@ pub use slow::Slow;
 pub use step_files::STEPS_MAX;
 pub(super) use step_files::{check, load};
 pub use syntax::{StepText, StringOrList};
+pub(crate) use verbs::Scope;
+pub use verbs::has_one_record;
 
 use crate::scenario::Wait;
-use syntax::{VERBS, Verb};
+use verbs::{VERBS, Verb};
 
 /// Maximum number of steps under `during`.
 const DURING_MAX: usize = 32;
@@ -64,7 +67,7 @@ impl Step {
     /// The step's verb.
     #[must_use]
     pub fn verb(&self) -> &'static str {
-        self.text.verb().map_or("", |verb| verb.name)
+        self.action.verb()
     }
 
     /// The step as it was written.
@@ -104,6 +107,7 @@ impl TryFrom<StepText> for Step {
         let verb = text.verb()?;
         text.check_options(verb)?;
         let action = Action::read(&text)?;
+        debug_assert_eq!(action.verb(), verb.name);
         let during = read_during(verb, &text)?;
         let on = text.on.as_ref().map_or_else(|| Ok(action.default_nodes()), OnNodes::read)?;
         saved_targets::check(&action, &on)?;

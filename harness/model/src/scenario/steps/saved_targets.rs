@@ -49,11 +49,7 @@ impl Step {
     /// the saved value.
     #[must_use]
     pub fn uses(&self, name: &str) -> bool {
-        let script = match &self.action {
-            Action::Run(run) => run.script.as_str(),
-            Action::Host(host) => host.command.as_str(),
-            _ => "",
-        };
+        let script = self.action.program().map_or("", |(script, _)| script);
         let is_name = |text: &str| {
             let rest = text.strip_prefix('{').unwrap_or(text).strip_prefix(name);
             rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_'))

@@ -118,7 +118,8 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
             }
             Some(_) => k3s::check_refused(&k3s.config, place, doc)?,
         },
-        _ => {}
+        Action::Wait(_) | Action::Run(_) | Action::Apply(_) | Action::Delete(_) | Action::Host(_) => {}
+        Action::Images(_) | Action::Node(_) | Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => {}
     }
     for (index, inner) in step.during.iter().enumerate() {
         check_step(inner, &[place, &["during".into(), index.into()]].concat(), scenario, doc)?;
@@ -244,7 +245,7 @@ fn read(
 ) -> Result<Step, YamlError> {
     let Origin { doc, before_k3s, .. } = origin;
     let at = |field: &str| [place, &[field.into()]].concat();
-    if before_k3s && !matches!(step.action, Action::Run(_) | Action::Files(_) | Action::Host(_)) {
+    if before_k3s && !step.action.is_allowed_before_k3s() {
         let message = format!("`{}` is for a cluster that has formed, and this is before k3s starts", step.verb());
         return Err(doc.at(&at(step.verb()), message).expected("`run`, `files` or `host`; the others under `steps`"));
     }
@@ -257,7 +258,6 @@ fn read(
     so_far.members.apply_step(&step);
     step.folder = origin.folder.unwrap_or(Utf8Path::new("")).to_owned();
     match &mut step.action {
-        Action::Host(_) => so_far.runs_program = true,
         Action::Apply(paths) => {
             manifests::check(paths, "apply", origin, place, so_far.runs_program)?;
             so_far.applied.extend(origin.folder.iter().flat_map(|folder| paths.iter().map(|path| folder.join(path))));
@@ -297,8 +297,10 @@ fn read(
                 *path = origin.existing(path, &at("to"), false)?;
             }
         }
-        _ => {}
+        Action::Wait(_) | Action::Run(_) | Action::Delete(Removal::Object(_)) | Action::Host(_) => {}
+        Action::Node(_) | Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => {}
     }
+    so_far.runs_program |= step.action.may_write_files();
     for (index, inner) in step.during.iter_mut().enumerate() {
         *inner = read(inner.clone(), so_far, origin, &[place, &["during".into(), index.into()]].concat())?;
     }

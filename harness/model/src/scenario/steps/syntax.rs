@@ -1,4 +1,4 @@
-//! The written form of a step, and which options belong to which verb.
+//! The written form of a step.
 
 use camino::Utf8PathBuf;
 use images::k3s::K3sSource;
@@ -7,6 +7,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::action::{ExpectedOutput, K3sAction, NodeAction};
+use super::verbs::{VERBS, Verb};
 use crate::scenario::{K3sConfig, NodeFile, Wait};
 
 /// Maximum length of the title generated for an unnamed step.
@@ -129,49 +130,9 @@ pub struct StepText {
     pub always: bool,
 }
 
-/// A verb, with its options.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Verb {
-    /// Its keyword in a scenario.
-    pub(super) name: &'static str,
-    /// The options that it can have, besides the common ones.
-    options: &'static [&'static str],
-    /// The options that it must have.
-    required: &'static [&'static str],
-}
-
-/// All verbs.
-pub(super) const VERBS: &[Verb] = &[
-    verb("wait", &["for", "selector", "namespace", "hold"], &[]),
-    verb("run", &["on", "hold", "timeout", "expect", "save_as", "environment", "artifacts"], &[]),
-    verb("apply", &[], &[]),
-    verb("delete", &["namespace"], &[]),
-    verb("host", &["expect", "save_as", "environment", "junit", "artifacts"], &[]),
-    verb("k3s", &["on", "config", "to", "from", "save_as", "token", "expect"], &[]),
-    verb("files", &["on"], &[]),
-    verb("images", &["on"], &[]),
-    verb("node", &["on"], &["on"]),
-    verb("unplug", &["on", "during"], &["on", "during"]),
-    verb("slow", &["on", "delay", "loss", "rate", "during"], &["on", "during"]),
-    verb("include", &[], &[]),
-];
-
-const fn verb(name: &'static str, options: &'static [&'static str], required: &'static [&'static str]) -> Verb {
-    Verb { name, options, required }
-}
-
 impl Verb {
-    /// The options that are common to verbs. Verbs that only hold other steps have fewer.
-    fn common(&self) -> &'static [&'static str] {
-        match self.name {
-            "include" => &["always"],
-            "unplug" | "slow" => &["name", "always"],
-            _ => &["name", "always", "within"],
-        }
-    }
-
     fn accepts(&self, option: &str) -> bool {
-        self.common().contains(&option) || self.options.contains(&option)
+        self.options.split(' ').any(|own| own == option)
     }
 }
 
@@ -207,8 +168,7 @@ impl StepText {
     pub(super) fn check_options(&self, verb: &Verb) -> Result<(), String> {
         let fields = self.fields();
         if let Some(stray) = fields.iter().find(|field| *field != verb.name && !verb.accepts(field)) {
-            let options =
-                verb.options.iter().chain(verb.common()).map(|option| format!("`{option}`")).collect::<Vec<_>>();
+            let options = verb.options.split(' ').map(|option| format!("`{option}`")).collect::<Vec<_>>();
             return Err(format!("`{stray}` does not go with `{}`, expected {}", verb.name, options.join(", ")));
         }
         match verb.required.iter().find(|option| !fields.iter().any(|field| field == *option)) {
