@@ -26,14 +26,14 @@ pub use durations_and_rates::{Age, Rate};
 pub use notify::{Notify, When};
 pub use project::{Error, FILE_NAME, Project};
 pub use quarantine::Quarantine;
-pub use run::{DECIDED_BY_CHECKOUT, Run};
+pub use run::{DECIDED_BY_CHECKOUT, RunConfig};
 
 /// A project's test settings. Omitted values have the harness's defaults.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
     /// Default options for runs, as if given on every command line.
-    pub run: Run,
+    pub run: RunConfig,
     /// Settings for `harness detect`.
     pub detect: Detect,
     /// When `harness check` raises an alert.

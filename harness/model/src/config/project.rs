@@ -290,7 +290,7 @@ quarantine:
         lean: true\n  accel: tcg\n  warm: true\n  wait_for_host: 1h\n";
         let project = parsed(text).unwrap();
         let serialized = serde_json::to_value(&project.config().run).unwrap();
-        let schema = serde_json::to_value(schemars::schema_for!(crate::config::Run)).unwrap();
+        let schema = serde_json::to_value(schemars::schema_for!(crate::config::RunConfig)).unwrap();
         let names = |value: &serde_json::Value| value.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
         assert_eq!(names(&serialized), names(&schema["properties"]), "all values are said here");
         let options: Vec<&str> = project.config().run.options().into_iter().map(|(name, _)| name).collect();

@@ -24,7 +24,8 @@ pub const DECIDED_BY_CHECKOUT: [&str; 8] =
 /// and the option overrides both.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
-pub struct Run {
+#[schemars(rename = "Run")]
+pub struct RunConfig {
     /// Where k3s comes from, overriding the scenario: `release:v1.35.0+k3s1`, `standin`, or `file:k3s` for a file in
     /// this file's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,7 +65,7 @@ fn one_or_several<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<A
     Ok(Option::<Images>::deserialize(deserializer)?.map(|images| images.0))
 }
 
-impl Run {
+impl RunConfig {
     /// The values of [`DECIDED_BY_CHECKOUT`] that are set, as for a command line: the option's name with underscores,
     /// and its value.
     #[must_use]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use guest::{Guest, GuestError, StdStream, StreamEnd, StreamItem, quote};
-use model::scenario::steps::Run;
+use model::scenario::steps::RunStep;
 use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
@@ -28,7 +28,7 @@ const RERUN_DELAY: Duration = Duration::from_secs(1);
 const LOG_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 /// Runs the script on every node of the step, at once.
-pub(super) async fn run(step: &CurrentStep<'_>, run: &Run) -> Result<(), Failure> {
+pub(super) async fn run(step: &CurrentStep<'_>, run: &RunStep) -> Result<(), Failure> {
     let secrets = super::host::secrets(&step.steps.cx.record, &run.program_options.secrets)?;
     let waits_for = if run.hold.is_some() { "the script to succeed again and again" } else { "the script to end" };
     let parts = step.guests()?.into_iter().map(|guest| {
@@ -39,7 +39,7 @@ pub(super) async fn run(step: &CurrentStep<'_>, run: &Run) -> Result<(), Failure
 
 async fn on_node(
     step: &CurrentStep<'_>,
-    run: &Run,
+    run: &RunStep,
     secrets: &[(String, String)],
     guest: &Guest,
     waits_for: &str,
@@ -69,7 +69,7 @@ struct Script {
 impl Script {
     async fn install(
         step: &CurrentStep<'_>,
-        run: &Run,
+        run: &RunStep,
         secrets: &[(String, String)],
         guest: &Guest,
     ) -> Result<Self, Failure> {
@@ -97,7 +97,7 @@ impl Script {
     async fn run_until_success(
         &self,
         step: &CurrentStep<'_>,
-        run: &Run,
+        run: &RunStep,
         guest: &Guest,
         last: &mut Option<Output>,
     ) -> Result<(u32, String), Failure> {
@@ -135,7 +135,7 @@ impl Script {
     async fn run_once(
         &self,
         step: &CurrentStep<'_>,
-        run: &Run,
+        run: &RunStep,
         guest: &Guest,
         output: &mut Output,
     ) -> Result<(), Failure> {

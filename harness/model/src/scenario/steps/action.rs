@@ -74,7 +74,7 @@ pub enum Action {
     /// Waits until a condition holds.
     Wait(WaitTarget),
     /// Runs a script on nodes.
-    Run(Run),
+    Run(RunStep),
     /// Applies the manifests of these files and folders.
     Apply(Vec<Utf8PathBuf>),
     /// Deletes objects, and waits until they are gone.
@@ -247,7 +247,7 @@ impl Condition {
 
 /// A script to run on nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Run {
+pub struct RunStep {
     /// The script.
     pub script: String,
     /// The expected result.

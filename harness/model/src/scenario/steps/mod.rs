@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub use action::{
     Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
-    ProgramOptions, Removal, Run, STAYS_READY, WaitTarget, standard_path,
+    ProgramOptions, Removal, RunStep, STAYS_READY, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
 pub use kustomization::Kustomization;

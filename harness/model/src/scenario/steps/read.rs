@@ -3,7 +3,7 @@
 use camino::Utf8PathBuf;
 
 use super::action::{
-    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, Object, ObjectWait, ProgramOptions, Removal, Run,
+    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, Object, ObjectWait, ProgramOptions, Removal, RunStep,
     WaitTarget, standard_path,
 };
 use super::saved_targets::saved;
@@ -252,12 +252,12 @@ fn script(verb: &str, script: &str) -> Result<String, String> {
     }
 }
 
-fn run(text: &str, step: &StepText) -> Result<Run, String> {
+fn run(text: &str, step: &StepText) -> Result<RunStep, String> {
     let expect = expected(step)?;
     if step.hold.is_some() && step.expect.is_some() {
         return Err("`hold` does not go with `expect`: the script has to succeed again and again".to_owned());
     }
-    Ok(Run {
+    Ok(RunStep {
         script: script("run", text)?,
         expect,
         timeout: step.timeout.map(Wait::get),
