@@ -2,5 +2,6 @@
 //! scenarios, and [`plan`] derives everything that a run will do.
 
 pub mod config;
+mod examples;
 pub mod plan;
 pub mod scenario;

@@ -131,6 +131,22 @@ fn wrong_type() {
 }
 
 #[test]
+fn a_wrong_type_is_answered_with_keys_values_and_an_example() {
+    let examples = &[("/name", "lab"), ("nodes.name", "s1"), ("labels", "{a: b}")];
+    for (text, expected) in [
+        ("nodes: [s1]", "a mapping with the keys `name`, `role`, `memory_mib`, `address`"),
+        ("nodes: [{role: [server]}]", "one of `server`, `agent`"),
+        ("name: [a]", "a string; for example `name: lab`"),
+        ("nodes: [{role: server}]", "a value; for example `name: s1`"),
+        ("labels: {x: [y]}", "a string; for example `labels: {a: b}`"),
+    ] {
+        let error = yaml::parse_with_examples::<Document>(text, "lab.yaml", examples).expect_err(text);
+        assert_eq!(error.expected.as_deref(), Some(expected), "{error}");
+        assert!(error.message.starts_with("invalid type: ") || error.message.starts_with("missing field"), "{error}");
+    }
+}
+
+#[test]
 fn number_out_of_range() {
     insta::assert_snapshot!(refusal("name: a\nnodes:\n  - {name: s1, role: server, memory_mib: -5}\n"));
 }

@@ -96,8 +96,11 @@ impl Project {
     /// # Errors
     /// [`Error::Yaml`].
     pub fn parse(text: String, file: Utf8PathBuf) -> Result<Self, Error> {
-        let mut config: Config =
-            if is_empty_yaml(&text) { Config::default() } else { yaml::parse(&text, file.as_str())? };
+        let mut config: Config = if is_empty_yaml(&text) {
+            Config::default()
+        } else {
+            yaml::parse_with_examples(&text, file.as_str(), crate::examples::CONFIG)?
+        };
         let folder = file.parent().unwrap_or(Utf8Path::new(""));
         config.run.validate_and_resolve(folder, |field, message| {
             YamlError::at(&text, file.as_str(), &["run".into(), field.into()], message)

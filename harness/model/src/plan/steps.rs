@@ -256,7 +256,7 @@ mod tests {
         assert_eq!((both.nodes.join(" "), both.label()), ("server-1 server-2".to_owned(), step.label()));
         assert_eq!(both.deadline_ms, 2 * step.deadline_ms);
         let upgrade = filled_in(&plan.steps[2]);
-        assert_eq!(upgrade.base_ms, FILES_MS + both.base_ms, "images are copied to all nodes at once");
+        assert_eq!(upgrade.base_ms, 5 * 60_000 + both.base_ms, "images are copied to all nodes at once");
         assert_eq!(plan.planned_for(&members, step, &step.step), *step, "nothing has changed");
     }
 
@@ -269,7 +269,7 @@ mod tests {
         .unwrap();
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let times: Vec<u64> = plan.steps.iter().map(|step| step.base_ms).collect();
-        assert_eq!(times, [20 * 60_000, RUN_MS, 60_000]);
+        assert_eq!(times, [20 * 60_000, 5 * 60_000, 60_000]);
     }
 
     #[test]
@@ -297,7 +297,7 @@ mod tests {
         .unwrap();
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let times: Vec<u64> = plan.steps.iter().map(|step| step.base_ms).collect();
-        assert_eq!(times, [2 * START_MS, 2 * START_MS, START_MS]);
+        assert_eq!(times, [6 * 60_000, 6 * 60_000, 3 * 60_000]);
     }
 
     #[test]

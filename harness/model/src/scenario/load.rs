@@ -16,6 +16,7 @@ use super::k3s_support::StepSettings;
 use super::node_files;
 use super::profile::Profile;
 use super::steps;
+use crate::examples;
 
 /// The folder whose files override the shipped ones.
 const FOLDER: &str = "scenarios";
@@ -171,7 +172,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let (scenario_source, text) = find_scenario(name, &folder)?;
     let file = file_name(&scenario_source, name, "");
     let scenario_doc = Document { text: &text, file: &file };
-    let mut scenario: Scenario = yaml::parse(&text, &file)?;
+    let mut scenario: Scenario = yaml::parse_with_examples(&text, &file, examples::SCENARIO)?;
     check::scenario(&scenario, scenario_doc)?;
     let own_folder = match &scenario_source {
         FileOrigin::File(path) => Some(path.parent().unwrap_or(Utf8Path::new(""))),
@@ -197,7 +198,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     };
     let profile_file = file_name(&profile_source, &scenario.profile, "profiles/");
     let profile_doc = Document { text: &profile_text, file: &profile_file };
-    let profile: Profile = yaml::parse(&profile_text, &profile_file)?;
+    let profile: Profile = yaml::parse_with_examples(&profile_text, &profile_file, examples::PROFILE)?;
     check::profile(&profile, profile_doc)?;
     if profile.name != scenario.profile {
         let message = format!("the file of profile `{}` names itself `{}`", scenario.profile, profile.name);
@@ -272,7 +273,7 @@ pub fn list_scenarios(base: &Utf8Path) -> Vec<Listed> {
 pub fn list_profiles(base: &Utf8Path) -> Vec<Listed> {
     let folder = base.join(FOLDER).join(PROFILES);
     list(&folder, stems(&folder), SHIPPED_PROFILES, |_, text, file| {
-        let profile: Profile = yaml::parse(text, file)?;
+        let profile: Profile = yaml::parse_with_examples(text, file, examples::PROFILE)?;
         check::profile(&profile, Document { text, file })?;
         Ok(profile.description)
     })

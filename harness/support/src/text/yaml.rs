@@ -225,6 +225,39 @@ pub fn parse<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, YamlError
     read().map_err(|error| paste::fault(text, file).unwrap_or(error))
 }
 
+/// Correct values, in YAML, by key. The first entry that matches applies: `name` matches anywhere, `nodes.name` in
+/// `nodes`, and `/name` at the top level.
+pub type Examples = &'static [(&'static str, &'static str)];
+
+/// Like [`parse`], but an error about a missing value, or one of the wrong type, shows a correct one.
+pub fn parse_with_examples<T: DeserializeOwned>(text: &str, file: &str, examples: Examples) -> Result<T, YamlError> {
+    parse(text, file).map_err(|error| {
+        let Some(example) = example_for(&error, examples) else { return error };
+        let expected = format!("{}; for example `{example}`", error.expected.as_deref().unwrap_or("a value"));
+        error.expected(expected)
+    })
+}
+
+/// Finds the example for the key that an error is about, or else for its nearest parent.
+fn example_for(error: &YamlError, examples: Examples) -> Option<String> {
+    let missing = error.message.strip_prefix("missing field `").map(|key| key.trim_end_matches('`'));
+    if missing.is_none() && !error.message.starts_with("invalid type") {
+        return None;
+    }
+    let keys = error.path.split('.').filter_map(|key| key.split('[').next()).filter(|key| !key.is_empty());
+    let keys: Vec<&str> = keys.chain(missing).collect();
+    // A list of all valid values needs no example, least of all a parent's.
+    let lists_values = error.expected.as_deref().is_some_and(|all| all.starts_with("one of") || all == "true or false");
+    let shortest = if lists_values { keys.len().max(1) } else { 1 };
+    (shortest..=keys.len()).rev().find_map(|depth| {
+        let path = format!("/{}", keys[..depth].join("."));
+        let is_match =
+            |key: &str| path.strip_suffix(key).is_some_and(|rest| rest.is_empty() || rest.ends_with(['/', '.']));
+        let (_, value) = examples.iter().find(|(key, _)| is_match(key))?;
+        Some(format!("{}: {value}", keys[depth - 1]))
+    })
+}
+
 /// Like [`parse`], for a machine-generated document, in which every value must be written out in place.
 ///
 /// Anchors, aliases, merge keys, tags and directives are refused. They are recognised by their characters anywhere in the
@@ -470,7 +503,7 @@ fn typed_error(text: &str, file: &str, path: &[Segment], error: &serde_yaml::Err
     match message.split_once(", expected ") {
         Some((head, expected)) => {
             let given = head.split('`').nth(1).unwrap_or_default().to_owned();
-            let candidates = names(expected);
+            let candidates = if head.starts_with("invalid type") { Vec::new() } else { names(expected) };
             let yaml_error =
                 YamlError::new(text, file, line, column, path, plain_type(head)).expected(plain_type(expected));
             yaml_error.did_you_mean(&given, candidates.iter().map(String::as_str))

@@ -193,7 +193,7 @@ fn read_included(
         ))
     })?;
     let doc = Document { text: &text, file: &file };
-    let steps = yaml::parse::<StepsFile>(&text, &file)?.steps;
+    let steps = yaml::parse_with_examples::<StepsFile>(&text, &file, crate::examples::SCENARIO)?.steps;
     check_steps(&steps, "steps", scenario, doc)?;
     let inner = Origin { doc, folder: folder.as_deref(), ..origin };
     let mut read_steps = Vec::new();

@@ -1,7 +1,8 @@
 //! Accepts numbers and booleans in quotes, `settle_ms: "20000"`, as spreadsheets and templates write them.
 //!
 //! This only applies if the target type is a number or boolean; strings stay strings. [`Quoted`] wraps the parser's
-//! deserializer and everything it returns, so that errors keep the parser's positions.
+//! deserializer and everything it returns, so that errors keep the parser's positions. It also sees the
+//! fields of structs and the variants of enums, and lists them in type errors.
 
 use std::fmt;
 
@@ -12,6 +13,17 @@ pub(super) struct Quoted<T>(pub(super) T);
 
 /// Visits what the type expects to be a number or a boolean.
 struct Scalar<V>(V);
+
+/// Replaces the expectation of a type error that starts with `vague`, and lists the accepted names instead.
+fn with_names<E: Error>(error: E, vague: &str, expected: &str, names: &[&str]) -> E {
+    const NAMES_MAX: usize = 16;
+    let text = error.to_string();
+    let head = text.rsplit_once(&format!(", expected {vague}"));
+    let Some((_, found)) = head.and_then(|(head, _)| head.split_once("invalid type")) else { return error };
+    let more = if names.len() > NAMES_MAX { ", …" } else { "" };
+    let names = names[..names.len().min(NAMES_MAX)].join("`, `");
+    E::custom(format!("invalid type{found}, expected {expected} `{names}`{more}"))
+}
 
 macro_rules! forward_visits {
     ($($method:ident($kind:ty))*) => {
@@ -108,7 +120,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Quoted<D> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.0.deserialize_struct(name, fields, Quoted(visitor))
+        let result = self.0.deserialize_struct(name, fields, Quoted(visitor));
+        result.map_err(|error| with_names(error, &format!("struct {name}"), "a mapping with the keys", fields))
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -117,7 +130,8 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Quoted<D> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.0.deserialize_enum(name, variants, Quoted(visitor))
+        let result = self.0.deserialize_enum(name, variants, Quoted(visitor));
+        result.map_err(|error| with_names(error, "a YAML tag", "one of", variants))
     }
 }
 
