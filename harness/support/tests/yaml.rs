@@ -254,12 +254,12 @@ fn parse_plain_rejects_anchors_aliases_and_tags() {
     let read = |text: &str| yaml::parse_plain::<serde_json::Value>(text, "k3s.yaml").map_err(|error| error.to_string());
     assert_eq!(read("a: b\nc: [1, 2]\n"), Ok(serde_json::json!({"a": "b", "c": [1, 2]})));
     for (text, expected) in [
-        ("a: 1\nb: &x 1", "k3s.yaml:2:4: an anchor (`&`) is not used here"),
-        ("a: *x", "k3s.yaml:1:4: an alias (`*`) is not used here"),
-        ("a: !!str 1", "k3s.yaml:1:4: a tag (`!`) is not used here"),
-        ("<<: {}", "k3s.yaml:1:1: a merge key (`<`) is not used here"),
-        ("%YAML 1.2\n---\na: 1", "k3s.yaml:1:1: a directive (`%`) is not used here"),
-        ("a: 1\n---\na: 2", "k3s.yaml:3:1: a second document starts here"),
+        ("a: 1\nb: &x 1", "k3s.yaml:2:4: an anchor (`&`) is not allowed here"),
+        ("a: *x", "k3s.yaml:1:4: an alias (`*`) is not allowed here"),
+        ("a: !!str 1", "k3s.yaml:1:4: a tag (`!`) is not allowed here"),
+        ("<<: {}", "k3s.yaml:1:1: a merge key (`<`) is not allowed here"),
+        ("%YAML 1.2\n---\na: 1", "k3s.yaml:1:1: a directive (`%`) is not allowed here"),
+        ("a: 1\n---\na: 2", "k3s.yaml:3:1: unexpected second document"),
     ] {
         let refused = read(text).unwrap_err();
         assert!(refused.starts_with(expected), "{refused}");
@@ -319,7 +319,7 @@ fn merge_keys_of_manifests_are_merged_as_kubectl_does() {
         assert_eq!(manifest(&format!("{bases}labels: {labels}")).unwrap()["labels"], expected, "{labels}");
     }
     let refused = manifest("a: 1\nb:\n  <<: c\n").unwrap_err();
-    assert!(refused.starts_with("a.yaml:1:1: b: `<<` has something else to merge"), "{refused}");
+    assert!(refused.starts_with("a.yaml:1:1: b: invalid value for `<<`"), "{refused}");
     let scalars = "[1, -1, 1.5, true, null, ~, 1.2.3, \"1\", 18446744073709551615]";
     let plain = yaml::parse_all::<serde_json::Value>(scalars, "a.yaml").unwrap().unwrap().remove(0).value;
     assert_eq!(manifest(scalars).unwrap(), plain);
@@ -367,7 +367,7 @@ fn trailing_empty_documents_are_ignored() {
         assert_eq!(parse(&format!("name: a\n{end}")).unwrap().name, "a", "{end:?}");
     }
     let refused = refusal("name: a\n---\n---\nname: b\n");
-    assert!(refused.starts_with("lab.yaml:4:1: a second document starts here"), "{refused}");
+    assert!(refused.starts_with("lab.yaml:4:1: unexpected second document"), "{refused}");
 }
 
 /// A dashboard for Grafana has thousands of brackets.
@@ -384,14 +384,14 @@ fn a_character_that_only_looks_like_a_space_is_named() {
         ["nodes:\n  - {name: s1, role: server\u{a0}}", "nodes: [{name: s1, role: server, memory_mib: 1\u{a0}024}]"]
     {
         let refused = refusal(&format!("name: a\n{text}\n"));
-        assert!(refused.contains(" = there is a no-break space (U+00A0) in it"), "{refused}");
+        assert!(refused.contains(" = the value contains a no-break space (U+00A0)"), "{refused}");
     }
 }
 
 #[test]
 fn aliases_do_not_make_a_small_manifest_a_huge_one() {
     let refused = |text: String| manifest(&text).unwrap_err();
-    let message = "its aliases (`*name`) stand for too much to be read";
+    let message = "aliases (`*name`) expand to too much data";
     let long = refused(format!("a: &a {}\nb: [{}]\n", "x".repeat(10_000), "*a, ".repeat(1_000)));
     assert!(long.contains(message), "{long}");
     let merged: String = (1..40).map(|n| format!("k{n}: &k{n} {{<<: *k{}, a{n}: *k{}}}\n", n - 1, n - 1)).collect();

@@ -88,7 +88,7 @@ fn an_ignored_project_file_is_reported() {
     plan().code(2).stderr(predicate::str::contains("harness.yml: line 1, column 22 is not UTF-8"));
     // The file may belong to another program.
     write("harness.yml", b"checks: [links]\n");
-    let slip = "harness.yml is not read: it begins with `checks`, did you mean `check`?";
+    let slip = "harness.yml: unknown first key `checks`, did you mean `check`?";
     plan().success().stderr(predicate::str::contains(slip).count(1));
     write("harness.yml", b"run: {lean: true}\n");
     write("harness.yaml", b"run: {lean: false}\n");
@@ -97,7 +97,7 @@ fn an_ignored_project_file_is_reported() {
         write(name, include_bytes!("../../../scenarios/smoke.yaml"));
     }
     let scenario = predicate::str::contains("smoke.yml is not read: smoke.yaml is there, too").count(1);
-    let project = predicate::str::contains("harness.yml is not read: harness.yaml is there, too").count(1);
+    let project = predicate::str::contains("harness.yml: harness.yaml takes precedence").count(1);
     plan().success().stderr(scenario.and(project));
 }
 

@@ -104,7 +104,7 @@ fn an_unknown_image_is_reported_with_its_location() {
     let dir = dir();
     let text = "name: mine\nprofile: simple\nimage: debian-k3\nnodes: [{name: a, role: server}]\n";
     std::fs::write(dir.path().join("mine.yaml"), text).unwrap();
-    let why = "./mine.yaml:3:8: there is no image `debian-k3`";
+    let why = "./mine.yaml:3:8: unknown image `debian-k3`";
     let seen = predicate::str::contains(why);
     harness(&dir).args(["plan", "./mine.yaml", "--no-measure"]).assert().success().stdout(seen.clone());
     let run = harness(&dir).args(["run", "./mine.yaml", "--k3s", "standin"]).assert();
@@ -122,7 +122,7 @@ fn an_unknown_scenario_is_a_usage_error_with_a_suggestion() {
         .stderr(predicate::str::contains("did you mean `bonding-vlans`?"));
     std::fs::write(dir.path().join("mine.yaml"), "").unwrap();
     let named = harness(&dir).args(["run", "mine"]).assert().code(2);
-    named.stderr(predicate::str::contains("there is no scenario `mine`, did you mean `./mine.yaml`?"));
+    named.stderr(predicate::str::contains("scenario `mine` not found, did you mean `./mine.yaml`?"));
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_scenario_is_frozen_only_under_a_name() {
     };
     refused(&["smoke"], "with --as NAME, the cluster of a scenario");
     refused(&["smoke", "--as", "last"], "the lab of the last run");
-    refused(&["smoke", "--as", "No name"], "expected 1 to 63 of a-z");
+    refused(&["smoke", "--as", "No name"], "expected 1 to 63 lowercase letters");
     refused(&["smoky", "--as", "formed", "--k3s", "standin"], "did you mean `smoke`?");
 }
 

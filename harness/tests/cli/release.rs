@@ -167,7 +167,7 @@ fn a_checkout_does_not_choose_the_server_that_k3s_comes_from() {
     let base = format!("http://{}/r", listener.local_addr().unwrap());
     std::fs::write(dir.path().join("harness.yaml"), format!("run:\n  k3s_base_url: {base}\n")).unwrap();
     let text = failed(&dir, &run(&dir, &[]).output().unwrap(), 2);
-    assert!(text.contains(&format!("harness.yaml:2:17: k3s would be downloaded from {base}")), "{text}");
+    assert!(text.contains(&format!("harness.yaml:2:17: refusing to download k3s from {base}")), "{text}");
     assert!(text.contains(&format!("--k3s-base-url {base}")), "{text}");
 
     // The same holds for the k3s of an image, and for one that a step upgrades to.
@@ -178,7 +178,7 @@ fn a_checkout_does_not_choose_the_server_that_k3s_comes_from() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
         command.args(args).current_dir(dir.path()).env_clear().env("HOME", dir.path());
         let text = failed(&dir, &command.output().unwrap(), 2);
-        assert!(text.contains("harness.yaml:2:17: k3s would be downloaded from "), "{args:?}: {text}");
+        assert!(text.contains("harness.yaml:2:17: refusing to download k3s from "), "{args:?}: {text}");
     }
     assert!(listener.accept().is_err(), "nobody asked the server");
 
@@ -216,7 +216,7 @@ fn cached_downloads_are_used_only_for_their_own_mirror() {
     // The binary is cached. The images are not, and only `harness.yaml` names their source.
     let text = run(&[], 2);
     assert!(text.contains("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded"), "{text}");
-    assert!(text.contains("harness.yaml:2:17: k3s would be downloaded from "), "{text}");
+    assert!(text.contains("harness.yaml:2:17: refusing to download k3s from "), "{text}");
     // Another server, which has nothing.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let other = format!("http://{}/r", listener.local_addr().unwrap());

@@ -39,7 +39,7 @@ impl FromStr for Age {
         length
             .filter(|length| length.is_positive() && *length <= SignedDuration::from_hours(DAYS_MAX * 24))
             .map(Self)
-            .ok_or_else(|| format!("`{text}` is no length of time, expected one like 7d, 12h or 4w"))
+            .ok_or_else(|| format!("invalid duration `{text}`, expected a duration such as 7d, 12h or 4w"))
     }
 }
 
@@ -75,7 +75,7 @@ impl JsonSchema for Age {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "description": "A length of time: `7d`, `12h`, `4w`.", "pattern": "^[^-]*[0-9]" })
+        json_schema!({ "type": "string", "description": "A duration: `7d`, `12h`, `4w`.", "pattern": "^[^-]*[0-9]" })
     }
 }
 
@@ -97,7 +97,7 @@ impl TryFrom<f64> for Rate {
 
     fn try_from(rate: f64) -> Result<Self, Self::Error> {
         let valid = (0.0..=1.0).contains(&rate).then_some(Self(rate));
-        valid.ok_or_else(|| format!("`{rate}` is no rate, expected one from 0 to 1, like 0.3 for 30 %"))
+        valid.ok_or_else(|| format!("invalid rate `{rate}`, expected a number from 0 to 1, such as 0.3 for 30%"))
     }
 }
 
@@ -108,7 +108,7 @@ impl FromStr for Rate {
         text.parse()
             .unwrap_or(f64::NAN)
             .try_into()
-            .map_err(|_| "expected a rate from 0 to 1, like 0.3 for 30 %".to_owned())
+            .map_err(|_| "expected a rate from 0 to 1, such as 0.3 for 30%".to_owned())
     }
 }
 

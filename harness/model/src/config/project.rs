@@ -21,7 +21,7 @@ const SHORT_NAME: &str = "harness.yml";
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file could not be read.
-    #[error("could not read {path}: {source}")]
+    #[error("failed to read {path}: {source}")]
     Read {
         /// The file.
         path: Utf8PathBuf,
@@ -61,7 +61,7 @@ impl Project {
             match read_document(&path) {
                 Ok(text) => {
                     if matches!(read_short(&short), Ok(Some(_))) {
-                        tracing::warn!("{short} is not read: {FILE_NAME} is there, too");
+                        tracing::warn!("ignoring {short}: {FILE_NAME} takes precedence");
                     }
                     return Self::parse(text, path);
                 }
@@ -75,7 +75,7 @@ impl Project {
                     return Err(Error::Read { path: short, source });
                 }
                 // The file may belong to another program.
-                Err(error) => tracing::warn!("{short} is not read: {error}"),
+                Err(error) => tracing::warn!("ignoring {short}: {error}"),
             }
         }
         Ok(Self::default())
@@ -108,9 +108,9 @@ impl Project {
         if let Some(catalogue) = &mut config.catalogue {
             let plain = |part| matches!(part, Utf8Component::Normal(_) | Utf8Component::CurDir);
             if catalogue.as_str().is_empty() || !catalogue.components().all(plain) {
-                let message = format!("`{catalogue}` is no folder here or below");
+                let message = format!("invalid catalogue folder `{catalogue}`");
                 let error = YamlError::at(&text, file.as_str(), &["catalogue".into()], message);
-                return Err(error.expected("a folder in that of this file, without `..`").into());
+                return Err(error.expected("a path relative to this file, without `..`, such as failure-modes").into());
             }
             *catalogue = folder.join(&*catalogue);
         }
@@ -146,10 +146,9 @@ impl Project {
         let mirror = self.config.run.k3s_base_url.as_deref().map(|url| url.trim_end_matches('/'));
         let mirror = mirror.filter(|url| *url != RELEASE_BASE_URL)?;
         let file = self.file.as_ref().map_or(FILE_NAME, |file| file.as_str());
-        let message = format!("k3s would be downloaded from {mirror}, and only this file says so");
+        let message = format!("refusing to download k3s from {mirror}, which is only set in this file");
         let error = YamlError::at(&self.text, file, &["run".into(), "k3s_base_url".into()], message);
-        let expected =
-            format!("the same from whoever starts the run: --k3s-base-url {mirror}, or {BASE_URL_ENV}={mirror}");
+        let expected = format!("confirmation with --k3s-base-url {mirror} or {BASE_URL_ENV}={mirror}");
         Some((mirror, error.expected(expected)))
     }
 
@@ -168,9 +167,9 @@ impl Project {
     pub fn quarantine_of(&self, test: &str, is_command: bool, today: Date) -> Result<Vec<Quarantine>, Error> {
         if let Some((index, entry)) = self.entries_of(test, is_command).find(|(_, entry)| entry.is_expired(today)) {
             let Quarantine { owner, tracker, expires, .. } = entry;
-            let message = format!("the quarantine of {} ended with {expires}: {owner}, {tracker}", entry.label());
+            let message = format!("the quarantine of {} expired after {expires} ({owner}, {tracker})", entry.label());
             let error = self.error_at(&path(index, Some("expires")), message);
-            return Err(error.expected("a later day if the failure is not fixed yet, or no entry if it is").into());
+            return Err(error.expected("a later date; if the failure is fixed, remove the entry").into());
         }
         Ok(self.quarantine_in_force(test, is_command, today))
     }
@@ -201,7 +200,7 @@ fn read_short(path: &Utf8Path) -> io::Result<Option<String>> {
         Ok(text) => {
             let key = first_key(&text);
             if let Some(meant) = KEYS.iter().find(|known| yaml::is_typo(key, known)) {
-                return Err(io::Error::other(format!("it begins with `{key}`, did you mean `{meant}`?")));
+                return Err(io::Error::other(format!("unknown first key `{key}`, did you mean `{meant}`?")));
             }
             let is_ours = KEYS.contains(&key);
             Ok(is_ours.then_some(text))
@@ -306,12 +305,12 @@ quarantine:
         let (mirror, error) = project.unconfirmed_mirror().unwrap();
         assert_eq!(mirror, "https://mirror/k3s");
         insta::assert_snapshot!(error, @r"
-    harness.yaml:2:17: k3s would be downloaded from https://mirror/k3s, and only this file says so
+    harness.yaml:2:17: refusing to download k3s from https://mirror/k3s, which is only set in this file
       |
     2 |   k3s_base_url: https://mirror/k3s/
       |                 ^^^^^^^^^^^^^^^^^^^
       = in run.k3s_base_url
-      = expected the same from whoever starts the run: --k3s-base-url https://mirror/k3s, or HARNESS_K3S_BASE_URL=https://mirror/k3s
+      = expected confirmation with --k3s-base-url https://mirror/k3s or HARNESS_K3S_BASE_URL=https://mirror/k3s
     ");
         let own = format!("run:\n  k3s_base_url: {RELEASE_BASE_URL}/\n");
         for text in ["run: {lean: true}\n", &own] {
@@ -326,7 +325,7 @@ quarantine:
         for wrong in ["/etc", "../other", "''"] {
             let error = of(wrong).unwrap_err().to_string();
             assert!(
-                error.starts_with("/repo/harness.yaml:1:12: ") && error.contains("no folder here or below"),
+                error.starts_with("/repo/harness.yaml:1:12: ") && error.contains("invalid catalogue folder"),
                 "{error}"
             );
         }
@@ -353,12 +352,12 @@ quarantine:
         assert_eq!(of("smoke", "2030-01-01").unwrap(), 0);
         let error = of("bonding-vlans", "2027-01-16").unwrap_err().to_string();
         insta::assert_snapshot!(error, @r"
-    harness.yaml:12:14: the quarantine of bonding-vlans (FM-1) ended with 2027-01-15: anna, https://issues.example/12
+    harness.yaml:12:14: the quarantine of bonding-vlans (FM-1) expired after 2027-01-15 (anna, https://issues.example/12)
        |
     12 |     expires: 2027-01-15
        |              ^^^^^^^^^^
        = in quarantine[0].expires
-       = expected a later day if the failure is not fixed yet, or no entry if it is
+       = expected a later date; if the failure is fixed, remove the entry
     ");
     }
 
@@ -447,7 +446,7 @@ quarantine:
         let dir = tempfile::tempdir().unwrap();
         let folder = Utf8Path::from_path(dir.path()).unwrap();
         for (bytes, why) in [
-            (&b"# f\xfcr uns\nrun: {lean: true}\n"[..], "could not read harness.yml: line 1, column 4 is not UTF-8"),
+            (&b"# f\xfcr uns\nrun: {lean: true}\n"[..], "failed to read harness.yml: line 1, column 4 is not UTF-8"),
             (&b"run:\n  laen: true\n"[..], "harness.yml:2:3: unknown field `laen`"),
         ] {
             std::fs::write(folder.join("harness.yml"), bytes).unwrap();

@@ -43,7 +43,8 @@ pub struct Quarantine {
 /// Reads a day such as `2027-01-15`.
 fn day<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Date, D::Error> {
     let text = String::deserialize(deserializer)?;
-    text.parse().map_err(|_| serde::de::Error::custom(format!("`{text}` is no day, expected one like 2027-01-15")))
+    text.parse()
+        .map_err(|_| serde::de::Error::custom(format!("invalid date `{text}`, expected a date such as 2027-01-15")))
 }
 
 impl Quarantine {
@@ -80,7 +81,7 @@ impl Quarantine {
     /// Validates what the types cannot express. `at` builds an error that points at a field.
     pub(crate) fn check(&self, at: impl Fn(Option<&str>, &str) -> YamlError) -> Result<(), YamlError> {
         if self.scenario.is_some() == self.test.is_some() {
-            return Err(at(None, "an entry names exactly one test").expected("either `scenario` or `test`"));
+            return Err(at(None, "an entry must name exactly one test").expected("either `scenario` or `test`"));
         }
         let given = |name, text: &Option<String>| text.clone().map(|text| (name, text));
         let texts = [given("scenario", &self.scenario), given("test", &self.test), given("mode", &self.mode)];
@@ -88,9 +89,7 @@ impl Quarantine {
         let required = required.map(|(name, text)| Some((name, text.clone())));
         for (name, text) in texts.into_iter().chain(required).flatten() {
             if text.trim().is_empty() {
-                return Err(
-                    at(Some(name), &format!("`{name}` is empty")).expected("a text that helps whoever reads it")
-                );
+                return Err(at(Some(name), &format!("`{name}` is empty")).expected("a non-empty string"));
             }
             if text.chars().count() > TEXT_CHARS_MAX {
                 let expected = format!("at most {TEXT_CHARS_MAX} characters");

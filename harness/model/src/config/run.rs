@@ -51,7 +51,7 @@ pub struct RunConfig {
     /// How guests are run. `kvm` fails if KVM is not usable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accel: Option<AccelChoice>,
-    /// Whether runs resume what earlier runs have frozen: formed clusters, or machines that have `booted`.
+    /// Whether runs resume machines frozen by earlier runs: a formed cluster (`true`), or just `booted` machines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warm: Option<WarmStart>,
     /// How long `harness run` waits for other labs to finish if the machine lacks the capacity for another.
@@ -94,8 +94,7 @@ impl RunConfig {
     ) -> Result<(), YamlError> {
         let below = |field: &str, path: &Utf8Path| {
             let option = field.replace('_', "-");
-            let expected =
-                format!("a file in the folder of this file or below it; any other by --{option} file:{path}");
+            let expected = format!("a file inside this file's folder; for other files, use --{option} file:{path}");
             file_below(folder, path).map_err(|why| at(field, why).expected(expected))
         };
         if let Some(K3sSource::File(path)) = &mut self.k3s {
@@ -107,16 +106,15 @@ impl RunConfig {
             }
         }
         if let Some(image) = self.image.as_ref().filter(|image| !is_name(image)) {
-            return Err(at("image", format!("{image:?} is no usable name")).expected(NAME));
+            return Err(at("image", format!("invalid name {image:?}")).expected(NAME));
         }
         if let Some(url) = &self.k3s_base_url {
             let at = |why: String| at("k3s_base_url", why);
             Options::check_base_url(url).map_err(|error| at(error.to_string()))?;
             let authority = url.split_once("//").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default();
             if authority.contains('@') {
-                let expected =
-                    format!("a URL that everybody may read; one with a password belongs into {BASE_URL_ENV}");
-                return Err(at("the URL has a name or a password in it".to_owned()).expected(expected));
+                let expected = format!("a URL without credentials; if you need them, set {BASE_URL_ENV} instead");
+                return Err(at("the URL contains a user name or password".to_owned()).expected(expected));
             }
         }
         Ok(())

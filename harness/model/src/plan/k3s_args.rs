@@ -40,7 +40,7 @@ const LEAN: [(&str, &str); 8] = [
 ];
 
 /// The caveat that every output shows for a lean k3s.
-pub(super) const LEAN_CAVEAT: &str = "lean k3s: cloud controller, network policy and helm controller are off and not tested, and it takes fewer requests at a time";
+pub(super) const LEAN_CAVEAT: &str = "lean k3s: cloud controller, network policy and helm controller are disabled and not tested, and request concurrency is reduced";
 
 /// What k3s's arguments depend on besides the scenario: the node and its place in the network.
 pub(super) struct Place<'a> {
@@ -177,9 +177,7 @@ pub(super) fn withheld_flag_warnings(scenario: &Scenario) -> Vec<String> {
         let has_nodes = scenario.nodes.iter().any(|node| node.role == role);
         (has_nodes && !missing.is_empty()).then(|| {
             let missing = missing.join(", ");
-            format!(
-                "{role}s are not given {missing}, said for all nodes: `k3s {role}` is not known to have such a flag"
-            )
+            format!("not passing {missing} to {role}s: not known to be supported by `k3s {role}`")
         })
     };
     [Role::Server, Role::Agent].into_iter().filter_map(of_role).collect()

@@ -106,7 +106,7 @@ impl Paths {
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
     /// The scenario has no node.
-    #[error("scenario {0:?} has no node")]
+    #[error("scenario {0:?} has no nodes")]
     NoNodes(String),
     /// The scenario names a network its profile does not have.
     #[error("profile {profile:?} has no network {network:?}")]
@@ -144,7 +144,7 @@ pub enum PlanError {
         source: SpecError,
     },
     /// The scenario has no step of this number.
-    #[error("{scenario} has {}, and no step {number}", support::text::count_of(*.count, "step"))]
+    #[error("step {number} does not exist: {scenario} has {}", support::text::count_of(*.count, "step"))]
     NoStep {
         /// The scenario.
         scenario: String,
@@ -154,7 +154,7 @@ pub enum PlanError {
         number: usize,
     },
     /// The run would leave out all steps.
-    #[error("step {until} comes before step {from}, so that no step is left")]
+    #[error("no steps to run: step {until} comes before step {from}")]
     NoStepLeft {
         /// The first step that is wanted.
         from: usize,
@@ -162,7 +162,7 @@ pub enum PlanError {
         until: usize,
     },
     /// A step depends on an earlier step that the run skips.
-    #[error("step `{step}` cannot do without the steps before number {first}, which are left out: {why}")]
+    #[error("step `{step}` depends on the skipped steps before step {first}: {why}")]
     NeedsLeftOut {
         /// The step.
         step: String,
@@ -205,14 +205,14 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     }
     let slowest = f64::from(inputs.properties.slowest?.of(servers));
     let (these, those) = if servers > 1 {
-        (format!("{servers} k3s servers"), "clusters with more than one have formed")
+        (format!("{servers} k3s servers"), "multi-server clusters form")
     } else {
-        ("a k3s server".to_owned(), "one has become Ready")
+        ("a k3s server".to_owned(), "a server becomes Ready")
     };
     (slowdown > slowest).then(|| {
         format!(
-            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, and {those} dependably \
-             only up to {slowest:.0} times"
+            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, but {those} reliably \
+             only at up to {slowest:.0} times slower"
         )
     })
 }
@@ -242,17 +242,18 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     warnings.extend(k3s_args::withheld_flag_warnings(scenario));
     warnings.extend(steps::space_lookalike_warnings(&steps));
     for phase in &scenario.without {
-        warnings.push(format!("the scenario goes without {phase}: what it prevents may happen"));
+        warnings.push(format!("the scenario skips the {phase} phase, so the failures it prevents may occur"));
     }
     let too_slow = too_slow(&nodes, inputs);
-    warnings.extend(too_slow.iter().map(|why| {
-        format!("{why}; expect servers that leave and come back (FM-1), or use a faster host or fewer servers")
-    }));
+    warnings.extend(
+        too_slow
+            .iter()
+            .map(|why| format!("{why}; servers may drop out and return (FM-1); try a faster host or fewer servers")),
+    );
     let memory_mib: u64 = nodes.iter().map(|node| u64::from(node.memory_mib)).sum();
     let available_mib = inputs.host.memory_available_mib;
     if available_mib > 0 && memory_mib > available_mib {
-        warnings
-            .push(format!("the nodes ask for {memory_mib} MiB of memory, the host has {available_mib} MiB to give"));
+        warnings.push(format!("the nodes need {memory_mib} MiB of memory, but only {available_mib} MiB is available"));
     }
     Ok(Plan {
         schema_version: SCHEMA_VERSION,

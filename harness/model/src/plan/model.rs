@@ -24,11 +24,11 @@ pub struct Plan {
     pub lab: String,
     /// The scenario's name.
     pub scenario: String,
-    /// The scenario in one line.
+    /// The scenario's one-line description.
     pub description: String,
     /// The profile's name.
     pub profile: String,
-    /// Which k3s, as every output names it.
+    /// The k3s source, as shown in all output.
     pub k3s: String,
     /// The container registries that nodes may pull from, through the harness's mirror.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -38,7 +38,7 @@ pub struct Plan {
     pub airgap_images: AirgapImages,
     /// The recipe of the guest image.
     pub image: String,
-    /// Where the cluster keeps its objects.
+    /// Where the cluster stores its objects.
     #[serde(default, skip_serializing_if = "Datastore::is_etcd")]
     pub datastore: Datastore,
     /// The token that the first server is started with. It is never recorded.
@@ -46,7 +46,7 @@ pub struct Plan {
     pub token: Option<Token>,
     /// How the run is expected to end.
     pub expect: Expect,
-    /// What is known of the host.
+    /// The host's resources and guest speed.
     pub host: HostPlan,
     /// Requested vCPUs compared with available cores.
     pub oversubscription: Oversubscription,
@@ -59,7 +59,7 @@ pub struct Plan {
     pub dhcp: Vec<DhcpPlan>,
     /// All machines. The first cluster member is the server that initialises the cluster.
     pub nodes: Vec<NodePlan>,
-    /// How long etcd and the API have to stay good after each join.
+    /// How long etcd and the API must stay healthy after each join.
     pub settle_ms: u64,
     /// k3s's own timeouts.
     pub timing: TimingPlan,
@@ -71,7 +71,7 @@ pub struct Plan {
     /// Preventive phases that the scenario omits.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<Phase>,
-    /// The phases in their order.
+    /// The phases, in order.
     pub phases: Vec<PhasePlan>,
     /// The steps that run before k3s starts, and after the cluster has formed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -112,12 +112,12 @@ impl Plan {
     }
 }
 
-/// What is known of the host.
+/// The host's resources and guest speed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct HostPlan {
-    /// What guests run under.
+    /// The accelerator that guests use.
     pub accel: Accel,
-    /// How many times slower than hardware KVM.
+    /// How many times slower guests run than with hardware KVM.
     pub slowdown: f64,
     /// Whether that was measured on this host, or assumed.
     pub measured: bool,
@@ -135,14 +135,14 @@ pub struct HostPlan {
 /// k3s's own timeouts in this run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct TimingPlan {
-    /// The factor on k3s's timeouts; 1 if it keeps its defaults.
+    /// The multiplier for k3s's timeouts; 1 if it keeps its defaults.
     pub factor: u32,
-    /// The factor on etcd's timeouts.
+    /// The multiplier for etcd's timeouts.
     pub etcd_factor: u32,
     /// Whether etcd's timeouts are unscaled only because this k3s has no flag for them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub etcd_arg_missing: bool,
-    /// Whether kubelets run without a CSINode, on which they would give up after 25 s: see `images::K3sProperties`.
+    /// Whether CSI migration is disabled, so that kubelets do not give up after waiting 25 s for their CSINode.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub csi_gate_closed: bool,
 }
@@ -156,7 +156,7 @@ impl Default for TimingPlan {
 /// Requested vCPUs compared with available cores.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Oversubscription {
-    /// vCPUs over all nodes. A node with `auto` counts with its share of the cores: it may use more, but all nodes
+    /// Total vCPUs of all nodes. A node with `auto` counts as its share of the cores: it may use more, but all nodes
     /// together seldom do.
     pub vcpus: u32,
     /// Cores of the host.
@@ -172,11 +172,11 @@ pub struct Oversubscription {
 pub struct LinkPlan {
     /// One end.
     pub a: LinkEnd,
-    /// The other.
+    /// The other end.
     pub b: LinkEnd,
 }
 
-/// A link's end.
+/// One end of a link.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct LinkEnd {
     /// The switch.
@@ -185,7 +185,7 @@ pub struct LinkEnd {
     pub port: u16,
 }
 
-/// A DHCP server of the harness, on a port of a switch like any machine.
+/// One of the harness's DHCP servers, attached to a switch port like any machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct DhcpPlan {
     /// The network it serves.
@@ -200,13 +200,13 @@ pub struct DhcpPlan {
     pub address: Ipv4Addr,
     /// Prefix length.
     pub prefix: u8,
-    /// How long a lease lasts; clients renew it after half of that.
+    /// How long a lease lasts; clients renew it halfway through.
     pub lease_s: u32,
     /// The reserved addresses. Other clients get no address.
     pub reservations: Vec<ReservationPlan>,
 }
 
-/// An address kept for one MAC.
+/// An address reserved for one MAC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct ReservationPlan {
     /// The node.
@@ -231,7 +231,7 @@ pub struct NodePlan {
     pub index: u32,
     /// Virtual CPUs.
     pub vcpus: u32,
-    /// Memory.
+    /// Memory, in MiB.
     pub memory_mib: u32,
     /// Its hostname, also its name in the cluster.
     pub hostname: String,
@@ -241,19 +241,19 @@ pub struct NodePlan {
     pub mgmt: MgmtPlan,
     /// The NICs on the lab's switches.
     pub nics: Vec<NicPlan>,
-    /// The bond over some of them.
+    /// The bond over some of these NICs.
     pub bond: Option<BondPlan>,
     /// Its addresses, one per network and family.
     pub addresses: Vec<AddressPlan>,
     /// Its address on the cluster network; on a dual-stack network, that of the first family.
     pub cluster_ip: IpAddr,
-    /// The interface that has it.
+    /// The interface with the cluster address.
     pub flannel_iface: String,
     /// The systemd unit that runs k3s here; empty on a helper.
     pub k3s_unit: String,
-    /// k3s's arguments after `k3s server` or `k3s agent`; the token is [`super::TOKEN_PLACEHOLDER`].
+    /// k3s's arguments after `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.
     pub k3s_args: Vec<String>,
-    /// Environment variables the scenario gives k3s here.
+    /// Environment variables that the scenario sets for k3s on this node.
     #[serde(default, skip_serializing_if = "Environment::is_empty")]
     pub environment: Environment,
     /// Files that the scenario installs on it.
@@ -262,7 +262,7 @@ pub struct NodePlan {
     /// The node whose seed it gets, if the scenario mixes up seeds on purpose.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed_of: Option<String>,
-    /// What has to hold in the guest before k3s is started.
+    /// Checks that the guest must pass before k3s is started.
     pub checks: Vec<GuestCheck>,
     /// The VM.
     pub vm: VmSpec,
@@ -322,7 +322,7 @@ impl NodePlan {
 /// A file that the scenario installs on a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FilePlan {
-    /// Where it is in the guest.
+    /// Its path in the guest.
     pub path: String,
     /// Its permissions, octal.
     pub mode: String,
@@ -346,7 +346,7 @@ pub struct MgmtPlan {
     pub address: Ipv4Addr,
     /// Prefix length.
     pub prefix: u8,
-    /// The gateway there, for guests whose cluster has no IPv4.
+    /// The default gateway, for guests whose cluster has no IPv4.
     pub gateway: Ipv4Addr,
 }
 
@@ -370,7 +370,7 @@ pub struct BondPlan {
     pub name: String,
     /// Its members.
     pub members: Vec<String>,
-    /// How it uses them.
+    /// The bonding mode.
     pub mode: BondMode,
     /// The link monitoring interval.
     pub miimon_ms: u32,
@@ -395,12 +395,12 @@ pub struct AddressPlan {
     pub address: IpAddr,
     /// Prefix length.
     pub prefix: u8,
-    /// How the node gets it.
+    /// How the address is assigned.
     #[serde(default, skip_serializing_if = "Addressing::is_static")]
     pub by: Addressing,
 }
 
-/// Something that has to hold in a guest's network.
+/// A check of a guest's network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "snake_case")]
 pub enum GuestCheck {
@@ -438,7 +438,7 @@ pub enum GuestCheck {
         /// Prefix length.
         prefix: u8,
     },
-    /// Another node answers on a network.
+    /// Another node is reachable on a network.
     Reach {
         /// The network.
         network: String,
@@ -451,10 +451,10 @@ pub enum GuestCheck {
     },
 }
 
-/// How a joiner's path to its server is tried before k3s is started (FM-4).
+/// How the path from a joining node to its server is probed before k3s is started (FM-4).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct PrewarmPlan {
-    /// Attempts at most.
+    /// The maximum number of attempts.
     pub attempts: u32,
     /// The timeout of each attempt.
     pub attempt_timeout_ms: u64,
@@ -474,9 +474,9 @@ impl Default for PrewarmPlan {
 pub enum PhaseScope {
     /// The whole lab at once.
     Lab,
-    /// Each node; all at once.
+    /// Each node, in parallel.
     EachNode,
-    /// Each node named; one after the other.
+    /// Each listed node, one after the other.
     OneByOne,
 }
 

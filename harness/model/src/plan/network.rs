@@ -143,7 +143,7 @@ fn untagged_together(profile: &Profile) -> Option<String> {
         untagged[n + 1..].iter().find(meets).map(|other| (one, other))
     })?;
     Some(format!(
-        "the networks {} and {} are not separated: both are untagged, on the same switch or on joined ones; give each a VLAN or a switch",
+        "the networks {} and {} are not isolated: both are untagged on the same switch or on joined switches; give each its own VLAN or switch",
         one.name, other.name
     ))
 }
@@ -160,7 +160,7 @@ pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
         switches.dedup();
         if switches.len() > 1 {
             warnings.push(format!(
-                "the legs of {} are on switches that are not joined: nodes reach each other only while all use the same leg",
+                "the members of {} are on switches that are not joined: nodes can reach each other only while all use the same member",
                 bond.name
             ));
         }
@@ -168,14 +168,14 @@ pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
     warnings.extend(untagged_together(profile));
     for node in &scenario.nodes {
         if let Some(other) = &node.seed_of {
-            warnings.push(format!("{} is given the seed of {other} on purpose", node.name));
+            warnings.push(format!("injected fault: {} boots with the seed of {other}", node.name));
         }
         for nic in &node.unplugged {
-            warnings.push(format!("fault by the scenario: {nic} of {} is unplugged", node.name));
+            warnings.push(format!("injected fault: {nic} on {} is unplugged", node.name));
         }
         for (network, vlan) in &node.vlans {
             warnings.push(format!(
-                "fault by the scenario: {} uses VLAN {vlan} for network {network}; its switch ports do not carry it",
+                "injected fault: {} uses VLAN {vlan} for network {network}; its switch ports do not carry it",
                 node.name
             ));
         }
@@ -203,7 +203,7 @@ mod tests {
         let mut loaded = shipped("vlans");
         let warned = |loaded: &Loaded| {
             let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
-            plan.warnings.iter().any(|warning| warning.contains("are not separated: both are untagged"))
+            plan.warnings.iter().any(|warning| warning.contains("are not isolated: both are untagged"))
         };
         let second = Nic { name: "eth2".to_owned(), ..loaded.profile.nics[0].clone() };
         loaded.profile.nics.push(second);

@@ -16,7 +16,7 @@ const MAX_OVERSUBSCRIPTION: f64 = 4.0;
 const MAX_FACTOR: f64 = 40.0;
 
 /// Why the phase `preflight` has the same time on every host.
-const PREFLIGHT_SCALING: &str = "not scaled: the host's work";
+const PREFLIGHT_SCALING: &str = "not scaled: runs on the host";
 
 enum Scaling {
     /// Guests do the work: the base is multiplied by how slow they are.
@@ -69,10 +69,10 @@ pub(super) fn phases(
     // The settle period itself is not scaled: it has to pass, however fast the guests are.
     settle.base_ms += scenario.settle_ms;
     settle.deadline_ms += scenario.settle_ms;
-    settle.scaled_by = format!("{guest_scaling}, but for the settle period of {:.1} s", seconds(scenario.settle_ms));
+    settle.scaled_by = format!("{guest_scaling}, except for the settle period of {:.1} s", seconds(scenario.settle_ms));
     let mut phases = vec![
         phase(Phase::Preflight, Lab, &all, 30_000, Fixed(PREFLIGHT_SCALING)),
-        phase(Phase::Image, Lab, &all, 1_200_000, Fixed("not scaled: the host's work; a build downloads packages")),
+        phase(Phase::Image, Lab, &all, 1_200_000, Fixed("not scaled: runs on the host; a build downloads packages")),
         phase(Phase::Network, Lab, &all, 20_000, Guest),
         phase(Phase::Boot, EachNode, &all, 30_000, Guest),
         phase(Phase::Identify, EachNode, &all, 10_000, Guest),
@@ -140,7 +140,7 @@ impl Plan {
             preflight.deadline_ms = preflight.base_ms.saturating_add(wait_ms);
             preflight.scaled_by = PREFLIGHT_SCALING.to_owned();
             if wait_ms > 0 {
-                preflight.scaled_by.push_str(&format!("; {:.0} s more for other labs to end", seconds(wait_ms)));
+                preflight.scaled_by.push_str(&format!("; {:.0} s extra to wait for other labs", seconds(wait_ms)));
             }
         }
         self

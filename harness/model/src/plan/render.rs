@@ -30,7 +30,7 @@ impl Plan {
     }
 
     fn head(&self, page: &mut Page) {
-        page.line(0, &format!("plan of scenario {}: {}", self.scenario, self.description));
+        page.line(0, &format!("plan for scenario {}: {}", self.scenario, self.description));
         page.blank();
         page.field("profile", &self.profile);
         page.field("k3s", &self.k3s);
@@ -63,7 +63,7 @@ impl Plan {
         let basis = if host.measured { "measured" } else { "assumed" };
         page.field(
             "host",
-            &format!("{cores}, {} MiB of {} MiB memory to be had", host.memory_available_mib, host.memory_total_mib),
+            &format!("{cores}, {} MiB of {} MiB memory available", host.memory_available_mib, host.memory_total_mib),
         );
         page.field(
             "guests run",
@@ -75,7 +75,7 @@ impl Plan {
             format!("{given} on {cores}, {:.1} per core", over.ratio)
         } else {
             format!(
-                "{given} on {cores}, counted as {}: nodes form one after the other, and the one at work leaves no core idle",
+                "{given} on {cores}, counted as {}: nodes join one at a time, so the busy one can use all cores",
                 over.vcpus
             )
         };
@@ -107,7 +107,7 @@ impl Plan {
         if self.dhcp.is_empty() {
             return;
         }
-        page.title("DHCP servers, the harness's own");
+        page.title("DHCP servers (provided by the harness)");
         for server in &self.dhcp {
             let at = format!("{}/{} at {}", server.address, server.prefix, server.mac);
             let port = format!("switch {} port {}", server.switch, server.port);
@@ -154,7 +154,7 @@ impl Plan {
         page.title("steps");
         page.line(1, &format!("{:>2}  {:>9}  {:<20}  {}", "", "deadline", "on", "step"));
         for step in &self.steps {
-            let always = if step.step.always { " (after a failure, too)" } else { "" };
+            let always = if step.step.always { " (also after a failure)" } else { "" };
             let before = if step.before_k3s { " (before k3s starts)" } else { "" };
             let mut line = |number: &str, step: &StepPlan, name: &str| {
                 let (deadline, on) = (duration(step.deadline_ms), self.place_of(step));
@@ -193,7 +193,7 @@ impl NodePlan {
             match self.joins {
                 Joins::AtStart => "",
                 Joins::First => ", started before the first server",
-                Joins::Later => ", joins when a step says so",
+                Joins::Later => ", joins in a later step",
             }
         ));
         let mgmt = &self.mgmt;
@@ -203,7 +203,7 @@ impl NodePlan {
         dev(page, &mgmt.interface, mgmt.mac.to_string(), format!("{}/{}, management (SSH)", mgmt.address, mgmt.prefix));
         for nic in &self.nics {
             let bond = self.bond.iter().find(|bond| bond.members.contains(&nic.name));
-            let bond = bond.map(|bond| format!(", leg of {}", bond.name)).unwrap_or_default();
+            let bond = bond.map(|bond| format!(", member of {}", bond.name)).unwrap_or_default();
             dev(page, &nic.name, nic.mac.to_string(), format!("{} port {}{bond}", nic.switch, nic.port));
         }
         if let Some(bond) = &self.bond {
@@ -233,14 +233,14 @@ impl NodePlan {
         }
         if !self.files.is_empty() {
             page.blank();
-            page.line(1, "files of the scenario");
+            page.line(1, "files from the scenario");
             for file in &self.files {
                 let digest = file.sha256.get(..12).unwrap_or_default();
                 page.line(3, &format!("{} {}  {} bytes, sha256 {digest}", file.mode, file.path, file.bytes));
             }
         }
         page.blank();
-        page.line(1, "must hold in the guest before k3s starts");
+        page.line(1, "checked in the guest before k3s starts");
         for check in &self.checks {
             page.line(3, &describe(check));
         }
@@ -254,11 +254,11 @@ impl NodePlan {
 
 fn membership(port: &PortSpec) -> String {
     let tagged = match port.tagged_vlans.as_slice() {
-        [] => "no VLAN tagged".to_owned(),
+        [] => "no tagged VLANs".to_owned(),
         vlans => format!("tagged {}", vlans.iter().map(u16::to_string).collect::<Vec<_>>().join(" ")),
     };
     match port.native_vlan {
-        Some(0) => format!("{tagged}, untagged passes"),
+        Some(0) => format!("{tagged}, untagged allowed"),
         Some(vlan) => format!("{tagged}, untagged is VLAN {vlan}"),
         None => format!("{tagged}, untagged dropped"),
     }
@@ -268,12 +268,12 @@ fn describe(check: &GuestCheck) -> String {
     match check {
         GuestCheck::Nic { interface, mac } => format!("{interface} is {mac}"),
         GuestCheck::Bond { interface, mode, members } => {
-            format!("{interface} is up in {mode}, with {}, one of them active", members.join(" and "))
+            format!("{interface} is up in {mode} mode with members {}, one of them active", members.join(" and "))
         }
         GuestCheck::Vlan { interface, parent, vlan } => format!("{interface} carries VLAN {vlan} on {parent}"),
         GuestCheck::Address { interface, address, prefix } => format!("{interface} is up with {address}/{prefix}"),
         GuestCheck::Reach { network, interface, node, address } => {
-            format!("{node} answers at {address} by {interface} (network {network})")
+            format!("{node} is reachable at {address} via {interface} (network {network})")
         }
     }
 }

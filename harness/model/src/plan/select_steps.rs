@@ -61,7 +61,7 @@ impl Plan {
             Some(0) => format!("step {to}"),
             Some(_) => format!("steps {from} to {to}"),
         };
-        self.caveats.push(format!("{left_out} of the scenario: left out, and not tested"));
+        self.caveats.push(format!("{left_out} of the scenario: skipped and not tested"));
     }
 
     /// Checks that the steps from number `first` on need no value saved by, and no node joined by, an earlier step.
@@ -82,7 +82,7 @@ impl Plan {
                 }
                 let joined = |name: &str| with_all.is_in(name) && !without.is_in(name);
                 if let Some(node) = self.nodes.iter().find(|node| joined(&node.name) && step.names_node(&node.name)) {
-                    return Err(needs(format!("one of them has {} join the cluster", node.name)));
+                    return Err(needs(format!("one of them joins {} to the cluster", node.name)));
                 }
                 without.check(step).map_err(|refusal| needs(refusal.to_string()))?;
                 with_all.apply_step(step);
@@ -124,21 +124,21 @@ mod tests {
         ]);
         let all = only([1, 6], &steps).unwrap();
         let omissions =
-            |plan: &Plan| plan.caveats.iter().filter(|text| text.contains("left out")).cloned().collect::<Vec<_>>();
+            |plan: &Plan| plan.caveats.iter().filter(|text| text.contains("skipped")).cloned().collect::<Vec<_>>();
         assert_eq!((all.steps.len(), omissions(&all).len()), (6, 0));
         assert_eq!(only([2, 6], &steps).unwrap(), all, "the first step is before k3s starts");
-        assert!(only([5, 6], &steps).unwrap_err().starts_with("step `6 run echo $TOKEN` cannot do without"));
+        assert!(only([5, 6], &steps).unwrap_err().starts_with("step `6 run echo $TOKEN` depends on the skipped"));
 
         let refused = |numbers| only(numbers, &steps).unwrap_err();
-        assert_eq!(refused([7, 7]), "simple has 6 steps, and no step 7");
-        assert_eq!(refused([4, 3]), "step 3 comes before step 4, so that no step is left");
+        assert_eq!(refused([7, 7]), "step 7 does not exist: simple has 6 steps");
+        assert_eq!(refused([4, 3]), "no steps to run: step 3 comes before step 4");
 
         let one = only([5, 5], &steps).unwrap();
         let labels: Vec<String> = one.steps.iter().map(StepPlan::label).collect();
         assert_eq!(labels, ["1 prepare", "5 run true"]);
         assert_eq!(one.steps[1].nodes, ["server-1"], "server-2 has not joined");
         assert!(one.is_used_as_token("TOKEN"));
-        let left_out = |steps: &str| format!("{steps} of the scenario: left out, and not tested");
+        let left_out = |steps: &str| format!("{steps} of the scenario: skipped and not tested");
         assert_eq!(omissions(&one), [left_out("step 6"), left_out("steps 2 to 4")]);
     }
 
@@ -150,12 +150,12 @@ mod tests {
             (&save, json!({"run": "true", "on": "$NAME"}), "one of them saves $NAME"),
             (&save, json!({"wait": "node/$NAME", "for": "Present"}), "one of them saves $NAME"),
             (&save, json!({"host": "ping \"${NAME}\""}), "one of them saves $NAME"),
-            (&join, json!({"run": "true", "on": "server-2"}), "one of them has server-2 join the cluster"),
-            (&join, json!({"wait": "node/server-2", "for": "Ready"}), "one of them has server-2 join the cluster"),
+            (&join, json!({"run": "true", "on": "server-2"}), "one of them joins server-2 to the cluster"),
+            (&join, json!({"wait": "node/server-2", "for": "Ready"}), "one of them joins server-2 to the cluster"),
             (&join, json!({"k3s": "leave", "on": "server-1"}), "the last server cannot leave the cluster"),
         ] {
             let error = only([3, 3], &json!([left_out, step])).expect_err(why);
-            assert!(error.contains(" cannot do without the steps before number 3, which are left out: "), "{error}");
+            assert!(error.contains(" depends on the skipped steps before step 3: "), "{error}");
             assert!(error.starts_with("step `3 ") && error.contains(why), "{error}");
         }
         let again = json!([save, save, {"run": "echo $NAME $NAMES", "on": "$NAME"}]);

@@ -8,15 +8,15 @@ use support::text::millis;
 use crate::plan::model::{NodePlan, Plan, TimingPlan};
 use crate::plan::phases::{factor, scale};
 
-/// A step, with its place in the run.
+/// A step, with its number, nodes and deadline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct StepPlan {
-    /// Its number, from 1, over all steps of the scenario.
+    /// Its number among all steps of the scenario, starting at 1.
     pub number: usize,
-    /// Whether it is carried out before k3s starts, and not once the cluster has formed.
+    /// Whether it runs before k3s starts, rather than after the cluster has formed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub before_k3s: bool,
-    /// What outputs and reports call it.
+    /// Its name in output and reports.
     pub name: String,
     /// The nodes it targets; empty if only a variable names them.
     pub nodes: Vec<String>,
@@ -24,7 +24,7 @@ pub struct StepPlan {
     pub deadline_ms: u64,
     /// The deadline on hardware KVM with a core per vCPU.
     pub base_ms: u64,
-    /// The steps that are carried out while this one lasts.
+    /// The steps that run while this one is in effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub during: Vec<StepPlan>,
     /// The step as it is written.
@@ -115,7 +115,10 @@ pub(super) fn space_lookalike_warnings(steps: &[StepPlan]) -> impl Iterator<Item
     all.filter_map(|(planned, step)| {
         let (command, _) = step.action.program()?;
         let blank = support::text::yaml::space_lookalike(command)?;
-        Some(format!("step {}: the command has {blank}, which a shell takes for a letter", planned.number))
+        Some(format!(
+            "step {}: the command contains {blank}, which the shell does not treat as a space",
+            planned.number
+        ))
     })
 }
 
@@ -321,8 +324,8 @@ mod tests {
         let cut = until(1);
         assert_eq!(cut.steps, plan.steps[..1]);
         assert_eq!(until(0), cut, "the cluster forms by the steps before k3s starts");
-        assert_eq!(cut.caveats.last().unwrap(), "steps 2 to 3 of the scenario: left out, and not tested");
-        assert_eq!(until(2).caveats.last().unwrap(), "step 3 of the scenario: left out, and not tested");
+        assert_eq!(cut.caveats.last().unwrap(), "steps 2 to 3 of the scenario: skipped and not tested");
+        assert_eq!(until(2).caveats.last().unwrap(), "step 3 of the scenario: skipped and not tested");
     }
 
     #[test]

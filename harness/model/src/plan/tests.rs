@@ -201,7 +201,7 @@ fn node_that_joins_later_is_not_an_initial_member() {
     );
     let nodes = |members| plan.variables(&members)[0].1.clone();
     assert_eq!([nodes(plan.before_k3s()), nodes(plan.formed())], ["server-1 server-2", "server-1"]);
-    assert!(plan.render_text().contains("joins when a step says so"));
+    assert!(plan.render_text().contains("joins in a later step"));
 }
 
 #[test]
@@ -436,10 +436,10 @@ fn shared_flags_reach_only_roles_that_support_them_and_warn_otherwise() {
     }
     assert!(has(Role::Agent, "disable-apiserver-lb") && !has(Role::Server, "disable-apiserver-lb"));
     assert!(has(Role::Server, "etcd-s3") && !has(Role::Agent, "etcd-s3"));
-    let warnings: Vec<&String> = plan.warnings.iter().filter(|warning| warning.contains("are not given")).collect();
+    let warnings: Vec<&String> = plan.warnings.iter().filter(|warning| warning.contains("not passing")).collect();
     let expected = [
-        "servers are not given `disable-apiserver-lb`, said for all nodes: `k3s server` is not known to have such a flag",
-        "agents are not given `etcd-s3`, `tls-san`, said for all nodes: `k3s agent` is not known to have such a flag",
+        "not passing `disable-apiserver-lb` to servers: not known to be supported by `k3s server`",
+        "not passing `etcd-s3`, `tls-san` to agents: not known to be supported by `k3s agent`",
     ];
     assert_eq!(warnings, expected);
 }

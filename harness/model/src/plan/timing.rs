@@ -102,14 +102,15 @@ impl TimingPlan {
     #[must_use]
     pub fn caveat(&self) -> Option<String> {
         let etcd = match self.etcd_factor {
-            1 if self.etcd_arg_missing => " (but for etcd's: this k3s has no --etcd-arg)".to_owned(),
+            1 if self.etcd_arg_missing => " (except etcd's: this k3s has no --etcd-arg)".to_owned(),
             1 => String::new(),
-            factor => format!(" (etcd's {factor} times)"),
+            factor => format!(" ({factor} times for etcd)"),
         };
         let gate = if self.csi_gate_closed { ", and CSI migration is off" } else { "" };
         let factor = self.factor;
-        (factor > 1)
-            .then(|| format!("k3s's own time-outs are not tested: here they are {factor} times as long{etcd}{gate}"))
+        (factor > 1).then(|| {
+            format!("k3s's default timeouts are not tested: this run makes them {factor} times as long{etcd}{gate}")
+        })
     }
 
     /// The arguments for a server's components, each with k3s's flag for it. How often a kubelet reports its node's status is
@@ -209,11 +210,13 @@ mod tests {
             assert_eq!(plan.args().iter().any(|(flag, _)| *flag == "etcd-arg"), etcd, "{plan:?}");
             assert_eq!(plan.election_ms(), if etcd { 20_000 } else { 5_000 });
         }
-        assert!(of("simple", true).caveat().unwrap().ends_with("here they are 8 times as long (etcd's 4 times)"));
+        assert!(
+            of("simple", true).caveat().unwrap().ends_with("this run makes them 8 times as long (4 times for etcd)")
+        );
         assert!(of("simple", false).caveat().unwrap().contains("no --etcd-arg"));
         assert_eq!(
             of("smoke", false).caveat().unwrap(),
-            "k3s's own time-outs are not tested: here they are 8 times as long"
+            "k3s's default timeouts are not tested: this run makes them 8 times as long"
         );
     }
 
@@ -226,7 +229,7 @@ mod tests {
         assert_eq!(of(8.0, true).kubelet_args(), Some(("kubelet-arg", "feature-gates=CSIMigration=false")));
         assert_eq!(
             of(8.0, true).caveat().unwrap(),
-            "k3s's own time-outs are not tested: here they are 8 times as long, and CSI migration is off"
+            "k3s's default timeouts are not tested: this run makes them 8 times as long, and CSI migration is off"
         );
         assert_eq!(of(8.0, false).kubelet_args(), None);
         assert_eq!(of(1.0, true).kubelet_args(), None);

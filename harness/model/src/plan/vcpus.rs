@@ -56,11 +56,11 @@ pub(super) fn oversubscription(vcpus: &[NodeVcpus], cores: u32, all_auto: bool, 
     let ratio = f64::from(counted) / f64::from(cores.max(1));
     let instead = if all_auto { "fewer nodes" } else { "`vcpus: auto`, fewer nodes" };
     let hangs = accel == Accel::Tcg && vcpus.iter().any(|node| node.given > EMULATED_PER_CORE_MAX * cores.max(1));
-    let hangs = if hangs { ", guests that hang as they boot" } else { "" };
+    let hangs = if hangs { ", boot hangs" } else { "" };
     let warning = (ratio > 1.0).then(|| {
         format!(
             "the nodes ask for {counted} vCPUs, the host has {}: oversubscribed {ratio:.1} times (FM-5); \
-             expect slow boots{hangs} and lost etcd leases, or use {instead} or a larger host",
+             expect slow boots{hangs} and lost etcd leases; try {instead} or a larger host",
             support::text::count_of(cores, "core")
         )
     });
@@ -111,13 +111,13 @@ mod tests {
         assert!((over.ratio - 2.0).abs() < f64::EPSILON);
         let warning = over.warning.unwrap();
         assert!(warning.contains("8 vCPUs") && warning.contains("4 cores") && warning.contains("FM-5"), "{warning}");
-        assert!(warning.contains("use `vcpus: auto`") && !warning.contains("hang"), "{warning}");
+        assert!(warning.contains("try `vcpus: auto`") && !warning.contains("hang"), "{warning}");
         // The warning does not advise `vcpus: auto` if every node has it already.
         let warning = oversubscription(&nodes(&[1, 1, 1]), 2, true, Accel::Tcg).warning.unwrap();
-        assert!(!warning.contains("auto") && warning.contains("use fewer nodes or a larger host"), "{warning}");
+        assert!(!warning.contains("auto") && warning.contains("try fewer nodes or a larger host"), "{warning}");
         for (vcpus, accel, hangs) in [(8, Accel::Tcg, true), (8, Accel::Kvm, false), (4, Accel::Tcg, false)] {
             let warning = oversubscription(&nodes(&[vcpus]), 2, false, accel).warning.unwrap();
-            assert_eq!(warning.contains("slow boots, guests that hang as they boot and lost"), hangs, "{warning}");
+            assert_eq!(warning.contains("slow boots, boot hangs and lost"), hangs, "{warning}");
         }
     }
 }

@@ -62,20 +62,20 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
     check_name(&scenario.image, &path!["image"], doc)?;
     for (index, images) in scenario.airgap_images.each().iter().enumerate() {
         if let Err(error) = images.version(&scenario.k3s) {
-            let expected = "`release:VERSION`, `file:images.tar.zst` beside the scenario, or `none`";
+            let expected = "`release:VERSION`, `file:images.tar.zst` in the scenario's folder, or `none`";
             return Err(doc.at(&airgap_path(&scenario.airgap_images, index), error.to_string()).expected(expected));
         }
     }
     if scenario.registries.len() > MAX_REGISTRIES {
-        let message = format!("{} registries", scenario.registries.len());
+        let message = format!("too many registries ({})", scenario.registries.len());
         return Err(doc.at(&path!["registries"], message).expected(format!("at most {MAX_REGISTRIES}")));
     }
     if !(1..=MAX_NODES).contains(&scenario.nodes.len()) {
-        let message = format!("{} nodes", scenario.nodes.len());
+        let message = format!("invalid number of nodes ({})", scenario.nodes.len());
         return Err(doc.at(&path!["nodes"], message).expected(format!("1 to {MAX_NODES}")));
     }
     if scenario.settle_ms > MAX_SETTLE_MS {
-        let message = format!("a settle period of {} ms", scenario.settle_ms);
+        let message = format!("the settle period of {} ms is too long", scenario.settle_ms);
         return Err(doc.at(&path!["settle_ms"], message).expected(format!("0 to {MAX_SETTLE_MS}")));
     }
     for index in 0..scenario.nodes.len() {
@@ -84,7 +84,7 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
     let at_start = scenario.nodes.iter().filter(|node| node.joins.forms_cluster());
     let servers = at_start.filter(|node| node.role == Role::Server).count();
     if scenario.datastore == Datastore::Sqlite && servers > 1 {
-        let message = format!("SQLite is for one server, and there are {servers}");
+        let message = format!("SQLite supports only one server, found {servers}");
         return Err(doc.at(&path!["datastore"], message).expected("`etcd`, or the endpoint of a database"));
     }
     check_without_cluster(scenario, doc)?;
@@ -93,7 +93,7 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
     node_files::environment(&scenario.environment, &path!["environment"], doc)?;
     node_files::check(&scenario.files, &path!["files"], doc)?;
     if scenario.disable.len() > MAX_DISABLED {
-        let message = format!("{} components", scenario.disable.len());
+        let message = format!("too many components ({})", scenario.disable.len());
         return Err(doc.at(&path!["disable"], message).expected(format!("at most {MAX_DISABLED}")));
     }
     let mut disabled = BTreeSet::new();
@@ -101,22 +101,22 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
         check_name(component, &path!["disable", index], doc)?;
         if !disabled.insert(component) {
             let message = format!("`{component}` is disabled twice");
-            return Err(doc.at(&path!["disable", index], message).expected("each component once"));
+            return Err(doc.at(&path!["disable", index], message).expected("no duplicates"));
         }
     }
     for (index, phase) in scenario.without.iter().enumerate() {
         if !PREVENTIONS.contains(phase) {
-            let message = format!("a run cannot go without `{phase}`");
+            let message = format!("phase `{phase}` cannot be skipped");
             return Err(doc.at(&path!["without", index], message).expected("`sanitize`, `prewarm` or `settle`"));
         }
     }
     if scenario.expect.outcome == ExpectedOutcome::Pass && scenario.expect.phase.is_some() {
-        let message = "a pass ends in no particular phase";
-        return Err(doc.at(&path!["expect", "phase"], message).expected("a phase only with `outcome: failure`"));
+        let message = "`phase` cannot be used with `outcome: pass`";
+        return Err(doc.at(&path!["expect", "phase"], message).expected("`outcome: failure`, or no `phase`"));
     }
     if scenario.expect.outcome == ExpectedOutcome::Pass && scenario.expect.message.is_some() {
-        let message = "a pass says nothing in particular";
-        return Err(doc.at(&path!["expect", "message"], message).expected("a message only with `outcome: failure`"));
+        let message = "`message` cannot be used with `outcome: pass`";
+        return Err(doc.at(&path!["expect", "message"], message).expected("`outcome: failure`, or no `message`"));
     }
     steps::check(scenario, doc)
 }
@@ -140,8 +140,8 @@ fn check_without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), Y
     ];
     match k3s_fields.iter().find(|(_, is_set)| *is_set && !scenario.has_cluster()) {
         Some((field, _)) => {
-            let message = format!("`{field}` is for a cluster, and all machines here are helpers");
-            Err(doc.at(&path![*field], message).expected("a server among the nodes, or no such field"))
+            let message = format!("`{field}` requires a cluster, but all nodes are helpers");
+            Err(doc.at(&path![*field], message).expected(format!("a node with `role: server`, or no `{field}`")))
         }
         None => Ok(()),
     }
@@ -157,15 +157,13 @@ fn check_joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(
             refused("only an agent can be started before the first server", "`role: agent`, or no `joins`")
         }
         Joins::First if scenario.token.is_none() => refused(
-            "an agent that is started first cannot know the token that the first server makes",
+            "an agent with `joins: first` starts before the server has generated a token",
             "a `token` in the scenario",
         ),
         Joins::First => Ok(()),
-        Joins::Later if index == 0 => {
-            refused("the first node cannot join later", "this for nodes that join the first one")
-        }
+        Joins::Later if index == 0 => refused("the first node cannot join later", "`joins: later` only on other nodes"),
         Joins::Later if !node.role.in_cluster() => {
-            refused("a helper joins no cluster", "this for nodes that join the first one")
+            refused("a helper cannot join the cluster", "`joins: later` only on servers and agents")
         }
         Joins::Later => Ok(()),
     }
@@ -176,33 +174,33 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
     let node = &scenario.nodes[index];
     check_name(&node.name, &path!["nodes", index, "name"], doc)?;
     if node.name == "localhost" {
-        let message = "a node cannot be called localhost";
-        return Err(doc.at(&path!["nodes", index, "name"], message).expected("a name of its own"));
+        let message = "a node cannot be named localhost";
+        return Err(doc.at(&path!["nodes", index, "name"], message).expected("another name, such as server-1"));
     }
     if scenario.nodes[..index].iter().any(|other| other.name == node.name) {
-        let message = format!("two nodes are called `{}`", node.name);
-        return Err(doc.at(&path!["nodes", index, "name"], message).expected("a name per node"));
+        let message = format!("duplicate node name `{}`", node.name);
+        return Err(doc.at(&path!["nodes", index, "name"], message).expected("unique names"));
     }
     if index == 0 && node.role != Role::Server && scenario.has_cluster() {
-        let message = "the first node is no server";
-        return Err(doc.at(&path!["nodes", 0, "role"], message).expected("`server`: the others join the first node"));
+        let message = "the first node must be a server";
+        return Err(doc.at(&path!["nodes", 0, "role"], message).expected("`server`, because the other nodes join it"));
     }
     check_joins(scenario, index, doc)?;
     // The parser also catches this. This check covers scenarios built in code.
     if let Vcpus::Count(count) = node.vcpus
         && !(1..=64).contains(&count)
     {
-        let message = format!("{count} vCPUs");
+        let message = format!("invalid number of vCPUs ({count})");
         return Err(doc.at(&path!["nodes", index, "vcpus"], message).expected("`auto` or 1 to 64"));
     }
     if !(256..=65_536).contains(&node.memory_mib) {
-        let message = format!("{} MiB of memory", node.memory_mib);
+        let message = format!("memory size of {} MiB is out of range", node.memory_mib);
         return Err(doc.at(&path!["nodes", index, "memory_mib"], message).expected("256 to 65536"));
     }
     if let Some(other) = &node.seed_of
         && (other == &node.name || !scenario.nodes.iter().any(|one| &one.name == other))
     {
-        let message = format!("`{other}` is no other node of this scenario");
+        let message = format!("`{other}` is not another node in this scenario");
         return Err(doc.at(&path!["nodes", index, "seed_of"], message).expected("the name of another node"));
     }
     let k3s_fields = [
@@ -211,8 +209,8 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
         ("environment", !node.environment.is_empty()),
     ];
     if let Some((field, _)) = k3s_fields.iter().find(|(_, is_set)| *is_set && !node.role.in_cluster()) {
-        let message = format!("`{}` is a helper and has no k3s", node.name);
-        return Err(doc.at(&path!["nodes", index, *field], message).expected("this for nodes of the cluster only"));
+        let message = format!("`{}` is a helper and does not run k3s", node.name);
+        return Err(doc.at(&path!["nodes", index, *field], message).expected("this field only on servers and agents"));
     }
     k3s::check(node.k3s_flags(), &path!["nodes", index], doc)?;
     k3s::check_join_port(scenario, node.k3s_flags(), &path!["nodes", index], doc)?;
@@ -234,41 +232,41 @@ pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlEr
         // Names become part of socket paths, whose length is limited.
         if switch.len() > 16 {
             return Err(doc
-                .at(&path!["switches", index], "the switch's name is too long")
-                .expected("up to 16 letters"));
+                .at(&path!["switches", index], "the switch name is too long")
+                .expected("at most 16 characters"));
         }
         if !switches.insert(switch.as_str()) {
-            let message = format!("two switches are called `{switch}`");
-            return Err(doc.at(&path!["switches", index], message).expected("a name per switch"));
+            let message = format!("duplicate switch name `{switch}`");
+            return Err(doc.at(&path!["switches", index], message).expected("unique names"));
         }
         if !profile.nics.iter().any(|nic| nic.switch == *switch) {
             let message = format!("no NIC is plugged into switch `{switch}`");
-            return Err(doc.at(&path!["switches", index], message).expected("every switch in use"));
+            return Err(doc.at(&path!["switches", index], message).expected("at least one NIC on each switch"));
         }
     }
     if profile.joined && profile.switches.len() < 2 {
-        let message = "one switch cannot be joined to another";
-        return Err(doc.at(&path!["joined"], message).expected("two switches or more, or `joined: false`"));
+        let message = "`joined` is set, but there is only one switch";
+        return Err(doc.at(&path!["joined"], message).expected("at least two switches, or `joined: false`"));
     }
     count(profile.nics.len(), 8, "nics", doc)?;
     let mut interfaces = BTreeSet::from(RESERVED_INTERFACES);
     for (index, nic) in profile.nics.iter().enumerate() {
         interface(&nic.name, &path!["nics", index, "name"], doc)?;
         if !interfaces.insert(&nic.name) {
-            let message = format!("the interface `{}` is taken", nic.name);
+            let message = format!("the interface name `{}` is already in use", nic.name);
             return Err(doc
                 .at(&path!["nics", index, "name"], message)
-                .expected("a name of its own; eth0 is the management NIC, cni0 flannel's bridge"));
+                .expected("a unique name; eth0 is the management NIC, and cni0 is flannel's bridge"));
         }
         // The kernel names the NICs eth1, eth2 and so on, in order, and will not rename one to the name of another.
         if let Some(number) = nic.name.strip_prefix("eth").and_then(|number| number.parse::<usize>().ok())
             && number != index + 1
             && number <= profile.nics.len()
         {
-            let message = format!("the kernel gives the name `{}` to NIC {number}", nic.name);
+            let message = format!("the kernel assigns the name `{}` to NIC {number}", nic.name);
             return Err(doc
                 .at(&path!["nics", index, "name"], message)
-                .expected(format!("`eth{}` here, or names of your own, such as `lan0`", index + 1)));
+                .expected(format!("`eth{}` here, or a custom name such as `lan0`", index + 1)));
         }
         check_known(&nic.switch, "switch", &profile.switches, &path!["nics", index, "switch"], doc)?;
     }
@@ -276,24 +274,24 @@ pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlEr
     if let Some(bond) = &profile.bond {
         interface(&bond.name, &path!["bond", "name"], doc)?;
         if !interfaces.insert(&bond.name) {
-            let message = format!("the interface `{}` is taken", bond.name);
-            return Err(doc.at(&path!["bond", "name"], message).expected("a name of its own"));
+            let message = format!("the interface name `{}` is already in use", bond.name);
+            return Err(doc.at(&path!["bond", "name"], message).expected("a unique name, such as bond0"));
         }
         if bond.members.len() < 2 {
             return Err(doc
-                .at(&path!["bond", "members"], "a bond of fewer than two NICs")
-                .expected("two members or more"));
+                .at(&path!["bond", "members"], "the bond has too few members")
+                .expected("at least two NICs"));
         }
         let mut members = BTreeSet::new();
         for (index, member) in bond.members.iter().enumerate() {
             check_known(member, "NIC", &nics, &path!["bond", "members", index], doc)?;
             if !members.insert(member) {
-                let message = format!("`{member}` is a member twice");
-                return Err(doc.at(&path!["bond", "members", index], message).expected("each NIC once"));
+                let message = format!("duplicate bond member `{member}`");
+                return Err(doc.at(&path!["bond", "members", index], message).expected("no duplicates"));
             }
         }
         if !(10..=1000).contains(&bond.miimon_ms) {
-            let message = format!("a link check every {} ms", bond.miimon_ms);
+            let message = format!("link check interval of {} ms is out of range", bond.miimon_ms);
             return Err(doc.at(&path!["bond", "miimon_ms"], message).expected("10 to 1000"));
         }
     }
@@ -313,12 +311,12 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
     for (index, network) in profile.networks.iter().enumerate() {
         check_name(&network.name, &path!["networks", index, "name"], doc)?;
         if !names.insert(network.name.as_str()) {
-            let message = format!("two networks are called `{}`", network.name);
-            return Err(doc.at(&path!["networks", index, "name"], message).expected("a name per network"));
+            let message = format!("duplicate network name `{}`", network.name);
+            return Err(doc.at(&path!["networks", index, "name"], message).expected("unique names"));
         }
         let parent = &path!["networks", index, "parent"];
         if members.contains(&network.parent) {
-            let message = format!("`{}` is a bond's member and carries no network of its own", network.parent);
+            let message = format!("`{}` is a bond member and cannot carry a network directly", network.parent);
             return Err(doc.at(parent, message).expected(one_of(&parents)));
         }
         check_known(&network.parent, "interface", &parents, parent, doc)?;
@@ -330,7 +328,9 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
             let what = network.vlan.map_or_else(|| "untagged traffic".to_owned(), |vlan| format!("VLAN {vlan}"));
             let message = format!("two networks use {what} on `{}`", network.parent);
             let field = if network.vlan.is_some() { "vlan" } else { "parent" };
-            return Err(doc.at(&path!["networks", index, field], message).expected("a VLAN per network"));
+            return Err(doc
+                .at(&path!["networks", index, field], message)
+                .expected("a different VLAN for each network"));
         }
         subnets(network, index, &mut taken, doc)?;
     }
@@ -338,10 +338,10 @@ fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result
         let Some(lease_s) = network.lease_s else { continue };
         let place = &path!["networks", index, "lease_s"];
         if network.addresses != Addressing::Dhcp {
-            return Err(doc.at(place, "a lease without DHCP").expected("`lease_s` only with `addresses: dhcp`"));
+            return Err(doc.at(place, "`lease_s` requires DHCP").expected("`addresses: dhcp`, or no `lease_s`"));
         }
         if !LEASE_S.contains(&lease_s) {
-            let message = format!("a lease of {lease_s} s");
+            let message = format!("lease time of {lease_s} s is out of range");
             return Err(doc.at(place, message).expected(format!("{} to {}", LEASE_S.start(), LEASE_S.end())));
         }
     }
@@ -362,7 +362,7 @@ pub(super) fn compatibility(
             let capacity = subnet.hosts() - server;
             if (capacity as usize) < scenario.nodes.len() {
                 let message = format!(
-                    "{subnet} has room for {}{}, scenario `{}` has {}",
+                    "{subnet} has room for {}{}, but scenario `{}` has {}",
                     support::text::count_of(capacity, "node"),
                     if server > 0 { " besides its DHCP server" } else { "" },
                     scenario.name,
@@ -391,8 +391,8 @@ pub(super) fn compatibility(
                     && profile.networks.iter().any(|this| this.name == *network && this.parent == other.parent)
             });
             if let Some(other) = clash {
-                let message = format!("VLAN {vlan} is network `{}`'s on the same interface", other.name);
-                return Err(scenario_doc.at(place, message).expected("a VLAN nothing else uses"));
+                let message = format!("VLAN {vlan} is already used by network `{}` on the same interface", other.name);
+                return Err(scenario_doc.at(place, message).expected("an unused VLAN"));
             }
         }
     }
@@ -403,7 +403,7 @@ fn count(have: usize, max: usize, field: &str, doc: Document<'_>) -> Result<(), 
     if (1..=max).contains(&have) {
         return Ok(());
     }
-    Err(doc.at(&path![field], format!("{have} {field}")).expected(format!("1 to {max}")))
+    Err(doc.at(&path![field], format!("invalid number of {field} ({have})")).expected(format!("1 to {max}")))
 }
 
 fn check_vlan_id(vlan: u16, max: u16, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
@@ -411,7 +411,7 @@ fn check_vlan_id(vlan: u16, max: u16, path: &[Segment], doc: Document<'_>) -> Re
         return Ok(());
     }
     let exists = (1..=GUEST_VLAN_MAX).contains(&vlan);
-    let what = if exists { "is one vde_switch does not take" } else { "does not exist" };
+    let what = if exists { "is not supported by vde_switch" } else { "is out of range" };
     Err(doc.at(path, format!("VLAN {vlan} {what}")).expected(format!("1 to {max}")))
 }
 
@@ -419,12 +419,12 @@ fn check_vlan_interface(name: &str, path: &[Segment], doc: Document<'_>) -> Resu
     if name.len() <= MAX_INTERFACE_BYTES {
         return Ok(());
     }
-    let message = format!("the interface would be called `{name}`");
-    Err(doc.at(path, message).expected(format!("at most {MAX_INTERFACE_BYTES} letters")))
+    let message = format!("the interface name `{name}` is too long");
+    Err(doc.at(path, message).expected(format!("at most {MAX_INTERFACE_BYTES} characters")))
 }
 
 /// The rule for names: a lowercase host name label (RFC 1123, section 2.1).
-pub const NAME: &str = "1 to 63 of a-z, 0-9 and `-`, neither first nor last a `-` (RFC 1123)";
+pub const NAME: &str = "1 to 63 lowercase letters, digits or `-`, not starting or ending with `-` (RFC 1123)";
 
 /// Whether a text is a valid [`NAME`].
 #[must_use]
@@ -439,7 +439,7 @@ fn check_name(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), Yam
     if is_name(name) {
         return Ok(());
     }
-    Err(doc.at(path, format!("{name:?} is no usable name")).expected(NAME))
+    Err(doc.at(path, format!("invalid name {name:?}")).expected(NAME))
 }
 
 fn interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
@@ -449,15 +449,16 @@ fn interface(name: &str, path: &[Segment], doc: Document<'_>) -> Result<(), Yaml
     if ok {
         return Ok(());
     }
-    let expected = format!("a letter, then letters and digits, at most {MAX_INTERFACE_BYTES}, such as eth1");
-    Err(doc.at(path, format!("{name:?} is no name for an interface")).expected(expected))
+    let expected =
+        format!("up to {MAX_INTERFACE_BYTES} lowercase letters and digits, starting with a letter, such as eth1");
+    Err(doc.at(path, format!("invalid interface name {name:?}")).expected(expected))
 }
 
 fn check_description(text: &str, path: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if text.chars().count() <= 200 && !text.chars().any(char::is_control) {
         return Ok(());
     }
-    Err(doc.at(path, "not one line of text").expected("at most 200 characters"))
+    Err(doc.at(path, "invalid description").expected("a single line of at most 200 characters"))
 }
 
 fn check_known<S: AsRef<str>>(
@@ -471,13 +472,13 @@ fn check_known<S: AsRef<str>>(
         return Ok(());
     }
     let all: Vec<&str> = all.iter().map(AsRef::as_ref).collect();
-    let error = doc.at(path, format!("there is no {what} `{name}`")).did_you_mean(name, all.iter().copied());
+    let error = doc.at(path, format!("unknown {what} `{name}`")).did_you_mean(name, all.iter().copied());
     Err(error.expected(one_of(&all)))
 }
 
 pub(super) fn one_of(all: &[&str]) -> String {
     match all {
-        [] => "nothing here: there are none".to_owned(),
+        [] => "no value, because none are defined".to_owned(),
         [one] => format!("`{one}`"),
         many => format!("one of {}", many.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")),
     }

@@ -77,7 +77,7 @@ impl TryFrom<String> for Datastore {
         }
         // The message does not repeat the text, because it may contain a password.
         Err(format!(
-            "this is no datastore, expected `etcd`, `sqlite`, or an endpoint like http://db:2379 ({})",
+            "invalid datastore, expected `etcd`, `sqlite`, or an endpoint such as http://db:2379 (schemes: {})",
             SCHEMES.join(", ")
         ))
     }
@@ -90,7 +90,7 @@ impl JsonSchema for Datastore {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "Where a cluster keeps its objects: `etcd` of its servers, `sqlite` of its only server, or the endpoint of a database outside of it.",
+            "description": "Where the cluster stores its objects: embedded `etcd`, `sqlite` on a single server, or the endpoint of an external database.",
             "anyOf": [
                 { "enum": ["etcd", "sqlite"] },
                 { "type": "string", "pattern": format!("^({})://", SCHEMES.join("|")) },
@@ -111,7 +111,7 @@ mod tests {
         }
         for wrong in ["", "mysql", "etcd://db", "sqlite:///a", "http://a b", "http://a\"b", "http://a\\b"] {
             let refused = read(wrong).unwrap_err();
-            assert!(refused.starts_with("this is no datastore"), "{refused}");
+            assert!(refused.starts_with("invalid datastore"), "{refused}");
         }
     }
 }

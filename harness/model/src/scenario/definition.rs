@@ -170,7 +170,7 @@ pub enum Role {
     Server,
     /// Worker only.
     Agent,
-    /// A machine outside the cluster, without k3s: for a registry, a database, a client.
+    /// A machine outside the cluster, without k3s, such as a registry, a database or a client.
     Helper,
 }
 
@@ -236,7 +236,7 @@ impl schemars::JsonSchema for Vcpus {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "How many virtual CPUs a node gets: `auto`, which is what the plan finds sensible, or 1 to 64.",
+            "description": "How many virtual CPUs a node gets: 1 to 64, or `auto` to choose based on the host's cores.",
             "oneOf": [{ "const": "auto" }, { "type": "integer", "minimum": 1, "maximum": 64 }],
         })
     }
@@ -329,7 +329,7 @@ impl Timing {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Expect {
-    /// Pass or failure.
+    /// Whether the run is expected to pass or fail.
     #[serde(default)]
     pub outcome: ExpectedOutcome,
     /// The phase in which the failure is expected. If omitted, any phase matches.

@@ -26,41 +26,41 @@ const OWN_JOIN_PORT: &str = "9345";
 
 /// Flags reserved for the plan, each with the reason or an alternative.
 const RESERVED_FLAGS: &[(&str, &str)] = &[
-    ("server", "the plan knows which server each node joins"),
+    ("server", "the harness chooses which server each node joins"),
     ("token", "use the scenario's `token`"),
     ("token-file", "use the scenario's `token`"),
     ("agent-token", "nodes join with the first server's token"),
     ("agent-token-file", "nodes join with the first server's token"),
-    ("cluster-init", "the first node initialises the cluster"),
-    ("cluster-reset", "a run begins with a new cluster"),
-    ("cluster-reset-restore-path", "a run begins with a new cluster"),
-    ("node-name", "nodes are called what `nodes` says"),
-    ("with-node-id", "nodes are called what `nodes` says"),
-    ("node-ip", "addresses are the profile's"),
-    ("advertise-address", "addresses are the profile's"),
-    ("advertise-port", "the API is looked for on port 6443"),
-    ("https-listen-port", "the API is looked for on port 6443"),
-    ("apiserver-port", "the API is looked for on port 6443"),
-    (SUPERVISOR_PORT, "nodes join by port 6443, or by 9345 where the `k3s_config` of the scenario says so"),
-    ("bind-address", "the API is reached by 127.0.0.1, too"),
-    ("flannel-iface", "interfaces are the profile's"),
-    ("cluster-cidr", "profiles leave room for these addresses"),
-    ("service-cidr", "profiles leave room for these addresses"),
-    ("write-kubeconfig", "the administrator's kubeconfig is read from where k3s writes it by itself"),
-    ("write-kubeconfig-mode", "the administrator's kubeconfig is read from where k3s writes it by itself"),
-    ("data-dir", "k3s's state is looked for in /var/lib/rancher/k3s"),
-    ("config", "say here what is to be in it"),
-    ("log", "what k3s says is read from its journal"),
-    ("alsologtostderr", "what k3s says is read from its journal"),
+    ("cluster-init", "the first node initializes the cluster"),
+    ("cluster-reset", "every run starts with a new cluster"),
+    ("cluster-reset-restore-path", "every run starts with a new cluster"),
+    ("node-name", "node names come from `nodes`"),
+    ("with-node-id", "node names come from `nodes`"),
+    ("node-ip", "addresses come from the profile"),
+    ("advertise-address", "addresses come from the profile"),
+    ("advertise-port", "the API must listen on port 6443"),
+    ("https-listen-port", "the API must listen on port 6443"),
+    ("apiserver-port", "the API must listen on port 6443"),
+    (SUPERVISOR_PORT, "nodes join on port 6443, or on 9345 if it is set in the top-level `k3s_config`"),
+    ("bind-address", "the API must also be reachable on 127.0.0.1"),
+    ("flannel-iface", "interfaces come from the profile"),
+    ("cluster-cidr", "profiles reserve the default range"),
+    ("service-cidr", "profiles reserve the default range"),
+    ("write-kubeconfig", "the harness reads the admin kubeconfig from its default location"),
+    ("write-kubeconfig-mode", "the harness reads the admin kubeconfig from its default location"),
+    ("data-dir", "k3s must keep its state in /var/lib/rancher/k3s"),
+    ("config", "put the settings in `k3s_config`"),
+    ("log", "the harness reads k3s logs from the journal"),
+    ("alsologtostderr", "the harness reads k3s logs from the journal"),
     ("disable", "use the scenario's `disable`"),
     ("datastore-endpoint", "use the scenario's `datastore`"),
-    ("disable-agent", "every server is followed by its node, which it would not have"),
-    ("disable-api-server", "the plan goes by `disable-apiserver`"),
+    ("disable-agent", "the harness needs a Node object to track each server"),
+    ("disable-api-server", "use `disable-apiserver`"),
     // These are allowed in the places where the plan reads them: see `server_components`.
-    ("disable-apiserver", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
-    ("disable-controller-manager", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
-    ("disable-scheduler", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
-    ("disable-etcd", "the plan looks for it in the `k3s_config` of the scenario and its nodes"),
+    ("disable-apiserver", "set it in the `k3s_config` of the scenario or a node"),
+    ("disable-controller-manager", "set it in the `k3s_config` of the scenario or a node"),
+    ("disable-scheduler", "set it in the `k3s_config` of the scenario or a node"),
+    ("disable-etcd", "set it in the `k3s_config` of the scenario or a node"),
     ("rootless", "k3s runs as root"),
 ];
 
@@ -85,17 +85,17 @@ const SAME_AS_PLANNED: &[(&str, &str)] = &[
 
 /// Component arguments that are reserved for the plan.
 const RESERVED_ARGS: &[(&str, &str)] = &[
-    ("hostname-override", "nodes are called what `nodes` says"),
-    ("node-ip", "addresses are the profile's"),
-    ("advertise-address", "addresses are the profile's"),
-    ("name", "k3s names the members of etcd"),
-    ("data-dir", "k3s's state is looked for in /var/lib/rancher/k3s"),
-    ("wal-dir", "k3s's state is looked for in /var/lib/rancher/k3s"),
+    ("hostname-override", "node names come from `nodes`"),
+    ("node-ip", "addresses come from the profile"),
+    ("advertise-address", "addresses come from the profile"),
+    ("name", "k3s chooses the etcd member names"),
+    ("data-dir", "k3s must keep its state in /var/lib/rancher/k3s"),
+    ("wal-dir", "k3s must keep its state in /var/lib/rancher/k3s"),
     ("etcd-servers", "use the scenario's `datastore`"),
-    ("listen-peer-urls", "etcd is asked on its own ports"),
-    ("listen-client-urls", "etcd is asked on its own ports"),
-    ("listen-metrics-urls", "etcd is asked on its own ports"),
-    ("secure-port", "the API is looked for on port 6443"),
+    ("listen-peer-urls", "etcd must listen on its default ports"),
+    ("listen-client-urls", "etcd must listen on its default ports"),
+    ("listen-metrics-urls", "etcd must listen on its default ports"),
+    ("secure-port", "the API must listen on port 6443"),
 ];
 
 /// The value of a flag.
@@ -125,7 +125,7 @@ impl schemars::JsonSchema for FlagValue {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "The value of a flag, or a list of them.",
+            "description": "The value of a flag, or a list of values.",
             "oneOf": [
                 { "type": ["string", "boolean", "integer"] },
                 { "type": "array", "items": { "type": ["string", "boolean", "integer"] }, "maxItems": FLAGS_MAX },
@@ -155,9 +155,9 @@ impl<'de> Deserialize<'de> for FlagValue {
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str(if self.list {
-                    "a text, a whole number, true, false, or a list of them"
+                    "a string, a whole number, true, false, or a list of these"
                 } else {
-                    "a text, a whole number, true or false"
+                    "a string, a whole number, true or false"
                 })
             }
 
@@ -283,7 +283,7 @@ pub(super) fn check(flags: K3sFlags<'_>, place: &[Segment], doc: Document<'_>) -
     for (index, arg) in flags.args.iter().enumerate() {
         let place = at(&["k3s_args".into(), index.into()]);
         if !arg.starts_with("--") {
-            return Err(doc.at(&place, format!("`{arg}` is no flag")).expected("`--name=value` or `--name`"));
+            return Err(doc.at(&place, format!("invalid flag `{arg}`")).expected("`--name=value` or `--name`"));
         }
         let (name, value) = split(arg);
         if server_components::is_parts_flag(name) || is_join_port_flag(name, value) {
@@ -306,7 +306,7 @@ pub(super) fn check_join_port(
         flags.config.contains_key(SUPERVISOR_PORT) || flags.args.iter().any(|arg| split(arg).0 == SUPERVISOR_PORT);
     if is_named && scenario.k3s_flags().own_join_port().is_some() {
         let message = format!("the scenario sets `{SUPERVISOR_PORT}` for all nodes");
-        return Err(doc.at(place, message).expected("no such flag here"));
+        return Err(doc.at(place, message).expected("this flag only at the top level"));
     }
     Ok(())
 }
@@ -328,7 +328,7 @@ pub(super) fn check_config(config: &K3sConfig, place: &[Segment], doc: Document<
 
 fn check_count(count: usize, what: &str, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if count > FLAGS_MAX {
-        return Err(doc.at(place, format!("{count} {what}")).expected(format!("at most {FLAGS_MAX}")));
+        return Err(doc.at(place, format!("too many {what} ({count})")).expected(format!("at most {FLAGS_MAX}")));
     }
     Ok(())
 }
@@ -342,7 +342,7 @@ pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document
     unsafe_arg.map_or(Ok(()), |(name, arg)| {
         let place = [place, &["config".into(), name.as_str().into()]].concat();
         Err(doc
-            .at(&place, format!("`{arg}` cannot be passed to k3s's unit"))
+            .at(&place, format!("`{arg}` cannot be passed to k3s"))
             .expected(format!("letters, digits, spaces and {}", ALLOWED_PUNCTUATION.trim_end())))
     })
 }
@@ -350,13 +350,11 @@ pub(super) fn check_refused(config: &K3sConfig, place: &[Segment], doc: Document
 fn check_flag(name: &str, values: &[String], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     let plain = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     if !(1..=63).contains(&name.len()) || !name.bytes().all(plain) || name.starts_with('-') {
-        let expected = "the long name of a flag of k3s, without its dashes: `kubelet-arg`";
-        return Err(doc.at(place, format!("{name:?} is no name of a flag")).expected(expected));
+        let expected = "the long name of a k3s flag without leading dashes, such as `kubelet-arg`";
+        return Err(doc.at(place, format!("invalid flag name {name:?}")).expected(expected));
     }
     match reserved_flag_reason(name, values) {
-        Some(why) => {
-            Err(doc.at(place, format!("`{name}` conflicts with the plan")).expected(format!("no such flag: {why}")))
-        }
+        Some(why) => Err(doc.at(place, format!("flag `{name}` is reserved: {why}"))),
         None => Ok(()),
     }
 }
@@ -385,9 +383,7 @@ fn check_value(flag: &str, value: &str, place: &[Segment], doc: Document<'_>) ->
         return Err(doc.at(place, format!("{value:?} cannot be passed to k3s")).expected(expected));
     }
     match reserved_arg_reason(flag, value) {
-        Some((name, why)) => {
-            Err(doc.at(place, format!("`{name}` conflicts with the plan")).expected(format!("no such argument: {why}")))
-        }
+        Some((name, why)) => Err(doc.at(place, format!("argument `{name}` is reserved: {why}"))),
         None => Ok(()),
     }
 }

@@ -231,7 +231,7 @@ impl K3sFile {
     /// `at` points at the inline content, or at the name of the source file.
     fn new(file: &NodeFile, bytes: &[u8], name: String, roles: &[Role], at: Place) -> Result<Self, YamlError> {
         let text = std::str::from_utf8(bytes)
-            .map_err(|error| error_at(&at, format!("{} is to be YAML, and is no text: {error}", file.path)))?;
+            .map_err(|error| error_at(&at, format!("{} must be YAML, but is not valid UTF-8: {error}", file.path)))?;
         let inline = file.from.is_none().then_some(at);
         Ok(Self { path: file.path.clone(), text: text.to_owned(), name, inline, roles: roles.to_vec() })
     }
@@ -240,7 +240,7 @@ impl K3sFile {
     /// its message gives the line.
     fn finding(&self, error: YamlError) -> YamlError {
         let Some(inline) = &self.inline else { return error };
-        let message = format!("in line {} of {}: {}", error.line, self.path, error.message);
+        let message = format!("line {} of {}: {}", error.line, self.path, error.message);
         YamlError { expected: error.expected, suggestion: error.suggestion, ..error_at(inline, message) }
     }
 
@@ -259,7 +259,7 @@ impl K3sFile {
             let missing = |object: &Mapping| ["apiVersion", "kind"].into_iter().find(|key| !has_key(object, key));
             let object = part.value.filter(|object| !object.is_empty());
             if let Some(key) = object.as_ref().and_then(missing) {
-                let message = format!("this is no Kubernetes object: it has no `{key}`");
+                let message = format!("not a Kubernetes object: `{key}` is missing");
                 let error = YamlError::at_position(&self.text, &self.name, (part.line, part.column), message);
                 return Err(self.finding(error));
             }
@@ -280,13 +280,13 @@ impl K3sFile {
                 let components = values.iter().flat_map(|value| value.split(','));
                 warnings.extend(components.filter_map(|component| unknown_component(loaded, component, at.clone())));
             } else if OVERRIDDEN.contains(&flag.as_str()) {
-                let message = format!("`{flag}` has no effect here: the plan says it on k3s's command line");
+                let message = format!("`{flag}` has no effect here: the harness sets it on the k3s command line");
                 warnings.push(as_warning(&self.finding(error_at(&at, message))));
             } else if let Some((name, why)) = reserved_flag_reason(&flag, &values)
                 .map(|why| (flag.as_str(), why))
                 .or_else(|| values.iter().find_map(|value| reserved_arg_reason(&flag, value)))
             {
-                let message = format!("`{name}` may undo the plan: {why}");
+                let message = format!("`{name}` may conflict with the harness's settings: {why}");
                 warnings.push(as_warning(&self.finding(error_at(&at, message))));
             }
             let at = self.inline.clone().unwrap_or(at);
@@ -367,8 +367,7 @@ fn check_flags(
                 // A flag that neither command is known to have was found in the k3s binary itself.
                 let lacks = |role: &&Role| (is_server || is_agent) && !supports_flag(**role);
                 if let Some(role) = roles.iter().find(lacks) {
-                    let message =
-                        format!("`k3s {role}` is not known to have a flag `{flag}`, and may not start with it");
+                    let message = format!("`k3s {role}` is not known to have a flag `{flag}`, and may fail to start");
                     warnings.push(as_warning(&error_at(at, message)));
                 }
             }
@@ -384,7 +383,7 @@ fn unknown_component(loaded: &Loaded, component: &str, at: Place) -> Option<Stri
     if COMPONENTS.contains(&component) || own.any(|own| own == component) {
         return None;
     }
-    let error = error_at(&at, format!("k3s deploys nothing called `{component}`, so there is nothing to disable"));
+    let error = error_at(&at, format!("cannot disable `{component}`: k3s has no such component"));
     Some(as_warning(&error.did_you_mean(component, COMPONENTS)))
 }
 

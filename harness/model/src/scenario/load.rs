@@ -112,8 +112,8 @@ impl Loaded {
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// No scenario has this name.
-    #[error("there is no scenario `{name}`{}", suggestion.as_ref().map_or_else(
-        || format!(": it would be {place}; `harness list` shows those there are, and a path names any other"),
+    #[error("scenario `{name}` not found{}", suggestion.as_ref().map_or_else(
+        || format!(" (looked for {place}); try `harness list`, or give the path of a scenario file"),
         |meant| format!(", did you mean `{meant}`?"),
     ))]
     Unknown {
@@ -127,7 +127,7 @@ pub enum LoadError {
         known: Vec<String>,
     },
     /// A file could not be read.
-    #[error("could not read {path}: {source}")]
+    #[error("failed to read {path}: {source}")]
     Read {
         /// The file.
         path: Utf8PathBuf,
@@ -201,7 +201,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let profile: Profile = yaml::parse_with_examples(&profile_text, &profile_file, examples::PROFILE)?;
     check::profile(&profile, profile_doc)?;
     if profile.name != scenario.profile {
-        let message = format!("the file of profile `{}` names itself `{}`", scenario.profile, profile.name);
+        let message = format!("the file for profile `{}` has the name `{}`", scenario.profile, profile.name);
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
     }
     let step_settings = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;
@@ -212,11 +212,9 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
 /// Builds the error for a field whose value is not among `names`. Files in `folder` can add more names.
 fn unknown_name(doc: Document<'_>, (field, name): (&str, &str), names: &[String], folder: &Utf8Path) -> YamlError {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let error = doc.at(&[field.into()], format!("there is no {field} `{name}`"));
+    let error = doc.at(&[field.into()], format!("unknown {field} `{name}`"));
     let own = folder.join(format!("{name}.yaml"));
-    error
-        .did_you_mean(name, names.iter().copied())
-        .expected(format!("{}, or one of yours: {own}", check::one_of(&names)))
+    error.did_you_mean(name, names.iter().copied()).expected(format!("{}, or your own in {own}", check::one_of(&names)))
 }
 
 /// Resolves the paths of `file:` sources within the scenario's folder. A missing file is not an error here: the run
@@ -224,7 +222,7 @@ fn unknown_name(doc: Document<'_>, (field, name): (&str, &str), names: &[String]
 fn resolve_file_sources(scenario: &mut Scenario, folder: &Utf8Path, doc: Document<'_>) -> Result<(), YamlError> {
     let below = |path: &Utf8PathBuf, place: &[Segment], flag: &str| {
         file_below(folder, path).map_err(|why| {
-            let expected = format!("a file in the scenario's own folder or below it; any other by {flag} file:{path}");
+            let expected = format!("a file inside the scenario's folder; for other files, use {flag} file:{path}");
             doc.at(place, why).expected(expected)
         })
     };
@@ -251,10 +249,10 @@ fn resolve_file_sources(scenario: &mut Scenario, folder: &Utf8Path, doc: Documen
 pub fn file_below(folder: &Utf8Path, path: &Utf8Path) -> Result<Utf8PathBuf, String> {
     let plain = |part| matches!(part, Utf8Component::Normal(_) | Utf8Component::CurDir);
     if !path.components().all(plain) {
-        return Err(format!("file:{path} is an absolute path or holds `..`"));
+        return Err(format!("file:{path} is an absolute path or contains `..`"));
     }
     match support::files::open_beneath(folder, path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!("file:{path} cannot be used: {error}")),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!("failed to open file:{path}: {error}")),
         _ => Ok(folder.join(path)),
     }
 }

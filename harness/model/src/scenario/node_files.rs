@@ -78,24 +78,26 @@ impl NodeFile {
 /// Rejects variables that conflict with the plan, or that systemd would not accept verbatim.
 pub(super) fn environment(variables: &Environment, place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if variables.len() > COUNT_MAX {
-        let message = format!("{} variables", variables.len());
+        let message = format!("too many variables ({})", variables.len());
         return Err(doc.at(place, message).expected(format!("at most {COUNT_MAX}")));
     }
     for (name, value) in variables {
         let place = [place, &[name.as_str().into()]].concat();
         let plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
         if name.is_empty() || !plain || name.starts_with(|c: char| c.is_ascii_digit()) {
-            let message = format!("{name:?} is no name of an environment variable");
+            let message = format!("invalid variable name {name:?}");
             return Err(doc.at(&place, message).expected("letters, digits and `_`"));
         }
         if name.starts_with("K3S_") {
-            let message = format!("`{name}` stands for a flag of k3s");
+            let message = format!("`{name}` sets a k3s flag");
             return Err(doc
                 .at(&place, message)
-                .expected("`k3s_config` or `k3s_args`, where it is seen whether it fits the plan"));
+                .expected("the flag in `k3s_config` or `k3s_args`, where it can be checked for conflicts"));
         }
         if value.len() > VALUE_MAX_BYTES || value.chars().any(char::is_control) {
-            return Err(doc.at(&place, "not one line of text").expected(format!("at most {VALUE_MAX_BYTES} bytes")));
+            return Err(doc
+                .at(&place, "invalid value")
+                .expected(format!("a single line of at most {VALUE_MAX_BYTES} bytes")));
         }
     }
     Ok(())
@@ -108,8 +110,8 @@ pub(super) fn check(files: &[NodeFile], place: &[Segment], doc: Document<'_>) ->
         let at = |field: &str| [place, &[index.into(), field.into()]].concat();
         let state = file.path.strip_prefix("/var/lib/rancher/k3s/server/");
         if state.is_some_and(|path| REMOVED_STATE.iter().any(|removed| path.starts_with(removed))) {
-            let message = format!("{} is k3s's state, which is removed before it starts", file.path);
-            let expected = "a file k3s reads and does not write; what k3s is to find at its first start, as `files` under `before_k3s`";
+            let message = format!("{} is part of the k3s state, which is wiped before k3s starts", file.path);
+            let expected = "a file that k3s only reads; to provide initial state, use a `files` step in `before_k3s`";
             return Err(doc.at(&at("path"), message).expected(expected));
         }
     }
@@ -119,30 +121,36 @@ pub(super) fn check(files: &[NodeFile], place: &[Segment], doc: Document<'_>) ->
 /// Checks the rules shared by files written before boot and files written by a step.
 pub(super) fn check_form(files: &[NodeFile], place: &[Segment], doc: Document<'_>) -> Result<(), YamlError> {
     if files.len() > COUNT_MAX {
-        return Err(doc.at(place, format!("{} files", files.len())).expected(format!("at most {COUNT_MAX}")));
+        return Err(doc
+            .at(place, format!("too many files ({})", files.len()))
+            .expected(format!("at most {COUNT_MAX}")));
     }
     for (index, file) in files.iter().enumerate() {
         let at = |field: &str| [place, &[index.into(), field.into()]].concat();
         let parts = file.path.strip_prefix('/').map(|rest| rest.split('/').collect::<Vec<_>>()).unwrap_or_default();
         let plain = |part: &&str| !matches!(*part, "" | "." | "..") && !part.chars().any(char::is_control);
         if parts.is_empty() || !parts.iter().all(plain) || file.path.len() > PATH_MAX_BYTES {
-            let message = format!("{:?} is no path of a file", file.path);
-            return Err(doc.at(&at("path"), message).expected("an absolute path, without `.` or `..`"));
+            let message = format!("invalid file path {:?}", file.path);
+            return Err(doc
+                .at(&at("path"), message)
+                .expected("an absolute path without `.` or `..`, such as /etc/app.conf"));
         }
         if RESERVED_PATHS.iter().any(|taken| file.path.starts_with(taken)) {
-            let message = format!("{} is the plan's to write", file.path);
-            return Err(doc.at(&at("path"), message).expected("another file"));
+            let message = format!("{} is managed by the harness", file.path);
+            return Err(doc.at(&at("path"), message).expected("another path"));
         }
         if files[..index].iter().any(|other| other.path == file.path) {
-            return Err(doc.at(&at("path"), format!("{} is there twice", file.path)).expected("each file once"));
+            return Err(doc.at(&at("path"), format!("duplicate file {}", file.path)).expected("unique paths"));
         }
         if file.content.is_some() == file.from.is_some() {
-            return Err(doc.at(&at("path"), "a file has one content").expected("either `content` or `from`"));
+            return Err(doc
+                .at(&at("path"), "a file must have exactly one source")
+                .expected("either `content` or `from`"));
         }
         let digits = file.mode.strip_prefix('0').filter(|rest| rest.len() == 3).unwrap_or(&file.mode);
         if digits.len() != 3 || !digits.bytes().all(|b| (b'0'..=b'7').contains(&b)) {
-            let message = format!("{:?} are no permissions", file.mode);
-            return Err(doc.at(&at("mode"), message).expected("three octal digits in quotes: \"0600\""));
+            let message = format!("invalid mode {:?}", file.mode);
+            return Err(doc.at(&at("mode"), message).expected("three octal digits in quotes, such as \"0600\""));
         }
     }
     Ok(())
@@ -157,16 +165,16 @@ pub(super) fn read(
 ) -> Result<(), YamlError> {
     for (index, file) in files.iter_mut().enumerate() {
         let at = [place, &[index.into(), if file.from.is_some() { "from" } else { "content" }.into()]].concat();
-        let expected = "a file in the scenario's own folder or below it";
+        let expected = "a file inside the scenario's folder";
         file.bytes = match (&file.content, &file.from, folder) {
             (Some(content), _, _) => content.clone().into_bytes(),
             (None, Some(from), Some(folder)) => support::files::read_beneath(folder, from)
-                .map_err(|error| doc.at(&at, format!("{from} cannot be used: {error}")).expected(expected))?,
-            _ => return Err(doc.at(&at, "there is no such file").expected(expected)),
+                .map_err(|error| doc.at(&at, format!("failed to read {from}: {error}")).expected(expected))?,
+            _ => return Err(doc.at(&at, "file not found").expected(expected)),
         };
         if file.bytes.len() > FILE_MAX_BYTES {
-            let message = format!("{} has {} bytes", file.path, file.bytes.len());
-            return Err(doc.at(&at, message).expected(format!("at most {FILE_MAX_BYTES}")));
+            let message = format!("{} is too large ({} bytes)", file.path, file.bytes.len());
+            return Err(doc.at(&at, message).expected(format!("at most {FILE_MAX_BYTES} bytes")));
         }
     }
     Ok(())

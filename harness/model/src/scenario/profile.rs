@@ -86,7 +86,7 @@ pub struct Network {
     /// Its 802.1Q VLAN. If omitted, the network is untagged, on the parent itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vlan: Option<u16>,
-    /// Its subnet, or one of each family.
+    /// Its subnet, or one IPv4 and one IPv6 subnet.
     pub subnet: Subnets,
     /// How the nodes get their addresses on it.
     #[serde(default, skip_serializing_if = "Addressing::is_static")]

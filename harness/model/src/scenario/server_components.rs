@@ -72,7 +72,9 @@ pub(super) fn check(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlEr
         let at = |flag: &str, message: String| doc.at(&flag_path(flag, index, scenario), message);
         if node.role != Role::Server {
             match node.k3s_flags().all().into_iter().find(|(flag, _)| is_parts_flag(flag)) {
-                Some((flag, _)) => return Err(at(flag, format!("`{flag}` is for servers")).expected("`role: server`")),
+                Some((flag, _)) => {
+                    return Err(at(flag, format!("`{flag}` only applies to servers")).expected("`role: server`"));
+                }
                 None => continue,
             }
         }
@@ -82,35 +84,34 @@ pub(super) fn check(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlEr
                 Some(FlagValue::One(value)) if value == "true" => off.push(flag),
                 Some(FlagValue::One(value)) if value == "false" => {}
                 None => {}
-                Some(_) => return Err(at(flag, format!("`{flag}` is on or off")).expected("`true` or `false`")),
+                Some(_) => return Err(at(flag, format!("invalid value for `{flag}`")).expected("`true` or `false`")),
             }
         }
         let Some(first) = off.first() else { continue };
         if !scenario.datastore.is_etcd() {
-            let message = format!("`{first}` is for servers that have an etcd of their own");
-            return Err(at(first, message).expected("`datastore: etcd`, or no such flag"));
+            let message = format!("`{first}` requires embedded etcd");
+            return Err(at(first, message).expected(format!("`datastore: etcd`, or no `{first}`")));
         }
         let missing: Vec<&str> = NO_CONTROL_PLANE.into_iter().filter(|flag| !off.contains(flag)).collect();
         let name = &node.name;
         if !missing.is_empty() && *first != NO_ETCD {
-            let message =
-                format!("`{name}` would have a part of the control plane, and the plan knows only all of it or none");
-            let expected = format!("`{}` as well, for a server with etcd only", missing.join("` and `"));
+            let message = format!("`{name}` would run only part of the control plane, which is not supported");
+            let expected = format!("`{}` as well, for an etcd-only server", missing.join("` and `"));
             return Err(at(first, message).expected(expected));
         }
         if off.len() > NO_CONTROL_PLANE.len() {
-            let message = format!("`{name}` would have neither etcd nor the control plane");
-            return Err(at(NO_ETCD, message).expected("only one of them left out, or `role: agent`"));
+            let message = format!("`{name}` would run neither etcd nor the control plane");
+            return Err(at(NO_ETCD, message).expected("only one of them disabled, or `role: agent`"));
         }
         if index == 0 && *first == NO_ETCD {
-            let message = format!("`{name}` is the first server, which begins the cluster's etcd");
+            let message = format!("`{name}` is the first server, so it must run etcd");
             return Err(at(first, message)
-                .expected("this flag on later nodes only; the first server may leave by a step `k3s: leave`"));
+                .expected("this flag only on later nodes; to remove the first server, use a `k3s: leave` step"));
         }
         let serves_api = |other: &ScenarioNode| other.joins.forms_cluster() && other.parts(scenario).control_plane;
         if index == 0 && !scenario.nodes.iter().any(serves_api) {
-            let message = "no server of this cluster has a control plane".to_owned();
-            return Err(at(first, message).expected("a server with one, which joins while the cluster forms"));
+            let message = "no server in this cluster runs the control plane".to_owned();
+            return Err(at(first, message).expected("a control plane server without `joins: later`"));
         }
     }
     Ok(())

@@ -93,10 +93,10 @@ fn first_address(address: IpAddr, prefix: u8) -> IpAddr {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubnetError {
     /// Not an address with a prefix length.
-    #[error("{0:?} is no subnet, expected one like 192.168.1.0/24 or fd00:1::/64")]
+    #[error("invalid subnet {0:?}, expected a subnet such as 192.168.1.0/24 or fd00:1::/64")]
     Syntax(String),
     /// A prefix length that no lab network can have.
-    #[error("prefix /{given} leaves no lab network, expected /{} to /{}", expected.start(), expected.end())]
+    #[error("prefix length /{given} is out of range, expected /{} to /{}", expected.start(), expected.end())]
     Prefix {
         /// The prefix given.
         given: u8,
@@ -148,7 +148,7 @@ impl schemars::JsonSchema for Subnet {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "A subnet by its first address, such as 192.168.1.0/24 (/8 to /30) or fd00:1::/64 (/16 to /126).",
+            "description": "A subnet in CIDR notation, such as 192.168.1.0/24 (/8 to /30) or fd00:1::/64 (/16 to /126).",
             "type": "string",
             "pattern": "^([0-9]{1,3}(\\.[0-9]{1,3}){3}/([89]|[12][0-9]|30)\
                         |[0-9a-fA-F]{1,4}:[0-9a-fA-F:]+/(1[6-9]|[2-9][0-9]|1[01][0-9]|12[0-6]))$",
@@ -198,7 +198,7 @@ impl schemars::JsonSchema for Subnets {
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         let subnet = generator.subschema_for::<Subnet>();
         schemars::json_schema!({
-            "description": "A subnet, or one of each family; the first family is the one that counts where only one can.",
+            "description": "A subnet, or one IPv4 and one IPv6 subnet. The first is the primary address family.",
             "anyOf": [subnet, { "type": "array", "items": subnet, "minItems": 1, "maxItems": 2 }],
         })
     }
@@ -221,7 +221,7 @@ impl<'de> Deserialize<'de> for Subnets {
             type Value = Subnets;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a subnet, or a list of them")
+                f.write_str("a subnet or a list of subnets")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Subnets, E> {
@@ -296,11 +296,14 @@ mod tests {
     #[test]
     fn invalid_subnets_are_rejected() {
         for (text, error) in [
-            ("192.168.1.0", "\"192.168.1.0\" is no subnet, expected one like 192.168.1.0/24 or fd00:1::/64"),
-            ("192.168.1.256/24", "\"192.168.1.256/24\" is no subnet, expected one like 192.168.1.0/24 or fd00:1::/64"),
-            ("fd00:1:/64", "\"fd00:1:/64\" is no subnet, expected one like 192.168.1.0/24 or fd00:1::/64"),
-            ("192.168.1.0/33", "prefix /33 leaves no lab network, expected /8 to /30"),
-            ("fd00:1::/128", "prefix /128 leaves no lab network, expected /16 to /126"),
+            ("192.168.1.0", "invalid subnet \"192.168.1.0\", expected a subnet such as 192.168.1.0/24 or fd00:1::/64"),
+            (
+                "192.168.1.256/24",
+                "invalid subnet \"192.168.1.256/24\", expected a subnet such as 192.168.1.0/24 or fd00:1::/64",
+            ),
+            ("fd00:1:/64", "invalid subnet \"fd00:1:/64\", expected a subnet such as 192.168.1.0/24 or fd00:1::/64"),
+            ("192.168.1.0/33", "prefix length /33 is out of range, expected /8 to /30"),
+            ("fd00:1::/128", "prefix length /128 is out of range, expected /16 to /126"),
             ("192.168.1.7/24", "192.168.1.7 is not the first address of its subnet, expected 192.168.1.0/24"),
             ("fd00:1::7/64", "fd00:1::7 is not the first address of its subnet, expected fd00:1::/64"),
         ] {

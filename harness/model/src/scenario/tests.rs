@@ -245,14 +245,14 @@ fn no_such_scenario() {
     );
     let error = |name: &str| load(name, &folder.path()).unwrap_err().to_string();
     for name in ["./lab.yaml", "elsewhere/lab.yml"] {
-        assert_eq!(error(name), format!("there is no scenario `{name}`, did you mean `lab`?"));
+        assert_eq!(error(name), format!("scenario `{name}` not found, did you mean `lab`?"));
     }
     let scenarios = folder.path().join("scenarios");
     let without_ending = scenarios.join("lab");
     assert!(error(without_ending.as_str()).ends_with(&format!("did you mean `{without_ending}.yaml`?")));
     let here = Utf8PathBuf::try_from(std::env::current_dir().unwrap()).unwrap();
     for (name, place) in [("nowhere", scenarios.join("nowhere.yaml")), ("./nowhere.yaml", here.join("nowhere.yaml"))] {
-        let expected = format!("there is no scenario `{name}`: it would be {place}; ");
+        let expected = format!("scenario `{name}` not found (looked for {place}); ");
         assert!(error(name).starts_with(&expected), "{}", error(name));
     }
     // A file that exists but cannot be read is an error. The shipped scenario of that name does not replace it.
@@ -428,7 +428,7 @@ fn files_of_a_scenario_are_those_below_its_folder() {
     std::os::unix::fs::symlink("../../k3s", scenarios.join("bin/k3s")).unwrap();
     let refused = folder.refusal();
     assert!(refused.contains("lab.yaml:7:6") && refused.contains("it leads out of the folder"), "{refused}");
-    assert!(refused.contains("any other by --k3s file:./bin/k3s"), "{refused}");
+    assert!(refused.contains("for other files, use --k3s file:./bin/k3s"), "{refused}");
 }
 
 /// The profile's VLAN fits into an interface name, but the injected one does not.
@@ -451,7 +451,7 @@ fn a_nic_cannot_use_the_kernel_name_of_another() {
     named("lan0", "lan1").load().unwrap();
     named("eth5", "eth6").load().unwrap();
     let refused = named("eth2", "eth3").refusal();
-    assert!(refused.contains("net.yaml:6:12: the kernel gives the name `eth2` to NIC 2"), "{refused}");
+    assert!(refused.contains("net.yaml:6:12: the kernel assigns the name `eth2` to NIC 2"), "{refused}");
 }
 
 #[test]

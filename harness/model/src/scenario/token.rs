@@ -35,16 +35,14 @@ impl TryFrom<String> for Token {
     fn try_from(text: String) -> Result<Self, String> {
         let plain = |c: char| c.is_ascii_alphanumeric() || "._~+/=-".contains(c);
         if text.starts_with("K10") {
-            return Err(
-                "a token that begins with `K10` is of a cluster that is there already, expected its password, \
-                        which stands behind the last `:`"
-                    .to_owned(),
-            );
+            return Err("a token that starts with `K10` belongs to an existing cluster, expected only its password, \
+                 which follows the last `:`"
+                .to_owned());
         }
         if (SECRET_BYTES_MIN..=TOKEN_MAX_BYTES).contains(&text.len()) && text.chars().all(plain) {
             return Ok(Self(text));
         }
-        Err(format!("this is no token, expected {SECRET_BYTES_MIN} to {TOKEN_MAX_BYTES} letters, digits and ._~+/=-"))
+        Err(format!("invalid token, expected {SECRET_BYTES_MIN} to {TOKEN_MAX_BYTES} letters, digits and ._~+/=-"))
     }
 }
 

@@ -33,7 +33,7 @@ impl FromStr for Wait {
         parsed
             .filter(|duration| *duration <= Duration::from_secs(WAIT_HOURS_MAX * 3600))
             .map(Self)
-            .ok_or_else(|| format!("`{text}` is no length of time, expected one like 10m, 90s or 0s, a week at most"))
+            .ok_or_else(|| format!("invalid duration `{text}`, expected up to a week, such as 10m, 90s or 0s"))
     }
 }
 
@@ -63,7 +63,7 @@ impl JsonSchema for Wait {
     }
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "type": "string", "description": "A time to wait: `10m`, `90s`, `0s`.", "pattern": "^[^-]*[0-9]" })
+        json_schema!({ "type": "string", "description": "A duration: `10m`, `90s`, `0s`.", "pattern": "^[^-]*[0-9]" })
     }
 }
 

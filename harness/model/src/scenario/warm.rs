@@ -83,7 +83,7 @@ impl JsonSchema for WarmStart {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "What runs begin with: their own machines, a frozen cluster (`true`), or frozen machines that have `booted`.",
+            "description": "How runs start: boot new machines (`false`), resume a frozen cluster (`true`), or resume frozen machines that have only `booted`.",
             "oneOf": [{ "type": "boolean" }, { "const": "booted" }],
         })
     }

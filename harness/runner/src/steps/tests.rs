@@ -264,7 +264,7 @@ async fn a_step_targets_the_node_saved_by_an_earlier_step() {
 
     save(&format!("\u{1b}[2J{}", "x".repeat(1000)));
     let refused = run(&steps, 2..=2, None).await.unwrap_err();
-    let shown = format!("$LEADER has \"\\u{{1b}}[2J{}\": expected one of these names", "x".repeat(196));
+    let shown = format!("$LEADER has \"\\u{{1b}}[2J{}\": expected one or more of these names", "x".repeat(196));
     assert!(refused.chain[0].starts_with(&shown), "{refused:?}");
     assert_eq!((refused.blame, refused.step), (Blame::Product, Some(bench.cx.plan.steps[1].label())));
     save("server-2");
@@ -342,10 +342,7 @@ async fn a_step_targets_the_current_cluster_members() {
     bench.cx.with_members(|members| members.set("server-1", false));
     assert_eq!(meant(1).await, (Blame::Harness, "server-2 was never reached".to_owned()));
     let (blame, why) = meant(2).await;
-    assert!(
-        blame == Blame::Configuration && why.starts_with("`server-1` is not in the cluster at this point"),
-        "{why}"
-    );
+    assert!(blame == Blame::Configuration && why.starts_with("`server-1` is not in the cluster at this step"), "{why}");
     // `harness step` knows this too, even if no API responds.
     steps.save_changes().await;
     bench.cx.with_members(|members| members.set("server-1", true));
@@ -354,7 +351,7 @@ async fn a_step_targets_the_current_cluster_members() {
     assert_eq!(bench.cx.members().iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["server-2"]);
     // A step fails if its target group is empty.
     bench.cx.with_members(|members| members.set("server-2", false));
-    assert!(meant(1).await.1.starts_with("no node matches at this point of the steps"));
+    assert!(meant(1).await.1.starts_with("`on` matches no nodes at this step"));
 }
 
 #[tokio::test]

@@ -166,7 +166,7 @@ impl fmt::Display for YamlError {
             write!(f, "\n{pad} = in {cut}{tail}")?;
         }
         if let Some(blank) = space_lookalike(&self.message) {
-            write!(f, "\n{pad} = there is {blank} in it, which only looks like a space")?;
+            write!(f, "\n{pad} = the value contains {blank}, which looks like a space but is not one")?;
         }
         if let Some(expected) = &self.expected {
             write!(f, "\n{pad} = expected {expected}")?;
@@ -279,9 +279,15 @@ pub fn parse_plain<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, Yam
             REFUSED.iter().find(|(refused, _)| *refused == character).map(|(_, what)| (column, what))
         });
         if let Some((column, what)) = found {
-            let error =
-                YamlError::new(text, file, number + 1, column + 1, String::new(), format!("{what} is not used here"));
-            return Err(error.expected("every value written where it stands"));
+            let error = YamlError::new(
+                text,
+                file,
+                number + 1,
+                column + 1,
+                String::new(),
+                format!("{what} is not allowed here"),
+            );
+            return Err(error.expected("only literal values"));
         }
     }
     parse(text, file)
@@ -366,12 +372,12 @@ fn scan(text: &str, file: &str) -> Result<(), YamlError> {
     }
     if bracket_cost::steps(text) > MAX_FLOW_STEPS {
         let message = "too many `[` and `{` in one file".to_owned();
-        return whole_file(message, "lists and mappings written in lines".to_owned());
+        return whole_file(message, "lists and mappings in block style".to_owned());
     }
     for (number, line) in text.lines().enumerate() {
         let is_refused = |character: char| character.is_control() && !"\t\r\u{85}".contains(character);
         if let Some((column, character)) = line.chars().enumerate().find(|(_, character)| is_refused(*character)) {
-            let message = format!("control character U+{:04X}", u32::from(character));
+            let message = format!("unexpected control character U+{:04X}", u32::from(character));
             let error = YamlError::new(text, file, number + 1, column + 1, String::new(), message);
             return Err(error.expected("printable text"));
         }
@@ -397,7 +403,7 @@ fn walk(text: &str, file: &str) -> Result<(), YamlError> {
         let found = RefCell::new(false);
         let position = Seeker { path: &[], found: &found }.deserialize(sought).err().and_then(|e| e.location());
         let (line, column) = position.map_or((1, 1), |l| (l.line(), l.column()));
-        let message = "a second document starts here".to_owned();
+        let message = "unexpected second document".to_owned();
         return Err(YamlError::new(text, file, line, column, String::new(), message).expected("exactly one document"));
     }
     Ok(())
@@ -417,7 +423,7 @@ fn walk_error(text: &str, file: &str, state: &RefCell<WalkState>, error: &serde_
         None => {
             let raw = error.to_string();
             if raw.contains(PLAIN_KEY) {
-                let message = "a list or mapping used as a key".to_owned();
+                let message = "a list or mapping cannot be used as a key".to_owned();
                 return YamlError::new(text, file, line, column, show_path(&state.path), message).expected(PLAIN_KEY);
             }
             syntax_error(text, file, line, column, &raw)
@@ -435,18 +441,18 @@ fn syntax_error(text: &str, file: &str, line: usize, column: usize, raw: &str) -
     let tab = indent.chars().position(|c| c == '\t');
     match tab {
         Some(tab) => {
-            let message = "a tab cannot indent YAML".to_owned();
+            let message = "tabs are not allowed in indentation".to_owned();
             YamlError::new(text, file, line, tab + 1, String::new(), message).expected("spaces")
         }
         None => {
-            let message = format!("not valid YAML: {}", without_positions(raw));
+            let message = format!("invalid YAML: {}", without_positions(raw));
             let error = YamlError::new(text, file, line, column, String::new(), message);
             // The second `: ` of a line, as in `run: curl -H "Host: a"`. An error at the first would indicate bad
             // indentation.
             let is_second =
                 source.char_indices().nth(column.saturating_sub(1)).is_some_and(|(at, _)| source[..at].contains(": "));
             if is_second && raw.contains("mapping values are not allowed") {
-                return error.expected("a value with `: ` in it to stand in quotes as a whole ('…'), or below a `|`");
+                return error.expected("quotes ('…') around a value that contains `: `, or a block scalar (`|`)");
             }
             error
         }
@@ -525,6 +531,6 @@ fn plain_type(name: &str) -> String {
         "a sequence" => "a list".to_owned(),
         "a map" => "a mapping".to_owned(),
         _ if name.starts_with("struct ") => "a mapping".to_owned(),
-        _ => name.replace("sequence", "list").replace("unit value", "nothing").replace(": map", ": mapping"),
+        _ => name.replace("sequence", "list").replace("unit value", "null").replace(": map", ": mapping"),
     }
 }

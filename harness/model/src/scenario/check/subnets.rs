@@ -12,11 +12,11 @@ use crate::scenario::{MANAGEMENT_CIDR, POD_CIDR, POD_CIDR_V6, SERVICE_CIDR, SERV
 /// Subnets that no network may use, each with its owner.
 pub(super) fn reserved_subnets() -> Vec<(String, Subnet)> {
     let taken = [
-        ("the pods'", POD_CIDR),
-        ("the pods'", POD_CIDR_V6),
-        ("the services'", SERVICE_CIDR),
-        ("the services'", SERVICE_CIDR_V6),
-        ("the management NIC's", MANAGEMENT_CIDR),
+        ("the pod network", POD_CIDR),
+        ("the pod network", POD_CIDR_V6),
+        ("the service network", SERVICE_CIDR),
+        ("the service network", SERVICE_CIDR_V6),
+        ("the management network", MANAGEMENT_CIDR),
     ];
     taken.into_iter().filter_map(|(what, cidr)| Some((format!("{what} {cidr}"), cidr.parse().ok()?))).collect()
 }
@@ -37,25 +37,28 @@ pub(super) fn subnets(
 ) -> Result<(), YamlError> {
     if network.subnet.iter().len() == 0 {
         let message = format!("network `{}` has no subnet", network.name);
-        return Err(doc.at(&path!["networks", index, "subnet"], message).expected("a subnet, or one of each family"));
+        return Err(doc
+            .at(&path!["networks", index, "subnet"], message)
+            .expected("a subnet such as 192.168.1.0/24, or one per address family"));
     }
     let mut families = BTreeSet::new();
     for (n, subnet) in network.subnet.iter().enumerate() {
         let refuse = |message: String| doc.at(&subnet_path(network, index, n), message);
         let is_ipv4 = subnet.network().is_ipv4();
         if !subnet.is_for_hosts() {
-            return Err(refuse(format!("{subnet} is no subnet for hosts")).expected("a unicast subnet"));
+            return Err(refuse(format!("{subnet} cannot be used for hosts"))
+                .expected("a unicast subnet, such as 192.168.1.0/24"));
         }
         if !families.insert(is_ipv4) {
             let family = if is_ipv4 { "IPv4" } else { "IPv6" };
-            let message = format!("network `{}` has two subnets of {family}", network.name);
-            return Err(refuse(message).expected("one of each family"));
+            let message = format!("network `{}` has two {family} subnets", network.name);
+            return Err(refuse(message).expected("at most one per address family"));
         }
         if network.addresses == Addressing::Dhcp && !is_ipv4 {
-            return Err(refuse(format!("{subnet} is no subnet of IPv4")).expected("IPv4 alone with `addresses: dhcp`"));
+            return Err(refuse(format!("{subnet} is not an IPv4 subnet")).expected("only IPv4 with `addresses: dhcp`"));
         }
         if let Some((other, _)) = taken.iter().find(|(_, other)| other.overlaps(subnet)) {
-            return Err(refuse(format!("{subnet} overlaps {other}")).expected("a subnet of its own"));
+            return Err(refuse(format!("{subnet} overlaps {other}")).expected("an unused subnet"));
         }
         taken.push((format!("network `{}`", network.name), subnet));
     }

@@ -44,7 +44,11 @@ impl OnNodes {
             [one] if one == "helpers" => Self::Helpers,
             [one] if one.starts_with('$') => Self::Saved(saved(one)?.to_owned()),
             names => match names.iter().find(|name| name.starts_with('$')) {
-                Some(one) => return Err(format!("`{one}` has to stand alone under `on`; it may have several names")),
+                Some(one) => {
+                    return Err(format!(
+                        "`{one}` must be the only value of `on`; the variable may contain several names"
+                    ));
+                }
                 None => Self::Named(names.to_vec()),
             },
         })
@@ -302,13 +306,13 @@ pub struct ExpectedOutput {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum K3sAction {
-    /// Restart it: servers one by one, then agents.
+    /// Restart k3s: servers one by one, then agents.
     Restart,
-    /// Stop it, and kill its remaining containers.
+    /// Stop k3s, and kill its remaining containers.
     Stop,
-    /// Start it: all at once, since a server may need another one to be up.
+    /// Start k3s on all target nodes at once, since a server may need another one to be up.
     Start,
-    /// Change its flags, and restart it.
+    /// Change k3s's flags, and restart it.
     Configure,
     /// Save a snapshot of etcd on a server.
     Snapshot,
@@ -371,11 +375,11 @@ pub struct K3sStep {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeAction {
-    /// Reboot it cleanly, and wait until it and its k3s are back.
+    /// Reboot the machine cleanly, and wait until it and k3s are up again.
     Reboot,
-    /// Cut its power.
+    /// Cut the machine's power.
     Off,
-    /// Power it on, and wait until it and its k3s are back.
+    /// Power the machine on, and wait until it and k3s are up.
     On,
 }
 

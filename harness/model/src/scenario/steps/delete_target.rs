@@ -37,7 +37,7 @@ pub(super) fn disambiguate(step: &mut Step, applied: &[Utf8PathBuf], folder: Opt
             }
         }
         Removal::Manifests(_) if !word.contains(['/', '.']) && !is_applied && !path.exists() => {
-            return Err(format!("`delete: {word}` has to name an object (`{word}/NAME`) or a manifest"));
+            return Err(format!("`delete: {word}` must name an object (`{word}/NAME`) or a manifest"));
         }
         Removal::Manifests(_) => {}
     }

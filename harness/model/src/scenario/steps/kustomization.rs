@@ -133,7 +133,7 @@ impl Walk {
         file: &Utf8Path,
     ) -> Result<Option<Utf8PathBuf>, ManifestError> {
         if is_remote(entry) {
-            let why = format!("{file}: `{entry}` is remote, and only local files can be used: download it first");
+            let why = format!("{file}: `{entry}` is remote, but only local files are supported; download it first");
             return Err(ManifestError::Unusable(why));
         }
         let path = self.resolve(folder, entry, file)?;

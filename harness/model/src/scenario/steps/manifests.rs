@@ -92,11 +92,11 @@ pub(super) fn check(
     may_be_written: bool,
 ) -> Result<(), YamlError> {
     let refused = |why: String| {
-        let expected = "a manifest, or a folder of them, beside the scenario or below";
+        let expected = "a manifest, or a folder of manifests, inside the scenario's folder";
         origin.doc.at(&[place, &[field.into()]].concat(), why).expected(expected)
     };
     let Some(folder) = origin.folder else {
-        return Err(refused("this scenario is part of the binary and has no files beside it".to_owned()));
+        return Err(refused("a built-in scenario cannot refer to files".to_owned()));
     };
     let mut paths = paths.to_vec();
     paths.retain(|path| !may_be_written || !is_missing(folder, path));
@@ -110,7 +110,7 @@ pub(super) fn check(
         return Err(error);
     }
     // The file may be left over from an earlier run.
-    let message = format!("{}; if a step before this one writes the file, remove it", error.message);
+    let message = format!("{}; if an earlier step generates this file, delete the old copy", error.message);
     Err(YamlError { message: message.into(), ..error })
 }
 
@@ -129,7 +129,7 @@ fn read(folder: &Utf8Path, paths: &[Utf8PathBuf]) -> Result<Vec<ManifestSource>,
             let text = text_of(folder, &file).map_err(refused)?;
             bytes += text.len() as u64;
             if bytes > MANIFEST_MAX_BYTES {
-                return Err(refused(format!("the manifests have more than {MANIFEST_MAX_BYTES} bytes together")));
+                return Err(refused(format!("the manifests exceed {MANIFEST_MAX_BYTES} bytes in total")));
             }
             add_all(&text, folder.join(&file).as_str(), |line| format!("{file}:{line}"), &mut objects)?;
         }
@@ -153,10 +153,10 @@ fn files_of(folder: &Utf8Path, path: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Stri
     if !full_path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
-    let entries = full_path.read_dir_utf8().map_err(|error| format!("{path} cannot be read: {error}"))?;
+    let entries = full_path.read_dir_utf8().map_err(|error| format!("failed to read {path}: {error}"))?;
     let mut files = Vec::new();
     for entry in entries {
-        let entry = entry.map_err(|error| format!("{path} cannot be read: {error}"))?;
+        let entry = entry.map_err(|error| format!("failed to read {path}: {error}"))?;
         let file = path.join(entry.file_name());
         if matches!(file.extension(), Some("yaml" | "yml" | "json")) {
             files.push(file);
@@ -170,13 +170,13 @@ fn files_of(folder: &Utf8Path, path: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Stri
 }
 
 pub(super) fn text_of(folder: &Utf8Path, file: &Utf8Path) -> Result<String, String> {
-    support::text::encoding::decode(bytes_of(folder, file)?).map_err(|error| format!("{file} cannot be read: {error}"))
+    support::text::encoding::decode(bytes_of(folder, file)?).map_err(|error| format!("failed to read {file}: {error}"))
 }
 
 /// Reads a file within a folder, which k3s or the harness will parse as YAML.
 pub(super) fn bytes_of(folder: &Utf8Path, file: &Utf8Path) -> Result<Vec<u8>, String> {
     use std::io::Read as _;
-    let unreadable = |error: std::io::Error| format!("{file} cannot be read: {error}");
+    let unreadable = |error: std::io::Error| format!("failed to read {file}: {error}");
     let opened = support::files::open_beneath(folder, file).map_err(unreadable)?;
     let mut bytes = Vec::new();
     opened.take(MANIFEST_MAX_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
@@ -228,7 +228,7 @@ fn add(object: Value, place: &str, objects: &mut Vec<Manifest>) -> Result<(), St
         return Err(format!("{place}: expected a Kubernetes object with apiVersion and kind"));
     }
     if kustomization::is_of_kustomize(&version) {
-        return Err(format!("{place}: this is a kustomization: name its folder instead of the file"));
+        return Err(format!("{place}: this is a kustomization; specify its folder instead of the file"));
     }
     // Some lists name the kind of their items: `ConfigMapList`.
     let is_list = kind == "List" || (kind.ends_with("List") && object["items"].is_array());

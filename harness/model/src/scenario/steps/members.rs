@@ -47,7 +47,7 @@ pub struct Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, expected {}", self.message, self.expected)
+        write!(f, "{}; expected {}", self.message, self.expected)
     }
 }
 
@@ -219,15 +219,19 @@ impl Members {
     pub fn check(&self, step: &Step) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if self.first_server().is_none() && self.needs_cluster(step) {
-            let message = format!("`{}` is for a cluster, and this scenario has none", step.verb());
-            return refused(step.verb(), message, "a scenario with a server, or `run`, `files`, `host` and `node`");
+            let message = format!("`{}` requires a cluster, but this scenario has none", step.verb());
+            return refused(
+                step.verb(),
+                message,
+                "a scenario with a server, or only `run`, `files`, `host` and `node` steps",
+            );
         }
         let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
         if meant.is_empty() && step.action.scope() != Scope::Host && !matches!(step.on, OnNodes::Saved(_)) {
             return refused(
                 "on",
-                "no node matches at this point of the steps".to_owned(),
-                "`on` with nodes that there are; machines outside the cluster are `helpers`",
+                "`on` matches no nodes at this step".to_owned(),
+                "at least one node; use `helpers` for machines outside the cluster",
             );
         }
         // An `always` step may run even though the step that switches its machines off was skipped.
@@ -239,15 +243,19 @@ impl Members {
         }
         let k3s = step.action.k3s();
         if let Some(helper) = meant.iter().find(|machine| !machine.role.in_cluster()) {
-            return refused("on", format!("`{}` is a helper and has no k3s", helper.name), "nodes of the cluster");
+            return refused(
+                "on",
+                format!("`{}` is a helper and does not run k3s", helper.name),
+                "a server or an agent",
+            );
         }
         let action = k3s.map(|k3s| k3s.action);
         let outside = meant.iter().find(|machine| !machine.is_in);
         match (action, outside) {
             (Some(K3sAction::Join), _) => {
                 if let Some(member) = meant.iter().find(|machine| machine.is_in) {
-                    let message = format!("`{}` is in the cluster at this point", member.name);
-                    return refused("on", message, "nodes with `joins: later`, or that have left");
+                    let message = format!("`{}` is already in the cluster at this step", member.name);
+                    return refused("on", message, "a node with `joins: later`, or one that has left the cluster");
                 }
             }
             // The k3s binary of a machine may be replaced before it joins.
@@ -256,8 +264,8 @@ impl Members {
             (Some(K3sAction::Restore), Some(new))
                 if meant.len() == 1 && new.role == Role::Server && k3s.is_some_and(|k3s| k3s.from.is_some()) => {}
             (_, Some(outside)) => {
-                let message = format!("`{}` is not in the cluster at this point", outside.name);
-                return refused("on", message, "nodes that are in it, or `k3s: join` before this step");
+                let message = format!("`{}` is not in the cluster at this step", outside.name);
+                return refused("on", message, "a cluster member, or `k3s: join` before this step");
             }
         }
         k3s.map_or(Ok(()), |k3s| self.check_k3s(k3s, &meant))?;
@@ -265,7 +273,7 @@ impl Members {
             && let Some(server) = self.first_without_quorum(&meant, action == Some(K3sAction::Rejoin))
             && !step.always
         {
-            let message = format!("`{server}` cannot leave: the servers that are on are no majority of etcd");
+            let message = format!("`{server}` cannot leave: too few servers are powered on for an etcd quorum");
             return refused("on", message, "`node: on` for more servers before this step");
         }
         Ok(())
@@ -275,18 +283,18 @@ impl Members {
     fn check_machines(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| step.action.needs_machines()) {
-            let message = format!("`{}` is switched off at this point", off.name);
+            let message = format!("`{}` is powered off at this step", off.name);
             return refused("on", message, "`node: on` before this step, or other nodes");
         }
         let mut members = self.machines.iter().filter(|machine| machine.is_in);
         if step.action.needs_all_members(meant)
             && let Some(off) = members.clone().find(|member| self.is_off(member))
         {
-            let message = format!("`{}` is of the cluster, and is switched off at this point", off.name);
+            let message = format!("cluster member `{}` is powered off at this step", off.name);
             return refused(step.verb(), message, "`node: on` before this step, or `k3s: leave` on that node");
         }
         if step.action.needs_api(meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
-            let message = "all servers with an API are switched off at this point".to_owned();
+            let message = "all control plane servers are powered off at this step".to_owned();
             return refused(step.verb(), message, "`node: on` for one of them before this step");
         }
         Ok(())
@@ -319,45 +327,44 @@ impl Members {
         let (servers, all, machines) = (self.servers().count(), meant.len(), meant);
         let meant = meant.iter().filter(|machine| machine.role == Role::Server).count();
         match k3s.action {
-            K3sAction::Snapshot | K3sAction::Restore if !self.has_etcd() => refused(
-                "k3s saves and restores its own etcd only, and this cluster has another datastore",
-                "`datastore: etcd`",
-            ),
+            K3sAction::Snapshot | K3sAction::Restore if !self.has_etcd() => {
+                refused("snapshots require embedded etcd, but this cluster uses another datastore", "`datastore: etcd`")
+            }
             K3sAction::Rejoin if meant > 0 && (servers == 1 || !self.has_etcd()) => refused(
-                "a server leaves etcd and joins it through another one, and this cluster has no such two",
+                "a server can only rejoin a cluster with embedded etcd and at least two servers",
                 "two servers with `datastore: etcd`, or `on: agents`",
             ),
             K3sAction::Snapshot | K3sAction::Restore if all > 0 && !machines.iter().any(|one| one.parts.etcd) => {
-                refused("no node of this step has an etcd to save or restore", "`on` with a server that has etcd")
+                refused("none of the target nodes runs etcd", "a server that runs etcd in `on`")
             }
             K3sAction::Restore if machines.iter().any(|one| !one.is_in && !one.parts.has_all()) => refused(
-                "a snapshot can only begin a new cluster on a server with etcd and the control plane",
-                "`on` with such a server",
+                "restoring a snapshot to a new cluster requires a server with both etcd and the control plane",
+                "such a server in `on`",
             ),
             K3sAction::Rejoin if !machines.iter().all(|one| self.has_all_parts_without(&[one])) => refused(
-                "while a server is out of the cluster, there would be no etcd or no control plane",
-                "another server with the parts that this one has",
+                "the cluster would lose etcd or its control plane while this server rejoins",
+                "another server that runs the same components",
             ),
             K3sAction::Configure if k3s.refusal.is_none() && k3s.config.contains_key(CLUSTER_INIT) => {
                 match (self.has_etcd(), starts_etcd(k3s) && meant == all) {
-                    (true, _) => refused("the cluster has its etcd already", "a cluster on SQLite"),
+                    (true, _) => refused("the cluster already uses etcd", "a cluster on SQLite"),
                     (_, false) => refused(
-                        "only the server can go over to an etcd of its own, and only with `cluster-init: true`",
+                        "migrating to embedded etcd requires `cluster-init: true`, on the server only",
                         "`on: servers`",
                     ),
                     _ => Ok(()),
                 }
             }
-            K3sAction::Join if meant > 0 && self.datastore == Datastore::Sqlite => {
-                refused("SQLite is for one server", "agents, or `k3s: configure` with `cluster-init: true` before this")
-            }
-            K3sAction::Leave if meant == servers => refused(
-                "the last server cannot leave the cluster: it is all there is of it",
-                "another server that stays",
+            K3sAction::Join if meant > 0 && self.datastore == Datastore::Sqlite => refused(
+                "SQLite supports only one server",
+                "agents, or `k3s: configure` with `cluster-init: true` before this step",
             ),
+            K3sAction::Leave if meant == servers => {
+                refused("the last server cannot leave the cluster", "at least one remaining server")
+            }
             K3sAction::Leave if !self.has_all_parts_without(machines) => refused(
-                "the servers that stay would have no etcd or no control plane",
-                "another server that stays, with the parts that this one has",
+                "the remaining servers would have no etcd or no control plane",
+                "a remaining server that runs the same components",
             ),
             _ => Ok(()),
         }

@@ -133,10 +133,10 @@ fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
     let during = during.iter().cloned().map(Step::try_from).collect::<Result<Vec<_>, _>>()?;
     if let Some(inner) = during.iter().find(|step| !step.during.is_empty() || matches!(step.action, Action::Include(_)))
     {
-        return Err(format!("`{}` cannot stand under `during`", inner.verb()));
+        return Err(format!("`{}` is not allowed under `during`", inner.verb()));
     }
     if during.iter().any(|step| step.always) {
-        return Err(format!("`always` cannot stand under `during`, but beside `{}`", verb.name));
+        return Err(format!("`always` is not allowed under `during`; set it on the `{}` step", verb.name));
     }
     Ok(during)
 }

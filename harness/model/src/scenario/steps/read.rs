@@ -50,7 +50,7 @@ impl Action {
         }
         if let Some(files) = &text.files {
             return if files.is_empty() {
-                Err("`files` names no file".to_owned())
+                Err("`files` requires at least one file".to_owned())
             } else {
                 Ok(Self::Files(files.clone()))
             };
@@ -63,7 +63,7 @@ impl Action {
         }
         if let Some(nics) = &text.unplug {
             return if nics.0.is_empty() {
-                Err("`unplug` names no NIC".to_owned())
+                Err("`unplug` requires at least one NIC, such as eth1".to_owned())
             } else {
                 Ok(Self::Unplug(nics.0.clone()))
             };
@@ -79,19 +79,19 @@ impl Slow {
     fn read(nics: &StringOrList, text: &StepText) -> Result<Self, String> {
         let (delay, loss, rate) = (text.delay.map(Wait::get), text.loss.clone(), text.rate.clone());
         if nics.0.is_empty() || (delay.is_none() && loss.is_none() && rate.is_none()) {
-            return Err("`slow` needs a NIC, and `delay`, `loss` or `rate` beside it".to_owned());
+            return Err("`slow` requires a NIC and at least one of `delay`, `loss` and `rate`".to_owned());
         }
         let percent = |text: &String| text.strip_suffix('%').and_then(|number| number.parse::<f64>().ok());
         if let Some(loss) =
             loss.as_ref().filter(|text| percent(text).is_none_or(|share| !(0.0..=100.0).contains(&share)))
         {
-            return Err(format!("`{loss}` is not a percentage, expected one like 5%"));
+            return Err(format!("invalid loss `{loss}`, expected a percentage such as 5%"));
         }
         let is_rate = |text: &String| {
             number_and_unit(text).is_some_and(|(number, _)| number.parse::<u32>().is_ok_and(|number| number > 0))
         };
         if let Some(rate) = rate.as_ref().filter(|text| !is_rate(text)) {
-            return Err(format!("`{rate}` is no rate, expected one like 512kbit, 10mbit or 1gbit"));
+            return Err(format!("invalid rate `{rate}`, expected a rate such as 512kbit, 10mbit or 1gbit"));
         }
         Ok(Self { nics: nics.0.clone(), delay, loss, rate })
     }
@@ -99,7 +99,7 @@ impl Slow {
 
 fn paths(verb: &str, list: &StringOrList) -> Result<Vec<Utf8PathBuf>, String> {
     if list.0.is_empty() || list.0.iter().any(String::is_empty) {
-        return Err(format!("`{verb}` names no file"));
+        return Err(format!("`{verb}` requires a file name"));
     }
     Ok(list.0.iter().map(Utf8PathBuf::from).collect())
 }
@@ -114,21 +114,20 @@ fn read_wait(what: &str, text: &StepText) -> Result<WaitTarget, String> {
             ("hold", hold.is_some()),
         ];
         return match stray.iter().find(|(_, is_set)| *is_set) {
-            Some((option, _)) => Err(format!("`{option}` does not go with `wait: cluster`, which looks at all of it")),
+            Some((option, _)) => {
+                Err(format!("`{option}` cannot be used with `wait: cluster`, which checks the whole cluster"))
+            }
             None => Ok(WaitTarget::Cluster),
         };
     }
     let object = Object::read(what, text.namespace.clone())?;
     let selector = text.selector.clone();
     if object.name.is_some() == selector.is_some() {
-        return Err(format!(
-            "`wait: {what}` has to say which object: by a name (`{}/NAME`) or by a `selector`",
-            object.resource
-        ));
+        return Err(format!("`wait: {what}` requires either a name (`{}/NAME`) or a `selector`", object.resource));
     }
     let condition = match &text.condition {
         Some(condition) => Condition::read(condition)?,
-        None => return Err("`wait` needs `for` beside it: Present, Absent, Ready, Available, Complete …".to_owned()),
+        None => return Err("`wait` requires `for`: Present, Absent, Ready, Available, Complete …".to_owned()),
     };
     check_possible(&object.resource, &condition)?;
     Ok(WaitTarget::Object(ObjectWait { object, selector, condition, hold }))
@@ -151,7 +150,7 @@ fn check_possible(resource: &str, condition: &Condition) -> Result<(), String> {
 
 impl Object {
     fn read(text: &str, namespace: Option<String>) -> Result<Self, String> {
-        let wrong = || format!("`{text}` is no object, expected one like deployment/app");
+        let wrong = || format!("invalid object `{text}`, expected KIND/NAME, such as deployment/app");
         // A resource may name its group before the slash: `certificates.cert-manager.io/web`.
         let (resource, name) = match text.split_once('/') {
             Some((resource, name)) => (resource, Some(name)),
@@ -166,7 +165,10 @@ impl Object {
             return Err(wrong());
         }
         if namespace.as_deref().is_some_and(|namespace| !is_name(namespace)) {
-            return Err(format!("`{}` is no name of a namespace", namespace.unwrap_or_default()));
+            return Err(format!(
+                "invalid namespace `{}`, expected a name such as kube-system",
+                namespace.unwrap_or_default()
+            ));
         }
         Ok(Self { resource: resource.to_lowercase(), name: name.map(str::to_owned), namespace })
     }
@@ -188,7 +190,7 @@ impl Condition {
         let field = unquoted(text.strip_prefix("jsonpath=").unwrap_or(text)).trim_start_matches(QUOTES);
         if let Some(rest) = field.strip_prefix('{') {
             let Some((path, rest)) = rest.split_once('}') else {
-                return Err(format!("`{text}` has no `}}`, expected a field like {{.status.phase}}=Running"));
+                return Err(format!("missing `}}` in `{text}`, expected a field such as {{.status.phase}}=Running"));
             };
             let rest = rest.trim_start_matches(QUOTES);
             let value = match rest.strip_prefix('=') {
@@ -196,28 +198,33 @@ impl Condition {
                 None if rest.is_empty() => None,
                 None => {
                     return Err(format!(
-                        "`{text}` is no field with a value, expected one like {{.status.phase}}=Running"
+                        "invalid condition `{text}`, expected a field and a value, such as {{.status.phase}}=Running"
                     ));
                 }
             };
-            serde_json_path::JsonPath::parse(&standard_path(path))
-                .map_err(|error| format!("`{{{path}}}` is no JSONPath: {error}"))?;
+            serde_json_path::JsonPath::parse(&standard_path(path)).map_err(|error| {
+                format!("invalid JSONPath `{{{path}}}`: {error}, expected a path such as {{.status.phase}}")
+            })?;
             return Ok(Self::Field { path: path.to_owned(), value });
         }
         let (kind, value) = normalize_condition(text);
         let is_plain = kind.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._/".contains(&b));
         if !is_plain || !kind.starts_with(|c: char| c.is_ascii_alphanumeric()) {
-            return Err(format!("`{text}` is no condition, expected one like Available or {{.status.phase}}=Running"));
+            return Err(format!(
+                "invalid condition `{text}`, expected a condition such as Available or {{.status.phase}}=Running"
+            ));
         }
         if !VALUES.contains(&value) {
             return Err(format!(
-                "`{text}`: a condition is True, False or Unknown; a field is written like {{.status.phase}}=Running"
+                "invalid status in `{text}`, expected True, False or Unknown; to match a field, write {{.status.phase}}=Running"
             ));
         }
         Ok(match (kind, value) {
             ("Present", "True") => Self::Present,
             ("Absent", "True") => Self::Absent,
-            ("Present" | "Absent", _) => return Err(format!("`{text}` has a value, expected Present or Absent alone")),
+            ("Present" | "Absent", _) => {
+                return Err(format!("unexpected value in `{text}`, expected just Present or Absent"));
+            }
             ("Ready", "True") => Self::Ready,
             _ => Self::Status { kind: kind.to_owned(), value: value.to_owned() },
         })
@@ -244,9 +251,9 @@ fn normalize_condition(text: &str) -> (&str, &str) {
 
 fn script(verb: &str, script: &str) -> Result<String, String> {
     match script.len() {
-        _ if script.trim().is_empty() => Err(format!("`{verb}` says nothing to run")),
+        _ if script.trim().is_empty() => Err(format!("`{verb}` requires a command")),
         length if length > SCRIPT_MAX_BYTES => {
-            Err(format!("the script has {length} bytes, expected at most {SCRIPT_MAX_BYTES}"))
+            Err(format!("the script is too long ({length} bytes), expected at most {SCRIPT_MAX_BYTES}"))
         }
         _ => Ok(script.to_owned()),
     }
@@ -255,7 +262,7 @@ fn script(verb: &str, script: &str) -> Result<String, String> {
 fn run(text: &str, step: &StepText) -> Result<RunStep, String> {
     let expect = expected(step)?;
     if step.hold.is_some() && step.expect.is_some() {
-        return Err("`hold` does not go with `expect`: the script has to succeed again and again".to_owned());
+        return Err("`hold` cannot be used with `expect`, because the script must keep succeeding".to_owned());
     }
     Ok(RunStep {
         script: script("run", text)?,
@@ -274,9 +281,11 @@ fn host(command: &str, step: &StepText) -> Result<Host, String> {
 fn expected(step: &StepText) -> Result<ExpectedOutput, String> {
     match &step.expect {
         Some(ExpectedOutput { output: Some(_), failure: Some(_) }) => {
-            Err("`expect` has an `output` and a `failure`, expected one of them".to_owned())
+            Err("`expect` has both `output` and `failure`, expected only one of them".to_owned())
         }
-        Some(ExpectedOutput { output: None, failure: None }) => Err("`expect` needs `output` or `failure`".to_owned()),
+        Some(ExpectedOutput { output: None, failure: None }) => {
+            Err("`expect` requires `output` or `failure`".to_owned())
+        }
         expected => Ok(expected.clone().unwrap_or_default()),
     }
 }
@@ -300,7 +309,7 @@ fn program_options(step: &StepText) -> Result<ProgramOptions, String> {
 pub(super) fn variable(name: &str) -> Result<(), String> {
     let plain = name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
     if name.is_empty() || !plain || name.starts_with(|c: char| c.is_ascii_digit()) {
-        return Err(format!("`{name}` is no name of an environment variable, expected letters, digits and _"));
+        return Err(format!("invalid variable name `{name}`, expected letters, digits and _"));
     }
     Ok(())
 }
@@ -308,7 +317,9 @@ pub(super) fn variable(name: &str) -> Result<(), String> {
 /// Checks the name of a `save_as` variable.
 fn check_save_as(name: &str) -> Result<(), String> {
     if BASH_VARIABLES.contains(&name) {
-        return Err(format!("`save_as: {name}` does not work: bash sets ${name} itself, expected another name"));
+        return Err(format!(
+            "`save_as: {name}` is not allowed because bash sets ${name} itself, expected another name"
+        ));
     }
     variable(name)
 }
@@ -323,32 +334,42 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
     for (option, of, is_set) in needs {
         // `from` is optional: a server can be restored to its own data.
         if is_set != (action == of) && (is_set || of != Restore) {
-            let problem = if is_set { "does not go with" } else { "is missing beside" };
+            let problem = if is_set { "cannot be used with" } else { "is required for" };
             return Err(format!("`{option}` {problem} `k3s: {}`", action.as_str()));
         }
     }
     if text.save_as.is_some() && action != Snapshot {
-        return Err(format!("`save_as` does not go with `k3s: {}`, only with `snapshot`", action.as_str()));
+        return Err(format!("`save_as` cannot be used with `k3s: {}`, only with `snapshot`", action.as_str()));
     }
     text.save_as.as_deref().map_or(Ok(()), check_save_as)?;
     if matches!(action, Join | Leave) && text.on.is_none() {
-        return Err(format!("`k3s: {}` needs `on` beside it", action.as_str()));
+        return Err(format!("`k3s: {}` requires `on`", action.as_str()));
     }
     let token = match text.token.as_deref().map(|token| token.strip_prefix('$')) {
         Some(_) if !matches!(action, Join | Restart) => {
-            return Err(format!("`token` does not go with `k3s: {}`, only with `join` and `restart`", action.as_str()));
+            return Err(format!(
+                "`token` cannot be used with `k3s: {}`, only with `join` and `restart`",
+                action.as_str()
+            ));
         }
         // A literal token would end up in every record of the run.
-        Some(None) => return Err("`token` takes only what a step has saved, expected one like $TOKEN".to_owned()),
+        Some(None) => {
+            return Err("`token` cannot be a literal value, expected a saved variable such as $TOKEN".to_owned());
+        }
         Some(Some(name)) => Some(name.to_owned()),
         None => None,
     };
     let refusal = match expected(text)? {
-        ExpectedOutput { output: Some(_), .. } => return Err("`expect` needs `failure` beside `k3s`".to_owned()),
+        ExpectedOutput { output: Some(_), .. } => {
+            return Err("in a `k3s` step, `expect` only supports `failure`".to_owned());
+        }
         ExpectedOutput { failure, .. } => failure,
     };
     if refusal.is_some() && !matches!(action, Configure | Join | Restart | Start) {
-        return Err(format!("`expect` does not go with `k3s: {}`, only with what starts k3s", action.as_str()));
+        return Err(format!(
+            "`expect` cannot be used with `k3s: {}`, only with `configure`, `join`, `restart` and `start`",
+            action.as_str()
+        ));
     }
     Ok(K3sStep {
         action,
@@ -370,11 +391,11 @@ fn removal(what: &StringOrList, text: &StepText) -> Result<Removal, String> {
             Ok(object) if object.name.is_some() => Ok(Removal::Object(object)),
             // This may be a folder. Its existence is checked when the scenario is loaded.
             _ if text.namespace.is_none() && !one.contains('$') => paths("delete", what).map(Removal::Manifests),
-            Ok(_) => Err(format!("`delete: {one}` has to name an object (`{one}/NAME`) or a manifest")),
+            Ok(_) => Err(format!("`delete: {one}` must name an object (`{one}/NAME`) or a manifest")),
             Err(why) => Err(why),
         },
         _ if text.namespace.is_some() => {
-            Err("`namespace` does not go with manifests, which say it themselves".to_owned())
+            Err("`namespace` cannot be used with manifests; set it in the manifests instead".to_owned())
         }
         _ => paths("delete", what).map(Removal::Manifests),
     }

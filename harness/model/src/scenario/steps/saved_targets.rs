@@ -18,13 +18,13 @@ pub(super) fn check(action: &Action, on: &OnNodes) -> Result<(), String> {
     let (Action::K3s(k3s), OnNodes::Saved(name)) = (action, on) else { return Ok(()) };
     let needed = match k3s.action {
         K3sAction::Join | K3sAction::Leave | K3sAction::Rejoin | K3sAction::Restore => {
-            "which nodes are in the cluster at each step"
+            "the cluster's members at each step"
         }
-        K3sAction::Configure => "whether the nodes are servers or agents, which have other flags,",
+        K3sAction::Configure => "the nodes' roles, which determine their flags,",
         _ => return Ok(()),
     };
     let action = k3s.action.as_str();
-    Err(format!("`on: ${name}` does not go with `k3s: {action}`: {needed} has to be known before the run"))
+    Err(format!("`on: ${name}` cannot be used with `k3s: {action}`: {needed} must be known before the run"))
 }
 
 impl Step {
@@ -74,7 +74,7 @@ impl Step {
         if let Some(object) = self.action.object_mut() {
             let name = value.trim();
             if !is_object_name(name) {
-                return Err("that is no name of an object".to_owned());
+                return Err("expected a valid object name".to_owned());
             }
             object.name = Some(name.to_owned());
             return Ok(());
@@ -82,7 +82,7 @@ impl Step {
         let names: Vec<String> = value.split_whitespace().map(str::to_owned).collect();
         let node_names: Vec<&str> = members.names().collect();
         if names.is_empty() || names.iter().any(|name| !node_names.contains(&name.as_str())) {
-            return Err(format!("expected one of these names, or several: {}", node_names.join(", ")));
+            return Err(format!("expected one or more of these names: {}", node_names.join(", ")));
         }
         self.on = OnNodes::Named(names);
         members.check(self).map_err(|refusal| refusal.to_string())
@@ -117,10 +117,10 @@ mod tests {
         assert_eq!(filled(run, "agent-2\n"), on("agent-2"));
         assert_eq!(filled(restart, "agent-1\nserver-1"), on("server-1 agent-1"));
         for (step, value, why) in [
-            (run, "", "expected one of these names, or several: server-1, agent-1, agent-2, web"),
-            (run, "server-1 all", "expected one of these names, or several: "),
-            (restart, "agent-2", "`agent-2` is not in the cluster at this point, expected nodes that are in it"),
-            (restart, "web", "`web` is a helper and has no k3s, expected nodes of the cluster"),
+            (run, "", "expected one or more of these names: server-1, agent-1, agent-2, web"),
+            (run, "server-1 all", "expected one or more of these names: "),
+            (restart, "agent-2", "`agent-2` is not in the cluster at this step; expected a cluster member"),
+            (restart, "web", "`web` is a helper and does not run k3s; expected a server or an agent"),
         ] {
             let error = filled(step, value).unwrap_err();
             assert!(error.starts_with(why), "{error}");
@@ -128,7 +128,7 @@ mod tests {
         let wait = r#"{"wait": "node/$A", "for": "Ready"}"#;
         assert_eq!(filled(wait, "agent-1\n").unwrap().1.as_deref(), Some("node/agent-1"));
         assert_eq!(filled(r#"{"delete": "pod/$A"}"#, "web-0").unwrap().1.as_deref(), Some("pod/web-0"));
-        assert_eq!(filled(wait, "a b"), Err("that is no name of an object".to_owned()));
-        assert_eq!(filled(wait, "$A"), Err("that is no name of an object".to_owned()));
+        assert_eq!(filled(wait, "a b"), Err("expected a valid object name".to_owned()));
+        assert_eq!(filled(wait, "$A"), Err("expected a valid object name".to_owned()));
     }
 }

@@ -70,14 +70,14 @@ impl Origin<'_> {
     /// missing file would otherwise fail the run only after minutes.
     fn existing(self, path: &Utf8Path, place: &[Segment], may_be_written: bool) -> Result<Utf8PathBuf, YamlError> {
         let Some(folder) = self.folder else {
-            return Err(self.doc.at(place, format!("{path} is in no folder: this scenario is part of the binary")));
+            return Err(self.doc.at(place, format!("a built-in scenario cannot refer to the file {path}")));
         };
-        let expected = "a file in the scenario's own folder or below it";
+        let expected = "a file inside the scenario's folder";
         let path = file_below(folder, path).map_err(|why| self.doc.at(place, why).expected(expected))?;
         if may_be_written || path.is_file() {
             return Ok(path);
         }
-        Err(self.doc.at(place, format!("there is no file {path}")))
+        Err(self.doc.at(place, format!("file {path} not found")))
     }
 }
 
@@ -98,7 +98,7 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
     let at = |field: &str| [place, &[field.into()]].concat();
     if let Some(name) = step.on.unknown_node(&scenario.nodes) {
         let names: Vec<&str> = scenario.nodes.iter().map(|node| node.name.as_str()).collect();
-        let error = doc.at(&at("on"), format!("there is no node `{name}`")).did_you_mean(name, names.iter().copied());
+        let error = doc.at(&at("on"), format!("unknown node `{name}`")).did_you_mean(name, names.iter().copied());
         return Err(error.expected(format!("`all`, `servers`, `agents`, `helpers`, or names: {}", names.join(", "))));
     }
     match &step.action {
@@ -170,7 +170,7 @@ fn load_list(
         }
     }
     if steps.len() > STEPS_MAX {
-        let message = format!("{} steps", steps.len());
+        let message = format!("too many steps ({})", steps.len());
         return Err(origin.doc.at(&[field.into()], message).expected(format!("at most {STEPS_MAX}")));
     }
     Ok(steps)
@@ -188,7 +188,7 @@ fn read_included(
         let shipped: Vec<&str> = SHIPPED.iter().map(|(name, _)| *name).collect();
         let error = origin.doc.at(&[place, &["include".into()]].concat(), why);
         error.did_you_mean(path.as_str(), shipped.iter().copied()).expected(format!(
-            "a file beside the scenario or below, or the name of shipped steps: {}",
+            "a file inside the scenario's folder, or the name of built-in steps: {}",
             shipped.join(", ")
         ))
     })?;
@@ -200,7 +200,7 @@ fn read_included(
     for (index, step) in steps.into_iter().enumerate() {
         let place = [Segment::from("steps"), index.into()];
         if matches!(step.action, Action::Include(_)) {
-            return Err(doc.at(&place, "included steps cannot include others").expected("the steps themselves"));
+            return Err(doc.at(&place, "`include` cannot be nested").expected("the steps written out in this file"));
         }
         read_steps.push(read(step, so_far, inner, &place)?);
     }
@@ -221,18 +221,18 @@ fn find(path: &Utf8Path, origin: Origin<'_>) -> Result<FoundSteps, String> {
         match support::files::read_beneath(folder, &file) {
             Ok(bytes) => {
                 let text = support::text::encoding::decode(bytes)
-                    .map_err(|error| format!("{file} cannot be read: {error}"))?;
+                    .map_err(|error| format!("failed to read {file}: {error}"))?;
                 let at = folder.join(&file);
                 return Ok((at.to_string(), text, at.parent().map(Utf8Path::to_owned)));
             }
             Err(error) if error.kind() != std::io::ErrorKind::NotFound || !named => {
-                return Err(format!("{file} cannot be read: {error}"));
+                return Err(format!("failed to read {file}: {error}"));
             }
             Err(_) => {}
         }
     }
     let shipped = SHIPPED.iter().find(|(name, _)| path == *name);
-    let (name, text) = shipped.ok_or_else(|| format!("there are no steps `{path}`"))?;
+    let (name, text) = shipped.ok_or_else(|| format!("steps `{path}` not found"))?;
     Ok((format!("(shipped) scenarios/steps/{name}.yaml"), (*text).to_owned(), None))
 }
 
@@ -246,8 +246,10 @@ fn read(
     let Origin { doc, before_k3s, .. } = origin;
     let at = |field: &str| [place, &[field.into()]].concat();
     if before_k3s && !step.action.is_allowed_before_k3s() {
-        let message = format!("`{}` is for a cluster that has formed, and this is before k3s starts", step.verb());
-        return Err(doc.at(&at(step.verb()), message).expected("`run`, `files` or `host`; the others under `steps`"));
+        let message = format!("`{}` is not allowed in `before_k3s`", step.verb());
+        return Err(doc
+            .at(&at(step.verb()), message)
+            .expected("`run`, `files` or `host`; move other steps to `steps`"));
     }
     delete_target::disambiguate(&mut step, &so_far.applied, origin.folder).map_err(|why| doc.at(&at("delete"), why))?;
     let refused = |refusal: Refusal| doc.at(&at(refusal.option), refusal.message).expected(refusal.expected);
@@ -273,7 +275,7 @@ fn read(
         Action::Images(tarballs) => {
             for tarball in tarballs {
                 *tarball = origin.existing(tarball, &at("images"), so_far.runs_program)?;
-                let refused = |why| doc.at(&at("images"), format!("{tarball} cannot be imported: {why}"));
+                let refused = |why| doc.at(&at("images"), format!("cannot import {tarball}: {why}"));
                 // A program may overwrite a leftover file: `docker save >app.tar` leaves an empty file if it fails.
                 if !so_far.runs_program {
                     support::files::tarball::check(tarball).map_err(refused)?;
@@ -312,19 +314,19 @@ fn read(
 fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
     let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
     if let Some(name) = step.variables().find(|name| !so_far.saved.iter().any(|saved| saved == name)) {
-        let error = doc.at(place, format!("no step before this one saves ${name}"));
+        let error = doc.at(place, format!("no earlier step saves ${name}"));
         return Err(error.expected(format!("an earlier step with `save_as: {name}`")));
     }
     if let Some(nic) = step.action.nics().iter().find(|nic| !so_far.nics.contains(nic)) {
         let nics: Vec<&str> = so_far.nics.iter().map(String::as_str).collect();
-        let error = at(step.verb(), format!("no node has a NIC `{nic}` on the lab's switches"));
+        let error = at(step.verb(), format!("the profile has no NIC `{nic}`"));
         return Err(error.did_you_mean(nic, nics.iter().copied()).expected(one_of(&nics)));
     }
     if let Action::Wait(WaitTarget::Object(wait)) = &step.action
         && wait.proves_nothing()
     {
         let longest = STAYS_READY.as_secs();
-        let message = format!("a node that is gone stays Ready for up to {longest} s, so that this proves nothing");
+        let message = format!("`hold` is too short: a dead node stays Ready for up to {longest} s");
         return Err(at("hold", message).expected(format!("more than {longest} s")));
     }
     Ok(())

@@ -46,7 +46,7 @@ pub struct StepText {
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<StringOrList>,
-    /// Reboot a node, or switch it off and on.
+    /// Reboot a node, or power it off or on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeAction>,
     /// Unplug a NIC while the steps under `during` run.
@@ -155,7 +155,7 @@ impl StepText {
         match (verbs.next(), verbs.next()) {
             (Some(verb), None) => Ok(verb),
             (Some(one), Some(other)) => {
-                Err(format!("a step does one thing, and this one has `{}` and `{}`", one.name, other.name))
+                Err(format!("a step can have only one verb, found `{}` and `{}`", one.name, other.name))
             }
             _ => {
                 let all = VERBS.iter().map(|verb| format!("`{}`", verb.name)).collect::<Vec<_>>();
@@ -169,10 +169,10 @@ impl StepText {
         let fields = self.fields();
         if let Some(stray) = fields.iter().find(|field| *field != verb.name && !verb.accepts(field)) {
             let options = verb.options.split(' ').map(|option| format!("`{option}`")).collect::<Vec<_>>();
-            return Err(format!("`{stray}` does not go with `{}`, expected {}", verb.name, options.join(", ")));
+            return Err(format!("`{stray}` cannot be used with `{}`, expected {}", verb.name, options.join(", ")));
         }
         match verb.required.iter().find(|option| !fields.iter().any(|field| field == *option)) {
-            Some(missing) => Err(format!("`{}` needs `{missing}` beside it", verb.name)),
+            Some(missing) => Err(format!("`{}` requires `{missing}`", verb.name)),
             None => Ok(()),
         }
     }
@@ -225,7 +225,7 @@ impl<'de> Deserialize<'de> for StringOrList {
             type Value = StringOrList;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a text or a list of them")
+                f.write_str("a string or a list of strings")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<StringOrList, E> {
@@ -253,7 +253,7 @@ impl schemars::JsonSchema for StringOrList {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "A text or a list of them.",
+            "description": "A string or a list of strings.",
             "oneOf": [{ "type": "string" }, { "type": "array", "items": { "type": "string" } }],
         })
     }
@@ -273,5 +273,5 @@ pub(super) fn schema(generator: &mut SchemaGenerator, verbs: &[Verb]) -> Schema 
             serde_json::json!({ "type": "object", "properties": own, "required": required, "additionalProperties": false })
         })
         .collect();
-    json_schema!({ "description": "A step: one verb with what it is about, and its options beside it.", "anyOf": forms })
+    json_schema!({ "description": "A step: one verb with its argument, plus options.", "anyOf": forms })
 }

@@ -75,5 +75,5 @@ fn an_earlier_program_may_write_images_and_files() {
     // An earlier run has left a file that is not a tarball.
     assert_eq!(needs("{images: lab.yaml}").as_deref(), Ok(""));
     // The upgrade binary is checked, and perhaps fetched, before the run starts.
-    assert!(needs("{k3s: upgrade, to: 'file:k3s'}").unwrap_err().contains("there is no file"));
+    assert!(needs("{k3s: upgrade, to: 'file:k3s'}").unwrap_err().contains("not found"));
 }

@@ -76,7 +76,9 @@ fn flags_that_match_the_plan_are_allowed() {
     let files_line = "steps: [{files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}], on: server-1}]";
     assert_eq!(checked(files_line, same, RELEASE), "nothing");
     let other = same.replace("6443", "6444");
-    assert!(checked(files_line, &other, RELEASE).contains("`https-listen-port` may undo the plan"));
+    assert!(
+        checked(files_line, &other, RELEASE).contains("`https-listen-port` may conflict with the harness's settings")
+    );
 
     let in_scenario = |line: &str| Folder::new(&SCENARIO.replace("settle_ms: 5000", line), None).load();
     let config = in_scenario("k3s_config: {data-dir: /var/lib/rancher/k3s, service-cidr: 10.43.0.0/16}").unwrap();
@@ -136,7 +138,7 @@ fn invalid_settings_only_warn_if_a_failure_is_expected() {
     assert!(unknown.starts_with(&expected), "{unknown}");
     let files_line = "files: [{path: /etc/rancher/k3s/config.yaml, from: laid.yaml}]";
     let broken = checked(&format!("{expect}{files_line}"), "debug: [\n", RELEASE);
-    assert!(broken.starts_with("warning: ./scenarios/laid.yaml:2:1: not valid YAML"), "{broken}");
+    assert!(broken.starts_with("warning: ./scenarios/laid.yaml:2:1: invalid YAML"), "{broken}");
 }
 
 /// A flag's location is only resolved if there is something to report.

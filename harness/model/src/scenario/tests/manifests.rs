@@ -53,7 +53,7 @@ fn an_earlier_program_may_write_manifests() {
     write("app.yaml", "kind: Job\n");
     let refused = folder.refusal();
     assert!(refused.contains("app.yaml:1: expected a Kubernetes object"), "{refused}");
-    assert!(refused.contains("; if a step before this one writes the file, remove it"), "{refused}");
+    assert!(refused.contains("; if an earlier step generates this file, delete the old copy"), "{refused}");
 }
 
 /// Returns the objects that `apply: k8s` and `delete: k8s` find in these files, or the error.
@@ -75,14 +75,14 @@ const MAP: &str = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}";
 fn manifests_are_all_read_or_refused() {
     assert_eq!(load_objects(&[(b"a.yaml", MAP), (b"old.yaml", "# kind: Pod\n"), (b"z.yml", "")]).unwrap().len(), 1);
     let refused = load_objects(&[(b"a.yaml", MAP), (b"caf\xe9.yaml", MAP)]).unwrap_err();
-    assert!(refused.contains("k8s cannot be read") && refused.contains("UTF-8"), "{refused}");
+    assert!(refused.contains("failed to read k8s:") && refused.contains("UTF-8"), "{refused}");
     let pasted = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n\u{a0}\u{a0}name: a\n";
     let refused = load_objects(&[(b"a.yaml", pasted)]).unwrap_err();
     assert!(refused.starts_with("./scenarios/k8s/a.yaml:4:1: a no-break space (U+00A0)"), "{refused}");
     let large = format!("{MAP}\n#{}\n", "x".repeat(9 << 20));
     assert_eq!(load_objects(&[(b"a.yaml", &large)]).unwrap().len(), 1);
     let refused = load_objects(&[(b"a.yaml", &large), (b"b.yaml", &large)]).unwrap_err();
-    assert!(refused.contains("the manifests have more than 16777216 bytes together"), "{refused}");
+    assert!(refused.contains("the manifests exceed 16777216 bytes in total"), "{refused}");
 }
 
 /// `delete` accepts the same folders as `apply`, and objects whose names match other folders.
@@ -117,7 +117,7 @@ fn delete_distinguishes_folders_from_objects() {
         assert_eq!(count, usize::from(is_folder), "{steps}");
     }
     let refused = load("{delete: pod}").unwrap_err();
-    assert!(refused.contains("`delete: pod` has to name an object (`pod/NAME`) or a manifest"), "{refused}");
+    assert!(refused.contains("`delete: pod` must name an object (`pod/NAME`) or a manifest"), "{refused}");
 }
 
 /// Loads a scenario with this `k8s/kustomization.yaml`. Returns the files that it reads, or the error.
@@ -156,7 +156,7 @@ patchesStrategicMerge: ['{kind: ConfigMap, metadata: {name: a}}']
     assert!(later.starts_with("when it runs: k8s/kustomization.yaml: failed to read `made.yaml`"), "{later}");
     let own = "{apiVersion: kustomize.config.k8s.io/v1beta1, kind: Kustomization}";
     let named = kustomization_files("{apply: k8s/kustomization.yaml}", own).unwrap_err();
-    assert!(named.contains("name its folder instead of the file"), "{named}");
+    assert!(named.contains("specify its folder instead of the file"), "{named}");
 }
 
 #[test]

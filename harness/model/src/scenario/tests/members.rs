@@ -45,7 +45,7 @@ fn steps_on_a_switched_off_machine_are_rejected() {
     for step in
         ["{run: a, on: server-2}", "{files: [{path: /a, content: b}], on: server-2}", "{node: reboot, on: server-2}"]
     {
-        assert!(loaded(&[off, step]).unwrap_err().contains("`server-2` is switched off at this point"), "{step}");
+        assert!(loaded(&[off, step]).unwrap_err().contains("`server-2` is powered off at this step"), "{step}");
         loaded(&[off, "{node: on, on: server-2}", step]).unwrap();
     }
     loaded(&[off, "{run: a, on: server-2, always: true}"]).unwrap();
@@ -61,11 +61,11 @@ fn steps_that_need_the_cluster_or_its_api_are_rejected_while_off() {
     let [one, both, on] = ["{node: off, on: server-1}", "{node: off, on: servers}", "{node: on, on: server-1}"];
     let restore = "{k3s: restore, from: /snapshot, on: server-2}";
     let refused = loaded(&[one, restore]).unwrap_err();
-    assert!(refused.contains("`server-1` is of the cluster, and is switched off at this point"), "{refused}");
+    assert!(refused.contains("cluster member `server-1` is powered off at this step"), "{refused}");
     loaded(&[one, on, restore]).unwrap();
     for step in ["{wait: pod/a, for: Ready}", "{delete: pod/a}"] {
         let refused = loaded(&[both, step]).unwrap_err();
-        assert!(refused.contains("all servers with an API are switched off at this point"), "{refused}");
+        assert!(refused.contains("all control plane servers are powered off at this step"), "{refused}");
         loaded(&[one, step]).unwrap();
         loaded(&[both, on, step]).unwrap();
     }
@@ -74,7 +74,7 @@ fn steps_that_need_the_cluster_or_its_api_are_rejected_while_off() {
     loaded(&[both, agent]).unwrap();
     // Without `on`, a step targets the first server that is on.
     loaded(&[one, "{run: a}", "{k3s: snapshot}"]).unwrap();
-    assert!(loaded(&[both, "{run: a}"]).unwrap_err().contains("`server-1` is switched off at this point"));
+    assert!(loaded(&[both, "{run: a}"]).unwrap_err().contains("`server-1` is powered off at this step"));
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn waiting_for_the_cluster_is_rejected_while_a_member_is_off() {
     let (join, off, wait) = ("{k3s: join, on: server-2}", "{node: off, on: server-2}", "{wait: cluster}");
     let loaded = |steps: &[&str]| Folder::new(&with_steps(steps), None).load().map_err(|error| error.to_string());
     let refused = loaded(&[join, off, wait]).unwrap_err();
-    assert!(refused.contains("`server-2` is of the cluster, and is switched off at this point"), "{refused}");
+    assert!(refused.contains("cluster member `server-2` is powered off at this step"), "{refused}");
     loaded(&[join, off, "{node: on, on: server-2}", wait]).unwrap();
     let agent = with_steps(&[join, off, "{k3s: leave, on: server-2}", wait])
         .replace("server-2, role: server", "server-2, role: agent");
@@ -195,7 +195,7 @@ fn servers_leave_only_while_a_majority_is_on() {
         (4, &["{node: off, on: [server-1, server-2]}", leaves]),
     ] {
         let error = loaded(servers, steps).unwrap_err();
-        assert!(error.contains("the servers that are on are no majority of etcd"), "{steps:?}: {error}");
+        assert!(error.contains("too few servers are powered on for an etcd quorum"), "{steps:?}: {error}");
     }
     assert_eq!(loaded(2, &[leaves]), Ok(()));
     assert_eq!(loaded(3, &[off, leaves, "{k3s: leave, on: server-3}"]), Ok(()));
@@ -208,8 +208,8 @@ fn restore_without_a_snapshot_drops_switched_off_members() {
     let alone = "{k3s: restore, on: server-2}";
     loaded(&[join, off, alone, "{wait: cluster}", "{node: on, on: server-1}", "{k3s: join, on: server-1}"]).unwrap();
     let refused = loaded(&[join, off, alone, "{k3s: restart, on: server-1}"]).unwrap_err();
-    assert!(refused.contains("`server-1` is switched off at this point"), "{refused}");
+    assert!(refused.contains("`server-1` is powered off at this step"), "{refused}");
     let refused = loaded(&[alone]).unwrap_err();
-    assert!(refused.contains("`server-2` is not in the cluster at this point"), "it has no data: {refused}");
+    assert!(refused.contains("`server-2` is not in the cluster at this step"), "it has no data: {refused}");
     loaded(&["{k3s: restore, on: server-2, from: /a}"]).unwrap();
 }

@@ -22,7 +22,7 @@ pub(super) struct Merged<'s> {
 impl Merged<'_> {
     fn consume_budget<E: Error>(self, bytes: usize) -> Result<(), E> {
         let left = self.bytes_left.get().checked_sub(bytes + 1);
-        self.bytes_left.set(left.ok_or_else(|| E::custom("its aliases (`*name`) stand for too much to be read"))?);
+        self.bytes_left.set(left.ok_or_else(|| E::custom("aliases (`*name`) expand to too much data"))?);
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl<'de> Visitor<'de> for Merged<'_> {
             let key = match key {
                 Value::String(key) => key,
                 Value::Bool(_) | Value::Number(_) => key.to_string(),
-                _ => return Err(A::Error::custom("a key that is no text")),
+                _ => return Err(A::Error::custom("mapping keys must be strings")),
             };
             let value = map.next_value_seed(self)?;
             if key == MERGE_KEY {
@@ -142,8 +142,7 @@ fn merge<E: Error>(value: Value, fields: &mut Map<String, Value>) -> Result<(), 
     };
     for one in merged.into_iter().rev() {
         let Value::Object(one) = one else {
-            let message =
-                format!("`{MERGE_KEY}` has something else to merge, expected a mapping or a list of mappings");
+            let message = format!("invalid value for `{MERGE_KEY}`, expected a mapping or a list of mappings");
             return Err(E::custom(message));
         };
         fields.extend(one);

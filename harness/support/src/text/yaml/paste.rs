@@ -42,7 +42,7 @@ fn fence(line: &str) -> Option<(usize, String, &'static str)> {
         trimmed.starts_with("```") || (trimmed.starts_with("~~~") && trimmed.trim_end().chars().all(|c| c == '~'));
     let column = line.chars().count() - trimmed.chars().count();
     is_fence
-        .then(|| (column, "this line is a Markdown fence, not YAML".to_owned(), "the lines between the fences alone"))
+        .then(|| (column, "this line is a Markdown fence, not YAML".to_owned(), "only the lines between the fences"))
 }
 
 /// Detects a false space in the indentation, or after a list's dash, a key's colon or a comma in `{…}`.
@@ -51,7 +51,7 @@ fn blank(line: &str) -> Option<(usize, String, &'static str)> {
     let fault = |column: usize| {
         let found = *letters.get(column)?;
         let (_, name) = BLANKS.iter().find(|(blank, _)| *blank == found)?;
-        Some((column, format!("{} where a space has to be", named(found, name)), "a plain space"))
+        Some((column, format!("{} is used instead of a space", named(found, name)), "a plain space"))
     };
     let mut at = 0;
     loop {

@@ -39,7 +39,7 @@ impl Walker<'_> {
         if state.nodes > MAX_NODES {
             drop(state);
             let message = "the document expands to too many values".to_owned();
-            return Err(self.refuse(message, Some(format!("at most {MAX_NODES}, aliases expanded"))));
+            return Err(self.refuse(message, Some(format!("at most {MAX_NODES} after expanding aliases"))));
         }
         Ok(())
     }
@@ -49,7 +49,8 @@ impl Walker<'_> {
         state.depth += 1;
         if state.depth > MAX_DEPTH {
             drop(state);
-            return Err(self.refuse("nested too deeply".to_owned(), Some(format!("at most {MAX_DEPTH} levels"))));
+            return Err(self
+                .refuse("the document is nested too deeply".to_owned(), Some(format!("at most {MAX_DEPTH} levels"))));
         }
         Ok(())
     }
@@ -118,7 +119,7 @@ impl<'de> Visitor<'de> for Walker<'_> {
     }
 
     fn visit_enum<A: de::EnumAccess<'de>>(self, _: A) -> Result<(), A::Error> {
-        Err(self.refuse("YAML tags (`!name`) are not used here".to_owned(), Some("a plain value".to_owned())))
+        Err(self.refuse("YAML tags (`!name`) are not supported".to_owned(), Some("a plain value".to_owned())))
     }
 }
 
@@ -147,7 +148,7 @@ impl<'de> Visitor<'de> for UniqueKey<'_> {
     fn visit_str<E: de::Error>(self, key: &str) -> Result<String, E> {
         self.walker.count()?;
         if self.seen.contains(key) {
-            return Err(self.walker.refuse(format!("duplicate key `{key}`"), Some("each key once".to_owned())));
+            return Err(self.walker.refuse(format!("duplicate key `{key}`"), Some("unique keys".to_owned())));
         }
         Ok(key.to_owned())
     }
