@@ -17,7 +17,6 @@ const DAYS_MAX: i64 = 3650;
 pub struct Age(SignedDuration);
 
 impl Age {
-    /// An age of `days` days.
     #[must_use]
     pub const fn days(days: u16) -> Self {
         Self(SignedDuration::from_hours(days as i64 * 24))

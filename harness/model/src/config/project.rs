@@ -12,7 +12,6 @@ use support::text::yaml::{self, Segment, YamlError};
 use crate::config::Config;
 use crate::config::quarantine::{Quarantine, path};
 
-/// The file's name.
 pub const FILE_NAME: &str = "harness.yaml";
 /// The alternative file name.
 const SHORT_NAME: &str = "harness.yml";
@@ -20,14 +19,8 @@ const SHORT_NAME: &str = "harness.yml";
 /// Why the configuration could not be loaded. The user can fix all of these.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file could not be read.
     #[error("failed to read {path}: {source}")]
-    Read {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
+    Read { path: Utf8PathBuf, source: io::Error },
     /// The file is invalid, or one of its entries has expired.
     #[error("{0}")]
     Yaml(Box<YamlError>),
@@ -51,9 +44,6 @@ impl Project {
     /// Reads the nearest `harness.yaml`, searching from `folder` up to the root of its git repository. Outside a
     /// repository only `folder` is searched, because its parents may belong to other users. Without a file, the
     /// defaults apply.
-    ///
-    /// # Errors
-    /// [`Error`] if a file exists but is unreadable or invalid.
     pub fn find(folder: &Utf8Path) -> Result<Self, Error> {
         let root = checkout_of(folder.as_std_path()).unwrap_or(folder.as_std_path());
         for place in folder.ancestors().take_while(|place| place.starts_with(root)) {
@@ -92,9 +82,6 @@ impl Project {
     }
 
     /// Reads and checks a text. `file` is not read: errors name it, and paths in the text are relative to its folder.
-    ///
-    /// # Errors
-    /// [`Error::Yaml`].
     pub fn parse(text: String, file: Utf8PathBuf) -> Result<Self, Error> {
         let mut config: Config = if is_empty_yaml(&text) {
             Config::default()
@@ -120,13 +107,11 @@ impl Project {
         Ok(Self { config, file: Some(file), text })
     }
 
-    /// The settings.
     #[must_use]
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The file, if there is one.
     #[must_use]
     pub fn file(&self) -> Option<&Utf8Path> {
         self.file.as_deref()

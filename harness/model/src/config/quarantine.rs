@@ -54,7 +54,6 @@ impl Quarantine {
         self.scenario.as_deref().or(self.test.as_deref()).unwrap_or_default()
     }
 
-    /// Whether the entry has expired.
     #[must_use]
     pub fn is_expired(&self, today: Date) -> bool {
         today > self.expires

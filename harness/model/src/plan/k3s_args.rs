@@ -14,7 +14,7 @@ pub const TOKEN_PLACEHOLDER: &str = "${TOKEN}";
 /// The placeholder for the endpoint of an external datastore in a node's arguments: the endpoint may have a password in it.
 pub const DATASTORE_PLACEHOLDER: &str = "${DATASTORE}";
 
-/// The port of k3s's API. Nodes join by it, too, unless `supervisor-port` names another.
+/// The port of k3s's API. Nodes also join on it, unless `supervisor-port` names another.
 pub const API_PORT: u16 = 6443;
 
 /// The port on which the members of embedded etcd reach each other.

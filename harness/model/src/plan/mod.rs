@@ -1,7 +1,7 @@
 //! Computes the plan of a run: every name, address, command line and deadline, as plain data, from a scenario, a profile and what
 //! is known of the host.
 //!
-//! This crate is pure: it touches no file, process, clock or random number. So the same inputs give the same plan, `harness plan`
+//! This module is pure: it touches no file, process, clock or random number. So the same inputs give the same plan, `harness plan`
 //! works on any machine, and the rest of the harness only carries out the plan.
 
 mod dhcp;
@@ -54,7 +54,7 @@ pub struct Inputs {
     /// Whether the VMs may be frozen, and resumed by other labs. Then nothing in the guests may depend on this lab's id; and if
     /// they are frozen with a formed cluster, nothing may depend on the host's speed today.
     pub warm: WarmStart,
-    /// The k3s source, as every output names it.
+    /// The k3s source, as shown in all output.
     pub k3s: String,
     /// What this k3s supports and needs.
     pub properties: K3sProperties,
@@ -82,9 +82,7 @@ pub struct Paths {
     pub sockets: Utf8PathBuf,
     /// The image's root file system, which backs every node's overlay.
     pub root: Utf8PathBuf,
-    /// The image's kernel.
     pub kernel: Utf8PathBuf,
-    /// The image's initial RAM file system.
     pub initrd: Utf8PathBuf,
 }
 
@@ -105,66 +103,33 @@ impl Paths {
 /// Why no plan could be made.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
-    /// The scenario has no node.
     #[error("scenario {0:?} has no nodes")]
     NoNodes(String),
-    /// The scenario names a network its profile does not have.
     #[error("profile {profile:?} has no network {network:?}")]
-    NoNetwork {
-        /// The profile.
-        profile: String,
-        /// The network.
-        network: String,
-    },
+    NoNetwork { profile: String, network: String },
     /// A subnet has fewer addresses than the scenario has nodes.
     #[error("network {network:?} has no address for node number {node}")]
     NoAddress {
-        /// The network.
         network: String,
         /// The node, from 1.
         node: u32,
     },
-    /// The profile plugs a NIC into a switch it does not have.
     #[error("profile {profile:?} has no switch {switch:?}")]
-    NoSwitch {
-        /// The profile.
-        profile: String,
-        /// The switch.
-        switch: String,
-    },
+    NoSwitch { profile: String, switch: String },
     /// MAC addresses could not be assigned.
     #[error(transparent)]
     Mac(#[from] kvm::MacError),
     /// An invalid VM specification, usually because a socket's path is too long.
     #[error("node {node:?}: {source}")]
-    Vm {
-        /// The node.
-        node: String,
-        /// What is wrong.
-        source: SpecError,
-    },
-    /// The scenario has no step of this number.
+    Vm { node: String, source: SpecError },
     #[error("step {number} does not exist: {scenario} has {}", support::text::count_of(*.count, "step"))]
-    NoStep {
-        /// The scenario.
-        scenario: String,
-        /// How many steps it has.
-        count: usize,
-        /// The number.
-        number: usize,
-    },
+    NoStep { scenario: String, count: usize, number: usize },
     /// The run would leave out all steps.
     #[error("no steps to run: step {until} comes before step {from}")]
-    NoStepLeft {
-        /// The first step that is wanted.
-        from: usize,
-        /// The last one.
-        until: usize,
-    },
+    NoStepLeft { from: usize, until: usize },
     /// A step depends on an earlier step that the run skips.
     #[error("step `{step}` depends on the skipped steps before step {first}: {why}")]
     NeedsLeftOut {
-        /// The step.
         step: String,
         /// The number of the first step that is not left out.
         first: usize,
@@ -173,12 +138,7 @@ pub enum PlanError {
     },
     /// An invalid switch specification, usually because its sockets' paths are too long.
     #[error("switch {switch:?}: {source}")]
-    Switch {
-        /// The switch.
-        switch: String,
-        /// What is wrong.
-        source: SwitchSpecError,
-    },
+    Switch { switch: String, source: SwitchSpecError },
 }
 
 impl PlanError {

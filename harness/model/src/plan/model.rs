@@ -84,7 +84,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The node of this name.
     #[must_use]
     pub fn node(&self, name: &str) -> Option<&NodePlan> {
         self.nodes.iter().find(|node| node.name == name)
@@ -105,7 +104,6 @@ impl Plan {
         self.members().filter(|node| node.joins == Joins::First)
     }
 
-    /// The plan of a phase.
     #[must_use]
     pub fn phase(&self, phase: Phase) -> Option<&PhasePlan> {
         self.phases.iter().find(|plan| plan.phase == phase)
@@ -298,7 +296,7 @@ impl NodePlan {
         self.addresses.iter().filter(move |own| Some(own.network.as_str()) == cluster).map(|own| own.address)
     }
 
-    /// The port by which other nodes join this server.
+    /// The port on which other nodes join this server.
     #[must_use]
     pub fn join_port(&self) -> u16 {
         let value = last_value(&self.k3s_args, &format!("--{SUPERVISOR_PORT}"));

@@ -202,7 +202,7 @@ fn cmdline(calibration: &Calibration) -> String {
     }
 }
 
-/// A machine id that depends only on the lab and the node: 128 bits of a SHA-256, as machine-id(5) wants them.
+/// A machine id that depends only on the lab and the node: 128 bits of a SHA-256, as machine-id(5) requires.
 fn machine_id(lab: &str, node: &str) -> String {
     support::text::hex(&Sha256::digest(format!("machine-id {lab} {node}"))[..16])
 }

@@ -21,7 +21,7 @@ const PREFLIGHT_SCALING: &str = "not scaled: runs on the host";
 enum Scaling {
     /// Guests do the work: the base is multiplied by how slow they are.
     Guest,
-    /// The base is taken as it is, for this reason.
+    /// The base is not scaled, for this reason.
     Fixed(&'static str),
 }
 

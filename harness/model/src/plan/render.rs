@@ -1,4 +1,4 @@
-//! The plan as a page a person can read.
+//! Renders the plan as text.
 
 use std::fmt::Write as _;
 
@@ -167,7 +167,7 @@ impl Plan {
         }
     }
 
-    /// Where a step is carried out.
+    /// Where a step runs.
     fn place_of(&self, step: &StepPlan) -> String {
         match (step.step.action.scope(), step.nodes.as_slice()) {
             (Scope::Host, _) => "this machine".to_owned(),
@@ -300,7 +300,7 @@ fn quote(arg: &str) -> String {
     if !arg.is_empty() && arg.chars().all(plain) { arg.to_owned() } else { format!("'{}'", arg.replace('\'', r"'\''")) }
 }
 
-/// A length of time for people: `4 h 55 m`, `4 m 54 s`, `15 s`, `1.5 s`.
+/// Formats a duration: `4 h 55 m`, `4 m 54 s`, `15 s`, `1.5 s`.
 fn duration(ms: u64) -> String {
     let (minutes, rest) = (ms / 60_000, ms % 60_000);
     if minutes >= 120 {

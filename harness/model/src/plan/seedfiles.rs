@@ -73,7 +73,7 @@ pub fn seed_files(plan: &Plan, node: &NodePlan, keys: &NodeKeys) -> Vec<SeedFile
     files.0
 }
 
-/// A drop-in for these variables, escaped as systemd.exec(5) wants it for `Environment=`: `%` begins a specifier there.
+/// A drop-in for these variables, escaped as systemd.exec(5) requires for `Environment=`: `%` begins a specifier there.
 fn environment(variables: &Environment) -> String {
     let mut text = "[Service]\n".to_owned();
     for (name, value) in variables {
@@ -151,7 +151,6 @@ struct Setup {
     lines: Vec<String>,
     /// Sections that follow `[Network]`.
     sections: Vec<String>,
-    /// Whether it has an IPv6 address.
     ipv6: bool,
 }
 
@@ -210,7 +209,7 @@ fn vlans(node: &NodePlan, files: &mut Files) {
 }
 
 /// Loads the drivers of bonds and VLANs before systemd-networkd starts. Otherwise the kernel loads them during
-/// networkd's request to create the link. If that takes a starved guest more than 25 s, networkd takes the request for
+/// networkd's request to create the link. If that takes a starved guest more than 25 s, networkd considers the request
 /// failed, and never adds the NICs to the bond.
 fn link_modules(node: &NodePlan, files: &mut Files) {
     let bond = node.bond.as_ref().map(|_| "bonding\n");

@@ -1,4 +1,4 @@
-//! The steps of a scenario, with the nodes each is about and its deadline.
+//! The steps of a scenario, with their target nodes and deadlines.
 
 use crate::scenario::steps::{Action, Machine, Members, WaitTarget};
 use crate::scenario::{Datastore, Role, Scenario, Step};
@@ -40,7 +40,7 @@ impl StepPlan {
 }
 
 impl Plan {
-    /// How many of the steps are carried out before k3s starts: the first ones.
+    /// How many of the steps run before k3s starts; they come first.
     #[must_use]
     pub fn steps_before_k3s(&self) -> usize {
         self.steps.iter().filter(|step| step.before_k3s).count()

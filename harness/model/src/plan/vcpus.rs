@@ -13,7 +13,6 @@ const AUTO_MAX: u32 = 2;
 /// none of 101 did.
 const EMULATED_PER_CORE_MAX: u32 = 2;
 
-/// The virtual CPUs of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct NodeVcpus {
     /// How many the VM has.

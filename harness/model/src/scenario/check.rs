@@ -17,12 +17,10 @@ use subnets::{reserved_subnets, subnet_path, subnets};
 
 /// Maximum length of an interface name: `IFNAMSIZ` in `linux/if.h` is 16 bytes, including the terminating NUL.
 const MAX_INTERFACE_BYTES: usize = 15;
-/// Longest settle period.
 const MAX_SETTLE_MS: u64 = 600_000;
 /// Allowed DHCP lease times: from long enough to renew on a busy host, to a week.
 const LEASE_S: RangeInclusive<u32> = 10..=604_800;
 
-/// Maximum number of registries.
 const MAX_REGISTRIES: usize = 32;
 /// Maximum number of disabled components. k3s has far fewer.
 const MAX_DISABLED: usize = 32;
@@ -147,7 +145,6 @@ fn check_without_cluster(scenario: &Scenario, doc: Document<'_>) -> Result<(), Y
     }
 }
 
-/// Checks a node's `joins` setting.
 fn check_joins(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), YamlError> {
     let node = &scenario.nodes[index];
     let refused = |message, expected| Err(doc.at(&path!["nodes", index, "joins"], message).expected(expected));

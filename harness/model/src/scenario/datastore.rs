@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 /// The URL schemes that k3s accepts for external datastores. `etcd://` means its embedded etcd.
 const SCHEMES: [&str; 6] = ["http", "https", "postgres", "postgresql", "mysql", "nats"];
-/// Maximum length of an endpoint.
 const ENDPOINT_MAX_BYTES: usize = 1024;
 
 /// Where a cluster stores its objects.
@@ -25,7 +24,6 @@ pub enum Datastore {
 }
 
 impl Datastore {
-    /// Whether this is embedded etcd.
     #[must_use]
     pub fn is_etcd(&self) -> bool {
         *self == Self::Etcd

@@ -225,7 +225,6 @@ pub enum Vcpus {
     /// The plan chooses, based on the host's core count.
     #[default]
     Auto,
-    /// A fixed number.
     Count(u32),
 }
 

@@ -98,7 +98,6 @@ const RESERVED_ARGS: &[(&str, &str)] = &[
     ("secure-port", "the API must listen on port 6443"),
 ];
 
-/// The value of a flag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FlagValue {
     /// A single value; `true` or `false` for a boolean flag.
@@ -108,7 +107,6 @@ pub enum FlagValue {
 }
 
 impl FlagValue {
-    /// All values.
     #[must_use]
     pub fn all(&self) -> &[String] {
         match self {

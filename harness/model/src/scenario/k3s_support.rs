@@ -387,7 +387,6 @@ fn unknown_component(loaded: &Loaded, component: &str, at: Place) -> Option<Stri
     Some(as_warning(&error.did_you_mean(component, COMPONENTS)))
 }
 
-/// Builds an error at this location.
 fn error_at(at: &Place, message: String) -> YamlError {
     YamlError::at(&at.source.text, &at.source.file, &at.path, message)
 }

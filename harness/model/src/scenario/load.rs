@@ -57,7 +57,6 @@ const SHIPPED_PROFILES: &[(&str, &str)] = shipped! {
 pub enum FileOrigin {
     /// Built into the binary.
     Shipped,
-    /// A file.
     File(Utf8PathBuf),
 }
 
@@ -73,13 +72,9 @@ impl fmt::Display for FileOrigin {
 /// A scenario and its profile, validated separately and together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Loaded {
-    /// The scenario.
     pub scenario: Scenario,
-    /// Where the scenario came from.
     pub scenario_source: FileOrigin,
-    /// Its profile.
     pub profile: Profile,
-    /// Where the profile came from.
     pub profile_source: FileOrigin,
     /// The scenario's file name for messages, and its text.
     pub(super) file: String,
@@ -111,7 +106,6 @@ impl Loaded {
 /// Why a scenario could not be loaded. The user can fix all of these.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// No scenario has this name.
     #[error("scenario `{name}` not found{}", suggestion.as_ref().map_or_else(
         || format!(" (looked for {place}); try `harness list`, or give the path of a scenario file"),
         |meant| format!(", did you mean `{meant}`?"),
@@ -121,20 +115,12 @@ pub enum LoadError {
         name: String,
         /// The path where its file was expected.
         place: Utf8PathBuf,
-        /// A suggested correction.
         suggestion: Option<String>,
         /// All available scenarios.
         known: Vec<String>,
     },
-    /// A file could not be read.
     #[error("failed to read {path}: {source}")]
-    Read {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// A file is invalid.
+    Read { path: Utf8PathBuf, source: io::Error },
     #[error("{0}")]
     Yaml(Box<YamlError>),
 }
@@ -148,11 +134,9 @@ impl From<YamlError> for LoadError {
 /// An entry in a list of scenarios or profiles.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Listed {
-    /// Its name.
     pub name: String,
     /// Its description, or the first line of the error if its file is invalid.
     pub description: String,
-    /// Where it comes from.
     pub source: FileOrigin,
     /// Whether it can be used.
     pub valid: bool,
@@ -164,9 +148,6 @@ pub struct Listed {
 /// `BASE/scenarios/NAME.yaml` (or `.yml`), then among the shipped scenarios. The profile is looked up in `profiles/`
 /// next to the scenario's file, then in `BASE/scenarios/profiles`, then among the shipped profiles. `base` is the
 /// working folder.
-///
-/// # Errors
-/// [`LoadError`] if a file is missing, unreadable or invalid. Invalid files are reported with a location.
 pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let folder = base.join(FOLDER);
     let (scenario_source, text) = find_scenario(name, &folder)?;
@@ -243,9 +224,6 @@ fn resolve_file_sources(scenario: &mut Scenario, folder: &Utf8Path, doc: Documen
 /// Resolves a file path named by a document in `folder`. Documents come from a checkout, and the files they name are
 /// run in guests or copied into them. So they may only name files within their own folder, and no other host files. A
 /// missing file is not an error here.
-///
-/// # Errors
-/// Returns why the document must not name this file.
 pub fn file_below(folder: &Utf8Path, path: &Utf8Path) -> Result<Utf8PathBuf, String> {
     let plain = |part| matches!(part, Utf8Component::Normal(_) | Utf8Component::CurDir);
     if !path.components().all(plain) {

@@ -4,7 +4,7 @@
 //! Shipped scenarios and profiles are built into the binary. A file of the same name in `./scenarios` takes precedence,
 //! and so does a path given instead of a name.
 //!
-//! Nothing here depends on the host or on a running lab; the `plan` crate handles those.
+//! Nothing here depends on the host or on a running lab; [`crate::plan`] handles those.
 
 mod check;
 mod datastore;

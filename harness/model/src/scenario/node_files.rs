@@ -15,7 +15,6 @@ pub type Environment = BTreeMap<String, String>;
 const COUNT_MAX: usize = 64;
 /// Maximum file size. Files are delivered in the node's seed, which is meant for configuration.
 const FILE_MAX_BYTES: usize = 1024 * 1024;
-/// Maximum length of a variable's value.
 const VALUE_MAX_BYTES: usize = 4096;
 /// Maximum length of a path in a guest.
 const PATH_MAX_BYTES: usize = 200;
@@ -68,7 +67,6 @@ fn default_mode() -> String {
 }
 
 impl NodeFile {
-    /// Its permission bits.
     #[must_use]
     pub fn mode_bits(&self) -> u32 {
         u32::from_str_radix(&self.mode, 8).unwrap_or(0o644)

@@ -110,7 +110,6 @@ pub enum Addressing {
 }
 
 impl Addressing {
-    /// Whether addresses are configured statically.
     #[must_use]
     pub const fn is_static(&self) -> bool {
         matches!(self, Self::Static)

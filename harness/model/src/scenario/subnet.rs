@@ -98,19 +98,15 @@ pub enum SubnetError {
     /// A prefix length that no lab network can have.
     #[error("prefix length /{given} is out of range, expected /{} to /{}", expected.start(), expected.end())]
     Prefix {
-        /// The prefix given.
         given: u8,
         /// The prefix lengths allowed for the family.
         expected: RangeInclusive<u8>,
     },
-    /// The address has host bits set.
     #[error("{given} is not the first address of its subnet, expected {network}/{prefix}")]
     HostBits {
-        /// The address given.
         given: IpAddr,
         /// The subnet's first address.
         network: IpAddr,
-        /// The prefix given.
         prefix: u8,
     },
 }
@@ -173,7 +169,6 @@ impl<'de> Deserialize<'de> for Subnet {
 pub struct Subnets(Vec<Subnet>);
 
 impl Subnets {
-    /// All of them, in their order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Subnet> {
         self.0.iter().copied()
     }

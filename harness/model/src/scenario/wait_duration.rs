@@ -18,7 +18,6 @@ const WAIT_HOURS_MAX: u64 = 7 * 24;
 pub struct Wait(Duration);
 
 impl Wait {
-    /// The duration.
     #[must_use]
     pub const fn get(self) -> Duration {
         self.0

@@ -121,7 +121,6 @@ impl YamlError {
         Self::new(without_bom(text), file, line, column, String::new(), message.into())
     }
 
-    /// Adds what was expected instead.
     #[must_use]
     pub fn expected(mut self, expected: impl Into<String>) -> Self {
         self.expected = Some(expected.into().into_boxed_str());

@@ -18,18 +18,14 @@ use crate::scenario::{K3sConfig, NodeFile, Role, ScenarioNode};
 /// The target nodes of a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum OnNodes {
-    /// The first server.
     #[default]
     FirstServer,
     /// All nodes of the cluster.
     All,
-    /// All servers.
     Servers,
-    /// All agents.
     Agents,
     /// All machines outside the cluster.
     Helpers,
-    /// The nodes with these names.
     Named(Vec<String>),
     /// The nodes that an earlier step saved in this variable. They are only known when the step runs.
     Saved(String),
@@ -252,15 +248,12 @@ impl Condition {
 /// A script to run on nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunStep {
-    /// The script.
     pub script: String,
-    /// The expected result.
     pub expect: ExpectedOutput,
     /// How long one run of it may take.
     pub timeout: Option<Duration>,
     /// How long repeated runs must keep succeeding.
     pub hold: Option<Duration>,
-    /// Variables, and files to keep.
     pub program_options: ProgramOptions,
 }
 
@@ -269,11 +262,9 @@ pub struct RunStep {
 pub struct Host {
     /// The command line, for a shell.
     pub command: String,
-    /// The expected result.
     pub expect: ExpectedOutput,
     /// The JUnit report that it writes, in the scenario's folder or below it.
     pub junit: Option<Utf8PathBuf>,
-    /// Variables, and files to keep.
     pub program_options: ProgramOptions,
 }
 
@@ -353,7 +344,6 @@ impl K3sAction {
 /// An action on k3s, with its options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct K3sStep {
-    /// The action.
     pub action: K3sAction,
     /// Flags to change.
     pub config: K3sConfig,
@@ -400,7 +390,6 @@ impl NodeAction {
 pub enum Removal {
     /// The objects in the manifests of these files and folders.
     Manifests(Vec<Utf8PathBuf>),
-    /// One object.
     Object(Object),
 }
 

@@ -17,7 +17,6 @@ pub struct Manifest {
     pub place: String,
     /// The folder that the file was found in; `None` if the file was named directly.
     pub folder: Option<Utf8PathBuf>,
-    /// The object.
     pub object: Value,
 }
 
@@ -33,7 +32,6 @@ pub enum ManifestSource {
 /// Why the manifests of a step cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// These paths contain no object.
     #[error("no objects found in {0}")]
     Empty(String),
     /// A manifest cannot be read, or contains something that is not an object.
@@ -55,9 +53,6 @@ pub const MANIFEST_MAX_BYTES: u64 = 16 * 1024 * 1024;
 
 impl Step {
     /// Reads the step's manifests and kustomizations from disk, in their current state.
-    ///
-    /// # Errors
-    /// Fails on the first manifest that cannot be used.
     pub fn read_manifests(&self) -> Result<Vec<ManifestSource>, ManifestError> {
         read(&self.folder, self.action.manifests())
     }

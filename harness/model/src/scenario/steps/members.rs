@@ -27,13 +27,10 @@ pub struct Members {
 /// A machine of a lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
-    /// Its name.
     pub name: String,
-    /// Its role in the cluster.
     pub role: Role,
     /// Which parts of k3s run on it.
     pub parts: Parts,
-    /// Whether it is in the cluster.
     pub is_in: bool,
 }
 
@@ -213,9 +210,6 @@ impl Members {
     }
 
     /// Checks that a step can work at this point.
-    ///
-    /// # Errors
-    /// Returns why the step cannot work.
     pub fn check(&self, step: &Step) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if self.first_server().is_none() && self.needs_cluster(step) {

@@ -39,7 +39,6 @@ pub use verbs::has_one_record;
 use crate::scenario::Wait;
 use verbs::{VERBS, Verb};
 
-/// Maximum number of steps under `during`.
 const DURING_MAX: usize = 32;
 
 /// A validated step, ready to run.
@@ -52,9 +51,7 @@ pub struct Step {
     pub always: bool,
     /// How long it may take on hardware; `None` for the verb's default.
     pub within: Option<Wait>,
-    /// Its target nodes.
     pub on: OnNodes,
-    /// Its action.
     pub action: Action,
     /// The steps that run while this one is in effect.
     pub during: Vec<Step>,
@@ -64,7 +61,6 @@ pub struct Step {
 }
 
 impl Step {
-    /// The step's verb.
     #[must_use]
     pub fn verb(&self) -> &'static str {
         self.action.verb()
@@ -124,7 +120,6 @@ impl TryFrom<StepText> for Step {
     }
 }
 
-/// Reads the steps under `during`.
 fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
     let Some(during) = &text.during else { return Ok(Vec::new()) };
     if during.is_empty() || during.len() > DURING_MAX {

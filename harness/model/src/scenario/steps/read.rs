@@ -11,7 +11,6 @@ use super::slow::{Slow, number_and_unit};
 use super::syntax::{StepText, StringOrList};
 use crate::scenario::{Wait, is_name};
 
-/// Maximum size of a script.
 const SCRIPT_MAX_BYTES: usize = 64 * 1024;
 /// Quotes that users copy from a `kubectl wait` command line, where a shell would remove them.
 const QUOTES: [char; 2] = ['\'', '"'];

@@ -30,7 +30,6 @@ macro_rules! shipped {
 const SHIPPED: &[(&str, &str)] =
     shipped!["cluster-network", "reboot", "rejoin", "restart", "rotate-certificates", "snapshot-restore", "upgrade"];
 
-/// A file of steps.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StepsFile {

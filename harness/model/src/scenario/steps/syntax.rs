@@ -145,10 +145,6 @@ impl StepText {
         }
     }
 
-    /// Its verb.
-    ///
-    /// # Errors
-    /// Fails if the step has no verb, or several.
     pub(super) fn verb(&self) -> Result<&'static Verb, String> {
         let fields = self.fields();
         let mut verbs = VERBS.iter().filter(|verb| fields.iter().any(|field| field == verb.name));

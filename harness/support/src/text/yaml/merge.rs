@@ -13,7 +13,6 @@ const MERGE_KEY: &str = "<<";
 /// Deserializes a value and expands its merge keys.
 #[derive(Clone, Copy)]
 pub(super) struct Merged<'s> {
-    /// The text that is read.
     pub(super) text: &'s str,
     /// The remaining size budget. An alias costs as much as its target.
     pub(super) bytes_left: &'s Cell<usize>,

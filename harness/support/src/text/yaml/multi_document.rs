@@ -25,7 +25,6 @@ pub struct Part<T> {
     pub line: usize,
     /// Column in characters, counted from 1.
     pub column: usize,
-    /// The document, as the type that was asked for.
     pub value: T,
 }
 
