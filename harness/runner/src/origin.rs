@@ -7,7 +7,7 @@
 use std::io::Read as _;
 use std::time::Duration;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::Utf8Path;
 use images::K3sSource;
 use images::k3s::K3sBinary;
 use kvm::Supervisor;

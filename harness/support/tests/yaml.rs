@@ -259,7 +259,7 @@ fn parse_plain_rejects_anchors_aliases_and_tags() {
         ("a: !!str 1", "k3s.yaml:1:4: a tag (`!`) is not allowed here"),
         ("<<: {}", "k3s.yaml:1:1: a merge key (`<`) is not allowed here"),
         ("%YAML 1.2\n---\na: 1", "k3s.yaml:1:1: a directive (`%`) is not allowed here"),
-        ("a: 1\n---\na: 2", "k3s.yaml:3:1: unexpected second document"),
+        ("a: 1\n---\na: 2", "k3s.yaml:3:1: a second document is not allowed"),
     ] {
         let refused = read(text).unwrap_err();
         assert!(refused.starts_with(expected), "{refused}");
@@ -367,7 +367,7 @@ fn trailing_empty_documents_are_ignored() {
         assert_eq!(parse(&format!("name: a\n{end}")).unwrap().name, "a", "{end:?}");
     }
     let refused = refusal("name: a\n---\n---\nname: b\n");
-    assert!(refused.starts_with("lab.yaml:4:1: unexpected second document"), "{refused}");
+    assert!(refused.starts_with("lab.yaml:4:1: a second document is not allowed"), "{refused}");
 }
 
 /// A dashboard for Grafana has thousands of brackets.
@@ -384,7 +384,7 @@ fn a_character_that_only_looks_like_a_space_is_named() {
         ["nodes:\n  - {name: s1, role: server\u{a0}}", "nodes: [{name: s1, role: server, memory_mib: 1\u{a0}024}]"]
     {
         let refused = refusal(&format!("name: a\n{text}\n"));
-        assert!(refused.contains(" = the value contains a no-break space (U+00A0)"), "{refused}");
+        assert!(refused.contains(" = the text contains a no-break space (U+00A0)"), "{refused}");
     }
 }
 

@@ -165,7 +165,7 @@ impl fmt::Display for YamlError {
             write!(f, "\n{pad} = in {cut}{tail}")?;
         }
         if let Some(blank) = space_lookalike(&self.message) {
-            write!(f, "\n{pad} = the value contains {blank}, which looks like a space but is not one")?;
+            write!(f, "\n{pad} = the text contains {blank}, which looks like a space but is not one")?;
         }
         if let Some(expected) = &self.expected {
             write!(f, "\n{pad} = expected {expected}")?;
@@ -402,7 +402,7 @@ fn walk(text: &str, file: &str) -> Result<(), YamlError> {
         let found = RefCell::new(false);
         let position = Seeker { path: &[], found: &found }.deserialize(sought).err().and_then(|e| e.location());
         let (line, column) = position.map_or((1, 1), |l| (l.line(), l.column()));
-        let message = "unexpected second document".to_owned();
+        let message = "a second document is not allowed".to_owned();
         return Err(YamlError::new(text, file, line, column, String::new(), message).expected("exactly one document"));
     }
     Ok(())

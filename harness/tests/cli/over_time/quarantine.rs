@@ -28,7 +28,7 @@ fn an_expired_quarantine_fails_its_run_before_anything_is_created() {
     let entry =
         |mode, expires| format!("  - {{test: t, mode: {mode}, owner: a, reason: b, tracker: c, expires: {expires}}}\n");
     project.write(&format!("quarantine:\n{}{}", entry("FM-1", "2026-01-31"), entry("FM-2", "2999-01-31")));
-    let warned = || predicate::str::contains("harness.yaml:2:69: the quarantine of t (FM-1) ended with 2026-01-31");
+    let warned = || predicate::str::contains("harness.yaml:2:69: the quarantine of t (FM-1) expired after 2026-01-31");
     let detect = ["detect", "--runs", "1", "--name", "t", "--command"];
     project.harness(&[&detect[..], &["true"]].concat()).assert().success().stderr(warned());
     let known = "echo 'panic: bootstrap data already found and encrypted with different token'; exit 1";
