@@ -88,7 +88,7 @@ fn an_ignored_project_file_is_reported() {
     plan().code(2).stderr(predicate::str::contains("harness.yml: line 1, column 22 is not UTF-8"));
     // The file may belong to another program.
     write("harness.yml", b"checks: [links]\n");
-    let slip = "harness.yml is not read: it begins with `checks`, did you mean `check`?";
+    let slip = "harness.yml: unknown first key `checks`, did you mean `check`?";
     plan().success().stderr(predicate::str::contains(slip).count(1));
     write("harness.yml", b"run: {lean: true}\n");
     write("harness.yaml", b"run: {lean: false}\n");

@@ -1,7 +1,7 @@
 //! Computes the plan of a run: every name, address, command line and deadline, as plain data, from a scenario, a profile and what
 //! is known of the host.
 //!
-//! This crate is pure: it touches no file, process, clock or random number. So the same inputs give the same plan, `harness plan`
+//! This module is pure: it touches no file, process, clock or random number. So the same inputs give the same plan, `harness plan`
 //! works on any machine, and the rest of the harness only carries out the plan.
 
 mod dhcp;
@@ -54,7 +54,7 @@ pub struct Inputs {
     /// Whether the VMs may be frozen, and resumed by other labs. Then nothing in the guests may depend on this lab's id; and if
     /// they are frozen with a formed cluster, nothing may depend on the host's speed today.
     pub warm: WarmStart,
-    /// The k3s source, as every output names it.
+    /// The k3s source, as shown in all output.
     pub k3s: String,
     /// What this k3s supports and needs.
     pub properties: K3sProperties,
@@ -82,9 +82,7 @@ pub struct Paths {
     pub sockets: Utf8PathBuf,
     /// The image's root file system, which backs every node's overlay.
     pub root: Utf8PathBuf,
-    /// The image's kernel.
     pub kernel: Utf8PathBuf,
-    /// The image's initial RAM file system.
     pub initrd: Utf8PathBuf,
 }
 
@@ -105,66 +103,33 @@ impl Paths {
 /// Why no plan could be made.
 #[derive(Debug, thiserror::Error)]
 pub enum PlanError {
-    /// The scenario has no node.
-    #[error("scenario {0:?} has no node")]
+    #[error("scenario {0:?} has no nodes")]
     NoNodes(String),
-    /// The scenario names a network its profile does not have.
     #[error("profile {profile:?} has no network {network:?}")]
-    NoNetwork {
-        /// The profile.
-        profile: String,
-        /// The network.
-        network: String,
-    },
+    NoNetwork { profile: String, network: String },
     /// A subnet has fewer addresses than the scenario has nodes.
     #[error("network {network:?} has no address for node number {node}")]
     NoAddress {
-        /// The network.
         network: String,
         /// The node, from 1.
         node: u32,
     },
-    /// The profile plugs a NIC into a switch it does not have.
     #[error("profile {profile:?} has no switch {switch:?}")]
-    NoSwitch {
-        /// The profile.
-        profile: String,
-        /// The switch.
-        switch: String,
-    },
+    NoSwitch { profile: String, switch: String },
     /// MAC addresses could not be assigned.
     #[error(transparent)]
     Mac(#[from] kvm::MacError),
     /// An invalid VM specification, usually because a socket's path is too long.
     #[error("node {node:?}: {source}")]
-    Vm {
-        /// The node.
-        node: String,
-        /// What is wrong.
-        source: SpecError,
-    },
-    /// The scenario has no step of this number.
-    #[error("{scenario} has {}, and no step {number}", support::text::count_of(*.count, "step"))]
-    NoStep {
-        /// The scenario.
-        scenario: String,
-        /// How many steps it has.
-        count: usize,
-        /// The number.
-        number: usize,
-    },
+    Vm { node: String, source: SpecError },
+    #[error("step {number} does not exist: {scenario} has {}", support::text::count_of(*.count, "step"))]
+    NoStep { scenario: String, count: usize, number: usize },
     /// The run would leave out all steps.
-    #[error("step {until} comes before step {from}, so that no step is left")]
-    NoStepLeft {
-        /// The first step that is wanted.
-        from: usize,
-        /// The last one.
-        until: usize,
-    },
+    #[error("no steps to run: step {until} comes before step {from}")]
+    NoStepLeft { from: usize, until: usize },
     /// A step depends on an earlier step that the run skips.
-    #[error("step `{step}` cannot do without the steps before number {first}, which are left out: {why}")]
+    #[error("step `{step}` depends on the skipped steps before step {first}: {why}")]
     NeedsLeftOut {
-        /// The step.
         step: String,
         /// The number of the first step that is not left out.
         first: usize,
@@ -173,12 +138,7 @@ pub enum PlanError {
     },
     /// An invalid switch specification, usually because its sockets' paths are too long.
     #[error("switch {switch:?}: {source}")]
-    Switch {
-        /// The switch.
-        switch: String,
-        /// What is wrong.
-        source: SwitchSpecError,
-    },
+    Switch { switch: String, source: SwitchSpecError },
 }
 
 impl PlanError {
@@ -205,14 +165,14 @@ fn too_slow(nodes: &[NodePlan], inputs: &Inputs) -> Option<String> {
     }
     let slowest = f64::from(inputs.properties.slowest?.of(servers));
     let (these, those) = if servers > 1 {
-        (format!("{servers} k3s servers"), "clusters with more than one have formed")
+        (format!("{servers} k3s servers"), "multi-server clusters form")
     } else {
-        ("a k3s server".to_owned(), "one has become Ready")
+        ("a k3s server".to_owned(), "a server becomes Ready")
     };
     (slowdown > slowest).then(|| {
         format!(
-            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, and {those} dependably \
-             only up to {slowest:.0} times"
+            "this host is too slow for {these}: guests run {slowdown:.1} times slower than on hardware, but {those} reliably \
+             only at up to {slowest:.0} times slower"
         )
     })
 }
@@ -242,17 +202,18 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
     warnings.extend(k3s_args::withheld_flag_warnings(scenario));
     warnings.extend(steps::space_lookalike_warnings(&steps));
     for phase in &scenario.without {
-        warnings.push(format!("the scenario goes without {phase}: what it prevents may happen"));
+        warnings.push(format!("the scenario skips the {phase} phase, so the failures it prevents may occur"));
     }
     let too_slow = too_slow(&nodes, inputs);
-    warnings.extend(too_slow.iter().map(|why| {
-        format!("{why}; expect servers that leave and come back (FM-1), or use a faster host or fewer servers")
-    }));
+    warnings.extend(
+        too_slow
+            .iter()
+            .map(|why| format!("{why}; servers may drop out and return (FM-1); try a faster host or fewer servers")),
+    );
     let memory_mib: u64 = nodes.iter().map(|node| u64::from(node.memory_mib)).sum();
     let available_mib = inputs.host.memory_available_mib;
     if available_mib > 0 && memory_mib > available_mib {
-        warnings
-            .push(format!("the nodes ask for {memory_mib} MiB of memory, the host has {available_mib} MiB to give"));
+        warnings.push(format!("the nodes need {memory_mib} MiB of memory, but only {available_mib} MiB is available"));
     }
     Ok(Plan {
         schema_version: SCHEMA_VERSION,

@@ -1,6 +1,6 @@
-//! The steps of a scenario, with the nodes each is about and its deadline.
+//! The steps of a scenario, with their target nodes and deadlines.
 
-use crate::scenario::steps::{Action, K3sAction, Machine, Members, WaitTarget};
+use crate::scenario::steps::{Action, Machine, Members, WaitTarget};
 use crate::scenario::{Datastore, Role, Scenario, Step};
 use serde::{Deserialize, Serialize};
 use support::text::millis;
@@ -8,23 +8,15 @@ use support::text::millis;
 use crate::plan::model::{NodePlan, Plan, TimingPlan};
 use crate::plan::phases::{factor, scale};
 
-/// How long a step may take on hardware, by its kind, unless it sets `within`.
-const RUN_MS: u64 = 5 * 60_000;
-const HOST_MS: u64 = 30 * 60_000;
-const OBJECT_MS: u64 = 2 * 60_000;
-const FILES_MS: u64 = 5 * 60_000;
-/// How long it may take to start k3s or the machine again, for each node.
-const START_MS: u64 = 3 * 60_000;
-
-/// A step, with its place in the run.
+/// A step, with its number, nodes and deadline.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct StepPlan {
-    /// Its number, from 1, over all steps of the scenario.
+    /// Its number among all steps of the scenario, starting at 1.
     pub number: usize,
-    /// Whether it is carried out before k3s starts, and not once the cluster has formed.
+    /// Whether it runs before k3s starts, rather than after the cluster has formed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub before_k3s: bool,
-    /// What outputs and reports call it.
+    /// Its name in output and reports.
     pub name: String,
     /// The nodes it targets; empty if only a variable names them.
     pub nodes: Vec<String>,
@@ -32,7 +24,7 @@ pub struct StepPlan {
     pub deadline_ms: u64,
     /// The deadline on hardware KVM with a core per vCPU.
     pub base_ms: u64,
-    /// The steps that are carried out while this one lasts.
+    /// The steps that run while this one is in effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub during: Vec<StepPlan>,
     /// The step as it is written.
@@ -48,7 +40,7 @@ impl StepPlan {
 }
 
 impl Plan {
-    /// How many of the steps are carried out before k3s starts: the first ones.
+    /// How many of the steps run before k3s starts; they come first.
     #[must_use]
     pub fn steps_before_k3s(&self) -> usize {
         self.steps.iter().filter(|step| step.before_k3s).count()
@@ -111,23 +103,22 @@ impl Plan {
 
 /// The names of the saved values that steps use as k3s's token.
 pub(super) fn tokens<'a>(steps: impl IntoIterator<Item = &'a StepPlan>) -> impl Iterator<Item = &'a str> {
-    steps.into_iter().flat_map(|planned| planned.step.with_inner()).filter_map(|step| match &step.action {
-        Action::K3s(k3s) => k3s.token.as_deref(),
-        _ => None,
-    })
+    steps
+        .into_iter()
+        .flat_map(|planned| planned.step.with_inner())
+        .filter_map(|step| step.action.k3s()?.token.as_deref())
 }
 
 /// Warnings about commands with a character that only looks like a space, which a shell treats as a letter.
 pub(super) fn space_lookalike_warnings(steps: &[StepPlan]) -> impl Iterator<Item = String> {
     let all = steps.iter().flat_map(|planned| planned.step.with_inner().map(move |step| (planned, step)));
     all.filter_map(|(planned, step)| {
-        let command = match &step.action {
-            Action::Run(run) => &run.script,
-            Action::Host(host) => &host.command,
-            _ => return None,
-        };
+        let (command, _) = step.action.program()?;
         let blank = support::text::yaml::space_lookalike(command)?;
-        Some(format!("step {}: the command has {blank}, which a shell takes for a letter", planned.number))
+        Some(format!(
+            "step {}: the command contains {blank}, which the shell does not treat as a space",
+            planned.number
+        ))
     })
 }
 
@@ -177,7 +168,8 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     for (at, inner) in (1..).zip(&step.during) {
         during.push(planned(number, format!("{name}, {at}: {}", inner.name), inner, members, factor));
     }
-    let own_ms = step.within.map_or_else(|| own_time(step, affected_count), |within| millis(within.get()));
+    let own_ms =
+        step.within.map_or_else(|| step.action.default_deadline_ms(affected_count), |within| millis(within.get()));
     let (base_ms, deadline_ms) = match during.as_slice() {
         // The time for which a condition has to hold is not scaled: it passes equally fast on every host.
         [] => (
@@ -198,31 +190,11 @@ fn add_unscaled_time(plan: &mut StepPlan, timing: &TimingPlan, settle_ms: u64) -
             millis(timing.held(wait).saturating_sub(wait.hold.unwrap_or_default()) + timing.longer_grace(wait))
         }
         _ if plan.step.within.is_some() => 0,
-        Action::Wait(WaitTarget::Cluster) => settle_ms,
-        Action::K3s(k3s) if matches!(k3s.action, K3sAction::Join | K3sAction::Rejoin) => {
-            settle_ms * plan.nodes.len().max(1) as u64
-        }
-        _ => 0,
+        action => settle_ms * action.settle_periods(plan.nodes.len() as u64),
     };
     let longer = own + plan.during.iter_mut().map(|inner| add_unscaled_time(inner, timing, settle_ms)).sum::<u64>();
     plan.deadline_ms += longer;
     longer
-}
-
-fn own_time(step: &Step, nodes: u64) -> u64 {
-    match &step.action {
-        Action::Wait(WaitTarget::Cluster) => START_MS,
-        Action::Wait(WaitTarget::Object(_)) | Action::Apply(_) | Action::Delete(_) => OBJECT_MS,
-        Action::Run(run) => run.timeout.map_or(RUN_MS, |timeout| RUN_MS.max(millis(timeout))),
-        Action::Host(_) => HOST_MS,
-        Action::Files(_) | Action::Images(_) => FILES_MS,
-        Action::K3s(k3s) if k3s.action == K3sAction::Snapshot => OBJECT_MS,
-        // The images of the new release are copied to all nodes at once, and imported there.
-        Action::K3s(k3s) if k3s.action == K3sAction::Upgrade => FILES_MS + START_MS * nodes.max(1),
-        Action::K3s(_) | Action::Node(_) => START_MS * nodes.max(1),
-        // Changing a link takes no time. The steps that are carried out meanwhile have deadlines of their own.
-        Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => 0,
-    }
 }
 
 #[cfg(test)]
@@ -287,7 +259,7 @@ mod tests {
         assert_eq!((both.nodes.join(" "), both.label()), ("server-1 server-2".to_owned(), step.label()));
         assert_eq!(both.deadline_ms, 2 * step.deadline_ms);
         let upgrade = filled_in(&plan.steps[2]);
-        assert_eq!(upgrade.base_ms, FILES_MS + both.base_ms, "images are copied to all nodes at once");
+        assert_eq!(upgrade.base_ms, 5 * 60_000 + both.base_ms, "images are copied to all nodes at once");
         assert_eq!(plan.planned_for(&members, step, &step.step), *step, "nothing has changed");
     }
 
@@ -300,7 +272,7 @@ mod tests {
         .unwrap();
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let times: Vec<u64> = plan.steps.iter().map(|step| step.base_ms).collect();
-        assert_eq!(times, [20 * 60_000, RUN_MS, 60_000]);
+        assert_eq!(times, [20 * 60_000, 5 * 60_000, 60_000]);
     }
 
     #[test]
@@ -328,7 +300,7 @@ mod tests {
         .unwrap();
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap();
         let times: Vec<u64> = plan.steps.iter().map(|step| step.base_ms).collect();
-        assert_eq!(times, [2 * START_MS, 2 * START_MS, START_MS]);
+        assert_eq!(times, [6 * 60_000, 6 * 60_000, 3 * 60_000]);
     }
 
     #[test]
@@ -352,8 +324,8 @@ mod tests {
         let cut = until(1);
         assert_eq!(cut.steps, plan.steps[..1]);
         assert_eq!(until(0), cut, "the cluster forms by the steps before k3s starts");
-        assert_eq!(cut.caveats.last().unwrap(), "steps 2 to 3 of the scenario: left out, and not tested");
-        assert_eq!(until(2).caveats.last().unwrap(), "step 3 of the scenario: left out, and not tested");
+        assert_eq!(cut.caveats.last().unwrap(), "steps 2 to 3 of the scenario: skipped and not tested");
+        assert_eq!(until(2).caveats.last().unwrap(), "step 3 of the scenario: skipped and not tested");
     }
 
     #[test]

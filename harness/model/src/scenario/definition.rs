@@ -13,7 +13,7 @@ use super::Phase;
 use super::datastore::Datastore;
 use super::k3s::{K3sConfig, K3sFlags};
 use super::node_files::{Environment, NodeFile};
-use super::steps::{Action, Step};
+use super::steps::Step;
 use super::token::Token;
 
 /// The k3s used if a scenario names none.
@@ -102,10 +102,7 @@ impl Scenario {
 
     /// Each k3s that a step upgrades to.
     pub fn upgrades(&self) -> impl Iterator<Item = &K3sSource> {
-        self.steps.iter().flat_map(Step::with_inner).filter_map(|step| match &step.action {
-            Action::K3s(k3s) => k3s.to.as_ref(),
-            _ => None,
-        })
+        self.steps.iter().flat_map(Step::with_inner).filter_map(|step| step.action.k3s()?.to.as_ref())
     }
 
     /// The flags of k3s that are set for all nodes.
@@ -173,7 +170,7 @@ pub enum Role {
     Server,
     /// Worker only.
     Agent,
-    /// A machine outside the cluster, without k3s: for a registry, a database, a client.
+    /// A machine outside the cluster, without k3s, such as a registry, a database or a client.
     Helper,
 }
 
@@ -228,7 +225,6 @@ pub enum Vcpus {
     /// The plan chooses, based on the host's core count.
     #[default]
     Auto,
-    /// A fixed number.
     Count(u32),
 }
 
@@ -239,7 +235,7 @@ impl schemars::JsonSchema for Vcpus {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "How many virtual CPUs a node gets: `auto`, which is what the plan finds sensible, or 1 to 64.",
+            "description": "How many virtual CPUs a node gets: 1 to 64, or `auto` to choose based on the host's cores.",
             "oneOf": [{ "const": "auto" }, { "type": "integer", "minimum": 1, "maximum": 64 }],
         })
     }
@@ -332,7 +328,7 @@ impl Timing {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Expect {
-    /// Pass or failure.
+    /// Whether the run is expected to pass or fail.
     #[serde(default)]
     pub outcome: ExpectedOutcome,
     /// The phase in which the failure is expected. If omitted, any phase matches.

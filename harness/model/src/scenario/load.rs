@@ -16,6 +16,7 @@ use super::k3s_support::StepSettings;
 use super::node_files;
 use super::profile::Profile;
 use super::steps;
+use crate::examples;
 
 /// The folder whose files override the shipped ones.
 const FOLDER: &str = "scenarios";
@@ -56,7 +57,6 @@ const SHIPPED_PROFILES: &[(&str, &str)] = shipped! {
 pub enum FileOrigin {
     /// Built into the binary.
     Shipped,
-    /// A file.
     File(Utf8PathBuf),
 }
 
@@ -72,13 +72,9 @@ impl fmt::Display for FileOrigin {
 /// A scenario and its profile, validated separately and together.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Loaded {
-    /// The scenario.
     pub scenario: Scenario,
-    /// Where the scenario came from.
     pub scenario_source: FileOrigin,
-    /// Its profile.
     pub profile: Profile,
-    /// Where the profile came from.
     pub profile_source: FileOrigin,
     /// The scenario's file name for messages, and its text.
     pub(super) file: String,
@@ -110,9 +106,8 @@ impl Loaded {
 /// Why a scenario could not be loaded. The user can fix all of these.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// No scenario has this name.
-    #[error("there is no scenario `{name}`{}", suggestion.as_ref().map_or_else(
-        || format!(": it would be {place}; `harness list` shows those there are, and a path names any other"),
+    #[error("scenario `{name}` not found{}", suggestion.as_ref().map_or_else(
+        || format!(" (looked for {place}); try `harness list`, or give the path of a scenario file"),
         |meant| format!(", did you mean `{meant}`?"),
     ))]
     Unknown {
@@ -120,20 +115,12 @@ pub enum LoadError {
         name: String,
         /// The path where its file was expected.
         place: Utf8PathBuf,
-        /// A suggested correction.
         suggestion: Option<String>,
         /// All available scenarios.
         known: Vec<String>,
     },
-    /// A file could not be read.
-    #[error("could not read {path}: {source}")]
-    Read {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// A file is invalid.
+    #[error("failed to read {path}: {source}")]
+    Read { path: Utf8PathBuf, source: io::Error },
     #[error("{0}")]
     Yaml(Box<YamlError>),
 }
@@ -147,11 +134,9 @@ impl From<YamlError> for LoadError {
 /// An entry in a list of scenarios or profiles.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Listed {
-    /// Its name.
     pub name: String,
     /// Its description, or the first line of the error if its file is invalid.
     pub description: String,
-    /// Where it comes from.
     pub source: FileOrigin,
     /// Whether it can be used.
     pub valid: bool,
@@ -163,15 +148,12 @@ pub struct Listed {
 /// `BASE/scenarios/NAME.yaml` (or `.yml`), then among the shipped scenarios. The profile is looked up in `profiles/`
 /// next to the scenario's file, then in `BASE/scenarios/profiles`, then among the shipped profiles. `base` is the
 /// working folder.
-///
-/// # Errors
-/// [`LoadError`] if a file is missing, unreadable or invalid. Invalid files are reported with a location.
 pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let folder = base.join(FOLDER);
     let (scenario_source, text) = find_scenario(name, &folder)?;
     let file = file_name(&scenario_source, name, "");
     let scenario_doc = Document { text: &text, file: &file };
-    let mut scenario: Scenario = yaml::parse(&text, &file)?;
+    let mut scenario: Scenario = yaml::parse_with_examples(&text, &file, examples::SCENARIO)?;
     check::scenario(&scenario, scenario_doc)?;
     let own_folder = match &scenario_source {
         FileOrigin::File(path) => Some(path.parent().unwrap_or(Utf8Path::new(""))),
@@ -197,10 +179,10 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     };
     let profile_file = file_name(&profile_source, &scenario.profile, "profiles/");
     let profile_doc = Document { text: &profile_text, file: &profile_file };
-    let profile: Profile = yaml::parse(&profile_text, &profile_file)?;
+    let profile: Profile = yaml::parse_with_examples(&profile_text, &profile_file, examples::PROFILE)?;
     check::profile(&profile, profile_doc)?;
     if profile.name != scenario.profile {
-        let message = format!("the file of profile `{}` names itself `{}`", scenario.profile, profile.name);
+        let message = format!("the file for profile `{}` has the name `{}`", scenario.profile, profile.name);
         return Err(profile_doc.at(&["name".into()], message).expected(format!("`{}`", scenario.profile)).into());
     }
     let step_settings = steps::load(&mut scenario, &profile, own_folder, scenario_doc)?;
@@ -211,11 +193,9 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
 /// Builds the error for a field whose value is not among `names`. Files in `folder` can add more names.
 fn unknown_name(doc: Document<'_>, (field, name): (&str, &str), names: &[String], folder: &Utf8Path) -> YamlError {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let error = doc.at(&[field.into()], format!("there is no {field} `{name}`"));
+    let error = doc.at(&[field.into()], format!("unknown {field} `{name}`"));
     let own = folder.join(format!("{name}.yaml"));
-    error
-        .did_you_mean(name, names.iter().copied())
-        .expected(format!("{}, or one of yours: {own}", check::one_of(&names)))
+    error.did_you_mean(name, names.iter().copied()).expected(format!("{}, or your own in {own}", check::one_of(&names)))
 }
 
 /// Resolves the paths of `file:` sources within the scenario's folder. A missing file is not an error here: the run
@@ -223,7 +203,7 @@ fn unknown_name(doc: Document<'_>, (field, name): (&str, &str), names: &[String]
 fn resolve_file_sources(scenario: &mut Scenario, folder: &Utf8Path, doc: Document<'_>) -> Result<(), YamlError> {
     let below = |path: &Utf8PathBuf, place: &[Segment], flag: &str| {
         file_below(folder, path).map_err(|why| {
-            let expected = format!("a file in the scenario's own folder or below it; any other by {flag} file:{path}");
+            let expected = format!("a file inside the scenario's folder; for other files, use {flag} file:{path}");
             doc.at(place, why).expected(expected)
         })
     };
@@ -244,16 +224,13 @@ fn resolve_file_sources(scenario: &mut Scenario, folder: &Utf8Path, doc: Documen
 /// Resolves a file path named by a document in `folder`. Documents come from a checkout, and the files they name are
 /// run in guests or copied into them. So they may only name files within their own folder, and no other host files. A
 /// missing file is not an error here.
-///
-/// # Errors
-/// Returns why the document must not name this file.
 pub fn file_below(folder: &Utf8Path, path: &Utf8Path) -> Result<Utf8PathBuf, String> {
     let plain = |part| matches!(part, Utf8Component::Normal(_) | Utf8Component::CurDir);
     if !path.components().all(plain) {
-        return Err(format!("file:{path} is an absolute path or holds `..`"));
+        return Err(format!("file:{path} is an absolute path or contains `..`"));
     }
     match support::files::open_beneath(folder, path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!("file:{path} cannot be used: {error}")),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(format!("failed to open file:{path}: {error}")),
         _ => Ok(folder.join(path)),
     }
 }
@@ -272,7 +249,7 @@ pub fn list_scenarios(base: &Utf8Path) -> Vec<Listed> {
 pub fn list_profiles(base: &Utf8Path) -> Vec<Listed> {
     let folder = base.join(FOLDER).join(PROFILES);
     list(&folder, stems(&folder), SHIPPED_PROFILES, |_, text, file| {
-        let profile: Profile = yaml::parse(text, file)?;
+        let profile: Profile = yaml::parse_with_examples(text, file, examples::PROFILE)?;
         check::profile(&profile, Document { text, file })?;
         Ok(profile.description)
     })

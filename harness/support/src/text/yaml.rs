@@ -121,7 +121,6 @@ impl YamlError {
         Self::new(without_bom(text), file, line, column, String::new(), message.into())
     }
 
-    /// Adds what was expected instead.
     #[must_use]
     pub fn expected(mut self, expected: impl Into<String>) -> Self {
         self.expected = Some(expected.into().into_boxed_str());
@@ -166,7 +165,7 @@ impl fmt::Display for YamlError {
             write!(f, "\n{pad} = in {cut}{tail}")?;
         }
         if let Some(blank) = space_lookalike(&self.message) {
-            write!(f, "\n{pad} = there is {blank} in it, which only looks like a space")?;
+            write!(f, "\n{pad} = the text contains {blank}, which looks like a space but is not one")?;
         }
         if let Some(expected) = &self.expected {
             write!(f, "\n{pad} = expected {expected}")?;
@@ -225,6 +224,39 @@ pub fn parse<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, YamlError
     read().map_err(|error| paste::fault(text, file).unwrap_or(error))
 }
 
+/// Correct values, in YAML, by key. The first entry that matches applies: `name` matches anywhere, `nodes.name` in
+/// `nodes`, and `/name` at the top level.
+pub type Examples = &'static [(&'static str, &'static str)];
+
+/// Like [`parse`], but an error about a missing value, or one of the wrong type, shows a correct one.
+pub fn parse_with_examples<T: DeserializeOwned>(text: &str, file: &str, examples: Examples) -> Result<T, YamlError> {
+    parse(text, file).map_err(|error| {
+        let Some(example) = example_for(&error, examples) else { return error };
+        let expected = format!("{}; for example `{example}`", error.expected.as_deref().unwrap_or("a value"));
+        error.expected(expected)
+    })
+}
+
+/// Finds the example for the key that an error is about, or else for its nearest parent.
+fn example_for(error: &YamlError, examples: Examples) -> Option<String> {
+    let missing = error.message.strip_prefix("missing field `").map(|key| key.trim_end_matches('`'));
+    if missing.is_none() && !error.message.starts_with("invalid type") {
+        return None;
+    }
+    let keys = error.path.split('.').filter_map(|key| key.split('[').next()).filter(|key| !key.is_empty());
+    let keys: Vec<&str> = keys.chain(missing).collect();
+    // A list of all valid values needs no example, least of all a parent's.
+    let lists_values = error.expected.as_deref().is_some_and(|all| all.starts_with("one of") || all == "true or false");
+    let shortest = if lists_values { keys.len().max(1) } else { 1 };
+    (shortest..=keys.len()).rev().find_map(|depth| {
+        let path = format!("/{}", keys[..depth].join("."));
+        let is_match =
+            |key: &str| path.strip_suffix(key).is_some_and(|rest| rest.is_empty() || rest.ends_with(['/', '.']));
+        let (_, value) = examples.iter().find(|(key, _)| is_match(key))?;
+        Some(format!("{}: {value}", keys[depth - 1]))
+    })
+}
+
 /// Like [`parse`], for a machine-generated document, in which every value must be written out in place.
 ///
 /// Anchors, aliases, merge keys, tags and directives are refused. They are recognised by their characters anywhere in the
@@ -246,9 +278,15 @@ pub fn parse_plain<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, Yam
             REFUSED.iter().find(|(refused, _)| *refused == character).map(|(_, what)| (column, what))
         });
         if let Some((column, what)) = found {
-            let error =
-                YamlError::new(text, file, number + 1, column + 1, String::new(), format!("{what} is not used here"));
-            return Err(error.expected("every value written where it stands"));
+            let error = YamlError::new(
+                text,
+                file,
+                number + 1,
+                column + 1,
+                String::new(),
+                format!("{what} is not allowed here"),
+            );
+            return Err(error.expected("only literal values"));
         }
     }
     parse(text, file)
@@ -333,12 +371,12 @@ fn scan(text: &str, file: &str) -> Result<(), YamlError> {
     }
     if bracket_cost::steps(text) > MAX_FLOW_STEPS {
         let message = "too many `[` and `{` in one file".to_owned();
-        return whole_file(message, "lists and mappings written in lines".to_owned());
+        return whole_file(message, "lists and mappings in block style".to_owned());
     }
     for (number, line) in text.lines().enumerate() {
         let is_refused = |character: char| character.is_control() && !"\t\r\u{85}".contains(character);
         if let Some((column, character)) = line.chars().enumerate().find(|(_, character)| is_refused(*character)) {
-            let message = format!("control character U+{:04X}", u32::from(character));
+            let message = format!("unexpected control character U+{:04X}", u32::from(character));
             let error = YamlError::new(text, file, number + 1, column + 1, String::new(), message);
             return Err(error.expected("printable text"));
         }
@@ -364,7 +402,7 @@ fn walk(text: &str, file: &str) -> Result<(), YamlError> {
         let found = RefCell::new(false);
         let position = Seeker { path: &[], found: &found }.deserialize(sought).err().and_then(|e| e.location());
         let (line, column) = position.map_or((1, 1), |l| (l.line(), l.column()));
-        let message = "a second document starts here".to_owned();
+        let message = "a second document is not allowed".to_owned();
         return Err(YamlError::new(text, file, line, column, String::new(), message).expected("exactly one document"));
     }
     Ok(())
@@ -384,7 +422,7 @@ fn walk_error(text: &str, file: &str, state: &RefCell<WalkState>, error: &serde_
         None => {
             let raw = error.to_string();
             if raw.contains(PLAIN_KEY) {
-                let message = "a list or mapping used as a key".to_owned();
+                let message = "a list or mapping cannot be used as a key".to_owned();
                 return YamlError::new(text, file, line, column, show_path(&state.path), message).expected(PLAIN_KEY);
             }
             syntax_error(text, file, line, column, &raw)
@@ -402,18 +440,18 @@ fn syntax_error(text: &str, file: &str, line: usize, column: usize, raw: &str) -
     let tab = indent.chars().position(|c| c == '\t');
     match tab {
         Some(tab) => {
-            let message = "a tab cannot indent YAML".to_owned();
+            let message = "tabs are not allowed in indentation".to_owned();
             YamlError::new(text, file, line, tab + 1, String::new(), message).expected("spaces")
         }
         None => {
-            let message = format!("not valid YAML: {}", without_positions(raw));
+            let message = format!("invalid YAML: {}", without_positions(raw));
             let error = YamlError::new(text, file, line, column, String::new(), message);
             // The second `: ` of a line, as in `run: curl -H "Host: a"`. An error at the first would indicate bad
             // indentation.
             let is_second =
                 source.char_indices().nth(column.saturating_sub(1)).is_some_and(|(at, _)| source[..at].contains(": "));
             if is_second && raw.contains("mapping values are not allowed") {
-                return error.expected("a value with `: ` in it to stand in quotes as a whole ('…'), or below a `|`");
+                return error.expected("quotes ('…') around a value that contains `: `, or a block scalar (`|`)");
             }
             error
         }
@@ -470,7 +508,7 @@ fn typed_error(text: &str, file: &str, path: &[Segment], error: &serde_yaml::Err
     match message.split_once(", expected ") {
         Some((head, expected)) => {
             let given = head.split('`').nth(1).unwrap_or_default().to_owned();
-            let candidates = names(expected);
+            let candidates = if head.starts_with("invalid type") { Vec::new() } else { names(expected) };
             let yaml_error =
                 YamlError::new(text, file, line, column, path, plain_type(head)).expected(plain_type(expected));
             yaml_error.did_you_mean(&given, candidates.iter().map(String::as_str))
@@ -492,6 +530,6 @@ fn plain_type(name: &str) -> String {
         "a sequence" => "a list".to_owned(),
         "a map" => "a mapping".to_owned(),
         _ if name.starts_with("struct ") => "a mapping".to_owned(),
-        _ => name.replace("sequence", "list").replace("unit value", "nothing").replace(": map", ": mapping"),
+        _ => name.replace("sequence", "list").replace("unit value", "null").replace(": map", ": mapping"),
     }
 }

@@ -18,18 +18,14 @@ use crate::scenario::{K3sConfig, NodeFile, Role, ScenarioNode};
 /// The target nodes of a step.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum OnNodes {
-    /// The first server.
     #[default]
     FirstServer,
     /// All nodes of the cluster.
     All,
-    /// All servers.
     Servers,
-    /// All agents.
     Agents,
     /// All machines outside the cluster.
     Helpers,
-    /// The nodes with these names.
     Named(Vec<String>),
     /// The nodes that an earlier step saved in this variable. They are only known when the step runs.
     Saved(String),
@@ -44,7 +40,11 @@ impl OnNodes {
             [one] if one == "helpers" => Self::Helpers,
             [one] if one.starts_with('$') => Self::Saved(saved(one)?.to_owned()),
             names => match names.iter().find(|name| name.starts_with('$')) {
-                Some(one) => return Err(format!("`{one}` has to stand alone under `on`; it may have several names")),
+                Some(one) => {
+                    return Err(format!(
+                        "`{one}` must be the only value of `on`; the variable may contain several names"
+                    ));
+                }
                 None => Self::Named(names.to_vec()),
             },
         })
@@ -68,13 +68,13 @@ impl OnNodes {
     }
 }
 
-/// What a step does.
+/// What a step does. The properties of each variant are in `verbs.rs`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {
     /// Waits until a condition holds.
     Wait(WaitTarget),
     /// Runs a script on nodes.
-    Run(Run),
+    Run(RunStep),
     /// Applies the manifests of these files and folders.
     Apply(Vec<Utf8PathBuf>),
     /// Deletes objects, and waits until they are gone.
@@ -247,16 +247,13 @@ impl Condition {
 
 /// A script to run on nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Run {
-    /// The script.
+pub struct RunStep {
     pub script: String,
-    /// The expected result.
     pub expect: ExpectedOutput,
     /// How long one run of it may take.
     pub timeout: Option<Duration>,
     /// How long repeated runs must keep succeeding.
     pub hold: Option<Duration>,
-    /// Variables, and files to keep.
     pub program_options: ProgramOptions,
 }
 
@@ -265,11 +262,9 @@ pub struct Run {
 pub struct Host {
     /// The command line, for a shell.
     pub command: String,
-    /// The expected result.
     pub expect: ExpectedOutput,
     /// The JUnit report that it writes, in the scenario's folder or below it.
     pub junit: Option<Utf8PathBuf>,
-    /// Variables, and files to keep.
     pub program_options: ProgramOptions,
 }
 
@@ -302,13 +297,13 @@ pub struct ExpectedOutput {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum K3sAction {
-    /// Restart it: servers one by one, then agents.
+    /// Restart k3s: servers one by one, then agents.
     Restart,
-    /// Stop it, and kill its remaining containers.
+    /// Stop k3s, and kill its remaining containers.
     Stop,
-    /// Start it: all at once, since a server may need another one to be up.
+    /// Start k3s on all target nodes at once, since a server may need another one to be up.
     Start,
-    /// Change its flags, and restart it.
+    /// Change k3s's flags, and restart it.
     Configure,
     /// Save a snapshot of etcd on a server.
     Snapshot,
@@ -349,7 +344,6 @@ impl K3sAction {
 /// An action on k3s, with its options.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct K3sStep {
-    /// The action.
     pub action: K3sAction,
     /// Flags to change.
     pub config: K3sConfig,
@@ -371,11 +365,11 @@ pub struct K3sStep {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeAction {
-    /// Reboot it cleanly, and wait until it and its k3s are back.
+    /// Reboot the machine cleanly, and wait until it and k3s are up again.
     Reboot,
-    /// Cut its power.
+    /// Cut the machine's power.
     Off,
-    /// Power it on, and wait until it and its k3s are back.
+    /// Power the machine on, and wait until it and k3s are up.
     On,
 }
 
@@ -396,47 +390,20 @@ impl NodeAction {
 pub enum Removal {
     /// The objects in the manifests of these files and folders.
     Manifests(Vec<Utf8PathBuf>),
-    /// One object.
     Object(Object),
 }
 
 impl Action {
-    /// The target NICs, by their guest names.
-    #[must_use]
-    pub fn nics(&self) -> &[String] {
-        match self {
-            Self::Unplug(nics) | Self::Slow(Slow { nics, .. }) => nics,
-            _ => &[],
-        }
+    /// The details of a `k3s` step.
+    pub(crate) fn k3s(&self) -> Option<&K3sStep> {
+        if let Self::K3s(step) = self { Some(step) } else { None }
     }
+}
 
-    /// The target object, if the action has one.
-    pub(super) fn object(&self) -> Option<&Object> {
-        match self {
-            Self::Wait(WaitTarget::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
-                Some(object)
-            }
-            _ => None,
-        }
-    }
-
-    /// The target object, mutably.
-    pub(super) fn object_mut(&mut self) -> Option<&mut Object> {
-        match self {
-            Self::Wait(WaitTarget::Object(ObjectWait { object, .. })) | Self::Delete(Removal::Object(object)) => {
-                Some(object)
-            }
-            _ => None,
-        }
-    }
-
-    /// The target nodes if the step names none.
-    pub(super) fn default_nodes(&self) -> OnNodes {
-        match self {
-            Self::K3s(step) if matches!(step.action, K3sAction::Snapshot | K3sAction::Restore) => OnNodes::FirstServer,
-            Self::Host(_) | Self::K3s(_) | Self::Files(_) | Self::Images(_) => OnNodes::All,
-            _ => OnNodes::FirstServer,
-        }
+impl K3sStep {
+    /// Whether its target must run etcd.
+    pub(super) fn needs_etcd(&self) -> bool {
+        matches!(self.action, K3sAction::Snapshot | K3sAction::Restore)
     }
 }
 

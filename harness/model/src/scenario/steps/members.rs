@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Step, WaitTarget};
+use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Scope, Step};
 use crate::scenario::{Datastore, Joins, Parts, Role, Scenario};
 
 /// The flag that makes a server initialize embedded etcd.
@@ -27,13 +27,10 @@ pub struct Members {
 /// A machine of a lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Machine {
-    /// Its name.
     pub name: String,
-    /// Its role in the cluster.
     pub role: Role,
     /// Which parts of k3s run on it.
     pub parts: Parts,
-    /// Whether it is in the cluster.
     pub is_in: bool,
 }
 
@@ -47,7 +44,7 @@ pub struct Refusal {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, expected {}", self.message, self.expected)
+        write!(f, "{}; expected {}", self.message, self.expected)
     }
 }
 
@@ -109,8 +106,7 @@ impl Members {
     /// Returns the first running server with the part that an action needs: etcd for snapshots, the control plane
     /// otherwise. If all such servers are off, returns the first of them.
     fn first_server_for(&self, action: &Action) -> Option<&str> {
-        let needs_etcd =
-            matches!(action, Action::K3s(k3s) if matches!(k3s.action, K3sAction::Snapshot | K3sAction::Restore));
+        let needs_etcd = action.k3s().is_some_and(K3sStep::needs_etcd);
         let has_part = |parts: Parts| if needs_etcd { parts.etcd } else { parts.control_plane };
         let mut servers = self.machines.iter().filter(|machine| machine.is_in && has_part(machine.parts));
         let first = servers.clone().find(|server| !self.is_off(server)).or_else(|| servers.next());
@@ -138,18 +134,13 @@ impl Members {
         self.machines.iter().filter(is_meant).map(|machine| machine.name.as_str()).collect()
     }
 
-    /// Whether a step needs a formed cluster: it uses the API, changes k3s, or waits for the k3s of a booting machine.
+    /// Whether a step needs a formed cluster.
     #[must_use]
     pub fn needs_cluster(&self, step: &Step) -> bool {
-        use Action::{Apply, Delete, Images, K3s, Node, Wait};
-        match &step.action {
-            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
-            Node(NodeAction::Reboot | NodeAction::On) => match step.on {
-                OnNodes::Saved(_) => self.first_server().is_some(),
-                _ => self.targets(step).into_iter().any(|name| self.is_in(name)),
-            },
-            _ => false,
-        }
+        step.action.needs_cluster(match step.on {
+            OnNodes::Saved(_) => self.first_server().is_some(),
+            _ => self.targets(step).into_iter().any(|name| self.is_in(name)),
+        })
     }
 
     /// The roles of the cluster nodes that a step targets.
@@ -168,7 +159,9 @@ impl Members {
             // Any machine that was off may be on now.
             Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => return self.off.clear(),
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
-            _ => return,
+            Action::Node(NodeAction::Reboot) | Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => return,
+            Action::Wait(_) | Action::Run(_) | Action::Host(_) | Action::Files(_) | Action::Images(_) => return,
+            Action::Apply(_) | Action::Delete(_) => return,
         };
         match k3s.action {
             // A node whose join is expected to fail is not in the cluster afterwards.
@@ -191,10 +184,8 @@ impl Members {
     /// The number of machines that a step works on. A restore on one server starts k3s on all nodes of the cluster.
     #[must_use]
     pub fn affected_count(&self, step: &Step) -> usize {
-        match &step.action {
-            Action::K3s(k3s) if k3s.action == K3sAction::Restore => {
-                self.machines.iter().filter(|one| one.is_in).count()
-            }
+        match step.action.k3s() {
+            Some(k3s) if k3s.action == K3sAction::Restore => self.machines.iter().filter(|one| one.is_in).count(),
             _ => self.targets(step).len(),
         }
     }
@@ -219,42 +210,46 @@ impl Members {
     }
 
     /// Checks that a step can work at this point.
-    ///
-    /// # Errors
-    /// Returns why the step cannot work.
     pub fn check(&self, step: &Step) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if self.first_server().is_none() && self.needs_cluster(step) {
-            let message = format!("`{}` is for a cluster, and this scenario has none", step.verb());
-            return refused(step.verb(), message, "a scenario with a server, or `run`, `files`, `host` and `node`");
+            let message = format!("`{}` requires a cluster, but this scenario has none", step.verb());
+            return refused(
+                step.verb(),
+                message,
+                "a scenario with a server, or only `run`, `files`, `host` and `node` steps",
+            );
         }
         let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
-        if meant.is_empty() && !matches!((&step.action, &step.on), (Action::Host(_), _) | (_, OnNodes::Saved(_))) {
+        if meant.is_empty() && step.action.scope() != Scope::Host && !matches!(step.on, OnNodes::Saved(_)) {
             return refused(
                 "on",
-                "no node matches at this point of the steps".to_owned(),
-                "`on` with nodes that there are; machines outside the cluster are `helpers`",
+                "`on` matches no nodes at this step".to_owned(),
+                "at least one node; use `helpers` for machines outside the cluster",
             );
         }
         // An `always` step may run even though the step that switches its machines off was skipped.
         if !step.always {
             self.check_machines(step, &meant)?;
         }
-        let k3s = match &step.action {
-            Action::K3s(k3s) => Some(k3s),
-            Action::Images(_) => None,
-            _ => return Ok(()),
-        };
+        if !step.action.needs_k3s() {
+            return Ok(());
+        }
+        let k3s = step.action.k3s();
         if let Some(helper) = meant.iter().find(|machine| !machine.role.in_cluster()) {
-            return refused("on", format!("`{}` is a helper and has no k3s", helper.name), "nodes of the cluster");
+            return refused(
+                "on",
+                format!("`{}` is a helper and does not run k3s", helper.name),
+                "a server or an agent",
+            );
         }
         let action = k3s.map(|k3s| k3s.action);
         let outside = meant.iter().find(|machine| !machine.is_in);
         match (action, outside) {
             (Some(K3sAction::Join), _) => {
                 if let Some(member) = meant.iter().find(|machine| machine.is_in) {
-                    let message = format!("`{}` is in the cluster at this point", member.name);
-                    return refused("on", message, "nodes with `joins: later`, or that have left");
+                    let message = format!("`{}` is already in the cluster at this step", member.name);
+                    return refused("on", message, "a node with `joins: later`, or one that has left the cluster");
                 }
             }
             // The k3s binary of a machine may be replaced before it joins.
@@ -263,8 +258,8 @@ impl Members {
             (Some(K3sAction::Restore), Some(new))
                 if meant.len() == 1 && new.role == Role::Server && k3s.is_some_and(|k3s| k3s.from.is_some()) => {}
             (_, Some(outside)) => {
-                let message = format!("`{}` is not in the cluster at this point", outside.name);
-                return refused("on", message, "nodes that are in it, or `k3s: join` before this step");
+                let message = format!("`{}` is not in the cluster at this step", outside.name);
+                return refused("on", message, "a cluster member, or `k3s: join` before this step");
             }
         }
         k3s.map_or(Ok(()), |k3s| self.check_k3s(k3s, &meant))?;
@@ -272,7 +267,7 @@ impl Members {
             && let Some(server) = self.first_without_quorum(&meant, action == Some(K3sAction::Rejoin))
             && !step.always
         {
-            let message = format!("`{server}` cannot leave: the servers that are on are no majority of etcd");
+            let message = format!("`{server}` cannot leave: too few servers are powered on for an etcd quorum");
             return refused("on", message, "`node: on` for more servers before this step");
         }
         Ok(())
@@ -281,19 +276,19 @@ impl Members {
     /// Checks that the machines a step needs are on.
     fn check_machines(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
-        if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| needs_machines(&step.action)) {
-            let message = format!("`{}` is switched off at this point", off.name);
+        if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| step.action.needs_machines()) {
+            let message = format!("`{}` is powered off at this step", off.name);
             return refused("on", message, "`node: on` before this step, or other nodes");
         }
         let mut members = self.machines.iter().filter(|machine| machine.is_in);
-        if needs_all_members(&step.action, meant)
+        if step.action.needs_all_members(meant)
             && let Some(off) = members.clone().find(|member| self.is_off(member))
         {
-            let message = format!("`{}` is of the cluster, and is switched off at this point", off.name);
+            let message = format!("cluster member `{}` is powered off at this step", off.name);
             return refused(step.verb(), message, "`node: on` before this step, or `k3s: leave` on that node");
         }
-        if needs_api(&step.action, meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
-            let message = "all servers with an API are switched off at this point".to_owned();
+        if step.action.needs_api(meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
+            let message = "all control plane servers are powered off at this step".to_owned();
             return refused(step.verb(), message, "`node: on` for one of them before this step");
         }
         Ok(())
@@ -326,45 +321,44 @@ impl Members {
         let (servers, all, machines) = (self.servers().count(), meant.len(), meant);
         let meant = meant.iter().filter(|machine| machine.role == Role::Server).count();
         match k3s.action {
-            K3sAction::Snapshot | K3sAction::Restore if !self.has_etcd() => refused(
-                "k3s saves and restores its own etcd only, and this cluster has another datastore",
-                "`datastore: etcd`",
-            ),
+            K3sAction::Snapshot | K3sAction::Restore if !self.has_etcd() => {
+                refused("snapshots require embedded etcd, but this cluster uses another datastore", "`datastore: etcd`")
+            }
             K3sAction::Rejoin if meant > 0 && (servers == 1 || !self.has_etcd()) => refused(
-                "a server leaves etcd and joins it through another one, and this cluster has no such two",
+                "a server can only rejoin a cluster with embedded etcd and at least two servers",
                 "two servers with `datastore: etcd`, or `on: agents`",
             ),
             K3sAction::Snapshot | K3sAction::Restore if all > 0 && !machines.iter().any(|one| one.parts.etcd) => {
-                refused("no node of this step has an etcd to save or restore", "`on` with a server that has etcd")
+                refused("none of the target nodes runs etcd", "a server that runs etcd in `on`")
             }
             K3sAction::Restore if machines.iter().any(|one| !one.is_in && !one.parts.has_all()) => refused(
-                "a snapshot can only begin a new cluster on a server with etcd and the control plane",
-                "`on` with such a server",
+                "restoring a snapshot to a new cluster requires a server with both etcd and the control plane",
+                "such a server in `on`",
             ),
             K3sAction::Rejoin if !machines.iter().all(|one| self.has_all_parts_without(&[one])) => refused(
-                "while a server is out of the cluster, there would be no etcd or no control plane",
-                "another server with the parts that this one has",
+                "the cluster would lose etcd or its control plane while this server rejoins",
+                "another server that runs the same components",
             ),
             K3sAction::Configure if k3s.refusal.is_none() && k3s.config.contains_key(CLUSTER_INIT) => {
                 match (self.has_etcd(), starts_etcd(k3s) && meant == all) {
-                    (true, _) => refused("the cluster has its etcd already", "a cluster on SQLite"),
+                    (true, _) => refused("the cluster already uses etcd", "a cluster on SQLite"),
                     (_, false) => refused(
-                        "only the server can go over to an etcd of its own, and only with `cluster-init: true`",
+                        "migrating to embedded etcd requires `cluster-init: true`, on the server only",
                         "`on: servers`",
                     ),
                     _ => Ok(()),
                 }
             }
-            K3sAction::Join if meant > 0 && self.datastore == Datastore::Sqlite => {
-                refused("SQLite is for one server", "agents, or `k3s: configure` with `cluster-init: true` before this")
-            }
-            K3sAction::Leave if meant == servers => refused(
-                "the last server cannot leave the cluster: it is all there is of it",
-                "another server that stays",
+            K3sAction::Join if meant > 0 && self.datastore == Datastore::Sqlite => refused(
+                "SQLite supports only one server",
+                "agents, or `k3s: configure` with `cluster-init: true` before this step",
             ),
+            K3sAction::Leave if meant == servers => {
+                refused("the last server cannot leave the cluster", "at least one remaining server")
+            }
             K3sAction::Leave if !self.has_all_parts_without(machines) => refused(
-                "the servers that stay would have no etcd or no control plane",
-                "another server that stays, with the parts that this one has",
+                "the remaining servers would have no etcd or no control plane",
+                "a remaining server that runs the same components",
             ),
             _ => Ok(()),
         }
@@ -372,45 +366,6 @@ impl Members {
 
     fn machine(&self, name: &str) -> Option<&Machine> {
         self.machines.iter().find(|machine| machine.name == name)
-    }
-}
-
-/// Whether an action needs its target machines to be on.
-fn needs_machines(action: &Action) -> bool {
-    use Action::{Files, Images, K3s, Node, Run, Slow};
-    match action {
-        Run(_) | Files(_) | Images(_) | Slow(_) | Node(NodeAction::Reboot) => true,
-        // A node that is off can leave the cluster.
-        K3s(k3s) => k3s.action != K3sAction::Leave,
-        _ => false,
-    }
-}
-
-/// Whether an action needs all machines of the cluster to be on.
-fn needs_all_members(action: &Action, meant: &[&Machine]) -> bool {
-    match action {
-        Action::Wait(WaitTarget::Cluster) => true,
-        // On a machine outside the cluster, a restore starts a new cluster. Without a snapshot, the cluster continues
-        // without the machines that are off.
-        Action::K3s(k3s) => {
-            k3s.action == K3sAction::Restore && k3s.from.is_some() && meant.iter().any(|machine| machine.is_in)
-        }
-        _ => false,
-    }
-}
-
-/// Whether an action needs the API of any running server.
-fn needs_api(action: &Action, meant: &[&Machine]) -> bool {
-    match action {
-        Action::Wait(_) | Action::Apply(_) | Action::Delete(_) => true,
-        // `stop` needs no API. Otherwise, nodes join through a server, and only the API shows whether an agent is up.
-        Action::K3s(k3s) if k3s.action == K3sAction::Stop => false,
-        // A refused start is observed on the node itself.
-        Action::K3s(k3s) if k3s.refusal.is_some() && matches!(k3s.action, K3sAction::Restart | K3sAction::Start) => {
-            false
-        }
-        Action::K3s(k3s) => k3s.action == K3sAction::Join || meant.iter().any(|machine| machine.role == Role::Agent),
-        _ => false,
     }
 }
 

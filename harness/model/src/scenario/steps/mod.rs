@@ -16,13 +16,14 @@ mod saved_targets;
 mod slow;
 mod step_files;
 mod syntax;
+mod verbs;
 
 use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
 
 pub use action::{
     Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes,
-    ProgramOptions, Removal, Run, STAYS_READY, WaitTarget, standard_path,
+    ProgramOptions, Removal, RunStep, STAYS_READY, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
 pub use kustomization::Kustomization;
@@ -32,11 +33,12 @@ pub use slow::Slow;
 pub use step_files::STEPS_MAX;
 pub(super) use step_files::{check, load};
 pub use syntax::{StepText, StringOrList};
+pub(crate) use verbs::Scope;
+pub use verbs::has_one_record;
 
 use crate::scenario::Wait;
-use syntax::{VERBS, Verb};
+use verbs::{VERBS, Verb};
 
-/// Maximum number of steps under `during`.
 const DURING_MAX: usize = 32;
 
 /// A validated step, ready to run.
@@ -49,9 +51,7 @@ pub struct Step {
     pub always: bool,
     /// How long it may take on hardware; `None` for the verb's default.
     pub within: Option<Wait>,
-    /// Its target nodes.
     pub on: OnNodes,
-    /// Its action.
     pub action: Action,
     /// The steps that run while this one is in effect.
     pub during: Vec<Step>,
@@ -61,10 +61,9 @@ pub struct Step {
 }
 
 impl Step {
-    /// The step's verb.
     #[must_use]
     pub fn verb(&self) -> &'static str {
-        self.text.verb().map_or("", |verb| verb.name)
+        self.action.verb()
     }
 
     /// The step as it was written.
@@ -104,6 +103,7 @@ impl TryFrom<StepText> for Step {
         let verb = text.verb()?;
         text.check_options(verb)?;
         let action = Action::read(&text)?;
+        debug_assert_eq!(action.verb(), verb.name);
         let during = read_during(verb, &text)?;
         let on = text.on.as_ref().map_or_else(|| Ok(action.default_nodes()), OnNodes::read)?;
         saved_targets::check(&action, &on)?;
@@ -120,7 +120,6 @@ impl TryFrom<StepText> for Step {
     }
 }
 
-/// Reads the steps under `during`.
 fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
     let Some(during) = &text.during else { return Ok(Vec::new()) };
     if during.is_empty() || during.len() > DURING_MAX {
@@ -129,10 +128,10 @@ fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
     let during = during.iter().cloned().map(Step::try_from).collect::<Result<Vec<_>, _>>()?;
     if let Some(inner) = during.iter().find(|step| !step.during.is_empty() || matches!(step.action, Action::Include(_)))
     {
-        return Err(format!("`{}` cannot stand under `during`", inner.verb()));
+        return Err(format!("`{}` is not allowed under `during`", inner.verb()));
     }
     if during.iter().any(|step| step.always) {
-        return Err(format!("`always` cannot stand under `during`, but beside `{}`", verb.name));
+        return Err(format!("`always` is not allowed under `during`; set it on the `{}` step", verb.name));
     }
     Ok(during)
 }

@@ -1,4 +1,4 @@
-//! The written form of a step, and which options belong to which verb.
+//! The written form of a step.
 
 use camino::Utf8PathBuf;
 use images::k3s::K3sSource;
@@ -7,6 +7,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::action::{ExpectedOutput, K3sAction, NodeAction};
+use super::verbs::{VERBS, Verb};
 use crate::scenario::{K3sConfig, NodeFile, Wait};
 
 /// Maximum length of the title generated for an unnamed step.
@@ -45,7 +46,7 @@ pub struct StepText {
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<StringOrList>,
-    /// Reboot a node, or switch it off and on.
+    /// Reboot a node, or power it off or on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeAction>,
     /// Unplug a NIC while the steps under `during` run.
@@ -129,49 +130,9 @@ pub struct StepText {
     pub always: bool,
 }
 
-/// A verb, with its options.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Verb {
-    /// Its keyword in a scenario.
-    pub(super) name: &'static str,
-    /// The options that it can have, besides the common ones.
-    options: &'static [&'static str],
-    /// The options that it must have.
-    required: &'static [&'static str],
-}
-
-/// All verbs.
-pub(super) const VERBS: &[Verb] = &[
-    verb("wait", &["for", "selector", "namespace", "hold"], &[]),
-    verb("run", &["on", "hold", "timeout", "expect", "save_as", "environment", "artifacts"], &[]),
-    verb("apply", &[], &[]),
-    verb("delete", &["namespace"], &[]),
-    verb("host", &["expect", "save_as", "environment", "junit", "artifacts"], &[]),
-    verb("k3s", &["on", "config", "to", "from", "save_as", "token", "expect"], &[]),
-    verb("files", &["on"], &[]),
-    verb("images", &["on"], &[]),
-    verb("node", &["on"], &["on"]),
-    verb("unplug", &["on", "during"], &["on", "during"]),
-    verb("slow", &["on", "delay", "loss", "rate", "during"], &["on", "during"]),
-    verb("include", &[], &[]),
-];
-
-const fn verb(name: &'static str, options: &'static [&'static str], required: &'static [&'static str]) -> Verb {
-    Verb { name, options, required }
-}
-
 impl Verb {
-    /// The options that are common to verbs. Verbs that only hold other steps have fewer.
-    fn common(&self) -> &'static [&'static str] {
-        match self.name {
-            "include" => &["always"],
-            "unplug" | "slow" => &["name", "always"],
-            _ => &["name", "always", "within"],
-        }
-    }
-
     fn accepts(&self, option: &str) -> bool {
-        self.common().contains(&option) || self.options.contains(&option)
+        self.options.split(' ').any(|own| own == option)
     }
 }
 
@@ -184,17 +145,13 @@ impl StepText {
         }
     }
 
-    /// Its verb.
-    ///
-    /// # Errors
-    /// Fails if the step has no verb, or several.
     pub(super) fn verb(&self) -> Result<&'static Verb, String> {
         let fields = self.fields();
         let mut verbs = VERBS.iter().filter(|verb| fields.iter().any(|field| field == verb.name));
         match (verbs.next(), verbs.next()) {
             (Some(verb), None) => Ok(verb),
             (Some(one), Some(other)) => {
-                Err(format!("a step does one thing, and this one has `{}` and `{}`", one.name, other.name))
+                Err(format!("a step can have only one verb, found `{}` and `{}`", one.name, other.name))
             }
             _ => {
                 let all = VERBS.iter().map(|verb| format!("`{}`", verb.name)).collect::<Vec<_>>();
@@ -207,12 +164,11 @@ impl StepText {
     pub(super) fn check_options(&self, verb: &Verb) -> Result<(), String> {
         let fields = self.fields();
         if let Some(stray) = fields.iter().find(|field| *field != verb.name && !verb.accepts(field)) {
-            let options =
-                verb.options.iter().chain(verb.common()).map(|option| format!("`{option}`")).collect::<Vec<_>>();
-            return Err(format!("`{stray}` does not go with `{}`, expected {}", verb.name, options.join(", ")));
+            let options = verb.options.split(' ').map(|option| format!("`{option}`")).collect::<Vec<_>>();
+            return Err(format!("`{stray}` cannot be used with `{}`, expected {}", verb.name, options.join(", ")));
         }
         match verb.required.iter().find(|option| !fields.iter().any(|field| field == *option)) {
-            Some(missing) => Err(format!("`{}` needs `{missing}` beside it", verb.name)),
+            Some(missing) => Err(format!("`{}` requires `{missing}`", verb.name)),
             None => Ok(()),
         }
     }
@@ -265,7 +221,7 @@ impl<'de> Deserialize<'de> for StringOrList {
             type Value = StringOrList;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a text or a list of them")
+                f.write_str("a string or a list of strings")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<StringOrList, E> {
@@ -293,7 +249,7 @@ impl schemars::JsonSchema for StringOrList {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "A text or a list of them.",
+            "description": "A string or a list of strings.",
             "oneOf": [{ "type": "string" }, { "type": "array", "items": { "type": "string" } }],
         })
     }
@@ -313,5 +269,5 @@ pub(super) fn schema(generator: &mut SchemaGenerator, verbs: &[Verb]) -> Schema 
             serde_json::json!({ "type": "object", "properties": own, "required": required, "additionalProperties": false })
         })
         .collect();
-    json_schema!({ "description": "A step: one verb with what it is about, and its options beside it.", "anyOf": forms })
+    json_schema!({ "description": "A step: one verb with its argument, plus options.", "anyOf": forms })
 }
