@@ -191,7 +191,7 @@ fn the_plan_of_every_shipped_scenario_is_valid() {
             lab: "abcdef".to_owned(),
             warm: WarmStart::No,
             k3s: "stand-in".to_owned(),
-            properties: images::K3sSource::Standin.properties(),
+            properties: k3s::K3sSource::Standin.properties(std::fs::File::open),
             host: kvm::HostFacts {
                 cores: 4,
                 memory_total_mib: 16_000,

@@ -10,10 +10,10 @@ use std::io::{BufWriter, Read, Write};
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use model::contract::IMAGE_ID_PATH;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use crate::contract::IMAGE_ID_PATH;
 use crate::error::Error;
 use crate::frozen_clusters::only_for_its_owner;
 use crate::initrd::{self, ModuleLists};

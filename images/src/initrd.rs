@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::contract::{EARLY_NETWORK_PATH, ROOT_SERIAL, SEED_FAILED_MARK, SEED_ID_PATH, SEED_OK_MARK, SEED_SERIAL};
+use model::contract::{EARLY_NETWORK_PATH, ROOT_SERIAL, SEED_FAILED_MARK, SEED_ID_PATH, SEED_OK_MARK, SEED_SERIAL};
+
 use crate::cpio::Archive;
 
 /// Modules that every guest needs before its root is mounted, plus the network and random number drivers. Loading those

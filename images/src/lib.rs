@@ -1,7 +1,7 @@
-//! Guest images: recipes, the builder, the content-addressed store, overlays, seeds and k3s sources.
+//! Guest images: recipes, the builder, the content-addressed store, overlays, seeds and k3s downloads.
 //!
 //! A [`recipe`] says what an image is made of, the [`store`] builds each image once and keeps it by digest, and a
-//! [`seed`] holds what differs from node to node. [`contract`] has the names and paths on which images and the code
+//! [`seed`] holds what differs from node to node. [`model::contract`] has the names and paths on which images and the code
 //! that boots them rely. This crate starts no process itself: its caller's [`tool::ToolRunner`] runs the tools.
 //!
 //! Container images for pods come through the mirror in [`registry`].
@@ -9,7 +9,6 @@
 pub mod airgap;
 mod build;
 mod cluster_archive;
-pub mod contract;
 mod cpio;
 pub mod download;
 pub mod elf;
@@ -18,8 +17,6 @@ pub mod file_system;
 mod frozen_clusters;
 mod initrd;
 pub mod k3s;
-pub mod k3s_flags;
-pub mod k3s_properties;
 mod lock;
 mod manifest;
 pub mod namespaces;
@@ -36,21 +33,17 @@ mod shared_libraries;
 pub mod sparse;
 pub mod standin;
 pub mod store;
-mod string_types;
 mod temp_folder;
 pub mod tool;
 mod units;
 
-pub use airgap::AirgapImages;
 pub use build::BuildEvent;
 pub use error::Error;
 pub use frozen_clusters::{ClusterName, FrozenCluster, NewCluster};
-pub use k3s::{K3sBinary, K3sSource};
-pub use k3s_properties::K3sProperties;
-pub use payload::{GuestBinary, GuestFile};
+pub use k3s::K3sBinary;
+pub use payload::GuestBinary;
 pub use recipe::{Recipe, Recipes};
 pub use rootfs::archive_keyring;
-pub use seed::SeedFile;
 pub use store::{Image, ImageFiles, Store};
 pub use tool::{ToolCommand, ToolError, ToolExit, ToolRunner};
 

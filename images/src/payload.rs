@@ -1,6 +1,7 @@
 //! The binaries and files that the caller of a build adds to a recipe's image.
 
 use camino::Utf8PathBuf;
+use model::guest_files::GuestFile;
 
 /// A binary supplied to a build for one of the recipe's `binaries`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,17 +20,4 @@ pub struct GuestBinary {
     pub masked_units: Vec<String>,
     /// Files that are copied into the image with it.
     pub files: Vec<GuestFile>,
-}
-
-/// A file on this host that is copied into an image, owned by root.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GuestFile {
-    /// The file on this host.
-    pub path: Utf8PathBuf,
-    /// SHA-256 of its content, hexadecimal.
-    pub sha256: String,
-    /// Its absolute path in the guest.
-    pub guest_path: String,
-    /// Permission bits.
-    pub mode: u32,
 }

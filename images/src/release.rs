@@ -15,15 +15,17 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use k3s::paths::{BINARY, IMAGES_DIR};
+use k3s::release::MAX_BINARY_BYTES;
+use k3s::version::is_version;
+use model::guest_files::GuestFile;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::airgap::GUEST_IMAGES_DIR;
 use crate::download::{Client, DownloadError, DownloadEvent, DownloadTarget, OnEvent, Options, fetch, fetch_sums};
 use crate::elf::{self, Machine};
 use crate::hex;
 use crate::lock;
-use crate::payload::GuestFile;
 use crate::release_cache::{self, Lease};
 
 /// The cache's folder of releases.
@@ -31,9 +33,6 @@ pub(crate) const FOLDER: &str = "k3s";
 
 /// The lock file in a release's folder. A process holds it while it downloads into that folder.
 pub(crate) const LOCK: &str = "lock";
-
-/// Size limit of a k3s binary. In 2025, they are about 75 MB.
-pub(crate) const MAX_BINARY_BYTES: u64 = 512 * 1024 * 1024;
 
 /// Size limit of an image tarball. Uncompressed ones are about 800 MB.
 const MAX_IMAGES_BYTES: u64 = 3 * 1024 * 1024 * 1024;
@@ -212,7 +211,7 @@ impl Release {
     }
 
     /// The tarball of the images that k3s would otherwise pull, for guests without a registry: zstd, or gzip for older
-    /// releases. It belongs in [`GUEST_IMAGES_DIR`].
+    /// releases. It belongs in [`IMAGES_DIR`].
     ///
     /// # Errors
     /// Fails if it cannot be downloaded or does not match the published digest.
@@ -413,24 +412,9 @@ impl Release {
     }
 }
 
-/// Whether a text is a release's version: `vMAJOR.MINOR.PATCH`, optionally followed by suffixes such as `-rc1` and
-/// `+k3s1`. Such a text cannot escape its folder in a URL or in the cache.
-pub(crate) fn is_version(text: &str) -> bool {
-    let Some(rest) = text.strip_prefix('v') else { return false };
-    let core: &str = rest.split(['-', '+']).next().unwrap_or_default();
-    let numbers: Vec<&str> = core.split('.').collect();
-    numbers.len() == 3
-        && numbers.iter().all(|n| !n.is_empty() && n.bytes().all(|b| b.is_ascii_digit()))
-        && text.len() <= 64
-        && rest.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'+'))
-}
-
 fn release_file(path: Utf8PathBuf, record: &Record, lease: Lease) -> ReleaseFile {
-    let guest_path = if record.file == record.arch.binary() {
-        "/usr/local/bin/k3s".to_owned()
-    } else {
-        format!("{GUEST_IMAGES_DIR}/{}", record.file)
-    };
+    let guest_path =
+        if record.file == record.arch.binary() { BINARY.to_owned() } else { format!("{IMAGES_DIR}/{}", record.file) };
     ReleaseFile { path, sha256: record.sha256.clone(), bytes: record.bytes, guest_path, lease }
 }
 

@@ -3,29 +3,14 @@
 use std::io::Write;
 
 use camino::Utf8Path;
-use sha2::{Digest, Sha256};
+use model::contract::SEED_ID_PATH;
+use model::guest_files::SeedFile;
 use support::files::FileError;
 
 use crate::build::append;
-use crate::contract::SEED_ID_PATH;
-use crate::hex;
-
-/// Length of a seed's identifier in hexadecimal digits.
-const ID_LEN: usize = 16;
 
 /// Upper bound of a seed's content in bytes; a seed is configuration, not payload.
 const MAX_CONTENT_BYTES: usize = 16 * 1024 * 1024;
-
-/// One file of a seed. Owner and group are root; links are not supported.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SeedFile {
-    /// Absolute path in the guest.
-    pub path: String,
-    /// Permission bits, such as `0o600`.
-    pub mode: u32,
-    /// Content.
-    pub content: Vec<u8>,
-}
 
 /// Why a seed was not written.
 #[derive(Debug, thiserror::Error)]
@@ -47,25 +32,6 @@ pub enum SeedError {
     /// The file could not be written.
     #[error("{0}")]
     Write(#[from] FileError),
-}
-
-/// Identifier of a seed: the first 16 hexadecimal digits of a SHA-256 over path, mode and content of every file, in the
-/// order of their paths (so the order of `files` does not matter).
-pub fn id(files: &[SeedFile]) -> String {
-    let mut sorted: Vec<&SeedFile> = files.iter().collect();
-    sorted.sort_by(|a, b| a.path.cmp(&b.path));
-    let mut hash = Sha256::new();
-    for file in sorted {
-        // The lengths are hashed, too, so that different lists of files never give the same bytes.
-        hash.update((file.path.len() as u64).to_le_bytes());
-        hash.update(file.path.as_bytes());
-        hash.update(file.mode.to_le_bytes());
-        hash.update((file.content.len() as u64).to_le_bytes());
-        hash.update(&file.content);
-    }
-    let mut digits = hex(&hash.finalize());
-    digits.truncate(ID_LEN);
-    digits
 }
 
 /// Writes `files` as a tar to `path`. The last file is [`SEED_ID_PATH`], containing `id`: if that file exists in the
@@ -118,18 +84,6 @@ mod tests {
 
     fn file(path: &str, mode: u32, content: &str) -> SeedFile {
         SeedFile { path: path.to_owned(), mode, content: content.as_bytes().to_vec() }
-    }
-
-    #[test]
-    fn the_id_depends_on_everything_but_the_order() {
-        let a = file("/etc/hostname", 0o644, "server-1\n");
-        let b = file("/etc/machine-id", 0o444, "0123\n");
-        let base = id(&[a.clone(), b.clone()]);
-        assert_eq!(base.len(), 16);
-        assert_eq!(base, id(&[b.clone(), a.clone()]));
-        assert_ne!(base, id(&[a.clone(), file("/etc/machine-id", 0o444, "0124\n")]));
-        assert_ne!(base, id(&[a.clone(), file("/etc/machine-id", 0o644, "0123\n")]));
-        assert_ne!(base, id(&[a, file("/etc/machine-ie", 0o444, "0123\n")]));
     }
 
     #[test]

@@ -7,13 +7,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use model::guest_files::GuestFile;
 use sha2::Digest as _;
 use support::files::FileError;
 use support::files::folder::remove_tree;
 
 use crate::error::Error;
 use crate::k3s::{K3sError, STANDIN_ENV, STANDIN_KUBERNETES_ENV, STANDIN_NAME, check_and_hash};
-use crate::payload::GuestFile;
 use crate::store::GcReport;
 
 /// The cache's folder for stand-ins that were embedded in a harness. The modification time of each is when it was last

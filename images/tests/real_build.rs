@@ -5,8 +5,10 @@
 use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
+use images::k3s::resolve_local;
 use images::tool::{ToolCommand, ToolFuture, ToolRunner};
-use images::{K3sSource, Recipes, Store};
+use images::{Recipes, Store};
+use k3s::K3sSource;
 
 mod common;
 
@@ -17,7 +19,7 @@ async fn the_shipped_recipe_builds_and_is_then_a_hit() {
     let dir =
         std::env::var("IMAGES_STORE").map_or_else(|_| temporary.path().to_str().unwrap().into(), Utf8PathBuf::from);
     let k3s = std::env::var("IMAGES_K3S").unwrap_or_else(|_| "/proc/self/exe".to_owned());
-    let binary = K3sSource::File(k3s.into()).resolve(&dir).unwrap().guest_binary();
+    let binary = resolve_local(&K3sSource::File(k3s.into()), &dir).unwrap().guest_binary();
     let recipe = Recipes::default().load("debian-k3s").unwrap();
     let store = Store::open(&dir).unwrap();
 
@@ -74,7 +76,7 @@ async fn a_machine_whose_apt_trusts_no_key_of_debians_builds_too() {
     let tools = ForeignAptRunner { apt_config, path: format!("{dir}/bin:{}", std::env::var("PATH").unwrap()) };
 
     let recipe = Recipes::default().load("debian-k3s").unwrap();
-    let binary = K3sSource::File("/proc/self/exe".into()).resolve(dir).unwrap().guest_binary();
+    let binary = resolve_local(&K3sSource::File("/proc/self/exe".into()), dir).unwrap().guest_binary();
     let store = Store::open(&dir.join("store")).unwrap();
     let image = store.ensure(&recipe, &[binary], &tools, &|event| println!("{event:?}")).await.unwrap();
     assert!(image.files.root.is_file());

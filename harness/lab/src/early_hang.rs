@@ -9,8 +9,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use camino::Utf8Path;
-use images::contract::SEED_OK_MARK;
 use kvm::{VcpuState, Vm};
+use model::contract::SEED_OK_MARK;
 use record::blocking::blocking;
 use tokio::time::MissedTickBehavior;
 

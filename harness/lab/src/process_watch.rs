@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use images::contract::SEED_FAILED_MARK;
 use kvm::{ExitInfo, NewOutput, OutputPosition, Vm, VmEvent, VmExit};
+use model::contract::SEED_FAILED_MARK;
 use nix::sys::signal::Signal;
 use record::event::{EventKind, EventSink};
 use record::exit::Blame;

@@ -2,5 +2,8 @@
 //! scenarios, and [`plan`] derives everything that a run will do.
 
 pub mod config;
+pub mod contract;
+pub mod guest_files;
 pub mod plan;
+pub mod registry;
 pub mod scenario;

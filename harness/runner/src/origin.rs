@@ -8,8 +8,8 @@ use std::io::Read as _;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use images::K3sSource;
 use images::k3s::K3sBinary;
+use k3s::K3sSource;
 use kvm::Supervisor;
 use model::plan::NodePlan;
 use model::scenario::steps::{Action, K3sStep, ManifestSource, Step};
@@ -63,7 +63,7 @@ pub fn tested(loaded: &Loaded, recipe: &images::recipe::Recipe, k3s: &K3sBinary)
     let mut scenario = loaded.scenario.clone();
     // The paths of these files are not part of what is tested. Their content is covered by digests.
     scenario.k3s = K3sSource::Standin;
-    scenario.airgap_images = images::AirgapImages::default();
+    scenario.airgap_images = k3s::airgap::AirgapImages::default();
     let mut parts = vec![
         serde_json::to_vec(&scenario).unwrap_or_default(),
         serde_json::to_vec(&loaded.profile).unwrap_or_default(),

@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::time::Duration;
 
+use ::k3s::K3sSource;
+use ::k3s::airgap::AirgapImages;
 use images::BuildEvent;
-use images::airgap::AirgapImages;
-use images::k3s::K3sSource;
 use images::recipe::{Recipe, Recipes};
 use images::registry::cache::{CachedImage, ImageCache};
 use images::release_cache;
@@ -134,7 +134,7 @@ fn build(
 /// Installs the packages for a recipe's images, plus those that `k3s` needs.
 fn packages(store: &Store, recipe: &str, k3s: Option<&K3sSource>) -> Result<u8, CommandError> {
     let recipe = recipe_named(recipe)?;
-    let more = k3s.map(K3sSource::packages).unwrap_or_default();
+    let more = k3s.map(images::k3s::packages).unwrap_or_default();
     block_on(async {
         let signals = Signals::open()?;
         with_tools(signals, async |tools, on_event| store.ensure_packages(&recipe, &more, tools, on_event).await).await

@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
-use images::K3sSource;
+use k3s::K3sSource;
 use record::error::CommandError;
 use record::exit::Blame;
 

@@ -5,10 +5,12 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use camino::Utf8Path;
-use images::airgap::AirgapImages;
-use images::download::{BASE_URL_ENV, DownloadEvent, Options};
+use images::download::{DownloadEvent, Options};
 use images::elf::ElfError;
-use images::k3s::{K3sBinary, K3sError, K3sSource};
+use images::k3s::{K3sBinary, K3sError};
+use k3s::K3sSource;
+use k3s::airgap::AirgapImages;
+use k3s::release::{BASE_URL_ENV, check_base_url};
 
 use crate::cli::common::signals::Signals;
 use crate::cli::common::test_filter::project;
@@ -62,7 +64,7 @@ impl Tuning {
 }
 
 fn base_url(text: &str) -> Result<String, String> {
-    Options::check_base_url(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+    check_base_url(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
 impl K3sArgs {
@@ -90,7 +92,7 @@ impl K3sArgs {
     /// The air-gap images for `k3s`. The option overrides `scenario`.
     pub(super) fn airgap_images(&self, k3s: &K3sSource, scenario: &AirgapImages) -> Result<AirgapImages, CommandError> {
         let chosen = self.airgap_images.as_ref().unwrap_or(scenario);
-        chosen.version(k3s).map_err(|error| command_error("choosing the air-gap images", &error))?;
+        chosen.version(k3s).map_err(|error| command_error("choosing the air-gap images", &error.into()))?;
         Ok(chosen.clone())
     }
 }
@@ -159,7 +161,7 @@ async fn interruptible(wanted: &K3sRequest<'_>, cache: &Utf8Path) -> Result<(K3s
     let resolved = run_cancellable(move || async move {
         let printer = DownloadPrinter::default();
         let print_event = |event| printer.print(&event);
-        let binary = source.resolve_with(&airgap_images, &cache, &options, &print_event).await;
+        let binary = images::k3s::resolve(&source, &airgap_images, &cache, &options, &print_event).await;
         binary.map_err(|error| command_error(&format!("getting k3s from {source}"), &error))
     });
     let binary = tokio::select! {
@@ -171,7 +173,7 @@ async fn interruptible(wanted: &K3sRequest<'_>, cache: &Utf8Path) -> Result<(K3s
 
 pub(super) fn command_error(doing: &str, error: &K3sError) -> CommandError {
     let blame = match error {
-        K3sError::Syntax { .. } | K3sError::Version { .. } | K3sError::AirgapNoRelease { .. } => Blame::Configuration,
+        K3sError::Source(_) => Blame::Configuration,
         _ if error.is_only_cached() => Blame::Configuration,
         K3sError::Interrupted => Blame::Interrupted,
         _ => Blame::Environment,

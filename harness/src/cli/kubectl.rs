@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use guest::Guest;
 use guest::answers::kubeconfig::{AdminIdentity, KUBECONFIG_MAX_BYTES};
+use k3s::paths::KUBECONFIG;
 use lab::inventory::LivingLab;
 use model::scenario::Role;
 use nix::sys::signal::kill;
@@ -18,8 +19,6 @@ use crate::cli::common::signals::Signals;
 use crate::cli::{Global, block_on, step};
 use runner::steps::ApiPort;
 
-/// Where k3s writes the administrator's kubeconfig.
-const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 /// Timeout for reading the kubeconfig, before scaling for slow hosts.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 

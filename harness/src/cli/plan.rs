@@ -1,6 +1,6 @@
 //! `harness plan`: prints everything a run would do. Works without KVM, an image or root.
 
-use images::K3sSource;
+use ::k3s::K3sSource;
 use kvm::{AccelChoice, Calibration};
 
 use crate::cli::common::run_options::Subject;
@@ -61,8 +61,8 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let inputs = Inputs {
         lab: "plan".to_owned(),
         warm: args.subject.warm(),
-        k3s: source.planned(&options_for(&source)?),
-        properties: source.properties(),
+        k3s: images::k3s::planned(&source, &options_for(&source)?),
+        properties: source.properties(std::fs::File::open),
         host: kvm::host_facts(),
         calibration,
         paths: Paths::placeholders(),
@@ -82,8 +82,10 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
 fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, CommandError> {
     let (mut warnings, images) = (Vec::new(), &scenario.airgap_images);
     let each_k3s = std::iter::once(k3s).chain(scenario.upgrades());
-    let each_k3s = each_k3s.map(|source| (source.to_string(), "k3s", source.check()));
-    for (source, what, checked) in each_k3s.chain([(images.to_string(), "air-gap images", images.check())]) {
+    let each_k3s = each_k3s.map(|source| (source.to_string(), "k3s", images::k3s::check(source)));
+    for (source, what, checked) in
+        each_k3s.chain([(images.to_string(), "air-gap images", images::airgap::check(images))])
+    {
         match checked {
             Ok(()) => {}
             Err(error) if error.is_missing_file() => {

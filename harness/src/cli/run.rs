@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use ::k3s::K3sSource;
 use images::download::Options;
-use images::k3s::K3sSource;
 use images::recipe::Recipe;
 use images::release_cache::Lease;
 use images::{ImageFiles, K3sBinary, Store};
@@ -119,7 +119,7 @@ impl Args {
         let mut numbers = before_k3s + 1..;
         scenario.steps.retain(|_| numbers.next().is_some_and(|number| self.carries_out(number, before_k3s)));
         let mut each_k3s = std::iter::once(&source).chain(scenario.upgrades());
-        each_k3s.all(|k3s| k3s.check().is_ok()) && scenario.airgap_images.check().is_ok()
+        each_k3s.all(|k3s| images::k3s::check(k3s).is_ok()) && images::airgap::check(&scenario.airgap_images).is_ok()
     }
 
     /// For a run that forms the cluster of a scenario, and freezes it under a name.
@@ -259,13 +259,15 @@ pub(super) fn provide_for_steps(
     let steps = (first..).zip(&mut scenario.steps).filter(|(number, _)| is_wanted(*number));
     for action in steps.flat_map(|(_, step)| step.actions_mut()) {
         let Action::K3s(K3sStep { to: Some(source), images, .. }) = action else { continue };
-        source.check().map_err(|error| k3s::command_error(&format!("getting k3s from {source}"), &error))?;
+        images::k3s::check(source)
+            .map_err(|error| k3s::command_error(&format!("getting k3s from {source}"), &error))?;
         if !matches!(source, K3sSource::File(_)) {
             let wanted = K3sRequest { source, airgap_images: &of_nodes.for_upgrade(source), options };
             let k3s::ResolvedK3s { binary, runtime, .. } = k3s::resolve(&wanted, &folders.cache)?;
             runtime.shutdown_background();
             *source = K3sSource::File(binary.path);
-            *images = binary.airgap_images.into_iter().map(|tarball| of_nodes.in_place(tarball)).collect();
+            *images =
+                binary.airgap_images.into_iter().map(|tarball| images::airgap::in_place(&of_nodes, tarball)).collect();
             leases.extend(binary.leases);
         }
     }

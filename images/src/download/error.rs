@@ -14,14 +14,8 @@ use support::text::causes;
 /// Why a file could not be downloaded. URLs are shown without the password they may carry.
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
-    /// The text is not a URL, or its scheme is neither http nor https.
-    #[error("{text:?} is no http or https URL: {reason}")]
-    Url {
-        /// The text.
-        text: String,
-        /// What is wrong with it.
-        reason: String,
-    },
+    #[error(transparent)]
+    Url(#[from] k3s::release::UrlError),
     /// The file is not in the cache, and nothing may be downloaded: see
     /// [`Options::only_cached`](super::Options::only_cached).
     #[error("{reason}")]

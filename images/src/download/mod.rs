@@ -14,6 +14,7 @@ mod sums;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
+use k3s::release::{BASE_URL_ENV, RELEASE_BASE_URL, file_url};
 use reqwest::Url;
 
 use support::retry::Policy;
@@ -23,12 +24,6 @@ pub use error::DownloadError;
 pub(crate) use partial_file::{DownloadTarget, fetch};
 pub use proxy::ProxyVars;
 pub(crate) use sums::Sums;
-
-/// Environment variable that overrides [`RELEASE_BASE_URL`].
-pub const BASE_URL_ENV: &str = "HARNESS_K3S_BASE_URL";
-
-/// Where k3s publishes its releases. A release's files are in a folder named after its version.
-pub const RELEASE_BASE_URL: &str = "https://github.com/k3s-io/k3s/releases/download";
 
 /// Size limit of a list of digests.
 const MAX_SUMS_BYTES: u64 = 256 * 1024;
@@ -91,26 +86,9 @@ impl Options {
         self
     }
 
-    /// Checks that `base_url` is a usable base URL.
-    ///
-    /// # Errors
-    /// Fails if it is not an http or https URL.
-    pub fn check_base_url(base_url: &str) -> Result<(), DownloadError> {
-        Self::default().with_base_url(Some(base_url)).url("v0.0.0", "").map(drop)
-    }
-
-    /// The URL of a release's file. The `+` of a version is escaped, since servers read a bare one as a space.
+    /// The URL of a release's file.
     pub(crate) fn url(&self, version: &str, name: &str) -> Result<Url, DownloadError> {
-        let base_url = self.base_url.as_deref().unwrap_or(RELEASE_BASE_URL);
-        // What comes before an @ may hold a password.
-        let bare = base_url.rsplit('@').next().unwrap_or_default();
-        let fail = |reason: String| DownloadError::Url { text: bare.to_owned(), reason };
-        let text = format!("{}/{}/{name}", base_url.trim_end_matches('/'), version.replace('+', "%2B"));
-        let url = Url::parse(&text).map_err(|error| fail(error.to_string()))?;
-        match url.scheme() {
-            "http" | "https" => Ok(url),
-            scheme => Err(fail(format!("its scheme is {scheme}"))),
-        }
+        Ok(file_url(self.base_url.as_deref().unwrap_or(RELEASE_BASE_URL), version, name)?)
     }
 }
 
@@ -182,22 +160,4 @@ pub type OnEvent<'a> = &'a (dyn Fn(DownloadEvent) + Send + Sync);
 pub(crate) async fn fetch_sums(client: &Client, url: &Url, on_event: OnEvent<'_>) -> Result<Sums, DownloadError> {
     let text = client.text(url, MAX_SUMS_BYTES, on_event).await?;
     Sums::parse(&text).map_err(|reason| DownloadError::Sums { url: public_url(url), reason })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn versions_are_escaped_and_other_schemes_refused() {
-        let url = |base: &str| {
-            let options = Options { base_url: Some(base.to_owned()), ..Options::default() };
-            options.url("v1.35.0+k3s1", "k3s-arm64").map(String::from).map_err(|error| error.to_string())
-        };
-        let expected = "https://github.com/k3s-io/k3s/releases/download/v1.35.0%2Bk3s1/k3s-arm64";
-        assert_eq!(url(RELEASE_BASE_URL).unwrap(), expected);
-        assert_eq!(url("http://mirror/k3s/").unwrap(), "http://mirror/k3s/v1.35.0%2Bk3s1/k3s-arm64");
-        assert!(url("ftp://mirror").unwrap_err().contains("its scheme is ftp"));
-        assert!(url("mirror").unwrap_err().contains("\"mirror\" is no http or https URL"));
-    }
 }

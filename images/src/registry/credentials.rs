@@ -7,9 +7,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use camino::{Utf8Path, Utf8PathBuf};
+use model::registry::Registry;
 use serde::Deserialize;
 
-use super::Registry;
 use crate::tool::{ToolCommand, ToolRunner};
 
 /// A helper may have to unlock a keyring or to ask a cloud's API. One that hangs has to be reported before the mirror

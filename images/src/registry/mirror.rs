@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
+use model::registry::Registry;
 use serde::Serialize;
 use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use super::cache::{Entry, ImageCache};
 use super::client::{RegistryClient, Shared};
 use super::manifest::{self, Content, Descriptor, Manifest};
 use super::name::{Digest, Reference};
-use super::{ImageName, PullFailure, Registry, RegistryMirror};
+use super::{ImageName, PullFailure, RegistryMirror};
 use crate::download::{Client, Options};
 use crate::lock;
 use crate::release::Arch;

@@ -2,7 +2,7 @@
 //!
 //! | file | concern |
 //! |---|---|
-//! | `name` | names of registries and images, and digests |
+//! | `name` | names of images and mirrors, and digests |
 //! | `server` | the registry API that nodes see |
 //! | `mirror` | what one run has resolved and downloaded, and why a pull failed |
 //! | `client` | requests to a registry, with its login |
@@ -25,7 +25,7 @@ mod server;
 pub use credentials::auth_files;
 pub use error::PullFailure;
 pub use mirror::{Mirror, MirrorEvent, Pulls, Settings};
-pub use name::{ImageName, NameError, Registry, RegistryMirror};
+pub use name::{ImageName, RegistryMirror};
 
 /// Environment variable that maps registries to the user's own mirrors: `docker.io=https://mirror.example,…`.
 pub const MIRROR_ENV: &str = "HARNESS_REGISTRY_MIRROR";

@@ -1,86 +1,14 @@
-//! Names of registries and images, and digests. They come from scenarios, guests and registries, and end up in URLs and
+//! Names of images and mirrors, and digests. They come from scenarios, guests and registries, and end up in URLs and
 //! file names, so each type accepts only its own grammar (OCI distribution specification, "Pulling manifests").
 
 use std::fmt;
 use std::str::FromStr;
 
+use model::registry::{NAME_BYTES_MAX, NameError, Registry};
 use reqwest::Url;
 use sha2::{Digest as _, Sha256};
 
-use crate::string_types::scalar;
-
-const DOCKER_HUB: &str = "docker.io";
-/// Docker Hub's other names. The last one serves its API.
-const DOCKER_HUB_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
-const NAME_BYTES_MAX: usize = 255;
 const TAG_BYTES_MAX: usize = 128;
-
-/// A text that does not follow the grammar.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid {what} {text:?}: expected {expected}")]
-pub struct NameError {
-    what: &'static str,
-    text: String,
-    expected: &'static str,
-}
-
-fn invalid(what: &'static str, text: &str, expected: &'static str) -> NameError {
-    NameError { what, text: text.chars().take(NAME_BYTES_MAX).collect(), expected }
-}
-
-/// A registry, as images name it: `docker.io`, `registry.example:5000`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Registry(String);
-
-impl FromStr for Registry {
-    type Err = NameError;
-
-    fn from_str(text: &str) -> Result<Self, NameError> {
-        let name = text.to_ascii_lowercase();
-        let (host, port) = name.split_once(':').map_or((name.as_str(), None), |(host, port)| (host, Some(port)));
-        let is_label = |label: &str| !label.is_empty() && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        // Without a dot or a port, the first part of an image's name is a user on Docker Hub.
-        let is_host = host.split('.').all(is_label) && (host.contains('.') || port.is_some() || host == "localhost");
-        let is_port = port.is_none_or(|port| is_label(port) && port.parse::<u16>().is_ok());
-        if !is_host || !is_port || name.len() > NAME_BYTES_MAX {
-            return Err(invalid(
-                "registry",
-                text,
-                "a host without a scheme or a path, such as docker.io or registry.example:5000",
-            ));
-        }
-        Ok(Self(if DOCKER_HUB_ALIASES.contains(&name.as_str()) { DOCKER_HUB.to_owned() } else { name }))
-    }
-}
-
-impl fmt::Display for Registry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-scalar!(
-    Registry,
-    "A container registry, as images name it: docker.io, registry.example:5000.",
-    "^[A-Za-z0-9.-]+(:[0-9]+)?$"
-);
-
-impl Registry {
-    /// Its name without the port.
-    #[must_use]
-    pub fn host(&self) -> &str {
-        self.0.split(':').next().unwrap_or_default()
-    }
-
-    pub(super) fn is_docker_hub(&self) -> bool {
-        self.0 == DOCKER_HUB
-    }
-
-    /// The host and port of its API.
-    pub(super) fn authority(&self) -> &str {
-        if self.is_docker_hub() { DOCKER_HUB_ALIASES[1] } else { &self.0 }
-    }
-}
 
 /// The user's own mirror of a registry: `docker.io=https://mirror.example`. A path is put before every repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,13 +22,13 @@ impl FromStr for RegistryMirror {
 
     fn from_str(text: &str) -> Result<Self, NameError> {
         if let Some((_, without_password)) = text.rsplit_once('@') {
-            return Err(invalid(
+            return Err(NameError::new(
                 "mirror",
                 without_password,
                 "a URL without credentials: store them with `docker login`",
             ));
         }
-        let wrong = || invalid("mirror", text, "REGISTRY=URL, such as docker.io=https://mirror.example");
+        let wrong = || NameError::new("mirror", text, "REGISTRY=URL, such as docker.io=https://mirror.example");
         let (registry, url) = text.trim().split_once('=').ok_or_else(wrong)?;
         let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https") && url.query().is_none());
         Ok(Self { registry: registry.parse()?, url: url.ok_or_else(wrong)? })
@@ -133,7 +61,7 @@ impl FromStr for Digest {
     fn from_str(text: &str) -> Result<Self, NameError> {
         let is_hex = |hex: &&str| hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
         let hex = text.strip_prefix("sha256:").filter(is_hex);
-        Ok(Self(hex.ok_or_else(|| invalid("digest", text, "sha256: and 64 hexadecimal digits"))?.to_owned()))
+        Ok(Self(hex.ok_or_else(|| NameError::new("digest", text, "sha256: and 64 hexadecimal digits"))?.to_owned()))
     }
 }
 
@@ -143,7 +71,7 @@ impl fmt::Display for Digest {
     }
 }
 
-scalar!(Digest, "The digest of a manifest or a blob.", "^sha256:[0-9a-f]{64}$");
+support::string_type!(Digest, "The digest of a manifest or a blob.", "^sha256:[0-9a-f]{64}$");
 
 /// Which image of a repository is meant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -161,7 +89,7 @@ impl FromStr for Reference {
         }
         let is_plain = text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b));
         if !is_plain || text.starts_with(['.', '-']) || !(1..=TAG_BYTES_MAX).contains(&text.len()) {
-            return Err(invalid("tag", text, "letters, digits, `_`, `.` and `-`"));
+            return Err(NameError::new("tag", text, "letters, digits, `_`, `.` and `-`"));
         }
         Ok(Self::Tag(text.to_owned()))
     }
@@ -196,7 +124,7 @@ impl ImageName {
                 && part.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'_' | b'-'))
         };
         if !repository.split('/').all(is_part) || repository.len() > NAME_BYTES_MAX {
-            return Err(invalid("repository", repository, "lower-case letters, digits, `.`, `_`, `-` and `/`"));
+            return Err(NameError::new("repository", repository, "lower-case letters, digits, `.`, `_`, `-` and `/`"));
         }
         let prefix = if registry.is_docker_hub() && !repository.contains('/') { "library/" } else { "" };
         Ok(Self { registry, repository: format!("{prefix}{repository}"), reference: reference.parse()? })
@@ -210,7 +138,7 @@ impl FromStr for ImageName {
     fn from_str(text: &str) -> Result<Self, NameError> {
         let (rest, digest) = text.split_once('@').map_or((text, None), |(rest, digest)| (rest, Some(digest)));
         let named = rest.split_once('/').and_then(|(host, rest)| Some((host.parse().ok()?, rest)));
-        let (registry, rest) = named.unwrap_or_else(|| (Registry(DOCKER_HUB.to_owned()), rest));
+        let (registry, rest) = named.unwrap_or_else(|| (Registry::docker_hub(), rest));
         let (repository, tag) = rest.split_once(':').unwrap_or((rest, "latest"));
         Self::new(registry, repository, digest.unwrap_or(tag))
     }
@@ -223,7 +151,7 @@ impl fmt::Display for ImageName {
     }
 }
 
-scalar!(ImageName, "The full name of a container image.", "^.+/.+[:@].+$");
+support::string_type!(ImageName, "The full name of a container image.", "^.+/.+[:@].+$");
 
 #[cfg(test)]
 mod tests {

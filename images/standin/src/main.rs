@@ -24,6 +24,7 @@ mod host;
 mod http_client;
 mod join_tokens;
 mod json_lines;
+#[path = "../../../harness/k3s/src/flags/table.rs"]
 mod k3s_flags;
 mod kubectl;
 mod kubelet;

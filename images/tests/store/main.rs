@@ -163,7 +163,7 @@ async fn extra_files_are_added_to_the_image_and_its_key() {
         std::fs::write(&path, content).unwrap();
         let sha256 = support::files::sha256_file(&path).unwrap();
         let guest_path = "/var/lib/rancher/k3s/agent/images/images.tar.zst".to_owned();
-        let file = images::GuestFile { path, sha256, guest_path, mode: 0o644 };
+        let file = model::guest_files::GuestFile { path, sha256, guest_path, mode: 0o644 };
         GuestBinary { files: vec![file], ..bench.k3s("") }
     };
     let ensure = async |binary: &GuestBinary| {

@@ -207,9 +207,9 @@ impl JournalEntry {
     /// has not registered the node. It then exits in order to be restarted (`csi_plugin.go`). Inside k3s this is a
     /// panic, which the kubelet catches (`--really-crash-for-testing` is off), so k3s keeps running.
     pub fn kubelet_gave_up(&self) -> bool {
-        matches!(&self.origin, Origin::Unit(unit) if unit.starts_with("k3s"))
+        matches!(&self.origin, Origin::Unit(unit) if k3s::units::is_k3s(unit))
             && self.is_klog_fatal()
-            && self.message.contains("Failed to initialize CSINode after retrying")
+            && self.message.contains(k3s::log_lines::KUBELET_GAVE_UP)
     }
 
     fn about(&self, id: &str, unit: &str) -> bool {

@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use jiff::Timestamp;
+use k3s::labels::ROLE_PREFIX;
 use serde::Deserialize;
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 
@@ -25,8 +26,6 @@ const NAME_MAX_BYTES: usize = 253;
 const ROLE_MAX_BYTES: usize = 63;
 /// Maximum length of a `resourceVersion`. etcd's revisions have up to 20 digits.
 const VERSION_MAX_BYTES: usize = 64;
-/// The prefix of role labels.
-const ROLE: &str = "node-role.kubernetes.io/";
 
 /// The parts of a node object that matter while a cluster forms.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -292,7 +291,7 @@ impl<'de> Deserialize<'de> for Roles {
                 let mut roles = BTreeSet::new();
                 while let Some(key) = map.next_key::<String>()? {
                     map.next_value::<de::IgnoredAny>()?;
-                    let Some(role) = key.strip_prefix(ROLE) else { continue };
+                    let Some(role) = key.strip_prefix(ROLE_PREFIX) else { continue };
                     if !is_role(role) {
                         return Err(de::Error::custom(format_args!("`{role}` is not a role")));
                     }
@@ -370,8 +369,10 @@ mod tests {
 
     #[test]
     fn malformed_fields_are_rejected_by_name() {
-        let labels: Value =
-            (0..=ROLES_MAX).map(|i| (format!("{ROLE}r{i}"), json!(""))).collect::<serde_json::Map<_, _>>().into();
+        let labels: Value = (0..=ROLES_MAX)
+            .map(|i| (format!("{ROLE_PREFIX}r{i}"), json!("")))
+            .collect::<serde_json::Map<_, _>>()
+            .into();
         let conditions = vec![json!({"type": "x", "status": "y"}); PARTS_MAX + 1];
         for (at, value, expected) in [
             ("/metadata/name", json!("Server_1"), "items[0].metadata.name: `Server_1` is not a name of a node"),

@@ -10,6 +10,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use hyper::StatusCode;
+use k3s::paths::{ETCD_PEER_CERTIFICATES, ETCD_TLS_DIR};
+use k3s::ports::{ETCD_METRICS_PORT, ETCD_PEER_PORT};
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
@@ -18,11 +20,6 @@ use crate::answers::pem::{Identity, PEM_MAX_BYTES, Pem};
 use crate::cluster::http::get;
 use crate::cluster::tls;
 use crate::{Guest, GuestError};
-
-const TLS_DIR: &str = "/var/lib/rancher/k3s/server/tls/etcd";
-const CERTIFICATES: [&str; 3] = ["peer-ca.crt", "peer-server-client.crt", "peer-server-client.key"];
-const PEER_PORT: u16 = 2380;
-const METRICS_PORT: u16 = 2381;
 
 /// etcd could not be reached, or its response was malformed.
 #[derive(Debug, thiserror::Error)]
@@ -77,13 +74,14 @@ impl std::fmt::Debug for EtcdPeer {
 impl EtcdPeer {
     /// Reads the peer certificates of a server that has been started.
     pub async fn load(guest: &Guest, deadline: Duration) -> Result<EtcdPeer, EtcdError> {
-        EtcdPeer::load_from(guest, TLS_DIR, deadline).await
+        EtcdPeer::load_from(guest, ETCD_TLS_DIR, deadline).await
     }
 
     pub(super) async fn load_from(guest: &Guest, dir: &str, deadline: Duration) -> Result<EtcdPeer, EtcdError> {
-        let paths = CERTIFICATES.map(|name| (format!("{dir}/{name}"), PEM_MAX_BYTES));
+        let paths = ETCD_PEER_CERTIFICATES.map(|name| (format!("{dir}/{name}"), PEM_MAX_BYTES));
         let texts = guest.read_texts(&paths, deadline).await?;
-        let [ca, certificate, key] = std::array::from_fn(|i| Pem { field: CERTIFICATES[i], text: texts[i].as_bytes() });
+        let [ca, certificate, key] =
+            std::array::from_fn(|i| Pem { field: ETCD_PEER_CERTIFICATES[i], text: texts[i].as_bytes() });
         let unusable = |reason: String| EtcdError::Certificates { node: guest.node().to_owned(), reason };
         let identity = Identity::read(ca, certificate, key).map_err(|e| unusable(e.to_string()))?;
         let connector = tls::connector(&identity).map_err(|e| unusable(e.to_string()))?;
@@ -92,7 +90,7 @@ impl EtcdPeer {
 
     /// The members as this node's etcd lists them, sorted by name. `node_ip` is the address its peer port listens on.
     pub async fn members(&self, node_ip: IpAddr, deadline: Duration) -> Result<Vec<EtcdMember>, EtcdError> {
-        self.members_at(node_ip, PEER_PORT, deadline).await
+        self.members_at(node_ip, ETCD_PEER_PORT, deadline).await
     }
 
     pub(super) async fn members_at(
@@ -124,7 +122,7 @@ impl EtcdPeer {
 
 /// Returns the health of a node's etcd. An "unhealthy" response is returned as `Ok`.
 pub async fn health(guest: &Guest, deadline: Duration) -> Result<EtcdHealth, EtcdError> {
-    health_at(guest, METRICS_PORT, deadline).await
+    health_at(guest, ETCD_METRICS_PORT, deadline).await
 }
 
 pub(super) async fn health_at(guest: &Guest, port: u16, deadline: Duration) -> Result<EtcdHealth, EtcdError> {

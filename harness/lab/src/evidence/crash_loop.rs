@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use guest::answers::journal::{Exits, JournalEntry, Origin};
+use k3s::log_lines::{FATAL_MARKERS, STAGES, UNREACHABLE_MARKERS};
 
 /// After this many identical exits in a row, the next one is assumed to be the same.
 const SAME_END_MAX: usize = 3;
@@ -19,42 +20,6 @@ const SAME_END_MAX: usize = 3;
 const NO_PROGRESS_MAX: usize = 6;
 /// The minimum amount by which a start must be faster or run longer to count as better.
 const NOTICEABLE: Duration = Duration::from_secs(5);
-
-/// Messages that k3s and its etcd log during startup, in any version. Each marks a stage of a start.
-const STAGES: [&str; 12] = [
-    "Starting k3s",
-    "starting an etcd server",
-    "added member",
-    "became leader at term",
-    "ready to serve client requests",
-    "Running kube-apiserver",
-    "Running kube-scheduler",
-    "Wrote kubeconfig",
-    "Running kubelet",
-    "Successfully registered node",
-    "CIDR not assigned yet",
-    "is up and running",
-];
-
-/// Markers of the message that a Go program logs before it exits, or that k3s logs when one of its components fails.
-const FATAL_MARKERS: [&str; 6] =
-    ["level=fatal ", "level=panic ", "FATA[", "panic: ", "fatal error: ", "Shutdown request received: "];
-
-/// Fragments of error messages about a server that does not answer, or not yet.
-const UNREACHABLE_MARKERS: [&str; 12] = [
-    "connection refused",
-    "connection reset",
-    "no route to host",
-    "unreachable",
-    "EOF",
-    "timeout",
-    "timed out",
-    "deadline exceeded",
-    "503",
-    "unhealthy cluster",
-    "not enough started members",
-    "no leader",
-];
 
 /// A k3s that makes no progress.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -185,7 +185,7 @@ fn journal_path(node: &str) -> String {
 }
 
 fn report_restart(node: &str, entry: &JournalEntry, at: Timestamp, shared: &Shared) {
-    let Some(unit) = entry.unit.as_deref().filter(|unit| unit.starts_with("k3s")) else { return };
+    let Some(unit) = entry.unit.as_deref().filter(|unit| k3s::units::is_k3s(unit)) else { return };
     if !entry.restart_scheduled(unit) {
         return;
     }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 
 use guest::answers::journal::Origin;
+use k3s::units;
 
 /// Quota for the first lines of one unit, systemd or the kernel on a node. Real k3s logs a few MiB per hour, and a
 /// goroutine dump is 2 MiB.
@@ -19,8 +20,6 @@ const UNITS_MAX_BYTES: u64 = 96 * 1024 * 1024;
 /// other unit.
 const LAST_MAX_BYTES: usize = 4 * 1024 * 1024;
 const LAST_OF_UNIT_MAX_BYTES: usize = 256 * 1024;
-/// The units under test. Output of other units does not count against their quotas.
-const UNDER_TEST: [&str; 2] = ["k3s-server.service", "k3s-agent.service"];
 /// Maximum number of separately counted origins. Further ones count as one, since root in a guest can create any number
 /// of units.
 const ORIGINS_MAX: usize = 32;
@@ -80,7 +79,7 @@ impl Budget {
     pub(super) fn take(&mut self, origin: &Origin, line: String) -> Keep {
         let has_own_quota = match origin {
             Origin::Systemd | Origin::Kernel => true,
-            Origin::Unit(unit) => UNDER_TEST.contains(&unit.as_str()),
+            Origin::Unit(unit) => units::IN_IMAGE.contains(&unit.as_str()),
             Origin::Other => false,
         };
         let has_own_entry = has_own_quota || self.usage.contains_key(origin) || self.usage.len() < ORIGINS_MAX;

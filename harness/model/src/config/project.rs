@@ -3,8 +3,8 @@
 use std::io;
 
 use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
-use images::download::{BASE_URL_ENV, RELEASE_BASE_URL};
 use jiff::civil::Date;
+use k3s::release::{BASE_URL_ENV, RELEASE_BASE_URL};
 use serde::de::IgnoredAny;
 use support::files::{checkout_of, read_document};
 use support::text::yaml::{self, Segment, YamlError};

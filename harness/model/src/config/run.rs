@@ -2,9 +2,9 @@
 
 use crate::scenario::{NAME, Timing, WarmStart, file_below, is_name};
 use camino::Utf8Path;
-use images::airgap::{AirgapImages, OneOrSeveral};
-use images::download::{BASE_URL_ENV, Options};
-use images::k3s::K3sSource;
+use k3s::K3sSource;
+use k3s::airgap::{AirgapImages, OneOrSeveral};
+use k3s::release::{BASE_URL_ENV, check_base_url};
 use kvm::AccelChoice;
 use serde::{Deserialize, Deserializer, Serialize};
 use support::text::yaml::YamlError;
@@ -110,7 +110,7 @@ impl Run {
         }
         if let Some(url) = &self.k3s_base_url {
             let at = |why: String| at("k3s_base_url", why);
-            Options::check_base_url(url).map_err(|error| at(error.to_string()))?;
+            check_base_url(url).map_err(|error| at(error.to_string()))?;
             let authority = url.split_once("//").and_then(|(_, rest)| rest.split('/').next()).unwrap_or_default();
             if authority.contains('@') {
                 let expected =

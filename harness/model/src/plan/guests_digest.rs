@@ -46,7 +46,7 @@ impl Plan {
         let seeds = self.nodes.iter().map(|node| {
             let mut files = seed_files(self, node, &keys);
             files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
-            images::seed::id(&files)
+            crate::guest_files::seed_id(&files)
         });
         let seeds: Vec<String> = seeds.collect();
         // Plain data can always be serialized.

@@ -3,22 +3,16 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::model::TimingPlan;
-use crate::scenario::{
-    FlagValue, POD_CIDR, POD_CIDR_V6, Role, SERVICE_CIDR, SERVICE_CIDR_V6, SUPERVISOR_PORT, Scenario, ScenarioNode,
-};
-use images::k3s_flags::{is_of_agents, is_of_servers, is_switch};
+use crate::scenario::{FlagValue, Role, SUPERVISOR_PORT, Scenario, ScenarioNode};
+use k3s::flags::{is_of_agents, is_of_servers, is_switch};
+use k3s::ports::API_PORT;
+use k3s::subnets::{POD_CIDR, POD_CIDR_V6, SERVICE_CIDR, SERVICE_CIDR_V6};
 
 /// The placeholder for the cluster's token in a plan. The token is the scenario's, or one that the first server generates.
 pub const TOKEN_PLACEHOLDER: &str = "${TOKEN}";
 
 /// The placeholder for the endpoint of an external datastore in a node's arguments: the endpoint may have a password in it.
 pub const DATASTORE_PLACEHOLDER: &str = "${DATASTORE}";
-
-/// The port of k3s's API. Nodes join by it, too, unless `supervisor-port` names another.
-pub const API_PORT: u16 = 6443;
-
-/// The port on which the members of embedded etcd reach each other.
-pub const ETCD_PEER_PORT: u16 = 2380;
 
 /// The port of the registry mirror on every node's loopback interface. It is below the node ports and the ephemeral ones.
 pub const MIRROR_PORT: u16 = 25_000;

@@ -26,13 +26,11 @@ mod timing;
 mod vcpus;
 
 use camino::Utf8PathBuf;
-use images::K3sProperties;
+use k3s::K3sProperties;
 use kvm::{Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
-pub use k3s_args::{
-    API_PORT, DATASTORE_PLACEHOLDER, ETCD_PEER_PORT, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value,
-};
+pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value};
 pub use model::{
     AddressPlan, BondPlan, DhcpPlan, FilePlan, GuestCheck, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
     Oversubscription, PhasePlan, PhaseScope, Plan, PrewarmPlan, ReservationPlan, TimingPlan,

@@ -2,16 +2,18 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use images::airgap::{AirgapImages, OneOrSeveral};
-use images::registry::Registry;
+use k3s::airgap::{AirgapImages, OneOrSeveral};
+use k3s::labels::{CONTROL_PLANE_ROLE, ETCD_ROLE};
+use k3s::ports::API_PORT;
 use kvm::{Accel, Mac, SwitchSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
+use crate::registry::Registry;
 use crate::scenario::{
     Addressing, BondMode, Datastore, Environment, Expect, Joins, Parts, Phase, Role, SUPERVISOR_PORT, Token,
 };
 
-use crate::plan::k3s_args::{API_PORT, last_value};
+use crate::plan::k3s_args::last_value;
 use crate::plan::phases::in_joining_order;
 use crate::plan::steps::StepPlan;
 
@@ -142,7 +144,7 @@ pub struct TimingPlan {
     /// Whether etcd's timeouts are unscaled only because this k3s has no flag for them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub etcd_arg_missing: bool,
-    /// Whether kubelets run without a CSINode, on which they would give up after 25 s: see `images::K3sProperties`.
+    /// Whether kubelets run without a CSINode, on which they would give up after 25 s: see `k3s::K3sProperties`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub csi_gate_closed: bool,
 }
@@ -288,7 +290,7 @@ impl NodePlan {
     #[must_use]
     pub fn roles(&self, has_etcd: bool) -> Vec<&'static str> {
         let parts = self.parts();
-        let roles = [("control-plane", parts.control_plane), ("etcd", parts.etcd && has_etcd)];
+        let roles = [(CONTROL_PLANE_ROLE, parts.control_plane), (ETCD_ROLE, parts.etcd && has_etcd)];
         roles.into_iter().filter(|(_, has_it)| *has_it).map(|(role, _)| role).collect()
     }
 

@@ -2,7 +2,6 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use images::contract;
 use kvm::{Accel, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
 use sha2::{Digest as _, Sha256};
 
@@ -11,6 +10,7 @@ use super::model::{AddressPlan, BondPlan, FilePlan, GuestCheck, MgmtPlan, NicPla
 use super::network::{Layout, MGMT_INTERFACE, NodePorts};
 use super::vcpus::NodeVcpus;
 use super::{Inputs, PlanError};
+use crate::contract;
 use crate::scenario::{Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
 
 /// Every guest's address on its own user-mode network, and the gateway there: QEMU's defaults.
@@ -71,8 +71,8 @@ pub(super) fn nodes(
             cluster_ip: cluster.address,
             flannel_iface: cluster.interface.clone(),
             k3s_unit: match node.role {
-                Role::Server => contract::SERVER_UNIT.to_owned(),
-                Role::Agent => contract::AGENT_UNIT.to_owned(),
+                Role::Server => k3s::units::SERVER.to_owned(),
+                Role::Agent => k3s::units::AGENT.to_owned(),
                 Role::Helper => String::new(),
             },
             k3s_args,

@@ -168,8 +168,8 @@ fn seconds(ms: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::plan;
     use crate::plan::testing::{inputs, shipped};
-    use crate::plan::{API_PORT, plan};
     use crate::scenario::{Role, ScenarioNode};
 
     #[test]
@@ -203,7 +203,7 @@ mod tests {
         // The API keeps its port, and all nodes join by the other.
         let args = |index: usize| plan.nodes[index].k3s_args.join(" ");
         assert_eq!(
-            (plan.nodes[0].join_port(), plan.nodes[0].url(API_PORT)),
+            (plan.nodes[0].join_port(), plan.nodes[0].url(k3s::ports::API_PORT)),
             (9345, "https://192.168.1.1:6443".to_owned())
         );
         assert!(args(0).contains("--apiserver-port 6443 --apiserver-bind-address 0.0.0.0"), "{}", args(0));

@@ -161,7 +161,7 @@ fn labs() -> impl Strategy<Value = (Scenario, Profile)> {
                 profile: "net".into(),
                 k3s: "standin".parse().unwrap(),
                 registries: Vec::new(),
-                airgap_images: images::airgap::AirgapImages::None,
+                airgap_images: k3s::airgap::AirgapImages::None,
                 image: "debian-k3s".into(),
                 nodes,
                 settle_ms,

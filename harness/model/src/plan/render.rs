@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use images::airgap::GUEST_IMAGES_DIR;
+use k3s::paths::IMAGES_DIR;
 use kvm::PortSpec;
 
 use super::model::{GuestCheck, NodePlan, PhasePlan, PhaseScope, Plan};
@@ -43,7 +43,7 @@ impl Plan {
         }
         if !self.airgap_images.is_none() {
             let sources: Vec<String> = self.airgap_images.each().iter().map(ToString::to_string).collect();
-            page.field("air-gap images", &format!("{} in {GUEST_IMAGES_DIR}", sources.join(", ")));
+            page.field("air-gap images", &format!("{} in {IMAGES_DIR}", sources.join(", ")));
         }
         page.field("image", &self.image);
         if !self.datastore.is_etcd() {

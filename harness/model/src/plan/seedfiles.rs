@@ -6,8 +6,7 @@
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
-use images::seed::SeedFile;
-
+use crate::guest_files::SeedFile;
 use crate::plan::{AddressPlan, BondPlan, NodePlan, Plan};
 use crate::scenario::{Addressing, Environment};
 
@@ -102,7 +101,7 @@ fn management(node: &NodePlan, files: &mut Files) {
     let mgmt = &node.mgmt;
     let mask = Ipv4Addr::from(u32::MAX.checked_shl(32 - u32::from(mgmt.prefix)).unwrap_or(0));
     let early = format!("{} {} {} {mask}\n", mgmt.interface, mgmt.mac, mgmt.address);
-    files.add(images::contract::EARLY_NETWORK_PATH, 0o644, &early);
+    files.add(crate::contract::EARLY_NETWORK_PATH, 0o644, &early);
     files.link(&mgmt.interface, mgmt.mac);
     let mut lines = vec![
         format!("Address={}/{}", mgmt.address, mgmt.prefix),
@@ -302,9 +301,9 @@ pub(crate) mod tests {
     fn two_nodes_never_share_a_seed() {
         let plan = plan_of("bonding-vlans");
         let ids: Vec<String> =
-            plan.nodes.iter().map(|node| images::seed::id(&seed_files(&plan, node, &keys()))).collect();
+            plan.nodes.iter().map(|node| crate::guest_files::seed_id(&seed_files(&plan, node, &keys()))).collect();
         assert_ne!(ids[0], ids[1]);
-        assert_eq!(ids[0], images::seed::id(&seed_files(&plan, &plan.nodes[0], &keys())));
+        assert_eq!(ids[0], crate::guest_files::seed_id(&seed_files(&plan, &plan.nodes[0], &keys())));
     }
 
     #[test]

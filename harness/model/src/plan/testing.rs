@@ -13,7 +13,7 @@ pub fn inputs() -> Inputs {
         lab: "k7m2xq".to_owned(),
         warm: WarmStart::No,
         k3s: "release:v1.35.0+k3s1".to_owned(),
-        properties: images::K3sSource::Release("v1.35.0+k3s1".to_owned()).properties(),
+        properties: k3s::K3sSource::Release("v1.35.0+k3s1".to_owned()).properties(std::fs::File::open),
         host: HostFacts {
             cores: 2,
             memory_total_mib: 24_000,

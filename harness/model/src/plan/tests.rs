@@ -296,7 +296,7 @@ fn host_too_slow_for_its_servers_causes_a_warning() {
         let loaded = shipped(name);
         let mut inputs = inputs();
         inputs.calibration.slowdown = slowdown;
-        inputs.properties = source.parse::<images::K3sSource>().unwrap().properties();
+        inputs.properties = source.parse::<k3s::K3sSource>().unwrap().properties(std::fs::File::open);
         let plan = plan(&loaded.scenario, &loaded.profile, &inputs).unwrap();
         assert_eq!(plan.host.too_slow.is_some(), plan.warnings.iter().any(|warning| warning.contains("too slow")));
         plan.host.too_slow

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use images::K3sProperties;
+use k3s::K3sProperties;
+use k3s::leases::LEADER_FLAGS;
 use kvm::{Accel, Calibration, SLOWDOWN_FINE};
 
 use super::model::TimingPlan;
@@ -28,9 +29,6 @@ const NODE_MONITOR_PERIOD_S: u32 = 5;
 /// How often a lease is renewed, in place of every 2 s: each renewal costs a slow guest a write. Some controllers work in rounds
 /// of the same period. These cost writes, too, but must not become slow themselves.
 const RETRY_PERIOD: &str = "5s";
-
-/// The flags for those components of a server that elect a leader by a lease.
-const LEADING: [&str; 3] = ["kube-controller-manager-arg", "kube-scheduler-arg", "kube-cloud-controller-manager-arg"];
 
 /// Plans k3s's timeouts from the scenario and the speed of guests. A cluster that may be frozen gets the longest ones,
 /// because it may be resumed when the host is slower.
@@ -124,12 +122,12 @@ impl TimingPlan {
             args.push(("etcd-arg", format!("heartbeat-interval={}", HEARTBEAT_MS * u64::from(self.etcd_factor))));
             args.push(("etcd-arg", format!("election-timeout={}", self.election_ms())));
         }
-        for component in LEADING {
+        for component in LEADER_FLAGS {
             args.push((component, format!("leader-elect-lease-duration={}", seconds(LEASE_S))));
             args.push((component, format!("leader-elect-renew-deadline={}", seconds(RENEW_DEADLINE_S))));
             args.push((component, format!("leader-elect-retry-period={RETRY_PERIOD}")));
         }
-        args.push((LEADING[0], format!("node-monitor-grace-period={}", seconds(NODE_GRACE_S))));
+        args.push((LEADER_FLAGS[0], format!("node-monitor-grace-period={}", seconds(NODE_GRACE_S))));
         args
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use images::airgap::AirgapImages;
+use ::k3s::airgap::AirgapImages;
 use support::text::yaml::{Segment, YamlError};
 
 use super::MAX_NODES;

@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use images::airgap::{AirgapImages, OneOrSeveral};
-use images::k3s::K3sSource;
-use images::registry::Registry;
+use k3s::K3sSource;
+use k3s::airgap::{AirgapImages, OneOrSeveral};
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -15,6 +14,7 @@ use super::k3s::{K3sConfig, K3sFlags};
 use super::node_files::{Environment, NodeFile};
 use super::steps::{Action, Step};
 use super::token::Token;
+use crate::registry::Registry;
 
 /// The k3s used if a scenario names none.
 pub const DEFAULT_K3S: &str = "release:v1.35.0+k3s1";

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use images::k3s_flags::is_switch;
+use k3s::flags::is_switch;
+use k3s::paths::{DATA_DIR, KUBECONFIG};
+use k3s::ports::API_PORT_TEXT;
+use k3s::subnets::{POD_CIDR, SERVICE_CIDR};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use support::text::yaml::{Segment, YamlError, parse_yaml11_bool};
 
 use super::check::Document;
-use super::{POD_CIDR, SERVICE_CIDR, Scenario, server_components};
+use super::{Scenario, server_components};
 
 /// Flags by name, as in k3s's `config.yaml`.
 pub type K3sConfig = BTreeMap<String, FlagValue>;
@@ -68,16 +71,16 @@ const RESERVED_FLAGS: &[(&str, &str)] = &[
 const SAME_AS_PLANNED: &[(&str, &str)] = &[
     ("cluster-reset", "false"),
     ("with-node-id", "false"),
-    ("advertise-port", "6443"),
-    ("https-listen-port", "6443"),
-    (SUPERVISOR_PORT, "6443"),
+    ("advertise-port", API_PORT_TEXT),
+    ("https-listen-port", API_PORT_TEXT),
+    (SUPERVISOR_PORT, API_PORT_TEXT),
     ("bind-address", "0.0.0.0"),
     ("cluster-cidr", POD_CIDR),
     ("service-cidr", SERVICE_CIDR),
-    ("write-kubeconfig", "/etc/rancher/k3s/k3s.yaml"),
+    ("write-kubeconfig", KUBECONFIG),
     ("write-kubeconfig-mode", "0644"),
     ("write-kubeconfig-mode", "644"),
-    ("data-dir", "/var/lib/rancher/k3s"),
+    ("data-dir", DATA_DIR),
     ("alsologtostderr", "false"),
     ("disable-agent", "false"),
     ("rootless", "false"),
@@ -275,7 +278,7 @@ pub(super) fn check(flags: K3sFlags<'_>, place: &[Segment], doc: Document<'_>) -
     let is_join_port_flag = |flag: &str, value: &str| {
         place.is_empty()
             && flags.own_join_port().is_some()
-            && [(SUPERVISOR_PORT, OWN_JOIN_PORT), ("apiserver-port", "6443")].contains(&(flag, value))
+            && [(SUPERVISOR_PORT, OWN_JOIN_PORT), ("apiserver-port", API_PORT_TEXT)].contains(&(flag, value))
     };
     config.retain(|flag, value| !matches!(value.all(), [value] if is_join_port_flag(flag, value)));
     check_config(&config, &at(&["k3s_config".into()]), doc)?;

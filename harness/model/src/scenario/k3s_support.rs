@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use images::K3sSource;
-use images::k3s_flags::{self, is_of_agents, is_of_servers};
+use k3s::K3sSource;
+use k3s::flags::{COMPONENTS, SHORT, is_of_agents, is_of_servers};
+use k3s::paths::{CONFIG, MANIFESTS};
 use serde::de::{self, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use support::text::yaml::{self, Segment, YamlError};
@@ -19,32 +20,10 @@ use super::k3s::{K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason,
 use super::load::{FileOrigin, Loaded};
 use super::node_files::NodeFile;
 
-/// The configuration file that k3s reads by default. The files `config.yaml.d/*.yaml` override it.
-const CONFIG: &str = "/etc/rancher/k3s/config.yaml";
-
-/// The folder whose manifests k3s deploys.
-const MANIFESTS: &str = "/var/lib/rancher/k3s/server/manifests/";
-
-/// The components that k3s deploys by default and that `disable` can turn off: its manifests, and the load balancer
-/// controller.
-const COMPONENTS: [&str; 8] =
-    ["ccm", "coredns", "local-storage", "metrics-server", "rolebindings", "runtimes", "servicelb", "traefik"];
-
 /// Flags that the plan sets, but that are harmless in a `config.yaml`: the plan's command line overrides or repeats
 /// them.
 const OVERRIDDEN: [&str; 5] =
     ["advertise-address", "cluster-init", "flannel-iface", "node-name", "write-kubeconfig-mode"];
-
-/// Short flag names, which a `config.yaml` may use.
-const SHORT: [(&str, &str); 7] = [
-    ("c", "config"),
-    ("d", "data-dir"),
-    ("i", "node-ip"),
-    ("l", "log"),
-    ("o", "write-kubeconfig"),
-    ("s", "server"),
-    ("t", "token"),
-];
 
 /// A flag that the scenario sets for some nodes, directly or in a file.
 #[derive(Debug, Clone, PartialEq)]
@@ -335,7 +314,7 @@ fn check_flags(
 ) -> Result<(), YamlError> {
     let (Some(k3s), false) = (all.first(), given.is_empty()) else { return Ok(()) };
     let names: Vec<&str> = given.iter().map(|given| given.flag.as_str()).collect();
-    let answers: Vec<Vec<Option<bool>>> = all.iter().map(|k3s| k3s.has_flags(&names)).collect();
+    let answers: Vec<Vec<Option<bool>>> = all.iter().map(|k3s| k3s.has_flags(&names, std::fs::File::open)).collect();
     for (index, FlagUse { flag, roles, at, is_in_file }) in given.iter().enumerate() {
         // Use the best answer of any k3s: supported, then unknown.
         let is_answer = |answer: &Option<bool>| answers.iter().any(|has| has[index] == *answer);
@@ -343,7 +322,7 @@ fn check_flags(
         let (is_server, is_agent) = (is_of_servers(flag), is_of_agents(flag));
         let suggested = |error: YamlError| {
             // A known flag is spelt correctly: this k3s has dropped it, or does not have it yet.
-            if is_server || is_agent { error } else { error.did_you_mean(flag, k3s_flags::all()) }
+            if is_server || is_agent { error } else { error.did_you_mean(flag, k3s::flags::all()) }
         };
         match has {
             Some(false) => {

@@ -5,8 +5,8 @@ use std::fmt;
 use std::io;
 
 use camino::{Utf8Component, Utf8Path, Utf8PathBuf};
-use images::airgap::AirgapImages;
-use images::k3s::K3sSource;
+use k3s::K3sSource;
+use k3s::airgap::AirgapImages;
 use serde::{Deserialize, Serialize};
 use support::text::yaml::{self, Segment, YamlError};
 

@@ -40,13 +40,5 @@ pub use warm::WarmStart;
 
 /// Maximum number of nodes in a scenario.
 pub const MAX_NODES: usize = 9;
-/// Pod addresses of every cluster, k3s's default.
-pub const POD_CIDR: &str = "10.42.0.0/16";
-/// IPv6 addresses of pods.
-pub const POD_CIDR_V6: &str = "fd00:42::/56";
-/// Service addresses of every cluster, k3s's default.
-pub const SERVICE_CIDR: &str = "10.43.0.0/16";
-/// IPv6 addresses of services.
-pub const SERVICE_CIDR_V6: &str = "fd00:43::/112";
 /// The subnet of every node's management NIC, QEMU's user-mode default.
 pub const MANAGEMENT_CIDR: &str = "10.0.2.0/24";

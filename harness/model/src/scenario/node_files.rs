@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use camino::{Utf8Path, Utf8PathBuf};
+use k3s::paths::{NODE_DIR, SERVER_DIR, SERVER_STATE};
 use serde::{Deserialize, Serialize};
 use support::text::yaml::{Segment, YamlError};
 
@@ -32,14 +33,12 @@ const RESERVED_PATHS: [&str; 14] = [
     "/etc/systemd/network/",
     "/etc/modprobe.d/harness-",
     "/etc/default/k3s-",
-    "/etc/rancher/node/",
+    NODE_DIR,
     "/etc/systemd/system/k3s-server.service.d/10-harness.conf",
     "/etc/systemd/system/k3s-server.service.d/20-scenario.conf",
     "/etc/systemd/system/k3s-agent.service.d/10-harness.conf",
     "/etc/systemd/system/k3s-agent.service.d/20-scenario.conf",
 ];
-/// The parts of k3s's state that are removed before it starts (FM-2).
-const REMOVED_STATE: [&str; 5] = ["db/", "tls/", "cred/", "token", "node-token"];
 
 /// A file written to a node before it boots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -106,8 +105,8 @@ pub(super) fn check(files: &[NodeFile], place: &[Segment], doc: Document<'_>) ->
     check_form(files, place, doc)?;
     for (index, file) in files.iter().enumerate() {
         let at = |field: &str| [place, &[index.into(), field.into()]].concat();
-        let state = file.path.strip_prefix("/var/lib/rancher/k3s/server/");
-        if state.is_some_and(|path| REMOVED_STATE.iter().any(|removed| path.starts_with(removed))) {
+        let state = file.path.strip_prefix(SERVER_DIR);
+        if state.is_some_and(|path| SERVER_STATE.iter().any(|removed| path.starts_with(removed))) {
             let message = format!("{} is k3s's state, which is removed before it starts", file.path);
             let expected = "a file k3s reads and does not write; what k3s is to find at its first start, as `files` under `before_k3s`";
             return Err(doc.at(&at("path"), message).expected(expected));

@@ -1,6 +1,6 @@
 //! Judges the probe results: what is wrong, what that means for a run, and how to fix it. Pure.
 
-use images::k3s_properties::Slowest;
+use k3s::Slowest;
 
 use super::{Area, Diagnosis, Finding, FolderSeen, KvmDevice, Level, Purpose, SCHEMA_VERSION, Seen, ToolSeen, runner};
 use crate::formation::preflight::{DISK_MIB_PER_NODE, install_hint};

@@ -412,7 +412,7 @@ fn needs(base: &Utf8Path, host: &HostFacts, accel: &AccelSeen, folders: &Folders
             lab: "abcdef".to_owned(),
             warm: WarmStart::No,
             k3s: loaded.scenario.k3s.to_string(),
-            properties: loaded.scenario.k3s.properties(),
+            properties: loaded.scenario.k3s.properties(std::fs::File::open),
             host: host.clone(),
             calibration,
             paths: paths.clone(),

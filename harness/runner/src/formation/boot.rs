@@ -11,9 +11,9 @@ use camino::Utf8Path;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use images::contract::SEED_FAILED_MARK;
-use images::seed::SeedFile;
 use kvm::Vm;
+use model::contract::SEED_FAILED_MARK;
+use model::guest_files::SeedFile;
 use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 
@@ -90,7 +90,7 @@ impl Seeds {
                 // Other attempts resume the same VMs, so this file is written on resume instead.
                 files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
             }
-            nodes.insert(node.name.clone(), NodeSeed { host_key, id: images::seed::id(&files), files });
+            nodes.insert(node.name.clone(), NodeSeed { host_key, id: model::guest_files::seed_id(&files), files });
         }
         Ok(Self { client_key, nodes, inventory: None })
     }

@@ -10,16 +10,11 @@ use guest::answers::kubeconfig::{AdminIdentity, KUBECONFIG_MAX_BYTES};
 use guest::answers::token::{JoinToken, TOKEN_FILE_MAX_BYTES};
 use guest::cluster::{ClusterApi, EtcdError, EtcdPeer};
 use guest::{Guest, GuestError};
+use k3s::paths::{KUBECONFIG, TOKEN};
 use model::plan::NodePlan;
 use record::exit::Blame;
 use record::failure::Failure;
 use support::text::redact::Secret;
-
-/// Where k3s writes the join token.
-const TOKEN: &str = "/var/lib/rancher/k3s/server/token";
-
-/// Where k3s writes the administrator's kubeconfig.
-const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
 
 /// Pause before a guest that did not answer is asked again.
 const ASK_AGAIN: Duration = Duration::from_secs(1);

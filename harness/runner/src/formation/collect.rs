@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use k3s::scripts;
 
 use crate::formation::context::Context;
 use guest::{Guest, GuestError};
@@ -23,27 +24,21 @@ const ITEMS: [(&str, &str); 11] = [
         "ip.txt",
         "ip -d -s link; echo; ip addr; echo; ip route show table all; echo; ip neigh; for b in /proc/net/bonding/*; do [ -e \"$b\" ] && echo && echo \"$b\" && cat \"$b\"; done; for v in /proc/net/vlan/*; do [ -e \"$v\" ] && echo && echo \"$v\" && cat \"$v\"; done",
     ),
-    (
-        "units.txt",
-        "systemctl --no-pager --failed; systemctl --no-pager show -p Id,ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp k3s-server.service k3s-agent.service; systemctl --no-pager status k3s-server.service k3s-agent.service",
-    ),
+    ("units.txt", scripts::SHOW_UNITS),
     ("sockets.txt", "ss -lntup"),
     (
         "resources.txt",
         "df -h; echo; df -i; echo; free -m; echo; cat /proc/loadavg /proc/pressure/* 2>/dev/null; echo; ps -eo pid,ppid,stat,pcpu,rss,etime,args --sort=-pcpu | head -40",
     ),
-    ("k3s.txt", K3S),
-    ("etcd.txt", ETCD),
+    ("k3s.txt", scripts::SHOW_CONFIG),
+    ("etcd.txt", scripts::SHOW_ETCD),
     // The tail of the journal, in case following it fell behind, for example because sshd answered late.
     ("journal-tail.txt", "journalctl --no-pager --boot --output=short-iso-precise --lines=500"),
-    (
-        "files.txt",
-        "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -200; file -b /usr/local/bin/k3s 2>/dev/null; od -An -tx1 -N20 /usr/local/bin/k3s",
-    ),
+    ("files.txt", scripts::SHOW_FILES),
     // Not named `.log`: `harness diagnose` would mistake the pods' output for that of k3s.
     ("pods.txt", PODS),
     // Comes last, since an API may accept a request and never answer. There is no API before k3s has started.
-    ("events.txt", "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl get pods,events -A -o wide"),
+    ("events.txt", scripts::SHOW_EVENTS),
 ];
 
 /// Items that only a node with k3s has.
@@ -52,23 +47,6 @@ const K3S_ONLY_ITEMS: [&str; 3] = ["k3s.txt", "files.txt", "pods.txt"];
 /// Prints the last lines of the containers' logs with their names. The container that has written last comes first.
 const PODS: &str =
     "ls -t /var/log/pods/*/*/*.log 2>/dev/null | head -50 | xargs -r tail -v -n 50 2>/dev/null | head -c 1000000";
-
-/// Prints k3s's flags and configuration. The key `token` of a configuration file is too common a word to be redacted
-/// everywhere, so its value is removed here. The version comes last, so that a hanging k3s loses only that.
-const K3S: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
-    [ -e \"$f\" ] && echo \"# $f\" && sed -E 's/^([[:space:]]*\"?(agent-)?token\"?[[:space:]]*:).*/\\1 [redacted]/' \"$f\"; done; \
-    for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; timeout 5 k3s --version";
-
-/// Prints etcd's members, version and health, and what `endpoint status` would say: leader, size, raft's indexes. The
-/// members come from the peer port. Its certificate is not checked, since it may be what is wrong; HTTP/1.1 is used,
-/// since HTTP/2 is for gRPC there.
-const ETCD: &str = "d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--node-ip \\([0-9a-f.:]*\\).*/\\1/p' /etc/default/k3s-server); \
-    case $a in *:*) a=\"[$a]\" ;; esac; \
-    peer=\"--cacert $d/peer-ca.crt --cert $d/peer-server-client.crt --key $d/peer-server-client.key\"; \
-    echo '# members'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/members\"; echo; \
-    echo '# version'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/version\"; echo; \
-    echo '# health'; curl -sSm 3 http://localhost:2381/health; echo; \
-    echo '# status'; curl -sSm 3 http://localhost:2381/metrics | grep -E '^etcd_(server_(has_leader|is_leader|is_learner|id|leader_changes_seen_total|proposals_(committed_total|applied_total|pending|failed_total)|heartbeat_send_failures_total|slow_apply_total)|mvcc_db_total_size(_in_use)?_in_bytes|disk_wal_fsync_duration_seconds_(sum|count)|network_peer_round_trip_time_seconds_(sum|count))'";
 
 /// How much longer than its deadline a command may take before it is abandoned, together with its partial output.
 const BACKSTOP: Duration = Duration::from_secs(2);
@@ -260,7 +238,7 @@ mod tests {
         let file = dir.path().join("k3s-server");
         for (ips, url) in [("192.168.1.1", "192.168.1.1"), ("fd00:1::1,192.168.1.1", "[fd00:1::1]")] {
             std::fs::write(&file, format!("K3S_ARGS=\"--node-ip {ips} --flannel-iface eth1\"\n")).unwrap();
-            let script = ETCD.replace("/etc/default/k3s-server", file.to_str().unwrap());
+            let script = scripts::SHOW_ETCD.replace("/etc/default/k3s-server", file.to_str().unwrap());
             let script = format!("curl() {{ echo \"$@\"; }}; {script}");
             let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
             let text = String::from_utf8_lossy(&output.stdout);
@@ -293,7 +271,7 @@ mod tests {
         let file = dir.path().join("config.yaml");
         std::fs::write(&file, "server: https://a\ntoken: s3cret\n  \"agent-token\": 'other'\ntoken-file: /x\n")
             .unwrap();
-        let script = K3S.replace("/etc/rancher/k3s/config.yaml ", &format!("{} ", file.display()));
+        let script = scripts::SHOW_CONFIG.replace("/etc/rancher/k3s/config.yaml ", &format!("{} ", file.display()));
         let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(text.contains("server: https://a\ntoken: [redacted]\n"), "{text}");

@@ -111,7 +111,7 @@ async fn write_environment(
 
 /// The path of the unit's environment file for this role.
 pub(crate) fn environment_path(role: Role) -> &'static str {
-    if role == Role::Server { images::contract::SERVER_ENV_PATH } else { images::contract::AGENT_ENV_PATH }
+    if role == Role::Server { k3s::units::SERVER_ENV_PATH } else { k3s::units::AGENT_ENV_PATH }
 }
 
 /// A command that stops a unit, enqueues its next start, and prints when that was, as the guest's time since boot.

@@ -123,7 +123,7 @@ fn update_members(cx: &Context, nodes: &[NodeState]) {
         for node in &cx.plan.nodes {
             members.set(&node.name, nodes.iter().any(|seen| seen.name == node.name));
         }
-        if nodes.iter().any(|node| node.roles.iter().any(|role| role == "etcd")) {
+        if nodes.iter().any(|node| node.roles.iter().any(|role| role == k3s::labels::ETCD_ROLE)) {
             members.begin_etcd();
         }
     });

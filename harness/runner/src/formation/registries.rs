@@ -13,6 +13,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use guest::answers::registries::RegistriesFile;
 use guest::{Guest, quote};
 use images::registry::{ImageName, Mirror, MirrorEvent, PullFailure, Pulls, RegistryMirror, Settings, auth_files};
+use k3s::paths::REGISTRIES_FILE;
 use lab::OwnedTools;
 use model::plan::{MIRROR_PORT, NodePlan, Phase, Plan, last_value};
 use record::exit::Blame;
@@ -25,8 +26,6 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::formation::context::{Context, guest_failure};
 
-/// Where k3s reads its mirrors, unless `--private-registry` names another file.
-const REGISTRIES_FILE: &str = "/etc/rancher/k3s/registries.yaml";
 /// How many connections of one node are served at once. As many again may wait.
 const CONNECTIONS_MAX: usize = 32;
 /// How long a guest may take to open the mirror's port, or to read or write a file, on hardware.

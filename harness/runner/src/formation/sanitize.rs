@@ -8,21 +8,10 @@ use std::time::Duration;
 use crate::formation::context::{Context, PhaseResult, guest_failure};
 use guest::answers::sanitize::Cleaned;
 use guest::{Guest, GuestError};
+use k3s::paths::STATE;
+use k3s::units;
 use model::plan::Phase;
 use record::failure::Failure;
-
-/// The units that may run k3s.
-const UNITS: [&str; 3] = ["k3s-server.service", "k3s-agent.service", "k3s.service"];
-
-/// The files that bind a node to a cluster: k3s's state in its data folder, and the node's identity.
-const STATE: [&str; 6] = [
-    "/var/lib/rancher/k3s/server/db",
-    "/var/lib/rancher/k3s/server/tls",
-    "/var/lib/rancher/k3s/server/cred",
-    "/var/lib/rancher/k3s/server/token",
-    "/var/lib/rancher/k3s/server/node-token",
-    "/etc/rancher/node/password",
-];
 
 /// How many units, processes or paths are named in a message.
 const LISTED_MAX: usize = 12;
@@ -30,7 +19,7 @@ const LISTED_MAX: usize = 12;
 /// The script that stops k3s, removes its state, and checks that both are gone. It prints lines of the forms `was-running UNIT`,
 /// `killed NAME`, `removed PATH`, `left PATH` and `alive PID NAME`, and `done` at its end.
 fn script() -> String {
-    let (state, units) = (STATE.join(" "), UNITS.join(" "));
+    let (state, units) = (STATE.join(" "), units::ALL.join(" "));
     // Few programs are started, since each is expensive on an emulated CPU. The guest may still be booting: a unit that its boot
     // has yet to start has a job, which stopping the unit cancels.
     format!(
@@ -96,7 +85,7 @@ pub(super) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure>
 async fn clean(cx: &Context, guest: &Guest) -> Result<Cleaned, Failure> {
     let trouble = |error: GuestError| guest_failure("cleaning the node", &error);
     let output = guest.exec_ok(&script(), cx.limit(Duration::from_secs(15))).await.map_err(trouble)?;
-    let cleaned = Cleaned::read(&output.stdout, &UNITS, &STATE)
+    let cleaned = Cleaned::read(&output.stdout, &units::ALL, &STATE)
         .map_err(|refused| trouble(GuestError::malformed(guest.node(), "the script that cleans the node", &refused)))?;
     if !cleaned.finished {
         return Err(Failure::environment("cleaning the node did not come to its end"));

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use guest::cluster::Lease;
+use k3s::leases::VITAL_LEASES;
 use model::plan::Phase;
 use record::event::Part;
 use record::failure::Failure;
@@ -32,10 +33,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause between two checks. Up to this, a pause is four times as long as the check before it, so that checks
 /// take a fifth of the time at most.
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(10);
-
-/// Leases whose loss makes k3s exit.
-const VITAL_LEASES: [&str; 4] =
-    ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager", "k3s-cloud-controller-manager"];
 
 /// The share of its vCPU time above which a VM counts as busy. An idle k3s server takes 6 to 20 % of a core (k3s,
 /// "Resource Profiling"), and so up to half of an emulated one.

@@ -10,7 +10,8 @@ use crate::formation::context::{Context, PhaseResult};
 use crate::formation::ready_nodes::{describe, expected, wait_ready};
 use crate::formation::settle::{POLL_INTERVAL, check_server};
 use guest::cluster::NodeState;
-use model::plan::{ETCD_PEER_PORT, Phase};
+use k3s::ports::ETCD_PEER_PORT;
+use model::plan::Phase;
 use record::event::Part;
 use record::failure::Failure;
 

@@ -20,7 +20,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 const FALLBACK_DELAY: Duration = Duration::from_secs(1);
 
 /// The address of the API inside every server.
-const API: (&str, u16) = ("127.0.0.1", 6443);
+const API: (&str, u16) = ("127.0.0.1", k3s::ports::API_PORT);
 
 /// A loopback port on the host that forwards to the API of the first server that responds. It closes on drop. Clients
 /// still need the admin key.

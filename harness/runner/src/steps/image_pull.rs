@@ -3,7 +3,8 @@
 //! The cause comes from the lab's mirror. The kubelet's own message does not have it: after the mirror has refused,
 //! containerd tries the registry itself, and reports only that it cannot resolve its name.
 
-use images::registry::{ImageName, Registry};
+use images::registry::ImageName;
+use model::registry::Registry;
 use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::Value;

@@ -11,7 +11,10 @@ use std::time::Duration;
 use futures::future::select_all;
 use guest::cluster::{ObjectQuery, ResourceKind};
 use jiff::Timestamp;
-use model::plan::{ETCD_PEER_PORT, NodePlan, Phase, TOKEN_PLACEHOLDER};
+use k3s::labels::LEAVE_ETCD;
+use k3s::ports::ETCD_PEER_PORT;
+use k3s::scripts::WIPE_CLUSTER_STATE;
+use model::plan::{NodePlan, Phase, TOKEN_PLACEHOLDER};
 use model::scenario::Role;
 use record::exit::Blame;
 use record::failure::Failure;
@@ -29,13 +32,6 @@ use crate::formation::kubelet_report::last_start;
 use crate::formation::prewarm::warm;
 use crate::formation::wait_cluster::wait_joined;
 
-/// The annotation that makes k3s remove a server from etcd.
-const LEAVE_ETCD: &str = "etcd.k3s.cattle.io/remove";
-/// Removes k3s's cluster state from a node. Snapshots, manifests, images and the node's password are kept. In
-/// `server/db`, everything but `snapshots` is removed. In `agent/etc`, only the server addresses are removed: users
-/// store their containerd and kubelet configuration there, and k3s rewrites the rest at each start.
-pub(super) const WIPE_CLUSTER_STATE: &str = "[ ! -d /var/lib/rancher/k3s ] || { cd /var/lib/rancher/k3s && rm -rf /etc/rancher/k3s/k3s.yaml server/db/[!s]* server/db/state* \
-     server/tls server/cred server/token server/node-token server/agent-token agent/etc/*load-balancer.json agent/*.crt agent/*.key agent/*.kubeconfig; }";
 /// How long a k3s must be up before all servers know its etcd member, and it knows all others. Servers without etcd
 /// poll the member list every 30 s, and in k3s from before April 2024 they start with a single member.
 const ETCD_DISCOVERY_TIME: Duration = Duration::from_secs(35);

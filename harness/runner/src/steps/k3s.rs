@@ -16,8 +16,9 @@ use futures::future::try_join_all;
 use guest::GuestError;
 use guest::answers::token::JoinToken;
 use guest::cluster::ClusterApi;
-use images::GuestFile;
-use images::k3s::K3sSource;
+use k3s::K3sSource;
+use k3s::paths::BINARY;
+use model::guest_files::GuestFile;
 use model::plan::{NodePlan, is_given};
 use model::scenario::steps::{K3sAction, K3sStep, Members, starts_etcd};
 use model::scenario::{K3sConfig, Role};
@@ -35,8 +36,6 @@ use crate::formation::context::PhaseResult;
 use crate::formation::kubelet_report::wait_for_report;
 use crate::formation::{abandoned_leases, k3s_unit};
 
-/// The binary in every guest.
-const BINARY: &str = "/usr/local/bin/k3s";
 /// Timeout on hardware for a k3s command.
 pub(super) const COMMAND: Duration = Duration::from_secs(90);
 /// How often a server is polled for readiness.

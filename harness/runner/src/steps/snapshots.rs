@@ -11,20 +11,21 @@ use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
 use guest::quote;
-use model::plan::{API_PORT, NodePlan, TOKEN_PLACEHOLDER, last_value};
+use k3s::paths::{DATA_DIR, SNAPSHOTS};
+use k3s::ports::API_PORT;
+use k3s::scripts::WIPE_CLUSTER_STATE;
+use model::plan::{NodePlan, TOKEN_PLACEHOLDER, last_value};
 use model::scenario::Role;
 use model::scenario::steps::{K3sStep, OnNodes};
 use record::exit::Blame;
 use record::failure::Failure;
 
-use super::join_leave::{WIPE_CLUSTER_STATE, delete_stale_nodes, init_flags, join_flags, own_args, wipe_node};
+use super::join_leave::{delete_stale_nodes, init_flags, join_flags, own_args, wipe_node};
 use super::k3s::{COMMAND, command, names, start, stop, write_unit_env};
 use super::{CurrentStep, Outcome, tokens};
 use crate::formation::context::PhaseResult;
 use crate::formation::k3s_unit::environment_path;
 
-/// k3s's default snapshot folder.
-const SNAPSHOTS: &str = "/var/lib/rancher/k3s/server/db/snapshots";
 /// The flag that overrides the folder. It is a server flag, which older versions of `k3s etcd-snapshot` do not know.
 const SNAPSHOTS_FLAG: &str = "--etcd-snapshot-dir";
 
@@ -197,7 +198,7 @@ async fn reset(step: &CurrentStep<'_>, server: &NodePlan, file: Option<&str>, be
     // Run with the unit's environment and folder: k3s looks for programs on that PATH, and for its token below the
     // current folder.
     let line = format!(
-        "cd /var/lib/rancher/k3s && variables=$(systemctl show --value --property=Environment {}) && \
+        "cd {DATA_DIR} && variables=$(systemctl show --value --property=Environment {}) && \
          {{ [ -z \"$variables\" ] || eval \"export $variables\"; }} && {before}k3s server {} >&2",
         server.k3s_unit,
         flags.join(" "),

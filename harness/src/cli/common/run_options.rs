@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use images::download::{BASE_URL_ENV, Options};
-use images::k3s::K3sSource;
+use images::download::Options;
 use images::recipe::{Recipe, RecipeError};
 use images::registry::{MIRROR_ENV, RegistryMirror};
+use k3s::K3sSource;
+use k3s::release::BASE_URL_ENV;
 use kvm::AccelChoice;
 use model::scenario::{Loaded, WarmStart};
 use record::error::CommandError;

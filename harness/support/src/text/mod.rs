@@ -7,6 +7,7 @@ pub mod encoding;
 mod human_units;
 pub mod printable;
 pub mod redact;
+mod string_type;
 pub mod yaml;
 
 pub use human_units::{count_of, human_ms, millis, percent};

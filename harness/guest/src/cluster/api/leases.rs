@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use hyper::Method;
 use hyper::body::Bytes;
 use jiff::{SignedDuration, Timestamp};
+use k3s::leases::{COMPONENTS_NAMESPACE, NODES_NAMESPACE};
 use serde_json::json;
 
 use super::objects::encoded;
@@ -16,10 +17,6 @@ use crate::cluster::http::RequestSpec;
 const LIST_MAX_BYTES: usize = 1024 * 1024;
 /// Maximum size of the response to a write.
 const ANSWER_MAX_BYTES: usize = 64 * 1024;
-/// The namespace of the components' leases.
-const COMPONENTS: &str = "kube-system";
-/// The namespace of the nodes' leases.
-const NODES: &str = "kube-node-lease";
 /// The time after its start by which a kubelet has written its node's status. It renews its lease earlier.
 const STATUS_WRITTEN: SignedDuration = SignedDuration::from_secs(60);
 
@@ -29,7 +26,7 @@ impl ClusterApi {
     /// # Errors
     /// The API failed or refused the request.
     pub async fn leases(&self) -> Result<Vec<Lease>, ClusterError> {
-        self.leases_in(COMPONENTS).await
+        self.leases_in(COMPONENTS_NAMESPACE).await
     }
 
     /// Removes a lease of `kube-system`, so that the next component can take over at once. A lease that has changed
@@ -38,7 +35,7 @@ impl ClusterApi {
     /// # Errors
     /// The API failed or refused the request. The error has its message.
     pub async fn remove_lease(&self, lease: &Lease) -> Result<(), ClusterError> {
-        let path = format!("{}/{}", leases_path(COMPONENTS), encoded(&lease.name));
+        let path = format!("{}/{}", leases_path(COMPONENTS_NAMESPACE), encoded(&lease.name));
         let options = json!({
             "apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"resourceVersion": lease.version},
         });
@@ -56,7 +53,7 @@ impl ClusterApi {
     /// # Errors
     /// The API failed or refused the request.
     pub async fn heartbeats(&self) -> Result<BTreeMap<String, Timestamp>, ClusterError> {
-        let leases = self.leases_in(NODES).await?;
+        let leases = self.leases_in(NODES_NAMESPACE).await?;
         if leases.is_empty() {
             return Ok(self.list().await?.heartbeats);
         }
@@ -76,7 +73,7 @@ impl ClusterApi {
         }
         // After the clock was set, as on thawed machines, a status written after the start can look older. The next
         // status may take minutes, but the lease is renewed every few seconds.
-        let leases = self.leases_in(NODES).await?;
+        let leases = self.leases_in(NODES_NAMESPACE).await?;
         let renewed = leases.iter().filter(|lease| lease.name == node).filter_map(|lease| lease.renewed.parse().ok());
         Ok(renewed.max().is_some_and(|renewed: Timestamp| renewed.duration_since(started) >= STATUS_WRITTEN))
     }

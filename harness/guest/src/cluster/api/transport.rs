@@ -18,7 +18,7 @@ use crate::cluster::http::{Connection, RequestSpec, chain, read_body};
 const LINE_MAX_BYTES: usize = 4 * 1024 * 1024;
 
 /// Where an API server listens in its guest. Its certificate is valid for this address.
-pub(super) const ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 6443);
+pub(super) const ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, k3s::ports::API_PORT);
 
 /// Any bidirectional byte stream.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use k3s::subnets::{POD_CIDR, POD_CIDR_V6, SERVICE_CIDR, SERVICE_CIDR_V6};
 use support::text::yaml::{Segment, YamlError};
 
 use super::Document;
+use crate::scenario::MANAGEMENT_CIDR;
 use crate::scenario::profile::{Addressing, Network};
 use crate::scenario::subnet::Subnet;
-use crate::scenario::{MANAGEMENT_CIDR, POD_CIDR, POD_CIDR_V6, SERVICE_CIDR, SERVICE_CIDR_V6};
 
 /// Subnets that no network may use, each with its owner.
 pub(super) fn reserved_subnets() -> Vec<(String, Subnet)> {

@@ -4,8 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use camino::Utf8PathBuf;
-use images::GuestFile;
-use images::k3s::K3sSource;
+use k3s::K3sSource;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_json_path::JsonPath;
@@ -13,6 +12,7 @@ use serde_json_path::JsonPath;
 use super::saved_targets::saved;
 use super::slow::Slow;
 use super::syntax::StringOrList;
+use crate::guest_files::GuestFile;
 use crate::scenario::{K3sConfig, NodeFile, Role, ScenarioNode};
 
 /// The target nodes of a step.

@@ -1,7 +1,7 @@
 //! Reads and checks the files that steps name, before anything starts.
 
+use ::k3s::K3sSource;
 use camino::{Utf8Path, Utf8PathBuf};
-use images::k3s::K3sSource;
 use serde::Deserialize;
 use support::text::yaml::{self, Segment, YamlError};
 

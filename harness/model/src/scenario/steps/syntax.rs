@@ -1,7 +1,7 @@
 //! The written form of a step, and which options belong to which verb.
 
 use camino::Utf8PathBuf;
-use images::k3s::K3sSource;
+use k3s::K3sSource;
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

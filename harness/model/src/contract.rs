@@ -55,18 +55,3 @@ pub const SEED_OK_MARK: &str = "harness-seed: ok ";
 
 /// The initrd prints this on the console, followed by the reason, before it halts the guest.
 pub const SEED_FAILED_MARK: &str = "harness-seed: FAILED ";
-
-/// Where the k3s binary lives in a guest.
-pub const K3S_PATH: &str = "/usr/local/bin/k3s";
-
-/// The unit of a k3s server; installed, not enabled.
-pub const SERVER_UNIT: &str = "k3s-server.service";
-
-/// The unit of a k3s agent; installed, not enabled.
-pub const AGENT_UNIT: &str = "k3s-agent.service";
-
-/// Environment file of the server unit: `K3S_ARGS="…"`.
-pub const SERVER_ENV_PATH: &str = "/etc/default/k3s-server";
-
-/// Environment file of the agent unit: `K3S_ARGS="…"`.
-pub const AGENT_ENV_PATH: &str = "/etc/default/k3s-agent";

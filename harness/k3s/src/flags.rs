@@ -2,18 +2,16 @@
 //!
 //! The table has the flags of all versions from v1.17 to `KNOWN_UP_TO`.
 
-#[path = "../standin/src/k3s_flags.rs"]
 mod table;
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, Read};
 
 use aho_corasick::AhoCorasick;
 use camino::Utf8Path;
 
-use crate::k3s::K3sSource;
-use crate::k3s_properties::minor_and_patch;
 use crate::release::MAX_BINARY_BYTES;
+use crate::source::K3sSource;
+use crate::version::minor_and_patch;
 
 use self::table::{K3S_FLAGS, K3sFlag, Kind, Scope};
 
@@ -25,6 +23,22 @@ const KNOWN_UP_TO: [(u32, u32); 4] = [(31, 14), (32, 11), (33, 7), (34, 3)];
 
 /// A flag that every k3s has. A program that does not contain this name cannot be searched for other flags.
 const IN_EVERY_K3S: &str = "kubelet-arg";
+
+/// The components that k3s deploys by default and that `disable` can turn off: its manifests, and the load balancer
+/// controller.
+pub const COMPONENTS: [&str; 8] =
+    ["ccm", "coredns", "local-storage", "metrics-server", "rolebindings", "runtimes", "servicelb", "traefik"];
+
+/// Short flag names, which a `config.yaml` may use.
+pub const SHORT: [(&str, &str); 7] = [
+    ("c", "config"),
+    ("d", "data-dir"),
+    ("i", "node-ip"),
+    ("l", "log"),
+    ("o", "write-kubeconfig"),
+    ("s", "server"),
+    ("t", "token"),
+];
 
 fn find(flag: &str) -> Option<&'static K3sFlag> {
     K3S_FLAGS.iter().find(|entry| entry.name == flag)
@@ -54,10 +68,14 @@ pub fn all() -> impl Iterator<Item = &'static str> {
 }
 
 impl K3sSource {
-    /// Whether this k3s has each of these flags, as a server or as an agent; `None` if that is unknown. For a file, its
-    /// entire content is searched, which may take a while.
+    /// Whether this k3s has each of these flags, as a server or as an agent; `None` if that is unknown. A file is opened
+    /// with `open` and searched in full, which may take a while.
     #[must_use]
-    pub fn has_flags(&self, flags: &[&str]) -> Vec<Option<bool>> {
+    pub fn has_flags<'a, R: Read>(
+        &'a self,
+        flags: &[&str],
+        open: impl FnOnce(&'a Utf8Path) -> io::Result<R>,
+    ) -> Vec<Option<bool>> {
         match self {
             // The stand-in accepts the flags of current k3s and no others.
             Self::Standin => {
@@ -67,7 +85,8 @@ impl K3sSource {
             Self::File(path) => {
                 // A file that cannot be searched counts as naming every flag. If it cannot be read, the run reports
                 // that.
-                let named = search_binary(path, flags).ok().flatten().unwrap_or_else(|| vec![true; flags.len()]);
+                let named = open(path).and_then(|program| search_binary(program, flags));
+                let named = named.ok().flatten().unwrap_or_else(|| vec![true; flags.len()]);
                 let has_flag = |(flag, named): (&&str, bool)| match (named, find(flag).is_some()) {
                     (false, _) => Some(false),
                     (true, true) => Some(true),
@@ -97,9 +116,9 @@ fn release_has_flag(version: &str, flag: &str) -> Option<bool> {
 }
 
 /// Which of these names occur in a binary; `None` if its strings are not those of a k3s, as with a packed binary.
-fn search_binary(program: &Utf8Path, names: &[&str]) -> io::Result<Option<Vec<bool>>> {
+fn search_binary(program: impl Read, names: &[&str]) -> io::Result<Option<Vec<bool>>> {
     let mut text = Vec::new();
-    File::open(program)?.take(MAX_BINARY_BYTES).read_to_end(&mut text)?;
+    program.take(MAX_BINARY_BYTES).read_to_end(&mut text)?;
     let searcher = AhoCorasick::new(names.iter().chain([&IN_EVERY_K3S])).map_err(io::Error::other)?;
     let mut found = vec![false; names.len() + 1];
     for hit in searcher.find_overlapping_iter(&text) {
@@ -114,7 +133,8 @@ mod tests {
 
     #[test]
     fn flags_of_a_release_follow_from_its_version() {
-        let has = |version: &str, flag| K3sSource::Release(version.to_owned()).has_flags(&[flag])[0];
+        let has =
+            |version: &str, flag| K3sSource::Release(version.to_owned()).has_flags(&[flag], |_| Ok(io::empty()))[0];
         for version in ["v1.17.0+k3s1", "v1.30.99+k3s1", "v1.34.3+k3s1"] {
             assert_eq!(has(version, "kubelet-arg"), Some(true), "{version}");
             assert_eq!(has(version, "kubelets-arg"), Some(false), "{version}");
@@ -126,11 +146,9 @@ mod tests {
 
     #[test]
     fn flags_of_a_binary_follow_from_its_strings() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         let has = |text: &str| {
-            std::fs::write(&path, text).unwrap();
-            K3sSource::File(path.clone()).has_flags(&["etcd-s3", "etcd-s3-region", "of-a-fork", "kubelets-arg"])
+            let flags = ["etcd-s3", "etcd-s3-region", "of-a-fork", "kubelets-arg"];
+            K3sSource::File("k3s".into()).has_flags(&flags, |_| Ok(text.as_bytes()))
         };
         let expected = [Some(true), Some(true), None, Some(false)];
         assert_eq!(has("tls-sanetcd-s3-regionof-a-forkkubelet-arg"), expected);
@@ -142,9 +160,14 @@ mod tests {
         let releases = ["v1.21.0+k3s1", "v1.25.3+k3s1", "v1.28.15+k3s1", "v1.29.0+k3s1", "v1.34.3+k3s1"];
         for (flag, with_it) in [("disable-api-server", 1), ("no-deploy", 2), ("multi-cluster-cidr", 3), ("tls-san", 5)]
         {
-            let has = releases.map(|version| K3sSource::Release(version.to_owned()).has_flags(&[flag])[0]);
+            let has = releases
+                .map(|version| K3sSource::Release(version.to_owned()).has_flags(&[flag], |_| Ok(io::empty()))[0]);
             assert_eq!(has.iter().filter(|has| **has == Some(true)).count(), with_it, "{flag}");
-            assert_eq!(K3sSource::Standin.has_flags(&[flag]), [Some(with_it == releases.len())], "{flag}");
+            assert_eq!(
+                K3sSource::Standin.has_flags(&[flag], |_| Ok(io::empty())),
+                [Some(with_it == releases.len())],
+                "{flag}"
+            );
         }
     }
 

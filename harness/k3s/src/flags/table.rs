@@ -1,6 +1,6 @@
 //! The flags of `k3s server` and `k3s agent` (`pkg/cli/cmds` of k3s), without their short names.
 //!
-//! The crate `images` includes this file, too, since the stand-in depends on no crate of the project.
+//! The stand-in includes this file by its path, since it depends on no crate of the project.
 
 /// The type of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,15 +1,9 @@
-//! Macros for types that are written as one string, in the same form in YAML, in JSON and on the command line.
-
-/// The regular expression for the version after `release:`, to be used in the pattern for [`scalar`].
-macro_rules! version_pattern {
-    () => {
-        "v[0-9]+\\.[0-9]+\\.[0-9]+([-+][0-9A-Za-z.+-]*)?"
-    };
-}
+//! A macro for types that are written as one string, in the same form in YAML, in JSON and on the command line.
 
 /// Implements serde's traits for a type by its `Display` and `FromStr`, and gives it a JSON schema with this
 /// description and pattern.
-macro_rules! scalar {
+#[macro_export]
+macro_rules! string_type {
     ($type:ident, $description:expr, $pattern:expr) => {
         impl serde::Serialize for $type {
             fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -34,5 +28,3 @@ macro_rules! scalar {
         }
     };
 }
-
-pub(crate) use {scalar, version_pattern};

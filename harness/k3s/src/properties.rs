@@ -1,12 +1,12 @@
 //! The properties of the k3s under test that a plan depends on. Only this module derives them from the source of the
 //! k3s: other code asks for a property, never for the source.
 
-use std::fs::File;
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Read, Seek};
 
 use camino::Utf8Path;
 
-use crate::k3s::K3sSource;
+use crate::source::K3sSource;
+use crate::version::minor_and_patch;
 
 /// What a k3s can do and needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,10 +43,10 @@ impl Slowest {
 }
 
 impl K3sSource {
-    /// The properties of the k3s that comes from this source. Reads the whole binary if it is a file, which may take a
-    /// while.
+    /// The properties of the k3s that comes from this source. A file is opened with `open` and read in full, which
+    /// may take a while.
     #[must_use]
-    pub fn properties(&self) -> K3sProperties {
+    pub fn properties<'a, R: Read + Seek>(&'a self, open: impl FnOnce(&'a Utf8Path) -> io::Result<R>) -> K3sProperties {
         match self {
             Self::Standin => K3sProperties { etcd_arg: true, csi_gate: false, slowest: None },
             Self::Release(version) => {
@@ -59,11 +59,14 @@ impl K3sSource {
                 }
             }
             // A file that cannot be read counts as a current k3s here; the run reports the error, not the plan.
-            Self::File(path) => K3sProperties {
-                etcd_arg: has_etcd_arg(path).unwrap_or(true),
-                csi_gate: has_csi_gate(path).unwrap_or(false),
-                slowest: Some(Slowest::REAL),
-            },
+            Self::File(path) => {
+                let mut program = open(path).ok();
+                K3sProperties {
+                    etcd_arg: program.as_mut().and_then(|program| has_etcd_arg(program).ok()).unwrap_or(true),
+                    csi_gate: program.and_then(|program| has_csi_gate(program).ok()).unwrap_or(false),
+                    slowest: Some(Slowest::REAL),
+                }
+            }
         }
     }
 }
@@ -71,17 +74,8 @@ impl K3sSource {
 /// Minor versions of Kubernetes in which the feature gate `CSIMigration` is enabled and can be disabled.
 const CSI_GATE: std::ops::RangeInclusive<u32> = 17..=24;
 
-/// Minor version and patch: `(22, 4)` of `v1.22.4-rc1+k3s1`.
-pub(crate) fn minor_and_patch(version: &str) -> Option<(u32, u32)> {
-    let numbers = version.trim_start_matches('v').split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok());
-    match numbers.take(3).collect::<Vec<_>>()[..] {
-        [1, minor, patch] => Some((minor, patch)),
-        _ => None,
-    }
-}
-
 /// Whether the binary contains the name of the flag.
-fn has_etcd_arg(program: &Utf8Path) -> io::Result<bool> {
+fn has_etcd_arg(program: impl Read + Seek) -> io::Result<bool> {
     let mut found = false;
     scan_separators(program, b'-', |before, after| {
         found = before.ends_with(b"etcd") && after.starts_with(b"arg");
@@ -92,7 +86,7 @@ fn has_etcd_arg(program: &Utf8Path) -> io::Result<bool> {
 
 /// Whether all versions of k3s that the program names have the feature gate. `false` if it names none: its version is
 /// unknown.
-fn has_csi_gate(program: &Utf8Path) -> io::Result<bool> {
+fn has_csi_gate(program: impl Read + Seek) -> io::Result<bool> {
     let (mut named, mut all) = (false, true);
     scan_separators(program, b'+', |before, after| {
         if after.starts_with(b"k3s") {
@@ -112,8 +106,13 @@ fn has_csi_gate(program: &Utf8Path) -> io::Result<bool> {
 const LONGEST_VERSION: usize = 24;
 
 /// Calls `visit` with the segments before and after each `separator` byte of a binary, until it returns `false`.
-fn scan_separators(program: &Utf8Path, separator: u8, mut visit: impl FnMut(&[u8], &[u8]) -> bool) -> io::Result<()> {
-    let mut program = BufReader::with_capacity(1 << 20, File::open(program)?);
+fn scan_separators(
+    mut program: impl Read + Seek,
+    separator: u8,
+    mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+) -> io::Result<()> {
+    program.rewind()?;
+    let mut program = BufReader::with_capacity(1 << 20, program);
     let (mut before, mut after) = (Vec::new(), Vec::new());
     program.read_until(separator, &mut before)?;
     while before.pop_if(|last| *last == separator).is_some() {
@@ -132,7 +131,7 @@ mod tests {
     use super::*;
 
     fn release(version: &str) -> K3sProperties {
-        K3sSource::Release(version.to_owned()).properties()
+        K3sSource::Release(version.to_owned()).properties(|_| Ok(io::empty()))
     }
 
     #[test]
@@ -161,8 +160,7 @@ mod tests {
 
     #[test]
     fn properties_of_a_binary_follow_from_its_strings() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
+        let file = K3sSource::File("k3s".into());
         for (text, expected) in [
             ("node-ip\0kubelet-arg\0etcd-arg\0", (true, false)),
             ("etcd-expose-metrics kubelet-arg", (false, false)),
@@ -174,11 +172,10 @@ mod tests {
             ("v1.22.3+k3s1 v1.25.3+k3s1", (false, false)),
             ("v1.22.3+rke2r1 +k3s1 v+k3s v1.k3s1", (false, false)),
         ] {
-            std::fs::write(&path, text).unwrap();
-            let properties = K3sSource::File(path.clone()).properties();
+            let properties = file.properties(|_| Ok(io::Cursor::new(text)));
             assert_eq!((properties.etcd_arg, properties.csi_gate), expected, "{text:?}");
         }
-        let missing = K3sSource::File("/nonexistent/k3s".into()).properties();
+        let missing = file.properties(|_| Err::<io::Empty, _>(io::ErrorKind::NotFound.into()));
         assert!(missing.etcd_arg && !missing.csi_gate);
     }
 }

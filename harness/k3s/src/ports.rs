@@ -1,0 +1,13 @@
+//! The ports of k3s and its embedded etcd.
+
+/// The port of k3s's API. Nodes join by it, too, unless `supervisor-port` names another.
+pub const API_PORT: u16 = 6443;
+
+/// [`API_PORT`] as the value of a flag.
+pub const API_PORT_TEXT: &str = "6443";
+
+/// The port on which the members of embedded etcd reach each other.
+pub const ETCD_PEER_PORT: u16 = 2380;
+
+/// The port of embedded etcd's health and metrics endpoints, on the loopback interface.
+pub const ETCD_METRICS_PORT: u16 = 2381;

@@ -1,0 +1,55 @@
+//! Shell scripts that depend on k3s's layout in a guest.
+
+/// Prints the failed units, and the state of k3s's units.
+pub const SHOW_UNITS: &str = "systemctl --no-pager --failed; systemctl --no-pager show -p Id,ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp k3s-server.service k3s-agent.service; systemctl --no-pager status k3s-server.service k3s-agent.service";
+
+/// Lists a server's files, and prints the type of the k3s binary.
+pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -200; file -b /usr/local/bin/k3s 2>/dev/null; od -An -tx1 -N20 /usr/local/bin/k3s";
+
+/// Lists all pods and events, if k3s has written its kubeconfig.
+pub const SHOW_EVENTS: &str = "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl get pods,events -A -o wide";
+
+/// Prints k3s's flags and configuration. The key `token` of a configuration file is too common a word to be redacted
+/// everywhere, so its value is removed here. The version comes last, so that a hanging k3s loses only that.
+pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
+    [ -e \"$f\" ] && echo \"# $f\" && sed -E 's/^([[:space:]]*\"?(agent-)?token\"?[[:space:]]*:).*/\\1 [redacted]/' \"$f\"; done; \
+    for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; timeout 5 k3s --version";
+
+/// Prints etcd's members, version and health, and what `endpoint status` would say: leader, size, raft's indexes. The
+/// members come from the peer port. Its certificate is not checked, since it may be what is wrong; HTTP/1.1 is used,
+/// since HTTP/2 is for gRPC there.
+pub const SHOW_ETCD: &str = "d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--node-ip \\([0-9a-f.:]*\\).*/\\1/p' /etc/default/k3s-server); \
+    case $a in *:*) a=\"[$a]\" ;; esac; \
+    peer=\"--cacert $d/peer-ca.crt --cert $d/peer-server-client.crt --key $d/peer-server-client.key\"; \
+    echo '# members'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/members\"; echo; \
+    echo '# version'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/version\"; echo; \
+    echo '# health'; curl -sSm 3 http://localhost:2381/health; echo; \
+    echo '# status'; curl -sSm 3 http://localhost:2381/metrics | grep -E '^etcd_(server_(has_leader|is_leader|is_learner|id|leader_changes_seen_total|proposals_(committed_total|applied_total|pending|failed_total)|heartbeat_send_failures_total|slow_apply_total)|mvcc_db_total_size(_in_use)?_in_bytes|disk_wal_fsync_duration_seconds_(sum|count)|network_peer_round_trip_time_seconds_(sum|count))'";
+
+/// Removes k3s's cluster state from a node. Snapshots, manifests, images and the node's password are kept. In
+/// `server/db`, everything but `snapshots` is removed. In `agent/etc`, only the server addresses are removed: users
+/// store their containerd and kubelet configuration there, and k3s rewrites the rest at each start.
+pub const WIPE_CLUSTER_STATE: &str = "[ ! -d /var/lib/rancher/k3s ] || { cd /var/lib/rancher/k3s && rm -rf /etc/rancher/k3s/k3s.yaml server/db/[!s]* server/db/state* \
+     server/tls server/cred server/token server/node-token server/agent-token agent/etc/*load-balancer.json agent/*.crt agent/*.key agent/*.kubeconfig; }";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{paths, ports, units};
+
+    #[test]
+    fn scripts_agree_with_the_constants() {
+        let (peer, metrics) = (format!(":{}/", ports::ETCD_PEER_PORT), format!(":{}/", ports::ETCD_METRICS_PORT));
+        let all: [(&str, &[&str]); 6] = [
+            (SHOW_UNITS, &units::IN_IMAGE),
+            (SHOW_FILES, &[paths::DATA_DIR, paths::BINARY]),
+            (SHOW_EVENTS, &[paths::KUBECONFIG]),
+            (SHOW_CONFIG, &[units::SERVER_ENV_PATH, units::AGENT_ENV_PATH, paths::CONFIG]),
+            (SHOW_ETCD, &[paths::ETCD_TLS_DIR, units::SERVER_ENV_PATH, &peer, &metrics]),
+            (WIPE_CLUSTER_STATE, &[paths::DATA_DIR, paths::KUBECONFIG]),
+        ];
+        for (script, constants) in all {
+            assert!(constants.iter().all(|constant| script.contains(constant)), "{script}");
+        }
+    }
+}
