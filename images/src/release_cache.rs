@@ -248,11 +248,11 @@ fn names(folder: &Utf8Path) -> Result<BTreeSet<String>, Error> {
 }
 
 /// A file's modification time, or the epoch if it is unknown.
-fn modified(path: &Utf8Path) -> SystemTime {
+pub(crate) fn modified(path: &Utf8Path) -> SystemTime {
     std::fs::metadata(path).and_then(|meta| meta.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
-fn disk_bytes(path: &Utf8Path) -> u64 {
+pub(crate) fn disk_bytes(path: &Utf8Path) -> u64 {
     use std::os::unix::fs::MetadataExt as _;
     std::fs::metadata(path).map_or(0, |meta| meta.blocks() * 512)
 }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write as _};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use super::ImageName;
 use super::name::Digest;
 use crate::error::Error;
 use crate::lock;
-use crate::release_cache::Lease;
+use crate::release_cache::{Lease, disk_bytes, modified};
 use crate::store::{GcReport, rfc3339};
 
 const FOLDER: &str = "registry";
@@ -53,7 +53,7 @@ pub struct CachedImage {
     pub digest: String,
     /// The URL of the registry or mirror that it came from.
     pub source: String,
-    /// The size of its cached files, in bytes. Images may share layers.
+    /// The disk space that its cached files use, in bytes. Images may share layers.
     pub disk_bytes: u64,
     /// When it was last used, RFC 3339.
     pub last_used: String,
@@ -152,7 +152,7 @@ impl ImageCache {
                 name: entry.name.to_string(),
                 digest: entry.digest.to_string(),
                 source: entry.source.clone(),
-                disk_bytes: entry.blobs.iter().map(|blob| length(&self.blob(blob, ""))).sum(),
+                disk_bytes: entry.blobs.iter().map(|blob| disk_bytes(&self.blob(blob, ""))).sum(),
                 last_used: last_used(path),
             };
             Some((entry, image))
@@ -188,7 +188,7 @@ impl ImageCache {
         for path in files_in(&self.blobs)? {
             let hex = path.file_name().and_then(|name| name.split('.').next()).unwrap_or_default();
             if !needed.contains(hex) && (released.contains(hex) || is_older(&path, ORPHAN_KEPT_FOR)) {
-                let bytes = length(&path);
+                let bytes = disk_bytes(&path);
                 match std::fs::remove_file(&path) {
                     Ok(()) => report.freed_bytes += bytes,
                     Err(error) => report.failed.push(format!("{path}: {error}")),
@@ -225,14 +225,6 @@ fn files_in(folder: &Utf8Path) -> Result<Vec<Utf8PathBuf>, Error> {
     };
     let regular = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
     Ok(regular.map(camino::Utf8DirEntry::into_path).collect())
-}
-
-fn length(path: &Utf8Path) -> u64 {
-    path.metadata().map_or(0, |meta| meta.len())
-}
-
-fn modified(path: &Utf8Path) -> SystemTime {
-    path.metadata().and_then(|meta| meta.modified()).unwrap_or(SystemTime::UNIX_EPOCH)
 }
 
 fn last_used(path: &Utf8Path) -> String {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use model::registry::Registry;
-use serde::Serialize;
 use tokio::sync::{OnceCell, Semaphore, watch};
 use tokio::time::Instant;
 
@@ -61,7 +60,7 @@ pub enum MirrorEvent {
 }
 
 /// What the nodes have pulled so far.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pulls {
     /// The digest of each image, by its full name.
     pub digests: BTreeMap<String, String>,

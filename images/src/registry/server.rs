@@ -61,7 +61,7 @@ impl Mirror {
             return refusal(StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED", "this mirror is read-only");
         }
         if matches!(uri.path(), "/v2" | "/v2/") {
-            return whole(StatusCode::OK, "application/json", "{}".into());
+            return complete_response(StatusCode::OK, "application/json", "{}".into());
         }
         let (name, is_blob) = match self.requested(uri) {
             Ok(requested) => requested,
@@ -69,9 +69,10 @@ impl Mirror {
         };
         if !is_blob {
             return match self.manifest(&name).await {
-                Ok(manifest) => {
-                    with_digest(whole(StatusCode::OK, manifest.media_type, manifest.bytes), &manifest.digest)
-                }
+                Ok(manifest) => with_digest(
+                    complete_response(StatusCode::OK, manifest.media_type, manifest.bytes),
+                    &manifest.digest,
+                ),
                 Err(failure @ PullFailure::Denied { .. }) => {
                     refusal(StatusCode::FORBIDDEN, "DENIED", &for_node(&failure))
                 }
@@ -165,7 +166,7 @@ fn response(status: StatusCode, media_type: &'static str, length: u64) -> (Respo
     (response, chunks)
 }
 
-fn whole(status: StatusCode, media_type: &'static str, content: Bytes) -> Response<Body> {
+fn complete_response(status: StatusCode, media_type: &'static str, content: Bytes) -> Response<Body> {
     let (response, chunks) = response(status, media_type, content.len() as u64);
     // A new channel has room for one chunk.
     let _ = chunks.try_send(Ok(content));
@@ -180,5 +181,9 @@ fn with_digest(mut response: Response<Body>, digest: &Digest) -> Response<Body> 
 }
 
 fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Body> {
-    whole(status, "application/json", json!({"errors": [{"code": code, "message": message}]}).to_string().into())
+    complete_response(
+        status,
+        "application/json",
+        json!({"errors": [{"code": code, "message": message}]}).to_string().into(),
+    )
 }
