@@ -1,5 +1,5 @@
-# For a k3s that does not carry its programs in itself (built from sources without its `data` archive, or a distribution's):
-# containerd, runc and the CNI plugins are Debian's, and k3s finds them on its PATH. A released k3s needs none of this.
+# For a k3s that does not bundle its programs (built from source without the `data` archive, or packaged by a distribution):
+# containerd, runc and the CNI plugins come from Debian, and k3s finds them on its PATH. A released k3s needs none of this.
 name: debian-k3s-unbundled
 extends: debian-k3s
 
@@ -21,5 +21,5 @@ files:
 
 units:
   mask:
-    # k3s starts a containerd of its own.
+    # k3s starts its own containerd.
     - containerd.service

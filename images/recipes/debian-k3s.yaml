@@ -1,13 +1,13 @@
-# Debian 12 with what k3s needs of its host, and nothing that costs boot time under an emulated CPU.
+# Debian 12 with what k3s needs from its host, and nothing that slows down booting on an emulated CPU.
 #
-# One image serves all nodes of a lab; what differs from node to node travels in the seed. For a k3s build of your own
-# that needs more, write a recipe beside this one with `extends: debian-k3s` and its own packages and files.
+# One image serves all nodes of a lab; per-node files are delivered in the seed. If your k3s build
+# needs more, write a recipe with `extends: debian-k3s` and add packages and files there.
 name: debian-k3s
 suite: bookworm
 disk_mib: 8192
 
 packages:
-  - busybox-static # the initrd's
+  - busybox-static # for the initrd
   - ca-certificates
   - conntrack
   - curl
@@ -26,7 +26,7 @@ packages:
   - udev
 
 exclude:
-  # Its folders stay: some packages make links in them.
+  # Keep the folders: some packages create links in them.
   - /usr/share/man/*/?*
   - /usr/share/doc/*
   - /usr/share/info/*
@@ -34,12 +34,12 @@ exclude:
   - /usr/share/lintian/*
   - /usr/share/bash-completion/*
   - /usr/share/bug/*
-  # The hardware database names PCI and USB devices for people.
+  # The hardware database only provides readable names for PCI and USB devices.
   - /usr/lib/udev/hwdb.d/*
   - /lib/udev/hwdb.d/*
-  # It names the empty /etc/modules, for which a program would be run at every boot.
+  # A link to the empty /etc/modules, which would make systemd-modules-load run at every boot.
   - /etc/modules-load.d/modules.conf
-  # Generators are programs systemd runs one by one at every boot; of all of them only the one for fstab stays.
+  # systemd runs its generators one by one at every boot. Keep only the one for fstab.
   - /usr/lib/systemd/system-generators/systemd-[!f]*
   - /lib/systemd/system-generators/systemd-[!f]*
 
@@ -47,7 +47,7 @@ binaries:
   k3s: /usr/local/bin/k3s
 
 files:
-  # ── SSH: root by key, the host key of the seed and no other, nothing that asks a name server or PAM
+  # ── SSH: key-only root login, only the seed's host key, no DNS or PAM
   - path: /etc/ssh/sshd_config
     content: |
       HostKey /etc/ssh/ssh_host_ed25519_key
@@ -66,9 +66,9 @@ files:
       ClientAliveInterval 0
       AllowTcpForwarding yes
       Subsystem sftp internal-sftp
-  # In place of Debian's unit, which waits for the network and a name server and runs sshd twice (`sshd -t` first): sshd
-  # listens on all addresses, whenever they come, and is there as early as anything. With `-r`, it does not execute itself
-  # again for each connection, which is a third of a login in an emulated guest. OpenSSH 9.8 and later ignore that option.
+  # Replaces Debian's unit, which waits for the network and DNS and runs sshd twice (`sshd -t` first). Here sshd starts
+  # as early as possible and listens on all addresses, including later ones. With `-r`, it does not re-execute itself
+  # for each connection, which saves a third of the login time in an emulated guest. OpenSSH 9.8 and later ignore that option.
   - path: /etc/systemd/system/ssh.service
     content: |
       [Unit]
@@ -94,7 +94,7 @@ files:
   - path: /etc/motd
     content: ""
 
-  # ── Journal: in memory, and without a rate limit (a k3s that dies writes thousands of lines in a millisecond). The oldest lines go
+  # ── Journal: in memory, and without a rate limit (a crashing k3s writes thousands of lines in a millisecond). The oldest lines are dropped
   #    when it is full. Nothing is compressed: each line of k3s carries k3s's command line, which would be unpacked when the line is
   #    written and again when it is read.
   - path: /etc/systemd/journald.conf.d/10-harness.conf
@@ -109,7 +109,7 @@ files:
       ForwardToWall=no
       Audit=no
 
-  # ── systemd: no delays at the end, no status lines on the console
+  # ── systemd: no delays at shutdown, no status lines on the console
   - path: /etc/systemd/system.conf.d/10-harness.conf
     content: |
       [Manager]
@@ -117,8 +117,8 @@ files:
       DefaultTimeoutStopSec=20s
       DefaultTasksMax=infinity
 
-  # ── What k3s and kubelet want of the kernel. br_netfilter and overlay are loaded by the units below, as k3s's own units
-  #    do it; that bridged frames pass iptables is br_netfilter's default.
+  # ── Kernel settings for k3s and the kubelet. The units below load br_netfilter and overlay, as k3s's own units
+  #    do. br_netfilter passes bridged frames to iptables by default.
   - path: /etc/sysctl.d/90-k3s.conf
     content: |
       net.ipv4.ip_forward = 1
@@ -145,8 +145,8 @@ files:
       NamePolicy=
       MACAddressPolicy=none
 
-  # ── udev: the lab's network links and disks, not every device of the machine (each one is a worker, a rule walk and
-  #    often a module nobody uses)
+  # ── udev: trigger only network links and disks, not every device (each costs a worker, a pass over the rules and
+  #    often an unused module)
   - path: /etc/systemd/system/systemd-udev-trigger.service.d/10-harness.conf
     content: |
       [Service]
@@ -208,13 +208,13 @@ units:
     - ssh.service
     - systemd-networkd.service
   mask:
-    # Whatever waits for the network
+    # Units that wait for the network
     - systemd-networkd-wait-online.service
     - networking.service
     - systemd-network-generator.service
-    # An etcd of Debian's beside the one k3s brings
+    # Debian's etcd: k3s has its own
     - etcd.service
-    # Consoles and seats nobody sits at
+    # Unused consoles and login sessions
     - getty.target
     - getty@tty1.service
     - serial-getty@ttyS0.service
@@ -224,7 +224,7 @@ units:
     - systemd-ask-password-console.path
     - systemd-ask-password-wall.path
     - systemd-initctl.socket
-    # Timers and upkeep of a machine that lives for minutes
+    # Timers and maintenance, which a short-lived machine does not need
     - apt-daily.timer
     - apt-daily-upgrade.timer
     - dpkg-db-backup.timer
@@ -235,7 +235,7 @@ units:
     - systemd-pstore.service
     - systemd-update-utmp.service
     - systemd-update-utmp-runlevel.service
-    # State that the seed sets or that a fresh boot has no use for
+    # State that the seed sets or that a fresh boot does not need
     - systemd-firstboot.service
     - systemd-machine-id-commit.service
     - systemd-random-seed.service
@@ -252,7 +252,7 @@ units:
     # Device nodes for modules that would be loaded on first use: tun, fuse, loop-control
     - kmod-static-nodes.service
     - systemd-tmpfiles-setup-dev.service
-    # File systems and modules nobody looks at
+    # Unused file systems and modules
     - dev-hugepages.mount
     - dev-mqueue.mount
     - sys-kernel-debug.mount
