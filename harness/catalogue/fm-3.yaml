@@ -41,9 +41,9 @@ signs:
   - name: artifact-differs
     meaning: fatal
     says: an artifact is not the one that was registered
-    anchors: ["is not what was registered"]
-    pattern: 'is not what was registered'
-    examples: ['/cache/images/ab12/root.img is not what was registered: sha256 differs']
+    anchors: ["differs from its manifest", "is not what was registered"]
+    pattern: 'differs from its manifest: |is not what was registered'
+    examples: ['/cache/images/ab12 differs from its manifest: the lease file is missing', '/cache/images/ab12/root.img is not what was registered: sha256 differs']
   - name: artifact-hash-mismatch
     meaning: fatal
     says: an image's digest is not the expected one

@@ -60,12 +60,13 @@ signs:
   - name: refused-9p
     meaning: fatal
     says: a folder lies on 9p or drvfs, or does not complete a sync
-    anchors: [" is on 9p", " is on a 9p", " is on drvfs", " is on v9fs", " lies on 9p", " lies on drvfs", "syncfs", "does not complete a sync"]
-    pattern: '\b(is|lies) on (a )?(9p|drvfs|v9fs)\b|syncfs\b.{0,80}\b(did not (finish|return)|timed out|no answer)|does not complete a sync'
+    anchors: [" is on 9p", " is on a 9p", " is on drvfs", " is on v9fs", " lies on 9p", " lies on drvfs", "syncfs", "does not complete a sync", "failed to sync the file system of "]
+    pattern: '\b(is|lies) on (a )?(9p|drvfs|v9fs)\b|syncfs\b.{0,80}\b(did not (finish|return)|timed out|no answer)|does not complete a sync|failed to sync the file system of '
     examples:
       - 'preflight: the work folder /mnt/c/harness is on 9p'
       - '/mnt/c/harness lies on 9p (as a WSL drvfs or a shared folder), where syncfs can hang for good'
       - 'the file system of /mnt/c/cache does not complete a sync: no answer in 20 s'
+      - 'failed to sync the file system of /mnt/c/cache: sync -f timed out after 20 s'
   - name: build-stalled
     meaning: fatal_unless_recovered
     says: a build step makes no progress

@@ -72,6 +72,7 @@ signs:
     examples:
       - '/usr/local/bin/k3s: ELF machine is aarch64, expected x86_64'
       - '/cache/k3s-v1.31 is built for aarch64, the guests of this host are x86_64'
+      - '/cache/k3s-v1.31 has the wrong architecture: expected x86_64, found aarch64'
   - name: foreign-loader
     meaning: fatal_unless_recovered
     says: a foreign binary ran under user-mode emulation and found no loader

@@ -11,16 +11,13 @@ use crate::k3s::{K3sError, host_release};
 use crate::release_cache::Lease;
 
 /// Checks that the tarballs given as files of this host exist and can be read.
-///
-/// # Errors
-/// The error for the first file that cannot be read.
 pub fn check(images: &AirgapImages) -> Result<(), K3sError> {
     for source in images.each() {
         let AirgapImages::File(path) = source else { continue };
         // Opening a named pipe would wait for a writer.
         let opened = std::fs::metadata(path).and_then(|metadata| match metadata.is_file() {
             true => std::fs::File::open(path).map(drop),
-            false => Err(std::io::Error::other("it is no plain file")),
+            false => Err(std::io::Error::other("not a regular file")),
         });
         opened.map_err(|source| K3sError::Read { path: path.to_owned(), source })?;
     }

@@ -69,13 +69,9 @@ exec mkfs.ext4 -q -F -t ext4 -L root -m 0 -i 32768 -J size=64 -E lazy_itable_ini
 #[serde(rename_all = "kebab-case")]
 pub enum BuildEvent {
     /// The image is already in the store; nothing is built.
-    Hit {
-        /// Its identifier.
-        id: String,
-    },
+    Hit { id: String },
     /// A stored image, or its root file system, is damaged and is rebuilt.
     Discarded {
-        /// Its identifier.
         id: String,
         /// What is wrong with it.
         reason: String,
@@ -84,12 +80,11 @@ pub enum BuildEvent {
     Waiting,
     /// A step of the build begins.
     Step {
-        /// What it does, such as `install packages`.
+        /// What it does, such as `computing checksums`.
         what: String,
     },
     /// The image has been built and registered.
     Built {
-        /// Its identifier.
         id: String,
         /// How long it took, in milliseconds.
         elapsed_ms: u64,
@@ -192,12 +187,12 @@ impl Plan {
         (builder, runner): (Builder, &dyn ToolRunner),
         on_event: OnEvent<'_>,
     ) -> Result<Vec<FileEntry>, Error> {
-        on_event(step("lay files and binaries over the tree".to_owned()));
+        on_event(step("adding files and binaries".to_owned()));
         let overlay = work.join("overlay.tar");
         let (plan, tar_path, folder, overlay_path) = (self.clone(), tar.to_owned(), work.to_owned(), overlay.clone());
         blocking(move || plan.prepare(&tar_path, &folder, &overlay_path)).await?;
 
-        on_event(step("fill the file system".to_owned()));
+        on_event(step("creating the file system".to_owned()));
         let tree_mib = file_size_mib(tar)? + file_size_mib(&overlay)?;
         builder.require_scratch_memory(tree_mib)?;
         let scratch = make_scratch(work)?;
@@ -205,9 +200,9 @@ impl Plan {
         let args = [tar.to_string(), overlay.to_string(), root.to_string(), self.recipe.disk_mib.to_string()];
         let command = builder.command("image", &Scratch::at(&scratch).holding(tree_mib), IMAGE_SCRIPT, &args);
         let command = command.log(work.join("image.log"));
-        run(runner, "fill the file system", "mkfs.ext4", command.deadline(IMAGE_DEADLINE)).await?;
+        run(runner, "create the file system", "mkfs.ext4", command.deadline(IMAGE_DEADLINE)).await?;
 
-        on_event(step("take digests".to_owned()));
+        on_event(step("computing checksums".to_owned()));
         std::fs::remove_file(&overlay).map_err(Error::io("remove", &overlay))?;
         let work = work.to_owned();
         blocking(move || {
@@ -252,7 +247,7 @@ impl Plan {
         for path in order {
             let content = tree
                 .read(&format!("{home}/{path}"))?
-                .ok_or_else(|| lacks(&path, "it is in the kernel's modules.dep"))?;
+                .ok_or_else(|| lacks(&path, "the kernel's modules.dep lists this file"))?;
             modules.push((path, content));
         }
         let (_, busybox) = tree
@@ -284,7 +279,7 @@ impl Plan {
                 append(&mut tar, to, mode, size, &mut reader).map_err(wrap())?;
                 let found = hex(&reader.hash.finalize());
                 if found != *sha256 {
-                    let reason = format!("it has digest {found} instead of {sha256}: it changed during the build");
+                    let reason = format!("the file changed during the build: expected digest {sha256}, found {found}");
                     return Err(Error::Corrupt { path: from.to_owned(), reason });
                 }
             }
@@ -323,7 +318,7 @@ impl RootfsSpec {
         (builder, runner): (Builder, &dyn ToolRunner),
         on_event: OnEvent<'_>,
     ) -> Result<Vec<FileEntry>, Error> {
-        on_event(step(format!("install {} packages of {}", self.packages.len(), self.suite)));
+        on_event(step(format!("installing {} packages from {}", self.packages.len(), self.suite)));
         let apt_files = work.join("apt");
         std::fs::create_dir(&apt_files).map_err(Error::io("create folder", &apt_files))?;
         only_for_its_owner(&apt_files)?;
@@ -379,7 +374,7 @@ async fn apt_setup(suite: &str, work: &Utf8Path, runner: &dyn ToolRunner) -> Res
 
 /// The size of a file in MiB.
 fn file_size_mib(path: &Utf8Path) -> Result<u64, Error> {
-    Ok(std::fs::metadata(path).map_err(Error::io("look at", path))?.len() >> 20)
+    Ok(std::fs::metadata(path).map_err(Error::io("stat", path))?.len() >> 20)
 }
 
 /// Creates the folder for the tools' temporary files, if it does not exist yet.

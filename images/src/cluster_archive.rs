@@ -32,11 +32,8 @@ const BLOCK_BYTES: usize = 64 * 1024;
 
 impl Store {
     /// Writes a frozen cluster and its backing image as an archive.
-    ///
-    /// # Errors
-    /// Fails if either cannot be read, or `out` cannot be written.
     pub fn export(&self, cluster: &FrozenCluster, image: &Image, out: impl Write) -> Result<(), Error> {
-        let gone = || Error::Corrupt { path: image.files.root.clone(), reason: "its image is gone".to_owned() };
+        let gone = || Error::Corrupt { path: image.files.root.clone(), reason: "the image is missing".to_owned() };
         let (folder, image_manifest, _lease) = self.lease(IMAGES, &image.id)?.ok_or_else(gone)?;
         // An image built elsewhere from the same recipe may have other packages, so the image is identified by its
         // content.
@@ -47,7 +44,7 @@ impl Store {
         add(&mut archive, (IMAGES, &image_manifest), &folder)?;
         add(&mut archive, (CLUSTERS, &cluster_manifest), &cluster.folder)?;
         let finished = archive.into_inner().and_then(|mut out| out.flush());
-        finished.map_err(Error::io("write an archive of", &cluster.folder))
+        finished.map_err(Error::io("archive", &cluster.folder))
     }
 
     /// Reads an archive written by [`Store::export`], and registers the image and the cluster unless the store already
@@ -81,7 +78,7 @@ impl Store {
             let is_run = manifest.name.bytes().any(|byte| byte.is_ascii_uppercase());
             let is_other = !files_of(&there.manifest).eq(files_of(&manifest));
             if !is_run && is_other {
-                return Err(refused("another lab is frozen here under its name: `harness image list` has it"));
+                return Err(refused("a different frozen lab with this name already exists; see `harness image list`"));
             }
             if there.check().is_ok() {
                 return Ok(Some((manifest.name, is_other.then(|| there.created().to_owned()))));
@@ -162,22 +159,22 @@ fn refused(reason: &str) -> Error {
 }
 
 fn unreadable(error: &io::Error) -> Error {
-    Error::Archive(format!("it cannot be read: {error}"))
+    Error::Archive(format!("failed to read it: {error}"))
 }
 
 fn damaged(fault: &str) -> Error {
-    refused(&format!("it was damaged on its way: {fault}"))
+    refused(&format!("the contents are corrupt: {fault}"))
 }
 
 /// The next file of an archive, as artifact id, file name and entry. It must belong to this part of the store.
 fn next_file<'a, R: Read>(entries: &mut Entries<'a, R>, part: &str) -> Result<(String, String, Entry<'a, R>), Error> {
-    let entry = entries.next().ok_or_else(|| refused("there is no frozen lab in it"))?;
+    let entry = entries.next().ok_or_else(|| refused("no frozen lab found"))?;
     let entry = entry.map_err(|error| unreadable(&error))?;
     let path = entry.path().map_err(|error| unreadable(&error))?.into_owned();
     let place = path.to_str().and_then(|path| path.strip_prefix(part)?.strip_prefix('/')?.split_once('/'));
     match place {
         Some((id, file)) if is_id(id) && !file.contains('/') => Ok((id.to_owned(), file.to_owned(), entry)),
-        _ => Err(refused("it is no archive of a frozen lab")),
+        _ => Err(refused("not a frozen lab")),
     }
 }
 
@@ -190,20 +187,24 @@ fn read_manifest<R: Read>(
 ) -> Result<Manifest, Error> {
     let (id, file, entry) = next_file(entries, part)?;
     if file != MANIFEST {
-        return Err(refused("it is no archive of a frozen lab"));
+        return Err(refused("not a frozen lab"));
     }
     let mut text = Vec::new();
     entry.take(MANIFEST_MAX_BYTES).read_to_end(&mut text).map_err(|error| unreadable(&error))?;
     let manifest = Manifest::parse(&text, &id).map_err(|why| refused(&why))?;
     if let Some(file) = manifest.files.iter().find(|file| file.size > FILE_MAX_BYTES) {
-        return Err(refused(&format!("it lists {}, of {} bytes", file.name, file.size)));
+        return Err(refused(&format!("{} is too large ({} bytes)", file.name, file.size)));
     }
     let is_root = |file: &&FileEntry| file.name == ROOT && file.sparse && file.crc32.is_none();
     let own = match part {
         IMAGES => manifest.files.iter().find(is_root).map(|root| root.sha256.chars().take(ID_LEN).collect()),
         _ => id_of(&manifest.name),
     };
-    if own.as_deref() == Some(id.as_str()) { Ok(manifest) } else { Err(refused("it is not named by its content")) }
+    if own.as_deref() == Some(id.as_str()) {
+        Ok(manifest)
+    } else {
+        Err(refused("the identifier does not match the contents"))
+    }
 }
 
 /// The identifier of an image from another machine.
@@ -218,7 +219,7 @@ fn add<W: Write>(
     folder: &Utf8Path,
 ) -> Result<(), Error> {
     let place = Utf8PathBuf::from(part).join(&manifest.id);
-    let failed = |error: io::Error| Error::io("write an archive of", folder)(error);
+    let failed = |error: io::Error| Error::io("archive", folder)(error);
     let text = serde_json::to_vec(manifest).map_err(|error| failed(error.into()))?;
     let mut header = tar::Header::new_gnu();
     header.set_size(text.len() as u64);
@@ -256,11 +257,11 @@ fn write_sparse(from: &mut impl Read, folder: &Utf8Path, listed: &FileEntry) -> 
         }
     }
     if written != listed.size {
-        return Err(refused(&format!("{} is not {} bytes long, as listed", listed.name, listed.size)));
+        return Err(refused(&format!("{} has the wrong size: expected {} bytes", listed.name, listed.size)));
     }
     let found = crc.finalize();
     if let Some(crc) = listed.crc32.filter(|crc| *crc != found) {
-        return Err(damaged(&format!("{} has digest {found:08x} instead of {crc:08x}", listed.name)));
+        return Err(damaged(&format!("wrong checksum for {}: expected {crc:08x}, found {found:08x}", listed.name)));
     }
     let modified = SystemTime::UNIX_EPOCH + Duration::from_nanos(u64::try_from(listed.mtime_ns).unwrap_or_default());
     let sealed = file
@@ -359,7 +360,7 @@ mod tests {
     #[test]
     fn different_lab_with_the_same_name_is_not_mistaken_for_the_archived_one() {
         let error = imported_beside_another("run-1").unwrap_err().to_string();
-        assert!(error.contains("another lab is frozen here under its name"), "{error}");
+        assert!(error.contains("a different frozen lab with this name already exists"), "{error}");
     }
 
     #[test]
@@ -408,12 +409,12 @@ mod tests {
         let foreign = foreign.into_inner().unwrap();
         let renamed = |_: &str| Some("ef".repeat(16));
         let error = there.import(&*archive, renamed).unwrap_err().to_string();
-        assert_eq!(error, "it cannot be taken over: it is not named by its content");
+        assert_eq!(error, "cannot use the archive: the identifier does not match the contents");
         for (archive, why) in [
             (&archive[..archive.len() / 2], ""),
-            (&damaged, "damaged on its way"),
-            (&foreign, "no archive of a frozen lab"),
-            (&[], "no frozen lab in it"),
+            (&damaged, "the contents are corrupt"),
+            (&foreign, "not a frozen lab"),
+            (&[], "no frozen lab found"),
         ] {
             let error = there.import(archive, of_lab).unwrap_err();
             assert!(matches!(&error, Error::Archive(text) if text.contains(why)), "{error}");

@@ -20,13 +20,9 @@ impl Archive {
     pub(crate) fn folder(&mut self, path: &str) {
         self.entry(path, S_IFDIR | 0o755, &[]);
     }
-
-    /// Adds a file.
     pub(crate) fn file(&mut self, path: &str, mode: u32, content: &[u8]) {
         self.entry(path, S_IFREG | mode, content);
     }
-
-    /// Adds a symbolic link.
     pub(crate) fn link(&mut self, path: &str, target: &str) {
         self.entry(path, S_IFLNK | 0o777, target.as_bytes());
     }

@@ -51,38 +51,14 @@ impl fmt::Display for Machine {
 /// Why a file is not a program for the guest.
 #[derive(Debug, thiserror::Error)]
 pub enum ElfError {
-    /// The file could not be read.
-    #[error("could not read {path}: {source}")]
-    Read {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The operating system's error.
-        source: std::io::Error,
-    },
-    /// The file is not an ELF program.
+    #[error("failed to read {path}: {source}")]
+    Read { path: Utf8PathBuf, source: std::io::Error },
     #[error("{path} is not an ELF program: {found}")]
-    NotElf {
-        /// The file.
-        path: Utf8PathBuf,
-        /// What it looks like instead.
-        found: String,
-    },
-    /// The program is for another machine than the guests'.
-    #[error("{path} is built for {found}, the guests of this host are {expected}")]
-    WrongMachine {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The machine the file is for.
-        found: Machine,
-        /// The machine of the guests.
-        expected: Machine,
-    },
-    /// No guests can be built for the host's architecture.
-    #[error("no guests can be built on a {arch} host")]
-    UnsupportedHost {
-        /// The host's architecture.
-        arch: String,
-    },
+    NotElf { path: Utf8PathBuf, found: String },
+    #[error("{path} has the wrong architecture: expected {expected}, found {found}")]
+    WrongMachine { path: Utf8PathBuf, found: Machine, expected: Machine },
+    #[error("unsupported host architecture {arch}")]
+    UnsupportedHost { arch: String },
 }
 
 /// Reads which machine the program at `path` is for.
@@ -92,7 +68,7 @@ pub fn machine(path: &Utf8Path) -> Result<Machine, ElfError> {
         .and_then(|metadata| match metadata.file_type() {
             kind if kind.is_dir() => Err(std::io::Error::from(std::io::ErrorKind::IsADirectory)),
             // Opening a named pipe would wait for a writer.
-            kind if !kind.is_file() => Err(std::io::Error::other("it is no plain file")),
+            kind if !kind.is_file() => Err(std::io::Error::other("not a regular file")),
             _ => std::fs::File::open(path)?.take(HEADER_LEN as u64).read_to_end(&mut header),
         })
         .map_err(|source| ElfError::Read { path: path.to_owned(), source })?;
@@ -117,7 +93,7 @@ fn parse(header: &[u8]) -> Result<Machine, String> {
         return Err("the file is empty".to_owned());
     }
     if header.starts_with(b"#!") {
-        return Err("a script".to_owned());
+        return Err("it is a script".to_owned());
     }
     if !header.starts_with(b"\x7fELF") {
         let first: Vec<String> = header.iter().take(4).map(|byte| format!("{byte:02x}")).collect();
@@ -154,7 +130,7 @@ mod tests {
     #[test]
     fn non_elf_files_are_described() {
         assert_eq!(parse(b""), Err("the file is empty".to_owned()));
-        assert_eq!(parse(b"#!/bin/sh\n"), Err("a script".to_owned()));
+        assert_eq!(parse(b"#!/bin/sh\n"), Err("it is a script".to_owned()));
         assert_eq!(parse(b"PK\x03\x04"), Err("it starts with 50 4b 03 04".to_owned()));
         assert_eq!(parse(b"\x7fELF\x02"), Err("the header ends after 5 bytes".to_owned()));
     }
@@ -165,7 +141,7 @@ mod tests {
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         std::fs::write(&path, header(1, [183, 0])).unwrap();
         let error = check(&path, Machine::X86_64).unwrap_err().to_string();
-        assert!(error.ends_with("k3s is built for aarch64, the guests of this host are x86_64"), "{error}");
+        assert!(error.ends_with("k3s has the wrong architecture: expected x86_64, found aarch64"), "{error}");
     }
 
     #[test]
@@ -173,7 +149,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         nix::unistd::mkfifo(path.as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
-        assert!(machine(&path).unwrap_err().to_string().ends_with("it is no plain file"));
+        assert!(machine(&path).unwrap_err().to_string().ends_with("not a regular file"));
     }
 
     #[test]

@@ -47,15 +47,12 @@ const KNOWN: [(i64, &str, Suitability); 22] = [
     (0x0116_1970, "gfs2", Suitability::WhileResponsive),
     (0x0BD0_0BD0, "lustre", Suitability::WhileResponsive),
     (0x786F_4256, "vboxsf", Suitability::WhileResponsive),
-    (0x0102_1997, "9p", Suitability::Never("9p (as a WSL drvfs or a shared folder)")),
+    (0x0102_1997, "9p", Suitability::Never("9p (WSL drvfs or a shared folder)")),
     (0x5346_4846, "drvfs", Suitability::Never("drvfs")),
 ];
 
 impl FileSystem {
     /// The file system of a path that exists.
-    ///
-    /// # Errors
-    /// The operating system's error.
     pub fn of(path: &Utf8Path) -> nix::Result<Self> {
         let FsType(magic) = statfs(path.as_std_path())?.filesystem_type();
         #[expect(clippy::unnecessary_cast, reason = "the width of f_type differs between C libraries")]
@@ -84,43 +81,17 @@ pub const SYNC_PROBE_DEADLINE: Duration = Duration::from_secs(20);
 /// Why a folder cannot hold images or a lab's disks.
 #[derive(Debug, thiserror::Error)]
 pub enum FolderError {
-    /// The folder is on a file system that loses or blocks a virtual disk's writes.
     #[error(
-        "{path} lies on {kind}, where syncfs can hang for good and locks do not hold: \
+        "{path} is on {kind}, where syncfs can hang indefinitely and locks are unreliable: \
          choose a folder on a local disk (ext4, xfs, btrfs, tmpfs)"
     )]
-    Unsuitable {
-        /// The folder.
-        path: Utf8PathBuf,
-        /// The file system's name.
-        kind: &'static str,
-    },
-    /// `syncfs` timed out or failed.
-    #[error("the file system of {path} does not complete a sync: {reason}")]
-    SyncFails {
-        /// The folder.
-        path: Utf8PathBuf,
-        /// How the attempt failed.
-        reason: String,
-    },
-    /// The disk does not have enough free space.
-    #[error("no space left for it: {free_mib} MiB are free in {path}, about {wanted_mib} MiB are needed")]
-    Full {
-        /// The folder.
-        path: Utf8PathBuf,
-        /// What is free there.
-        free_mib: u64,
-        /// What is needed.
-        wanted_mib: u64,
-    },
-    /// The folder's file system could not be queried.
-    #[error("could not look at the file system of {path}: {source}")]
-    Statfs {
-        /// The folder.
-        path: Utf8PathBuf,
-        /// The operating system's error.
-        source: nix::Error,
-    },
+    Unsuitable { path: Utf8PathBuf, kind: &'static str },
+    #[error("failed to sync the file system of {path}: {reason}")]
+    SyncFails { path: Utf8PathBuf, reason: String },
+    #[error("not enough disk space in {path}: {free_mib} MiB free, about {wanted_mib} MiB needed")]
+    Full { path: Utf8PathBuf, free_mib: u64, wanted_mib: u64 },
+    #[error("failed to query the file system of {path}: {source}")]
+    Statfs { path: Utf8PathBuf, source: nix::Error },
 }
 
 /// The file system of a folder that exists.
@@ -141,34 +112,25 @@ pub fn check_folder_kind(path: &Utf8Path) -> Result<(), FolderError> {
 
 /// Whether a sync of the folder can hang forever, because its files are served by a network or another program that may
 /// not respond.
-///
-/// # Errors
-/// Fails if the file system cannot be queried.
 pub fn can_hang(path: &Utf8Path) -> Result<bool, FolderError> {
     Ok(file_system(path)?.suitability() == Suitability::WhileResponsive)
 }
 
 /// Rejects a folder whose file system loses writes, or can hang and does not complete a `syncfs` now. A local disk is
 /// not probed: its sync always completes, but can take long while other processes write.
-///
-/// # Errors
-/// As [`check_folder_kind`] and [`sync_folder`].
 pub async fn probe_folder(path: &Utf8Path, runner: &dyn ToolRunner) -> Result<(), FolderError> {
     check_folder_kind(path)?;
     if can_hang(path)? { sync_folder(path, runner).await } else { Ok(()) }
 }
 
 /// Runs `syncfs` on a folder's file system, in a child process with a deadline.
-///
-/// # Errors
-/// Fails if the sync fails or times out.
 pub async fn sync_folder(path: &Utf8Path, runner: &dyn ToolRunner) -> Result<(), FolderError> {
     let command = ToolCommand::new("sync probe", "sync").args(["-f", path.as_str()]).deadline(SYNC_PROBE_DEADLINE);
     let reason = match runner.run(command).await {
         Ok(exit) if exit.success() => return Ok(()),
         Ok(exit) => format!("sync -f {exit}: {}", exit.output_tail.trim()),
         Err(ToolError::DeadlineExceeded { deadline, .. }) => {
-            format!("sync -f was not back after {} s", deadline.as_secs())
+            format!("sync -f timed out after {} s", deadline.as_secs())
         }
         Err(error) => error.to_string(),
     };
@@ -176,9 +138,6 @@ pub async fn sync_folder(path: &Utf8Path, runner: &dyn ToolRunner) -> Result<(),
 }
 
 /// The space available to an unprivileged user in a folder's file system, in MiB.
-///
-/// # Errors
-/// Fails if the file system cannot be queried.
 pub fn free_mib(path: &Utf8Path) -> Result<u64, FolderError> {
     let stat = nix::sys::statvfs::statvfs(path.as_std_path())
         .map_err(|source| FolderError::Statfs { path: path.to_owned(), source })?;
@@ -250,7 +209,7 @@ mod tests {
         require_free(path, 0).unwrap();
         let error = require_free(path, 1 << 40).unwrap_err().to_string();
         assert!(
-            error.starts_with("no space left for it: ") && error.contains("1099511627776 MiB are needed"),
+            error.starts_with("not enough disk space in ") && error.contains("1099511627776 MiB needed"),
             "{error}"
         );
     }
@@ -286,8 +245,8 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(sync_folder(path, &Sync(Ok(0)))).unwrap();
         let failed = runtime.block_on(sync_folder(path, &Sync(Ok(1)))).unwrap_err().to_string();
-        assert!(failed.contains("exited 1: Input/output error"), "{failed}");
+        assert!(failed.contains("exited with status 1: Input/output error"), "{failed}");
         let hung = runtime.block_on(sync_folder(path, &Sync(Err(Duration::from_secs(20))))).unwrap_err().to_string();
-        assert!(hung.contains("sync -f was not back after 20 s"), "{hung}");
+        assert!(hung.contains("sync -f timed out after 20 s"), "{hung}");
     }
 }

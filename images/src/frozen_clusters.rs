@@ -34,7 +34,7 @@ impl FrozenCluster {
         // flock(2): this replaces the shared lock, which is lost if another process also holds one.
         let alone = flock(lease, FlockOperation::NonBlockingLockExclusive).is_ok();
         if !alone && let Err(error) = flock(lease, FlockOperation::NonBlockingLockShared) {
-            tracing::warn!(folder = %self.folder, %error, "the lease on a frozen cluster is lost");
+            tracing::warn!(folder = %self.folder, %error, "lost the lease on a frozen cluster");
         }
         alone
     }
@@ -70,9 +70,6 @@ impl FrozenCluster {
     }
 
     /// Reads one of its files as text.
-    ///
-    /// # Errors
-    /// The operating system's error.
     pub fn text(&self, file: &str) -> Result<String, Error> {
         let path = self.path(file);
         std::fs::read_to_string(&path).map_err(Error::io("read", path))
@@ -108,7 +105,7 @@ pub struct ClusterName {
 pub struct NewCluster {
     store: Store,
     work: TempFolder,
-    #[expect(dead_code, reason = "held, not used: nobody else builds or removes meanwhile")]
+    #[expect(dead_code, reason = "held to keep other processes from changing the store")]
     lock: Held,
 }
 
@@ -124,9 +121,6 @@ impl Store {
 
     /// The frozen clusters of this name, newest first, each with the text of `file` if it has one. This does not count
     /// as a use.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn clusters_named(&self, name: &str, file: &str) -> Result<Vec<(ImageInfo, Option<String>)>, Error> {
         let folder = self.dir().join(CLUSTERS);
         let text = |cluster: &ImageInfo| std::fs::read_to_string(folder.join(&cluster.id).join(file)).ok();
@@ -145,9 +139,6 @@ impl Store {
     }
 
     /// As [`Store::new_cluster`], but waits until no other process builds or removes anything.
-    ///
-    /// # Errors
-    /// As [`Store::new_cluster`].
     pub async fn wait_new_cluster(&self, mib_max: u64) -> Result<NewCluster, Error> {
         self.create_temp_cluster(lock::exclusive(&self.dir().join("build.lock"), || ()).await?, mib_max)
     }
@@ -163,9 +154,6 @@ impl Store {
 
     /// Removes an unusable frozen cluster, unless it is in use elsewhere, or another process builds or removes
     /// something in the store. `own` is the caller's own lease, if any. Returns whether the cluster is gone.
-    ///
-    /// # Errors
-    /// Fails if the cluster cannot be removed.
     pub fn discard_cluster(&self, id: &str, own: Option<&FrozenCluster>) -> Result<bool, Error> {
         let Some(_lock) = lock::exclusive_now(&self.dir().join("build.lock"))? else { return Ok(false) };
         let lease = self.dir().join(CLUSTERS).join(id).join(LEASE);
@@ -196,7 +184,7 @@ impl NewCluster {
     /// Fails if that cluster is in use, or the files cannot be read or registered.
     pub fn register(self, name: &ClusterName, files: &[String]) -> Result<(), Error> {
         let lease = self.store.dir().join(CLUSTERS).join(&name.id).join(LEASE);
-        let in_use = || Error::io("replace the cluster of", &lease)(std::io::ErrorKind::ResourceBusy.into());
+        let in_use = || Error::io("replace the cluster locked by", &lease)(std::io::ErrorKind::ResourceBusy.into());
         let _alone = if lease.exists() { Some(lock::try_exclusive(&lease)?.ok_or_else(in_use)?) } else { None };
         let manifest = self.sealed(name, files)?;
         self.store.replace(CLUSTERS, self.work, &manifest)
@@ -204,9 +192,6 @@ impl NewCluster {
 
     /// As [`NewCluster::register`], but waits until an existing cluster is no longer in use: runs that start from
     /// it open its files by name.
-    ///
-    /// # Errors
-    /// As [`NewCluster::register`].
     pub async fn replace(self, name: &ClusterName, files: &[String]) -> Result<(), Error> {
         let manifest = self.sealed(name, files)?;
         let lease = self.store.dir().join(CLUSTERS).join(&name.id).join(LEASE);
@@ -223,7 +208,7 @@ impl NewCluster {
 
 pub(crate) fn only_for_its_owner(folder: &Utf8Path) -> Result<(), Error> {
     let mode = std::fs::Permissions::from_mode(0o700);
-    std::fs::set_permissions(folder, mode).map_err(Error::io("set mode of", folder))
+    std::fs::set_permissions(folder, mode).map_err(Error::io("set the permissions of", folder))
 }
 
 #[cfg(test)]

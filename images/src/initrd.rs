@@ -107,7 +107,7 @@ export PATH=/bin
 fail() {{
     echo "{SEED_FAILED_MARK}$*"
     poweroff -f
-    # Where turning off takes a moment, nothing else may happen meanwhile.
+    # Powering off may take a moment; do nothing until then.
     while :; do sleep 60; done
 }}
 mount -t devtmpfs none /dev
@@ -143,17 +143,17 @@ why=$(mount -t ext4 -o rw,noatime "$root" /root 2>&1) || fail "the root does not
 why=$(tar -x -f "$seed" -C / {mark} 2>&1) || fail "the seed does not unpack: $why"
 read -r id </{mark}
 [ -n "$id" ] || fail "the seed holds no identifier"
-# A reboot must not undo what the node has changed in these files. The identifier is the last file of the seed: where it is, all are.
+# A reboot must not undo the node's changes to these files. The identifier is unpacked last, so it marks a complete seed.
 unpacked=
 [ -f /root/{mark} ] && read -r unpacked </root/{mark}
 if [ "$unpacked" != "$id" ]; then
     why=$(tar -x -f "$seed" -C /root 2>&1) || fail "the seed does not unpack: $why"
-    # The power may be cut at any time from now on.
+    # From here on, the power may be cut at any time.
     sync
 fi
 echo "{SEED_OK_MARK}$id"
-# Seconds before systemd-networkd, which finds the address it would have set: who connects is answered from now on, by a
-# refusal as long as sshd does not listen. Without it, the interface comes up later and nothing else changes.
+# Sets the address seconds before systemd-networkd would, so that connections are refused rather than left to time out
+# until sshd listens. Without this, the interface just comes up later.
 if [ -f /root{EARLY_NETWORK_PATH} ] && read -r dev mac address mask </root{EARLY_NETWORK_PATH}; then
     is=
     [ -f "/sys/class/net/$dev/address" ] && read -r is <"/sys/class/net/$dev/address"

@@ -64,77 +64,50 @@ impl K3sBinary {
     }
 }
 
-/// Why a k3s source gave no binary.
+/// Why the binary or the images of a k3s source are unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum K3sError {
     #[error(transparent)]
     Source(#[from] SourceError),
-    /// The binary cannot run in the guests.
     #[error(transparent)]
     Elf(#[from] ElfError),
-    /// The binary could not be read.
-    #[error("could not read {path}: {source}")]
-    Read {
-        /// The binary.
-        path: Utf8PathBuf,
-        /// The operating system's error.
-        source: std::io::Error,
-    },
-    /// The stand-in has not been built.
+    #[error("failed to read {path}: {source}")]
+    Read { path: Utf8PathBuf, source: std::io::Error },
     #[error(
-        "the k3s stand-in is not at {looked} and {STANDIN_ENV} is not set: `cargo install --locked --git URL k3s-standin` lays it there, \
-         with the URL that the harness was installed from; in a clone, `ci/build` builds both; or name a k3s binary by \
+        "the k3s stand-in was not found at {looked}, and {STANDIN_ENV} is not set; install it with \
+         `cargo install --locked --git URL k3s-standin` (the same URL as for the harness), run `ci/build` in a clone, or pass \
          --k3s file:/path/to/k3s"
     )]
     StandinMissing {
         /// Where it was looked for.
         looked: String,
     },
-    /// The folder with Kubernetes's programs lacks one.
     #[error(
-        "{STANDIN_KUBERNETES_ENV} names {folder}, which has no {program}: `ci/tools kubernetes` installs the programs and \
+        "{program} is missing from {folder} ({STANDIN_KUBERNETES_ENV}); `ci/tools kubernetes` installs the programs and \
          prints their folder"
     )]
-    KubernetesMissing {
-        /// The folder.
-        folder: Utf8PathBuf,
-        /// The first program that is missing.
-        program: &'static str,
-    },
-    /// The stand-in that is embedded in this program could not be written into the cache.
+    KubernetesMissing { folder: Utf8PathBuf, program: &'static str },
     #[error("{0}")]
     WriteStandin(#[from] FileError),
-    /// The release is not in the cache and could not be fetched.
     #[error("k3s {version} could not be downloaded from {url}")]
     Release {
-        /// The version asked for.
         version: String,
-        /// Where the binary is published.
         url: String,
         /// The same binary from another server, if it is in the cache.
         from_elsewhere: Option<Utf8PathBuf>,
-        /// Why it could not be downloaded.
         source: Box<DownloadError>,
     },
-    /// The tarball of a release's images is not in the cache and could not be fetched.
     #[error("the air-gap images of k3s {version} could not be downloaded from {url}")]
     Airgap {
-        /// The version asked for.
         version: String,
-        /// Where they are published.
         url: String,
         /// The same tarball from another server, if it is in the cache.
         from_elsewhere: Option<Utf8PathBuf>,
-        /// Why they could not be downloaded.
         source: Box<DownloadError>,
     },
     /// A release was requested from a function that only resolves local files.
-    #[error("k3s {version} is a release, which only a cache or a download can give")]
-    NotLocal {
-        /// The version asked for.
-        version: String,
-    },
-    /// The program is shutting down.
+    #[error("k3s {version} is a release, not a local file")]
+    NotLocal { version: String },
     #[error("interrupted")]
     Interrupted,
 }
@@ -164,21 +137,21 @@ impl K3sError {
     pub fn hint(&self) -> Option<String> {
         match self {
             Self::Release { from_elsewhere: Some(path), .. } => {
-                Some(format!("{path} is this k3s, fetched from another server: --k3s file:{path} uses it"))
+                Some(format!("the cache has this k3s from another server; to use it, pass --k3s file:{path}"))
             }
             Self::Airgap { from_elsewhere: Some(path), .. } => {
-                Some(format!("{path} has these images, fetched from another server: --airgap-images file:{path} uses it"))
+                Some(format!("the cache has these images from another server; to use them, pass --airgap-images file:{path}"))
             }
             Self::Release { url, .. } => Some(format!(
-                "fetch {url} elsewhere and say --k3s file:/path/to/k3s, or run on the stand-in by --k3s standin; \
-                 --k3s-base-url or {BASE_URL_ENV} names a mirror"
+                "download {url} yourself and pass --k3s file:/path/to/k3s, use the stand-in with --k3s standin, \
+                 or set a mirror with --k3s-base-url or {BASE_URL_ENV}"
             )),
             Self::Airgap { url, .. } => Some(format!(
-                "fetch {url} elsewhere and say --airgap-images file:/path/to/it, or let k3s pull its images by \
-                 --airgap-images none; --k3s-base-url or {BASE_URL_ENV} names a mirror"
+                "download {url} yourself and pass --airgap-images file:/path/to/images.tar.zst, let k3s pull its images with \
+                 --airgap-images none, or set a mirror with --k3s-base-url or {BASE_URL_ENV}"
             )),
             Self::Source(SourceError::AirgapNoRelease { .. }) => Some(
-                "say --airgap-images file:/path/to/images.tar.zst, --airgap-images release:VERSION or --airgap-images none"
+                "try --airgap-images file:/path/to/images.tar.zst, --airgap-images release:VERSION or --airgap-images none"
                     .to_owned(),
             ),
             _ => None,
@@ -351,10 +324,10 @@ mod tests {
         let path = Utf8Path::from_path(dir.path()).unwrap().join("k3s");
         std::fs::write(&path, "#!/bin/sh\n").unwrap();
         let error = resolve_local(&K3sSource::File(path), Utf8Path::new("/nonexistent")).unwrap_err().to_string();
-        assert!(error.contains("is not an ELF program: a script"), "{error}");
+        assert!(error.contains("is not an ELF program: it is a script"), "{error}");
         let missing = resolve_local(&K3sSource::File("/nonexistent/k3s".into()), Utf8Path::new("/nonexistent"))
             .unwrap_err()
             .to_string();
-        assert!(missing.contains("could not read /nonexistent/k3s"), "{missing}");
+        assert!(missing.contains("failed to read /nonexistent/k3s"), "{missing}");
     }
 }

@@ -12,22 +12,19 @@ use crate::error::Error;
 
 /// How often a busy lock is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A lock that is held.
 #[derive(Debug)]
 pub(crate) struct Held {
     lock: Flock<File>,
 }
 
 impl Held {
-    /// The file that is locked.
     pub(crate) fn file(&self) -> &File {
         &self.lock
     }
 }
 
 fn open(path: &Utf8Path) -> Result<File, Error> {
-    OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(Error::io("open lock", path))
+    OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(Error::io("open lock file", path))
 }
 
 fn try_lock(path: &Utf8Path, file: File, arg: FlockArg) -> Result<Result<Held, File>, Error> {
@@ -63,7 +60,7 @@ pub(crate) fn exclusive_now(path: &Utf8Path) -> Result<Option<Held>, Error> {
 
 /// Takes a shared lock on the file `path`, which must exist, without waiting; `None` if it is locked exclusively.
 pub(crate) fn shared(path: &Utf8Path) -> Result<Option<Held>, Error> {
-    let file = File::open(path).map_err(Error::io("open lock", path))?;
+    let file = File::open(path).map_err(Error::io("open lock file", path))?;
     Ok(try_lock(path, file, FlockArg::LockSharedNonblock)?.ok())
 }
 
@@ -89,7 +86,7 @@ fn open_existing(path: &Utf8Path) -> Result<File, Error> {
         }
         opened => opened,
     };
-    opened.map_err(Error::io("open lock", path))
+    opened.map_err(Error::io("open lock file", path))
 }
 
 #[cfg(test)]

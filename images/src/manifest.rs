@@ -88,9 +88,10 @@ impl FileEntry {
     pub(crate) fn seal(folder: &Utf8Path, name: &str, digest: DigestKind) -> Result<Self, Error> {
         let path = folder.join(name);
         let file = std::fs::File::open(&path).map_err(Error::io("open", &path))?;
-        file.set_permissions(std::fs::Permissions::from_mode(0o444)).map_err(Error::io("make read-only", &path))?;
+        file.set_permissions(std::fs::Permissions::from_mode(0o444))
+            .map_err(Error::io("set the permissions of", &path))?;
         file.sync_all().map_err(Error::io("sync", &path))?;
-        let meta = file.metadata().map_err(Error::io("look at", &path))?;
+        let meta = file.metadata().map_err(Error::io("stat", &path))?;
         let mut sealed = Self {
             name: name.to_owned(),
             size: meta.len(),
@@ -140,7 +141,7 @@ impl FileEntry {
         match found {
             Err(error) => Some(format!("{}: {error}", self.name)),
             Ok(found) if found != registered => {
-                Some(format!("{} has digest {found} instead of {registered}", self.name))
+                Some(format!("wrong checksum for {}: expected {registered}, found {found}", self.name))
             }
             Ok(_) => None,
         }
@@ -167,7 +168,7 @@ impl Manifest {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && !folder.exists() => return Ok(None),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                return Err(Error::Corrupt { path: folder.to_owned(), reason: "it has no manifest".to_owned() });
+                return Err(Error::Corrupt { path: folder.to_owned(), reason: "the manifest is missing".to_owned() });
             }
             Err(error) => return Err(Error::io("read", path)(error)),
         };
@@ -176,20 +177,17 @@ impl Manifest {
     }
 
     /// Reads the manifest of the artifact with this identifier.
-    ///
-    /// # Errors
-    /// Returns a message if the manifest is invalid.
     pub(crate) fn parse(text: &[u8], id: &str) -> Result<Self, String> {
         let manifest: Self = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if manifest.version != VERSION {
-            return Err(format!("its form is version {}, not {VERSION}", manifest.version));
+            return Err(format!("unsupported manifest version: expected {VERSION}, found {}", manifest.version));
         }
         if manifest.id != id {
-            return Err(format!("it names {}", manifest.id));
+            return Err(format!("wrong identifier in the manifest: expected {id}, found {}", manifest.id));
         }
         let is_plain = |name: &str| !matches!(name, "" | "." | "..") && !name.contains('/');
         match manifest.files.iter().find(|file| !is_plain(&file.name)) {
-            Some(file) => Err(format!("it lists {:?}, which is no name of a file", file.name)),
+            Some(file) => Err(format!("invalid file name {:?} in the manifest", file.name)),
             None => Ok(manifest),
         }
     }
@@ -237,7 +235,7 @@ impl Manifest {
         }
         // A store can be used even if it cannot be written to.
         if is_copy && let Err(error) = self.write(folder) {
-            tracing::warn!(%folder, %error, "its files are read at every use");
+            tracing::warn!(%folder, %error, "failed to update the manifest, so the files will be verified on every use");
         }
         None
     }

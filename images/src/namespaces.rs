@@ -86,7 +86,7 @@ impl Builder {
         }
         let probe = probe_command(work).log(work.join("namespaces.log"));
         let tried = runner.run(probe).await;
-        let exit = tried.map_err(|source| Error::Tool { doing: "make namespaces".to_owned(), source })?;
+        let exit = tried.map_err(|source| Error::Tool { doing: "create namespaces".to_owned(), source })?;
         Ok(if exit.success() { Self::Root } else { Self::RootOfContainer })
     }
 

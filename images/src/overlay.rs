@@ -32,9 +32,6 @@ pub async fn create(base: &Utf8Path, path: &Utf8Path, runner: &dyn ToolRunner) -
 }
 
 /// Whether a disk is a qcow2 file with an external data file. The harness never creates such disks.
-///
-/// # Errors
-/// The system's error.
 pub fn has_external_data_file(disk: &Utf8Path) -> std::io::Result<bool> {
     use std::io::Read as _;
     let mut header = Vec::new();

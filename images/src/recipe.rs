@@ -29,7 +29,6 @@ const EMBEDDED: &[(&str, &str)] = &[
 /// A recipe with everything it extends merged in and every file's content loaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Recipe {
-    /// Its name.
     pub name: String,
     /// Debian suite, such as `bookworm`.
     pub suite: String,
@@ -39,7 +38,6 @@ pub struct Recipe {
     pub exclude: BTreeSet<String>,
     /// Files added to the tree, by path in the guest.
     pub files: BTreeMap<String, RecipeFile>,
-    /// systemd units.
     pub units: Units,
     /// Binaries that the caller of a build supplies: name to path in the guest.
     pub binaries: BTreeMap<String, String>,
@@ -50,9 +48,7 @@ pub struct Recipe {
 /// A file added to the tree, owned by root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct RecipeFile {
-    /// Permission bits.
     pub mode: u32,
-    /// Content.
     pub content: Vec<u8>,
 }
 
@@ -72,65 +68,29 @@ pub struct Units {
 /// Why a recipe cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RecipeError {
-    /// The YAML does not hold a recipe.
     #[error("{0}")]
     Yaml(#[from] YamlError),
-    /// No recipe of that name.
     #[error(
-        "there is no recipe {name:?}{}: shipped are {}",
+        "recipe {name:?} not found{}; built-in recipes: {}",
         .searched.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default(),
         .shipped.join(", ")
     )]
-    NotFound {
-        /// The name asked for.
-        name: String,
-        /// The folder that was searched.
-        searched: Option<Utf8PathBuf>,
-        /// The names of the embedded recipes.
-        shipped: Vec<&'static str>,
-    },
-    /// A recipe extends itself, directly or through others.
-    #[error("recipes extend each other in a circle: {}", .chain.join(" -> "))]
+    NotFound { name: String, searched: Option<Utf8PathBuf>, shipped: Vec<&'static str> },
+    #[error("cycle in `extends`: {}", .chain.join(" -> "))]
     Cycle {
         /// The chain, ending with the repeated recipe.
         chain: Vec<String>,
     },
-    /// The chain of `extends` is too long.
-    #[error("more than {MAX_EXTENDS} recipes extend one another: {}", .chain.join(" -> "))]
-    TooDeep {
-        /// The chain.
-        chain: Vec<String>,
-    },
-    /// Neither the recipe nor any that it extends names a suite.
-    #[error("recipe {name} names no suite, and neither does one it extends")]
-    NoSuite {
-        /// The recipe.
-        name: String,
-    },
-    /// A file beside the recipe, or the recipe itself, could not be read.
-    #[error("could not read {path}: {source}")]
-    Read {
-        /// The file.
-        path: Utf8PathBuf,
-        /// The operating system's error.
-        source: std::io::Error,
-    },
-    /// A build was not given a binary the recipe asks for.
-    #[error("recipe {recipe} asks for a guest binary {name:?} and none was given")]
-    BinaryMissing {
-        /// The recipe.
-        recipe: String,
-        /// The recipe's name for it.
-        name: String,
-    },
-    /// A build was given a binary the recipe has no place for.
-    #[error("recipe {recipe} has no place for a guest binary {name:?}")]
-    BinaryUnknown {
-        /// The recipe.
-        recipe: String,
-        /// The binary's name.
-        name: String,
-    },
+    #[error("the `extends` chain is longer than {MAX_EXTENDS} recipes: {}", .chain.join(" -> "))]
+    TooDeep { chain: Vec<String> },
+    #[error("recipe {name} has no suite and does not inherit one; try `suite: bookworm`")]
+    NoSuite { name: String },
+    #[error("failed to read {path}: {source}")]
+    Read { path: Utf8PathBuf, source: std::io::Error },
+    #[error("recipe {recipe} requires the guest binary {name:?}, which was not provided")]
+    BinaryMissing { recipe: String, name: String },
+    #[error("recipe {recipe} does not list {name:?} under `binaries`")]
+    BinaryUnknown { recipe: String, name: String },
 }
 
 /// JSON schema of a recipe as it is written.

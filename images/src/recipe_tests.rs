@@ -23,10 +23,10 @@ fn error_of(text: &str) -> String {
 #[test]
 fn the_shipped_recipe_holds_to_the_guest_contract() {
     let recipe = Recipes::default().load("debian-k3s").unwrap();
-    assert_eq!(recipe.binaries["k3s"], crate::contract::K3S_PATH);
+    assert_eq!(recipe.binaries["k3s"], k3s::paths::BINARY);
     for (unit, env, command) in [
-        (crate::contract::SERVER_UNIT, crate::contract::SERVER_ENV_PATH, "server"),
-        (crate::contract::AGENT_UNIT, crate::contract::AGENT_ENV_PATH, "agent"),
+        (k3s::units::SERVER, k3s::units::SERVER_ENV_PATH, "server"),
+        (k3s::units::AGENT, k3s::units::AGENT_ENV_PATH, "agent"),
     ] {
         let text = String::from_utf8(recipe.files[&format!("/etc/systemd/system/{unit}")].content.clone()).unwrap();
         for line in [
@@ -159,7 +159,7 @@ fn missing_recipe_or_suite_is_reported() {
     assert!(error.contains("\"nowhere\"") && error.contains("debian-k3s"), "{error}");
     assert!(matches!(recipes.load("s").unwrap_err(), RecipeError::NoSuite { .. }));
     let error = recipes.load("/nonexistent/r.yaml").unwrap_err().to_string();
-    assert!(error.contains("could not read /nonexistent/r.yaml"), "{error}");
+    assert!(error.contains("failed to read /nonexistent/r.yaml"), "{error}");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn errors_point_to_their_line() {
         ("name: r\nsuite: bookworm\nunits:\n  enable: [ssh]\n", "r.yaml:4:", "suffix"),
         ("name: r\nsuite: b\nunits:\n  enable: [a.service]\n  mask: [a.service]\n", "r.yaml:4:", "enabled and masked"),
         ("name: r\nsuite: b\nfiles:\n  - path: /a/../b\n    content: x\n", "r.yaml:4:", ".."),
-        ("name: r\nsuite: b\nfiles:\n  - path: /a\n", "r.yaml:4:", "neither"),
+        ("name: r\nsuite: b\nfiles:\n  - path: /a\n", "r.yaml:4:", "either `content` or `source`"),
         ("name: r\nsuite: b\nfiles:\n  - path: /a\n    content: x\n    mode: \"999\"\n", "r.yaml:6:", "999"),
         ("name: r\nsuite: b\nbinaries:\n  k3s: bin/k3s\n", "r.yaml:4:", "bin/k3s"),
         ("name: ../r\nsuite: b\n", "r.yaml:1:", "../r"),

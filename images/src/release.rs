@@ -101,7 +101,6 @@ pub struct ReleaseFile {
     pub path: Utf8PathBuf,
     /// Its SHA-256, hexadecimal.
     pub sha256: String,
-    /// Its length.
     pub bytes: u64,
     /// The absolute path it has in a guest.
     pub guest_path: String,
@@ -274,7 +273,7 @@ impl Release {
         if let Some(reason) = options.only_cached.clone() {
             return Err(DownloadError::OnlyCached { reason });
         }
-        std::fs::create_dir_all(&folder).map_err(DownloadError::io("make", folder.as_path()))?;
+        std::fs::create_dir_all(&folder).map_err(DownloadError::io("create folder", folder.as_path()))?;
         crate::file_system::check_folder_kind(&folder)?;
         let lock_path = folder.join(LOCK);
         let held = lock::exclusive(&lock_path, || on_event(DownloadEvent::Waiting { lock: lock_path.clone() }));
@@ -334,8 +333,8 @@ impl Release {
         }
         let part = wanted.part.as_path();
         std::fs::set_permissions(part, std::fs::Permissions::from_mode(kind.mode()))
-            .map_err(DownloadError::io("set the mode of", part))?;
-        let metadata = std::fs::metadata(part).map_err(DownloadError::io("look at", part))?;
+            .map_err(DownloadError::io("set the permissions of", part))?;
+        let metadata = std::fs::metadata(part).map_err(DownloadError::io("stat", part))?;
         let record = Record {
             version: self.version.clone(),
             arch: self.arch,
@@ -352,7 +351,9 @@ impl Release {
         wanted.forget();
         // The file cannot have been removed: nothing is removed from a folder whose lock is held.
         let lease = lease(folder, name)?.ok_or_else(|| {
-            DownloadError::io("take", path.as_path())(std::io::Error::other("it is gone as soon as it was there"))
+            DownloadError::io("lock", path.as_path())(std::io::Error::other(
+                "the file was removed right after the download",
+            ))
         })?;
         Ok(release_file(path, &record, lease))
     }
@@ -370,23 +371,23 @@ impl Release {
         let metadata = match std::fs::metadata(&path) {
             Ok(metadata) => metadata,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(CacheLookup::Absent),
-            Err(error) => return Err(DownloadError::io("look at", path)(error)),
+            Err(error) => return Err(DownloadError::io("stat", path)(error)),
         };
         let Some(mut record) = read_record(folder, name) else {
-            return Ok(CacheLookup::Damaged("there is no record of its digest".to_owned()));
+            return Ok(CacheLookup::Damaged("its checksum record is missing".to_owned()));
         };
         if (&record.version, record.arch, record.file.as_str()) != (&self.version, self.arch, name) {
-            let what = format!("its record is of {} {} {}", record.file, record.version, record.arch);
+            let what = format!("its record is for {} {} {}", record.file, record.version, record.arch);
             return Ok(CacheLookup::Damaged(what));
         }
         if record.url != url {
-            return Ok(CacheLookup::Damaged(format!("it was fetched from {}", record.url)));
+            return Ok(CacheLookup::Damaged(format!("it was downloaded from {}", record.url)));
         }
         if record.sha256.len() != 64 || !record.sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return Ok(CacheLookup::Damaged("its record holds no digest".to_owned()));
+            return Ok(CacheLookup::Damaged("its record has no valid checksum".to_owned()));
         }
         if metadata.len() != record.bytes {
-            let what = format!("it has {} bytes, {} were recorded", metadata.len(), record.bytes);
+            let what = format!("expected {} bytes, found {}", record.bytes, metadata.len());
             return Ok(CacheLookup::Damaged(what));
         }
         if matches!(kind, Kind::Binary)
@@ -400,12 +401,12 @@ impl Release {
             let digest =
                 digest.map_err(|_| DownloadError::Interrupted)?.map_err(DownloadError::io("read", path.as_path()))?;
             if digest != record.sha256 {
-                return Ok(CacheLookup::Damaged(format!("its sha256 is {digest}, {} was recorded", record.sha256)));
+                return Ok(CacheLookup::Damaged(format!("expected sha256 {}, found {digest}", record.sha256)));
             }
             record.modified_ns = modified_ns(&metadata);
             if let Err(error) = write_record(folder, &record) {
                 // A cache can be used even if it cannot be written to.
-                tracing::warn!(%error, "the cached file is read as a whole at every use");
+                tracing::warn!(%error, "failed to update the record, so the cached file will be verified on every use");
             }
         }
         Ok(CacheLookup::Usable(release_file(path, &record, lease)))

@@ -48,13 +48,13 @@ impl Lease {
         };
         // The file may have been removed after it was opened: `path` then refers to another file or to none.
         let file_id = |meta: std::fs::Metadata| (meta.dev(), meta.ino());
-        let locked = held.file().metadata().map(file_id).map_err(Error::io("look at", path))?;
+        let locked = held.file().metadata().map(file_id).map_err(Error::io("stat", path))?;
         if std::fs::metadata(path).map(file_id).ok() != Some(locked) {
             return Ok(None);
         }
         // The time of last use only matters for `gc`, so the file is usable even if the time cannot be set.
         if let Err(error) = std::fs::File::open(record).and_then(|file| file.set_modified(SystemTime::now())) {
-            tracing::debug!(%record, %error, "could not note the use");
+            tracing::debug!(%record, %error, "failed to record the time of last use");
         }
         Ok(Some(Self(Arc::new(held))))
     }
@@ -63,7 +63,6 @@ impl Lease {
 /// A file of a release in the cache.
 #[derive(Debug, Clone, Serialize)]
 pub struct DownloadInfo {
-    /// The release.
     pub version: String,
     /// The architecture it is for.
     pub arch: Arch,
@@ -120,9 +119,6 @@ pub(crate) fn find(cache: &Utf8Path, version: &str, arch: Arch, names: &[String]
 /// same age, and files without a record, which are unusable. Does the same for stand-ins and container images.
 /// Failures to remove something are listed in the report and
 /// do not abort the collection.
-///
-/// # Errors
-/// Fails if the cache cannot be read.
 pub async fn gc(cache: &Utf8Path, unused_for: Duration) -> Result<GcReport, Error> {
     let cache = cache.to_owned();
     blocking(move || {
@@ -131,7 +127,7 @@ pub async fn gc(cache: &Utf8Path, unused_for: Duration) -> Result<GcReport, Erro
             let relative = folder.strip_prefix(&cache).unwrap_or(&folder).to_owned();
             // The harness creates no symlinks in its cache, so the target of one does not belong to it.
             if folder.ancestors().take_while(|ancestor| *ancestor != cache).any(Utf8Path::is_symlink) {
-                tracing::warn!(%folder, "nothing is removed there: a link leads to it");
+                tracing::warn!(%folder, "skipping a folder that is reached through a symlink");
                 continue;
             }
             if let Err(error) = gc_folder(&folder, &relative, unused_for, &mut report) {
@@ -148,9 +144,9 @@ pub async fn gc(cache: &Utf8Path, unused_for: Duration) -> Result<GcReport, Erro
 fn gc_folder(folder: &Utf8Path, relative: &Utf8Path, unused_for: Duration, report: &mut GcReport) -> Result<(), Error> {
     // The lock file is created if it is missing, so that no download into the folder can begin meanwhile.
     let lock = folder.join(LOCK);
-    std::fs::OpenOptions::new().create(true).append(true).open(&lock).map_err(Error::io("open lock", &lock))?;
+    std::fs::OpenOptions::new().create(true).append(true).open(&lock).map_err(Error::io("open lock file", &lock))?;
     let Some(_held) = lock::try_exclusive(&lock)? else {
-        report.in_use.push(format!("{relative}: being fetched into"));
+        report.in_use.push(format!("{relative}: download in progress"));
         return Ok(());
     };
     let names = names(folder)?;

@@ -9,27 +9,16 @@ use support::files::FileError;
 
 use crate::build::append;
 
-/// Upper bound of a seed's content in bytes; a seed is configuration, not payload.
+/// Upper bound of a seed's content in bytes; a seed holds only configuration.
 const MAX_CONTENT_BYTES: usize = 16 * 1024 * 1024;
 
 /// Why a seed was not written.
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
-    /// A path that is not valid in a seed.
     #[error("seed file path {path:?} {reason}")]
-    Path {
-        /// The path.
-        path: String,
-        /// What is wrong with it.
-        reason: &'static str,
-    },
-    /// The content exceeds the size limit of a seed.
-    #[error("seed holds {bytes} bytes, more than the {MAX_CONTENT_BYTES} a seed may hold")]
-    TooLarge {
-        /// The content's size in bytes.
-        bytes: usize,
-    },
-    /// The file could not be written.
+    Path { path: String, reason: &'static str },
+    #[error("the seed is too large: expected at most {MAX_CONTENT_BYTES} bytes, found {bytes}")]
+    TooLarge { bytes: usize },
     #[error("{0}")]
     Write(#[from] FileError),
 }
@@ -60,11 +49,11 @@ fn check(files: &[SeedFile]) -> Result<(), SeedError> {
     let mut seen = std::collections::BTreeSet::new();
     for file in files {
         let reason = if !file.path.starts_with('/') || file.path.ends_with('/') {
-            Some("is not the absolute path of a file")
+            Some("is not an absolute file path")
         } else if file.path.split('/').skip(1).any(|part| matches!(part, "" | "." | "..")) {
             Some("has an empty, '.' or '..' component")
         } else if file.path == SEED_ID_PATH {
-            Some("is where the seed's identifier goes")
+            Some("is reserved for the seed's identifier")
         } else if !seen.insert(file.path.as_str()) {
             Some("occurs twice")
         } else {

@@ -98,7 +98,7 @@ impl Needs {
             let remedy = if name.starts_with("ld-musl-") {
                 "add musl to `packages`, or link it statically"
             } else {
-                "link it statically, or for Debian's loader"
+                "link it statically or against Debian's loader"
             };
             return Ok(Some(Missing { what: format!("the loader {interpreter}"), remedy: remedy.to_owned() }));
         }
@@ -113,8 +113,12 @@ impl Needs {
             let Some(content) = tree.find(library).map(|path| tree.read(path)).transpose()?.flatten() else { continue };
             let defined = format!("\0{version}\0");
             if !is_added(library) && !content.windows(defined.len()).any(|text| text == defined.as_bytes()) {
-                let remedy = "build it on that release of Debian or an earlier one, or link it statically".to_owned();
-                return Ok(Some(Missing { what: format!("{version} of {library}, which is older there"), remedy }));
+                let remedy =
+                    "build it on the image's Debian release or an earlier one, or link it statically".to_owned();
+                return Ok(Some(Missing {
+                    what: format!("{version} of {library}, but the image has an older version"),
+                    remedy,
+                }));
             }
         }
         Ok(None)
@@ -184,7 +188,10 @@ mod tests {
         assert_eq!(message, "libsqlite3.so.0: add libsqlite3-0 to `packages`");
         let own = &["/opt/lib/libsqlite3.so.0"];
         let message = missing(&[(loader, ""), (libc, "\0GLIBC_2.36\0")], own).unwrap();
-        assert!(message.starts_with("GLIBC_2.38 of libc.so.6, which is older there: build it on"), "{message}");
+        assert!(
+            message.starts_with("GLIBC_2.38 of libc.so.6, but the image has an older version: build it on"),
+            "{message}"
+        );
         assert_eq!(missing(&[(loader, ""), (libc, "\0GLIBC_2.38\0")], own), None);
     }
 

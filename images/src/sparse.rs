@@ -49,9 +49,6 @@ fn append_zeros(crc: u32, count: u64) -> u32 {
 }
 
 /// Copies a file to a new one, in which blocks of zeros are holes.
-///
-/// # Errors
-/// The operating system's error.
 pub fn copy(from: &File, to: &Utf8Path) -> std::io::Result<()> {
     let to = File::create_new(to)?;
     let size = for_each_block(from, |offset, block| to.write_all_at(block, offset))?;

@@ -87,9 +87,6 @@ impl serde::Serialize for StandinPlace {
 }
 
 /// Looks for the stand-in. Nothing is read or written.
-///
-/// # Errors
-/// [`K3sError::StandinMissing`].
 pub fn find() -> Result<StandinPlace, K3sError> {
     find_in(std::env::var(STANDIN_ENV).ok(), std::env::current_exe().ok(), EMBEDDED.is_some())
 }
@@ -140,7 +137,7 @@ fn write_to_cache(program: &[u8], cache: &Utf8Path) -> Result<Utf8PathBuf, K3sEr
         staged.persist(&path).map_err(|failed| failed.error)?;
         Ok(())
     };
-    write().map_err(FileError::of::<K3sError>("lay the k3s stand-in at", path.as_path()))?;
+    write().map_err(FileError::of::<K3sError>("write the k3s stand-in to", path.as_path()))?;
     Ok(path)
 }
 

@@ -50,9 +50,7 @@ pub(crate) const ID_LEN: usize = 32;
 pub struct ImageFiles {
     /// The root file system, raw ext4: the base of overlays, never written to.
     pub root: Utf8PathBuf,
-    /// The kernel.
     pub kernel: Utf8PathBuf,
-    /// The initrd.
     pub initrd: Utf8PathBuf,
 }
 
@@ -69,7 +67,6 @@ pub struct Image {
     pub id: String,
     /// The recipe's name. Several images may have the same.
     pub name: String,
-    /// Its files.
     #[serde(flatten)]
     pub files: ImageFiles,
     /// Digest of the root file system's content; see [`crate::store`].
@@ -82,8 +79,6 @@ pub struct Image {
     #[expect(dead_code, reason = "held, not used: dropping the last clone lets a gc remove the image")]
     lease: Arc<Held>,
 }
-
-/// The store, a folder.
 #[derive(Debug, Clone)]
 pub struct Store {
     dir: Utf8PathBuf,
@@ -113,12 +108,10 @@ impl Store {
         // The store removes unused files from these folders, so none of them may be a symlink to unrelated files.
         let store = Folder::open(&dir).map_err(Error::io("open folder", &dir))?;
         for part in [IMAGES, ROOTFS, CLUSTERS, TMP] {
-            store.folder(part).map_err(Error::io("keep images in", dir.join(part)))?;
+            store.folder(part).map_err(Error::io("store images in", dir.join(part)))?;
         }
         Ok(Self { dir })
     }
-
-    /// The store's folder.
     pub fn dir(&self) -> &Utf8Path {
         &self.dir
     }
@@ -178,7 +171,7 @@ impl Store {
         let folder = self.register(IMAGES, work, &manifest)?;
         let image = self.image(&plan.id)?.ok_or_else(|| Error::Corrupt {
             path: folder,
-            reason: "it was removed while it was registered".to_owned(),
+            reason: "it was removed while being added to the store".to_owned(),
         })?;
         drop(lock);
         on_event(BuildEvent::Built { id: plan.id, elapsed_ms: start.elapsed().as_millis() as u64 });
@@ -187,9 +180,6 @@ impl Store {
 
     /// Installs the packages of `recipe` and `more` into a root file system, unless the store has it already. With it,
     /// an image with any binary takes only seconds.
-    ///
-    /// # Errors
-    /// As [`Store::ensure`].
     pub async fn ensure_packages(
         &self,
         recipe: &Recipe,
@@ -210,7 +200,9 @@ impl Store {
     async fn builder(&self, runner: &dyn ToolRunner, on_event: OnEvent<'_>) -> Result<Builder, Error> {
         let builder = Builder::here(&TempFolder::new(&self.dir)?.dir, runner).await?;
         if builder == Builder::RootOfContainer {
-            on_event(BuildEvent::Step { what: "build without namespaces, which this root may not make".to_owned() });
+            on_event(BuildEvent::Step {
+                what: "building without namespaces: root is not permitted to create them here".to_owned(),
+            });
         }
         Ok(builder)
     }
@@ -269,7 +261,7 @@ impl Store {
                 // Either the artifact is damaged, or it has been removed since its folder was seen.
                 return match Manifest::load(&folder)? {
                     None => Ok(None),
-                    Some(_) => Err(Error::Corrupt { path: folder, reason: "its lease file is gone".to_owned() }),
+                    Some(_) => Err(Error::Corrupt { path: folder, reason: "the lease file is missing".to_owned() }),
                 };
             }
             Err(error) => return Err(error),
@@ -281,7 +273,7 @@ impl Store {
         }
         // The time of last use only matters for `gc`, so the image is usable even if the time cannot be set.
         if let Err(error) = std::fs::File::open(&path).and_then(|file| file.set_modified(SystemTime::now())) {
-            tracing::debug!(%path, %error, "could not note the use");
+            tracing::debug!(%path, %error, "failed to record the time of last use");
         }
         Ok(Some((folder, manifest, lease)))
     }

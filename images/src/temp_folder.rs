@@ -23,7 +23,7 @@ impl TempFolder {
         // Images are world-readable, so that another user's lab can share the store.
         let work = Self { dir: path };
         std::fs::set_permissions(&work.dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))
-            .map_err(Error::io("set mode of", &work.dir))?;
+            .map_err(Error::io("set the permissions of", &work.dir))?;
         Ok(work)
     }
 
@@ -46,7 +46,7 @@ impl Drop for TempFolder {
         // After registration, the folder has been renamed away. After a failure, the next build removes anything that
         // cannot be removed here.
         if let Err(error) = remove_tree(&self.dir) {
-            tracing::warn!(path = %self.dir, %error, "could not remove a build's leftovers");
+            tracing::warn!(path = %self.dir, %error, "failed to remove a build's temporary files");
         }
     }
 }

@@ -53,8 +53,6 @@ impl ToolCommand {
             deadline: None,
         }
     }
-
-    /// Adds arguments.
     #[must_use]
     pub fn args<I, S>(mut self, args: I) -> Self
     where
@@ -64,15 +62,11 @@ impl ToolCommand {
         self.args.extend(args.into_iter().map(Into::into));
         self
     }
-
-    /// Sets the deadline.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = Some(deadline);
         self
     }
-
-    /// Sets the log file.
     #[must_use]
     pub fn log(mut self, log: impl Into<Utf8PathBuf>) -> Self {
         self.log = Some(log.into());
@@ -101,9 +95,9 @@ impl ToolExit {
 impl std::fmt::Display for ToolExit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.code, self.signal) {
-            (Some(code), _) => write!(f, "exited {code}"),
-            (None, Some(signal)) => write!(f, "killed by signal {signal}"),
-            (None, None) => f.write_str("ended in an unknown way"),
+            (Some(code), _) => write!(f, "exited with status {code}"),
+            (None, Some(signal)) => write!(f, "was killed by signal {signal}"),
+            (None, None) => f.write_str("exited with an unknown status"),
         }
     }
 }
@@ -111,38 +105,15 @@ impl std::fmt::Display for ToolExit {
 /// Why a tool did not run to completion.
 #[derive(Debug, thiserror::Error)]
 pub enum ToolError {
-    /// The program is not on this machine.
     #[error("{program} not found on this machine")]
-    NotFound {
-        /// The program asked for.
-        program: String,
-    },
-    /// The program exists but could not be started.
-    #[error("could not start {program}: {reason}")]
-    Start {
-        /// The program asked for.
-        program: String,
-        /// The operating system's error.
-        reason: String,
-    },
-    /// The deadline passed and the tool was terminated.
-    #[error("{name} did not end within {deadline:?}{}", tail_block(.output_tail))]
-    DeadlineExceeded {
-        /// The command's name.
-        name: String,
-        /// The deadline it had.
-        deadline: Duration,
-        /// The end of its output.
-        output_tail: String,
-    },
+    NotFound { program: String },
+    #[error("failed to start {program}: {reason}")]
+    Start { program: String, reason: String },
+    #[error("{name} timed out after {deadline:?}{}", tail_block(.output_tail))]
+    DeadlineExceeded { name: String, deadline: Duration, output_tail: String },
     /// The runner is shutting down or otherwise cannot serve.
-    #[error("{name} was not run to its end: {reason}")]
-    Aborted {
-        /// The command's name.
-        name: String,
-        /// Why the tool was not run to completion.
-        reason: String,
-    },
+    #[error("{name} was aborted: {reason}")]
+    Aborted { name: String, reason: String },
 }
 
 /// Formats a tool's last lines as an indented block to append to a message. Empty if there are none.

@@ -40,7 +40,10 @@ pub(crate) fn links(
         };
         let Some((path, text)) = file else {
             if asked_for {
-                return Err(lacks("unit", "name the package that brings it, or lay it over the tree with `files`"));
+                return Err(lacks(
+                    "unit",
+                    "add the package that provides it to `packages`, or add the unit file with `files`",
+                ));
             }
             continue;
         };
@@ -53,7 +56,7 @@ pub(crate) fn links(
         }
         let own_links = install.links(&name);
         if asked_for && own_links.is_empty() && install.also.is_empty() {
-            return Err(lacks("default instance of", "enable one by its name, such as `getty@tty1.service`"));
+            return Err(lacks("default instance of", "enable a specific instance, such as `getty@tty1.service`"));
         }
         links.extend(own_links.into_iter().map(|link| (format!("{SYSTEM_DIR}/{link}"), path.clone())));
         todo.extend(install.also.into_iter().map(|unit| (unit, false)));
@@ -236,15 +239,18 @@ mod tests {
     #[test]
     fn a_unit_that_cannot_be_enabled_is_an_error() {
         let missing = links(&recipe(&["nowhere.service"], &[]), networkd).unwrap_err().to_string();
-        assert!(missing.contains("has no unit nowhere.service: name the package"), "{missing}");
+        assert!(missing.contains("has no unit nowhere.service: add the package"), "{missing}");
         let fixed = links(&recipe(&["static.service"], &[]), networkd).unwrap_err().to_string();
         assert!(fixed.contains("cannot be enabled"), "{fixed}");
         let mut unmasked = recipe(&["static.service"], &[]);
         unmasked.units.unmasked = unmasked.units.enable.clone();
         assert_eq!(links(&unmasked, networkd).unwrap(), BTreeMap::new(), "it starts as soon as nothing masks it");
         let template = links(&recipe(&["wg-quick@.service"], &[]), networkd).unwrap_err().to_string();
-        assert!(template.contains("has no default instance of wg-quick@.service: enable one"), "{template}");
+        assert!(
+            template.contains("has no default instance of wg-quick@.service: enable a specific instance"),
+            "{template}"
+        );
         let nowhere = links(&recipe(&["nowhere@a.service"], &[]), networkd).unwrap_err().to_string();
-        assert!(nowhere.contains("has no unit nowhere@a.service: name the package"), "{nowhere}");
+        assert!(nowhere.contains("has no unit nowhere@a.service: add the package"), "{nowhere}");
     }
 }

@@ -182,7 +182,7 @@ impl JsonSchema for AirgapImages {
 
     fn json_schema(_: &mut SchemaGenerator) -> Schema {
         json_schema!({
-            "description": "The tarball of images laid into every guest for k3s to import: `release` (the one of the k3s release \
+            "description": "The image tarball that is copied into every guest for k3s to import: `release` (from the k3s release \
                             under test), release:VERSION, file:/path/to/images.tar.zst or none.",
             "type": "string",
             "pattern": concat!(
@@ -200,9 +200,6 @@ pub struct OneOrSeveral;
 
 impl OneOrSeveral {
     /// Serializes as a list only if there are several sources.
-    ///
-    /// # Errors
-    /// The serializer's.
     pub fn serialize<S: Serializer>(images: &AirgapImages, serializer: S) -> Result<S::Ok, S::Error> {
         images.serialize(serializer)
     }

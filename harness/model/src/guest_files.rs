@@ -16,7 +16,6 @@ pub struct GuestFile {
     pub sha256: String,
     /// Its absolute path in the guest.
     pub guest_path: String,
-    /// Permission bits.
     pub mode: u32,
 }
 
@@ -27,7 +26,6 @@ pub struct SeedFile {
     pub path: String,
     /// Permission bits, such as `0o600`.
     pub mode: u32,
-    /// Content.
     pub content: Vec<u8>,
 }
 

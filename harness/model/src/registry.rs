@@ -60,7 +60,7 @@ impl fmt::Display for Registry {
 
 support::string_type!(
     Registry,
-    "A container registry, as images name it: docker.io, registry.example:5000.",
+    "A container registry as it appears in image names, such as docker.io or registry.example:5000.",
     "^[A-Za-z0-9.-]+(:[0-9]+)?$"
 );
 

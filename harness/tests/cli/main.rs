@@ -84,9 +84,9 @@ fn a_plan_checks_the_inputs_of_a_run() {
     plan(&["--k3s", "file:/etc/passwd"]).code(3).stderr(predicate::str::contains("/etc/passwd is not an ELF program"));
     // A missing file may not have been built yet, or may exist on the machine that does the run.
     for (option, value, why) in [
-        ("--k3s", "file:./nope.tar", "a run would fail: could not read ./nope.tar"),
-        ("--airgap-images", "file:./nope.tar", "a run would fail: could not read ./nope.tar"),
-        ("--image", "nosuch", "a run would be refused: reading the recipe: there is no recipe \"nosuch\""),
+        ("--k3s", "file:./nope.tar", "a run would fail: failed to read ./nope.tar"),
+        ("--airgap-images", "file:./nope.tar", "a run would fail: failed to read ./nope.tar"),
+        ("--image", "nosuch", "a run would be refused: reading the recipe: recipe \"nosuch\" not found"),
         ("--k3s", "standin", "a run would be refused: a step needs $NOT_SET_HERE, which is not set here"),
         ("--k3s", "standin", "step 3: made.yaml is not there yet"),
     ] {
@@ -96,7 +96,7 @@ fn a_plan_checks_the_inputs_of_a_run() {
         .args(["plan", "simple", "--no-measure", "--k3s", "standin"])
         .env("HARNESS_STANDIN", "/nope")
         .assert();
-    missing.success().stdout(predicate::str::contains("a run would fail: could not read /nope"));
+    missing.success().stdout(predicate::str::contains("a run would fail: failed to read /nope"));
 }
 
 #[test]

@@ -114,7 +114,7 @@ fn a_failed_air_gap_download_names_its_url_and_both_alternatives() {
         text.contains(&format!("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded from {url}")),
         "{text}"
     );
-    assert!(text.contains("answered 404 Not Found"), "{text}");
+    assert!(text.contains("returned 404 Not Found"), "{text}");
     let hint = text.lines().find(|line| line.starts_with("hint: ")).unwrap();
     assert!(hint.contains(&url) && hint.contains("--airgap-images file:") && hint.contains("--airgap-images none"));
     let asked = site.join().unwrap();
@@ -125,10 +125,10 @@ fn a_failed_air_gap_download_names_its_url_and_both_alternatives() {
 fn an_invalid_base_url_or_image_source_is_a_usage_error() {
     let dir = tempfile::tempdir().unwrap();
     for (flags, expected) in [
-        (["--k3s-base-url", "ftp://mirror/k3s"], "its scheme is ftp"),
-        (["--k3s-base-url", "mirror"], "\"mirror\" is no http or https URL"),
-        (["--airgap-images", "file:./images.zip"], "its name has to end in one of .tar, "),
-        (["--k3s", "standin"], "standin is no release"),
+        (["--k3s-base-url", "ftp://mirror/k3s"], "unsupported scheme ftp"),
+        (["--k3s-base-url", "mirror"], "invalid URL \"mirror\""),
+        (["--airgap-images", "file:./images.zip"], "expected a file name that ends in one of .tar, "),
+        (["--k3s", "standin"], "standin is not a release"),
     ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_harness"));
         std::fs::write(dir.path().join("gap.yaml"), GAP).unwrap();
@@ -228,8 +228,8 @@ fn cached_downloads_are_used_only_for_their_own_mirror() {
     let text = run(&["--k3s-base-url", &other], 3);
     served.join().unwrap();
     let hint = text.lines().find(|line| line.starts_with("hint: ")).unwrap();
-    let path = hint.rsplit_once("--k3s file:").unwrap().1.trim_end_matches(" uses it");
-    assert!(hint.contains("fetched from another server") && std::fs::exists(path).unwrap(), "{hint}");
+    let path = hint.rsplit_once("--k3s file:").unwrap().1;
+    assert!(hint.contains("from another server") && std::fs::exists(path).unwrap(), "{hint}");
 }
 
 /// A step under `during` has the same needs as any other.
@@ -265,7 +265,7 @@ fn step_requirements_are_checked_before_anything_starts() {
     // A skipped step needs nothing, so the run fails later, on the missing k3s.
     for step in [license, upgrade] {
         let (output, _) = run(step, &["--until-step", "0"]);
-        assert!(failed(&dir, &output, 3).contains("could not read "), "{step}");
+        assert!(failed(&dir, &output, 3).contains("failed to read "), "{step}");
     }
 }
 
@@ -336,7 +336,7 @@ fn proxy_variables_are_followed() {
     });
     let variables = [("HARNESS_K3S_BASE_URL", "http://k3s.invalid/r"), ("http_proxy", proxy.as_str())];
     let text = failed(&dir, &run(&dir, &variables).output().unwrap(), 3);
-    assert!(text.contains("answered 403 Forbidden"), "{text}");
+    assert!(text.contains("returned 403 Forbidden"), "{text}");
     let line = served.join().unwrap();
     assert!(line.starts_with("GET http://k3s.invalid/r/v9.9.9%2Bk3s1/sha256sum-"), "{line}");
 }
@@ -417,7 +417,7 @@ fn https_is_verified_and_never_downgraded() {
     });
     let trusted = [("HARNESS_K3S_BASE_URL", base.as_str()), ("SSL_CERT_FILE", ca_file.to_str().unwrap())];
     let text = failed(&dir, &run(&dir, &trusted).output().unwrap(), 3);
-    let expected = "k3s redirects from https to http, to http://127.0.0.1:1/k3s, which is not followed";
+    let expected = "k3s redirects from https to http (http://127.0.0.1:1/k3s), which is not allowed";
     assert!(text.contains(expected) || text.contains(&expected.replacen("k3s", "k3s-arm64", 1)), "{text}");
 
     // The same server, for a client that does not trust its authority.

@@ -69,7 +69,7 @@ fn a_disk_with_too_little_space_is_refused_before_anything_starts() {
     let output = command.output().unwrap();
     let printed = text(&output);
     assert_eq!(output.status.code(), Some(3), "{printed}");
-    assert!(printed.contains("no space left for it: ") && printed.contains("MiB are needed"), "{printed}");
+    assert!(printed.contains("not enough disk space in ") && printed.contains("MiB needed"), "{printed}");
 }
 
 /// A folder in the mount namespace of a running harness. It can be read until this is dropped, even after the run has ended.

@@ -75,7 +75,7 @@ impl Client {
         Self { http: self.http.clone(), has_authorities: self.has_authorities, options: self.options.clone(), request }
     }
 
-    /// Who wants a client of `url` to authenticate, and how: the URL after all redirects, and its `WWW-Authenticate`.
+    /// Follows the redirects of `url`. Returns the final URL and its `WWW-Authenticate` challenges.
     pub(crate) async fn challenges(&self, url: &Url) -> Result<(Url, Vec<String>), DownloadError> {
         let (target, response) = self.retried(url, &drop, || self.follow(url, None)).await?;
         let values = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
@@ -118,7 +118,8 @@ impl Client {
             }
             target = next_hop(&asked, &target, response.headers())?;
         }
-        let reason = format!("more than {} times, at last to {}", self.options.max_redirects, public_url(&target));
+        let reason =
+            format!("more than {} times, most recently to {}", self.options.max_redirects, public_url(&target));
         Err(DownloadError::Redirect { url: asked, reason })
     }
 
@@ -192,7 +193,7 @@ impl Client {
     /// Downloads a text of at most `max_bytes` into memory.
     pub(super) async fn text(&self, url: &Url, max_bytes: u64, on_event: OnEvent<'_>) -> Result<String, DownloadError> {
         String::from_utf8(self.bytes(url, max_bytes, on_event).await?)
-            .map_err(|_| DownloadError::Sums { url: public_url(url), reason: "it is not text".to_owned() })
+            .map_err(|_| DownloadError::Sums { url: public_url(url), reason: "the file is not UTF-8 text".to_owned() })
     }
 
     /// Downloads at most `max_bytes` into memory.
@@ -235,7 +236,7 @@ impl Answer {
 
     /// Describes a 206 or 416 response to a request for the entire file, for an error message.
     pub(super) fn describe_unexpected_range(&self) -> String {
-        format!("{} to a request for the whole", self.response.status())
+        format!("expected the whole file, found status {}", self.response.status())
     }
 
     /// The length of the body in bytes, if the server states it.
@@ -261,7 +262,7 @@ impl Answer {
             Some(coding) if coding.eq_ignore_ascii_case("identity") => Ok(()),
             Some(coding) => Err(DownloadError::Protocol {
                 url: self.url.clone(),
-                reason: format!("a body in the coding {coding:?} that was not asked for"),
+                reason: format!("unexpected content encoding {coding:?}"),
             }),
         }
     }
@@ -308,13 +309,13 @@ pub(crate) fn public_url(url: &Url) -> String {
 /// The target of a redirect. Refuses a change from https to http, and schemes other than these.
 fn next_hop(asked: &str, from: &Url, headers: &HeaderMap) -> Result<Url, DownloadError> {
     let fail = |reason: String| DownloadError::Redirect { url: asked.to_owned(), reason };
-    let location = headers.get(header::LOCATION).ok_or_else(|| fail("without saying where to".to_owned()))?;
-    let location = location.to_str().map_err(|_| fail("to an address that is no text".to_owned()))?;
-    let to = from.join(location).map_err(|error| fail(format!("to an address that is none: {error}")))?;
+    let location = headers.get(header::LOCATION).ok_or_else(|| fail("without a Location header".to_owned()))?;
+    let location = location.to_str().map_err(|_| fail("to a URL with invalid characters".to_owned()))?;
+    let to = from.join(location).map_err(|error| fail(format!("to an invalid URL: {error}")))?;
     match (from.scheme(), to.scheme()) {
-        ("https", "http") => Err(fail(format!("from https to http, to {}, which is not followed", public_url(&to)))),
+        ("https", "http") => Err(fail(format!("from https to http ({}), which is not allowed", public_url(&to)))),
         (_, "http" | "https") if to.has_host() => Ok(to),
-        (_, scheme) => Err(fail(format!("to a {scheme} address, which is not followed"))),
+        (_, scheme) => Err(fail(format!("to a URL with the unsupported scheme {scheme}"))),
     }
 }
 
@@ -345,9 +346,9 @@ mod tests {
         assert_eq!(hop("https://a/x/k3s", "//b/y?sig=1").unwrap(), "https://b/y?sig=1");
         assert_eq!(hop("http://a/x", "https://b/").unwrap(), "https://b/");
         let error = hop("https://a/x", "http://b/y?sig=1").unwrap_err();
-        assert_eq!(error, "https://a/x redirects from https to http, to http://b/y, which is not followed");
-        assert!(hop("https://a/x", "file:///etc/passwd").unwrap_err().contains("to a file address"));
-        assert!(hop("https://a/x", "https://[").unwrap_err().contains("an address that is none"));
+        assert_eq!(error, "https://a/x redirects from https to http (http://b/y), which is not allowed");
+        assert!(hop("https://a/x", "file:///etc/passwd").unwrap_err().contains("unsupported scheme file"));
+        assert!(hop("https://a/x", "https://[").unwrap_err().contains("an invalid URL"));
     }
 
     #[test]

@@ -19,34 +19,15 @@ pub enum DownloadError {
     /// The file is not in the cache, and nothing may be downloaded: see
     /// [`Options::only_cached`](super::Options::only_cached).
     #[error("{reason}")]
-    OnlyCached {
-        /// Why downloads are disabled.
-        reason: String,
-    },
-    /// The value of a proxy variable cannot be used.
-    #[error("{variable} names no usable proxy: {reason}")]
-    Proxy {
-        /// The variable.
-        variable: &'static str,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The HTTP client could not be created.
-    #[error("the http client cannot be set up: {reason}")]
-    Client {
-        /// The reason.
-        reason: String,
-    },
-    /// There is no certificate authority to trust.
-    #[error("{url} cannot be trusted: this host has no certificate authorities (apt-get install ca-certificates)")]
-    NoAuthorities {
-        /// The URL.
-        url: String,
-    },
-    /// No connection could be made.
-    #[error("no connection to the server of {url}{}: {reason}", via(.proxy.as_deref()))]
+    OnlyCached { reason: String },
+    #[error("invalid proxy in {variable}: {reason}")]
+    Proxy { variable: &'static str, reason: String },
+    #[error("failed to set up the HTTP client: {reason}")]
+    Client { reason: String },
+    #[error("failed to verify {url}: this host has no CA certificates; try `apt-get install ca-certificates`")]
+    NoAuthorities { url: String },
+    #[error("failed to connect to {url}{}: {reason}", via(.proxy.as_deref()))]
     Connect {
-        /// The URL.
         url: String,
         /// The proxy that was to be used, if any.
         proxy: Option<String>,
@@ -55,127 +36,65 @@ pub enum DownloadError {
         /// Whether another attempt may succeed.
         class: Class,
     },
-    /// The server did not respond, or the response stalled.
-    #[error("{url} stalled: {} within {} s", if *.began { "next to nothing came" } else { "no answer came" }, .after.as_secs_f64())]
+    #[error("{url} stalled: {} within {} s", if *.began { "almost no data received" } else { "no response" }, .after.as_secs_f64())]
     Stalled {
-        /// The URL.
         url: String,
         /// Whether the body had begun.
         began: bool,
-        /// How long the client waited.
         after: Duration,
     },
-    /// The connection closed before the response was complete.
-    #[error("the connection broke while {url} was read: {reason}")]
-    Broken {
-        /// The URL.
-        url: String,
-        /// How the response ended.
-        reason: String,
-    },
+    #[error("connection lost while reading {url}: {reason}")]
+    Broken { url: String, reason: String },
     /// The partial file cannot be resumed; the next attempt starts from the beginning.
-    #[error("{url} cannot be continued: {reason}")]
-    NotResumable {
-        /// The URL.
-        url: String,
-        /// What the server now sends differently.
-        reason: String,
-    },
-    /// The response violates the HTTP protocol.
-    #[error("{url} gave a wrong answer: {reason}")]
-    Protocol {
-        /// The URL.
-        url: String,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The server returned an error status.
-    #[error("{url} answered {status}{}", wait(.retry_after.as_ref()))]
+    #[error("failed to resume the download of {url}: {reason}")]
+    NotResumable { url: String, reason: String },
+    #[error("invalid response from {url}: {reason}")]
+    Protocol { url: String, reason: String },
+    #[error("{url} returned {status}{}", wait(.retry_after.as_ref()))]
     Status {
-        /// The URL.
         url: String,
-        /// The status line's code and reason.
         status: String,
-        /// The code.
         code: u16,
         /// How long the server asks to wait (RFC 9110, 10.2.3).
         retry_after: Option<Duration>,
         /// Whether another attempt may succeed.
         class: Class,
     },
-    /// The server redirects too often, or to an address that is not followed.
     #[error("{url} redirects {reason}")]
     Redirect {
-        /// The URL that was asked for.
         url: String,
         /// Where to, and why that is not followed.
         reason: String,
     },
-    /// The file exceeds the size limit for its kind.
     #[error("{url} exceeds the limit of {limit} bytes")]
-    TooLarge {
-        /// The URL.
-        url: String,
-        /// The limit.
-        limit: u64,
-    },
-    /// The release's list of digests cannot be parsed.
-    #[error("{url} is no list of sha256 sums: {reason}")]
-    Sums {
-        /// The URL.
-        url: String,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// The list of digests does not name the file.
+    TooLarge { url: String, limit: u64 },
+    #[error("invalid sha256 checksum file {url}: {reason}")]
+    Sums { url: String, reason: String },
     #[error("{url} does not list {name}")]
     NotListed {
-        /// The list's URL.
         url: String,
         /// The file, or several of which one would be enough.
         name: String,
     },
-    /// The content is not the one that was published.
-    #[error("{url} is not what was published: its sha256 is {found}, the release's list says {expected}{note}")]
+    #[error("checksum mismatch for {url}: expected sha256 {expected}, found {found}{note}")]
     Digest {
-        /// The URL.
         url: String,
-        /// The digest of the downloaded content.
         found: String,
-        /// The digest in the list.
         expected: String,
         /// A remark if the content is empty or looks like a web page; otherwise empty.
         note: &'static str,
     },
-    /// The content is what was published, but it is not a program for the guests.
-    #[error("what {url} serves is no program for the guests: {source}")]
-    Elf {
-        /// The URL.
-        url: String,
-        /// What is wrong with it.
-        source: ElfError,
-    },
-    /// A file operation failed.
+    #[error("the file at {url} cannot run in the guests: {source}")]
+    Elf { url: String, source: ElfError },
     #[error("{0}")]
     Io(#[from] FileError),
     /// The cache's folder cannot hold downloads.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// The download's lock file could not be locked.
-    #[error("could not lock the download: {reason}")]
-    Lock {
-        /// The error message.
-        reason: String,
-    },
-    /// A registry's way to log in does not work.
+    #[error("failed to lock the download: {reason}")]
+    Lock { reason: String },
     #[error("failed to log in to {url}: {reason}")]
-    Login {
-        /// The registry.
-        url: String,
-        /// What is wrong.
-        reason: &'static str,
-    },
-    /// The program is shutting down.
+    Login { url: String, reason: &'static str },
     #[error("interrupted")]
     Interrupted,
 }
@@ -185,7 +104,7 @@ fn via(proxy: Option<&str>) -> String {
 }
 
 fn wait(retry_after: Option<&Duration>) -> String {
-    retry_after.map_or_else(String::new, |wait| format!(" and asks to wait {} s", wait.as_secs()))
+    retry_after.map_or_else(String::new, |wait| format!(" (retry after {} s)", wait.as_secs()))
 }
 
 impl DownloadError {
@@ -245,7 +164,7 @@ fn is_transient_connect_error(io: Option<ErrorKind>, timed_out: bool) -> bool {
 
 fn innermost_message(error: &reqwest::Error) -> String {
     let reasons: Vec<String> = causes(error).skip(1).map(ToString::to_string).collect();
-    reasons.last().cloned().unwrap_or_else(|| "no reason was given".to_owned()).to_lowercase()
+    reasons.last().cloned().unwrap_or_else(|| "unknown error".to_owned()).to_lowercase()
 }
 
 #[cfg(test)]

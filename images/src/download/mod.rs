@@ -45,7 +45,6 @@ pub struct Options {
     pub max_redirects: u32,
     /// How often and after which pauses transient errors are retried.
     pub policy: Policy,
-    /// The proxies.
     pub proxies: ProxyVars,
 }
 
@@ -96,25 +95,17 @@ impl Options {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DownloadEvent {
     /// The file is in the cache.
-    Cached {
-        /// The file.
-        path: Utf8PathBuf,
-    },
+    Cached { path: Utf8PathBuf },
     /// Another process is downloading the same file.
-    Waiting {
-        /// The lock that is waited for.
-        lock: Utf8PathBuf,
-    },
+    Waiting { lock: Utf8PathBuf },
     /// A file in the cache differs from its record and is downloaded again.
     Damaged {
-        /// The file.
         path: Utf8PathBuf,
         /// What differs.
         reason: String,
     },
     /// The server has started sending.
     Started {
-        /// The URL.
         url: String,
         /// Bytes that were already on disk.
         resumed_from: u64,
@@ -130,7 +121,6 @@ pub enum DownloadEvent {
     },
     /// An attempt failed and another follows.
     Retrying {
-        /// The URL.
         url: String,
         /// The number of the attempt that failed, from 1.
         attempt: u32,
@@ -140,17 +130,9 @@ pub enum DownloadEvent {
         pause: Duration,
     },
     /// A resumed download has the wrong digest; the file is downloaded again from the start.
-    Restarted {
-        /// The URL.
-        url: String,
-    },
+    Restarted { url: String },
     /// The file is complete, has the published digest, and is in the cache.
-    Finished {
-        /// The file.
-        path: Utf8PathBuf,
-        /// Its length.
-        bytes: u64,
-    },
+    Finished { path: Utf8PathBuf, bytes: u64 },
 }
 
 /// The callback that receives a download's events. It is called often and must not block.

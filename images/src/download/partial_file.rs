@@ -173,7 +173,7 @@ async fn attempt(client: &Client, wanted: &DownloadTarget, on_event: OnEvent<'_>
     writer.flush().await?;
     match total {
         Some(total) if received != total => {
-            let reason = format!("{received} of {total} bytes came");
+            let reason = format!("received {received} of {total} bytes");
             Err(DownloadError::Broken { url: answer.url().to_owned(), reason })
         }
         _ => Ok(start > 0),
@@ -189,22 +189,24 @@ fn body_offset(answer: &Answer, partial: Option<&(u64, Note)>) -> Result<u64, Do
         (200, _) => Ok(0),
         (206, Some((offset, note))) => {
             let Some((start, total)) = answer.content_range() else {
-                return differs("the server does not say which part it sends".to_owned());
+                return differs("the response has no valid Content-Range".to_owned());
             };
             if start != *offset {
-                return differs(format!("byte {offset} was asked for and byte {start} comes"));
+                return differs(format!("expected the response to start at byte {offset}, found {start}"));
             }
             if let (Some(before), Some(now)) = (note.total, total)
                 && before != now
             {
-                return differs(format!("it was {before} bytes long and is {now}"));
+                return differs(format!("the file size changed from {before} to {now} bytes"));
             }
             match (&note.validator, answer.validator()) {
-                (Some(before), Some(now)) if *before != now => differs(format!("it was {before} and is {now}")),
+                (Some(before), Some(now)) if *before != now => {
+                    differs(format!("the file changed on the server (from {before} to {now})"))
+                }
                 _ => Ok(start),
             }
         }
-        (416, Some((offset, _))) => differs(format!("it has no byte {offset}")),
+        (416, Some((offset, _))) => differs(format!("offset {offset} is past the end of the file")),
         (_, None) | (_, Some(_)) => {
             Err(DownloadError::Protocol { url: url(), reason: answer.describe_unexpected_range() })
         }
@@ -279,8 +281,8 @@ async fn sync_and_hash(path: &Utf8Path, lock: Arc<Held>) -> Result<(String, u64,
 
 fn content_remark(head: &[u8]) -> &'static str {
     match head.iter().find(|byte| !byte.is_ascii_whitespace()) {
-        None => " (it is empty)",
-        Some(b'<') => " (it looks like a web page)",
+        None => " (the file is empty)",
+        Some(b'<') => " (the file looks like a web page)",
         Some(_) => "",
     }
 }

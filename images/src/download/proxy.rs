@@ -83,7 +83,9 @@ fn parse(text: &str, variable: &'static str) -> Result<Url, DownloadError> {
     let url = Url::parse(&full).map_err(|error| fail(error.to_string()))?;
     match url.scheme() {
         "http" | "https" if url.has_host() => Ok(url),
-        scheme => Err(fail(format!("proxies of kind {scheme} are not spoken to, only http and https ones"))),
+        scheme => Err(fail(format!(
+            "unsupported scheme {scheme}; expected an http or https URL, such as http://proxy.example:3128"
+        ))),
     }
 }
 
@@ -114,7 +116,7 @@ mod tests {
         let error = check(&[("all_proxy", "socks5://me:secret@p:1")], "https://k3s.example/").unwrap_err();
         assert_eq!(
             error,
-            "all_proxy names no usable proxy: proxies of kind socks5 are not spoken to, only http and https ones"
+            "invalid proxy in all_proxy: unsupported scheme socks5; expected an http or https URL, such as http://proxy.example:3128"
         );
     }
 

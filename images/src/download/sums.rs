@@ -21,17 +21,17 @@ impl Sums {
             }
             let (digest, name) = entry(line).ok_or_else(|| {
                 let start: String = line.chars().take(40).collect();
-                format!("line {} is {start:?}", index + 1)
+                format!("failed to parse line {}: {start:?}", index + 1)
             })?;
             if sums.len() >= MAX_ENTRIES {
-                return Err(format!("it has more than {MAX_ENTRIES} lines"));
+                return Err(format!("more than {MAX_ENTRIES} entries"));
             }
             let digest = digest.to_ascii_lowercase();
             if sums.insert(name.to_owned(), digest.clone()).is_some_and(|other| other != digest) {
-                return Err(format!("it gives two digests for {name}"));
+                return Err(format!("conflicting checksums for {name}"));
             }
         }
-        if sums.is_empty() { Err("it is empty".to_owned()) } else { Ok(Self(sums)) }
+        if sums.is_empty() { Err("the file is empty".to_owned()) } else { Ok(Self(sums)) }
     }
 
     /// The digest of `name`.
@@ -62,13 +62,13 @@ mod tests {
     #[test]
     fn malformed_lists_are_rejected() {
         let digest = "0".repeat(64);
-        assert_eq!(Sums::parse("").unwrap_err(), "it is empty");
-        assert!(Sums::parse("<!DOCTYPE html>\n").unwrap_err().contains("line 1 is \"<!DOCTYPE html>\""));
+        assert_eq!(Sums::parse("").unwrap_err(), "the file is empty");
+        assert!(Sums::parse("<!DOCTYPE html>\n").unwrap_err().contains("line 1: \"<!DOCTYPE html>\""));
         assert!(Sums::parse(&format!("{digest} k3s\n")).is_err(), "one blank");
         assert!(Sums::parse(&format!("{}é  k3s\n", "0".repeat(63))).is_err());
         let twice = format!("{digest}  k3s\n{}  k3s\n", "1".repeat(64));
-        assert_eq!(Sums::parse(&twice).unwrap_err(), "it gives two digests for k3s");
+        assert_eq!(Sums::parse(&twice).unwrap_err(), "conflicting checksums for k3s");
         let long: String = (0..=MAX_ENTRIES).map(|n| format!("{digest}  f{n}\n")).collect();
-        assert!(Sums::parse(&long).unwrap_err().contains("more than 1000 lines"));
+        assert!(Sums::parse(&long).unwrap_err().contains("more than 1000 entries"));
     }
 }

@@ -137,7 +137,7 @@ async fn cluster_is_either_complete_or_absent() {
     std::fs::write(&memory, "all 0f it").unwrap();
     std::fs::File::options().write(true).open(&memory).unwrap().set_modified(kept).unwrap();
     let error = cluster.check().unwrap_err().to_string();
-    assert!(error.contains("a.memory has digest"), "{error}");
+    assert!(error.contains("wrong checksum for a.memory"), "{error}");
     drop(cluster);
     assert!(store.discard_cluster(&name().id, None).unwrap());
     assert!(store.cluster(&name().id).unwrap().is_none());

@@ -33,19 +33,19 @@ impl Source {
         place: &[Segment],
     ) -> Result<Vec<u8>, RecipeError> {
         support::files::read_beneath(folder, Utf8Path::new(name)).map_err(|error| {
-            YamlError::at(&self.text, &self.file, place, format!("{name:?} cannot be read: {error}"))
+            YamlError::at(&self.text, &self.file, place, format!("failed to read {name:?}: {error}"))
                 .expected("a file in the recipe's own folder or below it")
                 .into()
         })
     }
 }
 
-/// What an image is made of.
+/// The contents of a guest image.
 #[derive(Debug, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(title = "Recipe", rename = "Recipe")]
 pub(super) struct Raw {
-    /// Its name, also the name of its file.
+    /// The recipe's name, which is also its file name.
     pub(super) name: String,
     /// A recipe that this one extends: a name, or a path in this recipe's folder or below it.
     pub(super) extends: Option<String>,
@@ -57,7 +57,7 @@ pub(super) struct Raw {
     /// Debian packages.
     #[serde(default)]
     pub(super) packages: Vec<String>,
-    /// Paths of packages to leave out (dpkg's `path-exclude` patterns).
+    /// Paths to leave out when installing packages (dpkg's `path-exclude` patterns).
     #[serde(default)]
     pub(super) exclude: Vec<String>,
     /// Files added to the image, owned by root.
@@ -79,9 +79,9 @@ pub(super) struct RawFile {
     pub(super) path: String,
     /// Permission bits, octal, in quotes: `"0644"`.
     pub(super) mode: Option<String>,
-    /// Its content, as an alternative to `source`.
+    /// The file's content, as an alternative to `source`.
     pub(super) content: Option<String>,
-    /// A file with its content, in the recipe's own folder or below it.
+    /// A file to copy the content from, in the recipe's own folder or below it.
     pub(super) source: Option<String>,
 }
 
@@ -109,14 +109,16 @@ impl Layer {
         let raw: Raw = yaml::parse(&source.text, &source.file)?;
         let at = |path: &[Segment], message: String| YamlError::at(&source.text, &source.file, path, message);
 
-        check_token(&raw.name, |c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
-            .map_err(|reason| at(&["name".into()], format!("recipe name {:?} {reason}", raw.name)))?;
+        check_token(&raw.name, |c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')).map_err(|reason| {
+            at(&["name".into()], format!("recipe name {:?} {reason}", raw.name)).expected("a name such as my-image")
+        })?;
         if let Some(suite) = &raw.suite {
-            check_token(suite, |c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'))
-                .map_err(|reason| at(&["suite".into()], format!("suite {suite:?} {reason}")))?;
+            check_token(suite, |c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_')).map_err(|reason| {
+                at(&["suite".into()], format!("suite {suite:?} {reason}")).expected("a Debian suite, such as bookworm")
+            })?;
         }
         if let Some(mib) = raw.disk_mib.filter(|mib| !(1024..=262_144).contains(mib)) {
-            return Err(at(&["disk_mib".into()], format!("a root disk of {mib} MiB"))
+            return Err(at(&["disk_mib".into()], format!("root disk size of {mib} MiB is out of range"))
                 .expected("1024 to 262144 (MiB)")
                 .into());
         }
@@ -126,11 +128,14 @@ impl Layer {
             check_token(package, |c| {
                 c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '+' | '-' | '.' | ':')
             })
-            .map_err(|reason| at(&["packages".into(), index.into()], format!("package {package:?} {reason}")))?;
+            .map_err(|reason| {
+                at(&["packages".into(), index.into()], format!("package {package:?} {reason}"))
+                    .expected("a Debian package, such as curl")
+            })?;
         }
         for (index, pattern) in raw.exclude.iter().enumerate() {
             if !pattern.starts_with('/') || pattern.contains(['\n', '"', ';']) {
-                return Err(at(&["exclude".into(), index.into()], format!("{pattern:?} is no path pattern"))
+                return Err(at(&["exclude".into(), index.into()], format!("invalid path pattern {pattern:?}"))
                     .expected("an absolute path with shell wildcards, such as /usr/share/man/*")
                     .into());
             }
@@ -146,11 +151,13 @@ impl Layer {
         if let Some((index, unit)) = raw.units.enable.iter().enumerate().find(|(_, unit)| raw.units.mask.contains(unit))
         {
             let path = ["units".into(), "enable".into(), index.into()];
-            return Err(at(&path, format!("unit {unit} is to be enabled and masked")).into());
+            return Err(at(&path, format!("unit {unit} cannot be both enabled and masked")).into());
         }
         for (name, path) in &raw.binaries {
-            check_guest_path(path)
-                .map_err(|reason| at(&["binaries".into(), name.as_str().into()], format!("path {path:?} {reason}")))?;
+            check_guest_path(path).map_err(|reason| {
+                at(&["binaries".into(), name.as_str().into()], format!("path {path:?} {reason}"))
+                    .expected("a path such as /usr/local/bin/k3s")
+            })?;
         }
 
         let mut files = Vec::with_capacity(raw.files.len());
@@ -159,10 +166,10 @@ impl Layer {
             let read = RecipeFile::read(source, index, file)?;
             if !seen.insert(file.path.as_str()) {
                 let path = ["files".into(), index.into(), "path".into()];
-                return Err(at(&path, format!("file {} is there twice", file.path)).into());
+                return Err(at(&path, format!("file {} is listed twice", file.path)).into());
             }
             *remaining_bytes = remaining_bytes.checked_sub(read.content.len() as u64).ok_or_else(|| {
-                let message = "the files of a recipe hold more than 256 MiB together".to_owned();
+                let message = "the recipe's files exceed the total limit of 256 MiB".to_owned();
                 at(&["files".into(), index.into(), "path".into()], message)
             })?;
             files.push((file.path.clone(), read));
@@ -176,23 +183,26 @@ impl RecipeFile {
     fn read(source: &Source, index: usize, file: &RawFile) -> Result<Self, RecipeError> {
         let at = |path: &[Segment], message: String| YamlError::at(&source.text, &source.file, path, message);
         let here = |field: &str| -> Vec<Segment> { vec!["files".into(), index.into(), field.into()] };
-        check_guest_path(&file.path).map_err(|reason| at(&here("path"), format!("path {:?} {reason}", file.path)))?;
+        check_guest_path(&file.path).map_err(|reason| {
+            at(&here("path"), format!("path {:?} {reason}", file.path)).expected("a path such as /etc/motd")
+        })?;
         let mode = match &file.mode {
             None => 0o644,
             Some(text) => u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777).ok_or_else(|| {
-                at(&here("mode"), format!("{text:?} is no file mode")).expected("octal digits in quotes: \"0644\"")
+                at(&here("mode"), format!("invalid file mode {text:?}"))
+                    .expected("octal digits in quotes, such as \"0644\"")
             })?,
         };
         let content = match (&file.content, &file.source) {
             (Some(content), None) => content.clone().into_bytes(),
             (None, Some(beside)) => {
                 let Some(folder) = &source.folder else {
-                    return Err(at(&here("source"), "a shipped recipe has no folder to read from".to_owned()).into());
+                    return Err(at(&here("source"), "a built-in recipe cannot use `source`".to_owned()).into());
                 };
                 source.read_beneath(folder, beside, &here("source"))?
             }
             _ => {
-                return Err(at(&here("path"), format!("file {} has both or neither of content and source", file.path))
+                return Err(at(&here("path"), format!("file {} must have either `content` or `source`", file.path))
                     .expected("exactly one of `content` (inline) and `source` (a file beside the recipe)")
                     .into());
             }
@@ -209,7 +219,7 @@ fn check_token(text: &str, allowed: impl Fn(char) -> bool) -> Result<(), &'stati
     } else if !text.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         Err("does not begin with a letter or a digit")
     } else if !text.chars().all(allowed) {
-        Err("holds a character that is not allowed there")
+        Err("contains an invalid character")
     } else {
         Ok(())
     }
@@ -220,22 +230,22 @@ fn check_unit(unit: &str) -> Result<(), &'static str> {
         &["service", "socket", "target", "timer", "mount", "automount", "path", "slice", "swap", "device"];
     let Some((stem, suffix)) = unit.rsplit_once('.') else { return Err("has no suffix") };
     if stem.is_empty() || !SUFFIXES.contains(&suffix) {
-        return Err("has no suffix of a systemd unit");
+        return Err("has an unknown unit type");
     }
     // systemd.unit(5): names of units.
     if unit.len() > 255 || !unit.chars().all(|c| c.is_ascii_alphanumeric() || ":-_.\\@".contains(c)) {
-        return Err("is no name of a systemd unit");
+        return Err("is not a valid systemd unit name");
     }
     Ok(())
 }
 
 fn check_guest_path(path: &str) -> Result<(), &'static str> {
     if !path.starts_with('/') || path.ends_with('/') {
-        Err("is not the absolute path of a file")
+        Err("is not an absolute file path")
     } else if path.split('/').skip(1).any(|part| matches!(part, "" | "." | "..")) {
         Err("has an empty, '.' or '..' component")
     } else if path.chars().any(char::is_control) {
-        Err("holds a control character")
+        Err("contains a control character")
     } else {
         Ok(())
     }

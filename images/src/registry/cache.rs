@@ -123,18 +123,12 @@ impl ImageCache {
     }
 
     /// All images, by name.
-    ///
-    /// # Errors
-    /// Fails if the cache cannot be read.
     pub fn list(&self) -> Result<Vec<CachedImage>, Error> {
         Ok(self.entries()?.into_iter().map(|(_, image)| image).collect())
     }
 
     /// Reads every byte of every image. Returns each image with the digests of its damaged blobs. A run downloads those
     /// again.
-    ///
-    /// # Errors
-    /// Fails if the cache cannot be read.
     pub fn verify(&self) -> Result<Vec<(CachedImage, Vec<String>)>, Error> {
         let entries = self.entries()?;
         let all: BTreeSet<&Digest> = entries.iter().flat_map(|(entry, _)| &entry.blobs).collect();
@@ -205,8 +199,8 @@ fn key(name: &ImageName, source: &str) -> String {
 
 /// A temporary file in `folder` with this content.
 fn staged(folder: &Utf8Path, content: &[u8]) -> Result<tempfile::NamedTempFile, Error> {
-    let mut file = tempfile::NamedTempFile::new_in(folder).map_err(Error::io("write into", folder))?;
-    file.write_all(content).map_err(Error::io("write into", folder))?;
+    let mut file = tempfile::NamedTempFile::new_in(folder).map_err(Error::io("write to", folder))?;
+    file.write_all(content).map_err(Error::io("write to", folder))?;
     Ok(file)
 }
 

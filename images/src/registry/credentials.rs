@@ -165,7 +165,7 @@ async fn ask_helper(program: &str, host: &str, tools: &dyn ToolRunner) -> Result
     // What the helper has logged follows its answer.
     let answer = serde_json::Deserializer::from_str(&exit.output_tail).into_iter::<HelperAnswer>().next();
     let HelperAnswer { username, secret } =
-        answer.and_then(Result::ok).ok_or_else(|| format!("{program} printed no Username and Secret"))?;
+        answer.and_then(Result::ok).ok_or_else(|| format!("{program} did not return a Username and Secret"))?;
     Ok(match username.as_str() {
         _ if secret.is_empty() => None,
         TOKEN_USER => Some(Secret::RefreshToken(secret)),

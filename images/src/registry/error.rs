@@ -8,38 +8,18 @@ use crate::download::DownloadError;
 /// Why an image cannot be pulled. The message follows `failed to pull IMAGE: `.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum PullFailure {
-    /// The registry has no such repository, tag or digest.
     #[error("not found on {server}")]
-    NotFound {
-        /// The registry, or its mirror.
-        server: String,
-    },
-    /// The registry refuses the credentials, or wants some.
+    NotFound { server: String },
     #[error("access denied by {server} ({})", .login.as_ref().map_or("no credentials were found".to_owned(), |from| format!("with the credentials from {from}")))]
     Denied {
-        /// The registry, or its mirror.
         server: String,
         /// Where the credentials came from, if there were any.
         login: Option<String>,
     },
-    /// The image does not run in the guests.
     #[error("wrong architecture: expected {expected}, found {found}")]
-    Architecture {
-        /// The guests' platform.
-        expected: String,
-        /// The image's platforms.
-        found: String,
-    },
-    /// The registry has served something else than what was requested.
+    Architecture { expected: String, found: String },
     #[error("wrong digest from {server}: expected {expected}, found {found}")]
-    Digest {
-        /// The registry, or its mirror.
-        server: String,
-        /// The digest that was requested.
-        expected: String,
-        /// The digest of the content.
-        found: String,
-    },
+    Digest { server: String, expected: String, found: String },
     /// The registry cannot be reached, fails, or limits the rate.
     #[error("{0}")]
     Unavailable(String),
@@ -60,17 +40,20 @@ impl PullFailure {
     pub fn hint(&self) -> Option<String> {
         Some(match self {
             Self::NotFound { .. } => {
-                "check the image's name and tag; an image that was built locally gets to the nodes with an `images` step".to_owned()
+                "check the image's name and tag; to use a locally built image, load it with an `images` step".to_owned()
             }
             Self::Denied { server, .. } => format!(
                 "run `docker login {server}` or `podman login {server}`, and check the image's name: many registries also deny access to images that do not exist"
             ),
             Self::Architecture { expected, .. } => format!("build the image with `--platform {expected}`"),
-            Self::Digest { .. } => "the registry's copy is damaged, or a proxy changes it; push the image again".to_owned(),
-            Self::Unavailable(why) if why.contains("certificate") => {
-                "if the registry has a private certificate authority, set SSL_CERT_FILE to a bundle that contains it".to_owned()
+            Self::Digest { .. } => {
+                "the registry's copy is damaged, or a proxy modified it; try to push the image again".to_owned()
             }
-            Self::Unavailable(_) => "`--registry-mirror REGISTRY=URL` pulls from a mirror of your own".to_owned(),
+            Self::Unavailable(why) if why.contains("certificate") => {
+                "if the registry has a private certificate authority, set SSL_CERT_FILE to a bundle that contains it"
+                    .to_owned()
+            }
+            Self::Unavailable(_) => "to pull from your own mirror, pass `--registry-mirror REGISTRY=URL`".to_owned(),
             Self::Other(_) => return None,
         })
     }

@@ -242,7 +242,7 @@ impl Mirror {
         resolving.await.map_err(|error| PullFailure::Other(error.to_string()))?
     }
 
-    /// Asks the registry what a name means now. If it is unavailable, uses what the tag meant when it was last used.
+    /// Resolves a name at the registry. If the registry is unavailable, uses the tag's last known digest.
     async fn resolve(&self, name: &ImageName) -> Result<Image, PullFailure> {
         self.0.cache.create()?;
         if matches!(name.reference, Reference::Digest(_)) {
@@ -257,7 +257,7 @@ impl Mirror {
         let why = match tokio::time::timeout(RESOLVE_KNOWN_MAX, current).await {
             Ok(Err(PullFailure::Unavailable(why))) => why,
             Ok(resolved) => return resolved,
-            Err(_) => format!("no answer from {} within {} s", client.source(), RESOLVE_KNOWN_MAX.as_secs()),
+            Err(_) => format!("no response from {} within {} s", client.source(), RESOLVE_KNOWN_MAX.as_secs()),
         };
         let image = self.load(name, Reference::Digest(last.clone())).await?;
         let warning = format!("failed to resolve {name}, using its last known digest {last} (last used {used}): {why}");
@@ -361,7 +361,10 @@ impl Mirror {
     }
 
     fn client(&self, name: &ImageName) -> Result<&RegistryClient, PullFailure> {
-        self.0.clients.get(&name.registry).ok_or_else(|| PullFailure::Other(format!("{} is not listed", name.registry)))
+        self.0
+            .clients
+            .get(&name.registry)
+            .ok_or_else(|| PullFailure::Other(format!("{} is not listed under `registries`", name.registry)))
     }
 
     /// Records how the last try to pull an image has ended.

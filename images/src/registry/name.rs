@@ -107,7 +107,6 @@ impl fmt::Display for Reference {
 /// The full name of an image: `docker.io/library/busybox:1.37`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ImageName {
-    /// Its registry.
     pub registry: Registry,
     pub(super) repository: String,
     pub(super) reference: Reference,

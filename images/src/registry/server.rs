@@ -83,7 +83,7 @@ impl Mirror {
             };
         }
         let Some(blob) = self.blob(&name).await else {
-            return refusal(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", "no image that was requested has this blob");
+            return refusal(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", "this blob is not part of any requested image");
         };
         let (response, chunks) = response(StatusCode::OK, "application/octet-stream", blob.size);
         let response = with_digest(response, &blob.digest);

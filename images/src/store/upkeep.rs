@@ -17,7 +17,6 @@ use support::files::folder::remove_tree;
 /// An image or a frozen cluster as [`Store::list`] and [`Store::clusters`] show it.
 #[derive(Debug, Clone, Serialize)]
 pub struct ImageInfo {
-    /// Its identifier.
     pub id: String,
     /// The recipe's name, or the scenario's for a cluster. Empty if the manifest cannot be read.
     pub name: String,
@@ -38,7 +37,6 @@ pub struct ImageInfo {
 pub struct Verification {
     /// `image`, `rootfs` or `cluster`.
     pub kind: &'static str,
-    /// Its identifier.
     pub id: String,
     /// The recipe's name.
     pub name: String,
@@ -85,17 +83,11 @@ impl GcReport {
 
 impl Store {
     /// All images, newest first.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn list(&self) -> Result<Vec<ImageInfo>, Error> {
         self.infos(IMAGES)
     }
 
     /// All frozen clusters, newest first.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub fn clusters(&self) -> Result<Vec<ImageInfo>, Error> {
         self.infos(CLUSTERS)
     }
@@ -167,9 +159,6 @@ impl Store {
     /// least `unused_for`, and are not the source of a remaining artifact. If the rest exceeds `max_bytes`, the least
     /// recently used are removed too. Failures to remove something are listed in the report and do not abort the
     /// collection.
-    ///
-    /// # Errors
-    /// Fails if the store cannot be read.
     pub async fn gc(&self, unused_for: Duration, max_bytes: Option<u64>) -> Result<GcReport, Error> {
         let _lock = lock::exclusive(&self.dir.join("build.lock"), || {}).await?;
         let mut report = GcReport::default();

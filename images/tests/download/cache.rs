@@ -122,7 +122,11 @@ async fn changed_cached_file_is_detected_and_fetched_again() {
     // A file that is too short.
     std::fs::write(&file.path, &k3s()[..1_000]).unwrap();
     bench.fetch(&server.base()).await.unwrap();
-    assert!(bench.has(|event| matches!(event, DownloadEvent::Damaged { reason, .. } if reason.contains("1000 bytes"))));
+    assert!(
+        bench.has(
+            |event| matches!(event, DownloadEvent::Damaged { reason, .. } if reason.contains("bytes, found 1000"))
+        )
+    );
     // A file of the right length and for the right machine, with one byte changed.
     let mut other = k3s();
     other[5_000] ^= 1;
@@ -236,7 +240,7 @@ async fn gc_spares_recent_partial_files_and_active_downloads() {
     let lock = std::fs::File::create(bench.folder().join("lock")).unwrap();
     lock.lock().unwrap();
     let gc = async |unused_s| images::release_cache::gc(bench.cache(), Duration::from_secs(unused_s)).await.unwrap();
-    assert_eq!(gc(0).await.in_use, [format!("k3s/{VERSION}/amd64: being fetched into")]);
+    assert_eq!(gc(0).await.in_use, [format!("k3s/{VERSION}/amd64: download in progress")]);
     assert_eq!(bench.files().len(), 4);
     lock.unlock().unwrap();
     assert_eq!(gc(3_600).await.removed, [format!("k3s/{VERSION}/amd64/unrecorded")]);

@@ -22,7 +22,7 @@ async fn interrupted_download_is_resumed() {
     assert_eq!(ranges, [None, Some(300_001), Some(500_000)]);
     assert_eq!(asked[1].header("if-range"), Some("\"one\""));
     assert_eq!(asked[1].header("accept-encoding"), Some("identity"));
-    assert!(bench.retries()[0].0.contains("the connection broke"), "{:?}", bench.retries());
+    assert!(bench.retries()[0].0.contains("connection lost"), "{:?}", bench.retries());
     assert!(
         bench.has(|event| matches!(event, DownloadEvent::Started { resumed_from: 300_001, total: Some(700_000), .. }))
     );
@@ -67,7 +67,8 @@ async fn file_that_changes_between_requests_is_not_spliced() {
         })
         .await;
         bench.fetch(&server.base()).await.unwrap();
-        assert!(bench.retries()[1].0.contains("cannot be continued: it was"), "{:?}", bench.retries());
+        let error = &bench.retries()[1].0;
+        assert!(error.starts_with("failed to resume the download") && error.contains(" changed "), "{error}");
     }
 
     // A server that sends no validator to distinguish the two files: the digest reveals the mistake.
@@ -110,7 +111,7 @@ async fn partial_file_longer_than_the_original_is_discarded() {
     })
     .await;
     bench.fetch(&server.base()).await.unwrap();
-    assert!(bench.retries()[1].0.contains("has no byte 300000"), "{:?}", bench.retries());
+    assert!(bench.retries()[1].0.contains("offset 300000 is past the end"), "{:?}", bench.retries());
 }
 
 #[tokio::test]
@@ -129,7 +130,7 @@ async fn stalled_server_times_out() {
     .await;
     bench.fetch_with(&short_timeouts(&server.base())).await.unwrap();
     assert_eq!(server.asked("/k3s")[1].range(), Some(400_000));
-    assert!(bench.retries()[0].0.contains("stalled: next to nothing came within 1 s"), "{:?}", bench.retries());
+    assert!(bench.retries()[0].0.contains("stalled: almost no data received within 1 s"), "{:?}", bench.retries());
 
     // The server is not silent, but sends next to nothing.
     let bench = Bench::new();
@@ -139,13 +140,13 @@ async fn stalled_server_times_out() {
     })
     .await;
     bench.fetch_with(&short_timeouts(&server.base())).await.unwrap();
-    assert!(bench.retries()[0].0.contains("stalled: next to nothing came"), "{:?}", bench.retries());
+    assert!(bench.retries()[0].0.contains("stalled: almost no data received"), "{:?}", bench.retries());
 
     // The server never answers.
     let bench = Bench::new();
     let server = release_server(&k3s(), |_, _| Reply::default().hang()).await;
     let error = bench.fetch_with(&short_timeouts(&server.base())).await.unwrap_err();
-    assert!(error.to_string().contains("stalled: no answer came within 2 s"), "{error}");
+    assert!(error.to_string().contains("stalled: no response within 2 s"), "{error}");
     assert_eq!(server.asked("/k3s").len(), 4);
 }
 
@@ -163,7 +164,7 @@ async fn lost_connections_are_tried_again() {
         .await;
     bench.fetch(&server.base()).await.unwrap();
     assert_eq!(bench.retries().len(), 4);
-    assert!(bench.retries().iter().all(|(error, _)| error.contains("the connection broke")), "{:?}", bench.retries());
+    assert!(bench.retries().iter().all(|(error, _)| error.contains("connection lost")), "{:?}", bench.retries());
 }
 
 #[tokio::test]
@@ -184,7 +185,7 @@ async fn only_transient_statuses_are_retried() {
         let bench = Bench::new();
         let server = release_server(&k3s(), move |_, _| Reply::new(code, &[], b"never")).await;
         let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
-        assert!(text.ends_with(&format!("/r/v9.9.9%2Bk3s1/k3s answered {code}")), "{text}");
+        assert!(text.ends_with(&format!("/r/v9.9.9%2Bk3s1/k3s returned {code}")), "{text}");
         assert_eq!(server.asked("/k3s").len(), 1, "{code}");
     }
     let bench = Bench::new();
@@ -210,7 +211,7 @@ async fn retry_after_is_honoured_up_to_a_limit() {
     let server =
         release_server(&k3s(), |_, _| Reply::new("429 Too Many Requests", &[("Retry-After", "3600")], b"")).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
-    assert!(text.ends_with("answered 429 Too Many Requests and asks to wait 3600 s"), "{text}");
+    assert!(text.ends_with("returned 429 Too Many Requests (retry after 3600 s)"), "{text}");
     assert_eq!(server.asked("/k3s").len(), 1);
 }
 
@@ -227,20 +228,20 @@ async fn a_wrong_digest_is_final_and_leaves_nothing() {
     let bench = Bench::new();
     let server = release_server(&k3s(), |_, _| Reply::ok(b"<!DOCTYPE html><title>Sign in</title>")).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
-    assert!(text.ends_with("(it looks like a web page)"), "{text}");
+    assert!(text.ends_with("(the file looks like a web page)"), "{text}");
     let bench = Bench::new();
     let server = Server::start(|_, _| Reply::ok(b"<!DOCTYPE html>")).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
-    assert!(text.contains("sha256sum-amd64.txt is no list of sha256 sums: line 1 is \"<!DOCTYPE html>\""), "{text}");
+    assert!(text.contains("sha256sum-amd64.txt: failed to parse line 1: \"<!DOCTYPE html>\""), "{text}");
 }
 
 #[tokio::test]
 async fn unexpected_responses_are_rejected_at_once() {
     let cases: [(Reply, &str); 4] = [
         (Reply::new("200 OK", &[("Content-Encoding", "gzip")], b"x"), "coding \"gzip\""),
-        (Reply::rest(&k3s(), 5, "\"one\""), "206 Partial Content to a request for the whole"),
-        (Reply::raw("SSH-2.0-OpenSSH_9.2\r\n\r\n"), "gave a wrong answer"),
-        (Reply::new("200 OK", &[], b""), "(it is empty)"),
+        (Reply::rest(&k3s(), 5, "\"one\""), "expected the whole file, found status 206 Partial Content"),
+        (Reply::raw("SSH-2.0-OpenSSH_9.2\r\n\r\n"), "invalid response from"),
+        (Reply::new("200 OK", &[], b""), "(the file is empty)"),
     ];
     for (reply, expected) in cases {
         let bench = Bench::new();

@@ -299,7 +299,7 @@ async fn credentials_reach_the_token_server_but_no_redirect() {
 
     let missing = run_with(json!({"credsStore": "mine"}).to_string());
     missing.refusal().await;
-    assert!(missing.warnings.lock().unwrap()[0].contains("docker-credential-mine exited 127"));
+    assert!(missing.warnings.lock().unwrap()[0].contains("docker-credential-mine exited with status 127"));
     let helper = format!(
         "#!/bin/sh\n[ \"$1 $(cat)\" = 'get {host}' ] && echo '{{\"Username\": \"me\", \"Secret\": \"secret\"}}'\n"
     );

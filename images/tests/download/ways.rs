@@ -26,14 +26,14 @@ async fn redirects_are_bounded_and_go_nowhere_else() {
     let server = release_server(&k3s(), |_, _| Reply::new("302 Found", &[("Location", "/moved")], b"")).await;
     let text = bench.fetch(&server.base()).await.unwrap_err().to_string();
     assert!(
-        text.contains("/k3s redirects more than 3 times, at last to http://") && text.ends_with("/moved"),
+        text.contains("/k3s redirects more than 3 times, most recently to http://") && text.ends_with("/moved"),
         "{text}"
     );
     assert_eq!((server.asked("/k3s").len(), server.asked("/moved").len()), (1, 3));
 
     for (headers, expected) in [
-        (vec![("Location", "file:///etc/passwd")], "redirects to a file address, which is not followed"),
-        (vec![], "redirects without saying where to"),
+        (vec![("Location", "file:///etc/passwd")], "redirects to a URL with the unsupported scheme file"),
+        (vec![], "redirects without a Location header"),
     ] {
         let bench = Bench::new();
         let server = release_server(&k3s(), move |_, _| Reply::new("301 Moved Permanently", &headers, b"")).await;
@@ -97,7 +97,7 @@ async fn unavailable_release_names_its_url_and_both_alternatives() {
     assert!(text.starts_with("k3s v9.9.9+k3s1 could not be downloaded from http://127.0.0.1:"), "{text}");
     assert!(text.contains("/v9.9.9%2Bk3s1/k3s"), "{text}");
     let cause = std::error::Error::source(&error).unwrap().to_string();
-    assert!(cause.starts_with("no connection to the server of http://") && cause.contains("refused"), "{cause}");
+    assert!(cause.starts_with("failed to connect to http://") && cause.contains("refused"), "{cause}");
     let hint = error.hint().unwrap();
     assert!(hint.contains("--k3s file:/path/to/k3s") && hint.contains("--k3s standin"), "{hint}");
 }
@@ -149,7 +149,8 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     let url = format!("{}/v9.9.9%2Bk3s1/{tarball}", server.base());
     assert_eq!(error.to_string(), format!("the air-gap images of k3s v9.9.9+k3s1 could not be downloaded from {url}"));
     let hint = error.hint().unwrap();
-    for part in [url.as_str(), "--airgap-images file:/path/to/it", "--airgap-images none", "--k3s-base-url"] {
+    for part in [url.as_str(), "--airgap-images file:/path/to/images.tar.zst", "--airgap-images none", "--k3s-base-url"]
+    {
         assert!(hint.contains(part), "{part}: {hint}");
     }
 
@@ -194,9 +195,9 @@ async fn air_gap_images_come_with_the_release_or_say_what_to_do() {
     assert!(binary.label.contains(&format!("own.tar (sha256 {}) and {tarball}", &expected[1].1[..12])), "{binary:?}");
     let missing = AirgapImages::File("/nonexistent/images.tar".into());
     let error = resolve(&source, &missing, bench.cache(), &options, &|_| {}).await.unwrap_err().to_string();
-    assert!(error.contains("could not read /nonexistent/images.tar"), "{error}");
+    assert!(error.contains("failed to read /nonexistent/images.tar"), "{error}");
     let file: K3sSource = "file:/nonexistent/k3s".parse().unwrap();
     let error = resolve(&file, &AirgapImages::Release, bench.cache(), &options, &|_| {}).await.unwrap_err();
-    assert!(error.to_string().contains("file:/nonexistent/k3s is no release"), "{error}");
+    assert!(error.to_string().contains("file:/nonexistent/k3s is not a release"), "{error}");
     assert_eq!(server.asked(&tarball).len(), asked);
 }

@@ -182,7 +182,7 @@ async fn extra_files_are_added_to_the_image_and_its_key() {
     other.label.push_str(" again");
     other.files[0].guest_path.push_str(".tar");
     let error = ensure(&other).await.unwrap_err().to_string();
-    assert!(error.contains("images.tar.zst") && error.contains("it changed during the build"), "{error}");
+    assert!(error.contains("images.tar.zst") && error.contains("the file changed during the build"), "{error}");
 }
 
 #[tokio::test]
@@ -203,7 +203,7 @@ async fn failed_build_leaves_nothing_and_shows_the_tool_output() {
     for (tool, program) in [("rootfs", "mmdebstrap"), ("image", "mkfs.ext4")] {
         let bench = Bench::new();
         let error = bench.ensure(&Tools::new(Behaviour::FailsHalfway(tool)), "").await.unwrap_err().to_string();
-        assert!(error.contains(&format!("{program} exited 25\n  | E: {tool} said this last")), "{error}");
+        assert!(error.contains(&format!("{program} exited with status 25\n  | E: {tool} said this last")), "{error}");
         let left = bench.leftovers();
         assert!(left.iter().all(|name| name.starts_with("rootfs/") && tool == "image"), "{left:?}");
         // The next build is not disturbed.
@@ -211,7 +211,7 @@ async fn failed_build_leaves_nothing_and_shows_the_tool_output() {
     }
     let bench = Bench::new();
     let error = bench.ensure(&Tools::new(Behaviour::OutOfTime("rootfs")), "").await.unwrap_err().to_string();
-    assert!(error.contains("did not end within") && error.contains("E: rootfs said this last"), "{error}");
+    assert!(error.contains("timed out after") && error.contains("E: rootfs said this last"), "{error}");
     assert!(bench.leftovers().is_empty(), "{:?}", bench.leftovers());
 }
 
@@ -324,7 +324,7 @@ async fn verify_finds_a_changed_byte_despite_an_unchanged_mtime() {
     let found = bench.store.verify().await.unwrap();
     let faults: Vec<&String> = found.iter().flat_map(|found| &found.faults).collect();
     assert_eq!(faults.len(), 1, "{found:?}");
-    assert!(faults[0].starts_with("root.raw has digest "), "{faults:?}");
+    assert!(faults[0].starts_with("wrong checksum for root.raw: "), "{faults:?}");
 }
 
 #[tokio::test]
@@ -373,7 +373,7 @@ async fn changed_or_foreign_binary_is_rejected() {
     let mut binary = bench.k3s("");
     binary.sha256 = "0".repeat(64);
     let error = bench.store.ensure(&bench.recipe, &[binary.clone()], &tools, &|_| {}).await.unwrap_err();
-    assert!(error.to_string().contains("it changed during the build"), "{error}");
+    assert!(error.to_string().contains("the file changed during the build"), "{error}");
 
     let mut foreign = std::fs::read(&binary.path).unwrap();
     foreign[18] = 22;

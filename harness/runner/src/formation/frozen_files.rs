@@ -267,7 +267,7 @@ mod tests {
         let too_many_mib = free_mib(folder).unwrap() + (16 << 10);
         std::fs::File::options().write(true).open(&large).unwrap().set_len(too_many_mib << 20).unwrap();
         let failure = copy_into_lab(&frozen, disks.to_vec(), folder).await.unwrap_err();
-        let needed = format!("about {} MiB are needed", too_many_mib + 1);
+        let needed = format!("about {} MiB needed", too_many_mib + 1);
         assert!(failure.one_line().ends_with(&needed), "{failure:?}");
         assert!(!folder.join("a.qcow2").exists());
     }
