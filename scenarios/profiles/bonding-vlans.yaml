@@ -1,5 +1,5 @@
 name: bonding-vlans
-description: "an active-backup bond of two NICs on two linked switches, with cluster and storage VLANs"
+description: "two NICs on two joined switches as an active-backup bond, cluster and storage on a VLAN each"
 switches: [access-a, access-b]
 joined: true
 nics:

@@ -2,6 +2,9 @@
 //! scenarios, and [`plan`] derives everything that a run will do.
 
 pub mod config;
+pub mod contract;
 mod examples;
+pub mod guest_files;
 pub mod plan;
+pub mod registry;
 pub mod scenario;

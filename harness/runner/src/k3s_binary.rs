@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use images::airgap::AirgapImages;
 use images::download::Options;
 use images::elf::ElfError;
-use images::k3s::{K3sBinary, K3sError, K3sSource};
+use images::k3s::{K3sBinary, K3sError};
+use k3s::K3sSource;
+use k3s::airgap::AirgapImages;
 use record::Folders;
 use record::blocking::run_cancellable;
 use record::error::CommandError;
@@ -43,7 +44,7 @@ impl K3sRequest<'_> {
             // The cache's disk may stall. A separate thread keeps that from blocking signal handling.
             let resolved = run_cancellable(move || async move {
                 let on_event = |event| output.download(&event);
-                let binary = source.resolve_with(&airgap_images, &cache, &options, &on_event).await;
+                let binary = images::k3s::resolve(&source, &airgap_images, &cache, &options, &on_event).await;
                 binary.map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))
             });
             let binary = tokio::select! {
@@ -65,7 +66,7 @@ impl K3sRequest<'_> {
 
 pub fn command_error(context: &str, error: &K3sError) -> CommandError {
     let blame = match error {
-        K3sError::Syntax { .. } | K3sError::Version { .. } | K3sError::AirgapNoRelease { .. } => Blame::Configuration,
+        K3sError::Source(_) => Blame::Configuration,
         _ if error.is_only_cached() => Blame::Configuration,
         K3sError::Interrupted => Blame::Interrupted,
         _ => Blame::Environment,

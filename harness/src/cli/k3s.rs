@@ -1,8 +1,9 @@
 //! The options that say where k3s comes from, and how it runs.
 
-use images::airgap::AirgapImages;
-use images::download::{BASE_URL_ENV, Options};
-use images::k3s::K3sSource;
+use images::download::Options;
+use k3s::K3sSource;
+use k3s::airgap::AirgapImages;
+use k3s::release::{BASE_URL_ENV, check_base_url};
 use model::scenario::{Scenario, Timing};
 use record::error::CommandError;
 use runner::k3s_binary::command_error;
@@ -50,7 +51,7 @@ impl Tuning {
 }
 
 fn base_url(text: &str) -> Result<String, String> {
-    Options::check_base_url(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+    check_base_url(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
 }
 
 impl K3sArgs {
@@ -78,7 +79,7 @@ impl K3sArgs {
     /// The air-gap images for `k3s`. The option overrides `scenario`.
     pub(super) fn airgap_images(&self, k3s: &K3sSource, scenario: &AirgapImages) -> Result<AirgapImages, CommandError> {
         let chosen = self.airgap_images.as_ref().unwrap_or(scenario);
-        chosen.version(k3s).map_err(|error| command_error("failed to choose the air-gap images", &error))?;
+        chosen.version(k3s).map_err(|error| command_error("failed to choose the air-gap images", &error.into()))?;
         Ok(chosen.clone())
     }
 }

@@ -335,16 +335,6 @@ fn print_exactly(text: &str) {
     write_out(&printable(&redactor().clean(text)));
 }
 
-/// Like [`print`], but on a separate thread, so that a blocked terminal does not block signal handling.
-async fn print_from_thread(text: String) {
-    let (printed, done) = tokio::sync::oneshot::channel();
-    std::thread::spawn(move || {
-        print(&text);
-        let _ = printed.send(());
-    });
-    let _ = done.await;
-}
-
 /// Prints a JSON document to standard output, without secrets and control characters.
 fn print_json(text: &str) {
     write_out(&printable_json(&redactor().clean(text)));

@@ -6,8 +6,7 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use model::config::{Age, Quarantine};
 use record::error::CommandError;
-use record::exit::Blame;
-use record::run_result::{Quarantined, RunReport};
+use record::run_result::Quarantined;
 
 use crate::cli::common::test_filter::{TestFilter, project_with_quarantine};
 use crate::cli::{Global, print, print_value, usage};
@@ -156,6 +155,8 @@ pub(super) fn excuse<'a>(
 #[cfg(test)]
 mod tests {
     use record::error::CommandError;
+    use record::exit::Blame;
+    use record::run_result::RunReport;
     use verdict::{Classifier, Evidence, Source};
 
     use super::*;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ::k3s::K3sSource;
 use model::scenario::{Expect, Loaded, load};
 use record::error::CommandError;
 use record::exit::Blame;
@@ -90,7 +91,7 @@ impl Args {
         let mut numbers = before_k3s + 1..;
         scenario.steps.retain(|_| numbers.next().is_some_and(|number| self.steps().includes(number, before_k3s)));
         let mut each_k3s = std::iter::once(&source).chain(scenario.upgrades());
-        each_k3s.all(|k3s| k3s.check().is_ok()) && scenario.airgap_images.check().is_ok()
+        each_k3s.all(|k3s| images::k3s::check(k3s).is_ok()) && images::airgap::check(&scenario.airgap_images).is_ok()
     }
 
     fn keep(&self) -> Keep {

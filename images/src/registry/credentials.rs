@@ -7,9 +7,9 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use camino::{Utf8Path, Utf8PathBuf};
+use model::registry::Registry;
 use serde::Deserialize;
 
-use super::Registry;
 use crate::tool::{ToolCommand, ToolRunner};
 
 /// A helper may have to unlock a keyring or to ask a cloud's API. One that hangs has to be reported before the mirror
@@ -165,7 +165,7 @@ async fn ask_helper(program: &str, host: &str, tools: &dyn ToolRunner) -> Result
     // What the helper has logged follows its answer.
     let answer = serde_json::Deserializer::from_str(&exit.output_tail).into_iter::<HelperAnswer>().next();
     let HelperAnswer { username, secret } =
-        answer.and_then(Result::ok).ok_or_else(|| format!("{program} printed no Username and Secret"))?;
+        answer.and_then(Result::ok).ok_or_else(|| format!("{program} did not return a Username and Secret"))?;
     Ok(match username.as_str() {
         _ if secret.is_empty() => None,
         TOKEN_USER => Some(Secret::RefreshToken(secret)),

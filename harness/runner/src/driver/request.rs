@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use images::download::Options;
-use images::k3s::K3sSource;
 use images::recipe::Recipe;
 use images::registry::RegistryMirror;
 use images::release_cache::Lease;
+use k3s::K3sSource;
 use kvm::AccelChoice;
 use model::config::Quarantine;
 use model::scenario::steps::{Action, K3sStep};
@@ -138,13 +138,18 @@ impl Runner {
         let steps = (first..).zip(&mut scenario.steps).filter(|(number, _)| is_wanted(*number));
         for action in steps.flat_map(|(_, step)| step.actions_mut()) {
             let Action::K3s(K3sStep { to: Some(source), images, .. }) = action else { continue };
-            source.check().map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))?;
+            images::k3s::check(source)
+                .map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))?;
             if !matches!(source, K3sSource::File(_)) {
                 let wanted = K3sRequest { source, airgap_images: &of_nodes.for_upgrade(source), options };
                 let ResolvedK3s { binary, runtime, .. } = wanted.resolve(&self.folders, &self.output)?;
                 runtime.shutdown_background();
                 *source = K3sSource::File(binary.path);
-                *images = binary.airgap_images.into_iter().map(|tarball| of_nodes.in_place(tarball)).collect();
+                *images = binary
+                    .airgap_images
+                    .into_iter()
+                    .map(|tarball| images::airgap::in_place(&of_nodes, tarball))
+                    .collect();
                 leases.extend(binary.leases);
             }
         }

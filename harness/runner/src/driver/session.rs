@@ -145,8 +145,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_signal_between_the_download_and_the_run_reaches_the_run() {
-        let source = &images::k3s::K3sSource::File(std::env::current_exe().unwrap().try_into().unwrap());
-        let (airgap_images, options) = (&images::airgap::AirgapImages::None, &Options::from_env());
+        let source = &k3s::K3sSource::File(std::env::current_exe().unwrap().try_into().unwrap());
+        let (airgap_images, options) = (&k3s::airgap::AirgapImages::None, &Options::from_env());
         let folder = tempfile::tempdir().unwrap();
         let runner = runner(Utf8Path::from_path(folder.path()).unwrap());
         let resolved = K3sRequest { source, airgap_images, options }.resolve(&runner.folders, &runner.output).unwrap();

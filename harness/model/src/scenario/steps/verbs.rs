@@ -5,7 +5,7 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use camino::{Utf8Path, Utf8PathBuf};
-use images::k3s::K3sSource;
+use k3s::K3sSource;
 use support::text::millis;
 
 use super::action::Action::{self, Apply, Delete, Files, Host, Images, Include, K3s, Node, Run, Slow, Unplug, Wait};
