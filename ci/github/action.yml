@@ -12,7 +12,7 @@ inputs:
     description: Scenario name or file path
     default: ""
   k3s:
-    description: "Where k3s comes from: file:./k3s, release:VERSION or standin. Defaults to the scenario's setting"
+    description: "The k3s to test: file:./k3s, release:VERSION or standin. Defaults to the scenario's setting"
     default: ""
   arguments:
     description: Additional arguments for the command, one per line

@@ -11,7 +11,7 @@ use diagnose::{Limits, diagnose_bytes};
 use libfuzzer_sys::fuzz_target;
 
 static CATALOGUE: LazyLock<verdict::Catalogue> =
-    LazyLock::new(|| verdict::shipped::catalogue().expect("a test holds that the shipped catalogue is whole"));
+    LazyLock::new(|| verdict::shipped::catalogue().expect("the built-in catalogue is valid"));
 
 const NAMES: [&str; 4] = ["server-1/journal.log", "qemu.log", "x", "a/b/console-agent2.txt.gz"];
 

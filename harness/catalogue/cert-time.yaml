@@ -32,7 +32,7 @@ signs:
       - 'curl: (60) SSL certificate problem: certificate is not yet valid'
   - name: clock-at-zero
     meaning: neutral
-    says: a clock started at 1970
+    says: a clock was reset to 1970
     anchors: ["1970-01-01", "after 1979-12", "after 1980-01"]
     pattern: 'current time 1970-01-01|is after 19(79-12|80-01)-'
     examples: ['x509: certificate has expired or is not yet valid: current time 1970-01-01T00:00:41Z is before 2026-11-21T02:40:00Z']

@@ -9,7 +9,7 @@ attribution: environment
 signs:
   - name: install-download-failed
     meaning: fatal_unless_recovered
-    says: the installer could not download its file
+    says: the installer could not download a file
     anchors: [" was not found", "ownload failed", "ailed to download", "HTTP Error ", "Status code: ", "rl error (", "equest failed", "curl: (", "wget: "]
     pattern: '\[ERROR\] +(Download failed|release \S+ was not found)|\[(ERROR|FATAL)\] +[Ff]ailed to download|(HTTP Error [45][0-9][0-9]|Status code: [45][0-9][0-9]|Request failed|curl: \([0-9]+\)|wget: |[Ff]ailed to download).*(github\.com/(k3s-io|rancher)/|get\.(k3s|rke2)\.io|update\.(k3s|rke2)\.io|rpm\.rancher\.io|k3s-io/k3s/releases|rancher/rke2/releases|rancher-mirror)'
     unless: 'echo |grep|cacerts|:6443'

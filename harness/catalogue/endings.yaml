@@ -367,7 +367,7 @@ signs:
   - name: kubectl-passed
     meaning: ending
     ending: {of: kubectl, scope: tool, word: passed}
-    says: the condition of kubectl wait was met
+    says: kubectl wait succeeded
     anchors: [" condition met"]
     pattern: '^(node|pod|deployment|daemonset|statefulset|job|customresourcedefinition)\S*/\S+ condition met'
     examples: ['node/server-1 condition met', 'deployment.apps/coredns condition met']

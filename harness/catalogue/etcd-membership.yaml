@@ -3,7 +3,7 @@ kind: look-alike
 name: etcd membership conflicts with the node's state
 summary: >-
   etcd rejected the member: it was removed earlier, its name is taken, it belongs to another cluster, or another member is
-  still joining. etcd also admits no new members while too many existing ones are down. The cause is stale or conflicting
+  still joining. etcd also rejects new members while too many existing ones are down. The cause is stale or conflicting
   state, not load.
 class: state
 attribution: harness
@@ -22,14 +22,14 @@ signs:
       - '{"level":"warn","ts":"2026-11-21T02:44:00.1Z","caller":"etcdserver/server.go:1","msg":"server error","error":"the member has been permanently removed from the cluster"}'
   - name: learner-busy
     meaning: fatal_unless_recovered
-    says: etcd admits one new member at a time, and another one is still joining
+    says: etcd accepts one new member at a time, and another is still joining
     anchors: ["too many learner members"]
     pattern: 'too many learner members in cluster'
     unless: 'grep|echo '
     examples: ['level=fatal msg="ETCD join failed: etcdserver: too many learner members in cluster"']
   - name: members-unhealthy
     meaning: fatal_unless_recovered
-    says: etcd admits no new members because too many existing ones are not responding
+    says: etcd rejected a new member because too many existing members are not responding
     anchors: ["unhealthy cluster"]
     pattern: 'etcdserver: unhealthy cluster'
     unless: 'grep|echo '

@@ -29,7 +29,7 @@ signs:
       - 'oom-kill:constraint=CONSTRAINT_MEMCG,nodemask=(null),cpuset=a.scope,mems_allowed=0,oom_memcg=/kubepods.slice/a.scope,task_memcg=/kubepods.slice/a.scope,task=etcd,pid=4712,uid=0'
   - name: oom-invoked
     meaning: symptom
-    says: a virtual machine monitor or the node's own programs ran out of memory
+    says: a virtual machine monitor or a node's core services ran out of memory
     anchors: ["invoked oom-killer", "emory cgroup out of memory"]
     pattern: '(k3s|rke2|containerd|qemu|kubelet|kube-apiserver|kube-controller|kube-scheduler|kube-proxy|firecracker|cloud-hyperviso|CPU [0-9]+/KVM)[\w./-]* invoked oom-killer|emory cgroup out of memory: Kill(ed)? process [0-9]+ \((k3s|rke2|kubelet)'
     examples:

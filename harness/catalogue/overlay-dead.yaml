@@ -50,7 +50,7 @@ signs:
     examples: ['--- 10.42.1.0 ping statistics ---']
   - name: ping-lost-all
     meaning: symptom
-    says: no ping was answered
+    says: no ping got a reply
     anchors: ["100% packet loss"]
     pattern: '100% packet loss'
     examples: ['3 packets transmitted, 0 received, 100% packet loss, time 2031ms']

@@ -151,7 +151,7 @@ signs:
     examples: [pong, '-----BEGIN CERTIFICATE-----', 'Connection to 10.1.0.2 6443 port [tcp/*] succeeded!']
   - name: guest-clock-off
     meaning: contributing
-    says: a guest's clock was off compared with the host's, which makes certificates look expired or not yet valid
+    says: a guest's clock differed from the host's, which makes certificates look expired or not yet valid
     sources: [harness]
     anchors: ["the guest's clock is "]
     pattern: "the guest's clock is [0-9.]+ s (behind|ahead of) the host's"

@@ -186,7 +186,7 @@ impl Recipes {
         match shipped {
             Some((embedded, text)) => Ok(Source {
                 key: format!("<shipped>/{embedded}.yaml"),
-                file: format!("<shipped>/{embedded}.yaml"),
+                file: format!("(built-in) {embedded}.yaml"),
                 text: (*text).to_owned(),
                 folder: None,
             }),

@@ -127,7 +127,7 @@ fn check_id(file: &SiteFile, shipped: &[Mode], files: &[SiteFile]) -> Result<(),
     let id = &file.mode.id;
     let wrong = |message: String| {
         let error = YamlError::at(&file.text, &file.name, &["id".into()], message);
-        Err(Error::Yaml(Box::new(error.expected("an id of your own, such as `SITE-1`"))))
+        Err(Error::Yaml(Box::new(error.expected("a custom id, such as `SITE-1`"))))
     };
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if id.is_empty() || id.len() > ID_BYTES_MAX || !id.chars().all(plain) {

@@ -145,7 +145,7 @@ impl<'a> ClockShell<'a> {
                 Ok(Step::Line { source: StdStream::Stdout, bytes, .. }) => break bytes,
                 Ok(Step::Line { .. }) => {}
                 Ok(Step::End(end)) => {
-                    self.silence = format!("the shell that reads it stopped: {end}");
+                    self.silence = format!("the shell used to read it exited: {end}");
                     return Ok(None);
                 }
                 Err(_) => return Ok(None),

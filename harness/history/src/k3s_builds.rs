@@ -14,7 +14,7 @@ pub fn is_own_build(label: &str) -> bool {
 #[must_use]
 pub fn k3s_of(label: &str) -> String {
     if is_own_build(label) {
-        return "a k3s of your own".to_owned();
+        return "a custom k3s build".to_owned();
     }
     let mut label = label.to_owned();
     while let Some(at) = label.find("sha256 ") {
@@ -37,7 +37,7 @@ mod tests {
     fn labels_are_normalized() {
         assert_eq!(k3s_of("k3s v1.35.0+k3s1 (release, sha256 0123456789ab)"), "k3s v1.35.0+k3s1 (release)");
         assert_eq!(k3s_of("stand-in v1 (NOT real k3s)"), "stand-in v1 (NOT real k3s)");
-        assert_eq!(k3s_of("k3s from /a/k3s (sha256 0123456789ab)"), "a k3s of your own");
+        assert_eq!(k3s_of("k3s from /a/k3s (sha256 0123456789ab)"), "a custom k3s build");
         assert_eq!(
             k3s_of("stand-in v1 (NOT real k3s) with a.tar (sha256 0123456789ab), which it does not import"),
             "stand-in v1 (NOT real k3s) with a.tar, which it does not import"

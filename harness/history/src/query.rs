@@ -41,7 +41,7 @@ pub struct Filter {
     pub outcome: Option<Outcome>,
     /// Excludes runs that failed because of the environment or the harness, like [`record::read_back::blames_test`].
     pub is_of_test: bool,
-    /// Only flaky runs: failures of a test that also passed on the same sources.
+    /// Only flaky runs: failures of a test that also passed on the same revision.
     pub is_flaky: bool,
     /// With the same test and sources as the run with this id.
     pub same_as: Option<String>,

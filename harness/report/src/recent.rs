@@ -30,7 +30,7 @@ pub struct RecentRun {
     /// The step that caused the failure, as in `step the app answers`. `mode` is then only a possible explanation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<String>,
-    /// Whether it failed although the same test also passed on the same sources.
+    /// Whether it failed although the same test also passed on the same revision.
     pub flaky: bool,
 }
 

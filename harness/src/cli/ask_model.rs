@@ -14,7 +14,7 @@ pub(super) fn show(verdict: &str) {
     match ask(verdict) {
         Ok(guess) => print(&guess_text(&guess)),
         Err(error) => {
-            let line = format!("no guess available: {}\n", error.chain.join(": "));
+            let line = format!("no suggestion available: {}\n", error.chain.join(": "));
             // Standard error may be closed.
             let _ = std::io::stderr().write_all(plain(&line).as_bytes());
         }
@@ -35,7 +35,7 @@ fn guess_text(guess: &Guess) -> String {
         |(read, written)| format!("{read} tokens read, {written} written"),
     );
     let lines: String = guess.text.lines().map(|line| format!("  ? {line}\n")).collect();
-    format!("a guess by {}, which may be wrong ({tokens})\n{lines}", guess.model)
+    format!("suggestion from {}, which may be wrong ({tokens})\n{lines}", guess.model)
 }
 
 #[cfg(test)]
@@ -46,7 +46,7 @@ mod tests {
     fn a_guess_is_marked_as_one() {
         let text = "the disk is slow\nFM-1 etcd loses quorum".to_owned();
         let guess = Guess { model: "small".to_owned(), text, tokens: Some((812, 9)) };
-        let expected = "a guess by small, which may be wrong (812 tokens read, 9 written)\n  ? the disk is slow\n  ? FM-1 etcd loses quorum\n";
+        let expected = "suggestion from small, which may be wrong (812 tokens read, 9 written)\n  ? the disk is slow\n  ? FM-1 etcd loses quorum\n";
         assert_eq!(guess_text(&guess), expected);
     }
 }

@@ -17,7 +17,7 @@ pub(super) struct Args {
     /// The command's name in records and reports
     #[arg(long)]
     name: String,
-    /// Time after which the command is terminated: 10m, 90s
+    /// Time limit for the command, such as 10m or 90s
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     time_limit: Duration,
     /// The JUnit report that the command writes

@@ -31,7 +31,7 @@ pub(super) struct Args {
     /// Maximum fraction of a test's runs that may fail because of the product or the test
     #[arg(long, value_name = "RATE")]
     max_failure_rate: Option<Rate>,
-    /// Maximum fraction of runs that may fail because of the product or the test, on sources that also passed
+    /// Maximum fraction of runs that may fail because of the product or the test, on a revision that also passed
     #[arg(long, value_name = "RATE")]
     max_flaky_rate: Option<Rate>,
     /// Maximum fraction of runs that may fail because of the environment or the harness

@@ -99,8 +99,8 @@ pub(super) fn run(global: &Global, args: Args, matches: &ArgMatches) -> Result<u
     let ConfigCommand::Show(show) = args.command;
     let project = project()?;
     let show_matches = matches.subcommand_matches("config").and_then(|matches| matches.subcommand_matches("show"));
-    let matches =
-        show_matches.ok_or_else(|| CommandError::plain(Blame::Harness, "the command line has no `config show`"))?;
+    let matches = show_matches
+        .ok_or_else(|| CommandError::plain(Blame::Harness, "failed to parse the arguments of `config show`"))?;
     let mut values = folders(global, matches)?;
     let options = RunOptions::augment_args(clap::Command::new("run"));
     values.extend(options.get_arguments().map(|arg| {

@@ -64,7 +64,7 @@ pub(super) struct Args {
     /// harness.yaml]
     #[arg(long, value_name = "DIR")]
     catalogue: Option<Utf8PathBuf>,
-    /// Also ask a language model for a guess
+    /// Also ask a language model to suggest a cause
     #[arg(long, conflicts_with = "json")]
     ask_model: bool,
 }

@@ -13,7 +13,7 @@ use crate::cli::{Global, print, print_value};
     harness flakes --since 90d --scenario bonding-vlans --branch main
     harness flakes --json
 
-A run is flaky if it failed and the same test also passed on the same sources. Environment and harness failures do not
+A run is flaky if it failed and the same test also passed on the same revision. Environment and harness failures do not
 count towards a test's own rates. Outages do not count towards any rate.")]
 pub(super) struct Args {
     /// How far to look back, such as 30d, 12h or 4w

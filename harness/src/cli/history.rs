@@ -32,7 +32,7 @@ use crate::cli::{Global, print, print_value};
     harness history lost --since 30d --price-per-minute 0.008
     harness history page --out history.html
 
-A run is flaky if it failed and the same test also passed on the same sources."
+A run is flaky if it failed and the same test also passed on the same revision."
 )]
 pub(super) struct Args {
     #[command(subcommand)]

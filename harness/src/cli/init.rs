@@ -91,7 +91,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
 fn repository(folder: &Utf8Path) -> Result<(Utf8PathBuf, String), CommandError> {
     runtime()?.block_on(async {
         let supervisor = kvm::Supervisor::new()
-            .map_err(|error| CommandError::new(Blame::Environment, "failed to prepare to run git", &error))?;
+            .map_err(|error| CommandError::new(Blame::Environment, "failed to set up git", &error))?;
         let top = git(&supervisor, folder, &["rev-parse", "--show-toplevel"], &[], GIT_TIMEOUT).await;
         let urls = ["config", "--get-regexp", r"^remote\..*\.url$"];
         // git fails if there is no remote, which is not an error here.

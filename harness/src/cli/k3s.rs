@@ -30,7 +30,7 @@ pub(super) struct Tuning {
     /// auto]
     #[arg(long, value_name = "auto|off|scaled", env = "HARNESS_TIMING")]
     timing: Option<Timing>,
-    /// For slow hosts, disable the parts of k3s that forming a cluster does not need: cloud controller, network policy
+    /// For slow hosts, disable k3s components that are not needed to form a cluster: cloud controller, network policy
     /// and helm controller [default: the scenario's, else false]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", env = "HARNESS_LEAN")]
     lean: Option<bool>,

@@ -116,7 +116,7 @@ enum Command {
     Run(run::Args),
     /// Run a scenario or any command repeatedly to measure how often it fails
     Detect(Box<detect::Args>),
-    /// Divide a campaign among machines
+    /// Split a campaign across machines
     Shards(shards::Args),
     /// Combine the results of a campaign's shards
     Merge(merge::Args),

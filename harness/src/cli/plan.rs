@@ -118,7 +118,7 @@ fn calibration(choice: AccelChoice, measure: bool) -> Result<Calibration, Comman
     runtime()?.block_on(async {
         let Ok(report) = kvm::resolve(choice).await else { return Ok(assumed) };
         let supervisor = kvm::Supervisor::new()
-            .map_err(|error| CommandError::new(Blame::Environment, "failed to prepare to measure this host", &error))?;
+            .map_err(|error| CommandError::new(Blame::Environment, "failed to set up the host benchmark", &error))?;
         let (report, measured) = kvm::measure(report, &supervisor).await;
         supervisor.shutdown(std::time::Duration::from_secs(1)).await;
         // Planning also works on a host that cannot run guests. The plan then states that its figures are assumed.

@@ -81,7 +81,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
                 print_value(&suggestions)?;
             } else if suggestions.is_empty() {
                 print(&format!(
-                    "# nothing to suggest: no failure occurred twice in the last {since} on sources that also passed\n"
+                    "# nothing to suggest: no failure occurred twice in the last {since} on a revision that also passed\n"
                 ));
             } else {
                 print(&history::trends::suggestions_yaml(&suggestions, owner.as_deref(), tracker.as_deref(), expires));

@@ -35,13 +35,13 @@ pub(super) struct Reruns {
     /// Rerun at most this many times if the environment failed; product failures are never rerun
     #[arg(long = "reruns", alias = "rerun-fails", value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=10), conflicts_with_all = ["keep", "keep_on_failure"])]
     rerun_fails: u32,
-    /// Stop rerunning after more than this many failures, which indicate an outage
+    /// Assume an outage and stop rerunning after more than this many failures
     #[arg(long, value_name = "M", default_value_t = 10, requires = "rerun_fails")]
     rerun_fails_max_failures: u32,
     /// Write a summary of the reruns to this file
     #[arg(long, value_name = "FILE", requires = "rerun_fails")]
     rerun_fails_report: Option<Utf8PathBuf>,
-    /// The result if a test failed first and passed on a rerun
+    /// How to count a test that failed and then passed on a rerun
     #[arg(long, value_enum, default_value = "fail", requires = "rerun_fails")]
     flaky_result: FlakyResult,
 }

@@ -42,20 +42,20 @@ pub(super) struct Args {
     pub(super) format: Format,
     #[command(flatten)]
     host_wait: HostWait,
-    /// Skip the scenario's steps before this one, except for those before k3s starts
+    /// Skip the scenario's steps before this one; `before_k3s` steps still run
     #[arg(long, value_name = "NUMBER")]
     from_step: Option<usize>,
-    /// Skip the scenario's steps after this one, except for those before k3s starts
+    /// Skip the scenario's steps after this one; `before_k3s` steps still run
     #[arg(long, value_name = "NUMBER")]
     until_step: Option<usize>,
-    /// Keep the lab for inspection when the run is over, except after Ctrl-C: see `harness ps`, `shell`, `exec`,
+    /// Keep the lab for inspection after the run, unless interrupted with Ctrl-C: see `harness ps`, `shell`, `exec`,
     /// `logs`, `stop`
     #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "running", conflicts_with = "keep_on_failure")]
     keep: Option<KeptAs>,
-    /// Keep the lab if the run fails, except after Ctrl-C
+    /// Keep the lab if the run fails, unless interrupted with Ctrl-C
     #[arg(long, value_enum, value_name = "HOW", num_args = 0..=1, require_equals = true, default_missing_value = "running")]
     keep_on_failure: Option<KeptAs>,
-    /// How long to keep the lab: 30m, 2h, 90s
+    /// How long to keep the lab, such as 30m, 2h or 90s
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = super::duration)]
     keep_for: Duration,
     #[command(flatten)]

@@ -115,7 +115,7 @@ pub(super) fn run(global: &Global, args: Args) -> Result<u8, CommandError> {
     let seed = args.seed.unwrap_or_else(new_seed);
     let manifest = Manifest::divide((new_id("shards"), seed), judging, tests, args.attempts, args.shards)
         .and_then(|manifest| manifest.check().map(|()| manifest))
-        .map_err(|error| usage("failed to divide the campaign", &error))?;
+        .map_err(|error| usage("failed to split the campaign into shards", &error))?;
     let text = serde_json::to_string_pretty(&manifest)
         .map_err(|error| CommandError::new(Blame::Harness, "failed to encode the campaign", &error))?;
     std::fs::write(&args.out, text + "\n")

@@ -93,7 +93,7 @@ fn page(listed: &Listed, episode: Option<&Episode>, verdict: Option<&Verdict>, r
     field("note", &details.caveats.join("; "));
     if let Some(episode) = episode.filter(|episode| episode.runs > 1) {
         let Episode { runs, passed, failed, .. } = episode;
-        field("same test", &format!("{runs} runs from these sources: {passed} passed, {failed} failed"));
+        field("same test", &format!("{runs} runs of this revision: {passed} passed, {failed} failed"));
     }
     field("started", &format!("{}{}", run.started.strftime("%F %T UTC"), describe_sources(listed)));
     field("k3s", &run.k3s);

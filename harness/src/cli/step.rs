@@ -27,7 +27,7 @@ available to later calls.")]
 pub(super) struct Args {
     /// A scenario's name, or the path of its file
     scenario: String,
-    /// The steps to run: 4, 2..5 or 4.. [default: all except those before k3s starts]
+    /// The steps to run: 4, 2..5 or 4.. [default: all except `before_k3s` steps]
     which: Option<Numbers>,
     #[command(flatten)]
     lab: LabChoice,

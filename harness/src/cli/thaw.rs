@@ -27,11 +27,11 @@ use crate::reporter::Format;
 The lab resumes as it was frozen, and is kept for a while: see `harness ps`, `shell`, `step`, `stop`. The frozen copy is not
 changed, so every `thaw` starts from the same state.")]
 pub(super) struct Args {
-    /// The lab's name, if it was frozen under one; or the run that froze it: its id, a prefix or suffix of the id, or
-    /// `last`; or a lab archive from another machine
+    /// The frozen lab's name, the run that froze it (its id, a prefix or suffix of the id, or `last`), or a lab
+    /// archive from another machine
     #[arg(default_value = "last")]
     run: String,
-    /// How long to keep the lab: 30m, 2h, 90s
+    /// How long to keep the lab, such as 30m, 2h or 90s
     #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = super::duration)]
     keep_for: Duration,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(super) fn run(global: &Global, args: &Args) -> Result<u8, CommandError> {
                 // The time is escaped, since it may come from an imported archive.
                 let _ = writeln!(
                     std::io::stderr(),
-                    "ignoring the archive: this lab was frozen again on this machine at {}, and resumes from that state",
+                    "ignoring the archive: resuming the newer state frozen on this machine at {}",
                     super::plain(&when)
                 );
             }
@@ -82,6 +82,6 @@ fn open_archive(named: &str) -> Result<Option<impl Read>, CommandError> {
     }
     let file = file.rewind().map(|()| file).map_err(failed)?;
     // Standard error may be closed; the lab resumes anyway.
-    let _ = writeln!(std::io::stderr(), "reading the lab in {}", super::plain(named));
+    let _ = writeln!(std::io::stderr(), "importing the lab from {}", super::plain(named));
     zstd::Decoder::new(file).map(Some).map_err(failed)
 }

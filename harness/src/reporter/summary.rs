@@ -52,7 +52,7 @@ pub fn summary(report: &RunReport) -> String {
         for other in report.later_failures() {
             let step = other.step.as_deref().unwrap_or_default();
             let node = other.node.as_ref().map_or_else(String::new, |node| format!(" on {node}"));
-            let _ = writeln!(out, "  then failed in step {step}{node}: {}", first_line(Some(&other.note)));
+            let _ = writeln!(out, "  also failed in step {step}{node}: {}", first_line(Some(&other.note)));
         }
     }
     let unexpected = report.failure.as_ref().filter(|_| !report.passed);
@@ -67,7 +67,7 @@ pub fn summary(report: &RunReport) -> String {
         }
         for line in report.verdict.evidence.iter().filter(|_| failed).take(3) {
             let node = line.node.as_deref().unwrap_or("?");
-            let _ = writeln!(out, "  worth reading: {node} {}: {}", line.origin, line.text);
+            let _ = writeln!(out, "  relevant log line: {node} {}: {}", line.origin, line.text);
         }
         for factor in &report.verdict.contributing {
             let id = factor.id.as_deref().map_or_else(String::new, |id| format!("{id} "));
@@ -152,10 +152,10 @@ mod tests {
         let failure = report.failure.as_mut().unwrap();
         (failure.step, failure.node) = (Some("2 curl".to_owned()), Some("server-1".to_owned()));
         let printed = summary(&report);
-        let later: Vec<&str> = printed.lines().filter(|line| line.contains("then failed")).collect();
+        let later: Vec<&str> = printed.lines().filter(|line| line.contains("also failed")).collect();
         let expected = [
-            "  then failed in step 2 curl on agent-1: agent-1 said no",
-            "  then failed in step 3 logs on server-1: server-1 said no",
+            "  also failed in step 2 curl on agent-1: agent-1 said no",
+            "  also failed in step 3 logs on server-1: server-1 said no",
         ];
         assert_eq!(later, expected, "{printed}");
 

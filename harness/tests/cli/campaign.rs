@@ -398,7 +398,7 @@ fn parts_that_tested_different_things_are_not_merged() {
     }
     let (code, _, stderr) = machine.run(&["merge", "--campaign", "campaign.json", "1.zip", "2.zip"]);
     assert_eq!(code, Some(2));
-    assert!(stderr.contains("tested different things"), "{stderr}");
+    assert!(stderr.contains("are not comparable"), "{stderr}");
 }
 
 #[test]

@@ -144,7 +144,7 @@ fn squatted_names_are_skipped() {
     let (ticket, warnings) = admit(&host.ledger());
     assert!(ticket.is_entered(), "{warnings:?}");
     assert!(
-        matches!(&warnings[..], [one] if one.contains("not a folder of the user in its name (and 3 more)")),
+        matches!(&warnings[..], [one] if one.contains("expected a folder owned by the user it is named after (and 3 more)")),
         "{warnings:?}"
     );
     let living = host.ledger().living().unwrap();
@@ -237,7 +237,7 @@ fn any_amount_of_litter_costs_bounded_time() {
     let (survey, took) = timed_survey(&host.ledger());
     assert!(survey.labs.is_empty());
     assert!(
-        survey.warnings.iter().any(|one| one.contains("not a folder of the user in its name")),
+        survey.warnings.iter().any(|one| one.contains("expected a folder owned by the user it is named after")),
         "{:?}",
         survey.warnings
     );
@@ -328,7 +328,7 @@ fn doctor_and_run_continue_despite_squatted_folders() {
     );
     let (warnings, preflight) = run(&host.root());
     assert_eq!(preflight, Some("ok".into()), "{warnings}");
-    assert!(warnings.contains("not a folder of the user in its name"), "{warnings}");
+    assert!(warnings.contains("expected a folder owned by the user it is named after"), "{warnings}");
     assert!(!warnings.contains("continuing without it"), "{warnings}");
     let left = |name: String| name.starts_with(&format!("harness-{ADA}-"));
     let names =

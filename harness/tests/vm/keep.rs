@@ -362,7 +362,7 @@ fn a_lab_whose_run_lost_its_command_is_taken_down() {
     let owner = lab["owner"]["pid"].as_u64().unwrap();
     until("the owner has ended", SOON, || !Path::new(&format!("/proc/{owner}")).exists());
     let verdict = std::fs::read_to_string(bench.newest_run().join("verdict.json")).unwrap();
-    assert!(verdict.contains("the death of the command that started it"), "{verdict}");
+    assert!(verdict.contains("the parent process exiting"), "{verdict}");
 }
 
 /// Starts a run with `--keep-on-failure`, and waits for its boot phase. Returns the command, and the lab as `harness ps` shows it.

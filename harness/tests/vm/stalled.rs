@@ -144,7 +144,8 @@ fn a_deadline_acts_while_everything_stalls() {
     scene.fs.wait_until_it_hangs();
     scene.run.wait_for("the deadline", |event| {
         let finished = &event["phase-finished"];
-        finished["phase"] == "preflight" && finished.to_string().contains("gave up waiting for the checks of tools")
+        finished["phase"] == "preflight"
+            && finished.to_string().contains("gave up waiting for tools, folders and disk space")
     });
     let (limit, took) = (Duration::from_secs(30), began.elapsed());
     println!("a deadline of 30 s acted after {:.3} s", took.as_secs_f64());

@@ -473,5 +473,5 @@ fn steps_that_misbehave_are_terminated_and_reported() {
     assert!(log.len() < 17 * 1024 * 1024, "{}", log.len());
     let failed = verdict["phases"].as_array().unwrap().iter();
     let failed = failed.filter(|part| part["step"].is_string() && part["outcome"] == "failed").count();
-    assert_eq!(run.stdout().matches("\n  then failed in step ").count(), failed - 1, "{}", run.stdout());
+    assert_eq!(run.stdout().matches("\n  also failed in step ").count(), failed - 1, "{}", run.stdout());
 }

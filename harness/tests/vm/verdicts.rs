@@ -219,7 +219,7 @@ fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
     let reported_s: f64 = warning.expect("no warning").0.parse().unwrap();
     assert!((reported_s - 3600.0).abs() < 5.0, "{reported_s} s");
     let contributing = run.json("verdict.json")["verdict"]["contributing"].to_string();
-    assert!(contributing.contains("clock was off"), "{contributing}");
+    assert!(contributing.contains("clock differed"), "{contributing}");
     let journal = std::fs::read_to_string(run.dir.join("nodes/late/journal.log")).unwrap();
     let mut lines = 0;
     for line in journal.lines() {

@@ -90,7 +90,7 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
                 [] => String::new(),
                 not => format!(", which can be mistaken for {}", not.join(" or ")),
             };
-            let _ = writeln!(out, "  id     none; this is {}{of}", look_alike.id);
+            let _ = writeln!(out, "  id     no FM number; identified as {}{of}", look_alike.id);
         }
         if let Some(blame) = verdict.attribution {
             let _ = writeln!(out, "  class  {}, blame: {blame}", class_name(verdict.class));

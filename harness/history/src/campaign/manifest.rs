@@ -129,7 +129,7 @@ pub enum CampaignError {
     Foreign { run: String, found: String, wanted: String },
     /// Runs under the same name did not test the same thing.
     #[error(
-        "runs {first} and {second} of {test} tested different things: the k3s, scenario, commit or uncommitted changes differ"
+        "runs {first} and {second} of {test} are not comparable: the k3s binary, scenario, commit or uncommitted changes differ"
     )]
     Mixed { test: String, first: String, second: String },
     /// The same try was run twice.

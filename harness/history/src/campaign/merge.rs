@@ -134,7 +134,7 @@ mod tests {
         };
         assert_eq!(with(&|_| {}), Ok(0), "the same run twice is one run");
         assert_eq!(with(&|one| one.run = "z".to_owned()).unwrap_err(), "attempt 2 of a was run twice: runs a-2 and z");
-        assert!(with(&|one| one.tested = "k3s 2".to_owned()).unwrap_err().contains("tested different things"));
+        assert!(with(&|one| one.tested = "k3s 2".to_owned()).unwrap_err().contains("are not comparable"));
         assert!(with(&|one| one.campaign = "d".to_owned()).unwrap_err().contains("campaign \"d\""));
         assert!(with(&|one| one.unit.number = 9).unwrap_err().contains("attempt 9 of a"));
         assert!(with(&|one| one.unit.seed = 1).unwrap_err().contains("seed 1"));

@@ -33,7 +33,7 @@ pub(crate) fn sentence(conclusion: &Conclusion, rules: &Rules) -> String {
         _ if severity == Severity::Critical && runs >= RUNS_TO_BE_BROKEN => {
             format!("broken: {observed}; this is a bug, not a flake")
         }
-        (Goal::Confidence(_), _) => format!("undecided: {observed}; {}", interval(conclusion)),
+        (Goal::Confidence(_), _) => format!("inconclusive: {observed}; {}", interval(conclusion)),
         (Goal::Runs(_), _) if failures == 0 => format!("no failures: {observed}; {}", interval(conclusion)),
         // A test that has never passed may be broken, so it is not called flaky.
         (Goal::Runs(_), _) if failures == runs => format!("{observed}; {}", interval(conclusion)),
@@ -93,7 +93,7 @@ impl Conclusion {
         if self.not_counted > 0 {
             let why = match self.decision {
                 Some(Decision::Undecided) => "an earlier attempt has no result",
-                _ => "the result was already decided",
+                _ => "the campaign had already reached a conclusion",
             };
             let _ = writeln!(out, "  {} more not counted: {why}", self.not_counted);
         }

@@ -104,7 +104,7 @@ fn invalid_documents_are_reported() {
     std::fs::remove_file(&verdict).unwrap();
     nix::unistd::mkfifo(verdict.as_std_path(), nix::sys::stat::Mode::S_IRWXU).unwrap();
     let error = read_run(&folder).unwrap_err();
-    assert_eq!(std::error::Error::source(&error).unwrap().to_string(), "it is not a file");
+    assert_eq!(std::error::Error::source(&error).unwrap().to_string(), "not a regular file");
 }
 
 #[test]

@@ -85,7 +85,7 @@ pub fn check(points: &[Point], rules: &Check, quarantine: &[Quarantine], now: Ti
         RateRule {
             name: "max_flaky_rate",
             limit: rules.max_flaky_rate,
-            of: "on sources that also passed",
+            of: "on a revision that also passed",
             counts: |failure| is_of_test(failure) && failure.flaky,
             is_of_test: true,
         },
@@ -313,7 +313,7 @@ mod tests {
         let alerts =
             |rate, failed| new_alerts(&points, &rules(rate), &[], &LatestRun { at: hour(20), failed, ..SMOKE });
         let [alert] = &alerts(0.2, true)[..] else { panic!("{:?}", alerts(0.2, true)) };
-        assert!(alert.starts_with("smoke: 5 of 20 runs failed on sources that also passed"), "{alert}");
+        assert!(alert.starts_with("smoke: 5 of 20 runs failed on a revision that also passed"), "{alert}");
         assert_eq!((alerts(0.2, false).len(), alerts(0.3, true).len()), (0, 0));
     }
 }

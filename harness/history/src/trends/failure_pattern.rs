@@ -31,7 +31,7 @@ pub enum Pattern {
     OneMachine,
     /// The failures have different causes: the environment is a likelier reason than the code.
     Rotating,
-    /// It fails intermittently: the same sources both pass and fail, or its environment is unreliable.
+    /// It fails intermittently: the same revision both passes and fails, or its environment is unreliable.
     ComesAndGoes,
     /// The outcome depends on the sources: none both passed and failed.
     BySources,
@@ -168,13 +168,13 @@ impl Observations<'_> {
         if !failures().any(|failure| failure.flaky) {
             let sources: HashSet<_> = failures().map(|failure| (&failure.test, &failure.sources)).collect();
             let why = if sources.len() < self.failures.len() {
-                "no sources both passed and failed: some commits are probably broken"
+                "no revision both passed and failed: some commits are probably broken"
             } else {
-                "the failing sources were only run once: try `harness detect` to tell a flake from a bug"
+                "each failing revision was only run once: try `harness detect` to tell a flake from a bug"
             };
             return (Pattern::BySources, why.to_owned());
         }
-        let why = "the same sources both pass and fail: probably a race in the product or the test";
+        let why = "the same revision both passes and fails: probably a race in the product or the test";
         (Pattern::ComesAndGoes, why.to_owned())
     }
 }

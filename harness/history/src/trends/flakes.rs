@@ -66,7 +66,7 @@ pub struct Counted {
     pub tally: Tally,
     /// The 95 % confidence interval of the rate.
     pub interval: Interval,
-    /// Failures of a test that also passed on the same sources.
+    /// Failures of a test that also passed on the same revision.
     pub flaky: u64,
     /// In how many episodes it happened; an episode is one test from one state of the sources.
     pub episodes: u64,

@@ -40,7 +40,7 @@ const RUNS: Family = Family {
 const FLAKY: Family = Family {
     name: "harness_flaky_runs_total",
     kind: "counter",
-    help: "Failed runs whose test also passed on the same sources.",
+    help: "Failed runs whose test also passed on the same revision.",
     labels: &["scenario", "blame"],
 };
 const FAILURES: Family = Family {

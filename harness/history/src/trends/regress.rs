@@ -340,7 +340,7 @@ impl Compared {
         let word = if self.comparison.trend == Trend::Worse { "WORSE " } else { "better" };
         let mut out = format!("{word} {}: fails in {}\n", self.title(), self.rates());
         if self.in_outage {
-            out.push_str("       only when runs during an outage are included; the outage may be the cause, but this still counts\n");
+            out.push_str("       only if runs during an outage are included; the outage may be the cause, but this counts as a regression\n");
         }
         if let Some(since) = &self.since {
             out.push_str(&format!("       {}\n", since.describe(self.is_of_test())));
@@ -355,7 +355,7 @@ impl Compared {
 
     fn row(&self) -> [String; 4] {
         let settled = match self.comparison.runs_to_settle {
-            Some(runs) => format!("{} needed to decide at this rate", count_of(runs, "more run")),
+            Some(runs) => format!("{} needed for a conclusion at this rate", count_of(runs, "more run")),
             None if self.sample.runs == 0 => "no run produced a result".to_owned(),
             None => "the difference or the baseline is too small".to_owned(),
         };

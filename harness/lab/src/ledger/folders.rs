@@ -242,9 +242,9 @@ pub(super) fn places(ledger: &Ledger) -> Result<Places, LedgerError> {
     if let Some((owner, path)) = misnamed.first() {
         let more = misnamed.len() - 1;
         let more = if more == 0 { String::new() } else { format!(" (and {more} more)") };
-        places
-            .warnings
-            .push(format!("ignoring {path} (owned by user {owner}): not a folder of the user in its name{more}"));
+        places.warnings.push(format!(
+            "ignoring {path} (owned by user {owner}): expected a folder owned by the user it is named after{more}"
+        ));
     }
     if places.is_truncated {
         places.warnings.push(format!(

@@ -126,7 +126,7 @@ pub enum PlanError {
     #[error("no steps to run: step {until} comes before step {from}")]
     NoStepLeft { from: usize, until: usize },
     /// A step depends on an earlier step that the run skips.
-    #[error("step `{step}` depends on the skipped steps before step {first}: {why}")]
+    #[error("step `{step}` depends on skipped steps before step {first}: {why}")]
     NeedsLeftOut {
         step: String,
         /// The number of the first step that is not left out.

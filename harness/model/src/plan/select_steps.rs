@@ -127,7 +127,7 @@ mod tests {
             |plan: &Plan| plan.caveats.iter().filter(|text| text.contains("skipped")).cloned().collect::<Vec<_>>();
         assert_eq!((all.steps.len(), omissions(&all).len()), (6, 0));
         assert_eq!(only([2, 6], &steps).unwrap(), all, "the first step is before k3s starts");
-        assert!(only([5, 6], &steps).unwrap_err().starts_with("step `6 run echo $TOKEN` depends on the skipped"));
+        assert!(only([5, 6], &steps).unwrap_err().starts_with("step `6 run echo $TOKEN` depends on skipped"));
 
         let refused = |numbers| only(numbers, &steps).unwrap_err();
         assert_eq!(refused([7, 7]), "step 7 does not exist: simple has 6 steps");
@@ -155,7 +155,7 @@ mod tests {
             (&join, json!({"k3s": "leave", "on": "server-1"}), "the last server cannot leave the cluster"),
         ] {
             let error = only([3, 3], &json!([left_out, step])).expect_err(why);
-            assert!(error.contains(" depends on the skipped steps before step 3: "), "{error}");
+            assert!(error.contains(" depends on skipped steps before step 3: "), "{error}");
             assert!(error.starts_with("step `3 ") && error.contains(why), "{error}");
         }
         let again = json!([save, save, {"run": "echo $NAME $NAMES", "on": "$NAME"}]);

@@ -63,7 +63,7 @@ pub enum FileOrigin {
 impl fmt::Display for FileOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Shipped => f.write_str("shipped"),
+            Self::Shipped => f.write_str("built-in"),
             Self::File(path) => write!(f, "{path}"),
         }
     }
@@ -332,7 +332,7 @@ fn read(path: &Utf8Path) -> Result<String, LoadError> {
 
 fn file_name(source: &FileOrigin, name: &str, folder: &str) -> String {
     match source {
-        FileOrigin::Shipped => format!("(shipped) {FOLDER}/{folder}{name}.yaml"),
+        FileOrigin::Shipped => format!("(built-in) {FOLDER}/{folder}{name}.yaml"),
         FileOrigin::File(path) => path.to_string(),
     }
 }

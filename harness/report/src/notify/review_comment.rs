@@ -203,7 +203,7 @@ impl ReviewComment {
             let (query, id) = ours.map_or((CREATE, &request.id), |ours| (UPDATE, &ours.id));
             return graphql(query, json!({ "id": id, "body": body })).await.map(drop);
         }
-        Err(client.invalid_response("too many comments to search for the harness's own"))
+        Err(client.invalid_response("too many comments to find the harness's previous one"))
     }
 
     async fn on_gitlab(&self, client: &Client<'_>, project: u64, text: BuildText<'_>) -> Result<(), SendError> {
@@ -231,7 +231,7 @@ impl ReviewComment {
             };
             return client.send_request(with_token(request), 0).await.map(drop);
         }
-        Err(client.invalid_response("too many comments to search for the harness's own"))
+        Err(client.invalid_response("too many comments to find the harness's previous one"))
     }
 }
 
@@ -256,7 +256,7 @@ pub(crate) fn comment(run: &ReportedRun, how_often: Option<&str>, before: Option
 
 /// Indents lines by four spaces to make them a code block, in which nothing is formatted.
 fn as_code_block(lines: &str) -> String {
-    let mut out = String::from("All runs from these sources:\n\n");
+    let mut out = String::from("All runs of this revision:\n\n");
     for line in lines.lines().take(LINES_MAX) {
         // GitLab ignores commands such as `/close` only in fenced code blocks, so no line here may start with one
         // either.

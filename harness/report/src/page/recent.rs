@@ -17,7 +17,7 @@ pub(super) fn draw(recent: &Recent) -> Markup {
             summary { "Recent runs" }
             p .soft {
                 "✓ passed. A letter shows who is to blame for a failure: P product, C configuration, E environment, H harness. "
-                "~ flaky: the same sources also passed. · interrupted or no verdict. The last, outlined mark is this run."
+                "~ flaky: the same revision also passed. · interrupted or no verdict. The last, outlined mark is this run."
             }
             div .wide tabindex="0" role="group" aria-label="The latest runs of the same test" {
                 table {

@@ -50,9 +50,8 @@ pub(crate) async fn read_access_and_members(
     }
     let (access, why) = found.ok_or(last)?;
     changes.restore_members(cx);
-    cx.sink.warn(format!(
-        "failed to list the cluster's nodes, so assuming they have not changed since the last step: {why}"
-    ));
+    cx.sink
+        .warn(format!("failed to list the cluster's nodes; assuming they have not changed since the last step: {why}"));
     Ok(access)
 }
 

@@ -151,7 +151,7 @@ async fn look(cx: &Context, cluster: &Cluster<'_>, renewals: &mut Renewals, load
         let busy = cx.recorder.busy(name);
         if let Some(busy) = busy.filter(|busy| loads.is_busy(name, *busy, Instant::now())) {
             let details =
-                format!("{:.0} % of its {}", busy * 100.0, support::text::count_of(server.node.vcpus, "vCPU"));
+                format!("using {:.0} % of its {}", busy * 100.0, support::text::count_of(server.node.vcpus, "vCPU"));
             strained.get_or_insert(Problem::new(format!("{name} is still busy"), details));
         }
         idle &= took <= late / 5 && busy.is_some_and(|busy| busy < IDLE);
@@ -324,7 +324,7 @@ impl QuietJudge {
             }
             self.accepted = None;
             let message =
-                (self.last_reported.as_ref() != Some(&problem.what)).then(|| format!("not settled: {problem}"));
+                (self.last_reported.as_ref() != Some(&problem.what)).then(|| format!("not stable yet: {problem}"));
             self.last_reported = Some(problem.what);
             return Step { message, next: Next::Poll { left: None } };
         }
@@ -338,7 +338,7 @@ impl QuietJudge {
         }
         let message = self.last_reported.take().map(|_| match &self.accepted {
             Some(problem) => format!("continuing, although {problem}"),
-            None => "stable now".to_owned(),
+            None => "now stable".to_owned(),
         });
         Step { message, next: Next::Poll { left: Some(self.period - held) } }
     }
@@ -355,7 +355,7 @@ mod tests {
     }
 
     fn busy(percent: u32) -> Observation {
-        Observation::Strained(Problem::new("server-1 is still busy", format!("{percent} % of its 2 vCPUs")))
+        Observation::Strained(Problem::new("server-1 is still busy", format!("using {percent} % of its 2 vCPUs")))
     }
 
     /// Runs one check a second until the cluster is settled. Returns when that was, the final note, and the progress
@@ -387,7 +387,7 @@ mod tests {
         let mut calm = QuietJudge::new(S * 10, S * 100, QuietFor::WholePeriod);
         let (at, note, reported) = run(&mut calm, |second| if second == 7 { wrong("etcd") } else { Observation::Idle });
         assert_eq!((at, note.as_str(), calm.disturbances), (18, "stable for 10.0 s", 1));
-        assert_eq!(reported, ["not settled: /readyz is failing: etcd", "stable now"]);
+        assert_eq!(reported, ["not stable yet: /readyz is failing: etcd", "now stable"]);
     }
 
     #[test]
@@ -406,7 +406,7 @@ mod tests {
         let storm = |second| if second < 60 { busy(90 + second % 10) } else { Observation::Good };
         let (at, _, reported) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), storm);
         assert_eq!(at, 70);
-        assert_eq!(reported, ["not settled: server-1 is still busy: 90 % of its 2 vCPUs", "stable now"]);
+        assert_eq!(reported, ["not stable yet: server-1 is still busy: using 90 % of its 2 vCPUs", "now stable"]);
     }
 
     #[test]
@@ -429,7 +429,7 @@ mod tests {
         });
         assert_eq!(
             reported,
-            ["not settled: /readyz is failing: 0", "not settled: etcd is unhealthy: no leader", "stable now"]
+            ["not stable yet: /readyz is failing: 0", "not stable yet: etcd is unhealthy: no leader", "now stable"]
         );
     }
 

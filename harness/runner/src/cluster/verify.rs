@@ -50,7 +50,7 @@ async fn verify_nodes(cx: &Context, cluster: &Cluster<'_>, part: &Part) -> Resul
     if let Some(stranger) = nodes.iter().find(|node| !wanted.iter().any(|member| member.name == node.name)) {
         let why =
             if cx.plan.node(&stranger.name).is_some() { "that no step has added" } else { "that is not in the plan" };
-        return Err(Failure::product(format!("the cluster has a node {why}: {}", stranger.name)));
+        return Err(Failure::product(format!("found a node {why}: {}", stranger.name)));
     }
     for node in members {
         let planned: Vec<IpAddr> = node.cluster_ips().collect();

@@ -118,20 +118,22 @@ mod tests {
     fn repeated_message_is_shown_once_and_then_with_its_count() {
         let (mut progress, began) = (Progress::default(), Instant::now());
         let reported: Vec<_> = (0..900)
-            .filter_map(|second| progress.note_message(place(), "not settled: x", began + Duration::from_secs(second)))
+            .filter_map(|second| {
+                progress.note_message(place(), "not stable yet: x", began + Duration::from_secs(second))
+            })
             .collect();
         assert_eq!(
             reported,
             [
-                "not settled: x",
-                "not settled: x (61 times in 60.0 s)",
-                "not settled: x (181 times in 3 min 00 s)",
-                "not settled: x (421 times in 7 min 00 s)",
-                "not settled: x (661 times in 11 min 00 s)",
+                "not stable yet: x",
+                "not stable yet: x (61 times in 60.0 s)",
+                "not stable yet: x (181 times in 3 min 00 s)",
+                "not stable yet: x (421 times in 7 min 00 s)",
+                "not stable yet: x (661 times in 11 min 00 s)",
             ]
         );
         let last = progress.last(&place(), began + Duration::from_secs(900)).unwrap();
-        assert_eq!(last, "not settled: x (900 times in 15 min 00 s)");
+        assert_eq!(last, "not stable yet: x (900 times in 15 min 00 s)");
     }
 
     #[test]

@@ -263,7 +263,7 @@ fn host(seen: &Seen) -> Vec<Finding> {
         } else {
             finding.warning(
                 one_line(&seen.labs_warnings.join("; ")),
-                "none needed unless those labs should be counted; in that case, set HARNESS_LEDGER_DIR to another \
+                "if those labs should be counted, set HARNESS_LEDGER_DIR to another \
                  folder",
             )
         }
@@ -457,7 +457,7 @@ fn k3s(seen: &Seen) -> Finding {
         (None, _) => Finding::ok(
             Area::K3s,
             "stand-in",
-            "not installed; only needed for `--k3s standin`, which explains how to get it",
+            "not installed; only needed for `--k3s standin`, which prints installation instructions",
         ),
     }
 }

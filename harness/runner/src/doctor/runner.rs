@@ -96,9 +96,9 @@ fn ledger(runner: &RunnerSeen, setup: &str) -> Finding {
         ok(name, "this service has a private /tmp")
             .warning("other runners' labs are not visible, so together they can overload the machine (FM-5)", setup)
     } else if runner.ledger_kept {
-        ok(name, "in the shared /tmp, exempt from cleanup")
+        ok(name, "in the shared /tmp, excluded from automatic cleanup")
     } else {
-        ok(name, "in the shared /tmp, not exempt from cleanup")
+        ok(name, "in the shared /tmp, not excluded from automatic cleanup")
             .warning("a lab that runs for days may be dropped from the ledger", setup)
     }
 }

@@ -403,7 +403,7 @@ fn what_a_runner_lacks_is_mended_by_one_command() {
     let text = render(&diagnosis);
     let (_, of_runner) = text.split_once("k3s\n").unwrap();
     insta::assert_snapshot!(of_runner, @r"
-      ok       stand-in            not installed; only needed for `--k3s standin`, which explains how to get it
+      ok       stand-in            not installed; only needed for `--k3s standin`, which prints installation instructions
 
     CI runner
       ok       harness             /usr/local/bin/harness

@@ -188,7 +188,7 @@ async fn watch_relay(mut from_relay: OwnedReadHalf, bell: AlarmBell, sink: Event
     let mut byte = [0];
     // The relay never writes, so this returns only when the relay is gone.
     let _ = from_relay.read(&mut byte).await;
-    let signal = "the death of the parent process".to_owned();
+    let signal = "the parent process exiting".to_owned();
     sink.emit(EventKind::Interrupted { signal: signal.clone() });
     bell.ring(Alarm::Interrupted { signal });
 }
@@ -224,7 +224,7 @@ pub(super) async fn hold(
         return Err(CommandError::new(Blame::Environment, "failed to detach from the terminal", &error));
     }
     let log_line = |text: String| log.line(format!("{} {text}", Timestamp::now()));
-    log_line(format!("lab {} is kept until {expires}", lab.dirs.id()));
+    log_line(format!("keeping lab {} until {expires}", lab.dirs.id()));
     if relay.report(exit_code).await {
         let socket = requests.socket().to_owned();
         let freeze = async |name: Option<&str>| {

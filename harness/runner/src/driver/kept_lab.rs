@@ -205,7 +205,7 @@ async fn connect_guests(
         if guests.is_empty() {
             return Err(error);
         }
-        sink.warn(format!("starting the steps without {}: {}", node.name, error.chain.join(": ")));
+        sink.warn(format!("running the steps without {}: {}", node.name, error.chain.join(": ")));
         guests.insert(node.name.clone(), Guest::unconnected(target(lab, node)?));
     }
     Ok(guests)

@@ -52,8 +52,8 @@ impl RecordedRun {
     ) -> Result<(Self, LabDirs), CommandError> {
         let state = session.runner.folders.state.clone();
         let aborted = |blame, why: String| {
-            CommandError::plain(blame, format!("{why}, before anything was started"))
-                .hint(format!("the next run cleans up {state}; use --state-dir to choose another folder"))
+            CommandError::plain(blame, format!("{why} before the run started"))
+                .hint(format!("the next run will clean up {state}; use --state-dir to choose another folder"))
         };
         tokio::select! {
             biased;
@@ -61,7 +61,7 @@ impl RecordedRun {
             signal = signals.next() => Err(aborted(Blame::Interrupted, format!("interrupted by {signal}"))),
             () = tokio::time::sleep(SETUP_MAX) => {
                 let limit = SETUP_MAX.as_secs();
-                Err(aborted(Blame::Environment, format!("the disk of {state} did not respond within {limit} s")))
+                Err(aborted(Blame::Environment, format!("the disk holding {state} did not respond within {limit} s")))
             }
         }
     }
@@ -134,7 +134,7 @@ impl RecordedRun {
         // Wait for the last event to be written, unless the disk is known to be unresponsive.
         if save_error.is_none() && record.flush().await.is_err() {
             // The reporter has exited, so it cannot show the run folder's own warning.
-            tracing::warn!("waiting for the disk of {} to write the last events", record.path());
+            tracing::warn!("waiting for the last events to be written to {}", record.path());
             let _ = record.drain().await;
         }
         (report, save_error)

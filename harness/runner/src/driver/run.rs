@@ -46,7 +46,7 @@ impl Runner {
         let wanted = K3sRequest { source, airgap_images: &loaded.scenario.airgap_images, options };
         let ResolvedK3s { binary, signals, runtime } = wanted.resolve(&self.folders, &self.output)?;
         if is_stopped() {
-            return Err(CommandError::plain(Blame::Interrupted, "interrupted before anything was started"));
+            return Err(CommandError::plain(Blame::Interrupted, "interrupted before the run started"));
         }
         let image = Store::files_of(&store_folder(&self.folders), recipe, &[binary.guest_binary()])
             .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))?;

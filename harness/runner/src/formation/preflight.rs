@@ -45,7 +45,7 @@ pub(crate) async fn preflight(
         let (nodes, tools) = (cx.plan.nodes.len() as u64, tools.clone());
         let (disks, cache) = (disks.to_owned(), cache.to_owned());
         let checks = run_cancellable(move || async move { host_checks(nodes, &tools, &disks, &cache).await });
-        let free_mib = cx.guard.race("the checks of tools, folders and disk space", CHECKS_DEADLINE, checks).await?;
+        let free_mib = cx.guard.race("tools, folders and disk space to be checked", CHECKS_DEADLINE, checks).await?;
         let ticket = claim(cx, wait_max).await?;
         let claimed = ticket.claim();
         let how = if ticket.is_entered() { "reserved" } else { "requested (not visible to other labs)" };

@@ -45,7 +45,7 @@ impl Steps<'_> {
         };
         // Neither the alarm nor an interrupt cancels this: the lab may be kept anyway.
         let written = tokio::time::timeout(WRITE_TIMEOUT, write).await.unwrap_or_else(|_| {
-            Err(Failure::environment(format!("writing {FILE} timed out after {} s", WRITE_TIMEOUT.as_secs())))
+            Err(Failure::environment(format!("timed out after {} s while writing {FILE}", WRITE_TIMEOUT.as_secs())))
         });
         if let Err(failure) = written {
             let why = failure.one_line();

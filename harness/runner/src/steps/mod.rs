@@ -413,7 +413,8 @@ impl<'a> CurrentStep<'a> {
             )));
         }
         if name == "PATH" && !text.split(':').any(|folder| folder.ends_with("/bin")) {
-            let message = "cannot save the output as $PATH: it has no bin folder, which would break later scripts";
+            let message =
+                "cannot save the output as $PATH: the value contains no bin folder, which would break later scripts";
             return Err(Failure::new(Blame::Configuration, message).hint("save it under another name"));
         }
         let mut printed = self.printed.lock().unwrap_or_else(PoisonError::into_inner);

@@ -218,7 +218,7 @@ async fn switch_on_clean(step: &CurrentStep<'_>, guest: &Guest, node: &NodePlan)
     let cleaned = cleaned.await;
     let replugged = plug(step, &node.name, &cables, true).await;
     cleaned.and(replugged)?;
-    Ok(PhaseResult::new((), "booted and wiped, because it left the cluster while it was off"))
+    Ok(PhaseResult::new((), "booted and wiped: the node left the cluster while powered off"))
 }
 
 /// Unplugs the cables, runs the steps under `during`, and plugs the cables back in, even after a failure.

@@ -81,7 +81,7 @@ impl Freeze<'_> {
     async fn run(&self) -> Result<(), Failure> {
         let (cx, phase, plan) = (self.cx, self.warm.phase(), self.cx.plan.clone());
         let measure = async { Ok(blocking(move || frozen_files::mib_max(&plan)).await) };
-        let measured = cx.guard.race("the size of the machines' disks", cx.deadline(phase), measure).await;
+        let measured = cx.guard.race("the machines' disks to be measured", cx.deadline(phase), measure).await;
         let mib_max = measured.map_err(|failure| failure.in_phase(phase))?;
         // Saving and registering have this limit each. With a slower disk, nothing is frozen, but the run does not fail.
         let limit = frozen_files::disk_max(&cx.plan, mib_max);

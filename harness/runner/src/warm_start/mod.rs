@@ -93,7 +93,7 @@ impl Warm {
         tools: &OwnedTools,
         image: &Image,
     ) -> Result<Self, Failure> {
-        cx.phase(Phase::Image, None, "the lookup of compatible frozen machines", async {
+        cx.phase(Phase::Image, None, "compatible frozen machines to be found", async {
             let fit = Fit::of(&cx.plan, start, image, tools).await?;
             let name = ClusterName {
                 id: fit.id(),
@@ -223,7 +223,7 @@ async fn usable(cx: &Context, store: &Store, name: &ClusterName, fit: &Fit) -> R
         }
         Err(error) => {
             let why = chain_of(&error).join(": ");
-            cx.sink.warn(format!("cannot use the frozen machines, so booting new ones: {why}"));
+            cx.sink.warn(format!("booting new machines because the frozen ones cannot be used: {why}"));
             "the frozen machines were corrupt".to_owned()
         }
     };
@@ -256,7 +256,7 @@ pub(crate) fn is_possible(cx: &Context, start: WarmStart) -> bool {
     let why_not = if cx.plan.members().next().is_none() {
         "nothing to freeze: the scenario has no cluster"
     } else if cx.plan.steps_before_k3s() > 0 {
-        "the cluster cannot be frozen and is formed from scratch: the scenario has steps that run before k3s starts"
+        "the cluster cannot be frozen, so it will be formed from scratch: the scenario has steps that run before k3s starts"
     } else {
         return true;
     };

@@ -19,7 +19,7 @@ use crate::cli::usage;
 /// What is tested, and how.
 #[derive(Debug, Clone, clap::Args)]
 pub(in crate::cli) struct Subject {
-    /// Where k3s comes from: file:/path/to/k3s, release:VERSION or standin [default: the scenario's]
+    /// The k3s to test: file:/path/to/k3s, release:VERSION or standin [default: the scenario's]
     #[arg(long, value_name = "SOURCE", env = "HARNESS_K3S")]
     k3s: Option<K3sSource>,
     #[command(flatten)]
@@ -31,10 +31,10 @@ pub(in crate::cli) struct Subject {
     image: Option<String>,
     #[command(flatten)]
     tuning: Tuning,
-    /// How guests are run; `auto` checks whether KVM is usable and reports the result [default: auto]
+    /// The accelerator for guests; `auto` checks whether KVM is usable and reports the result [default: auto]
     #[arg(long, value_name = "auto|kvm|tcg", env = "HARNESS_ACCEL")]
     accel: Option<AccelChoice>,
-    /// Resume a cluster, or booted machines, that an earlier run froze; if none match, freeze this run's own [default:
+    /// Resume a cluster or booted machines frozen by an earlier run; if none match, freeze new ones [default:
     /// false]
     #[arg(long, value_name = "true|booted|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", env = "HARNESS_WARM")]
     warm: Option<WarmStart>,
@@ -43,7 +43,7 @@ pub(in crate::cli) struct Subject {
 /// Where container images come from.
 #[derive(Debug, Clone, clap::Args)]
 pub(in crate::cli) struct RegistryMirrors {
-    /// Pull a registry's images from your own mirror of it: docker.io=https://mirror.example; can be repeated [default: none]
+    /// Pull a registry's images from a mirror, such as docker.io=https://mirror.example; can be repeated [default: none]
     #[arg(long, value_name = "REGISTRY=URL", value_delimiter = ',', env = MIRROR_ENV, hide_env_values = true)]
     pub(in crate::cli) registry_mirror: Vec<RegistryMirror>,
 }
@@ -51,7 +51,7 @@ pub(in crate::cli) struct RegistryMirrors {
 /// How long a run waits for other labs.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(in crate::cli) struct HostWait {
-    /// How long to wait for other labs to end if this machine lacks the capacity for another: 10m, 90s, 0s
+    /// How long to wait for capacity if other labs are using this machine, such as 10m, 90s or 0s
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = crate::cli::duration, env = "HARNESS_WAIT_FOR_HOST")]
     pub(in crate::cli) wait_for_host: Duration,
 }

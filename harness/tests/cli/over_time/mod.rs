@@ -399,7 +399,7 @@ fn flaky_tests_and_expiring_quarantines_are_notified() {
     project.write("notify: {when: []}\n");
     assert_eq!(mail("run-1"), "");
     project.write("notify: {when: [], max_flaky_rate: 0.3}\n");
-    assert!(mail("run-1").contains("\nsmoke: 5 of 10 runs failed on sources that also passed"), "{}", mail("run-1"));
+    assert!(mail("run-1").contains("\nsmoke: 5 of 10 runs failed on a revision that also passed"), "{}", mail("run-1"));
     let soon = (Timestamp::now() + SignedDuration::from_hours(48)).strftime("%F").to_string();
     let entry = format!("quarantine:\n  - {{scenario: smoke, owner: a, reason: b, tracker: '#7', expires: {soon}}}\n");
     project.write(&format!("notify: {{when: [], quarantine_days: 3}}\n{entry}"));
@@ -484,8 +484,8 @@ fn a_models_guess_follows_the_verdict_and_changes_nothing() {
         .assert()
         .code(5)
         .stdout(verdict.clone())
-        .stderr(predicate::str::contains("no guess available: invalid model configuration"));
-    let guess = "a guess by small, which may be wrong (9 tokens read, 2 written)\n  ? healthy: all is well\n  ? \\x1b[2Jthe switch is off\n";
+        .stderr(predicate::str::contains("no suggestion available: invalid model configuration"));
+    let guess = "suggestion from small, which may be wrong (9 tokens read, 2 written)\n  ? healthy: all is well\n  ? \\x1b[2Jthe switch is off\n";
     asked.env("HARNESS_MODEL_URL", url).assert().code(5).stdout(verdict + guess);
     let sent = served.join().unwrap();
     assert!(sent.contains("no answer from sw-7") && !sent.contains("hunter2"), "{sent}");

@@ -106,7 +106,7 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
     match context.blame.filter(|step| *step != attribution) {
         Some(Blame::Harness) => {
             attribution = Blame::Harness;
-            reasons.push("but the run was ended by a fault in the harness".to_owned());
+            reasons.push("but a harness error ended the run".to_owned());
         }
         // A low-confidence guess does not override the blame that the failed step suggests.
         Some(step) if confidence < Confidence::Medium => {

@@ -155,7 +155,7 @@ fn remedy(all: &Classifier, ends: &Summary, tail: Option<&LastWords>) -> Vec<Str
         _ if !is_persistent && (is_transient || of_test) => remedy.push(RUN_AGAIN.to_owned()),
         Some((tail, cause)) => {
             let why = if is_persistent {
-                "this error is persistent, so a retry will not help"
+                "this error is not transient, so a retry will not help"
             } else {
                 "it is the best clue to the cause"
             };
@@ -165,7 +165,7 @@ fn remedy(all: &Classifier, ends: &Summary, tail: Option<&LastWords>) -> Vec<Str
     }
     if cause.is_some() {
         remedy.push(
-            "to have it recognised next time, add it as a failure mode: `harness catalogue new SITE-1 --from LOG`"
+            "to recognise this failure in future, add a failure mode: `harness catalogue new SITE-1 --from LOG`"
                 .to_owned(),
         );
     }

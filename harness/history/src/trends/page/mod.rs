@@ -60,7 +60,7 @@ pub fn page(points: &[Point], durations: &Durations, of: &Series, now: Timestamp
             (overview(&tests))
             p .soft {
                 "Rates cover only a test's own failures. Environment and harness failures are counted separately, and runs during "
-                "outages are excluded. A failure is flaky if the same test also passed on the same sources."
+                "outages are excluded. A failure is flaky if the same test also passed on the same revision."
             }
             @for ((flake, test), number) in tests.iter().zip(0..TESTS_DRAWN) {
                 details .run open[tests.len() == 1 || number < TESTS_OPEN && !test.runs.failed.is_empty()] {

@@ -268,7 +268,7 @@ impl Members {
             && !step.always
         {
             let message = format!("`{server}` cannot leave: too few servers are powered on for an etcd quorum");
-            return refused("on", message, "`node: on` for more servers before this step");
+            return refused("on", message, "an earlier `node: on` step for more servers");
         }
         Ok(())
     }
@@ -278,18 +278,18 @@ impl Members {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
         if let Some(off) = meant.iter().find(|machine| self.is_off(machine)).filter(|_| step.action.needs_machines()) {
             let message = format!("`{}` is powered off at this step", off.name);
-            return refused("on", message, "`node: on` before this step, or other nodes");
+            return refused("on", message, "an earlier `node: on` step, or different nodes");
         }
         let mut members = self.machines.iter().filter(|machine| machine.is_in);
         if step.action.needs_all_members(meant)
             && let Some(off) = members.clone().find(|member| self.is_off(member))
         {
             let message = format!("cluster member `{}` is powered off at this step", off.name);
-            return refused(step.verb(), message, "`node: on` before this step, or `k3s: leave` on that node");
+            return refused(step.verb(), message, "an earlier `node: on` or `k3s: leave` step for that node");
         }
         if step.action.needs_api(meant) && members.all(|member| !member.parts.control_plane || self.is_off(member)) {
             let message = "all control plane servers are powered off at this step".to_owned();
-            return refused(step.verb(), message, "`node: on` for one of them before this step");
+            return refused(step.verb(), message, "an earlier `node: on` step for one of them");
         }
         Ok(())
     }
@@ -329,11 +329,11 @@ impl Members {
                 "two servers with `datastore: etcd`, or `on: agents`",
             ),
             K3sAction::Snapshot | K3sAction::Restore if all > 0 && !machines.iter().any(|one| one.parts.etcd) => {
-                refused("none of the target nodes runs etcd", "a server that runs etcd in `on`")
+                refused("none of the target nodes runs etcd", "`on` to include a server that runs etcd")
             }
             K3sAction::Restore if machines.iter().any(|one| !one.is_in && !one.parts.has_all()) => refused(
                 "restoring a snapshot to a new cluster requires a server with both etcd and the control plane",
-                "such a server in `on`",
+                "`on` to name such a server",
             ),
             K3sAction::Rejoin if !machines.iter().all(|one| self.has_all_parts_without(&[one])) => refused(
                 "the cluster would lose etcd or its control plane while this server rejoins",

@@ -199,7 +199,9 @@ fn read_included(
     for (index, step) in steps.into_iter().enumerate() {
         let place = [Segment::from("steps"), index.into()];
         if matches!(step.action, Action::Include(_)) {
-            return Err(doc.at(&place, "`include` cannot be nested").expected("the steps written out in this file"));
+            return Err(doc
+                .at(&place, "`include` cannot be nested")
+                .expected("the steps to be listed directly in this file"));
         }
         read_steps.push(read(step, so_far, inner, &place)?);
     }
@@ -232,7 +234,7 @@ fn find(path: &Utf8Path, origin: Origin<'_>) -> Result<FoundSteps, String> {
     }
     let shipped = SHIPPED.iter().find(|(name, _)| path == *name);
     let (name, text) = shipped.ok_or_else(|| format!("steps `{path}` not found"))?;
-    Ok((format!("(shipped) scenarios/steps/{name}.yaml"), (*text).to_owned(), None))
+    Ok((format!("(built-in) scenarios/steps/{name}.yaml"), (*text).to_owned(), None))
 }
 
 /// Reads the files that one step names, and checks the step against the cluster's members at this point.
