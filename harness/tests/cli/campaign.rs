@@ -263,7 +263,7 @@ fn a_hanging_command_is_killed_with_its_children() {
     machine.script("hangs", "#!/bin/sh\nsleep 601 &\necho $! > pid\nwait\n");
     let (code, stdout, _) = machine.run(&["detect", "--command", "./hangs", "--time-limit", "5s", "--runs", "1"]);
     assert_eq!(code, Some(1), "{stdout}");
-    assert!(stdout.contains("did not end within"), "{stdout}");
+    assert!(stdout.contains("timed out after"), "{stdout}");
     let pid = fs::read_to_string(machine.path().join("pid")).unwrap();
     let state = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
     assert!(state.is_empty() || state.contains(" Z "), "it still runs: {state}");

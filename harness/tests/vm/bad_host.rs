@@ -129,7 +129,7 @@ fn a_disk_that_fills_up_under_a_run_ends_it_with_the_figures() {
         let verdict: Value = serde_json::from_slice(&std::fs::read(dir.join("verdict.json")).unwrap()).unwrap();
         let failure = verdict["failure"].to_string();
         assert!(failure.contains("No space left on device"), "{phase}: {failure}");
-        assert!(failure.contains(" MiB are free in ") && failure.contains("may need 1024 MiB"), "{phase}: {failure}");
+        assert!(failure.contains(" MiB free, but ") && failure.contains("may need 1024 MiB"), "{phase}: {failure}");
         assert!(failure.contains("free up disk space"), "{phase}: {failure}");
         if later {
             assert!(failure.contains("BLOCK_IO_ERROR"), "{phase}: {failure}");

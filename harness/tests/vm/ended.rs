@@ -100,7 +100,10 @@ fn assert_ended_in_order(bench: &Bench, events: &[Value], signal: Signal) {
     bench.assert_clean();
     let verdict = bench.verdict();
     assert_eq!(verdict["failure"]["chain"][0], format!("interrupted by {signal}"), "{verdict:#}");
-    assert!(!verdict.to_string().contains("and again by "), "one interruption was taken for two: {verdict:#}");
+    assert!(
+        !verdict.to_string().contains("aborted by a second signal"),
+        "one interruption was taken for two: {verdict:#}"
+    );
     assert_eq!((&verdict["exit_code"], &verdict["passed"]), (&130.into(), &false.into()));
     assert_eq!(verdict["verdict"]["outcome"], "interrupted", "{verdict:#}");
     let torn_down = events.iter().any(|event| {

@@ -180,7 +180,11 @@ fn a_failed_lab_is_frozen_and_can_be_thawed_repeatedly() {
     let run = bench.run("./fails.yaml", &["--keep-on-failure=frozen", "--accel", "tcg"]);
     run.assert_exit(1);
     let id = run.dir.file_name().unwrap().to_str().unwrap();
-    assert!(run.stdout().contains(&format!("the lab is frozen: `harness thaw {id}` resumes it")), "{}", run.stdout());
+    assert!(
+        run.stdout().contains(&format!("the lab is frozen; resume it with `harness thaw {id}`")),
+        "{}",
+        run.stdout()
+    );
     bench.assert_clean();
     // Freezing under a name leaves the run's frozen lab unchanged. Freezing again under that name replaces it.
     let named =
@@ -211,7 +215,7 @@ fn a_failed_lab_is_frozen_and_can_be_thawed_repeatedly() {
 /// Forms a scenario's cluster, freezes it under a name, and thaws it.
 pub(crate) fn freeze_and_thaw_by_name(bench: &Bench, scenario: &str) {
     let frozen = stdout(&harness(bench, &["freeze", scenario, "--as", "formed", "--k3s", "standin", "--warm"]), 0);
-    assert!(frozen.contains("the lab is frozen: `harness thaw formed` resumes it"), "{frozen}");
+    assert!(frozen.contains("the lab is frozen; resume it with `harness thaw formed`"), "{frozen}");
     // They follow soon after the thaw.
     let waits = |line: &str| line.contains("] teardown ") && line.contains("just before the next heartbeats");
     assert!(frozen.lines().any(waits), "{frozen}");

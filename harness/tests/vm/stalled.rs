@@ -68,7 +68,7 @@ impl Scene {
         assert_eq!(self.bench.processes(), Vec::<String>::new());
         assert!(events.last().unwrap()["event"]["run-finished"].is_object(), "{events:#?}");
         let reported =
-            events.iter().any(|event| event.to_string().contains("the verdict is not kept: the disk holding "));
+            events.iter().any(|event| event.to_string().contains("failed to save the verdict: the disk holding "));
         assert!(reported, "{events:#?}");
         (events, self.fs, self.bench)
     }
