@@ -129,7 +129,7 @@ fn with_plan(mut context: Context, plan: &StoredPlan) -> Context {
     host.too_slow = host.too_slow.take().or_else(|| planned.too_slow.clone());
     if context.vms.is_empty() {
         let vm = |node: &StoredNode| VmFacts { name: node.name.clone(), vcpus: node.vm.vcpus, ..VmFacts::default() };
-        context.vms = plan.nodes.iter().map(vm).collect();
+        context.vms = plan.nodes.iter().map(vm).filter(|vm| vm.vcpus > 0).collect();
     }
     context
 }

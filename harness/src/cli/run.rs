@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ::k3s::K3sSource;
 use model::scenario::{Expect, Loaded, load};
 use record::error::CommandError;
 use record::exit::Blame;

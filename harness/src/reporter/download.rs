@@ -16,8 +16,11 @@ pub(crate) struct DownloadLines {
 impl DownloadLines {
     /// The line for an event, if it is to be shown now.
     pub(crate) fn line(&self, event: &DownloadEvent) -> Option<String> {
+        let mut last = self.last_progress.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(event, DownloadEvent::Finished { .. }) {
+            *last = None;
+        }
         if matches!(event, DownloadEvent::Progress { .. }) {
-            let mut last = self.last_progress.lock().unwrap_or_else(PoisonError::into_inner);
             // The first line is printed after a second, so short downloads print none.
             let since = last.get_or_insert_with(Instant::now);
             if since.elapsed() < PROGRESS_INTERVAL {

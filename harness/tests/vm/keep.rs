@@ -59,12 +59,8 @@ fn a_kept_lab_is_looked_into_and_stopped() {
 
     let journal = std::fs::read_to_string(run.dir.join("nodes/server-1/journal.log")).unwrap();
     let end = journal.lines().last().unwrap();
-    assert!(
-        end.starts_with(
-            "-- The run has ended, but the lab is still running. For the rest of this journal, run `harness logs"
-        ),
-        "{end}"
-    );
+    assert!(end.starts_with("-- The run has ended, but the lab is still running."), "{end}");
+    assert!(end.contains("For the rest of this journal, run `harness logs"), "{end}");
 
     let labs = labs(&bench);
     assert_eq!(labs.len(), 1);
@@ -95,10 +91,7 @@ fn a_kept_lab_is_looked_into_and_stopped() {
     let without_ssh = without_ssh.env("PATH", "/nonexistent").output().unwrap();
     stdout(&without_ssh, 3);
     let stderr = String::from_utf8_lossy(&without_ssh.stderr);
-    assert!(
-        stderr.contains("ssh") && stderr.contains("openssh-client") && stderr.contains("`harness exec`"),
-        "{stderr}"
-    );
+    assert!(stderr.contains("openssh-client") && stderr.contains("`harness exec`"), "{stderr}");
 
     // The tarball was lost neither when the image was built nor when the node was cleaned.
     let images = "cat '/var/lib/rancher/k3s/agent/images/own images.tar'";
@@ -291,7 +284,7 @@ fn a_lab_kept_for_seconds_expires_by_itself() {
     bench.assert_clean();
     // Only then does the owner write to its log that nothing is left.
     let log = || std::fs::read_to_string(run.join("owner.log")).unwrap();
-    until("its last word", SOON, || log().contains("nothing of it is left"));
+    until("its last word", SOON, || log().contains("the lab was removed"));
     assert!(log().contains("it has expired"), "{}", log());
 }
 
@@ -308,7 +301,7 @@ fn a_lab_past_its_expiry_whose_owner_hangs_is_cleaned_away() {
     bench.assert_clean();
     until("the owner has ended", SOON, || !Path::new(&format!("/proc/{owner}")).exists());
     let log = std::fs::read_to_string(run.join("owner.log")).unwrap();
-    assert!(log.contains("nothing of it is left"), "{log}");
+    assert!(log.contains("the lab was removed"), "{log}");
 }
 
 /// While a run builds its image, its lab has no machine.

@@ -112,7 +112,7 @@ impl StoredFinding {
     /// The id of the failure mode or look-alike.
     #[must_use]
     pub fn mode(&self) -> Option<&str> {
-        self.id.as_deref().or_else(|| Some(&self.look_alike.as_ref()?.id))
+        self.id.as_deref().or_else(|| Some(&self.look_alike.as_ref()?.id)).filter(|id| !id.is_empty())
     }
 
     /// The most telling of the log's last lines, if no mode explains the failure.

@@ -136,7 +136,12 @@ pub async fn drive(
         again && !progress.done
     };
     let attempt = async |unit: PlannedAttempt| {
-        let launch = async |rerun| launcher.launch(&unit, rerun, stopping.clone()).await;
+        let launch = async |rerun| {
+            // In a task of its own, so that a blocked terminal does not hold it up.
+            let (launcher, unit, stopping) = (launcher.clone(), unit.clone(), stopping.clone());
+            let launched = tokio::spawn(async move { launcher.launch(&unit, rerun, stopping).await });
+            launched.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+        };
         policy.reruns.repeat(&reruns_made, launch, |ended, may_rerun| wants_rerun(&unit, ended, may_rerun)).await;
     };
     let wanted = stream::iter(units.into_iter().take_while(|_| !progress.borrow().done));

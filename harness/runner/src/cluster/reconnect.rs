@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use guest::Guest;
 use guest::cluster::{ClusterApi, ClusterError, NodeState};
 use model::plan::NodePlan;
+use model::scenario::Role;
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -41,6 +42,10 @@ pub(crate) async fn read_access_and_members(
             }
         };
         match nodes_by(guest, &access).await {
+            // A server that has just started may not have registered its node yet.
+            Ok(nodes) if !has_server(cx, &nodes) => {
+                drop(found.get_or_insert((access, "no server is listed".to_owned())))
+            }
             Ok(nodes) => {
                 update_members(cx, &nodes);
                 return Ok(access);
@@ -57,6 +62,10 @@ pub(crate) async fn read_access_and_members(
 
 async fn nodes_by(guest: &Guest, access: &Access) -> Result<Vec<NodeState>, ClusterError> {
     ClusterApi::new(guest, &access.admin)?.nodes().await
+}
+
+fn has_server(cx: &Context, nodes: &[NodeState]) -> bool {
+    nodes.iter().any(|seen| cx.plan.node(&seen.name).is_some_and(|node| node.role == Role::Server))
 }
 
 fn update_members(cx: &Context, nodes: &[NodeState]) {

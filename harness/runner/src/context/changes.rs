@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use guest::answers::token::JoinToken;
+use model::scenario::Role;
 use record::private_file;
 use serde::{Deserialize, Serialize};
 
@@ -71,7 +72,9 @@ impl Changes {
 
     /// Restores the cluster membership that was recorded after the last step.
     pub(crate) fn restore_members(&self, cx: &Context) {
-        let Some(names) = &self.members else { return };
+        // Earlier versions could record a cluster without servers, which no step can bring about.
+        let is_server = |name: &String| cx.plan.node(name).is_some_and(|node| node.role == Role::Server);
+        let Some(names) = self.members.as_ref().filter(|names| names.iter().any(is_server)) else { return };
         let nodes = cx.plan.nodes.iter();
         cx.with_members(|members| nodes.for_each(|node| members.set(&node.name, names.contains(&node.name))));
     }
@@ -114,6 +117,17 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+
+    #[tokio::test]
+    async fn recorded_members_without_a_server_are_ignored() {
+        let cx = crate::steps::tests::Bench::new(serde_json::json!([])).await.cx;
+        let restore = |names: &[&str]| {
+            let members = Some(names.iter().map(|name| (*name).to_owned()).collect());
+            Changes { members, ..Changes::default() }.restore_members(&cx);
+            cx.members().len()
+        };
+        assert_eq!([restore(&[]), restore(&["server-2"])], [2, 1]);
+    }
 
     #[test]
     fn changes_round_trip_through_a_private_file() {

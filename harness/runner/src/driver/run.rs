@@ -50,7 +50,7 @@ impl Runner {
         }
         let image = Store::files_of(&store_folder(&self.folders), recipe, &[binary.guest_binary()])
             .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))?;
-        let ended = runtime.block_on(self.run_with(request, &binary, image, signals));
+        let ended = runtime.block_on(self.run_with(request, binary, image, signals));
         // Do not wait for a thread that hangs in a write.
         runtime.shutdown_background();
         ended
@@ -59,13 +59,13 @@ impl Runner {
     async fn run_with(
         &self,
         mut request: RunRequest,
-        k3s: &K3sBinary,
+        k3s: K3sBinary,
         image: ImageFiles,
         mut signals: Signals,
     ) -> Result<RunReport, CommandError> {
         let session = Session::open(self)?;
         let header = tokio::select! {
-            header = header(&request, k3s) => header,
+            header = header(&request, &k3s) => header,
             interrupted = signals.interruption() => return Err(interrupted),
         };
         if let Some(attempt) = &request.attempt {
@@ -84,12 +84,14 @@ impl Runner {
         run.announce(request.loaded.profile.name.clone(), nodes.collect());
         let planned = tokio::select! {
             biased;
-            plan = measure_and_plan(&run.session, &request, k3s, image, &dirs) => plan,
+            plan = measure_and_plan(&run.session, &request, &k3s, image, &dirs) => plan,
             alarm = run.session.guard.wait_for_alarm() => Err(alarm.to_failure().into()),
         };
         match planned {
             Ok(plan) => {
-                let ended = lab_run::run(&run, &request, k3s, (plan, dirs), classifier, &live).await;
+                let ended = lab_run::run(&run, &request, &k3s, (plan, dirs), classifier, &live).await;
+                // A kept lab does not need the release to stay in the cache.
+                drop(k3s);
                 close(&run, &request, ended, listener, relay).await
             }
             Err(error) => Err(close_without_plan(&run, error, dirs, &classifier, listener).await),
