@@ -238,7 +238,7 @@ mod tests {
     fn errors_have_file_line_and_column() {
         let cases = [
             (GOOD.replace("id: SITE-1", "id: FM-2"), "DIR/a.yaml:1:5: FM-2 is a built-in mode"),
-            (GOOD.replace("id: SITE-1", "id: fm-2"), "DIR/a.yaml:1:5: fm-2 is one"),
+            (GOOD.replace("id: SITE-1", "id: fm-2"), "DIR/a.yaml:1:5: fm-2 is a built-in mode"),
             (GOOD.replace("id: SITE-1", "id: 'a b'"), "DIR/a.yaml:1:5: invalid id \"a b\""),
             (GOOD.replace("class: configuration", "class: weather"), "DIR/a.yaml:4:8: "),
             (

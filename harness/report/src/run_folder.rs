@@ -62,7 +62,7 @@ pub fn read(folder: &Utf8Path, logs_bytes_max: u64, redactor: &Redactor) -> Resu
     let (events, host) = (lines("events.ndjson"), lines("host.ndjson"));
     let logs = logs(folder, logs_bytes_max, redactor, &mut lacks);
     if verdict.is_some() && plan.is_none() && events.is_empty() && lacks.is_empty() {
-        lacks.push("the plan, events and logs: they were cleaned up, and only the result remains".to_owned());
+        lacks.push("the plan, events and logs: they were removed, and only the result remains".to_owned());
     }
     Documents { header, verdict, plan, events, host, logs, lacks }.run(redactor)
 }

@@ -275,7 +275,7 @@ fn a_command_that_cannot_be_started_is_no_failure_of_the_product() {
     machine.script("windows", "#!/bin/sh\r\nexit 0\r\n");
     let (code, stdout, stderr) = machine.run(&["detect", "--command", "./windows", "--runs", "2"]);
     assert_eq!(code, Some(2), "{stdout}{stderr}");
-    assert!(stderr.contains("could not be started") && stderr.contains("end as on Windows"), "{stdout}{stderr}");
+    assert!(stderr.contains("could not be started") && stderr.contains("Windows line endings"), "{stdout}{stderr}");
 
     // With `--repo`, the program cannot be checked in advance.
     let attempt = ["attempt", "--name=gone", "--time-limit=1m", "--", "./gone"];

@@ -86,8 +86,8 @@ fn a_plan_checks_the_inputs_of_a_run() {
     for (option, value, why) in [
         ("--k3s", "file:./nope.tar", "a run would fail: failed to read ./nope.tar"),
         ("--airgap-images", "file:./nope.tar", "a run would fail: failed to read ./nope.tar"),
-        ("--image", "nosuch", "a run would fail to start: reading the recipe: recipe \"nosuch\" not found"),
-        ("--k3s", "standin", "a run would fail to start: a step needs $NOT_SET_HERE, which is not set here"),
+        ("--image", "nosuch", "a run would fail to start: failed to read the recipe: recipe \"nosuch\" not found"),
+        ("--k3s", "standin", "a run would fail to start: a step needs $NOT_SET_HERE, which is not set"),
         ("--k3s", "standin", "step 3: made.yaml does not exist yet"),
     ] {
         plan(&[option, value]).success().stdout(predicate::str::contains(why));
@@ -142,7 +142,7 @@ fn a_scenario_is_frozen_only_under_a_name() {
     let refused = |args: &[&str], expected: &'static str| {
         harness(&dir).arg("freeze").args(args).assert().code(2).stderr(predicate::str::contains(expected));
     };
-    refused(&["smoke"], "with --as NAME, the cluster of a scenario");
+    refused(&["smoke"], "freeze a scenario's cluster, add --as NAME");
     refused(&["smoke", "--as", "last"], "the lab of the last run");
     refused(&["smoke", "--as", "No name"], "expected 1 to 63 lowercase letters");
     refused(&["smoky", "--as", "formed", "--k3s", "standin"], "did you mean `smoke`?");
@@ -205,7 +205,7 @@ fn an_unavailable_k3s_is_an_error_without_fallback() {
 #[test]
 fn a_missing_k3s_is_not_retried() {
     let dir = dir();
-    let (typed, meant) = (["smoke", "--k3s", "file:~/k3s"], format!("say file:{}/k3s", dir.path().display()));
+    let (typed, meant) = (["smoke", "--k3s", "file:~/k3s"], format!("try file:{}/k3s", dir.path().display()));
     let run = harness(&dir).arg("run").args(typed).arg("--reruns=2").assert().code(3);
     run.stdout(predicate::str::contains("made again").not()).stderr(predicate::str::contains(meant.as_str()));
     let detect = harness(&dir).arg("detect").args(typed).arg("--runs=9").assert().code(2);

@@ -62,7 +62,10 @@ fn a_failed_release_download_names_its_url_and_both_alternatives() {
     let output = run(&dir, &[("HARNESS_K3S_BASE_URL", &base)]).output().unwrap();
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     let text = failed(&dir, &output, 3);
-    assert!(text.starts_with("error: getting k3s from release:v9.9.9+k3s1\n  caused by: k3s v9.9.9+k3s1 "), "{text}");
+    assert!(
+        text.starts_with("error: failed to get k3s from release:v9.9.9+k3s1\n  caused by: k3s v9.9.9+k3s1 "),
+        "{text}"
+    );
     assert!(text.contains(&format!("{base}/v9.9.9%2Bk3s1/k3s")), "{text}");
     assert!(text.contains("connection refused"), "{text}");
     let hint = text.lines().find(|line| line.starts_with("hint: ")).unwrap();
@@ -250,7 +253,7 @@ fn step_requirements_are_checked_before_anything_starts() {
     };
     let license = "{run: deploy, environment: LICENSE_KEY}";
     let (output, _) = run(license, &[]);
-    assert!(failed(&dir, &output, 2).contains("a step needs $LICENSE_KEY, which is not set here"));
+    assert!(failed(&dir, &output, 2).contains("a step needs $LICENSE_KEY, which is not set"));
     let upgrade = "{k3s: upgrade, to: 'release:v9.9.9+k3s2'}";
     let (output, site) = run(upgrade, &[]);
     failed(&dir, &output, 3);
@@ -360,7 +363,7 @@ fn an_interrupted_download_ends_at_once_and_keeps_its_part() {
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let line = lines.next().unwrap().unwrap();
     assert!(
-        line.starts_with(&format!("k3s: fetching {base}/v9.9.9%2Bk3s1/k3s")) && line.ends_with("66.8 MiB"),
+        line.starts_with(&format!("k3s: downloading {base}/v9.9.9%2Bk3s1/k3s")) && line.ends_with("66.8 MiB"),
         "{line}"
     );
     let _open: TcpStream = server.join().unwrap();

@@ -39,7 +39,7 @@ fn a_signal_ends_the_wait_for_the_disk() {
     let (mut run, mut events, _) = waiting_run(state.path());
     let signalled = Instant::now();
     kill(Pid::from_raw(run.id().cast_signed()), Signal::SIGINT).unwrap();
-    assert!(events.any(|event| event.unwrap().contains("the verdict is not kept: the disk holding ")));
+    assert!(events.any(|event| event.unwrap().contains("failed to save the verdict: the disk holding ")));
     assert_eq!(run.wait().unwrap().code(), Some(3));
     assert!(signalled.elapsed() < Duration::from_secs(60), "{:?}", signalled.elapsed());
 }

@@ -318,7 +318,7 @@ mod tests {
         }
         let elsewhere = [
             ("kind: Config", "kind: Config\nextensions: []", "extensions: not allowed: extensions"),
-            ("    user: default", "    user: default\n    namespace: x", "contexts[0].context.namespace: refused"),
+            ("    user: default", "    user: default\n    namespace: x", "contexts[0].context.namespace: not allowed"),
             (
                 "- name: default\n  user:",
                 "- name: default\n  exec: {}\n  user:",

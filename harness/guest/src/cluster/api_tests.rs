@@ -343,7 +343,10 @@ async fn a_command_in_a_kubeconfig_is_not_run() {
         marker.display()
     );
     let refused = AdminIdentity::parse(&format!("{}{exec}", Pki::new().kubeconfig())).unwrap_err();
-    assert_eq!(refused.to_string(), "users[0].user.exec: not allowed: the harness never runs commands");
+    assert_eq!(
+        refused.to_string(),
+        "users[0].user.exec: not allowed: the harness never runs commands supplied by a guest"
+    );
     assert!(!marker.exists(), "the command of users[].user.exec has run");
 }
 

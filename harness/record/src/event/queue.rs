@@ -352,8 +352,7 @@ mod tests {
         });
         let seen = drain(&mut events);
         assert!(matches!(seen.last(), Some(EventKind::RunFinished { .. })));
-        let is_notice =
-            |event: &EventKind| matches!(event, EventKind::Warning { message } if message.starts_with("1024 events"));
+        let is_notice = |event: &EventKind| matches!(event, EventKind::Warning { message } if message.starts_with("dropped 1024 events"));
         assert!(seen.iter().any(is_notice));
     }
 

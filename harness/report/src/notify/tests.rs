@@ -66,7 +66,7 @@ fn a_failure_in_each_form() {
 #[test]
 fn a_step_has_its_own_reason_first_and_all_that_failed_is_told() {
     let mut run = failed("bootstrap data encrypted with different token", 1);
-    let step = |node: &str| json!({ "phase": "steps", "step": "2 curl", "node": node, "outcome": "failed", "note": "it exited 7" });
+    let step = |node: &str| json!({ "phase": "step 2 curl", "step": "2 curl", "node": node, "outcome": "failed", "note": "it exited 7" });
     run.verdict.phases = serde_json::from_value(json!([step("server-1"), step("agent-1")])).unwrap();
     run.verdict.failure =
         serde_json::from_value(json!({ "step": "2 curl", "node": "server-1", "chain": ["it exited 7"] })).unwrap();

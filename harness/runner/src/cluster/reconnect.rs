@@ -44,7 +44,7 @@ pub(crate) async fn read_access_and_members(
         match nodes_by(guest, &access).await {
             // A server that has just started may not have registered its node yet.
             Ok(nodes) if !has_server(cx, &nodes) => {
-                drop(found.get_or_insert((access, "no server is listed".to_owned())))
+                found.get_or_insert((access, "no server is listed".to_owned()));
             }
             Ok(nodes) => {
                 update_members(cx, &nodes);

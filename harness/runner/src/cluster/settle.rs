@@ -413,7 +413,7 @@ mod tests {
     fn permanent_strain_does_not_fail_the_phase() {
         let (at, note, reported) = run(&mut QuietJudge::new(S * 10, S * 100, QuietFor::Idle), |_| busy(99));
         assert_eq!(at, 110);
-        assert!(note.contains("although server-1 is still busy: 99 %"), "{note}");
+        assert!(note.contains("although server-1 is still busy: using 99 %"), "{note}");
         assert_eq!(reported.len(), 2, "{reported:?}");
         // A cluster that does not work is never accepted.
         let mut calm = QuietJudge::new(S * 10, S * 100, QuietFor::Idle);

@@ -357,7 +357,7 @@ mod tests {
         assert!(guard.alarm().is_none());
         drop(relay);
         let alarm = guard.wait_for_alarm().await;
-        assert!(matches!(&alarm, Alarm::Interrupted { signal } if signal.contains("death")), "{alarm:?}");
+        assert!(matches!(&alarm, Alarm::Interrupted { signal } if signal.contains("parent")), "{alarm:?}");
         assert!(!link.report(0).await, "nobody was there to be told");
     }
 

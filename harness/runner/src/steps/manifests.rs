@@ -241,7 +241,7 @@ mod tests {
             let missing = failed(number).await;
             assert_eq!(missing.blame, Blame::Configuration);
             assert!(missing.chain[0].ends_with(dir.path().to_str().unwrap()), "{missing:?}");
-            assert!(missing.chain[1].starts_with("made.yaml cannot be read"), "{missing:?}");
+            assert!(missing.chain[1].starts_with("failed to read made.yaml"), "{missing:?}");
             let object = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}}";
             std::fs::write(dir.path().join("made.yaml"), object).unwrap();
             // There are no guests.

@@ -316,7 +316,7 @@ mod tests {
 
     #[test]
     fn what_is_mounted_stays() {
-        let name = "folder::tests::what_is_mounted_stays";
+        let name = "files::folder::tests::what_is_mounted_stays";
         if std::env::var_os(MAY_MOUNT).is_none() {
             let namespace = ["--user", "--map-root-user", "--mount"];
             let this = std::env::current_exe().unwrap();

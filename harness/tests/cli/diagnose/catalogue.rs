@@ -50,7 +50,7 @@ fn an_attempt_gets_a_verdict_despite_invalid_site_modes() {
     harness(&["attempt", "--name", "t", "--time-limit", "1m", "--", "sh", "-c", "echo no; exit 1"], 1);
     put(dir, &[("site/port.yaml", right)]);
     let shown = harness(&["show", "last"], 0);
-    shown.stdout(predicate::str::contains("note: the project's own failure modes are not known: "));
+    shown.stdout(predicate::str::contains("note: failed to load the project's failure modes: "));
 }
 
 #[test]

@@ -462,7 +462,8 @@ fn a_run_exports_a_trace_and_export_errors_are_warnings() {
     let refused = "HTTP/1.1 400 Bad Request\r\nContent-Length: 3\r\n\r\nbad";
     for (answer, why) in [(Some(refused), "returned 400 Bad Request: bad"), (None, "timed out after 3 s")] {
         let (url, served) = collector(answer);
-        let warned = predicate::str::contains("the trace of this run was not sent").and(predicate::str::contains(why));
+        let warned =
+            predicate::str::contains("failed to send the trace of this run").and(predicate::str::contains(why));
         run(&url).stderr(warned.and(predicate::function(|text: &str| text.lines().count() == 1)));
         served.join().unwrap();
     }

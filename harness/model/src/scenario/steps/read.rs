@@ -215,7 +215,7 @@ impl Condition {
         }
         if !VALUES.contains(&value) {
             return Err(format!(
-                "invalid status in `{text}`, expected True, False or Unknown; to match a field, write {{.status.phase}}=Running"
+                "invalid status in `{text}` (to match a field, write {{.status.phase}}=Running), expected True, False or Unknown"
             ));
         }
         Ok(match (kind, value) {

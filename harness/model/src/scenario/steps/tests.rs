@@ -87,12 +87,9 @@ fn invalid_steps_are_rejected_with_their_location() {
         ("- {wait: pod/a, for: .status.podIP}", "steps.yaml:1:3: invalid condition `.status.podIP`"),
         (
             "- {wait: pod/a, for: phase=Running}",
-            "steps.yaml:1:3: invalid status in `phase=Running`, expected True, False or Unknown; to match a field, write {.status.phase}=",
+            "steps.yaml:1:3: invalid status in `phase=Running` (to match a field, write {.status.phase}=",
         ),
-        (
-            "- {wait: pod/a, for: jsonpath=.status.phase}",
-            "steps.yaml:1:3: invalid status in `jsonpath=.status.phase`, expected True",
-        ),
+        ("- {wait: pod/a, for: jsonpath=.status.phase}", "steps.yaml:1:3: invalid status in `jsonpath=.status.phase`"),
         ("- {wait: pod/a, for: Present=False}", "steps.yaml:1:3: unexpected value in `Present=False`"),
         ("- {wait: daemonset/a, for: available}", "steps.yaml:1:3: `daemonset` never has the condition Available"),
         ("- {wait: pvc/a, for: Bound}", "steps.yaml:1:3: `pvc` never has the condition Bound"),
