@@ -250,7 +250,7 @@ mod tests {
                 GOOD.replace("[[switch-ate-it]]", "[[nobody]]"),
                 "DIR/a.yaml:13:11: rule \"seen\" of SITE-1: unknown sign",
             ),
-            (format!("{GOOD}explains: [FM-99]\n"), "DIR/a.yaml:17:11: mode SITE-1: explains names FM-99"),
+            (format!("{GOOD}explains: [FM-99]\n"), "DIR/a.yaml:17:11: mode SITE-1: explains refers to FM-99"),
         ];
         for (text, want) in cases {
             let got = load(&[("a.yaml", &text)]).unwrap_err();

@@ -126,10 +126,7 @@ fn invalid_steps_are_rejected_with_their_location() {
             "- {slow: eth1, on: a, during: [{run: a}]}",
             "steps.yaml:1:3: `slow` requires a NIC and at least one of `delay`, `loss` and `rate`",
         ),
-        (
-            "- {slow: eth1, loss: 5, on: a, during: [{run: a}]}",
-            "steps.yaml:1:3: invalid loss `5`, expected a percentage",
-        ),
+        ("- {slow: eth1, loss: 5, on: a, during: [{run: a}]}", "steps.yaml:1:3: invalid loss `5`"),
         ("- {slow: eth1, rate: fast, on: a, during: [{run: a}]}", "steps.yaml:1:3: invalid rate `fast`"),
         ("- {unplug: eth1, on: a, during: [{include: b}]}", "steps.yaml:1:3: `include` is not allowed under `during`"),
         ("- {run: a, on: [server-1, $A]}", "steps.yaml:1:3: `$A` must be the only value of `on`"),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{locate, without_bom};
+use super::{closest, locate, space_lookalike, without_bom};
 
 /// Widest part of a source line shown in an error, in characters.
 const MAX_SHOWN_CHARS: usize = 120;
