@@ -121,7 +121,7 @@ signs:
     recovered_by: [k3s-up, node-ready]
   - name: sandboxes-fail
     meaning: fatal_unless_recovered
-    says: no pod could be created on a node for minutes
+    says: pod creation kept failing on a node for several minutes
     anchors: ["CreatePodSandbox for pod failed"]
     pattern: 'CreatePodSandbox for pod failed'
     counts: {at_least: 2, within_s: 1200, lasting_s: 300}
