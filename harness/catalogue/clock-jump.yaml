@@ -29,6 +29,13 @@ signs:
       - '{"level":"warn","ts":"2026-11-21T02:44:00.1Z","caller":"rafthttp/probing_status.go:82","msg":"prober found high clock drift","round-tripper-name":"ROUND_TRIPPER_RAFT_MESSAGE","remote-peer-id":"bdea1e0343578f7a","clock-drift":"1h2m3.1s","rtt":"1.1ms"}'
     not_examples:
       - '2016-07-15 01:54:34.341608 W | rafthttp: the clock difference against peer bdea1e0343578f7a is too high [1.150199592s > 1s]'
+  - name: token-not-yet-valid
+    meaning: symptom
+    says: the API server rejected a token that is dated in the future
+    anchors: ["token is not valid yet"]
+    pattern: 'token is not valid yet'
+    examples:
+      - 'E1121 02:44:00.101010     611 authentication.go:75] "Unable to authenticate the request" err="[invalid bearer token, service account token is not valid yet]"'
 rules:
   - name: stepped, then leases or certificates failed
     all:
@@ -44,7 +51,7 @@ rules:
   - name: clock skew between members, and dates rejected
     all:
       - [clocks-differ]
-      - [cert-expired, cert-not-yet-valid, join-x509, token-rejected]
+      - [cert-expired, cert-not-yet-valid, join-x509, token-rejected, token-not-yet-valid]
     scope: lab
     unless_recovered_by: [k3s-says-up, node-ready, node-registered, vm-test-passed]
     confidence: medium

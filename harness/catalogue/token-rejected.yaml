@@ -10,12 +10,29 @@ signs:
     meaning: fatal_unless_recovered
     says: the server rejected the token
     anchors: ["token is not valid", "failed to validate token", "failed to normalize token", "message authentication failed", "not authorized", "server-bootstrap: 401", "CA hash does not match"]
-    pattern: 'server-bootstrap: 401 Unauthorized|token CA hash does not match|token is not valid|failed to validate token|failed to normalize token|bootstrap.*message authentication failed|retrieve configuration from server: not authorized'
+    # Since 2025, "failed to validate token" precedes every error of a joiner's first contact, so only what follows it counts.
+    pattern: 'server-bootstrap: 401 Unauthorized|token CA hash does not match|token is not valid|failed to validate token: (.*: )?(401\b|Unauthorized|not authorized|invalid token)|failed to normalize token|bootstrap.*message authentication failed|(retrieve configuration from server|failed to bootstrap cluster data|preparing server): not authorized'
+    # The request for the CA certificates carries no token. "Not valid yet" is about a pod's token, after a clock has jumped.
+    unless: 'failed to validate token: (failed to get CA certs|CA cert validation failed)|token is not valid yet'
     examples:
       - 'time="2024-02-02T08:45:29Z" level=fatal msg="starting kubernetes: preparing server: failed to validate token: https://10.0.0.1:6443/v1-k3s/server-bootstrap: 401 Unauthorized"'
       - 'level=fatal msg="starting kubernetes: preparing server: https://10.0.0.1:6443/v1-k3s/server-bootstrap: 401 Unauthorized"'
       - 'level=fatal msg="starting kubernetes: preparing server: token CA hash does not match the Cluster CA certificate hash: 1 != 2"'
       - 'level=error msg="token is not valid: https://127.0.0.1:6444/apis: 401 Unauthorized"'
+      - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: not authorized"'
+      - 'level=fatal msg="starting kubernetes: preparing server: not authorized"'
+      - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: token CA hash does not match the Cluster CA certificate hash: 1 != 2"'
+      - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: invalid token CA hash length"'
+      - 'level=info msg="Waiting to retrieve agent configuration; server is not ready: failed to retrieve configuration from server: not authorized"'
+    not_examples:
+      - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: failed to get CA certs: Get \"https://10.0.0.1:6443/cacerts\": dial tcp 10.0.0.1:6443: connect: connection refused"'
+      - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: CA cert validation failed: Get \"https://10.0.0.1:6443/cacerts\": net/http: TLS handshake timeout"'
+      - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: failed to get CA certs: https://10.0.0.1:6443/cacerts: 401 Unauthorized"'
+      - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: only https:// URLs are supported, invalid scheme: http://10.0.0.1:6443"'
+      # k3s goes on after these two.
+      - 'level=warning msg="Skipping cluster configuration validation: not authorized"'
+      - 'level=warning msg="Unable to reconcile with remote datastore: not authorized"'
+      - 'E1121 02:44:00.101010     611 authentication.go:75] "Unable to authenticate the request" err="[invalid bearer token, service account token is not valid yet]"'
 rules:
   - name: rejected token
     all: [[token-rejected]]
