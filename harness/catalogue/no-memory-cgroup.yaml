@@ -12,7 +12,8 @@ signs:
     says: the memory cgroup is unavailable
     anchors: ["find memory cgroup", "find cpuset cgroup", "find pids cgroup", "equired cgroups", "ubsystem not mounted: [", "missing controllers: ", "emory cgroup is not enabled", "CGROUPS_MEMORY", "CGROUPS_PIDS", "requested cgroup controller", "cgroup controller ", "CONFIG_MEMCG: missing", "/memory.max: no such file", "memory.limit_in_bytes: no such file"]
     pattern: '[Ff]ailed to find (memory|cpuset|pids) cgroup|missing required cgroups?:.*(memory|cpuset|pids)|subsystem not mounted: \[[^\]]*(memory|cpuset)|missing controllers: [^"]*memory|memory cgroup is not enabled|CGROUPS_(MEMORY|PIDS): missing|requested cgroup controller \W*(memory|pids|cpuset|cpu)\W* is not available|cgroup controller \W*memory\W*: unavailable|CONFIG_MEMCG: missing|/sys/fs/cgroup/\S*memory\.(max|limit_in_bytes): no such file'
-    unless: 'grep|echo '
+    # A pod's cgroup is removed when the pod ends, and the kubelet may still try to read it. From 1.36 on, it logs that as an error.
+    unless: 'grep|echo |kubepods\S*[/-]pod[0-9a-f]{8}\S*/memory\.(max|limit_in_bytes): no such file'
     examples:
       - 'time="2024-02-02T08:45:29Z" level=fatal msg="failed to find memory cgroup (v2)"'
       - 'FATA[2019-03-06T10:44:24.478898501+01:00] failed to find memory cgroup, you may need to add "cgroup_memory=1 cgroup_enable=memory" to your linux cmdline'
@@ -20,8 +21,13 @@ signs:
       - 'E1121 02:44:00.101010     811 kubelet.go:1542] "Failed to start ContainerManager" err="system validation failed - Following Cgroup subsystem not mounted: [memory]"'
       - 'CGROUPS_MEMORY: missing'
       - 'crun: the requested cgroup controller `memory` is not available'
+      - 'open /sys/fs/cgroup/memory/kubepods.slice/memory.limit_in_bytes: no such file or directory'
+      - 'error setting cgroup config for procHooks process: openat2 /sys/fs/cgroup/docker/0d3c1f/memory.max: no such file or directory'
     not_examples:
       - 'CGROUPS_MEMORY: enabled'
+      - 'E1121 02:44:00.101010     811 kubelet_pods.go:2193] "failed to read memory cgroup config for the pod" err="failed to read memory.max for cgroup /sys/fs/cgroup/kubepods.slice/kubepods-besteffort.slice/kubepods-besteffort-pod0b5e7c1a_52d4_4f0e_9a63_7d1c2e8f4b90.slice: openat2 /sys/fs/cgroup/kubepods.slice/kubepods-besteffort.slice/kubepods-besteffort-pod0b5e7c1a_52d4_4f0e_9a63_7d1c2e8f4b90.slice/memory.max: no such file or directory" podName="job-1"'
+      - 'E1121 02:44:00.101010     811 kubelet_pods.go:2193] "failed to read memory cgroup config for the pod" err="failed to read memory.max for cgroup /sys/fs/cgroup/kubepods/pod0b5e7c1a-52d4-4f0e-9a63-7d1c2e8f4b90: openat2 /sys/fs/cgroup/kubepods/pod0b5e7c1a-52d4-4f0e-9a63-7d1c2e8f4b90/memory.max: no such file or directory" podName="job-1"'
+      - 'E1121 02:44:00.101010     811 kubelet_pods.go:2193] "failed to read memory cgroup config for the pod" err="failed to read memory.limit_in_bytes for cgroup /sys/fs/cgroup/memory/kubepods/burstable/pod0b5e7c1a-52d4-4f0e-9a63-7d1c2e8f4b90: open /sys/fs/cgroup/memory/kubepods/burstable/pod0b5e7c1a-52d4-4f0e-9a63-7d1c2e8f4b90/memory.limit_in_bytes: no such file or directory" podName="job-1"'
   # Only k3s's own line: the bare phrase also appears in the output of tools that wait for it.
   - name: k3s-says-up
     meaning: recovery
