@@ -19,7 +19,7 @@ use self::table::{K3S_FLAGS, K3sFlag, Kind, Scope};
 const KNOWN_FROM: u32 = 17;
 
 /// The latest releases whose flags are known, one for each minor version that was maintained at the time.
-const KNOWN_UP_TO: [(u32, u32); 4] = [(31, 14), (32, 11), (33, 7), (34, 3)];
+const KNOWN_UP_TO: [(u32, u32); 5] = [(31, 14), (32, 11), (33, 7), (34, 3), (35, 0)];
 
 /// A flag that every k3s has. A program that does not contain this name cannot be searched for other flags.
 const IN_EVERY_K3S: &str = "kubelet-arg";
@@ -135,11 +135,11 @@ mod tests {
     fn flags_of_a_release_follow_from_its_version() {
         let has =
             |version: &str, flag| K3sSource::Release(version.to_owned()).has_flags(&[flag], |_| Ok(io::empty()))[0];
-        for version in ["v1.17.0+k3s1", "v1.30.99+k3s1", "v1.34.3+k3s1"] {
+        for version in ["v1.17.0+k3s1", "v1.30.99+k3s1", "v1.34.3+k3s1", "v1.35.0+k3s1"] {
             assert_eq!(has(version, "kubelet-arg"), Some(true), "{version}");
             assert_eq!(has(version, "kubelets-arg"), Some(false), "{version}");
         }
-        for version in ["v1.16.1+k3s1", "v1.34.4+k3s1", "v1.35.0+k3s1", "v2.0.0"] {
+        for version in ["v1.16.1+k3s1", "v1.34.4+k3s1", "v1.35.1+k3s1", "v1.36.0+k3s1", "v2.0.0"] {
             assert_eq!(has(version, "kubelets-arg"), None, "{version} may have it");
         }
     }
