@@ -41,7 +41,7 @@ rules:
       - [publish-timeout]
     ordered: true
     within_s: 120
-    # A joiner's log is empty until the leader writes to it. A joiner that restarts before then waits for the leader, so the
+    # A joining node's log is empty until the leader writes to it. A joining node that restarts before then waits for the leader, so the
     # real cause is whatever makes the leader unreachable.
     none: [{sign: joins-a-cluster, when: before}]
     unless_recovered_by: [leader-elected, k3s-up, node-ready, vm-test-passed]

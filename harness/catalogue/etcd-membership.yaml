@@ -39,7 +39,7 @@ rules:
     all: [[members-unhealthy]]
     unless_recovered_by: [k3s-up, node-ready]
     confidence: medium
-    because: the joiner got this error for minutes and never joined
+    because: the joining node got this error for minutes and never joined
   - name: another member is joining
     all: [[learner-busy]]
     unless_recovered_by: [k3s-up, node-ready]
@@ -55,7 +55,7 @@ looks_like: [FM-1, FM-2]
 remedy_if:
   - sign: members-unhealthy
     remedy:
-      - "run `etcdctl member list` on a working server, remove members whose machines no longer exist (`etcdctl member remove ID`), then restart the joiner"
+      - "run `etcdctl member list` on a working server, remove members whose machines no longer exist (`etcdctl member remove ID`), then restart the joining node"
       - "etcd 3.6 (k3s and RKE2 1.34 and later) can bring back members that 3.5 had removed: if servers were replaced rather than upgraded, upgrade to the latest 1.33 first"
 remedy:
   - if another member is still joining, join servers one at a time; systemd's automatic restart also resolves this

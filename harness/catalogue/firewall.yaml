@@ -2,7 +2,7 @@ id: FIREWALL
 kind: look-alike
 name: network configuration (a firewall drops or rejects the connection)
 summary: >-
-  The joiner's connection to the server failed because a firewall dropped or rejected it. Retrying or warming up the link will
+  The joining node's connection to the server failed because a firewall dropped or rejected it. Retrying or warming up the link will
   not help.
 class: configuration
 attribution: configuration
@@ -33,7 +33,7 @@ signs:
   # With several members in the list it is unknown which one answered.
   - name: joined-through-api
     meaning: neutral
-    says: the joiner reached the server's API
+    says: the joining node reached the server's API
     anchors: ["to etcd cluster"]
     pattern: 'Adding (member )?\S+ to etcd cluster \[[^ \]=]+=https://(?P<address>[\w.-]+|\[[0-9a-fA-F:]+\]):2380\]'
     not_examples: ['level=info msg="Adding member srv-d-2f9c01aa=https://10.1.0.7:2380 to etcd cluster [srv-a-51c0de77=https://10.1.0.2:2380 srv-b-1=https://10.1.0.3:2380]"']
@@ -83,7 +83,7 @@ rules:
     within_s: 300
     unless_recovered_by: [k3s-up, node-ready, node-registered]
     confidence: high
-    because: the server's firewall logged the connections that timed out on the joiner
+    because: the server's firewall logged the connections that timed out on the joining node
 explains: [FM-4, NOT-READY-YET, NET-VLAN, ETCD-MEMBERSHIP]
 looks_like: [FM-4, NET-VLAN]
 remedy:

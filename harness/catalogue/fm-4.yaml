@@ -31,7 +31,7 @@ signs:
       - 'level=error msg="failed to get CA certs: Get \"https://127.0.0.1:6444/cacerts\": EOF"'
   - name: prewarm-timeout
     meaning: fatal_unless_recovered
-    says: pre-warming a joiner's path timed out
+    says: pre-warming a joining node's path timed out
     anchors: ["prewarm: ", "pre-warm"]
     pattern: '(prewarm|pre-warm)\b.*(timed out|timeout|deadline)'
     unless: '[Nn]o route to host|refused|[Uu]nreachable|x509'
@@ -100,6 +100,6 @@ remedy:
 remedy_in_run:
   - leave the prewarm phase on, and check the first and second latency that it recorded
 prevention:
-  - before k3s starts, the prewarm phase opens a TCP and TLS connection from every joiner to the server (up to 3 attempts of 15 s, 2 s apart)
+  - before k3s starts, the prewarm phase opens a TCP and TLS connection from every joining node to the server (up to 3 attempts of 15 s, 2 s apart)
 references:
   - https://github.com/k3s-io/k3s/issues/12806

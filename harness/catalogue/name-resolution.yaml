@@ -1,7 +1,7 @@
 id: NAME-RESOLUTION
 kind: look-alike
 name: the server's name does not resolve
-summary: The joiner was given a server name that it cannot resolve.
+summary: The joining node was given a server name that it cannot resolve.
 class: configuration
 attribution: configuration
 signs:

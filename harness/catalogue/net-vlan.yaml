@@ -2,7 +2,7 @@ id: NET-VLAN
 kind: look-alike
 name: network configuration (a VLAN or bond does not carry the traffic)
 summary: >-
-  There is no path from the joiner to the server. Usually no host on the link answers for its address: the switch ports in
+  There is no path from the joining node to the server. Usually no host on the link answers for its address: the switch ports in
   between do not carry the VLAN, or the two ends of a bond use different links. A firewall that rejects connections looks the
   same.
 class: configuration
@@ -24,7 +24,7 @@ signs:
       - 'dial tcp 10.43.0.1:443: connect: no route to host'
   - name: join-no-route-fatal
     meaning: fatal_unless_recovered
-    says: the joiner has no route to the server
+    says: the joining node has no route to the server
     anchors: ["o route to host", "etwork is unreachable"]
     pattern: '(level=fatal|^FATA\[|failed to get CA certs|CA cert validation failed|TCP and TLS to).*(:|port )(6443|9345)\b.*([Nn]o route to host|[Nn]etwork is unreachable)'
     unless: '10\.4[23]\.[0-9]+\.[0-9]+:'
@@ -45,7 +45,7 @@ signs:
     examples: ['192.168.200.1 dev bond0.200 FAILED', '192.168.200.1 dev eth1 INCOMPLETE']
   - name: prewarm-unreachable
     meaning: fatal
-    says: the harness found no path from the joiner to the server
+    says: the harness found no path from the joining node to the server
     anchors: ["prewarm: ", "pre-warm"]
     pattern: '(prewarm|pre-warm)\b.*([Nn]o route|[Uu]nreachable|no answer to ARP|neighbour .*FAILED)'
     examples: ['prewarm: server-2 to 192.168.200.1:6443: no route to host']

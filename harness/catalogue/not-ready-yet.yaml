@@ -2,8 +2,8 @@ id: NOT-READY-YET
 kind: look-alike
 name: the server was not up
 summary: >-
-  A joiner found the server's port closed, or open but not serving k3s. The server had not started yet, or had stopped; look
-  for the cause on the server, not on the joiner.
+  A joining node found the server's port closed, or open but not serving k3s. The server had not started yet, or had stopped; look
+  for the cause on the server, not on the joining node.
 class: timing
 attribution: product
 phases: [prewarm, join, settle, verify, steps]
@@ -47,4 +47,4 @@ rules:
 looks_like: [FM-4]
 remedy:
   - read the server's journal around the time of the lines above
-  - "if the server came up later, start the joiner after it, or let systemd restart the joiner (Restart=always)"
+  - "if the server came up later, start the joining node after it, or let systemd restart the joining node (Restart=always)"

@@ -1,7 +1,7 @@
 id: TOKEN-REJECTED
 kind: look-alike
 name: join token rejected
-summary: The server responded but rejected the joiner's token, or sent data that the token cannot decrypt.
+summary: The server responded but rejected the joining node's token, or sent data that the token cannot decrypt.
 class: configuration
 attribution: configuration
 deliberate_cause: any-node
@@ -10,7 +10,7 @@ signs:
     meaning: fatal_unless_recovered
     says: the server rejected the token
     anchors: ["token is not valid", "failed to validate token", "failed to normalize token", "message authentication failed", "not authorized", "server-bootstrap: 401", "CA hash does not match"]
-    # Since 2025, "failed to validate token" precedes every error of a joiner's first contact, so only what follows it counts.
+    # Since 2025, "failed to validate token" precedes every error of a joining node's first contact, so only what follows it counts.
     pattern: 'server-bootstrap: 401 Unauthorized|token CA hash does not match|token is not valid|failed to validate token: (.*: )?(401\b|Unauthorized|not authorized|invalid token)|failed to normalize token|bootstrap.*message authentication failed|(retrieve configuration from server|failed to bootstrap cluster data|preparing server): not authorized'
     # The request for the CA certificates carries no token. "Not valid yet" is about a pod's token, after a clock has jumped.
     unless: 'failed to validate token: (failed to get CA certs|CA cert validation failed)|token is not valid yet'
@@ -44,4 +44,4 @@ rules:
 explains: [NOT-READY-YET]
 looks_like: [FM-2]
 remedy:
-  - give the joiner the token from /var/lib/rancher/k3s/server/token on the first server
+  - give the joining node the token from /var/lib/rancher/k3s/server/token on the first server
