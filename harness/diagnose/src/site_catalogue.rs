@@ -259,7 +259,7 @@ mod tests {
         let twice = load(&[("a.yaml", GOOD), ("b.yaml", &GOOD.replace("switch-ate-it", "other"))]).unwrap_err();
         assert!(twice.starts_with("DIR/b.yaml:1:5: SITE-1 is already defined in DIR/a.yaml"), "{twice}");
         let twice = load(&[("a.yaml", GOOD), ("b.yaml", &GOOD.replace("SITE-1", "SITE-2"))]).unwrap_err();
-        assert!(twice.starts_with("DIR/b.yaml:7:11: sign \"switch-ate-it\" is defined by SITE-1"), "{twice}");
+        assert!(twice.starts_with("DIR/b.yaml:7:11: sign \"switch-ate-it\" is defined by both SITE-1"), "{twice}");
         assert!(load(&[]).unwrap_err().starts_with("failed to read the catalogue DIR"));
     }
 }

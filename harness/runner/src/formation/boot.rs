@@ -337,8 +337,12 @@ async fn boot_one(
             Err(error) => Err(match &error {
                 GuestError::HostKeyMismatch { offered, .. } => match seeds.owner_of(offered) {
                     Some(other) => wrong_node_failure(&node.name, other),
-                    None => Failure::from_error(Blame::Environment, "the SSH host key is not the one generated for this node", &error)
-                        .hint("something other than this run's guest is listening on the forwarded port"),
+                    None => Failure::from_error(
+                        Blame::Environment,
+                        "the SSH host key is not the one generated for this node",
+                        &error,
+                    )
+                    .hint("something other than this run's guest is listening on the forwarded port"),
                 },
                 _ => no_answer_failure(node, &error).await,
             }),
