@@ -1,7 +1,7 @@
 //! Signal handling: the first signal stops a run gracefully, the second one aborts it.
 //!
 //! One interruption may arrive as several signals: GNU `timeout` signals its child and then the child's process group.
-//! Signals less than [`DEBOUNCE`] apart therefore count as one.
+//! Signals less than a second apart therefore count as one.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next signal that arrives at least [`DEBOUNCE`] after the last one. Cancel-safe.
+    /// Waits for the next signal that arrives at least a second after the last one. Cancel-safe.
     pub async fn next(&mut self) -> Sig {
         loop {
             let signal = tokio::select! {

@@ -35,7 +35,7 @@ impl JoinToken {
     /// The text does not have k3s's syntax. The error quotes no part of it.
     pub fn parse(text: &str) -> Result<Self, Refused> {
         let token = text.strip_suffix('\n').unwrap_or(text);
-        let reject = |why: &str| Err(Refused::new("invalid token", why));
+        let reject = |why: &str| Err(Refused::new("the token is invalid", why));
         if token.is_empty() {
             return reject("empty");
         }
@@ -65,7 +65,7 @@ impl JoinToken {
     /// # Errors
     /// The text does not have k3s's syntax. The error quotes no part of it.
     pub fn parse_any(text: &str) -> Result<Self, Refused> {
-        let reject = |why: &str| Err(Refused::new("invalid token", why));
+        let reject = |why: &str| Err(Refused::new("the token is invalid", why));
         if text.len() > TOKEN_MAX_BYTES {
             return reject(&format!("too long ({} bytes, the limit is {TOKEN_MAX_BYTES})", text.len()));
         }
@@ -110,7 +110,7 @@ impl JoinToken {
         {
             return Ok(());
         }
-        Err(Refused::new("invalid token", "its CA hash differs from that of the kubeconfig's CA"))
+        Err(Refused::new("the token is invalid", "its CA hash differs from that of the kubeconfig's CA"))
     }
 
     fn hash(&self) -> &str {
@@ -174,7 +174,9 @@ mod tests {
             (with("%i"), "character 17 of the secret"),
         ] {
             let refused = JoinToken::parse(&text).unwrap_err().to_string();
-            assert!(refused.starts_with(&format!("invalid token: {expected}")), "{refused}");
+            assert!(refused.starts_with(&format!("the token is invalid: {expected}")), "{refused}");
+            // The redactor takes the word after "token:" for a secret.
+            assert!(!refused.contains("token:"), "{refused}");
             assert!(!refused.contains(secret) && refused.len() < 200, "{refused}");
         }
     }
@@ -205,7 +207,7 @@ mod tests {
         let of_file = token(&hash(ours.as_bytes()));
         assert_eq!(of_file.check_authorities(ours.as_bytes()), Ok(()));
         let refused = of_file.check_authorities(theirs.as_bytes()).unwrap_err().to_string();
-        assert_eq!(refused, "invalid token: its CA hash differs from that of the kubeconfig's CA");
+        assert_eq!(refused, "the token is invalid: its CA hash differs from that of the kubeconfig's CA");
         // With several CAs, the hash may be that of one certificate's DER. With a single CA, it never is.
         let pem = Pem { field: "", text: ours.as_bytes() };
         let of_root = token(&hash(&pem.certificates().unwrap()[0]));

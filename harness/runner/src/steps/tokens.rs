@@ -34,9 +34,8 @@ pub(super) fn learn_all(cx: &Context, changes: &Changes) {
 
 /// The token that an earlier step has saved. It is redacted from now on.
 pub(super) fn saved(step: &CurrentStep<'_>, variable: &str) -> Result<JoinToken, Failure> {
-    let token = JoinToken::parse_any(&step.saved_as(variable)?).map_err(|refused| {
-        Failure::from_error(Blame::Product, format!("${variable} is not a valid k3s token"), &refused)
-    })?;
+    let token = JoinToken::parse_any(&step.saved_as(variable)?)
+        .map_err(|refused| Failure::from_error(Blame::Product, format!("${variable} cannot be used"), &refused))?;
     learn_token(step.steps.cx, &token);
     Ok(token)
 }
