@@ -285,7 +285,7 @@ fn a_lab_kept_for_seconds_expires_by_itself() {
     // Only then does the owner write to its log that nothing is left.
     let log = || std::fs::read_to_string(run.join("owner.log")).unwrap();
     until("its last word", SOON, || log().contains("the lab was removed"));
-    assert!(log().contains("it has expired"), "{}", log());
+    assert!(log().contains("the lab has expired"), "{}", log());
 }
 
 #[test]
