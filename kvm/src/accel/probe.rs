@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kvm_ioctls::{Kvm, VcpuExit, VcpuFd, VmFd};
+use nix::errno::Errno;
 use nix::sys::pthread::pthread_kill;
 use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
@@ -32,6 +33,10 @@ const LAST_ROUND_MAX: Duration = Duration::from_millis(100);
 
 /// Attempts for a round that is too slow. The fastest counts, since a busy host can delay any single one.
 const TRIES: u32 = 3;
+
+/// Attempts to create the VM. The kernel gives up with EINTR if a signal arrives while it locks this process's mappings
+/// (Linux, `mm_take_all_locks`), and does not restart the call.
+const CREATE_TRIES: u32 = 20;
 
 /// How long the whole probe may take.
 const DEADLINE: Duration = Duration::from_secs(2);
@@ -145,7 +150,7 @@ fn make_guest(kvm: &Kvm, code: &[u8]) -> Result<(VmFd, VcpuFd), String> {
         let what = what.to_owned();
         move |error: kvm_ioctls::Error| format!("{what} failed: {error}")
     };
-    let vm = kvm.create_vm().map_err(failed("KVM_CREATE_VM"))?;
+    let vm = retry_interrupted(|| kvm.create_vm()).map_err(failed("KVM_CREATE_VM"))?;
     // Intel CPUs without "unrestricted guest" need three pages for real mode, anywhere below 4 GiB that the guest does not use.
     vm.set_tss_address(0xfffb_d000).map_err(failed("KVM_SET_TSS_ADDR"))?;
     sys::give_guest_one_page(&vm, code).map_err(failed("KVM_SET_USER_MEMORY_REGION"))?;
@@ -155,6 +160,17 @@ fn make_guest(kvm: &Kvm, code: &[u8]) -> Result<(VmFd, VcpuFd), String> {
     sregs.cs.selector = 0;
     vcpu.set_sregs(&sregs).map_err(failed("KVM_SET_SREGS"))?;
     Ok((vm, vcpu))
+}
+
+/// Repeats a call that a signal has interrupted, up to [`CREATE_TRIES`] times in all.
+fn retry_interrupted<T>(mut call: impl FnMut() -> Result<T, kvm_ioctls::Error>) -> Result<T, kvm_ioctls::Error> {
+    for _ in 1..CREATE_TRIES {
+        match call() {
+            Err(error) if error.errno() == Errno::EINTR as i32 => {}
+            result => return result,
+        }
+    }
+    call()
 }
 
 fn count_down(vcpu: &mut VcpuFd, iterations: u64, stop: &AtomicBool) -> Result<Duration, String> {
@@ -170,7 +186,7 @@ fn count_down(vcpu: &mut VcpuFd, iterations: u64, stop: &AtomicBool) -> Result<D
             Ok(VcpuExit::Hlt) => return Ok(begin.elapsed()),
             Ok(exit) => return Err(format!("the guest loop exited unexpectedly with {exit:?}")),
             // A signal has interrupted the guest. If `stop` is set, it was the one that is sent at the deadline.
-            Err(error) if error.errno() == nix::errno::Errno::EINTR as i32 => {
+            Err(error) if error.errno() == Errno::EINTR as i32 => {
                 if stop.load(Ordering::Acquire) {
                     return Err("interrupted at the deadline".to_owned());
                 }
@@ -240,5 +256,20 @@ mod tests {
             assert!(probe.reason.contains("million per second"), "{probe:?}");
             assert_eq!(probe.usable, probe.loop_iterations == 1_000_000 && elapsed_us <= 100_000, "{probe:?}");
         }
+    }
+
+    #[test]
+    fn only_an_interrupted_call_is_repeated_and_not_for_ever() {
+        let failing = |times: u32, errno: Errno| {
+            let mut calls = 0;
+            let result = retry_interrupted(|| {
+                calls += 1;
+                if calls > times { Ok(()) } else { Err(kvm_ioctls::Error::new(errno as i32)) }
+            });
+            (result.map_err(|error| Errno::from_raw(error.errno())), calls)
+        };
+        assert_eq!(failing(3, Errno::EINTR), (Ok(()), 4));
+        assert_eq!(failing(u32::MAX, Errno::EINTR), (Err(Errno::EINTR), CREATE_TRIES));
+        assert_eq!(failing(3, Errno::EBUSY), (Err(Errno::EBUSY), 1));
     }
 }
