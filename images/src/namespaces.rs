@@ -73,9 +73,10 @@ fn require_memory(wanted_mib: u64, meminfo: &str) -> Result<(), Error> {
     }
 }
 
-/// The start of every script: it exits on the first failure, sets a predictable umask, and finds the file system tools
-/// even if an unprivileged user's `PATH` has no `/sbin`.
-const PROLOGUE: &str = "set -eu\numask 022\nPATH=$PATH:/usr/sbin:/sbin\n";
+/// The start of every script: it exits on the first failure, sets a predictable umask, and adds Debian's folders of
+/// programs to `PATH`. Commands that run in the guest's tree inherit `PATH`, which on NixOS has none of these folders. An
+/// unprivileged user's may lack `/sbin`, with the file system tools.
+const PROLOGUE: &str = "set -eu\numask 022\nPATH=$PATH:/usr/sbin:/usr/bin:/sbin:/bin\n";
 
 impl Builder {
     /// Detects which kind of user runs this program. For root, it tries to create the namespaces, with `work` as the
@@ -156,5 +157,16 @@ mod tests {
         let error = require_memory(5_121, meminfo).unwrap_err().to_string();
         assert!(error.contains("5121 MiB") && error.contains("5120 MiB"), "{error}");
         require_memory(5_121, "").unwrap();
+    }
+
+    #[test]
+    fn scripts_search_the_folders_of_a_guests_programs_after_the_hosts() {
+        let dir = tempfile::tempdir().unwrap();
+        let scratch = Scratch::at(Utf8Path::from_path(dir.path()).unwrap());
+        let command = Builder::RootOfContainer.command("t", &scratch, "printenv PATH", &[]);
+        let mut shell = std::process::Command::new(command.program);
+        let output = shell.args(command.args).env("PATH", "/run/current-system/sw/bin").output().unwrap();
+        let path = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(path, "/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin\n", "{output:?}");
     }
 }
