@@ -1,4 +1,5 @@
-//! A bond that does not come up although no cable is out: prevented, repaired, or blamed on the harness.
+//! A bond that does not come up although no cable is out: prevented, repaired, or blamed on the harness. And a bond
+//! that is slow to notice a cable.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -81,4 +82,30 @@ fn a_bond_that_the_shipped_image_cannot_create_is_blamed_on_the_harness() {
     let failure = &run.json("verdict.json")["failure"];
     assert_eq!(failure["phase"], "network");
     assert!(failure["chain"].to_string().contains("restarting systemd-networkd did not help"), "{failure:#}");
+}
+
+/// The bond takes three seconds to act on a change of a link. The steps check once, without retrying.
+const SLOW_TO_NOTICE: &str = r"
+name: cable
+description: a bond that is slow to notice a cable
+profile: bonding-vlans
+nodes: [{name: box, role: helper, vcpus: 1}]
+steps:
+  - run: cd /sys/class/net/bond0/bonding && echo 3000 > downdelay && echo 3000 > updelay && grep -x eth1 active_slave
+    on: box
+  - unplug: eth1
+    on: box
+    during:
+      - {run: grep -x eth2 /sys/class/net/bond0/bonding/active_slave, on: box}
+  - {run: grep -x up /sys/class/net/eth1/bonding_slave/mii_status, on: box}
+";
+
+#[test]
+fn steps_continue_only_when_the_bond_has_noticed_the_cable() {
+    let bench = Bench::booted();
+    bench.write("cable.yaml", SLOW_TO_NOTICE);
+    let run = bench.run("./cable.yaml", &[]);
+    bench.assert_clean();
+    run.assert_exit(0);
+    assert!(!run.stdout().contains("did not report"));
 }

@@ -10,7 +10,7 @@
 //! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
-//! | `node` | `node` and `unplug`: machines and their cables |
+//! | `node`, `link_state` | `node` and `unplug`: machines and their cables |
 //! | `slow` | `slow`: link delay, packet loss and rate limits |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
 //! | `changes` | state changed by steps, for later steps and for `harness step` |
@@ -31,6 +31,7 @@ mod join_leave;
 pub(crate) mod junit_report;
 mod k3s;
 mod kustomize;
+mod link_state;
 mod manifests;
 mod node;
 mod output;

@@ -17,20 +17,24 @@ use model::scenario::steps::NodeAction;
 use record::exit::Blame;
 use record::failure::Failure;
 use serde_json::{Value, json};
+use support::text::{human_ms, millis};
+use tokio::time::Instant;
 
 use super::join_leave::wipe_node;
 use super::k3s::{names, until_up, wait_for_kubelet, write_unit_env};
 use super::script::retry_while_unreachable;
 use super::slow::slow_again;
-use super::{CurrentStep, Outcome, lock};
-use crate::context::PhaseResult;
+use super::{CurrentStep, Outcome, link_state, lock, part};
 use crate::context::changes::Down;
+use crate::context::{Limits, PhaseResult};
 
 /// On hardware: the timeout for a short command, and the interval for polling a booting node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait, on hardware, for QEMU to show a booting guest's network before connecting anyway.
 const INTERFACE_UP_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a guest may take, on hardware, to notice a cable. A profile's bond checks its links at least once a second.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Prints an id that changes with every boot.
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
@@ -244,16 +248,33 @@ async fn plug(step: &CurrentStep<'_>, node: &str, nics: &[impl AsRef<str>], up: 
     Ok(())
 }
 
-/// Plugs or unplugs the NICs on every node of the step.
+/// Plugs or unplugs the NICs on every node of the step, and waits until the guests have noticed.
 async fn set_links(step: &CurrentStep<'_>, nics: &[String], up: bool) -> Result<(), Failure> {
     let state = if up { "plugged back in" } else { "unplugged" };
     let cables = format!("{} on {}", nics.join(", "), names(&step.nodes()));
     let set = join_all(step.nodes().into_iter().map(|node| plug(step, &node.name, nics, up)));
     let work = async {
         set.await.into_iter().collect::<Result<(), _>>()?;
+        join_all(step.nodes().into_iter().map(|node| until_noticed(step, &node.name, nics, up))).await;
         Ok(PhaseResult::new((), format!("{cables} {state}")))
     };
-    step.part(None, format!("{cables} to be {state}"), work).await
+    // The step's own deadline is that of the steps under `during`, which may be shorter than this wait.
+    let (deadline, grace) = (Duration::from_millis(step.plan.deadline_ms), step.limit(NOTICE_TIMEOUT));
+    let limits = Limits { guard: &step.guard, deadline, grace, tests: None };
+    step.steps.cx.part(part(step.plan, None), limits, format!("{cables} to be {state}"), work).await
+}
+
+/// Waits until a running guest and its bond have noticed that links are up or down. If they do not, this only warns: the
+/// scenario may be about a guest that hangs, or a bond that does not monitor its links.
+async fn until_noticed(step: &CurrentStep<'_>, node: &str, nics: &[String], up: bool) {
+    let Some(guest) = step.guest(node).ok().filter(|_| !step.has_lost(node)) else { return };
+    let limit = step.limit(NOTICE_TIMEOUT);
+    let script = link_state::wait_script(link_state::INTERFACES, nics, up, limit);
+    let wait = async || guest.exec_ok(&script, limit).await;
+    if retry_while_unreachable(step, node, "failed to check the links", Instant::now() + limit, wait).await.is_err() {
+        let (nics, state, waited) = (nics.join(", "), if up { "up" } else { "down" }, human_ms(millis(limit)));
+        step.steps.cx.sink.warn(format!("{node} did not report {nics} as {state} within {waited}; continuing anyway"));
+    }
 }
 
 #[cfg(test)]
@@ -261,7 +282,6 @@ mod tests {
     use std::cell::RefCell;
 
     use guest::testing::Sshd;
-    use tokio::time::Instant;
 
     use super::*;
     use crate::steps::tests::Bench;
