@@ -1,19 +1,22 @@
 //! `k3s agent`: joins through a server with a token, fetches its certificates there, and maintains its node object
 //! through the server's API. Waits and retries forever, as k3s's agent does.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::StatusCode;
 use tokio::sync::oneshot;
 
 use crate::address_families::joined;
+use crate::api::NodePassword;
 use crate::cli::Settings;
 use crate::credentials::{self, CertsError};
 use crate::exit::{Exit, Stop};
 use crate::http_client::{Client, NetError};
 use crate::kubelet::{Kubelet, NodeApi};
 use crate::layout::{self, FileError};
-use crate::server_trust::{self, Access, AccessError};
+use crate::server_trust::{self, Access, GetError};
 use crate::tls::{self, TlsError};
 use crate::token::Token;
 use crate::version::version_line;
@@ -24,10 +27,12 @@ const CONFIG_RETRY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 enum AgentError {
+    #[error("failed to retrieve configuration from server: {0}")]
+    Config(GetError),
+    #[error("{}: {why}", file.display())]
+    Certificate { file: PathBuf, why: String },
     #[error(transparent)]
-    Access(#[from] AccessError),
-    #[error(transparent)]
-    Get(#[from] server_trust::GetError),
+    Get(#[from] GetError),
     #[error(transparent)]
     Certs(#[from] CertsError),
     #[error(transparent)]
@@ -42,23 +47,20 @@ enum AgentError {
 pub(crate) async fn run(settings: Arc<Settings>, stop: &mut Stop) -> Exit {
     tokio::select! {
         exit = work(settings) => exit,
-        () = stop.wait() => {
-            sd_notify::notify("STOPPING=1");
-            Exit::Clean
-        }
+        () = stop.wait() => Exit::Clean,
     }
 }
 
 async fn work(settings: Arc<Settings>) -> Exit {
     let Some(url) = settings.server_url.clone() else {
-        return Exit::Fatal("--server is required".to_owned());
+        return Exit::failed_start("--server is required".to_owned());
     };
     let Some(text) = settings.token.clone() else {
-        return Exit::Fatal("--token is required".to_owned());
+        return Exit::failed_start("--token is required".to_owned());
     };
     let token = match Token::parse(&text, "node") {
         Ok(token) => Token { user: "node".to_owned(), ..token },
-        Err(error) => return Exit::Fatal(error.to_string()),
+        Err(error) => return Exit::failed_start(error.to_string()),
     };
     logfmt::info(format!("Starting k3s agent {}", version_line()));
     for flag in &settings.without_effect {
@@ -70,7 +72,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
     let access = loop {
         match server_trust::open(&url, &token).await {
             Ok(access) => break access,
-            Err(error) => logfmt::error(error.to_string()),
+            Err(error) => logfmt::error(format!("Failed to validate connection to cluster at {url}: {error}")),
         }
         tokio::time::sleep(RETRY).await;
     };
@@ -85,7 +87,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
     };
     if let Some(upstream) = &settings.upstream {
         announce_up();
-        return Exit::Fatal(upstream.run_agent(&settings, &access.endpoint).await.to_string());
+        return upstream.run_agent(&settings, &access.endpoint).await.exit();
     }
     if let Err(error) = server::start_kubelet_port(&settings).await {
         return Exit::Fatal(error.to_string());
@@ -99,7 +101,7 @@ async fn work(settings: Arc<Settings>) -> Exit {
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        () = kubelet.run(registered_sender) => Exit::Fatal("kubelet exited".to_owned()),
+        () = kubelet.run(registered_sender) => Exit::request_shutdown("kubelet exited"),
         () = ready => Exit::Clean,
     }
 }
@@ -119,10 +121,16 @@ async fn configure(settings: &Settings, access: &Access, token: &Token) -> Resul
         .header("k3s-node-name", &settings.node_name)?
         .header("k3s-node-password", &node_password)?
         .header("k3s-node-ip", &joined(&settings.node_ips, ","))?;
-    server_trust::get(&client, "/v1-k3s/config").await?;
-    let for_proxy = settings.upstream.as_ref().map(|_| "client-kube-proxy");
-    for name in ["serving-kubelet", "client-kubelet"].into_iter().chain(for_proxy) {
-        let pem = server_trust::get(&client, &format!("/v1-k3s/{name}.crt")).await?;
+    server_trust::get(&client, "/v1-k3s/config").await.map_err(AgentError::Config)?;
+    for name in ["serving-kubelet", "client-kubelet"].into_iter().chain(credentials::SHARED_BY_NODES) {
+        let pem = server_trust::get(&client, &format!("/v1-k3s/{name}.crt")).await.map_err(|error| {
+            let why = match error {
+                GetError::Status { status: StatusCode::FORBIDDEN, .. } => NodePassword::REJECTION.to_owned(),
+                GetError::Status { url, status, .. } => format!("{url}: {status}"),
+                GetError::Net { .. } => error.to_string(),
+            };
+            AgentError::Certificate { file: layout.agent(&format!("{name}.crt")), why }
+        })?;
         credentials::store_agent_pair(layout, name, &String::from_utf8_lossy(&pem))?;
     }
     let client_ca = server_trust::get(&client, "/v1-k3s/client-ca.crt").await?;

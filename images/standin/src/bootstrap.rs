@@ -17,6 +17,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::etcd::client::{EtcdClient, EtcdError, Expect};
 use crate::layout::{self, FileError, Layout};
+use crate::logfmt;
 use crate::token::{TokenError, hex, random_hex};
 
 const PREFIX: &str = "/bootstrap";
@@ -31,7 +32,6 @@ pub(crate) enum BootstrapError {
     File(#[from] FileError),
     #[error(transparent)]
     Token(#[from] TokenError),
-    /// k3s panics with this message.
     #[error("bootstrap data already found and encrypted with different token")]
     DifferentToken,
     #[error("cipher: message authentication failed")]
@@ -156,6 +156,7 @@ pub(crate) async fn save(etcd: &EtcdClient, layout: &Layout, password: &str) -> 
         if !stored.is_empty() {
             return Err(BootstrapError::DifferentToken);
         }
+        logfmt::info("Saving cluster bootstrap data to datastore");
         let sealed = encrypt(password, &read(layout)?)?;
         if etcd.put_if(&key, &sealed, Expect::Absent, CALL_TIMEOUT).await?.is_some() {
             return Ok(());

@@ -28,8 +28,8 @@ pub(crate) enum Command {
     Ctr(CtrCommand, Local),
     Snapshot(SnapshotCommand, Local),
     Token(TokenCommand, Local),
-    /// `certificate rotate`
-    Rotate(Local),
+    /// `certificate rotate`, with the services that `--service` names.
+    Rotate(Vec<String>, Local),
     Version,
     Help,
 }
@@ -75,9 +75,8 @@ pub(crate) enum CliError {
     Families(String),
     #[error("invalid flag use; --cluster-reset required with --cluster-reset-restore-path")]
     RestoreWithoutReset,
-    /// k3s prints no message in this case.
-    #[error("")]
-    RestoreWithoutToken,
+    #[error("{} does not exist, please pass --token to complete the restoration", .0.display())]
+    RestoreWithoutToken(PathBuf),
     #[error("cannot perform cluster-reset while server URL is set - remove server from configuration before resetting")]
     ResetAndJoin,
     #[error("invalid flag use; --server is required with --disable-etcd")]
@@ -179,7 +178,7 @@ pub(crate) fn parse(args: &[String]) -> Result<Command, CliError> {
         "etcd-snapshot" => subcommands::snapshot(rest),
         "token" => subcommands::token(rest),
         "certificate" => match rest.split_first() {
-            Some((verb, rest)) if verb == "rotate" => Ok(Command::Rotate(local(&read(rest, true)?)?)),
+            Some((verb, rest)) if verb == "rotate" => subcommands::rotate(rest),
             Some((verb, _)) => Err(CliError::UnknownCommand(verb.clone())),
             None => Ok(Command::Help),
         },
@@ -206,10 +205,9 @@ fn local(values: &Values) -> Result<Local, CliError> {
 
 fn reset(values: &Values) -> Result<Option<Reset>, CliError> {
     let snapshot = values.last("cluster-reset-restore-path").map(PathBuf::from);
-    // Without `--data-dir`, k3s looks for the token below its working directory.
-    let token = PathBuf::from(values.last("data-dir").unwrap_or_default()).join("server/token");
+    let token = layout(values).server("token");
     if snapshot.is_some() && values.is_set("cluster-reset") && values.last("token").is_none() && !token.exists() {
-        return Err(CliError::RestoreWithoutToken);
+        return Err(CliError::RestoreWithoutToken(token));
     }
     match (values.is_set("cluster-reset"), values.last("server")) {
         (false, _) if snapshot.is_some() => Err(CliError::RestoreWithoutReset),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::bootstrap::{self, BootstrapError};
+use crate::certificate_rotate::{self, RotateError};
 use crate::cli::{Reset, Settings};
 use crate::credentials::{self, CertsError};
 use crate::etcd::client::{EtcdClient, EtcdError};
@@ -15,10 +16,11 @@ use crate::etcd::snapshot::{self, SnapshotError};
 use crate::exit::{Exit, Stop};
 use crate::http_client::Endpoint;
 use crate::layout::{self, FileError};
-use crate::server::{self, ServerError};
+use crate::logfmt;
+use crate::server;
+use crate::server_error::ServerError;
 use crate::tls::TlsError;
 use crate::token::{self, TokenError};
-use crate::{logfmt, sd_notify};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(200);
@@ -29,7 +31,7 @@ const ADDRESSES: &str = "k3s/apiaddresses";
 #[derive(Debug, thiserror::Error)]
 enum ResetError {
     #[error(
-        "Managed etcd cluster membership was previously reset, please remove the cluster-reset flag and start k3s normally. If you need to perform another cluster reset, you must first manually delete the {} file", .0.display()
+        "Managed etcd cluster membership was previously reset, please remove the cluster-reset flag and start k3s normally. If you need to perform another cluster reset, you must first manually delete the file at {}", .0.display()
     )]
     Again(PathBuf),
     #[error("etcd: snapshot path does not exist: {}", .0.display())]
@@ -44,6 +46,8 @@ enum ResetError {
     Move { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Server(#[from] ServerError),
+    #[error("cluster reset failed to back up server TLS dir: {0}")]
+    Backup(#[from] RotateError),
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     #[error(transparent)]
@@ -64,18 +68,22 @@ enum ResetError {
 
 pub(crate) async fn run(settings: &Arc<Settings>, reset: &Reset, stop: &mut Stop) -> Exit {
     let mut etcd = None;
-    let result = tokio::select! {
-        result = work(settings, reset, &mut etcd) => result,
-        () = stop.wait() => Ok(()),
+    let exit = tokio::select! {
+        result = work(settings, reset, &mut etcd) => match result {
+            Ok(()) => Exit::request_shutdown(
+                "Managed etcd cluster membership has been reset, restart without --cluster-reset flag now. \
+                 Backup and delete ${datadir}/server/db on each peer etcd server and rejoin the nodes",
+            ),
+            Err(error) => {
+                Exit::failed_start(format!("starting kubernetes: failed to start cluster: start managed database: {error}"))
+            }
+        },
+        () = stop.wait() => Exit::Clean,
     };
-    sd_notify::notify("STOPPING=1");
     if let Some(etcd) = etcd {
         etcd.stop().await;
     }
-    match result {
-        Ok(()) => Exit::Clean,
-        Err(error) => Exit::Fatal(format!("starting kubernetes: preparing server: start managed database: {error}")),
-    }
+    exit
 }
 
 async fn work(settings: &Arc<Settings>, reset: &Reset, running: &mut Option<EtcdProcess>) -> Result<(), ResetError> {
@@ -118,16 +126,13 @@ async fn work(settings: &Arc<Settings>, reset: &Reset, running: &mut Option<Etcd
     if reset.snapshot.is_some() {
         force_first_snapshot(&client, &layout.etcd("member/snap")).await?;
     }
+    let backup = certificate_rotate::back_up_server(layout)?;
+    logfmt::info(format!("Cluster reset: backing up certificates directory to {}", backup.display()));
     // A snapshot may come from another server. Its authorities are then those of this cluster.
     if bootstrap::load(&client, layout, &password).await? {
         credentials::ensure(settings, true)?;
     }
-    credentials::write_secrets(layout, &password, false)?;
-    logfmt::info(
-        "Managed etcd cluster membership has been reset, restart without --cluster-reset flag now. \
-         Backup and delete ${datadir}/server/db on each peer etcd server and rejoin the nodes",
-    );
-    Ok(())
+    Ok(credentials::write_secrets(layout, &password, false)?)
 }
 
 /// Writes until etcd has taken its own snapshot: see [`Purpose::Restore`].

@@ -37,6 +37,7 @@ const MASTERS: Option<&str> = Some("system:masters");
 /// Client certificates: file, common name, organisation, kubeconfig.
 const CLIENTS: &[(&str, &str, Option<&str>, &str)] = &[
     ("client-admin", "system:admin", MASTERS, "admin.kubeconfig"),
+    ("client-supervisor", "system:k3s-supervisor", MASTERS, "supervisor.kubeconfig"),
     ("client-controller", "system:kube-controller-manager", None, "controller.kubeconfig"),
     ("client-scheduler", "system:kube-scheduler", None, "scheduler.kubeconfig"),
     ("client-kube-apiserver", "kube-apiserver", None, "api-server.kubeconfig"),
@@ -44,24 +45,6 @@ const CLIENTS: &[(&str, &str, Option<&str>, &str)] = &[
     ("client-k3s-controller", "system:k3s-controller", None, ""),
     ("client-k3s-cloud-controller", "k3s-cloud-controller-manager", None, "cloud-controller.kubeconfig"),
 ];
-
-/// Files that an agent has received from a server. Servers have them, too, for their own agent.
-pub(crate) const AGENT_FILES: &[&str] = &[
-    "client-kube-proxy.crt",
-    "client-kube-proxy.key",
-    "client-kubelet.crt",
-    "client-kubelet.key",
-    "serving-kubelet.crt",
-    "serving-kubelet.key",
-];
-
-/// Every certificate in `tls` that an authority signed, with its key.
-pub(crate) fn signed() -> Vec<(String, String)> {
-    let others =
-        ["client-auth-proxy", "serving-kube-apiserver", "etcd/client", "etcd/server-client", "etcd/peer-server-client"];
-    let names = CLIENTS.iter().map(|(name, ..)| *name).chain(others);
-    names.map(|name| (format!("{name}.crt"), format!("{name}.key"))).collect()
-}
 
 /// Creates missing authorities and certificates. With `reissue_all`, the authorities were replaced and every
 /// certificate is issued again.
@@ -150,7 +133,7 @@ pub(crate) fn serving(settings: &Settings, authorities: &Authorities) -> Result<
         },
     });
     layout::write(&layout.tls("dynamic-cert.json"), 0o600, secret.to_string().as_bytes())?;
-    Ok(())
+    Ok(layout::remove(&layout.regenerate_flag())?)
 }
 
 /// The certificate of a node's kubelet with its key, as PEM. All nodes of a cluster have the same
@@ -217,9 +200,12 @@ pub(crate) fn kubeconfig(server: &Endpoint, authority: &Path, client: &Path) -> 
     )
 }
 
-/// The certificate and key of kube-proxy, as PEM. All nodes use the same.
-pub(crate) fn kube_proxy_pair(layout: &Layout) -> Result<String, FileError> {
-    Ok(layout::read(&layout.tls("client-kube-proxy.crt"))? + &layout::read(&layout.tls("client-kube-proxy.key"))?)
+/// The client certificates that are the same on all nodes.
+pub(crate) const SHARED_BY_NODES: [&str; 2] = ["client-kube-proxy", "client-k3s-controller"];
+
+/// One of [`SHARED_BY_NODES`] with its key, as PEM.
+pub(crate) fn shared_pair(layout: &Layout, name: &str) -> Result<String, FileError> {
+    Ok(layout::read(&layout.tls(&format!("{name}.crt")))? + &layout::read(&layout.tls(&format!("{name}.key")))?)
 }
 
 /// Stores a certificate and its key, given as one PEM text, as `agent/NAME.crt` and `agent/NAME.key`.
@@ -235,7 +221,9 @@ pub(crate) fn issue_to_own_node(settings: &Settings, authorities: &Authorities) 
     let ips: Vec<String> = settings.node_ips.iter().map(ToString::to_string).collect();
     store_agent_pair(layout, "serving-kubelet", &kubelet_pair(layout, &authorities.server, true, name, &ips)?)?;
     store_agent_pair(layout, "client-kubelet", &kubelet_pair(layout, &authorities.client, false, name, &ips)?)?;
-    store_agent_pair(layout, "client-kube-proxy", &kube_proxy_pair(layout)?)?;
+    for name in SHARED_BY_NODES {
+        store_agent_pair(layout, name, &shared_pair(layout, name)?)?;
+    }
     layout::write(&layout.agent("server-ca.crt"), 0o644, authorities.server.pem.as_bytes())?;
     Ok(layout::write(&layout.agent("client-ca.crt"), 0o644, authorities.client.pem.as_bytes())?)
 }

@@ -66,7 +66,7 @@ pub(crate) async fn run(command: &TokenCommand, local: &Local) -> Exit {
         TokenCommand::Delete(ids) => delete(local, ids).await,
         TokenCommand::Rotate { old, new } => rotate(local, old.as_deref(), new).await,
     };
-    done.map_or_else(|error| Exit::Fatal(error.to_string()), |()| Exit::Clean)
+    done.map_or_else(|error| Exit::Error(error.to_string()), |()| Exit::Clean)
 }
 
 fn etcd(local: &Local) -> Result<EtcdClient, TokensError> {

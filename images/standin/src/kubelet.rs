@@ -130,7 +130,6 @@ impl Kubelet {
             Some(_) => {}
         }
         if node["spec"]["podCIDR"].as_str().is_none() {
-            logfmt::info(format!("Waiting for node {} CIDR not assigned yet", self.settings.node_name));
             return Some(format!("{network}cni plugin not initialized: no pod CIDR yet"));
         }
         None
@@ -152,10 +151,7 @@ impl Kubelet {
             ("node.kubernetes.io/instance-type", "k3s"),
         ];
         if self.control_plane {
-            labels.extend([
-                ("node-role.kubernetes.io/control-plane", "true"),
-                ("node-role.kubernetes.io/master", "true"),
-            ]);
+            labels.push(("node-role.kubernetes.io/control-plane", "true"));
         }
         if self.etcd_name.is_some() {
             labels.push(("node-role.kubernetes.io/etcd", "true"));
@@ -199,7 +195,7 @@ impl Kubelet {
             "bootID": self.facts.boot_id, "machineID": self.facts.machine_id, "systemUUID": self.facts.machine_id,
             "kernelVersion": self.facts.kernel, "osImage": self.facts.os_image,
             "containerRuntimeVersion": "none://stand-in",
-            "kubeletVersion": version(), "kubeProxyVersion": version(),
+            "kubeletVersion": version(), "kubeProxyVersion": "",
         });
     }
 
@@ -263,6 +259,7 @@ impl Kubelet {
                         let _ = sender.send(());
                     }
                     if ready && !was_ready {
+                        logfmt::info(format!("Flannel found PodCIDR assigned for node {}", self.settings.node_name));
                         logfmt::klog(
                             'I',
                             "kubelet_node_status.go:500",

@@ -51,6 +51,11 @@ impl Layout {
         self.server("db/reset-flag")
     }
 
+    /// The file that exists after a rotation of the certificates until a server starts.
+    pub(crate) fn regenerate_flag(&self) -> PathBuf {
+        self.tls("dynamic-cert-regenerate")
+    }
+
     /// The path of k3s's SQLite file. The stand-in leaves it empty, as a marker that the data in `db/etcd` stands in
     /// for SQLite's.
     pub(crate) fn sqlite(&self) -> PathBuf {
@@ -64,7 +69,7 @@ impl Layout {
 
     /// Creates the server's directories with the modes observed on real k3s.
     pub(crate) fn make_server_dirs(&self) -> Result<(), FileError> {
-        for dir in ["cred", "db/etcd", "db/snapshots", "manifests", "static/charts", "tls/temporary-certs"] {
+        for dir in ["cred", "db/etcd", "db/snapshots", "etc", "manifests", "static/charts", "tls/temporary-certs"] {
             make_dir(&self.server(dir), 0o700)?;
         }
         make_dir(&self.tls("etcd"), 0o755)

@@ -1,4 +1,4 @@
-//! Leader election as in client-go, on lease objects in etcd, for the three components that make k3s exit when they
+//! Leader election as in client-go, on lease objects in etcd, for the five components that make k3s exit when they
 //! lose their lease.
 //!
 //! Source: client-go `tools/leaderelection`. These details determine when a CPU-starved server exits: each renewal gets
@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
+use crate::cli::Settings;
 use crate::etcd::client::{EtcdClient, EtcdError, Expect, KeyValue};
+use crate::exit::Exit;
 use crate::http_client::NetError;
-use crate::logfmt;
-use crate::object_fields;
-use crate::timing::{ElectionTiming, Timing};
+use crate::timing::ElectionTiming;
+use crate::{host, logfmt};
 
 /// Where the leases of all components are in etcd.
 const FOLDER: &str = "/registry/leases/kube-system/";
@@ -26,6 +27,10 @@ pub(crate) enum Component {
     ControllerManager,
     Scheduler,
     CloudControllerManager,
+    /// k3s's own controllers.
+    K3s,
+    /// k3s's controllers of etcd's members.
+    K3sEtcd,
 }
 
 impl Component {
@@ -35,29 +40,65 @@ impl Component {
             Self::ControllerManager => "kube-controller-manager",
             Self::Scheduler => "kube-scheduler",
             Self::CloudControllerManager => "cloud-controller-manager",
+            Self::K3s => "k3s",
+            Self::K3sEtcd => "k3s-etcd",
         }
     }
 }
 
-/// Runs the components of a server until one of them loses its election, and returns that one. `controllers` is the
-/// work of kube-controller-manager while it leads.
-pub(crate) async fn run(
-    etcd: &Arc<EtcdClient>,
-    identity: &str,
-    timing: &Timing,
-    controllers: impl Future<Output = ()>,
-    cloud: bool,
-) -> Component {
-    use Component::{CloudControllerManager, ControllerManager, Scheduler};
-    let leases = Arc::new(Leases { etcd: Arc::clone(etcd), last: Mutex::new(None) });
-    let elector = |component, times| Elector::new(Arc::clone(&leases), component, identity.to_owned(), times);
-    let mut manager = elector(ControllerManager, timing.controller);
-    let mut scheduler = elector(Scheduler, timing.scheduler);
-    let mut cloud_manager = elector(CloudControllerManager, timing.cloud);
-    tokio::select! {
-        () = manager.lead(controllers) => ControllerManager,
-        () = scheduler.lead(std::future::pending()) => Scheduler,
-        () = cloud_manager.lead(std::future::pending()), if cloud => CloudControllerManager,
+/// A group of elections that a server takes part in. Their reads wait for each other, so their times should be alike.
+pub(crate) struct Elections<'a> {
+    settings: &'a Settings,
+    leases: Arc<Leases>,
+}
+
+impl<'a> Elections<'a> {
+    pub(crate) fn new(settings: &'a Settings, etcd: &Arc<EtcdClient>) -> Self {
+        Self { settings, leases: Arc::new(Leases { etcd: Arc::clone(etcd), last: Mutex::new(None) }) }
+    }
+
+    /// Runs `work` while this server leads `component`, and returns when it has lost. SQLite has only one server, so k3s
+    /// holds no elections there.
+    async fn lead(
+        &self,
+        component: Component,
+        identity: &str,
+        times: ElectionTiming,
+        work: impl Future<Output = ()>,
+    ) -> Exit {
+        if self.settings.layout.sqlite().exists() {
+            work.await;
+            return std::future::pending().await;
+        }
+        Elector::new(Arc::clone(&self.leases), component, identity.to_owned(), times).lead(work).await;
+        Exit::ElectionLost(component)
+    }
+
+    /// Runs Kubernetes's components until one of them loses its election. `controllers` is the work of
+    /// kube-controller-manager while it leads.
+    pub(crate) async fn run_kubernetes(&self, identity: &str, controllers: impl Future<Output = ()>) -> Exit {
+        let (timing, idle) = (&self.settings.timing, std::future::pending);
+        tokio::select! {
+            lost = self.lead(Component::ControllerManager, identity, timing.controller, controllers) => lost,
+            lost = self.lead(Component::Scheduler, identity, timing.scheduler, idle()) => lost,
+            lost = self.lead(Component::CloudControllerManager, identity, timing.cloud, idle()),
+                if self.settings.cloud_controller => lost,
+        }
+    }
+
+    /// Holds k3s's own leases until one of them is lost. Their holder is the host's name, so a server that restarts has
+    /// them back at once.
+    pub(crate) async fn run_k3s(&self) -> Exit {
+        let (settings, idle) = (self.settings, std::future::pending);
+        let Some(times) = ElectionTiming::of_k3s(|name| std::env::var(name).ok()) else {
+            return Exit::Fatal("Failed to start leader election for k3s".to_owned());
+        };
+        // In tests, several servers share one host.
+        let identity = host::hostname().filter(|_| !settings.keep_host).unwrap_or_else(|| settings.node_name.clone());
+        tokio::select! {
+            lost = self.lead(Component::K3s, &identity, times, idle()) => lost,
+            lost = self.lead(Component::K3sEtcd, &identity, times, idle()), if settings.datastore.is_none() => lost,
+        }
     }
 }
 
@@ -86,6 +127,18 @@ impl Leases {
     }
 }
 
+/// A request that can fail, as client-go logs it: its place in the source, the message, and the method.
+type Request = (&'static str, &'static str, &'static str);
+const RENEW: Request =
+    ("leaderelection.go:445", "Failed to update lease optimistically, falling back to slow path", "Put");
+const READ: Request = ("leaderelection.go:452", "Error retrieving lease lock", "Get");
+const WRITE: Request = ("leaderelection.go:488", "Failed to update lease", "Put");
+
+/// The time in the only format that an API server accepts in a lease.
+fn now_text() -> String {
+    format!("{:.6}", jiff::Timestamp::now())
+}
+
 /// One candidate for one lease.
 struct Elector {
     leases: Arc<Leases>,
@@ -111,8 +164,13 @@ impl Elector {
         Self { leases, component, identity, times, seen: None, held: None }
     }
 
-    fn lock_name(&self) -> String {
-        format!("kube-system/{}", self.component.name())
+    /// The field that names the lease in log lines.
+    fn lock(&self) -> String {
+        format!("lock=\"kube-system/{}\"", self.component.name())
+    }
+
+    fn is_k3s(&self) -> bool {
+        matches!(self.component, Component::K3s | Component::K3sEtcd)
     }
 
     /// Waits until this candidate has the lease, then runs `work` until the lease is lost.
@@ -125,12 +183,12 @@ impl Elector {
     }
 
     async fn acquire(&mut self) {
-        let lock = self.lock_name();
-        logfmt::klog('I', "leaderelection.go:248", &format!("attempting to acquire leader lease {lock}..."));
+        let lock = self.lock();
+        logfmt::klog('I', "leaderelection.go:258", &format!("\"Attempting to acquire leader lease...\" {lock}"));
         while !self.try_lease(None).await {
             tokio::time::sleep(self.times.retry_period).await;
         }
-        logfmt::klog('I', "leaderelection.go:258", &format!("successfully acquired lease {lock}"));
+        logfmt::klog('I', "leaderelection.go:272", &format!("\"Successfully acquired lease\" {lock}"));
     }
 
     /// Returns when a renewal has failed for the whole deadline.
@@ -138,8 +196,8 @@ impl Elector {
         while self.renew().await {
             tokio::time::sleep(self.times.retry_period).await;
         }
-        let message = format!("failed to renew lease {}: timed out waiting for the condition", self.lock_name());
-        logfmt::klog('I', "leaderelection.go:283", &message);
+        let message = format!("\"Failed to renew lease\" {} err=\"context deadline exceeded\"", self.lock());
+        logfmt::klog('I', "leaderelection.go:299", &message);
     }
 
     /// Renews the lease once, retrying until the deadline.
@@ -159,36 +217,31 @@ impl Elector {
 
     /// One attempt to acquire or renew the lease. Errors are logged.
     async fn try_lease(&mut self, deadline: Option<Instant>) -> bool {
-        match self.exchange(deadline).await {
-            Ok(leading) => leading,
-            Err((place, what, error)) => {
-                logfmt::klog('E', place, &format!("{what}: {}", self.format_like_client_go(&error)));
-                false
-            }
-        }
+        self.exchange(deadline).await.unwrap_or_else(|(request, error)| {
+            self.log_failure(request, &error);
+            false
+        })
     }
 
-    async fn exchange(&mut self, deadline: Option<Instant>) -> Result<bool, (&'static str, String, EtcdError)> {
-        let (lock, etcd) = (self.lock_name(), Arc::clone(&self.leases.etcd));
+    async fn exchange(&mut self, deadline: Option<Instant>) -> Result<bool, (Request, EtcdError)> {
+        let etcd = Arc::clone(&self.leases.etcd);
         let key = format!("{FOLDER}{}", self.component.name());
-        // A request gets half of the renew deadline, or the remaining time if that is less.
-        let limit = || {
-            let left = deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(Instant::now()));
-            left.min(self.times.renew_deadline / 2)
-        };
-        let retrieving = |error| ("leaderelection.go:330", format!("error retrieving resource lock {lock}"), error);
-        // As in newer releases, a leader rewrites its lease without reading it first. If that fails, its next attempt
-        // starts with a read.
+        let longest = self.times.renew_deadline / 2;
+        let limit = || deadline.map_or(longest, |at| at.saturating_duration_since(Instant::now()).min(longest));
+        // A leader rewrites its lease without reading it first, and reads it only if that fails.
         if let Some(held) = self.held.take() {
-            let lease = self.lease(&object_fields::now_text(), &held.acquired, held.transitions);
-            let renewed = etcd.put_if(&key, &lease, Expect::Revision(held.revision), limit()).await;
-            if let Some(revision) = renewed.map_err(retrieving)? {
-                self.held = Some(HeldLease { revision, ..held });
-                return Ok(true);
+            let lease = self.lease(&now_text(), &held.acquired, held.transitions);
+            match etcd.put_if(&key, &lease, Expect::Revision(held.revision), limit()).await {
+                Ok(Some(revision)) => {
+                    self.held = Some(HeldLease { revision, ..held });
+                    return Ok(true);
+                }
+                Ok(None) => {}
+                Err(error) => self.log_failure(RENEW, &error),
             }
         }
-        let found = self.leases.get(&key, limit()).await.map_err(retrieving)?;
-        let now = object_fields::now_text();
+        let found = self.leases.get(&key, limit()).await.map_err(|error| (READ, error))?;
+        let now = now_text();
         let (expect, transitions, acquired) = match found {
             None => (Expect::Absent, 0, json!(now)),
             Some(kv) => {
@@ -211,9 +264,8 @@ impl Elector {
                 }
             }
         };
-        let updating = |error| ("leaderelection.go:367", "Failed to update lock".to_owned(), error);
         let lease = self.lease(&now, &acquired, transitions);
-        let written = etcd.put_if(&key, &lease, expect, limit()).await.map_err(updating)?;
+        let written = etcd.put_if(&key, &lease, expect, limit()).await.map_err(|error| (WRITE, error))?;
         self.held = written.map(|revision| HeldLease { revision, acquired, transitions });
         Ok(written.is_some())
     }
@@ -231,16 +283,18 @@ impl Elector {
         lease.to_string().into_bytes()
     }
 
-    /// The error as client-go logs it. etcd's refusals pass through the API server unchanged; a connection error names
-    /// the API server's URL.
-    fn format_like_client_go(&self, error: &EtcdError) -> String {
-        match error {
+    /// Logs a failed request as client-go does. etcd's refusals pass through the API server unchanged; a connection error
+    /// names the API server's URL.
+    fn log_failure(&self, (place, message, method): Request, error: &EtcdError) {
+        let timeout =
+            if self.is_k3s() { "15m0s".to_owned() } else { format!("{}s", self.times.renew_deadline.as_secs() / 2) };
+        let error = match error {
             EtcdError::Net(error) => format!(
-                "Get \"https://127.0.0.1:6444/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{}?timeout={}s\": {error}",
+                "{method} \"https://127.0.0.1:6444/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{}?timeout={timeout}\": {error}",
                 self.component.name(),
-                self.times.renew_deadline.as_secs() / 2
             ),
             EtcdError::Refused(_) | EtcdError::Answer(_) => error.to_string(),
-        }
+        };
+        logfmt::klog('E', place, &format!("\"{message}\" err={} {}", logfmt::quote(&error), self.lock()));
     }
 }

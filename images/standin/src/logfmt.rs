@@ -1,5 +1,5 @@
-//! The two log dialects of k3s on standard error: logrus (`time="…" level=info msg="…"`, nine
-//! digits of a second as k3s 1.21 prints them) and klog (`I1121 02:37:28.993769     641 file.go:1] …`).
+//! The two log dialects of k3s on standard error: logrus (`time="…" level=info msg="…"`, in whole seconds) and klog
+//! (`I1121 02:37:28.993769     641 file.go:1] …`).
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -36,7 +36,7 @@ pub(crate) fn raw_line(line: &str) {
 }
 
 /// Quotes a text as Go's `%q` does, as far as log lines need it.
-fn quote(text: &str) -> String {
+pub(crate) fn quote(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
     for c in text.chars() {
@@ -62,7 +62,7 @@ fn needs_no_quotes(text: &str) -> bool {
 
 fn format_logrus(at: Timestamp, level: Level, msg: &str) -> String {
     let msg = if needs_no_quotes(msg) { msg.to_owned() } else { quote(msg) };
-    format!("time=\"{at:.9}\" level={} msg={msg}", level.name())
+    format!("time=\"{at:.0}\" level={} msg={msg}", level.name())
 }
 
 fn format_klog(at: Timestamp, severity: char, pid: u32, place: &str, msg: &str) -> String {
@@ -88,12 +88,7 @@ pub(crate) fn error(msg: impl AsRef<str>) {
 
 /// One klog line; `severity` is `I`, `W`, `E` or `F`, `place` is `file.go:LINE`.
 pub(crate) fn klog(severity: char, place: &str, msg: &str) {
-    raw_line(&klog_line(severity, place, msg));
-}
-
-/// A klog line as text, for callers that print it more than once.
-pub(crate) fn klog_line(severity: char, place: &str, msg: &str) -> String {
-    format_klog(Timestamp::now(), severity, std::process::id(), place, msg)
+    raw_line(&format_klog(Timestamp::now(), severity, std::process::id(), place, msg));
 }
 
 #[cfg(test)]
@@ -108,11 +103,11 @@ mod tests {
     fn logrus_line_is_as_k3s_prints_it() {
         assert_eq!(
             format_logrus(at(), Level::Info, "Managed etcd cluster initializing"),
-            "time=\"2026-11-21T02:32:29.432668020Z\" level=info msg=\"Managed etcd cluster initializing\""
+            "time=\"2026-11-21T02:32:29Z\" level=info msg=\"Managed etcd cluster initializing\""
         );
         assert_eq!(
             format_logrus(at(), Level::Fatal, "Get \"https://x\": EOF"),
-            "time=\"2026-11-21T02:32:29.432668020Z\" level=fatal msg=\"Get \\\"https://x\\\": EOF\""
+            "time=\"2026-11-21T02:32:29Z\" level=fatal msg=\"Get \\\"https://x\\\": EOF\""
         );
         assert!(format_logrus(at(), Level::Error, "word").ends_with("msg=word"));
     }

@@ -1,6 +1,6 @@
 //! A stand-in for k3s in guests that have no k3s binary. It does what real k3s does while a cluster
-//! forms, on real etcd. Paths, ports, token, statuses and log lines are those
-//! measured on k3s 1.21, so code that watches a cluster form need not know which of the two it sees.
+//! forms, on real etcd. Paths, ports, token, statuses and log lines follow the sources of
+//! k3s 1.35, so code that watches a cluster form need not know which of the two it sees.
 //!
 //! Flow: `cli` → (`server` | `agent` | `kubectl`). `server`: bootstrap data and certificates on
 //! disk → etcd child → datastore check → API on 6443 → `kubelet` and `leader_election` loops.
@@ -39,6 +39,7 @@ mod objects;
 mod pki;
 mod sd_notify;
 mod server;
+mod server_error;
 mod server_trust;
 mod snapshots;
 mod timing;
@@ -55,7 +56,6 @@ use std::sync::Arc;
 
 use crate::cli::{CliError, Command};
 use crate::exit::{Exit, Stop};
-use crate::logfmt::Level;
 use crate::version::version_line;
 
 /// Prints on standard output. Errors are ignored, as the reader may be gone.
@@ -73,12 +73,14 @@ fn main() -> ExitCode {
     }
     let command = match cli::parse(&args) {
         Ok(command) => command,
+        Err(error @ CliError::Kubelet(_)) => {
+            return ExitCode::from(Exit::request_shutdown(&error.to_string()).report());
+        }
         Err(error) => {
             if matches!(error, CliError::Flag(_)) {
                 print(&format!("Incorrect Usage: {error}\n\n{}", cli::help()));
             }
-            logfmt::logrus(Level::Fatal, &error.to_string());
-            return ExitCode::FAILURE;
+            return ExitCode::from(Exit::Error(error.to_string()).report());
         }
     };
     // One thread is enough: a guest's CPU is often emulated, and there is little parallel work. This thread also starts
@@ -127,7 +129,7 @@ async fn dispatch(command: Command) -> u8 {
         }
         Command::Snapshot(command, local) => return snapshots::run(&command, &local).await.report(),
         Command::Token(command, local) => return join_tokens::run(&command, &local).await.report(),
-        Command::Rotate(local) => return certificate_rotate::run(&local).report(),
+        Command::Rotate(services, local) => return certificate_rotate::run(&services, &local).report(),
         Command::Server(settings) => (settings, true),
         Command::Agent(settings) => (settings, false),
     };

@@ -79,7 +79,11 @@ impl NodeController {
             if node["spec"]["podCIDR"].as_str().is_none()
                 && let Some(cidrs) = free_pod_cidrs(&self.cluster_cidrs, &used)
             {
-                logfmt::klog('I', "range_allocator.go:373", &format!("Set node {name} PodCIDR to {cidrs:?}"));
+                logfmt::klog(
+                    'I',
+                    "range_allocator.go:433",
+                    &format!("\"Set node PodCIDR\" node=\"{name}\" podCIDRs={}", json!(cidrs)),
+                );
                 node["spec"]["podCIDR"] = json!(cidrs.first());
                 node["spec"]["podCIDRs"] = json!(cidrs);
                 node_removal::add_finalizers(&mut node);

@@ -1,4 +1,4 @@
-//! Certificate authorities and certificates: P-256, names as k3s 1.21 writes them, issued through
+//! Certificate authorities and certificates: P-256, names as k3s writes them, issued through
 //! rcgen. A leaf file holds the leaf and its CA, as k3s's do.
 
 use std::net::IpAddr;

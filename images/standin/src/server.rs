@@ -4,73 +4,37 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use crate::address_families::{self, url_host};
 use crate::api::{self, App, NodePassword, Paths};
 use crate::bootstrap::{self, BootstrapError};
 use crate::cli::Settings;
-use crate::credentials::{self, Authorities, CertsError};
+use crate::credentials::{self, Authorities};
 use crate::etcd::client::EtcdClient;
 use crate::etcd::join::{self, JoinError};
-use crate::etcd::process::{EtcdProcess, EtcdSpec, EtcdStartError, Purpose, peer_url};
+use crate::etcd::process::{EtcdProcess, EtcdSpec, Purpose, peer_url};
 use crate::etcd::remote;
 use crate::exit::{Exit, Stop};
 use crate::http_client::Endpoint;
 use crate::kubelet::{Kubelet, NodeApi};
-use crate::layout::{self, FileError, Layout};
-use crate::leader_election;
+use crate::layout::{self, Layout};
+use crate::leader_election::Elections;
 use crate::node_controller::NodeController;
 use crate::objects::controllers::{self, ObjectController};
 use crate::objects::error::ApiError;
+use crate::server_error::ServerError;
 use crate::server_trust::{self, Access, AccessError};
 use crate::tls::{self, TlsError};
-use crate::token::{self, Token, TokenError};
+use crate::token::{self, Token};
 use crate::upstream::proxy::Proxy;
-use crate::upstream::{self, UpstreamError};
 use crate::version::version_line;
-use crate::{cluster_reset, host, logfmt, sd_notify};
+use crate::{cluster_reset, host, logfmt, sd_notify, upstream};
 
-const WAIT_REPORT: Duration = Duration::from_secs(10);
+const WAIT_REPORT: Duration = Duration::from_secs(30);
 const SAVE_RETRY: Duration = Duration::from_secs(2);
 const SAVE_ATTEMPTS: u32 = 30;
 const PASSWORD_RETRY: Duration = Duration::from_secs(5);
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ServerError {
-    #[error("K3S_TOKEN is required to join a cluster")]
-    TokenRequired,
-    #[error("--server is required on a server without embedded etcd")]
-    NoDatastore,
-    #[error("listen tcp :{port}: bind: {source}")]
-    Listen { port: u16, source: std::io::Error },
-    #[error(transparent)]
-    Access(#[from] AccessError),
-    #[error(transparent)]
-    Bootstrap(#[from] BootstrapError),
-    #[error(transparent)]
-    Certs(#[from] CertsError),
-    #[error(transparent)]
-    File(#[from] FileError),
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    #[error(transparent)]
-    Token(#[from] TokenError),
-    #[error("etcd cluster join failed: {0}")]
-    Join(#[from] JoinError),
-    #[error(transparent)]
-    Etcd(#[from] EtcdStartError),
-    #[error("failed to create the initial objects: {0}")]
-    Objects(#[from] ApiError),
-    #[error(transparent)]
-    Upstream(#[from] UpstreamError),
-}
-
-impl From<server_trust::GetError> for ServerError {
-    fn from(error: server_trust::GetError) -> Self {
-        Self::Access(error.into())
-    }
-}
 
 /// Everything that is prepared before etcd starts.
 struct Prepared {
@@ -112,15 +76,12 @@ pub(crate) async fn run(settings: Arc<Settings>, stop: &mut Stop) -> Exit {
     });
     let (mut etcd, prepared) = match started {
         Ok(started) => started,
-        Err(error) => return Exit::Fatal(format!("starting kubernetes: preparing server: {error}")),
+        Err(error) => return error.exit(&settings),
     };
     let exit = tokio::select! {
         exit = serve(&settings, prepared, &mut etcd) => exit,
         () = stop.wait() => Exit::Clean,
     };
-    if matches!(exit, Exit::Clean) {
-        sd_notify::notify("STOPPING=1");
-    }
     match etcd {
         None => {}
         Some(etcd) if matches!(exit, Exit::Clean) => etcd.stop().await,
@@ -146,7 +107,11 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
         return prepare_external(settings, endpoint).await;
     }
     if let Some(text) = &settings.token {
-        Token::parse(text, "server")?.require_server_token()?;
+        let token = Token::parse(text, "server").map_err(|error| match settings.server_url {
+            Some(_) => ServerError::Access(AccessError::Token(error)),
+            None => ServerError::Token(error),
+        })?;
+        token.require_server_token()?;
     }
     if !settings.etcd {
         return prepare_without_etcd(settings).await;
@@ -165,8 +130,7 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
             let text = settings.token.as_ref().ok_or(ServerError::TokenRequired)?;
             let access = server_trust::open(url, &Token::parse(text, "server")?).await?;
             logfmt::info("Managed etcd cluster not yet initialized");
-            let data = server_trust::get(&access.client, "/v1-k3s/server-bootstrap").await?;
-            ca_replaced = bootstrap::write(layout, &data)?;
+            ca_replaced = fetch_bootstrap(&access, layout).await?;
             joined = Some(access);
         }
         (None, false) if settings.cluster_init => logfmt::info("Managed etcd cluster initializing"),
@@ -190,6 +154,16 @@ async fn prepare(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
     Ok(Prepared { app: app(settings, authorities, password, etcd)?, etcd_name: Some(etcd_name), initial, joined })
 }
 
+/// Writes the bootstrap data of the server that this one joins to disk. Returns whether an authority was replaced.
+async fn fetch_bootstrap(access: &Access, layout: &Layout) -> Result<bool, ServerError> {
+    if let Err(error) = server_trust::get(&access.client, "/v1-k3s/config").await {
+        logfmt::warn(format!("Skipping cluster configuration validation: {error}"));
+    }
+    let data = server_trust::get(&access.client, "/v1-k3s/server-bootstrap").await?;
+    logfmt::info("Reconciling bootstrap data between datastore and disk");
+    Ok(bootstrap::write(layout, &data)?)
+}
+
 /// Prepares a server that uses the etcd of the servers that it joins.
 async fn prepare_without_etcd(settings: &Arc<Settings>) -> Result<Prepared, ServerError> {
     let layout = &settings.layout;
@@ -197,12 +171,13 @@ async fn prepare_without_etcd(settings: &Arc<Settings>) -> Result<Prepared, Serv
     let url = settings.server_url.as_ref().ok_or(ServerError::NoDatastore)?;
     let text = settings.token.as_ref().ok_or(ServerError::TokenRequired)?;
     let access = server_trust::open(url, &Token::parse(text, "server")?).await?;
-    let ca_replaced = bootstrap::write(layout, &server_trust::get(&access.client, "/v1-k3s/server-bootstrap").await?)?;
+    logfmt::info("Managed etcd disabled on this node");
+    let ca_replaced = fetch_bootstrap(&access, layout).await?;
     let password = password(settings)?;
     let authorities = credentials::ensure(settings, ca_replaced)?;
     credentials::write_secrets(layout, &password, false)?;
     credentials::serving(settings, &authorities)?;
-    let etcd = remote::open(&access.client, etcd_tls(layout)?).await?;
+    let etcd = remote::open(&access.client, etcd_tls(layout)?).await;
     Ok(Prepared { app: app(settings, authorities, password, etcd)?, etcd_name: None, initial: None, joined: None })
 }
 
@@ -271,10 +246,7 @@ async fn serve(settings: &Arc<Settings>, prepared: Prepared, etcd: &mut Option<E
             status = etcd_exited(etcd) => Ok(Exit::Fatal(format!("etcd exited: {status}"))),
         }
     };
-    ended.await.unwrap_or_else(|error| match error {
-        ServerError::Bootstrap(error @ BootstrapError::DifferentToken) => Exit::Panic(error.to_string()),
-        error => Exit::Fatal(format!("starting kubernetes: preparing server: {error}")),
-    })
+    ended.await.unwrap_or_else(|error: ServerError| error.exit(settings))
 }
 
 /// Opens the server's ports, waits for the datastore, and writes the token and the kubeconfig.
@@ -301,6 +273,10 @@ async fn bring_up(app: &Arc<App>, joined: Option<Access>, etcd: &mut Option<Etcd
         tokio::spawn(remote::follow_members(Arc::clone(&app.etcd)));
     }
     save_bootstrap(settings, app, joined).await?;
+    logfmt::info("Connection to etcd is ready");
+    if settings.etcd {
+        logfmt::info("ETCD server is now running");
+    }
     if settings.upstream.is_none() {
         // The API's own service has the first family only.
         let service_ip = settings.service_cidrs.first().map(|services| services.address(1).to_string());
@@ -311,6 +287,7 @@ async fn bring_up(app: &Arc<App>, joined: Option<Access>, etcd: &mut Option<Etcd
     let token = format!("{}\n", token::format(app.authorities.server.pem.as_bytes(), "server", &app.password));
     layout::write(&layout.server("token"), 0o600, token.as_bytes())?;
     layout::symlink(&layout.server("token"), &layout.server("node-token"))?;
+    layout::symlink(&layout.server("token"), &layout.server("agent-token"))?;
     credentials::write_admin_kubeconfig(settings)?;
     if settings.control_plane && settings.upstream.is_none() {
         logfmt::info(format!(
@@ -320,13 +297,14 @@ async fn bring_up(app: &Arc<App>, joined: Option<Access>, etcd: &mut Option<Etcd
         ));
     }
     app.up.store(true, Ordering::Release);
-    logfmt::info(format!("Node token is available at {}", layout.server("token").display()));
-    logfmt::info(format!(
-        "To join node to cluster: k3s agent -s https://{}:{join_port} -t ${{NODE_TOKEN}}",
-        url_host(settings.advertise)
-    ));
+    let url = format!("https://{}:{join_port}", url_host(settings.advertise));
+    for (title, role, file) in [("Server", "server", "token"), ("Agent", "agent", "agent-token")] {
+        logfmt::info(format!("{title} node token is available at {}", layout.server(file).display()));
+        let variable = format!("{}_NODE_TOKEN", role.to_uppercase());
+        logfmt::info(format!("To join {role} node to cluster: k3s {role} -s {url} -t ${{{variable}}}"));
+    }
     logfmt::info(format!("Wrote kubeconfig {}", settings.kubeconfig.display()));
-    logfmt::info(format!("Run: k3s kubectl --kubeconfig {}", settings.kubeconfig.display()));
+    logfmt::info("Run: k3s kubectl");
     Ok(credentials::issue_to_own_node(settings, &app.authorities)?)
 }
 
@@ -335,16 +313,27 @@ async fn bring_up(app: &Arc<App>, joined: Option<Access>, etcd: &mut Option<Etcd
 async fn run_kubernetes(app: &Arc<App>, etcd_name: Option<String>) -> Result<Exit, ServerError> {
     let (settings, etcd) = (&app.settings, &app.etcd);
     let node_password = credentials::node_password(&settings.layout)?;
+    let [of_k3s, of_kubernetes] = [(); 2].map(|()| Elections::new(settings, etcd));
     if let Some(upstream) = &settings.upstream {
         authenticate_node(etcd, &settings.node_name, &node_password).await;
-        return Ok(Exit::Fatal(upstream.run_server(app, etcd_name, announce_up).await.to_string()));
+        let api_ready = Notify::new();
+        let up = || {
+            announce_up();
+            api_ready.notify_one();
+        };
+        return Ok(tokio::select! {
+            error = upstream.run_server(app, etcd_name, up) => error.exit(),
+            lost = async { api_ready.notified().await; of_k3s.run_k3s().await } => lost,
+        });
+    }
+    if settings.control_plane {
+        logfmt::info("Kube API server is now running");
     }
     start_kubelet_port(settings).await?;
     let identity = format!("{}_{}", settings.node_name, token::random_hex(16)?);
     let objects = ObjectController::new(Arc::clone(etcd), app.authorities.server.pem.clone());
     let (cidrs, grace) = (settings.cluster_cidrs.clone(), settings.timing.node_grace);
     let controllers = NodeController::new(Arc::clone(etcd), cidrs, grace).run(objects);
-    let leader = leader_election::run(etcd, &identity, &settings.timing, controllers, settings.cloud_controller);
 
     let (registered_sender, registered) = oneshot::channel();
     let kubelet =
@@ -357,8 +346,9 @@ async fn run_kubernetes(app: &Arc<App>, etcd_name: Option<String>) -> Result<Exi
         tokio::join!(kubelet.run(registered_sender), async { registered.await.map(|()| announce_up()) })
     };
     tokio::select! {
-        lost = leader, if settings.control_plane => Ok(Exit::ElectionLost(lost)),
-        _ = node => Ok(Exit::Fatal("kubelet exited".to_owned())),
+        lost = of_kubernetes.run_kubernetes(&identity, controllers), if settings.control_plane => Ok(lost),
+        lost = of_k3s.run_k3s(), if settings.control_plane => Ok(lost),
+        _ = node => Ok(Exit::request_shutdown("kubelet exited")),
     }
 }
 
@@ -373,7 +363,7 @@ pub(crate) async fn wait_for_etcd(etcd: &mut EtcdProcess) -> Result<(), ServerEr
     loop {
         tokio::select! {
             ready = etcd.ready() => return Ok(ready?),
-            _ = report.tick() => logfmt::info("Waiting for etcd server to become available"),
+            _ = report.tick() => logfmt::info("Failed to test etcd connection: failed to get etcd status: context deadline exceeded"),
         }
     }
 }
@@ -396,7 +386,7 @@ async fn save_bootstrap(settings: &Settings, app: &App, mut joined: Option<Acces
             }
             // etcd may have no leader right now, or a slow disk: like k3s, this tests the datastore until it answers.
             Err(BootstrapError::Etcd(error)) => {
-                logfmt::info(format!("Failed to test data store connection: {error}"));
+                logfmt::info(format!("Failed to test etcd connection: {error}"));
                 last = Some(error);
                 tokio::time::sleep(SAVE_RETRY).await;
             }
@@ -424,7 +414,7 @@ async fn create_initial_objects(etcd: &EtcdClient, service_ip: Option<String>, p
     for _ in 1..SAVE_ATTEMPTS {
         match controllers::create_initial_objects(etcd, service_ip.clone(), port).await {
             Ok(()) => return Ok(()),
-            Err(error) => logfmt::info(format!("Failed to test data store connection: {error}")),
+            Err(error) => logfmt::info(format!("Failed to test etcd connection: {error}")),
         }
         tokio::time::sleep(SAVE_RETRY).await;
     }

@@ -24,8 +24,6 @@ pub(crate) enum AccessError {
     #[error("CA cert validation failed: {0}")]
     CaValidation(GetError),
     #[error(transparent)]
-    Get(#[from] GetError),
-    #[error(transparent)]
     Token(#[from] TokenError),
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -38,8 +36,9 @@ pub(crate) enum AccessError {
 pub(crate) enum GetError {
     #[error("Get \"{url}\": {source}")]
     Net { url: String, source: NetError },
-    #[error("{url}: {status}{detail}")]
-    Status { url: String, status: String, detail: String },
+    /// Of an answer that is a Status object, k3s shows only the `message`.
+    #[error("{}", message.clone().unwrap_or_else(|| format!("{url}: {status}")))]
+    Status { url: String, status: StatusCode, message: Option<String> },
 }
 
 /// A server that is verified to belong to the token's cluster.
@@ -58,15 +57,9 @@ pub(crate) async fn get(client: &Client, path: &str) -> Result<Bytes, GetError> 
     if status.is_success() {
         return Ok(body);
     }
-    let text = String::from_utf8_lossy(&body);
-    let text = text.trim();
-    // For a server that is not up yet, k3s shows only the status.
-    let detail = if text.is_empty() || status == StatusCode::SERVICE_UNAVAILABLE {
-        String::new()
-    } else {
-        format!(": {}", text.chars().take(300).collect::<String>())
-    };
-    Err(GetError::Status { url, status: status.to_string(), detail })
+    let object: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+    let message = object["message"].as_str().filter(|_| object["kind"] == "Status");
+    Err(GetError::Status { url, status, message: message.map(|text| text.chars().take(300).collect()) })
 }
 
 /// Makes the client send the token with every request.

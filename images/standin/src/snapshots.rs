@@ -39,7 +39,7 @@ pub(crate) async fn run(command: &SnapshotCommand, local: &Local) -> Exit {
         SnapshotCommand::List => list(&local.snapshots).map(|text| crate::print(&text)),
         SnapshotCommand::Delete(names) => delete(&local.snapshots, names),
     };
-    result.map_or_else(|error| Exit::Fatal(error.to_string()), |()| Exit::Clean)
+    result.map_or_else(|error| Exit::Error(error.to_string()), |()| Exit::Clean)
 }
 
 /// The node's name as the server uses it, which may differ from the host name.
@@ -58,7 +58,6 @@ async fn save(local: &Local, prefix: &str) -> Result<(), SnapshotsError> {
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(folder);
     created.map_err(|source| SnapshotsError::Folder { path: folder.clone(), source })?;
     let path = folder.join(&name);
-    logfmt::info(format!("Saving etcd snapshot to {}", path.display()));
     let endpoint = client_endpoint(&local.layout)?.ok_or(SnapshotsError::NoEndpoint)?;
     let etcd = EtcdClient::new(endpoint, server::etcd_tls(&local.layout)?);
     snapshot::save(&etcd, &path).await?;

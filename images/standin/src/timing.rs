@@ -1,7 +1,8 @@
 //! The timeouts that k3s passes on to its components, and their defaults.
 //!
 //! Sources: k3s `pkg/etcd` (heartbeat and election), client-go `leaderelection` (the lease's three times and how they
-//! relate), kube-controller-manager and kubelet (`--node-monitor-grace-period`, `--node-status-update-frequency`).
+//! relate), kube-controller-manager and kubelet (`--node-monitor-grace-period`, `--node-status-update-frequency`),
+//! wrangler `pkg/leader` (the leases of k3s's own controllers).
 
 use std::time::Duration;
 
@@ -58,7 +59,7 @@ impl Default for Timing {
             controller: ElectionTiming::default(),
             scheduler: ElectionTiming::default(),
             cloud: ElectionTiming::default(),
-            node_grace: Duration::from_secs(40),
+            node_grace: Duration::from_secs(50),
             node_status: Duration::from_secs(10),
         }
     }
@@ -115,6 +116,20 @@ impl Timing {
 }
 
 impl ElectionTiming {
+    /// The times of k3s's own leases, which only variables set. `None` if one is invalid.
+    pub(crate) fn of_k3s(env: impl Fn(&str) -> Option<String>) -> Option<Self> {
+        let time = |name: &str, default_s| match env(name).filter(|value| !value.is_empty()) {
+            Some(value) => go_duration(&value),
+            None => Some(Duration::from_secs(default_s)),
+        };
+        let times = Self {
+            lease: time("CATTLE_ELECTION_LEASE_DURATION", 45)?,
+            renew_deadline: time("CATTLE_ELECTION_RENEW_DEADLINE", 30)?,
+            retry_period: time("CATTLE_ELECTION_RETRY_PERIOD", 2)?,
+        };
+        times.check().ok().map(|()| times)
+    }
+
     /// Checks the three times as client-go's leader election does.
     fn check(self) -> Result<(), CliError> {
         if self.lease <= self.renew_deadline {
@@ -193,6 +208,20 @@ mod tests {
         for wrong in ["heartbeat-interval=4s", "election-timeout", "election-timeout="] {
             assert!(timing(&format!("--etcd-arg={wrong}")).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn variables_set_the_times_of_k3s_own_leases() {
+        let with = |name: &str, value: &str| {
+            let times = ElectionTiming::of_k3s(|asked| (asked == name).then(|| value.to_owned()))?;
+            Some([times.lease, times.renew_deadline, times.retry_period].map(|time| time.as_secs()))
+        };
+        assert_eq!(with("CATTLE_ELECTION_LEASE_DURATION", ""), Some([45, 30, 2]));
+        assert_eq!(with("CATTLE_ELECTION_LEASE_DURATION", "3m"), Some([180, 30, 2]));
+        assert_eq!(with("CATTLE_ELECTION_RENEW_DEADLINE", "40s"), Some([45, 40, 2]));
+        assert_eq!(with("CATTLE_ELECTION_RETRY_PERIOD", "10s"), Some([45, 30, 10]));
+        assert_eq!(with("CATTLE_ELECTION_RENEW_DEADLINE", "45s"), None);
+        assert_eq!(with("CATTLE_ELECTION_RETRY_PERIOD", "2"), None);
     }
 
     #[test]

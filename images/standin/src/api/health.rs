@@ -1,4 +1,4 @@
-//! `/healthz`, `/livez`, `/readyz`: lists the checks of a real API server. Only the etcd check is actually performed (a
+//! `/healthz`, `/livez`, `/readyz`: lists the checks of a real API server. Only those of etcd are actually performed (a
 //! linearizable read) and can fail; the others always pass.
 
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl Kind {
     fn checks(self) -> Vec<String> {
         let mut checks = vec!["ping".to_owned(), "log".to_owned(), "etcd".to_owned()];
         if self == Self::Readyz {
-            checks.push("informer-sync".to_owned());
+            checks.extend(["etcd-readiness", "informer-sync"].map(str::to_owned));
         }
         checks.extend(HOOKS.iter().map(|h| format!("poststarthook/{h}")));
         checks.extend(["autoregister-completion".to_owned(), "poststarthook/apiservice-openapi-controller".to_owned()]);
@@ -85,7 +85,7 @@ pub(super) async fn route(app: &App, kind: Kind, path: &str, query: &Query) -> R
     let checks = kind.checks();
     let one = path.trim_start_matches('/').split_once('/').map(|(_, check)| check);
     if let Some(check) = one {
-        return match (checks.iter().any(|c| c == check), check == "etcd") {
+        return match (checks.iter().any(|c| c == check), check.starts_with("etcd")) {
             (false, _) => respond::text(404, "404 page not found\n"),
             (true, true) if !etcd_ok(app).await => {
                 respond::text(500, "internal server error: etcd failed: reason withheld\n")
@@ -95,14 +95,14 @@ pub(super) async fn route(app: &App, kind: Kind, path: &str, query: &Query) -> R
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
     let checks: Vec<&String> = checks.iter().filter(|c| !excluded.contains(&c.as_str())).collect();
-    let etcd = !checks.iter().any(|c| *c == "etcd") || etcd_ok(app).await;
+    let etcd = !checks.iter().any(|c| c.starts_with("etcd")) || etcd_ok(app).await;
     if etcd && !query.is_true("verbose") {
         return respond::text(200, "ok");
     }
     let mut text = String::new();
     for check in checks {
-        if check == "etcd" && !etcd {
-            text.push_str("[-]etcd failed: reason withheld\n");
+        if check.starts_with("etcd") && !etcd {
+            text.push_str(&format!("[-]{check} failed: reason withheld\n"));
         } else {
             text.push_str(&format!("[+]{check} ok\n"));
         }
@@ -119,8 +119,8 @@ mod tests {
     #[test]
     fn the_list_is_that_of_a_real_server() {
         let checks = Kind::Readyz.checks();
-        assert_eq!(checks.len(), 24);
-        assert_eq!(&checks[..4], ["ping", "log", "etcd", "informer-sync"]);
+        assert_eq!(checks.len(), 25);
+        assert_eq!(&checks[..5], ["ping", "log", "etcd", "etcd-readiness", "informer-sync"]);
         assert_eq!(checks.last().map(String::as_str), Some("shutdown"));
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct App {
     pub(crate) authorities: Authorities,
     pub(crate) password: String,
     pub(crate) etcd: Arc<EtcdClient>,
-    /// Whether the datastore is up. Until then, every request is answered with `starting`.
+    /// Whether the datastore is up. Until then, only the requests that do not need it are answered.
     pub(crate) up: AtomicBool,
     /// The way to a real kube-apiserver, which then replaces the stand-in's own object API.
     pub(crate) proxy: Option<Proxy>,
@@ -81,9 +81,9 @@ pub(crate) enum Paths {
 
 /// Serves the API forever.
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, app: Arc<App>, paths: Paths) {
-    accept_loop(listener, tls, move |request, subject| {
+    accept_loop(listener, tls, move |request, subject, peer| {
         let app = Arc::clone(&app);
-        async move { route(&app, request, subject, paths).await }
+        async move { route(&app, request, subject, peer, paths).await }
     })
     .await;
 }
@@ -91,12 +91,12 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, app: Ar
 /// Serves the kubelet's port 10250. It answers every request with 401, as a real kubelet answers
 /// clients without a certificate.
 pub(crate) async fn serve_kubelet(listener: TcpListener, tls: Arc<ServerConfig>) {
-    accept_loop(listener, tls, |_, _| async { respond::text(401, "Unauthorized") }).await;
+    accept_loop(listener, tls, |_, _, _| async { respond::text(401, "Unauthorized") }).await;
 }
 
 async fn accept_loop<H, F>(listener: TcpListener, tls: Arc<ServerConfig>, handler: H)
 where
-    H: Fn(Request<Incoming>, Option<x509::Subject>) -> F + Clone + Send + Sync + 'static,
+    H: Fn(Request<Incoming>, Option<x509::Subject>, SocketAddr) -> F + Clone + Send + Sync + 'static,
     F: Future<Output = Response<Body>> + Send + 'static,
 {
     let acceptor = TlsAcceptor::from(tls);
@@ -112,22 +112,17 @@ where
                 continue;
             }
         };
+        let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let _ = tcp.set_nodelay(true);
         let (acceptor, handler) = (acceptor.clone(), handler.clone());
         tokio::spawn(async move {
             let _slot = slot;
-            let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await {
-                Ok(Ok(stream)) => stream,
-                Ok(Err(error)) => {
-                    logfmt::info(format!("Cluster-Http-Server http: TLS handshake error from {peer}: {error}"));
-                    return;
-                }
-                Err(_) => return,
-            };
+            // Like k3s, this does not log failed handshakes.
+            let Ok(Ok(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)).await else { return };
             let chain = stream.get_ref().1.peer_certificates();
             let subject = chain.and_then(|c| c.first()).and_then(|c| x509::subject(c));
             let service = service_fn(move |request| {
-                let answer = handler(request, subject.clone());
+                let answer = handler(request, subject.clone(), peer);
                 async move { Ok::<_, std::convert::Infallible>(answer.await) }
             });
             // A connection error only affects its client.
@@ -145,11 +140,9 @@ async fn route(
     app: &Arc<App>,
     request: Request<Incoming>,
     subject: Option<x509::Subject>,
+    peer: SocketAddr,
     paths: Paths,
 ) -> Response<Body> {
-    if !app.up.load(Ordering::Acquire) {
-        return respond::text(503, "starting");
-    }
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().to_owned();
     let query = selector::Query::parse(parts.uri.query().unwrap_or_default());
@@ -160,17 +153,20 @@ async fn route(
         "/cacerts" if get => return respond::text(200, &app.authorities.server.pem),
         _ => {}
     }
-    let is_for_supervisor = paths == Paths::All && (path.starts_with("/v1-k3s/") || path.starts_with("/db/"));
-    if let Some(proxy) = app.proxy.as_ref().filter(|_| !is_for_supervisor) {
+    if paths == Paths::All && (path.starts_with("/v1-k3s/") || path.starts_with("/db/")) {
+        let identity = auth::identify(app, &parts.headers, subject).await;
+        return supervisor::route(app, &identity, peer, &path, &parts.headers).await;
+    }
+    if !app.settings.control_plane {
+        return respond::refusal(&ApiError::new(503, "ServiceUnavailable", "apiserver disabled"));
+    }
+    if !app.up.load(Ordering::Acquire) {
+        return respond::refusal(&ApiError::new(503, "ServiceUnavailable", "apiserver not ready"));
+    }
+    if let Some(proxy) = &app.proxy {
         return proxy.forward(Request::from_parts(parts, body), subject).await;
     }
     let identity = auth::identify(app, &parts.headers, subject).await;
-    if is_for_supervisor {
-        return supervisor::route(app, &identity, &path, &parts.headers).await;
-    }
-    if !app.settings.control_plane {
-        return respond::refusal(&ApiError::new(503, "ServiceUnavailable", "apiserver disabled".to_owned()));
-    }
     if !identity.authenticated() {
         return respond::unauthorized();
     }

@@ -57,10 +57,6 @@ pub(super) fn bytes(body: Vec<u8>) -> Response<Body> {
     build_response(200, "application/octet-stream", Body::Whole(Some(Bytes::from(body))))
 }
 
-pub(super) fn empty(status: u16) -> Response<Body> {
-    build_response(status, "text/plain; charset=utf-8", Body::Whole(None))
-}
-
 pub(super) fn json(status: u16, body: &Value) -> Response<Body> {
     build_response(status, "application/json", Body::Whole(Some(Bytes::from(body.to_string()))))
 }

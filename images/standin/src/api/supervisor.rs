@@ -1,6 +1,9 @@
 //! k3s's own paths: what servers (`/v1-k3s/server-bootstrap`, `/db/info`) and agents (`/v1-k3s/config`, certificates)
-//! fetch with the token. Statuses are as observed: 403 for anonymous requests, 401 for wrong credentials.
+//! fetch with the token. An error is logged, and answered with a Status object: 403 for anonymous requests, 401 for
+//! wrong credentials. Source: k3s `pkg/server/handlers`, `pkg/server/auth`.
 
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -13,6 +16,7 @@ use crate::address_families::joined;
 use crate::api::auth::Identity;
 use crate::api::{App, Body, respond};
 use crate::etcd::client::{EtcdClient, EtcdError, Expect};
+use crate::objects::error::ApiError;
 use crate::objects::prepare::new_uid;
 use crate::objects::store;
 use crate::objects::validate::valid_name;
@@ -21,35 +25,63 @@ use crate::{bootstrap, credentials, logfmt, object_fields};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) async fn route(app: &App, identity: &Identity, path: &str, headers: &HeaderMap) -> Response<Body> {
-    let server = match identity {
-        Identity::Token { server } => *server,
+pub(super) async fn route(
+    app: &App,
+    identity: &Identity,
+    peer: SocketAddr,
+    path: &str,
+    headers: &HeaderMap,
+) -> Response<Body> {
+    let answer = match identity {
+        Identity::Token { server } => answer(app, *server, path, headers).await,
         Identity::Rejected => {
-            logfmt::error("Failed to authenticate request: invalid username/password combination");
-            return respond::empty(401);
+            logfmt::error(format!("Failed to authenticate request from {peer}: invalid username/password combination"));
+            Err(ApiError::new(401, "Unauthorized", "not authorized"))
         }
-        Identity::Anonymous | Identity::Certificate(_) => return respond::empty(403),
+        Identity::Anonymous | Identity::Certificate(_) => Err(forbidden("forbidden")),
     };
-    match path {
-        "/v1-k3s/server-bootstrap" | "/db/info" if !server => respond::empty(403),
-        "/v1-k3s/server-bootstrap" => match bootstrap::read(&app.settings.layout) {
-            Ok(data) => respond::bytes(data),
-            Err(error) => respond::text(500, &error.to_string()),
-        },
-        "/db/info" => match app.etcd.call("/v3/cluster/member/list", &json!({}), CALL_TIMEOUT).await {
-            Ok(members) => respond::json(200, &members),
-            Err(error) => respond::text(500, &error.to_string()),
-        },
+    answer.unwrap_or_else(|error| {
+        logfmt::error(format!("Sending HTTP/1.1 {} response to {peer}: {error}", error.code));
+        respond::refusal(&error)
+    })
+}
+
+fn forbidden(why: &str) -> ApiError {
+    ApiError::new(403, "Forbidden", why)
+}
+
+fn internal(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(500, "InternalError", format!("Internal error occurred: {error}"))
+}
+
+/// Answers a client that knows the token. With `server`, it may fetch what servers share.
+async fn answer(app: &App, server: bool, path: &str, headers: &HeaderMap) -> Result<Response<Body>, ApiError> {
+    let layout = &app.settings.layout;
+    let is_shared = |name: &&str| path == format!("/v1-k3s/{name}.crt");
+    if let Some(name) = credentials::SHARED_BY_NODES.into_iter().find(is_shared) {
+        return Ok(respond::text(200, &credentials::shared_pair(layout, name).map_err(internal)?));
+    }
+    Ok(match path {
+        "/v1-k3s/server-bootstrap" | "/db/info" if !server => return Err(forbidden("forbidden")),
+        "/v1-k3s/server-bootstrap" => respond::bytes(bootstrap::read(layout).map_err(internal)?),
+        "/db/info" => {
+            let members = app.etcd.call("/v3/cluster/member/list", &json!({}), CALL_TIMEOUT).await;
+            respond::json(200, &members.map_err(|error| internal(format!("failed to get etcd MemberList: {error}")))?)
+        }
         "/v1-k3s/config" => respond::json(200, &config(app)),
         "/v1-k3s/client-ca.crt" => respond::text(200, &app.authorities.client.pem),
         "/v1-k3s/server-ca.crt" => respond::text(200, &app.authorities.server.pem),
-        "/v1-k3s/client-kube-proxy.crt" => match credentials::kube_proxy_pair(&app.settings.layout) {
-            Ok(pem) => respond::text(200, &pem),
-            Err(error) => respond::text(500, &error.to_string()),
-        },
-        "/v1-k3s/client-kubelet.crt" | "/v1-k3s/serving-kubelet.crt" => kubelet(app, path, headers).await,
+        "/v1-k3s/readyz" | "/v1-k3s/client-kubelet.crt" | "/v1-k3s/serving-kubelet.crt"
+            if !app.up.load(Ordering::Acquire) =>
+        {
+            return Err(ApiError::new(503, "ServiceUnavailable", "runtime core not ready"));
+        }
+        "/v1-k3s/readyz" => respond::text(200, "ok"),
+        "/v1-k3s/client-kubelet.crt" | "/v1-k3s/serving-kubelet.crt" => {
+            respond::text(200, &kubelet_pair(app, path, headers).await?)
+        }
         _ => respond::text(404, "404 page not found\n"),
-    }
+    })
 }
 
 fn config(app: &App) -> Value {
@@ -62,24 +94,19 @@ fn config(app: &App) -> Value {
     })
 }
 
-async fn kubelet(app: &App, path: &str, headers: &HeaderMap) -> Response<Body> {
+async fn kubelet_pair(app: &App, path: &str, headers: &HeaderMap) -> Result<String, ApiError> {
     let header = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default().trim().to_owned();
     let (name, password) = (header("k3s-node-name").to_lowercase(), header("k3s-node-password"));
     if !valid_name(&name) || password.is_empty() {
-        return respond::text(400, "node name or password not set\n");
+        return Err(ApiError::new(400, "BadRequest", "node name or password not set"));
     }
-    match check_node_password(&app.etcd, &name, &password).await {
-        Ok(NodePassword::Accepted) => {}
-        Ok(NodePassword::Rejected) => return respond::text(403, NodePassword::REJECTION),
-        Err(error) => return respond::text(500, &error.to_string()),
+    if check_node_password(&app.etcd, &name, &password).await.map_err(internal)? == NodePassword::Rejected {
+        return Err(forbidden(&format!("unable to verify password for node {name}: hash does not match")));
     }
     let serving = path == "/v1-k3s/serving-kubelet.crt";
     let ca = if serving { &app.authorities.server } else { &app.authorities.client };
     let ips: Vec<String> = header("k3s-node-ip").split(',').map(str::to_owned).collect();
-    match credentials::kubelet_pair(&app.settings.layout, ca, serving, &name, &ips) {
-        Ok(pem) => respond::text(200, &pem),
-        Err(error) => respond::text(500, &error.to_string()),
-    }
+    credentials::kubelet_pair(&app.settings.layout, ca, serving, &name, &ips).map_err(internal)
 }
 
 /// Whether a node presented the password that is stored for its name.
@@ -115,7 +142,7 @@ pub(crate) async fn check_node_password(
     let (secret, key) = password_secret(name);
     let hash = json!(STANDARD.encode(hex(digest(&SHA256, password.as_bytes()).as_ref())));
     let object = json!({
-        "apiVersion": "v1", "kind": "Secret", "type": "Opaque", "immutable": true, "data": {"hash": hash},
+        "apiVersion": "v1", "kind": "Secret", "type": "k3s.cattle.io/node-password", "immutable": true, "data": {"hash": hash},
         "metadata": {
             "name": secret, "namespace": "kube-system", "uid": new_uid(), "creationTimestamp": object_fields::now_text(),
         },

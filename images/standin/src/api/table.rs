@@ -147,13 +147,16 @@ mod tests {
     fn node_table_has_the_usual_columns() {
         let node = json!({
             "metadata": {"name": "server-1", "creationTimestamp": "2026-11-21T02:32:29Z",
-                "labels": {"node-role.kubernetes.io/master": "true", "node-role.kubernetes.io/etcd": "true"}},
+                "labels": {"node-role.kubernetes.io/control-plane": "true", "node-role.kubernetes.io/etcd": "true"}},
             "status": {"conditions": [{"type": "Ready", "status": "True"}], "nodeInfo": {"kubeletVersion": "v0"}},
         });
         let now = "2026-11-21T02:35:24Z".parse().unwrap();
         let table = table(&of_plural("", "nodes").unwrap(), &[node], &json!({}), now);
         let cells = table["rows"][0]["cells"].as_array().unwrap();
-        assert_eq!(cells[..5], [json!("server-1"), json!("Ready"), json!("etcd,master"), json!("2m55s"), json!("v0")]);
+        assert_eq!(
+            cells[..5],
+            [json!("server-1"), json!("Ready"), json!("control-plane,etcd"), json!("2m55s"), json!("v0")]
+        );
         let columns = table["columnDefinitions"].as_array().unwrap();
         assert_eq!(
             (columns.len(), &columns[4]["name"], &columns[5]["priority"]),

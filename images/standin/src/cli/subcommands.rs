@@ -1,4 +1,4 @@
-//! Parses `etcd-snapshot` and `token`, which have their own flags in addition to a server's.
+//! Parses `etcd-snapshot`, `token` and `certificate rotate`, which have their own flags in addition to a server's.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,4 +83,20 @@ pub(super) fn token(args: &[String]) -> Result<Command, CliError> {
         other => return Err(CliError::UnknownCommand(other.to_owned())),
     };
     Ok(Command::Token(command, local(&read(&flags, true)?)?))
+}
+
+/// Parses `certificate rotate`, which has `--service` in addition to a server's flags.
+pub(super) fn rotate(args: &[String]) -> Result<Command, CliError> {
+    let (mut services, mut flags) = (Vec::new(), Vec::new());
+    let mut rest = args.iter();
+    while let Some(arg) = rest.next() {
+        let (name, value) = arg.split_once('=').map_or((arg.as_str(), None), |(name, value)| (name, Some(value)));
+        if matches!(name, "--service" | "-s") {
+            let value = value.or_else(|| rest.next().map(String::as_str));
+            services.push(value.ok_or_else(|| FlagError::NeedsArgument("service".to_owned()))?.to_owned());
+        } else {
+            flags.push(arg.clone());
+        }
+    }
+    Ok(Command::Rotate(services, local(&read(&flags, true)?)?))
 }

@@ -1,6 +1,6 @@
 //! Makes this server a member of a running cluster. It gets the members' addresses from a server's
 //! `/db/info`, is added as a learner through one of them, and is promoted once it has caught up.
-//! Source: k3s `pkg/etcd/etcd.go` (`join`, `manageLearners`).
+//! Source: k3s `pkg/etcd/etcd.go` (`pollJoin`, `join`, `manageLearners`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,12 @@ use std::time::Duration;
 use rustls::ClientConfig;
 
 use crate::etcd::client::{EtcdClient, EtcdError, Member, members};
-use crate::http_client::{Client, Endpoint, NetError};
+use crate::http_client::{Client, Endpoint};
 use crate::logfmt;
+use crate::server_trust::{self, GetError};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+const JOIN_INTERVAL: Duration = Duration::from_secs(1);
 /// How often k3s's leader checks whether a learner can be promoted.
 const PROMOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// A learner that has not caught up by then never will.
@@ -19,10 +21,8 @@ const PROMOTE_ATTEMPTS: u32 = 600;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    #[error("{url}: {status}")]
-    Status { url: String, status: String },
-    #[error("Get \"{url}\": {source}")]
-    Net { url: String, source: NetError },
+    #[error(transparent)]
+    MemberList(#[from] GetError),
     #[error("failed to reach any etcd member: {0}")]
     NoMember(String),
     #[error("duplicate node name found, please use a unique name for this node")]
@@ -35,13 +35,8 @@ pub(crate) enum JoinError {
 
 /// The members as a server of the cluster sees them.
 pub(super) async fn db_info(server: &Client) -> Result<Vec<Member>, JoinError> {
-    let url = format!("https://{}/db/info", server.endpoint);
-    let answer =
-        server.get("/db/info", CALL_TIMEOUT).await.map_err(|source| JoinError::Net { url: url.clone(), source })?;
-    if !answer.status.is_success() {
-        return Err(JoinError::Status { url, status: answer.status.to_string() });
-    }
-    let value = serde_json::from_slice(&answer.body).map_err(|e| EtcdError::Answer(e.to_string()))?;
+    let answer = server_trust::get(server, "/db/info").await?;
+    let value = serde_json::from_slice(&answer).map_err(|e| EtcdError::Answer(e.to_string()))?;
     Ok(members(&value))
 }
 
@@ -70,8 +65,36 @@ async fn connect_to_voter(
     Err(JoinError::NoMember(last))
 }
 
-/// Adds this server to the cluster and returns the `initial-cluster` to start etcd with.
+/// Adds this server to the cluster and returns the `initial-cluster` to start etcd with. Waits for as long as the
+/// cluster does not answer, or cannot take another member yet.
 pub(crate) async fn join(
+    server: &Client,
+    tls: &Arc<ClientConfig>,
+    node_name: &str,
+    etcd_name: &str,
+    peer_url: &str,
+) -> Result<String, JoinError> {
+    let is_busy = |why: &str| why.contains("too many learner members") || why.contains("unhealthy cluster");
+    loop {
+        match try_join(server, tls, node_name, etcd_name, peer_url).await {
+            Err(JoinError::Etcd(EtcdError::Refused(why))) if is_busy(&why) => {
+                logfmt::info(format!("Waiting for other members to finish joining etcd cluster: {why}"));
+            }
+            Err(JoinError::MemberList(error)) => {
+                logfmt::info(format!(
+                    "Waiting to retrieve etcd cluster member list: failed to get MemberList from server: {error}"
+                ));
+            }
+            Err(JoinError::NoMember(_) | JoinError::Etcd(EtcdError::Net(_))) => {
+                logfmt::info("Retrying etcd cluster join: MemberAdd request timed out");
+            }
+            ended => return ended,
+        }
+        tokio::time::sleep(JOIN_INTERVAL).await;
+    }
+}
+
+async fn try_join(
     server: &Client,
     tls: &Arc<ClientConfig>,
     node_name: &str,
@@ -95,11 +118,14 @@ pub(crate) async fn join(
             cluster.push(format!("{}={url}", member.name));
         }
     }
-    logfmt::info(format!("Adding {peer_url} to etcd cluster {cluster:?}"));
+    let own = format!("{etcd_name}={peer_url}");
     if add {
+        logfmt::info(format!("Adding member {own} to etcd cluster [{}]", cluster.join(" ")));
         client.member_add_learner(peer_url, CALL_TIMEOUT).await?;
+    } else {
+        logfmt::info(format!("Starting etcd to join cluster with members [{} {own}]", cluster.join(" ")));
     }
-    cluster.push(format!("{etcd_name}={peer_url}"));
+    cluster.push(own);
     Ok(cluster.join(","))
 }
 

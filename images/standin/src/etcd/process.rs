@@ -98,7 +98,7 @@ pub(crate) fn peer_url(node_ip: IpAddr) -> String {
 
 /// `server/db/etcd/config`: etcd reads the keys of its flags from it.
 ///
-/// `pre-vote` is the default of etcd 3.5, which k3s embeds, but not of Debian's 3.4. Without it, a member with an older
+/// `pre-vote` is the default of etcd 3.6, which k3s embeds, but not of Debian's 3.4. Without it, a member with an older
 /// log restarts the others' election timers with every election that it loses, and the cluster stays without a leader.
 fn config_text(spec: &EtcdSpec<'_>) -> String {
     let (tls, ip) = (spec.layout.tls("etcd"), spec.node_ip);
@@ -149,6 +149,13 @@ fn config_text(spec: &EtcdSpec<'_>) -> String {
 impl EtcdProcess {
     /// Writes the configuration and starts etcd.
     pub(crate) fn start(spec: &EtcdSpec<'_>) -> Result<Self, EtcdStartError> {
+        match (&spec.initial, spec.purpose) {
+            (Some((_, true)), _) => {}
+            (None, Purpose::Serve) => logfmt::info("Starting etcd for existing cluster member"),
+            (_, purpose) => {
+                logfmt::info(format!("Starting etcd for new cluster, cluster-reset={}", purpose != Purpose::Serve));
+            }
+        }
         let config = spec.layout.etcd("config");
         layout::write(&config, 0o600, config_text(spec).as_bytes())?;
         let mut command = Command::new("setpriv");
@@ -198,6 +205,7 @@ impl EtcdProcess {
 
     /// Stops etcd with SIGTERM, and with SIGKILL if it is still running after `STOP_GRACE`.
     pub(crate) async fn stop(mut self) {
+        logfmt::info("Stopping etcd server...");
         if let Some(pid) = self.child.id().and_then(|p| i32::try_from(p).ok()) {
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }

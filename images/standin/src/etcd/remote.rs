@@ -7,8 +7,9 @@ use std::time::Duration;
 use rustls::ClientConfig;
 
 use crate::etcd::client::{EtcdClient, Member};
-use crate::etcd::join::{JoinError, db_info};
+use crate::etcd::join::db_info;
 use crate::http_client::{Client, Endpoint};
+use crate::logfmt;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -19,15 +20,20 @@ fn endpoints(members: &[Member]) -> Vec<Endpoint> {
     voting.flat_map(|member| &member.client_urls).filter_map(|url| Endpoint::parse(url, 2379).ok()).collect()
 }
 
-/// A client of all members that a server of the cluster knows.
-pub(crate) async fn open(server: &Client, tls: Arc<ClientConfig>) -> Result<EtcdClient, JoinError> {
-    let members = endpoints(&db_info(server).await?);
-    let Some(first) = members.first() else {
-        return Err(JoinError::NoMember("the cluster has no member with a client address".to_owned()));
-    };
-    let etcd = EtcdClient::new(first.clone(), tls);
-    etcd.http.follow(&members);
-    Ok(etcd)
+/// A client of all members that a server of the cluster knows. Waits until the server knows one.
+pub(crate) async fn open(server: &Client, tls: Arc<ClientConfig>) -> EtcdClient {
+    loop {
+        match db_info(server).await.map(|members| endpoints(&members)) {
+            Ok(members) if !members.is_empty() => {
+                let etcd = EtcdClient::new(members[0].clone(), tls);
+                etcd.http.follow(&members);
+                return etcd;
+            }
+            Ok(_) => logfmt::warn("Failed to get etcd ClientURLs: <nil>"),
+            Err(error) => logfmt::warn(format!("Failed to get etcd ClientURLs: {error}")),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Keeps the client's endpoints in sync with the current members, forever.

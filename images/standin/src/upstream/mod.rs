@@ -20,6 +20,7 @@ use std::process::Command;
 use crate::api::App;
 use crate::cli::Settings;
 use crate::credentials::CertsError;
+use crate::exit::Exit;
 use crate::flags::Values;
 use crate::http_client::{Endpoint, NetError};
 use crate::layout::FileError;
@@ -59,6 +60,17 @@ pub(crate) enum UpstreamError {
     Tls(#[from] TlsError),
     #[error(transparent)]
     Net(#[from] NetError),
+}
+
+impl UpstreamError {
+    /// Ends the program as k3s ends when this happens to a component of its own.
+    pub(crate) fn exit(self) -> Exit {
+        match self {
+            Self::Exited { program: "kube-proxy", .. } => Exit::request_shutdown(&self.to_string()),
+            Self::Exited { .. } => Exit::request_shutdown(self.to_string().trim_start_matches("kube-")),
+            _ => Exit::failed_start(self.to_string()),
+        }
+    }
 }
 
 /// The settings that only upstream's programs use.

@@ -112,7 +112,9 @@ async fn snapshot_restores_the_data_and_servers_join_again() {
 
     first.start("server", &["--cluster-reset", &restore]);
     assert_eq!(first.wait_exit(START_TIMEOUT).code(), Some(0), "{}", first.log());
-    assert!(first.log().contains("restart without --cluster-reset flag now"), "{}", first.log());
+    let done = "level=error msg=\"Shutdown request received: \\\"Managed etcd cluster membership has been reset";
+    assert!(first.log().contains(done), "{}", first.log());
+    assert!(backup(&first.server("")).join("server-ca.key").exists());
     first.start("server", &["--cluster-init"]);
     first.wait_ready();
     assert_eq!(first.token(), token);
@@ -150,6 +152,40 @@ fn assert_refused(node: &mut Node, args: &[&str], why: &str) {
     assert!(last.contains("level=fatal") && last.contains(why), "{last}");
 }
 
+/// The folder `tls-<time>` in `parent`.
+fn backup(parent: &Path) -> std::path::PathBuf {
+    let is_backup = |name: &str| name.strip_prefix("tls-").is_some_and(|time| time.parse::<u64>().is_ok());
+    let mut entries = fs::read_dir(parent).unwrap().map(Result::unwrap);
+    entries.find(|entry| is_backup(entry.file_name().to_str().unwrap())).expect("no backup").path()
+}
+
+#[test]
+fn an_agent_rotates_its_certificates() {
+    let (mut server, mut agent) = (Node::new(24, 1), Node::new(24, 2));
+    server.start("server", &["--cluster-init"]);
+    server.wait_ready();
+    let joining = ["--server", &server.url(), "--token", &server.token()];
+    agent.start("agent", &joining);
+    agent.wait_ready();
+    assert_eq!(agent.stop().code(), Some(0));
+    let folder = agent.path("data/agent");
+    let files = ["client-kube-proxy.key", "client-kubelet.crt", "serving-kubelet.crt", "client-k3s-controller.crt"];
+    let present = || files.map(|file| folder.join(file).exists());
+
+    let (code, output) = agent.run(&["certificate", "rotate", "--service", "kubelets"]);
+    assert!(code == 1 && output.contains("Error: service kubelets is not recognized"), "{output}");
+    assert_eq!(agent.run(&["certificate", "rotate", "-s", "kube-proxy"]).0, 0);
+    assert_eq!(present(), [false, true, true, true]);
+    assert!(backup(&folder).join(files[0]).exists());
+
+    let (code, output) = agent.run(&["certificate", "rotate"]);
+    assert!(code == 0 && output.contains("Agent detected, rotating agent certificates"), "{output}");
+    assert_eq!((present(), agent.server("").exists()), ([false; 4], false));
+    agent.start("agent", &joining);
+    agent.wait_ready();
+    assert_eq!(present(), [true; 4]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rotated_certificates_are_new_and_their_authority_is_not() {
     let mut node = Node::new(13, 1);
@@ -161,8 +197,13 @@ async fn rotated_certificates_are_new_and_their_authority_is_not() {
     let before = read(&node);
     let (code, output) = node.run(&["certificate", "rotate"]);
     assert!(code == 0 && output.contains("Successfully backed up certificates to "), "{output}");
+    assert!(output.contains("msg=\"Rotating certificates for api-server\""), "{output}");
+    let backup = backup(&node.server(""));
+    assert!(["server-ca.key", "etcd/peer-ca.key", "client-kubelet.crt"].iter().all(|file| backup.join(file).exists()));
+    assert!(node.server("tls/dynamic-cert-regenerate").exists());
     node.start("server", &["--cluster-init"]);
     node.wait_ready();
+    assert!(!node.server("tls/dynamic-cert-regenerate").exists());
     let after = read(&node);
     let changed: Vec<bool> = before.iter().zip(&after).map(|(a, b)| a != b).collect();
     assert_eq!(changed, [true, true, false, false]);

@@ -26,6 +26,8 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(40);
 pub(crate) struct Node {
     /// What is started: the stand-in, or a copy of it.
     pub(crate) program: PathBuf,
+    /// Variables for `start`.
+    pub(crate) env: Vec<(&'static str, &'static str)>,
     pub(crate) name: String,
     pub(crate) ip: String,
     loopback: String,
@@ -49,6 +51,7 @@ impl Node {
         address.lock().unwrap();
         Self {
             program: BIN.into(),
+            env: Vec::new(),
             name: format!("node-{host}"),
             ip: format!("127.77.{net}.{host}"),
             loopback: format!("127.77.{net}.{}", host + 100),
@@ -96,6 +99,7 @@ impl Node {
         c.args(["--standin-loopback", &self.loopback, "--standin-keep-host", "--data-dir"]).arg(self.path("data"));
         c.arg("--standin-etc-dir").arg(self.path("etc"));
         c.env_remove("K3S_TOKEN").env_remove("K3S_URL").env("NOTIFY_SOCKET", self.path("notify"));
+        c.envs(self.env.iter().copied());
         c.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(c.spawn().unwrap());
     }

@@ -68,6 +68,7 @@ fn check_files(node: &Node) {
     assert!(hash.len() == 64 && rest.len() == 32 && (hash.to_owned() + rest).bytes().all(|b| b.is_ascii_hexdigit()));
     assert_eq!(node.mode("data/server/token"), 0o600);
     assert_eq!(fs::read_link(node.server("node-token")).unwrap(), node.server("token"));
+    assert_eq!(fs::read_link(node.server("agent-token")).unwrap(), node.server("token"));
     for (file, mode) in [
         ("data/server/tls/server-ca.crt", 0o644),
         ("data/server/tls/server-ca.key", 0o600),
@@ -107,9 +108,9 @@ async fn check_statuses(node: &Node) {
     ] {
         let (got, body) = node.request(path, None, None).await;
         assert_eq!(got, status, "{path}: {body}");
-        if status == 401 {
+        if status != 200 {
             let value: serde_json::Value = serde_json::from_str(&body).unwrap();
-            assert_eq!((&value["kind"], &value["code"]), (&"Status".into(), &401.into()));
+            assert_eq!((&value["kind"], &value["code"]), (&"Status".into(), &status.into()));
         }
     }
     let ca = fs::read_to_string(node.server("tls/server-ca.crt")).unwrap();
@@ -132,22 +133,47 @@ async fn check_statuses(node: &Node) {
     assert_eq!(node.request("/api/v1/nonsense", None, Some("client-admin")).await.0, 404);
 }
 
-/// Checks the last log lines of a server whose leases ran out, and its status, which depends on the component that lost
-/// first.
+/// Checks the last log lines and the status of a server in which a component of Kubernetes lost its lease.
 #[track_caller]
 fn assert_lost_election(log: &str, status: Option<i32>) {
-    assert!(log.contains("failed to renew lease kube-system/"), "{log}");
-    assert!(log.contains(": timed out waiting for the condition\n"), "{log}");
-    let (before, after) = log.split_once("] leaderelection lost\n").expect("no election was lost");
-    let last = before.lines().last().unwrap();
-    if last.contains(" server.go:") {
-        assert_eq!(status, Some(1), "{log}");
-        assert!(after.contains("level=fatal msg=\"scheduler panic: F"), "{log}");
-    } else {
-        assert!(last.contains(" controllermanager.go:"), "{last}");
-        assert_eq!(status, Some(2), "{log}");
-        assert!(after.contains("\npanic: F") && after.contains("\n [recovered]\n\tpanic: F"), "{log}");
+    assert!(log.contains("] \"Failed to renew lease\" lock=\"kube-system/"), "{log}");
+    assert!(log.contains("] \"Error retrieving lease lock\" err=\""), "{log}");
+    let last = log.lines().last().unwrap();
+    assert!(last.starts_with('E') && last.to_lowercase().ends_with("] \"leaderelection lost\""), "{log}");
+    assert_eq!(status, Some(1), "{log}");
+}
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+const KUBERNETES_LEASES: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager"];
+/// Gives k3s's own leases the times of [`long_lease_args`].
+const LONG_LEASE_ENV: [(&str, &str); 2] =
+    [("CATTLE_ELECTION_LEASE_DURATION", "60s"), ("CATTLE_ELECTION_RENEW_DEADLINE", "50s")];
+
+fn wait_until_leading(node: &Node, leases: &[&str]) {
+    for lease in leases {
+        let leads = format!("\"Successfully acquired lease\" lock=\"kube-system/{lease}\"\n");
+        wait_until(&leads, START_TIMEOUT, || node.log().contains(&leads));
     }
+}
+
+/// No flag reaches the leases `k3s` and `k3s-etcd`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn losing_a_lease_of_k3s_itself_is_fatal() {
+    let mut node = Node::new(23, 1);
+    node.env = vec![("CATTLE_ELECTION_LEASE_DURATION", "9s"), ("CATTLE_ELECTION_RENEW_DEADLINE", "8s")];
+    node.start("server", &long_lease_args().iter().map(String::as_str).collect::<Vec<_>>());
+    node.wait_ready();
+    wait_until_leading(&node, &["k3s", "k3s-etcd"]);
+    for name in ["k3s", "k3s-etcd"] {
+        let spec = node.api().get(&format!("{LEASES}/{name}")).await["spec"].take();
+        assert_eq!((&spec["holderIdentity"], &spec["leaseDurationSeconds"]), (&json!("node-1"), &json!(9)));
+        assert_eq!(spec["renewTime"].as_str().unwrap().len(), "2026-01-01T00:00:00.000000Z".len());
+    }
+    kill(node.etcd_pid(), Signal::SIGSTOP);
+    assert_eq!(node.wait_exit(START_TIMEOUT).code(), Some(1));
+    let log = node.log();
+    assert!(log.contains("\"Failed to renew lease\" lock=\"kube-system/k3s"), "{log}");
+    assert!(log.lines().last().unwrap().contains("level=fatal msg=\"leaderelection lost for k3s"), "{log}");
 }
 
 /// The arguments of a first server that tolerates a loss of quorum for almost a minute.
@@ -165,12 +191,12 @@ fn long_lease_args() -> Vec<String> {
 async fn timeouts_decide_whether_a_stalled_datastore_is_fatal() {
     let (mut plain, mut scaled) = (Node::new(4, 1), Node::new(4, 2));
     plain.start("server", &["--cluster-init"]);
+    scaled.env = LONG_LEASE_ENV.to_vec();
     scaled.start("server", &long_lease_args().iter().map(String::as_str).collect::<Vec<_>>());
     plain.wait_ready();
     scaled.wait_ready();
-    for component in ["kube-controller-manager", "kube-scheduler", "cloud-controller-manager"] {
-        let leads = format!("successfully acquired lease kube-system/{component}\n");
-        wait_until(&leads, START_TIMEOUT, || plain.log().contains(&leads) && scaled.log().contains(&leads));
+    for node in [&plain, &scaled] {
+        wait_until_leading(node, &KUBERNETES_LEASES);
     }
     for node in [&plain, &scaled] {
         kill(node.etcd_pid(), Signal::SIGSTOP);
@@ -182,7 +208,7 @@ async fn timeouts_decide_whether_a_stalled_datastore_is_fatal() {
         while scaled.request("/readyz", None, Some("client-admin")).await.0 != 200 {}
     });
     answers.await.expect("not ready again");
-    assert!(!scaled.log().contains("failed to renew lease"), "{}", scaled.log());
+    assert!(!scaled.log().contains("Failed to renew lease"), "{}", scaled.log());
     assert_eq!(scaled.stop().code(), Some(0));
 }
 
@@ -223,9 +249,11 @@ async fn servers_share_a_datastore_outside_the_cluster() {
     assert_eq!(second.token(), first.token());
     watch_ready(&second.api(), &["node-1", "node-2"]).await;
     for node in first.api().get(NODES).await["items"].as_array().unwrap() {
-        assert_eq!(roles(node), ["control-plane", "master"]);
+        assert_eq!(roles(node), ["control-plane"]);
     }
     assert!(!first.server("db/etcd/member").exists(), "it has an etcd of its own");
+    wait_until_leading(&first, &["k3s"]);
+    assert!(!first.log().contains("kube-system/k3s-etcd"), "{}", first.log());
     // A server restarts with its data, and one with another token is refused.
     assert_eq!(first.stop().code(), Some(0));
     first.start("server", &endpoint);
@@ -233,8 +261,8 @@ async fn servers_share_a_datastore_outside_the_cluster() {
     assert_eq!(second.stop().code(), Some(0));
     let mut stranger = Node::new(20, 3);
     stranger.start("server", &[&endpoint[..], &["--token", "another"]].concat());
-    assert_eq!(stranger.wait_exit(START_TIMEOUT).code(), Some(2));
-    assert!(stranger.log().contains("bootstrap data already found and encrypted with different token"));
+    assert_eq!(stranger.wait_exit(START_TIMEOUT).code(), Some(1));
+    assert!(stranger.log().contains("failed to bootstrap cluster data: bootstrap data already found and encrypted"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -271,7 +299,7 @@ async fn a_cluster_forms_and_lives() {
     let list = other.get(NODES).await;
     assert_eq!(list["items"].as_array().unwrap().len(), 3);
     for node in list["items"].as_array().unwrap() {
-        let expected: &[&str] = if name(node) == "node-3" { &[] } else { &["control-plane", "etcd", "master"] };
+        let expected: &[&str] = if name(node) == "node-3" { &[] } else { &["control-plane", "etcd"] };
         assert_eq!(roles(node), expected);
     }
     let fast = other.get(&format!("{NODES}?labelSelector=disk%3Dfast")).await;
@@ -318,11 +346,11 @@ async fn server_migrates_from_sqlite_to_etcd() {
     node.start("server", &["--node-taint", "first=yes:NoSchedule"]);
     node.wait_ready();
     let uid = node.api().get(&format!("{NODES}/node-1")).await["metadata"]["uid"].clone();
+    watch_ready(&node.api(), &["node-1"]).await;
+    assert!(!node.log().contains("leaderelection"), "there are no elections with SQLite");
     // Taints are given to a node when it registers, and never again.
     let with_etcd = ["--cluster-init", "--node-taint", "late=yes:NoSchedule"];
-    for (args, shown) in
-        [(&[][..], &["control-plane", "master"][..]), (&with_etcd[..], &["control-plane", "etcd", "master"])]
-    {
+    for (args, shown) in [(&[][..], &["control-plane"][..]), (&with_etcd[..], &["control-plane", "etcd"])] {
         assert_eq!(node.stop().code(), Some(0));
         node.start("server", args);
         node.wait_ready();
@@ -339,6 +367,7 @@ async fn server_migrates_from_sqlite_to_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_restarts_on_its_data() {
     let (mut first, mut second) = (Node::new(6, 1), Node::new(6, 2));
+    first.env = LONG_LEASE_ENV.to_vec();
     first.start("server", &long_lease_args().iter().map(String::as_str).collect::<Vec<_>>());
     first.wait_ready();
     let (url, token) = (first.url(), first.token());
@@ -372,7 +401,7 @@ async fn servers_run_only_the_components_not_disabled() {
     watch_ready(&api, &["node-1", "node-2", "node-3"]).await;
     let nodes = api.get(NODES).await;
     let shown: Vec<_> = nodes["items"].as_array().unwrap().iter().map(roles).collect();
-    assert_eq!(shown, [vec!["control-plane", "etcd", "master"], vec!["etcd"], vec!["control-plane", "master"]]);
+    assert_eq!(shown, [vec!["control-plane", "etcd"], vec!["etcd"], vec!["control-plane"]]);
     assert_eq!(first.members().await.as_array().map(Vec::len), Some(2));
     assert!(!control.server("db/etcd/member").exists(), "it has an etcd of its own");
     let (status, body) = etcd.request("/readyz", None, Some("client-admin")).await;

@@ -7,7 +7,10 @@ use std::time::Duration;
 use crate::common::{BIN, Node, START_TIMEOUT};
 
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
-const DIFFERENT: &str = "panic: bootstrap data already found and encrypted with different token\n\ngoroutine ";
+const DIFFERENT: &str = "level=fatal msg=\"Failed to reconcile with temporary etcd: bootstrap data already found and \
+                         encrypted with different token\"\n";
+const BOOTSTRAP: &str = "level=fatal msg=\"Error: preparing server: failed to bootstrap cluster data: ";
+const FIRST_CONTACT: &str = "failed to check if bootstrap data has been initialized: ";
 
 /// A bound socket that does not listen, and its URL. Connections are refused as long as the socket is open.
 fn refusing_server(address: &str) -> (tokio::net::TcpSocket, String) {
@@ -17,7 +20,7 @@ fn refusing_server(address: &str) -> (tokio::net::TcpSocket, String) {
 }
 
 #[test]
-fn data_of_another_token_panics() {
+fn data_of_another_token_is_fatal() {
     let mut node = Node::new(2, 1);
     node.start("server", &["--cluster-init", "--token", "baked-into-the-image"]);
     node.wait_ready();
@@ -29,9 +32,9 @@ fn data_of_another_token_panics() {
     for args in [vec!["--cluster-init"], vec!["--server", &nobody]] {
         let args = [args, vec!["--token", "another"]].concat();
         node.start("server", &args);
-        assert_eq!(node.wait_exit(EXIT_TIMEOUT).code(), Some(2), "{}", node.log());
+        assert_eq!(node.wait_exit(EXIT_TIMEOUT).code(), Some(1), "{}", node.log());
         let log = node.log();
-        assert!(log.rfind(DIFFERENT).is_some_and(|at| log[at..].contains("created by ")), "{log}");
+        assert!(log.ends_with(DIFFERENT), "{log}");
     }
 
     // Without a token, the server uses the stored one, which still works.
@@ -51,14 +54,11 @@ fn failed_joins_report_the_reason() {
     let wrong_password = format!("K10{hash}::server:0123456789abcdef0123456789abcdef");
     let zeros = "0".repeat(64);
     let wrong_hash = token.replace(&hash, &zeros);
-    let prefix = "level=fatal msg=\"starting kubernetes: preparing server: ";
+    let prefix = format!("{BOOTSTRAP}{FIRST_CONTACT}failed to validate token: ");
     let (_closed, nobody) = refusing_server("127.77.3.99:6443");
     for (args, expected) in [
-        (vec!["--server", &url], format!("{prefix}K3S_TOKEN is required to join a cluster\"")),
-        (
-            vec!["--server", &url, "--token", &wrong_password],
-            format!("{prefix}{url}/v1-k3s/server-bootstrap: 401 Unauthorized\""),
-        ),
+        (vec!["--server", &url], format!("{BOOTSTRAP}{FIRST_CONTACT}token is required to join a cluster\"")),
+        (vec!["--server", &url, "--token", &wrong_password], format!("{BOOTSTRAP}not authorized\"")),
         (
             vec!["--server", &url, "--token", &wrong_hash],
             format!("{prefix}token CA hash does not match the Cluster CA certificate hash: {zeros} != {hash}\""),
@@ -84,40 +84,37 @@ fn failed_joins_report_the_reason() {
     let mut twin = Node::new(3, 3);
     twin.name = joiner.name.clone();
     twin.start("server", &args);
-    assert_eq!(twin.wait_exit(EXIT_TIMEOUT).code(), Some(1));
-    assert!(twin.log().contains("etcd cluster join failed: duplicate node name found"), "{}", twin.log());
+    // k3s shuts down in order, as after any failure of one of its parts.
+    assert_eq!(twin.wait_exit(EXIT_TIMEOUT).code(), Some(0));
+    let why = "level=error msg=\"Shutdown request received: \\\"etcd cluster join failed: duplicate node name found";
+    assert!(twin.log().contains(why), "{}", twin.log());
 
     // An agent with a wrong token waits and says so; an agent whose name is taken is rejected.
     let mut agent = Node::new(3, 4);
     agent.start("agent", &["--server", &url, "--token", &wrong_hash]);
     crate::common::wait_until("the agent complains", START_TIMEOUT, || {
-        agent.log().contains("level=error msg=\"token CA hash does not match")
+        agent
+            .log()
+            .contains(&format!("Failed to validate connection to cluster at {url}: token CA hash does not match"))
     });
     assert_eq!(agent.stop().code(), Some(0));
     agent.name = joiner.name.clone();
     agent.start("agent", &["--server", &url, "--token", &token]);
     crate::common::wait_until("the agent is rejected", START_TIMEOUT, || {
         agent.log().contains("server is not ready: ")
-            && agent.log().contains("Node password rejected, duplicate hostname")
+            && agent.log().contains("/agent/serving-kubelet.crt: Node password rejected, duplicate hostname")
     });
 }
 
-/// A joining server exits if the server that it joins closes the connection or is still waiting for its quorum.
-#[test]
-fn joining_a_server_that_is_not_up_is_fatal() {
+/// A joining server exits if the server that it joins closes the connection, and waits if that one has no quorum.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn joining_a_server_that_is_not_up() {
     let (mut first, mut second, mut joiner) = (Node::new(5, 1), Node::new(5, 2), Node::new(5, 3));
     first.start("server", &["--cluster-init"]);
     first.wait_ready();
     let token = first.token();
     second.start("server", &["--server", &first.url(), "--token", &token]);
     second.wait_ready();
-    let mut refused = |url: &str, why: &str| {
-        joiner.start("server", &["--server", url, "--token", &token]);
-        assert_eq!(joiner.wait_exit(EXIT_TIMEOUT).code(), Some(1));
-        let expected =
-            format!("level=fatal msg=\"starting kubernetes: preparing server: failed to get CA certs: {why}\"");
-        assert!(joiner.log().trim_end().ends_with(&expected), "{}\n\nexpected {expected}", joiner.log());
-    };
 
     let leaving = std::net::TcpListener::bind("127.77.5.99:6443").unwrap();
     let hangs_up = std::thread::spawn(move || {
@@ -127,16 +124,26 @@ fn joining_a_server_that_is_not_up_is_fatal() {
         while connection.read(&mut [0; 4096]).is_ok_and(|bytes| bytes > 0) {}
     });
     let url = "https://127.77.5.99:6443";
-    refused(url, &format!("Get \\\"{url}/cacerts\\\": EOF"));
+    joiner.start("server", &["--server", url, "--token", &token]);
+    assert_eq!(joiner.wait_exit(EXIT_TIMEOUT).code(), Some(1));
+    let expected = format!("failed to validate token: failed to get CA certs: Get \\\"{url}/cacerts\\\": EOF\"\n");
+    assert!(joiner.log().ends_with(&expected), "{}", joiner.log());
     hangs_up.join().unwrap();
 
-    // One of two members is no quorum: its API listens but answers only 503.
+    // One of two members is no quorum: the server hands out its certificates, but has no API.
     assert_eq!((first.stop().code(), second.stop().code()), (Some(0), Some(0)));
     second.start("server", &[]);
     crate::common::wait_until("the API listens", START_TIMEOUT, || {
         std::net::TcpStream::connect((second.ip.as_str(), 6443)).is_ok()
     });
-    refused(&second.url(), &format!("{}/cacerts: 503 Service Unavailable", second.url()));
+    assert_eq!(second.request("/cacerts", None, None).await.0, 200);
+    let (status, body) = second.request("/readyz", None, Some("client-admin")).await;
+    assert!(status == 503 && body.contains("apiserver not ready"), "{status} {body}");
+    joiner.start("server", &["--server", &second.url(), "--token", &token]);
+    crate::common::wait_until("the joiner waits", START_TIMEOUT, || {
+        joiner.log().contains("Waiting to retrieve etcd cluster member list: ")
+    });
+    assert_eq!(joiner.stop().code(), Some(0));
 }
 
 #[test]
@@ -152,7 +159,7 @@ fn command_lines() {
     let (code, out, err) = run(&["server", "--no-deploy", "traefik"]);
     assert_eq!(code, Some(1));
     assert!(out.starts_with("Incorrect Usage: flag provided but not defined: -no-deploy"), "{out}");
-    assert!(err.trim_end().ends_with("level=fatal msg=\"flag provided but not defined: -no-deploy\""), "{err}");
+    assert!(err.trim_end().ends_with("level=fatal msg=\"Error: flag provided but not defined: -no-deploy\""), "{err}");
     let (code, _, err) = run(&["kubectl", "exec", "x"]);
     assert_eq!(code, Some(1));
     assert!(err.starts_with("error: the stand-in's kubectl supports only"), "{err}");

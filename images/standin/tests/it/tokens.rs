@@ -26,7 +26,9 @@ fn agents_join_with_bootstrap_tokens_until_they_expire() {
         listed.lines().count() == 2
     });
     late.start("agent", &["--server", &url, "--token", &short]);
-    wait_until("the late agent is refused", Duration::from_secs(20), || late.log().contains("401 Unauthorized"));
+    wait_until("the late agent is refused", Duration::from_secs(20), || {
+        late.log().contains("failed to retrieve configuration from server: not authorized")
+    });
 
     // A server refuses such a token with a message.
     let mut server = Node::new(16, 4);
