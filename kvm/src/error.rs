@@ -65,6 +65,12 @@ pub enum Error {
         /// The oldest version that has it.
         remedy: &'static str,
     },
+    /// QEMU was built without a device, a machine type or a network backend that VMs need.
+    #[error("this build of QEMU lacks a required feature: {what}")]
+    FeatureMissing {
+        /// QEMU's message.
+        what: String,
+    },
     /// A NIC did not get its port of a switch.
     #[error("VM {vm}: failed to connect NIC {nic}: {what}")]
     NicNotPlugged {
@@ -109,6 +115,14 @@ pub enum Error {
         vm: String,
         /// What QEMU did wrong, as the rest of a sentence that begins with "QEMU".
         what: String,
+    },
+    /// QEMU or KVM did not accept a saved state, and will not on another attempt.
+    #[error("VM {vm}: QEMU rejected the saved memory state: {why}")]
+    StateRejected {
+        /// The VM's name.
+        vm: String,
+        /// QEMU's reason, in one line.
+        why: String,
     },
     /// QEMU exited unexpectedly.
     #[error("{0}")]
@@ -178,6 +192,9 @@ impl Error {
     pub fn remedy(&self) -> Option<&'static str> {
         match self {
             Self::NotConfined { remedy, .. } | Self::TooOld { remedy, .. } => Some(remedy),
+            Self::FeatureMissing { .. } => {
+                Some("install a full build of QEMU, and put its qemu-system-x86_64 first in PATH")
+            }
             Self::Spawn { source, .. } => match source.raw_os_error().map(Errno::from_raw) {
                 Some(Errno::EPERM) => {
                     Some("use a seccomp profile that allows close_range(2), as newer container runtimes do")

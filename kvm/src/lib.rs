@@ -34,6 +34,7 @@ pub use inspect::VcpuState;
 pub use mac::{Mac, MacError};
 pub use process::{
     CommandSpec, Confinement, ExitInfo, NewOutput, OutputPosition, PidFd, Process, Sink, Stdin, Supervisor, Survivor,
+    find_program,
 };
 pub use qemu_files::{DiskDescriptors, QemuDescriptors};
 pub use qmp::{Qmp, QmpError, QmpEvent};

@@ -12,7 +12,7 @@ use crate::mac::Mac;
 use crate::qemu_files::QemuDescriptors;
 use crate::{UNIX_PATH_MAX_BYTES, socket_path_fits};
 
-/// The program every VM runs in.
+/// The program every VM runs in. [`crate::find_program`] also finds it where a distribution has renamed it.
 pub const QEMU: &str = "qemu-system-x86_64";
 
 /// The longest virtio-blk serial (`VIRTIO_BLK_ID_BYTES` of the virtio specification, section 5.2).

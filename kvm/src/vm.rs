@@ -272,14 +272,18 @@ fn not_started(exit: VmExit) -> Error {
     unfit_qemu(&exit.stderr_tail).unwrap_or_else(|| exit.into())
 }
 
-/// Detects from its standard error that QEMU lacks a required feature: an option (QEMU, `softmmu/vl.c`), or the sandbox
-/// (`softmmu/qemu-seccomp.c`), without which QEMU is never started.
+/// Detects from its standard error that QEMU lacks a required feature: an option (QEMU, `softmmu/vl.c`), a part that
+/// a distribution has left out, or the sandbox (`softmmu/qemu-seccomp.c`), without which QEMU is never started.
 pub(crate) fn unfit_qemu(stderr: &str) -> Option<Error> {
     if let Some(line) = stderr.lines().find(|line| line.contains("-action: invalid option")) {
         return Some(Error::TooOld {
             what: format!("this QEMU is too old: {}", line.trim()),
             remedy: "upgrade to QEMU 6.0 or later",
         });
+    }
+    let left_out = ["is not a valid device model name", "unsupported machine type", "is not compiled into this binary"];
+    if let Some(line) = stderr.lines().find(|line| left_out.iter().any(|text| line.contains(text))) {
+        return Some(Error::FeatureMissing { what: line.trim().to_owned() });
     }
     let line = stderr
         .lines()
@@ -377,6 +381,15 @@ mod tests {
         let old = unfit_qemu("qemu-system-x86_64: -action: invalid option\n").unwrap();
         assert_eq!(old.to_string(), "this QEMU is too old: qemu-system-x86_64: -action: invalid option");
         assert_eq!(old.remedy(), Some("upgrade to QEMU 6.0 or later"));
+        for message in [
+            "qemu-kvm: -device pvpanic: 'pvpanic' is not a valid device model name",
+            "qemu-kvm: unsupported machine type",
+            "qemu-kvm: -netdev user,id=eth0: network backend 'user' is not compiled into this binary",
+        ] {
+            let error = unfit_qemu(&format!("{message}\n")).unwrap();
+            assert_eq!(error.to_string(), format!("this build of QEMU lacks a required feature: {message}"));
+            assert!(error.remedy().unwrap().contains("full build"));
+        }
         assert!(unfit_qemu("qemu: could not load kernel\n").is_none());
     }
 

@@ -122,7 +122,7 @@ pub async fn resolve(choice: AccelChoice) -> Result<AccelReport, Error> {
         AccelChoice::Tcg => KvmProbe::failed("not tested because tcg was requested".to_owned(), None),
         AccelChoice::Auto | AccelChoice::Kvm => probe::probe().await,
     };
-    settle(choice, kvm)
+    settle(choice, kvm).map(|report| report.unless_denied(crate::process::kvm_denied_to_qemu))
 }
 
 fn settle(choice: AccelChoice, kvm: KvmProbe) -> Result<AccelReport, Error> {
@@ -136,6 +136,16 @@ fn settle(choice: AccelChoice, kvm: KvmProbe) -> Result<AccelReport, Error> {
 }
 
 impl AccelReport {
+    /// With `auto`, falls back to emulation if this process may open `/dev/kvm`, but QEMU may not. `denied` returns why
+    /// not. If KVM was requested, the start of QEMU fails instead, with a remedy.
+    fn unless_denied(self, denied: impl FnOnce() -> Option<String>) -> Self {
+        let may_fall_back = self.choice == AccelChoice::Auto && self.accel == Accel::Kvm;
+        match may_fall_back.then(denied).flatten() {
+            Some(why) => self.without_kvm(&why),
+            None => self,
+        }
+    }
+
     /// Falls back to emulation, for a QEMU that cannot use KVM.
     pub(crate) fn without_kvm(self, why: &str) -> Self {
         let kvm = KvmProbe { usable: false, reason: format!("QEMU cannot use it: {why}"), ..self.kvm };
@@ -176,5 +186,18 @@ mod tests {
             assert_eq!(serde_json::to_value(choice).unwrap(), choice.to_string());
         }
         assert!("KVM".parse::<AccelChoice>().is_err());
+    }
+
+    #[test]
+    fn auto_falls_back_if_only_root_may_open_the_device() {
+        let report = |choice, denied: Option<&str>| {
+            let fast = KvmProbe { usable: true, ..KvmProbe::failed("fast".into(), Some(12)) };
+            settle(choice, fast).unwrap().unless_denied(|| denied.map(str::to_owned))
+        };
+        let emulated = report(AccelChoice::Auto, Some("only root may"));
+        assert_eq!((emulated.accel, emulated.kvm.usable), (Accel::Tcg, false));
+        assert_eq!(emulated.reason, "KVM is not usable: QEMU cannot use it: only root may");
+        assert_eq!(report(AccelChoice::Auto, None).accel, Accel::Kvm);
+        assert_eq!(report(AccelChoice::Kvm, Some("only root may")).accel, Accel::Kvm);
     }
 }

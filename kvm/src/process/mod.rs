@@ -15,6 +15,7 @@
 mod child;
 mod output;
 mod pidfd;
+mod programs;
 mod sandbox;
 mod spawner;
 mod supervisor;
@@ -23,17 +24,19 @@ mod user;
 use std::fmt;
 
 use camino::Utf8PathBuf;
+use nix::libc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error as ThisError;
 
 pub use child::Process;
 pub use output::{NewOutput, OutputPosition};
 pub use pidfd::PidFd;
+pub use programs::find_program;
 pub use sandbox::Confinement;
 pub(crate) use sandbox::Rules;
 pub(crate) use supervisor::Handed;
 pub use supervisor::Supervisor;
-pub(crate) use user::{OwnUser, readable_by_all};
+pub(crate) use user::{OwnUser, kvm_denied_to_qemu, readable_by_all};
 
 /// How much of an output [`CommandSpec::new`] keeps.
 pub const DEFAULT_TAIL_BYTES: usize = 16 * 1024;
@@ -124,6 +127,12 @@ impl ExitInfo {
     #[must_use]
     pub fn success(&self) -> bool {
         self.code == Some(0)
+    }
+
+    /// Whether it was ended by a fault of its own, such as a failed assertion, rather than by another process.
+    #[must_use]
+    pub fn is_crash(&self) -> bool {
+        matches!(self.signal, Some(libc::SIGABRT | libc::SIGSEGV | libc::SIGILL | libc::SIGFPE | libc::SIGTRAP))
     }
 }
 

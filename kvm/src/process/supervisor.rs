@@ -18,7 +18,7 @@ use super::output::OpenSink;
 use super::sandbox::ChildAccess;
 use super::spawner::{self, Request};
 use super::user::{self, OwnUser};
-use super::{CommandSpec, Stdin, Survivor};
+use super::{CommandSpec, Stdin, Survivor, find_program};
 use crate::error::Error;
 use crate::sys::{Confinement, can_confine};
 
@@ -171,7 +171,7 @@ impl Supervisor {
         // able to cancel.
         let (wanted, sinks) = (spec.program.clone(), (spec.stdout.clone(), spec.stderr.clone()));
         let open = move || {
-            let program = which::which(&wanted).map_err(|_| Error::ProgramNotFound { program: wanted })?;
+            let program = find_program(&wanted).ok_or(Error::ProgramNotFound { program: wanted })?;
             let confinement = confined.map(|Confined { user, fds, reach }| {
                 let rules = reach.rules(&program, &fds)?;
                 Ok::<_, Error>(Confinement { user, fds, rules })

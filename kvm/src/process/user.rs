@@ -243,6 +243,14 @@ pub(crate) fn kvm_groups() -> Result<Vec<Gid>, Error> {
     })
 }
 
+/// Why QEMU cannot open `/dev/kvm` as its dedicated user; `None` if it can, or runs as this process's user.
+pub(crate) fn kvm_denied_to_qemu() -> Option<String> {
+    match can_have_users().then(kvm_groups)?.err()? {
+        Error::NotConfined { what, .. } => Some(what),
+        other => Some(other.to_string()),
+    }
+}
+
 /// `Some(None)` if every user may open a device of that mode and group, `Some(group)` if only the group's members may,
 /// and `None` otherwise. Root's group is never given away.
 fn groups_for(mode: u32, gid: u32) -> Option<Option<Gid>> {

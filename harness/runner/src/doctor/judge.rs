@@ -2,7 +2,8 @@
 
 use k3s::Slowest;
 
-use super::{Area, Diagnosis, Finding, FolderSeen, KvmDevice, Level, Purpose, SCHEMA_VERSION, Seen, ToolSeen, runner};
+use super::kvm_advice::kvm_advice;
+use super::{Area, Diagnosis, Finding, FolderSeen, Level, Purpose, SCHEMA_VERSION, Seen, ToolSeen, runner};
 use crate::context::DISK_MIB_PER_NODE;
 use crate::formation::preflight::install_hint;
 use lab::host_limits::{CLOCK, INOTIFY, LIMITS};
@@ -147,23 +148,7 @@ fn guests(seen: &Seen) -> Vec<Finding> {
         other => {
             let reason = other.as_ref().map(|report| report.kvm.reason.as_str());
             let reason = reason.or(accel.report_fault.as_deref()).unwrap_or("unknown");
-            let fix = match accel.device {
-                KvmDevice::Absent => {
-                    "run `modprobe kvm_intel` (or kvm_amd); enable virtualisation in the firmware or, in a VM, \
-                     enable nested virtualisation"
-                }
-                KvmDevice::Forbidden => "run `sudo usermod -aG kvm $USER`, then log in again",
-                KvmDevice::Accessible if reason.contains("resource busy") => {
-                    "another hypervisor is using hardware virtualisation: stop any VirtualBox or VMware VMs"
-                }
-                KvmDevice::Accessible if reason.contains("QEMU cannot use it") => {
-                    "try a different QEMU version or, in a VM, enable passthrough of the CPU's performance counters"
-                }
-                KvmDevice::Accessible => {
-                    "use a machine with hardware virtualisation, or with hardware-assisted nested virtualisation \
-                     (this one emulates nested guests)"
-                }
-            };
+            let fix = kvm_advice(seen, reason);
             Finding::ok(Area::Guests, "KVM", format!("not usable: {reason}"))
                 .warning("guests are emulated (TCG), and timeouts are extended to match", fix)
         }

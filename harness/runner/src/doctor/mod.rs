@@ -4,6 +4,7 @@
 //! judgement can therefore be tested on figures from other machines.
 
 mod judge;
+mod kvm_advice;
 mod probe;
 mod render;
 mod runner;

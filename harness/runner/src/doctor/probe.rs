@@ -81,6 +81,8 @@ pub struct AccelSeen {
     pub report_fault: Option<String>,
     /// `/dev/kvm`.
     pub device: KvmDevice,
+    /// Whether members of the group `kvm` may use it.
+    pub open_to_kvm_group: bool,
     /// How fast guests run.
     pub calibration: Option<Calibration>,
     /// Why their speed could not be measured.
@@ -229,6 +231,8 @@ fn standin() -> (Option<StandinPlace>, Option<String>) {
 
 async fn accel(supervisor: &Supervisor) -> AccelSeen {
     let device = Utf8Path::new("/dev/kvm");
+    let groups = std::fs::read_to_string("/etc/group").unwrap_or_default();
+    let open_to_kvm_group = device.metadata().is_ok_and(|meta| is_open_to_kvm_group(meta.mode(), meta.gid(), &groups));
     let device = if !device.exists() {
         KvmDevice::Absent
     } else if nix::unistd::access(device.as_std_path(), AccessFlags::R_OK | AccessFlags::W_OK).is_err() {
@@ -245,12 +249,19 @@ async fn accel(supervisor: &Supervisor) -> AccelSeen {
     };
     AccelSeen {
         device,
+        open_to_kvm_group,
         report_fault: report.as_ref().err().cloned(),
         report: report.ok(),
         calibration_fault: calibration.as_ref().err().map(|(fault, _)| fault.clone()),
         calibration_mend: calibration.as_ref().err().and_then(|(_, remedy)| remedy.clone()),
         calibration: calibration.ok(),
     }
+}
+
+/// Whether the group `kvm` may read and write a file of this mode and group. `groups` is the text of group(5).
+pub(super) fn is_open_to_kvm_group(mode: u32, gid: u32, groups: &str) -> bool {
+    let kvm = groups.lines().find_map(|line| line.strip_prefix("kvm:")?.split(':').nth(1)?.parse().ok());
+    mode & 0o060 == 0o060 && kvm == Some(gid)
 }
 
 async fn containment(runner: &dyn ToolRunner) -> Result<(), String> {

@@ -97,13 +97,14 @@ fn good() -> Seen {
             }),
             report_fault: None,
             device: KvmDevice::Accessible,
+            open_to_kvm_group: true,
             calibration: Some(Calibration {
-                accel: Accel::Kvm,
                 iterations_per_s: 350e6,
                 slowdown: 1.0,
                 own_slowdown: 1.0,
                 measured: true,
                 tsc_khz: Some(2_600_000),
+                ..Calibration::assumed(Accel::Kvm)
             }),
             calibration_fault: None,
             calibration_mend: None,
@@ -161,12 +162,12 @@ fn bad() -> Seen {
     report.kvm.reason = "/dev/kvm cannot be opened: Permission denied (os error 13)".to_owned();
     seen.accel.device = KvmDevice::Forbidden;
     seen.accel.calibration = Some(Calibration {
-        accel: Accel::Tcg,
         iterations_per_s: 70e6,
         slowdown: 5.0,
         own_slowdown: 5.0,
         measured: true,
         tsc_khz: Some(2_600_000),
+        ..Calibration::assumed(Accel::Tcg)
     });
     seen.containment_fault = Some("unshare exited 1: unshare: failed to execute newuidmap\n".to_owned());
     seen.archive_keyring = None;
@@ -426,4 +427,22 @@ fn what_a_runner_lacks_is_mended_by_one_command() {
     How to fix it
       sudo ci/runner/setup --keep-gib 4 ada
     ");
+}
+
+#[test]
+fn joining_the_kvm_group_is_the_whole_advice_only_if_the_group_may_use_the_device() {
+    let is_open = |mode, gid| probe::is_open_to_kvm_group(mode, gid, "root:x:0:\nkvm:x:104:ada\n");
+    assert!(is_open(0o20_660, 104) && !is_open(0o20_600, 104) && !is_open(0o20_660, 0) && !is_open(0o20_660, 993));
+    let advice = |kernel: &str, device, open_to_kvm_group, reason: &str| {
+        let mut seen = Seen { kernel: kernel.to_owned(), ..good() };
+        seen.accel = AccelSeen { device, open_to_kvm_group, ..seen.accel };
+        kvm_advice::kvm_advice(&seen, reason)
+    };
+    let (wsl, debian) = ("6.6.87.2-microsoft-standard-WSL2", "6.1.0-18-amd64");
+    assert_eq!(advice(wsl, KvmDevice::Forbidden, true, ""), "run `sudo usermod -aG kvm $USER`, then log in again");
+    let text = advice(wsl, KvmDevice::Forbidden, false, "");
+    assert!(["chgrp kvm", "/etc/wsl.conf", "usermod"].iter().all(|part| text.contains(part)), "{text}");
+    let text = advice(debian, KvmDevice::Accessible, false, "QEMU cannot use it: /dev/kvm is accessible only to root");
+    assert!(text.contains("chgrp kvm") && text.contains("udev") && !text.contains("usermod"), "{text}");
+    assert!(advice(wsl, KvmDevice::Absent, false, "").contains("nestedVirtualization=true"));
 }

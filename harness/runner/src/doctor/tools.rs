@@ -80,7 +80,7 @@ pub(super) async fn find(tool: Tool, runner: &dyn ToolRunner) -> ToolSeen {
 }
 
 fn locate(tool: Tool) -> Option<Utf8PathBuf> {
-    let found = which::which(tool.name).ok().or_else(|| {
+    let found = kvm::find_program(tool.name).or_else(|| {
         let sbin = (tool.purpose == Purpose::Build).then(|| std::env::join_paths(SBIN).ok()).flatten()?;
         which::which_in(tool.name, Some(sbin), "/").ok()
     })?;

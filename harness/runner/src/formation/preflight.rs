@@ -103,7 +103,7 @@ async fn claim(cx: &Context, wait_max: Duration) -> Result<Ticket, Failure> {
 /// # Errors
 /// Names all missing tools, with the command that installs them.
 pub(crate) fn missing_tools(tools: &[(&str, &str)]) -> Result<(), Failure> {
-    let missing = tools.iter().filter(|(tool, _)| which::which(tool).is_err()).collect::<Vec<_>>();
+    let missing = tools.iter().filter(|(tool, _)| kvm::find_program(tool).is_none()).collect::<Vec<_>>();
     if missing.is_empty() {
         return Ok(());
     }
