@@ -19,12 +19,21 @@ signs:
       - 'error: kvm run failed Bad address'
     not_examples:
       - 'expect "KVM: entry failed" to be reported'
+  - name: kvm-stopped-guest
+    meaning: fatal_unless_recovered
+    says: QEMU stopped the guest after a KVM error
+    anchors: ["run state internal-error"]
+    pattern: 'QEMU stopped the guest after a KVM error \(run state internal-error\)'
+    examples:
+      - 'server-1: QEMU stopped the guest after a KVM error (run state internal-error)'
+    not_examples:
+      - 'server-1: QEMU stopped the guest (run state watchdog)'
 rules:
   - name: refused
-    all: [[kvm-entry-failed]]
+    all: [[kvm-entry-failed, kvm-stopped-guest]]
     unless_recovered_by: [vm-answered, vm-test-passed]
     confidence: high
-    because: QEMU prints this only when the kernel fails to enter the guest
+    because: QEMU reports this only when the kernel fails to run the guest
 explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST, FM-1]
 looks_like: [NO-KVM]
 remedy:

@@ -44,6 +44,9 @@ pub enum Alarm {
     Interrupted { signal: String },
 }
 
+/// What happened to a VM in the run state `internal-error`. The failure mode KVM-BROKEN has this text as a sign.
+pub(crate) const INTERNAL_ERROR: &str = "QEMU stopped the guest after a KVM error (run state internal-error)";
+
 impl Alarm {
     /// The alarm for a guest whose init could not unpack the seed. `line` is the error that it printed.
     #[must_use]
@@ -61,6 +64,14 @@ impl Alarm {
     #[must_use]
     pub fn ended(machine: String, is_node: bool, what: String, tail: String) -> Self {
         Self::Machine { machine, is_node, what, tail, blame: Blame::Environment }
+    }
+
+    /// Whether QEMU or KVM could not run a guest any further: KVM reported an error, or QEMU crashed.
+    #[must_use]
+    pub fn is_hypervisor_failure(&self) -> bool {
+        let Self::Machine { what, .. } = self else { return false };
+        let signal = what.strip_prefix("QEMU killed by signal ").and_then(|signal| signal.parse().ok());
+        what == INTERNAL_ERROR || kvm::ExitInfo { code: None, signal }.is_crash()
     }
 
     /// Converts the alarm to the failure of the wait that it cancelled.

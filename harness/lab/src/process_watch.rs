@@ -2,18 +2,19 @@
 //! alarm if the run cannot continue.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
-use kvm::{ExitInfo, NewOutput, OutputPosition, Vm, VmEvent, VmExit};
+use kvm::{ExitInfo, NewOutput, OutputPosition, QmpError, Vm, VmEvent, VmExit};
 use model::contract::SEED_FAILED_MARK;
 use nix::sys::signal::Signal;
 use record::event::{EventKind, EventSink};
 use record::exit::Blame;
 use record::failure::DISK_NOT_WRITTEN;
-use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Notify, broadcast};
 
-use crate::alarm::{Alarm, AlarmBell};
+use crate::alarm::{Alarm, AlarmBell, INTERNAL_ERROR};
 use crate::evidence::{Recorder, Stream};
 use crate::switch_output::record_output;
 use crate::{console, lock};
@@ -63,6 +64,8 @@ pub(crate) struct WatchedVm {
     watch: Watch,
     vm: Arc<Vm>,
     resets: Arc<Resets>,
+    /// Notified when the VM has stopped, or events were lost.
+    may_have_stopped: Notify,
 }
 
 /// Nodes whose guests reset themselves, unexpectedly or as announced.
@@ -102,11 +105,39 @@ impl Drop for AnnouncedReboot {
 
 impl WatchedVm {
     pub(crate) fn new(watch: Watch, vm: Arc<Vm>, resets: Arc<Resets>) -> Self {
-        Self { watch, vm, resets }
+        Self { watch, vm, resets, may_have_stopped: Notify::new() }
+    }
+
+    /// Watches the VM until QEMU exits.
+    pub(crate) async fn until_it_ends(self, events: broadcast::Receiver<VmEvent>) {
+        tokio::select! {
+            () = self.handle_events(events) => {}
+            never = self.watch_run_state() => match never {},
+        }
+    }
+
+    /// Raises the alarm if QEMU stops the VM by itself. The event STOP gives no reason, so QEMU is asked. It is also asked
+    /// at the start, because a guest runs, and can fail, before QEMU sends any events.
+    async fn watch_run_state(&self) -> Infallible {
+        loop {
+            match self.vm.execute("query-status", serde_json::Value::Null).await {
+                Ok(answer) => {
+                    if let Some(what) = answer["status"].as_str().and_then(unexpected_stop) {
+                        self.emit(what.clone());
+                        self.ring(&what, String::new(), Blame::Environment);
+                        self.watch.recorder.note(&Stream::qmp(self.vm.name()), "stopped", &what);
+                    }
+                }
+                Err(kvm::Error::Qmp { source: QmpError::Timeout { .. }, .. }) => continue,
+                // QEMU has exited, which is an event.
+                Err(_) => {}
+            }
+            self.may_have_stopped.notified().await;
+        }
     }
 
     /// Handles QEMU's events until QEMU exits.
-    pub(crate) async fn until_it_ends(self, mut events: broadcast::Receiver<VmEvent>) {
+    async fn handle_events(&self, mut events: broadcast::Receiver<VmEvent>) {
         loop {
             let event = tokio::select! {
                 biased;
@@ -125,6 +156,7 @@ impl WatchedVm {
                 Err(RecvError::Lagged(lost)) => {
                     let machine = self.vm.name();
                     self.watch.sink.warn(format!("{machine}: {lost} QEMU events arrived too fast and were dropped"));
+                    self.may_have_stopped.notify_one();
                 }
             }
         }
@@ -161,7 +193,11 @@ impl WatchedVm {
             VmEvent::Shutdown { guest: false, reason } | VmEvent::Reset { guest: false, reason } => {
                 self.emit(format!("shut down or reset by the host ({reason})"));
             }
-            VmEvent::Stop => self.emit("STOP: its vCPUs are stopped".to_owned()),
+            VmEvent::Stop => {
+                self.emit("STOP: its vCPUs are stopped".to_owned());
+                self.may_have_stopped.notify_one();
+            }
+            VmEvent::Other { name, .. } if name == "harness-events-lost" => self.may_have_stopped.notify_one(),
             VmEvent::Resume => {
                 self.emit("RESUME: its vCPUs are running again".to_owned());
                 // The guest's clocks stood still while it was stopped.
@@ -209,6 +245,20 @@ impl WatchedVm {
     }
 }
 
+/// What has happened to a VM in this run state (QAPI `RunState`), if nothing else reports it and the VM will not continue.
+fn unexpected_stop(state: &str) -> Option<String> {
+    match state {
+        // The harness pauses, resets, saves and loads VMs.
+        "running" | "paused" | "prelaunch" | "inmigrate" | "finish-migrate" | "postmigrate" => None,
+        // Each has an event with more details.
+        "io-error" | "guest-panicked" | "shutdown" => None,
+        // A guest suspends itself, and may have set a timer to wake up.
+        "suspended" => None,
+        "internal-error" => Some(INTERNAL_ERROR.to_owned()),
+        other => Some(format!("QEMU stopped the guest (run state {})", other.escape_default())),
+    }
+}
+
 /// QEMU's name for an event, and the event as a line.
 fn qmp_line(event: &VmEvent) -> (String, String) {
     let cause = |guest: &bool, reason: &str| serde_json::json!({ "guest": guest, "reason": reason });
@@ -224,4 +274,22 @@ fn qmp_line(event: &VmEvent) -> (String, String) {
     };
     let data = if data.is_null() { String::new() } else { format!(" {data}") };
     (name.to_owned(), format!("QMP {name}{data}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_is_unexpected_unless_it_is_known_to_be_harmless_or_reported() {
+        for state in ["running", "paused", "prelaunch", "postmigrate", "io-error", "guest-panicked", "suspended"] {
+            assert_eq!(unexpected_stop(state), None, "{state}");
+        }
+        for state in ["internal-error", "watchdog", "debug", "of-a-later-qemu"] {
+            let what = unexpected_stop(state).unwrap();
+            assert!(what.ends_with(&format!("(run state {state})")), "{what}");
+            let alarm = Alarm::ended("a".to_owned(), true, what, String::new());
+            assert_eq!(alarm.is_hypervisor_failure(), state == "internal-error");
+        }
+    }
 }

@@ -1,4 +1,4 @@
-//! A host that lacks something: disk space in each phase, a writable folder, memory; and outputs nobody reads.
+//! A host that lacks something: disk space in each phase, a writable folder, memory, a working KVM; and outputs nobody reads.
 //!
 //! Small and read-only file systems are mounted in a private mount namespace (`unshare`) that ends with the harness.
 
@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::fake_qemu::{Fault, qemu_with};
 use crate::lab::{Bench, ONE_SERVER, Started, is_within};
 
 /// The longest time from the cause of a failure to the end of the run.
@@ -271,5 +272,25 @@ fn booting(bench: &Bench) {
         }
         assert!(Instant::now() < until, "no boot: {events}");
         std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn a_guest_that_qemu_stops_after_a_kvm_error_ends_the_run_at_once() {
+    for fault in [Fault::FirstEntry, Fault::DuringBoot] {
+        let programs = qemu_with(fault, "server-1");
+        let bench = Bench::with_programs(programs.path());
+        bench.write("one.yaml", ONE_SERVER);
+        let run = bench.run("./one.yaml", &[]);
+        bench.assert_clean();
+        run.assert_exit(3);
+        let verdict = run.json("verdict.json");
+        assert_eq!(verdict["verdict"]["look_alike"]["id"], "KVM-BROKEN", "{fault:?}: {verdict:#}");
+        let failure = &verdict["failure"];
+        assert_eq!(
+            failure["chain"][0],
+            "server-1: QEMU stopped the guest after a KVM error (run state internal-error)"
+        );
+        assert_eq!(failure["timed_out"], false);
     }
 }

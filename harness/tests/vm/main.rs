@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+mod fake_qemu;
 mod lab;
 
 mod bad_guest;
