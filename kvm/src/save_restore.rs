@@ -13,7 +13,7 @@ use tokio::sync::broadcast::error::RecvError;
 use crate::error::Error;
 use crate::process::Supervisor;
 use crate::spec::VmSpec;
-use crate::vm::{QMP_TIMEOUT, Vm, VmEvent};
+use crate::vm::{QMP_TIMEOUT, Vm, VmEvent, VmExit};
 
 /// The migration bandwidth limit in bytes per second. QEMU's default is meant for networks.
 const BYTES_PER_S_MAX: u64 = 64 << 30;
@@ -25,6 +25,8 @@ const FILES_BY_SET: (u64, u64) = (9, 1);
 const SET: u64 = 1000;
 /// How long a migration may take to end once it is cancelled. It may be in the middle of a write to a slow disk.
 const CANCEL_MAX: Duration = Duration::from_secs(60);
+/// How long a QEMU that has failed to load a state may take to exit.
+const STOP_GRACE: Duration = Duration::from_secs(1);
 /// The options of a QEMU that waits for a saved state, with its virtual CPUs stopped.
 pub(crate) const INCOMING: [&str; 3] = ["-S", "-incoming", "defer"];
 
@@ -38,14 +40,11 @@ pub(crate) enum Ram {
 }
 
 impl Vm {
-    /// Part of the error message when QEMU rejects a saved memory state.
-    pub const MEMORY_REFUSED: &str = "rejected the saved memory state";
-
     /// Starts QEMU with the memory that [`Vm::save_memory`] has written for the same machine. Its virtual CPUs stay
     /// stopped until [`Vm::resume`].
     ///
     /// # Errors
-    /// As [`Vm::start`]; [`Error::Memory`] or [`Error::VmExited`] if the saved memory does not match the machine.
+    /// As [`Vm::start`]; [`Error::StateRejected`] if the saved memory does not match the machine or the host.
     pub async fn start_with_memory(spec: VmSpec, memory: &Utf8Path, sup: &Supervisor) -> Result<Self, Error> {
         let stream = open_file(memory, OpenOptions::new().read(true)).await?;
         Self::launch(spec, sup, INCOMING.map(String::from).into(), None).await?.load(stream, Ram::InStream).await
@@ -55,7 +54,11 @@ impl Vm {
     pub(crate) async fn load(self, stream: File, ram: Ram) -> Result<Self, Error> {
         match self.migrate("migrate-incoming", stream, ram).await {
             Ok(()) => Ok(self),
-            Err(error) => Err(refused(error)),
+            Err(error) => {
+                // The caller may start another VM on the same sockets.
+                let _ = self.stop(STOP_GRACE).await;
+                Err(refused(error))
+            }
         }
     }
 
@@ -208,14 +211,27 @@ fn is_under_way(answer: &Value) -> bool {
     !matches!(answer["status"].as_str(), None | Some("none" | "completed" | "failed" | "cancelled"))
 }
 
-/// Converts an error from loading saved memory into a rejection. A QEMU that was killed by a signal did not reject it.
+/// Converts an error from loading saved memory into a rejection. QEMU exits with an error if it finds a mismatch itself,
+/// and fails an assertion if KVM refuses a register (QEMU, `target/i386/kvm/kvm.c`). A QEMU that another process has
+/// ended did not reject anything: it was killed, or has exited with code 0.
 fn refused(error: Error) -> Error {
-    let (vm, why) = match error {
-        Error::VmExited(exit) if exit.exit.signal.is_none() => (exit.name.clone(), exit.to_string()),
-        Error::Memory { vm, what } => (vm, what),
-        other => return other,
-    };
-    Error::Memory { vm, what: format!("{}: {why}", Vm::MEMORY_REFUSED) }
+    match error {
+        Error::VmExited(exit) if exit.exit.is_crash() || exit.exit.code.is_some_and(|code| code != 0) => {
+            Error::StateRejected { why: last_words(&exit), vm: exit.name }
+        }
+        Error::Memory { vm, what } => Error::StateRejected { vm, why: what },
+        other => other,
+    }
+}
+
+/// QEMU's messages without their times and the program's name, and how it ended, in one line.
+fn last_words(exit: &VmExit) -> String {
+    let messages = exit.stderr_tail.lines().map(|line| match line.split_once(": ") {
+        Some((program, message)) if program.contains("qemu") => message.trim(),
+        _ => line.trim(),
+    });
+    let ending = exit.exit.to_string();
+    messages.filter(|message| !message.is_empty()).chain([ending.as_str()]).collect::<Vec<_>>().join("; ")
 }
 
 /// Opens a file on a blocking thread, since its disk may stall.
@@ -230,7 +246,6 @@ pub(crate) async fn open_file(path: &Utf8Path, options: &mut OpenOptions) -> Res
 mod tests {
     use super::*;
     use crate::process::ExitInfo;
-    use crate::vm::VmExit;
 
     #[test]
     fn migration_status_decides_whether_it_is_in_progress() {
@@ -243,13 +258,15 @@ mod tests {
     }
 
     #[test]
-    fn a_qemu_that_was_killed_has_not_refused_its_memory() {
+    fn a_qemu_that_fails_or_aborts_has_rejected_its_memory_but_not_one_that_was_ended() {
         let ended = |code, signal| {
-            let (name, stderr_tail) = ("a".to_owned(), "load of migration failed".to_owned());
-            refused(VmExit { name, exit: ExitInfo { code, signal }, stderr_tail }.into()).to_string()
+            let stderr_tail = "2026-01-02T03:04:05.678Z qemu-kvm: error: failed to set MSR 0x345\n".to_owned();
+            refused(VmExit { name: "a".to_owned(), exit: ExitInfo { code, signal }, stderr_tail }.into())
         };
-        let message = ended(Some(1), None);
-        assert!(message.contains(Vm::MEMORY_REFUSED) && message.contains("load of migration failed"), "{message}");
-        assert!(!ended(None, Some(9)).contains(Vm::MEMORY_REFUSED));
+        let rejected = "VM a: QEMU rejected the saved memory state: error: failed to set MSR 0x345";
+        assert_eq!(ended(Some(1), None).to_string(), format!("{rejected}; exited 1"));
+        assert_eq!(ended(None, Some(6)).to_string(), format!("{rejected}; killed by signal 6"));
+        assert!(matches!(ended(None, Some(9)), Error::VmExited(_)));
+        assert!(matches!(ended(Some(0), None), Error::VmExited(_)), "as after SIGTERM");
     }
 }

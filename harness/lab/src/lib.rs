@@ -69,6 +69,17 @@ pub enum Start {
     },
 }
 
+impl Start {
+    async fn launch(self, spec: VmSpec, supervisor: &Supervisor) -> Result<Vm, kvm::Error> {
+        match self {
+            Self::Boot => Vm::start(spec, supervisor).await,
+            Self::BootCloneable => Vm::start_cloneable(spec, supervisor).await,
+            Self::Resume(memory) => Vm::start_with_memory(spec, &memory, supervisor).await,
+            Self::Clone { devices, ram } => Vm::start_clone(spec, &devices, &ram, supervisor).await,
+        }
+    }
+}
+
 /// The machines of a run. Ended by [`Lab::teardown`].
 pub struct Lab {
     supervisor: Supervisor,
@@ -78,6 +89,8 @@ pub struct Lab {
     switches: Vec<Arc<Switch>>,
     links: Vec<Arc<Link>>,
     vms: BTreeMap<String, Arc<Vm>>,
+    /// The results of [`Lab::load_vms`], by name, until [`Lab::add_vms`] takes them.
+    loaded: BTreeMap<String, Result<Vm, kvm::Error>>,
     resets: Arc<Resets>,
     watchers: JoinSet<()>,
 }
@@ -93,6 +106,7 @@ impl Lab {
             switches: Vec::new(),
             links: Vec::new(),
             vms: BTreeMap::new(),
+            loaded: BTreeMap::new(),
             resets: Arc::default(),
             watchers: JoinSet::new(),
         }
@@ -164,6 +178,32 @@ impl Lab {
         Ok(leases)
     }
 
+    /// Loads the saved states of VMs ahead of [`Lab::add_vms`], while their failure raises no alarm yet. The VMs stay
+    /// paused. Any failure other than a rejection is reported by `add_vms`.
+    ///
+    /// # Errors
+    /// [`kvm::Error::StateRejected`] for the first such VM. All have then been stopped, and others can take their place.
+    pub async fn load_vms(&mut self, machines: Vec<(VmSpec, Start)>) -> Result<(), kvm::Error> {
+        let supervisor = &self.supervisor;
+        let load = async |(spec, start): (VmSpec, Start)| (spec.name.clone(), start.launch(spec, supervisor).await);
+        let mut rejection = None;
+        for (name, loaded) in join_all(machines.into_iter().map(load)).await {
+            match loaded {
+                Err(error @ kvm::Error::StateRejected { .. }) => rejection = rejection.or(Some(error)),
+                other => drop(self.loaded.insert(name, other)),
+            }
+        }
+        let Some(rejection) = rejection else { return Ok(()) };
+        self.stop_loaded().await;
+        Err(rejection)
+    }
+
+    /// Stops the VMs that were loaded but not added. The supervisor reports any that survive.
+    async fn stop_loaded(&mut self) {
+        let loaded = std::mem::take(&mut self.loaded);
+        join_all(loaded.values().flatten().map(|vm| vm.stop(GRACE))).await;
+    }
+
     /// Starts VMs, all at the same time, and watches each from then on. VMs with a saved state are resumed
     /// together once all have loaded it, except those that are off.
     ///
@@ -174,13 +214,12 @@ impl Lab {
         let supervisor = self.supervisor.clone();
         let resumes = machines.iter().any(|machine| matches!(machine.start, Start::Resume(_) | Start::Clone { .. }));
         let on = machines.iter().filter(|machine| !machine.is_off).map(|machine| machine.spec.name.clone()).collect();
-        let started = join_all(machines.into_iter().map(|Machine { spec, start, .. }| async {
+        let machines = machines.into_iter().map(|machine| (self.loaded.remove(&machine.spec.name), machine));
+        let started = join_all(machines.map(async |(loaded, Machine { spec, start, .. })| {
             let name = spec.name.clone();
-            let started = match start {
-                Start::Boot => Vm::start(spec, &supervisor).await,
-                Start::BootCloneable => Vm::start_cloneable(spec, &supervisor).await,
-                Start::Resume(memory) => Vm::start_with_memory(spec, &memory, &supervisor).await,
-                Start::Clone { devices, ram } => Vm::start_clone(spec, &devices, &ram, &supervisor).await,
+            let started = match loaded {
+                Some(loaded) => loaded,
+                None => start.launch(spec, &supervisor).await,
             };
             started.map_err(|error| {
                 let failure = Failure::from_error(Blame::Environment, format!("failed to start VM {name}"), &error);
@@ -326,6 +365,7 @@ impl Lab {
         // The watchers are stopped first: from here on, the lab itself ends its processes.
         self.watchers.abort_all();
         while self.watchers.join_next().await.is_some() {}
+        self.stop_loaded().await;
         let mut trouble = Vec::new();
         let vms = std::mem::take(&mut self.vms);
         let ends = join_all(vms.values().map(|vm| vm.stop(GRACE))).await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
+use crate::fake_qemu::{Fault, qemu_with};
 use crate::lab::{Bench, ONE_SERVER, Started, link_tree};
 
 const WARM: [&str; 7] = ["run", "./warm.yaml", "--k3s", "standin", "--format", "json", "--warm"];
@@ -214,6 +215,41 @@ fn another_qemu() -> tempfile::TempDir {
     std::fs::write(&wrapper, format!("#!/bin/sh\n{version}\nexec {} \"$@\"\n", qemu.display())).unwrap();
     std::fs::set_permissions(&wrapper, all).unwrap();
     folder
+}
+
+/// Two machines without a cluster, so that one can be loaded while the other is rejected.
+const TWO_HELPERS: &str = "name: two\ndescription: two machines\nprofile: simple\nnodes:\n\
+    - {name: good, role: helper, vcpus: 1}\n- {name: bad, role: helper, vcpus: 1}\n";
+
+#[test]
+fn a_state_that_kvm_rejects_is_replaced_in_a_warm_run_and_kept_in_a_lab() {
+    let bench = Bench::booted().with_own_cache();
+    bench.write("two.yaml", TWO_HELPERS);
+    let run = ["run", "./two.yaml", "--k3s", "standin", "--format", "json"];
+    let first = Passed::of(Started::new(bench.harness(&[&run[..], &["--keep=frozen"]].concat())));
+    let lab = first.events("run-started").next().unwrap()["run"].as_str().unwrap();
+    let keys = || std::fs::read(bench.frozen("two, booted").unwrap().join("keys.json")).unwrap();
+    let before = keys();
+
+    let programs = qemu_with(Fault::SavedState, "bad");
+    let rejecting = |args: &[&str]| {
+        let mut command = bench.harness(args);
+        command.env("PATH", format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap()));
+        command
+    };
+    let why = "VM bad: QEMU rejected the saved memory state: error: failed to set MSR 0x345";
+    let thawed = rejecting(&["thaw", lab, "--format", "plain"]).output().unwrap();
+    let printed = String::from_utf8_lossy(&thawed.stderr);
+    assert_eq!(thawed.status.code(), Some(3), "{thawed:?}");
+    assert!(printed.contains(why) && printed.contains("the frozen lab is unchanged"), "{printed}");
+
+    let cold = Passed::of(Started::new(rejecting(&run)));
+    assert!(cold.events("warning").any(|warning| warning.to_string().contains(why)), "{:#?}", cold.0);
+    assert_eq!(cold.notes_after("frozen machines removed").len(), 1);
+    assert!(!cold.record("verdict.json").contains("booting is not tested"));
+    assert!(keys() != before && bench.frozen(lab).is_some());
+    assert_eq!(Passed::of(Started::new(bench.harness(&run))).notes_after("clock corrected").len(), 2);
+    bench.assert_clean();
 }
 
 /// Each run writes an object that none of the others may see, and draws random numbers.

@@ -307,7 +307,7 @@ async fn guest_resumes_from_saved_memory_in_another_qemu() {
     // The memory of a different machine is refused, and so is a file that holds no memory.
     let larger = VmSpec { memory_mib: 128, ..other.clone() };
     let error = Vm::start_with_memory(larger, &memory, &sup).await.unwrap_err().to_string();
-    assert!(error.contains("Size mismatch") && error.contains(Vm::MEMORY_REFUSED), "{error}");
+    assert!(error.contains("Size mismatch") && error.contains("rejected the saved memory state"), "{error}");
     std::fs::write(&memory, "no memory").unwrap();
     let error = Vm::start_with_memory(other, &memory, &sup).await.unwrap_err().to_string();
     assert!(error.contains("Not a migration stream"), "{error}");

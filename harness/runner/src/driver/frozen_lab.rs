@@ -33,7 +33,7 @@ use crate::formation::network;
 use crate::formation::preflight;
 use crate::warm_start::frozen_compatibility::FrozenOn;
 use crate::warm_start::frozen_files;
-use crate::warm_start::{ID_DIGITS, Warm};
+use crate::warm_start::{ID_DIGITS, Warm, load_lab};
 pub(super) use freezer::{Freezer, freeze};
 
 /// The file of a frozen lab that contains its [`LabFile`].
@@ -214,9 +214,10 @@ pub(super) async fn thaw(
         switches?;
         changes = copied_disks?;
         let off = cx.plan.nodes.iter().map(|node| &node.name).filter(|node| changes.is_off(node)).cloned().collect();
-        warm = Some(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
+        let resumed = warm.insert(Warm::of_lab(frozen.store, frozen.cluster, keys, tsc_differs, off));
         seeds.list(&cx, dirs.disks()).await?;
         cx.mirror = LabMirror::start(&cx, request.mirrors.clone(), cache, &tools)?;
+        load_lab(&cx, resumed, lab, &name).await?;
         boot::boot(&cx, lab, &mut pump, (&seeds, warm.as_ref()), guests, |guest, _| registries::serve(&cx, guest)).await
     };
     let started = started.await;

@@ -64,8 +64,8 @@ pub(super) async fn run(
     let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
     let tools = OwnedTools::new(run.session.supervisor.clone());
     let (prepared, worked) = match prepare(&mut cx, &mut lab, &tools, request, k3s).await {
-        Ok(prepared) => {
-            let worked = work(&cx, &mut lab, &mut pump, &tools, request, &prepared).await;
+        Ok(mut prepared) => {
+            let worked = work(&cx, &mut lab, &mut pump, &tools, request, &mut prepared).await;
             (Some(prepared), worked)
         }
         Err(failure) => (None, Err(failure)),
@@ -160,11 +160,13 @@ async fn work(
     pump: &mut EvidencePump,
     tools: &OwnedTools,
     request: &RunRequest,
-    Prepared { image, keys, warm, .. }: &Prepared,
+    Prepared { image, keys, warm, .. }: &mut Prepared,
 ) -> Result<(), Failure> {
     let StartedLab { lab, guests, dirs, session, .. } = lab;
-    let (warm, disks) = (warm.as_ref(), Disks { folder: dirs.disks(), tools });
-    if let Err(failure) = (Formation { cx, disks, image, keys, warm }).start_machines(lab, pump, guests).await {
+    let disks = Disks { folder: dirs.disks(), tools };
+    let started = Formation { cx, disks, image, keys, warm: warm.as_mut() }.start_machines(lab, pump, guests).await;
+    let warm = warm.as_ref();
+    if let Err(failure) = started {
         return Err(warm_start::discard_frozen(cx, warm, failure).await);
     }
     let (supervisor, lab_folder) = (session.supervisor.clone(), dirs.disks().to_owned());

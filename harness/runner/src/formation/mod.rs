@@ -40,22 +40,28 @@ pub(crate) struct Formation<'a> {
     pub(crate) image: &'a Image,
     pub(crate) keys: &'a Keys,
     /// The frozen VMs that the run resumes or saves for later runs; `None` if it does neither.
-    pub(crate) warm: Option<&'a Warm>,
+    pub(crate) warm: Option<&'a mut Warm>,
 }
 
 impl Formation<'_> {
     /// Starts the switches and the machines, and waits until all nodes are as planned and reach each other.
     pub(crate) async fn start_machines(
-        &self,
+        mut self,
         lab: &mut Lab,
         pump: &mut EvidencePump,
         guests: &mut BTreeMap<String, Guest>,
     ) -> Result<(), Failure> {
-        let Self { cx, disks, image, keys, warm } = *self;
+        let Self { cx, disks, image, keys, .. } = self;
         let leases = network::start_switches(cx, lab).await?;
-        let mut seeds = Seeds::make(cx, keys, warm)?;
-        boot::create_disks(cx, disks, &seeds, &image.files.root, warm).await?;
+        let mut seeds = Seeds::make(cx, keys, self.warm.as_deref())?;
+        boot::create_disks(cx, disks, &seeds, &image.files.root, self.warm.as_deref()).await?;
         seeds.list(cx, disks.folder).await?;
+        if let Some(warm) = self.warm.as_deref_mut()
+            && warm_start::load_or_give_up(cx, warm, lab, image, disks.tools).await?
+        {
+            boot::create_disks(cx, disks, &seeds, &image.files.root, Some(warm)).await?;
+        }
+        let warm = self.warm.as_deref();
         // Each node is prepared as soon as it has booted. While others still boot, that costs no time.
         let prepare = |guest, vm| self.prepare_node(guest, vm, &seeds, &leases);
         boot::boot(cx, lab, pump, (&seeds, warm), guests, prepare).await?;
@@ -69,7 +75,8 @@ impl Formation<'_> {
     /// its image has started is best stopped at once. On a helper, what the image has started is left alone: it may be
     /// the cluster's datastore.
     async fn prepare_node(&self, guest: Guest, vm: Arc<Vm>, seeds: &Seeds, leases: &[Leases]) -> Result<(), Failure> {
-        let (cx, name, resumed_from) = (self.cx, guest.node(), self.warm.map_or(WarmStart::No, Warm::resumed_from));
+        let (cx, name, resumed_from) =
+            (self.cx, guest.node(), self.warm.as_deref().map_or(WarmStart::No, Warm::resumed_from));
         let node =
             cx.plan.node(name).ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has no node {name}")))?;
         let expected = identify::Identity { seed: seeds.node(name)?.id.clone(), image: self.image.id.clone() };

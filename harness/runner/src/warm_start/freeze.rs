@@ -113,7 +113,11 @@ impl Freeze<'_> {
         let is_frozen = || {
             let (store, id) = (self.warm.store.clone(), self.new.name.id.clone());
             // Unusable ones may still be there: they are not removed while another process uses the store.
-            blocking(move || matches!(open_checked(&store, &id), Ok(Some(Opened { outdated: None, .. }))))
+            let rejected = self.new.rejected.clone();
+            blocking(move || match open_checked(&store, &id) {
+                Ok(Some(Opened { cluster, outdated: None, .. })) => rejected.as_deref() != Some(cluster.created()),
+                _ => false,
+            })
         };
         if is_frozen().await {
             return Ok(None);

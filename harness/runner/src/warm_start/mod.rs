@@ -12,6 +12,7 @@ mod freeze;
 pub(crate) mod frozen_compatibility;
 pub(crate) mod frozen_files;
 mod heartbeats;
+mod loading;
 mod resumed_guest;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,6 @@ use guest::cluster::ClusterApi;
 use guest::{Guest, Since};
 use images::{ClusterName, FrozenCluster, Image, Store};
 use jiff::Timestamp;
-use kvm::Vm;
 use lab::{Alarm, OwnedTools, Start};
 use model::plan::{Phase, Plan};
 use model::scenario::{Role, WarmStart};
@@ -41,6 +41,7 @@ use crate::warm_start::frozen_compatibility::{Fit, qemu_supports_clones};
 use clocks::Clocks;
 pub(crate) use freeze::freeze_at;
 pub(crate) use heartbeats::{wait_renewed, wait_until_due};
+pub(crate) use loading::{load_lab, load_or_give_up};
 pub(crate) use resumed_guest::prepare as prepare_resumed_guest;
 
 /// The file with the [`Fit`] of frozen VMs.
@@ -79,6 +80,17 @@ struct NewMachines {
     fit: Fit,
     /// Whether QEMU can resume them as clones, which share their RAM.
     cloneable: bool,
+    /// When the VMs of the same name that QEMU has rejected were frozen. They may still be in the store.
+    rejected: Option<String>,
+}
+
+/// The name under which the VMs of this plan are frozen.
+fn name_of(plan: &Plan, start: WarmStart, image: &Image, fit: &Fit) -> ClusterName {
+    let scenario = match start {
+        WarmStart::Booted => format!("{}, booted", plan.scenario),
+        WarmStart::No | WarmStart::Formed => plan.scenario.clone(),
+    };
+    ClusterName { id: fit.id(), scenario, k3s: plan.k3s.clone(), image: image.id.clone() }
 }
 
 impl Warm {
@@ -95,15 +107,7 @@ impl Warm {
     ) -> Result<Self, Failure> {
         cx.phase(Phase::Image, None, "compatible frozen machines to be found", async {
             let fit = Fit::of(&cx.plan, start, image, tools).await?;
-            let name = ClusterName {
-                id: fit.id(),
-                scenario: match start {
-                    WarmStart::Booted => format!("{}, booted", cx.plan.scenario),
-                    WarmStart::No | WarmStart::Formed => cx.plan.scenario.clone(),
-                },
-                k3s: cx.plan.k3s.clone(),
-                image: image.id.clone(),
-            };
+            let name = name_of(&cx.plan, start, image, &fit);
             let (machines, keys, note) = match usable(cx, &store, &name, &fit).await {
                 Ok((cluster, keys)) => {
                     let shared =
@@ -112,7 +116,7 @@ impl Warm {
                     (Machines::Frozen(cluster), keys, note)
                 }
                 Err(why) => {
-                    let new = NewMachines { name, fit, cloneable: qemu_supports_clones(tools).await? };
+                    let new = NewMachines { name, fit, cloneable: qemu_supports_clones(tools).await?, rejected: None };
                     (
                         Machines::New(new),
                         Keys::new(&cx.plan)?,
@@ -327,11 +331,11 @@ pub(crate) async fn discard_frozen(cx: &Context, warm: Option<&Warm>, failure: F
     Failure { blame: Blame::Environment, ..failure }.hint(hint)
 }
 
-/// Whether the frozen VMs may have caused a failure: QEMU rejected their memory, or something failed after they
-/// resumed. They are ruled out if the run was interrupted, or the host is at fault.
+/// Whether the frozen VMs may have caused a failure: QEMU or KVM loaded their state but could not run it, or
+/// something failed after they resumed. They are ruled out if the run was interrupted, or the host is at fault.
 fn may_be_caused_by_freezing(failure: &Failure, resumed: bool, alarm: Option<&Alarm>) -> bool {
     let by_host = matches!(alarm, Some(Alarm::Machine { blame: Blame::Environment, .. })) || failure.is_no_space();
-    let refused = failure.chain.iter().any(|part| part.contains(Vm::MEMORY_REFUSED));
+    let refused = alarm.is_some_and(Alarm::is_hypervisor_failure);
     failure.blame != Blame::Interrupted && (refused || resumed && !by_host)
 }
 
@@ -367,8 +371,8 @@ mod tests {
     #[test]
     fn frozen_vms_are_only_blamed_for_failures_they_can_cause() {
         let silent = Failure::environment("the guest did not respond over SSH");
-        let refused = Failure::environment("starting the VM of a").because(format!("QEMU {}", Vm::MEMORY_REFUSED));
-        assert!(may_be_caused_by_freezing(&refused, false, None));
+        let aborted = Alarm::ended("a".to_owned(), true, "QEMU killed by signal 6".to_owned(), String::new());
+        assert!(may_be_caused_by_freezing(&aborted.to_failure(), false, Some(&aborted)));
         assert!(
             !may_be_caused_by_freezing(&Failure::environment("starting switch a"), false, None),
             "they did not run yet"
