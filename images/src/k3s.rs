@@ -75,8 +75,8 @@ pub enum K3sError {
     Read { path: Utf8PathBuf, source: std::io::Error },
     #[error(
         "the k3s stand-in was not found at {looked}, and {STANDIN_ENV} is not set; install it with \
-         `cargo install --locked --git URL k3s-standin` (the same URL as for the harness), run `ci/build` in a clone, or pass \
-         --k3s file:/path/to/k3s"
+         `{}` (the same URL as for the harness), run `ci/build` in a clone, or pass --k3s file:/path/to/k3s",
+        standin::INSTALL_COMMAND
     )]
     StandinMissing {
         /// Where it was looked for.

@@ -10,7 +10,9 @@ use object::read::elf::{FileHeader as _, ProgramHeader as _};
 use object::{Endianness, ReadCache};
 
 use crate::error::Error;
+use crate::k3s::STANDIN_NAME;
 use crate::rootfs_tar::Tree;
+use crate::standin::INSTALL_COMMAND;
 
 /// Debian packages of libraries whose names do not follow Debian's policy (8.1, "Run-time shared libraries").
 const PACKAGES: [(&str, &str); 11] = [
@@ -35,6 +37,8 @@ pub(crate) struct Needs {
     libraries: Vec<String>,
     /// Symbol versions, each with the library that must define it: `libc.so.6`, `GLIBC_2.34`.
     versions: Vec<(String, String)>,
+    /// Whether the program is the k3s stand-in, by the name of its file.
+    is_standin: bool,
 }
 
 /// Something that a program needs and a root file system does not have.
@@ -50,7 +54,7 @@ impl Needs {
     /// Reads what the program at `path` needs. A program whose tables cannot be read counts as needing nothing.
     pub(crate) fn of(path: &Utf8Path) -> io::Result<Self> {
         let file = ReadCache::new(File::open(path)?);
-        Ok(Self::read(&file).unwrap_or_default())
+        Ok(Self { is_standin: path.file_name() == Some(STANDIN_NAME), ..Self::read(&file).unwrap_or_default() })
     }
 
     fn read(file: &ReadCache<File>) -> object::Result<Self> {
@@ -90,6 +94,16 @@ impl Needs {
     /// Returns the first requirement that is neither in `tree` nor in `added_paths`, the files added on top of the
     /// tree. A library may be in any folder: the loader's search path is not considered.
     pub(crate) fn missing(&self, tree: &Tree, added_paths: &[&str]) -> Result<Option<Missing>, Error> {
+        let mut missing = self.first_missing(tree, added_paths)?;
+        if let Some(missing) = missing.as_mut().filter(|_| self.is_standin) {
+            missing.remedy = format!(
+                "install it again with `{INSTALL_COMMAND} --force` (the same URL as for the harness), or run `ci/build` in a clone"
+            );
+        }
+        Ok(missing)
+    }
+
+    fn first_missing(&self, tree: &Tree, added_paths: &[&str]) -> Result<Option<Missing>, Error> {
         let Some(interpreter) = &self.interpreter else { return Ok(None) };
         // If /lib is a symlink, the tree has its files below usr/lib.
         let has = |path: &str| tree.has(path) || tree.has(&format!("usr{path}")) || added_paths.contains(&path);
@@ -176,6 +190,7 @@ mod tests {
             interpreter: Some("/lib64/ld-linux-x86-64.so.2".to_owned()),
             libraries: ["libc.so.6", "libsqlite3.so.0"].map(str::to_owned).to_vec(),
             versions: vec![("libc.so.6".to_owned(), "GLIBC_2.38".to_owned())],
+            is_standin: false,
         };
         let (loader, libc) = ("usr/lib64/ld-linux-x86-64.so.2", "usr/lib/x86_64-linux-gnu/libc.so.6");
         let missing = |files: &[(&str, &str)], added_paths: &[&str]| {
@@ -193,6 +208,22 @@ mod tests {
             "{message}"
         );
         assert_eq!(missing(&[(loader, ""), (libc, "\0GLIBC_2.38\0")], own), None);
+    }
+
+    #[test]
+    #[cfg(target_env = "gnu")]
+    fn a_stand_in_for_a_newer_glibc_is_refused_with_the_command_that_links_it_statically() {
+        let dir = tempfile::tempdir().unwrap();
+        let program = Utf8PathBuf::from_path_buf(dir.path().join(STANDIN_NAME)).unwrap();
+        std::os::unix::fs::symlink(std::env::current_exe().unwrap(), &program).unwrap();
+        let needs = Needs::of(&program).unwrap();
+        // The image has the loader and all libraries, but they define none of the versions.
+        let mut paths: Vec<String> = needs.libraries.iter().map(|library| format!("usr/lib/{library}")).collect();
+        paths.extend(needs.interpreter.iter().map(|loader| loader.trim_start_matches('/').to_owned()));
+        let files: Vec<(&str, &str)> = paths.iter().map(|path| (path.as_str(), "old")).collect();
+        let Missing { what, remedy } = needs.missing(&tree(&dir, &files), &[]).unwrap().unwrap();
+        assert!(what.ends_with("but the image has an older version"), "{what}");
+        assert!(remedy.contains("`RUSTFLAGS=-Ctarget-feature=+crt-static cargo install --locked "), "{remedy}");
     }
 
     #[test]

@@ -16,6 +16,10 @@ use crate::error::Error;
 use crate::k3s::{K3sError, STANDIN_ENV, STANDIN_KUBERNETES_ENV, STANDIN_NAME, check_and_hash};
 use crate::store::GcReport;
 
+/// Installs the stand-in without a clone. It is linked statically, because the guests' glibc may be older than the host's.
+pub(crate) const INSTALL_COMMAND: &str = "RUSTFLAGS=-Ctarget-feature=+crt-static \
+                                          cargo install --locked --profile guest --target host-tuple --git URL k3s-standin";
+
 /// The cache's folder for stand-ins that were embedded in a harness. The modification time of each is when it was last
 /// used.
 const FOLDER: &str = "standin";
@@ -200,10 +204,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let exe = dir.path().join("harness");
         let error = find_in(Some(String::new()), Some(exe.clone()), false).unwrap_err().to_string();
-        assert!(
-            error.contains("ci/build") && error.contains("cargo install --locked --git URL k3s-standin"),
-            "{error}"
-        );
+        assert!(error.contains("ci/build") && error.contains("+crt-static cargo install --locked "), "{error}");
         assert_eq!(find_in(None, Some(exe.clone()), true).unwrap(), StandinPlace::Embedded);
 
         fs::write(dir.path().join(STANDIN_NAME), "x").unwrap();
