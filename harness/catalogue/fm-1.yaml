@@ -150,12 +150,13 @@ signs:
   - name: lease-lost
     meaning: fatal_unless_recovered
     says: a control-plane component could not renew its lease
-    time_out: &lease {says: 10 s for a component to renew its lease}
+    time_out: &lease {says: 10 s (30 s for k3s's own controllers) for a component to renew its lease}
     anchors: ["ailed to renew lease"]
     pattern: '[Ff]ailed to renew lease\W+(.*\W)?kube-system/(kube-scheduler|kube-controller-manager|cloud-controller-manager|k3s|rke2)'
     examples:
       - 'I1121 02:43:59.900000     532 leaderelection.go:278] failed to renew lease kube-system/kube-scheduler: timed out waiting for the condition'
       - 'E0101 00:00:00.000000       1 leaderelection.go:441] "Failed to renew lease" lock="kube-system/kube-controller-manager" err="context deadline exceeded"'
+      - 'I1121 02:43:59.101010     811 leaderelection.go:299] "Failed to renew lease" lock="kube-system/k3s-etcd" err="context deadline exceeded"'
     not_examples:
       - 'I1018 07:26:17.083606       1 leaderelection.go:278] failed to renew lease kube-system/cert-manager-cainjector-leader-election: timed out waiting for the condition'
       - 'I0219 07:13:06.180317       1 leaderelection.go:277] failed to renew lease monitoring/57410f0d.victoriametrics.com: timed out waiting for the condition'
@@ -180,6 +181,8 @@ signs:
       - 'F1121 02:44:00.872970       1 server.go:205] leaderelection lost'
       - 'time="2019-07-25T08:04:42.750397210Z" level=fatal msg="leaderelection lost for k3s"'
       - 'E0101 00:00:00.000000       1 server.go:247] "Leaderelection lost"'
+      - 'time="2026-11-21T02:44:00Z" level=fatal msg="leaderelection lost for k3s-etcd"'
+      - 'E1121 02:44:00.101010     811 controllermanager.go:371] "leaderelection lost/stopped"'
       - 'E1121 02:44:15.201010       1 controllermanager.go:357] "Unhandled Error" err="leader election lost"'
     not_examples:
       - 'E1018 07:26:17.083694       1 start.go:136] cert-manager/ca-injector "msg"="error running manager" "error"="leader election lost"'

@@ -13,6 +13,8 @@ signs:
     says: systemd cannot execute the unit's binary because its format is wrong
     anchors: ["Exec format error"]
     pattern: '(Failed to execute( command)?|Failed at step EXEC spawning|Unable to locate executable) ?[''"]?(?P<thing>/[^\s:'']+)?.*: Exec format error'
+    # The kubelet quotes what a pod's hook printed.
+    unless: 'Failed to execute PostStartHook'
     unless_thing: '\.(sh|py|pl|rb)$'
     examples:
       - 'k3s-server.service: Failed to execute /usr/local/bin/k3s: Exec format error'
@@ -20,6 +22,7 @@ signs:
       - 'k3s.service: Failed at step EXEC spawning /usr/local/bin/k3s: Exec format error'
     not_examples:
       - 'backup.service: Failed to execute /opt/backup.sh: Exec format error'
+      - 'E1121 02:44:00.101010     811 kuberuntime_container.go:334] "Failed to execute PostStartHook" err="command ''/app/init'' exited with 1: /app/helper: Exec format error" pod="default/app" containerName="main"'
   - name: exec-format
     meaning: fatal_unless_recovered
     says: a binary's format is wrong for this machine

@@ -48,7 +48,11 @@ signs:
     says: the harness found no path from the joining node to the server
     anchors: ["prewarm: ", "pre-warm"]
     pattern: '(prewarm|pre-warm)\b.*([Nn]o route|[Uu]nreachable|no answer to ARP|neighbour .*FAILED)'
+    # Kubernetes logs the names of pods and containers.
+    unless: '\.go:[0-9]+\] '
     examples: ['prewarm: server-2 to 192.168.200.1:6443: no route to host']
+    not_examples:
+      - 'E1121 02:44:00.101010     811 pod_workers.go:1324] "Error syncing pod, skipping" err="failed to \"StartContainer\" for \"pre-warm\" with ErrImagePull: \"dial tcp 192.0.2.1:443: connect: network is unreachable\"" pod="default/images"'
   - name: path-not-carried
     meaning: fatal
     says: TCP connections fail on a planned path between two nodes

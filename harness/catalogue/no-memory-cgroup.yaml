@@ -11,7 +11,7 @@ signs:
     meaning: fatal_unless_recovered
     says: the memory cgroup is unavailable
     anchors: ["find memory cgroup", "find cpuset cgroup", "find pids cgroup", "equired cgroups", "ubsystem not mounted: [", "missing controllers: ", "emory cgroup is not enabled", "CGROUPS_MEMORY", "CGROUPS_PIDS", "requested cgroup controller", "cgroup controller ", "CONFIG_MEMCG: missing", "/memory.max: no such file", "memory.limit_in_bytes: no such file"]
-    pattern: '[Ff]ailed to find (memory|cpuset|pids) cgroup|missing required cgroups?:.*(memory|cpuset|pids)|subsystem not mounted: \[[^\]]*(memory|cpuset)|missing controllers: [^"]*memory|memory cgroup is not enabled|CGROUPS_(MEMORY|PIDS): missing|requested cgroup controller \W*(memory|pids|cpuset|cpu)\W* is not available|cgroup controller \W*memory\W*: unavailable|CONFIG_MEMCG: missing|/sys/fs/cgroup/\S*memory\.(max|limit_in_bytes): no such file'
+    pattern: '[Ff]ailed to find (memory|cpuset|pids) cgroup|pids cgroup controller not found|missing required cgroups?:.*(memory|cpuset|pids)|subsystem not mounted: \[[^\]]*(memory|cpuset)|missing controllers: [^"]*memory|memory cgroup is not enabled|CGROUPS_(MEMORY|PIDS): missing|requested cgroup controller \W*(memory|pids|cpuset|cpu)\W* is not available|cgroup controller \W*memory\W*: unavailable|CONFIG_MEMCG: missing|/sys/fs/cgroup/\S*memory\.(max|limit_in_bytes): no such file'
     # A pod's cgroup is removed when the pod ends, and the kubelet may still try to read it. From 1.36 on, it logs that as an error.
     unless: 'grep|echo |kubepods\S*[/-]pod[0-9a-f]{8}\S*/memory\.(max|limit_in_bytes): no such file'
     examples:
@@ -20,6 +20,7 @@ signs:
       - '[ERROR SystemVerification]: missing required cgroups: memory'
       - 'E1121 02:44:00.101010     811 kubelet.go:1542] "Failed to start ContainerManager" err="system validation failed - Following Cgroup subsystem not mounted: [memory]"'
       - 'CGROUPS_MEMORY: missing'
+      - 'time="2026-11-21T02:44:00Z" level=error msg="Shutdown request received: \"failed to start kubelet: prepare default configuration drop-in: pids cgroup controller not found\""'
       - 'crun: the requested cgroup controller `memory` is not available'
       - 'open /sys/fs/cgroup/memory/kubepods.slice/memory.limit_in_bytes: no such file or directory'
       - 'error setting cgroup config for procHooks process: openat2 /sys/fs/cgroup/docker/0d3c1f/memory.max: no such file or directory'

@@ -9,9 +9,9 @@ signs:
   - name: token-rejected
     meaning: fatal_unless_recovered
     says: the server rejected the token
-    anchors: ["token is not valid", "failed to validate token", "failed to normalize token", "message authentication failed", "not authorized", "server-bootstrap: 401", "CA hash does not match"]
+    anchors: ["token is not valid", "failed to validate token", "failed to normalize token", "failed to normalize server token", "message authentication failed", "not authorized", "server-bootstrap: 401", "CA hash does not match"]
     # Since 2025, "failed to validate token" precedes every error of a joining node's first contact, so only what follows it counts.
-    pattern: 'server-bootstrap: 401 Unauthorized|token CA hash does not match|token is not valid|failed to validate token: (.*: )?(401\b|Unauthorized|not authorized|invalid token)|failed to normalize token|bootstrap.*message authentication failed|(retrieve configuration from server|failed to bootstrap cluster data|preparing server): not authorized'
+    pattern: 'server-bootstrap: 401 Unauthorized|token CA hash does not match|token is not valid|failed to validate token: (.*: )?(401\b|Unauthorized|not authorized|invalid token)|failed to normalize token|(level=fatal|^FATA\[|Shutdown request received).*failed to normalize server token|bootstrap.*message authentication failed|(retrieve configuration from server|failed to bootstrap cluster data|preparing server): not authorized'
     # The request for the CA certificates carries no token. "Not valid yet" is about a pod's token, after a clock has jumped.
     unless: 'failed to validate token: (failed to get CA certs|CA cert validation failed)|token is not valid yet'
     examples:
@@ -24,7 +24,10 @@ signs:
       - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: token CA hash does not match the Cluster CA certificate hash: 1 != 2"'
       - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: invalid token CA hash length"'
       - 'level=info msg="Waiting to retrieve agent configuration; server is not ready: failed to retrieve configuration from server: not authorized"'
+      - 'time="2026-11-21T02:44:00Z" level=fatal msg="starting kubernetes: preparing server: failed to normalize server token; must be in format K10<CA-HASH>::<USERNAME>:<PASSWORD> or <PASSWORD>"'
     not_examples:
+      # A running server refuses a malformed token for `k3s token rotate`.
+      - 'level=error msg="Sending HTTP/1.1 500 response to 127.0.0.1:41234: failed to normalize server token; must be in format K10<CA-HASH>::<USERNAME>:<PASSWORD> or <PASSWORD>"'
       - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: failed to get CA certs: Get \"https://10.0.0.1:6443/cacerts\": dial tcp 10.0.0.1:6443: connect: connection refused"'
       - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: CA cert validation failed: Get \"https://10.0.0.1:6443/cacerts\": net/http: TLS handshake timeout"'
       - 'level=fatal msg="Error: preparing server: failed to bootstrap cluster data: failed to check if bootstrap data has been initialized: failed to validate token: failed to get CA certs: https://10.0.0.1:6443/cacerts: 401 Unauthorized"'

@@ -92,7 +92,7 @@ fn slow_host_is_reported_before_its_effects() {
     assert!(starved.reason.contains("CPU pressure 97 %"), "{}", starved.reason);
     assert!(starved.remedy[0].contains("a faster host") && starved.remedy[1].contains("timing: scaled"), "{starved}");
     let hit = |verdict: &Verdict, phrase: &str| verdict.contributing.iter().any(|c| c.text.contains(phrase));
-    assert!(hit(&starved, "its own timeouts: 5 s for a heartbeat from the etcd leader, 10 s for"), "{starved}");
+    assert!(hit(&starved, "its own timeouts: 5 s for a heartbeat from the etcd leader, 10 s (30 s"), "{starved}");
     // Longer timeouts are not suggested if the run already had them, and a host with spare CPU is not blamed.
     let scaled = run.classifier.conclude(&context(97.0, 8));
     assert!(hit(&scaled, "renew its lease (extended in this run)"), "{scaled}");
