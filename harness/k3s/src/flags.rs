@@ -172,6 +172,13 @@ mod tests {
     }
 
     #[test]
+    fn flags_with_a_value_for_each_address_family_are_lists() {
+        for flag in ["cluster-cidr", "cluster-dns", "node-ip", "service-cidr"] {
+            assert_eq!(find(flag).unwrap().kind, Kind::List, "{flag}");
+        }
+    }
+
+    #[test]
     fn each_flag_is_in_the_table_once() {
         let mut names: Vec<&str> = all().collect();
         names.sort_unstable();

@@ -51,7 +51,7 @@ pub(crate) const K3S_FLAGS: &[K3sFlag] = &[
     flag("apiserver-port", Value, Server),
     flag("bind-address", Value, Both),
     flag("cluster-cidr", List, Server),
-    flag("cluster-dns", Value, Server),
+    flag("cluster-dns", List, Server),
     flag("cluster-domain", Value, Server),
     flag("cluster-init", Bool, Server),
     flag("cluster-reset", Bool, Server),
