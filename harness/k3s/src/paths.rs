@@ -39,15 +39,20 @@ pub const ETCD_TLS_DIR: &str = "/var/lib/rancher/k3s/server/tls/etcd";
 /// The authority, certificate and key of etcd's peers, in [`ETCD_TLS_DIR`].
 pub const ETCD_PEER_CERTIFICATES: [&str; 3] = ["peer-ca.crt", "peer-server-client.crt", "peer-server-client.key"];
 
-/// The files that bind a node to a cluster: k3s's state in its data folder, and the node's identity.
-pub const STATE: [&str; 6] = [
+/// The files that bind a node to a cluster: k3s's state in its data folder, and the node's identity. They are shell
+/// patterns; `tls-<time>` has the copies of keys that k3s makes when it rotates certificates or resets the cluster.
+pub const STATE: [&str; 10] = [
     "/var/lib/rancher/k3s/server/db",
     "/var/lib/rancher/k3s/server/tls",
+    "/var/lib/rancher/k3s/server/tls-[0-9]*",
     "/var/lib/rancher/k3s/server/cred",
     "/var/lib/rancher/k3s/server/token",
     "/var/lib/rancher/k3s/server/node-token",
+    "/var/lib/rancher/k3s/agent/client-*",
+    "/var/lib/rancher/k3s/agent/serving-kubelet.*",
+    "/var/lib/rancher/k3s/agent/tls-[0-9]*",
     "/etc/rancher/node/password",
 ];
 
-/// The part of [`STATE`] below [`SERVER_DIR`], as prefixes of relative paths.
+/// The fixed paths of [`STATE`] below [`SERVER_DIR`], as prefixes of relative paths.
 pub const SERVER_STATE: [&str; 5] = ["db/", "tls/", "cred/", "token", "node-token"];

@@ -29,8 +29,19 @@ pub const SHOW_ETCD: &str = "d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 
 /// Removes k3s's cluster state from a node. Snapshots, manifests, images and the node's password are kept. In
 /// `server/db`, everything but `snapshots` is removed. In `agent/etc`, only the server addresses are removed: users
 /// store their containerd and kubelet configuration there, and k3s rewrites the rest at each start.
+/// `tls-<time>` has the copies of keys that k3s makes when it rotates certificates or resets the cluster.
 pub const WIPE_CLUSTER_STATE: &str = "[ ! -d /var/lib/rancher/k3s ] || { cd /var/lib/rancher/k3s && rm -rf /etc/rancher/k3s/k3s.yaml server/db/[!s]* server/db/state* \
-     server/tls server/cred server/token server/node-token server/agent-token agent/etc/*load-balancer.json agent/*.crt agent/*.key agent/*.kubeconfig; }";
+     server/tls server/tls-[0-9]* server/cred server/token server/node-token server/agent-token \
+     agent/tls-[0-9]* agent/etc/*load-balancer.json agent/*.crt agent/*.key agent/*.kubeconfig; }";
+
+/// Removes the certificates and keys of a stopped agent. A restart alone would renew the certificates for the same keys.
+///
+/// The services are named, because k3s takes any node with a folder `server` for a server, and a scenario's manifests
+/// create one. Before April 2024, the command needs a server's files, and agents get their keys from a server at each
+/// start. The script then prints `unsupported`.
+pub const ROTATE_AGENT_CERTIFICATES: &str = "d=/var/lib/rancher/k3s/server; \
+    said=$(k3s certificate rotate --service kubelet --service kube-proxy --service k3s-controller 2>&1); status=$?; echo \"$said\" >&2; \
+    case $status$said in 0*) ;; *\"$d/tls: no such file\"* | *\"$d/token: no such file\"*) echo unsupported ;; *) exit $status ;; esac";
 
 #[cfg(test)]
 mod tests {
@@ -40,13 +51,14 @@ mod tests {
     #[test]
     fn scripts_agree_with_the_constants() {
         let (peer, metrics) = (format!(":{}/", ports::ETCD_PEER_PORT), format!(":{}/", ports::ETCD_METRICS_PORT));
-        let all: [(&str, &[&str]); 6] = [
+        let all: [(&str, &[&str]); 7] = [
             (SHOW_UNITS, &units::IN_IMAGE),
             (SHOW_FILES, &[paths::DATA_DIR, paths::BINARY]),
             (SHOW_EVENTS, &[paths::KUBECONFIG]),
             (SHOW_CONFIG, &[units::SERVER_ENV_PATH, units::AGENT_ENV_PATH, paths::CONFIG]),
             (SHOW_ETCD, &[paths::ETCD_TLS_DIR, units::SERVER_ENV_PATH, &peer, &metrics]),
             (WIPE_CLUSTER_STATE, &[paths::DATA_DIR, paths::KUBECONFIG]),
+            (ROTATE_AGENT_CERTIFICATES, &[paths::DATA_DIR]),
         ];
         for (script, constants) in all {
             assert!(constants.iter().all(|constant| script.contains(constant)), "{script}");

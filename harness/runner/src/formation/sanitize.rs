@@ -19,7 +19,7 @@ const LISTED_MAX: usize = 12;
 /// The script that stops k3s, removes its state, and checks that both are gone. It prints lines of the forms `was-running UNIT`,
 /// `killed NAME`, `removed PATH`, `left PATH` and `alive PID NAME`, and `done` at its end.
 fn script() -> String {
-    let (state, units) = (STATE.join(" "), units::ALL.join(" "));
+    let (removal, units) = (removal(), units::ALL.join(" "));
     // Few programs are started, since each is expensive on an emulated CPU. The guest may still be booting: a unit that its boot
     // has yet to start has a job, which stopping the unit cancels.
     format!(
@@ -55,15 +55,22 @@ each() {{
 end() {{ kill -9 "$1" 2>/dev/null && echo "killed $2"; }}
 alive() {{ echo "alive $1 $2"; }}
 each end
-for path in {state}; do
-  if [ -e "$path" ] || [ -L "$path" ]; then rm -rf "$path" && echo "removed $path"; fi
-done
-for path in {state}; do
-  if [ -e "$path" ] || [ -L "$path" ]; then echo "left $path"; fi
-done
+{removal}
 each alive
 echo done
 "#
+    )
+}
+
+/// The part of the script that removes k3s's state. It prints the patterns, not the names that they match in the guest.
+fn removal() -> String {
+    let patterns = STATE.map(|pattern| format!("'{pattern}'")).join(" ");
+    format!(
+        r#"exists() {{ [ -e "$1" ] || [ -L "$1" ]; }}
+for pattern in {patterns}; do
+  if exists $pattern; then rm -rf $pattern && echo "removed $pattern"; fi
+  if exists $pattern; then echo "left $pattern"; fi
+done"#
     )
 }
 
@@ -118,6 +125,33 @@ fn listed(all: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_key_of_an_earlier_cluster_is_left() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().to_str().unwrap();
+        let removed = [
+            "server/tls/server-ca.key",
+            "server/tls-1766760000/server-ca.key",
+            "server/tls-1766760001/server-ca.key",
+            "agent/tls-1766760000/client-kubelet.key",
+            "agent/client-kubelet.key",
+            "agent/serving-kubelet.key",
+        ];
+        let kept = ["server/manifests/app.yaml", "server/tls-of-ours/root-ca.pem", "agent/images/app.tar"];
+        let path = |name: &&str| folder.path().join("var/lib/rancher/k3s").join(name);
+        for file in removed.iter().chain(&kept).map(path) {
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, "").unwrap();
+        }
+        let script = removal().replace("'/", &format!("'{root}/"));
+        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+        let left: Vec<&str> = removed.into_iter().chain(kept).filter(|name| path(name).exists()).collect();
+        assert_eq!(left, kept);
+        let printed = String::from_utf8(output.stdout).unwrap().replace(root, "");
+        let cleaned = Cleaned::read(&printed.into_bytes().into(), &[], &STATE).unwrap();
+        assert_eq!((cleaned.removed.len(), cleaned.left.len()), (5, 0), "{cleaned:?}");
+    }
 
     #[test]
     fn a_long_list_is_counted() {

@@ -18,6 +18,7 @@ use guest::answers::token::JoinToken;
 use guest::cluster::ClusterApi;
 use k3s::K3sSource;
 use k3s::paths::BINARY;
+use k3s::scripts::ROTATE_AGENT_CERTIFICATES;
 use model::guest_files::GuestFile;
 use model::plan::{NodePlan, is_given};
 use model::scenario::steps::{K3sAction, K3sStep, Members, starts_etcd};
@@ -353,13 +354,15 @@ async fn configure(step: &CurrentStep<'_>, k3s: &K3sStep) -> Outcome {
 }
 
 async fn rotate_certificates(step: &CurrentStep<'_>, node: &NodePlan) -> Result<(), Failure> {
+    // k3s from before 2022 lacks this command. Find that out before stopping it.
+    command(step, &node.name, "k3s certificate rotate --help >/dev/null", COMMAND).await?;
+    pause(step, node).await?;
     if node.role == Role::Server {
-        // k3s from before 2022 lacks this command. Find that out before stopping it.
-        command(step, &node.name, "k3s certificate rotate --help >/dev/null", COMMAND).await?;
-        pause(step, node).await?;
         command(step, &node.name, "k3s certificate rotate >&2", COMMAND).await?;
+    } else if command(step, &node.name, ROTATE_AGENT_CERTIFICATES, COMMAND).await? == "unsupported" {
+        let why = "this k3s cannot run `certificate rotate` on agents; restarting it to renew the certificates";
+        step.progress(None, format!("{}: {why}", node.name));
     }
-    // An agent gets its certificates from a server when it starts.
     start(step, node).await
 }
 
@@ -431,6 +434,21 @@ mod tests {
     use model::scenario::FlagValue;
 
     use super::*;
+
+    #[test]
+    fn rotating_on_an_agent_fails_unless_k3s_is_too_old_for_it() {
+        let rotate = |k3s: &str| {
+            let script = format!("k3s() {{ {k3s}; }}; {ROTATE_AGENT_CERTIFICATES}");
+            let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+        };
+        assert_eq!(rotate("echo rotated"), (0, String::new()));
+        for missing in ["stat /var/lib/rancher/k3s/server/tls", "open /var/lib/rancher/k3s/server/token"] {
+            let old = format!("echo {missing}: no such file or directory >&2; return 1");
+            assert_eq!(rotate(&old), (0, "unsupported\n".to_owned()));
+        }
+        assert_eq!(rotate("echo no space left on device >&2; return 10"), (10, String::new()));
+    }
 
     #[test]
     fn agents_get_no_flags_that_only_servers_have() {
