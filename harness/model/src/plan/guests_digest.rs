@@ -36,9 +36,12 @@ impl Plan {
         let mut secrets = (self.datastore.endpoint(), self.token.as_ref().map(Token::expose));
         let mut registries = &self.registries[..];
         if frozen == WarmStart::Booted {
-            // k3s has not been started yet: it gets its arguments, secrets and mirrors when it is.
+            // k3s has not been started yet: it gets its arguments, timeouts, secrets and mirrors when it is.
             registries = &[];
-            nodes.iter_mut().for_each(|node| node.k3s_args.clear());
+            for node in &mut nodes {
+                node.k3s_args.clear();
+                node.timing_variables.clear();
+            }
             secrets = (None, None);
         }
         // Each lab has its own keys.
@@ -159,6 +162,7 @@ mod tests {
         let booted = Inputs { warm: WarmStart::Booted, ..inputs() };
         let plain = digest(&booted, |_| ());
         assert_eq!(plain, digest(&booted, |scenario| scenario.lean = true));
+        assert_eq!(plain, digest(&booted, |scenario| scenario.timing = crate::scenario::Timing::Off));
         assert_eq!(plain, digest(&booted, |scenario| scenario.token = "one-token".to_owned().try_into().ok()));
         assert_ne!(plain, digest(&booted, |scenario| scenario.nodes[1].memory_mib += 1));
     }

@@ -253,6 +253,9 @@ pub struct NodePlan {
     pub k3s_unit: String,
     /// k3s's arguments after `k3s server` or `k3s agent`; the token appears as `${TOKEN}`.
     pub k3s_args: Vec<String>,
+    /// Environment variables that lengthen those of k3s's timeouts that have no flag.
+    #[serde(default, skip_serializing_if = "Environment::is_empty")]
+    pub timing_variables: Environment,
     /// Environment variables that the scenario sets for k3s on this node.
     #[serde(default, skip_serializing_if = "Environment::is_empty")]
     pub environment: Environment,

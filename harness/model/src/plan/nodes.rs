@@ -46,6 +46,7 @@ pub(super) fn nodes(
         let join = if node.role == Role::Agent { api } else { first };
         let place = Place { node, ips: &ips, interface: &cluster.interface, join };
         let k3s_args = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Vec::new() };
+        let environment = environment(scenario, node);
         first.get_or_insert(cluster.address);
         let vm = vm(node, vcpus, inputs, ports, layout);
         vm.validate().map_err(|source| PlanError::Vm { node: node.name.clone(), source })?;
@@ -76,11 +77,12 @@ pub(super) fn nodes(
                 Role::Helper => String::new(),
             },
             k3s_args,
-            environment: if node.role.in_cluster() {
-                scenario.environment.clone().into_iter().chain(node.environment.clone()).collect()
+            timing_variables: if node.role == Role::Server {
+                timing.variables(&environment)
             } else {
                 Environment::new()
             },
+            environment,
             files: files(scenario, node),
             seed_of: node.seed_of.clone(),
             checks: Vec::new(),
@@ -104,6 +106,14 @@ fn api_address(scenario: &Scenario, profile: &Profile) -> Result<Option<IpAddr>,
     let Some((node, index)) = scenario.nodes.iter().zip(1..).find(|(node, _)| has_api(node)) else { return Ok(None) };
     let mut addresses = addresses(node, index, profile)?.into_iter();
     Ok(addresses.find(|own| own.network == profile.cluster_network).map(|own| own.address))
+}
+
+/// The variables that the scenario sets for k3s on this node.
+fn environment(scenario: &Scenario, node: &ScenarioNode) -> Environment {
+    if !node.role.in_cluster() {
+        return Environment::new();
+    }
+    scenario.environment.clone().into_iter().chain(node.environment.clone()).collect()
 }
 
 /// The files that the scenario installs on this node: its own, and those for all nodes that it does not replace.

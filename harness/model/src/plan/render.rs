@@ -228,7 +228,7 @@ impl NodePlan {
             page.line(1, &format!("{}: k3s {}", self.k3s_unit, self.role));
             page.wrapped(3, &grouped(&self.k3s_args));
         }
-        for (name, value) in &self.environment {
+        for (name, value) in self.timing_variables.iter().chain(&self.environment) {
             page.line(3, &format!("{name}={}", quote(value)));
         }
         if !self.files.is_empty() {

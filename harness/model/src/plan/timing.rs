@@ -1,18 +1,18 @@
 //! k3s's own timeouts, extended if guests are slow.
 //!
 //! k3s is designed for hardware: a leader that cannot renew its lease for ten seconds gives up, and k3s exits. In a
-//! guest that runs eight times slower, the leader may merely be slow (FM-1). So the timeouts that k3s has flags for are
+//! guest that runs eight times slower, the leader may merely be slow (FM-1). So the timeouts that can be configured are
 //! multiplied. A run that passes this way has not tested k3s's default timeouts.
 
 use std::time::Duration;
 
 use k3s::K3sProperties;
-use k3s::leases::LEADER_FLAGS;
+use k3s::leases::{LEADER_FLAGS, LEASE_DURATION_VARIABLE, RENEW_DEADLINE_VARIABLE, RETRY_PERIOD_VARIABLE};
 use kvm::{Accel, Calibration, SLOWDOWN_FINE};
 
 use super::model::TimingPlan;
 use crate::scenario::steps::{ObjectWait, STAYS_READY};
-use crate::scenario::{Scenario, Timing, WarmStart};
+use crate::scenario::{Environment, Scenario, Timing, WarmStart};
 
 /// Bounds on the timeout factor. etcd accepts no election timeout above 50 s, which is ten times k3s's default.
 const FACTOR_MIN: u32 = 2;
@@ -24,6 +24,9 @@ const ELECTION_MS: u64 = 5_000;
 const LEASE_S: u32 = 15;
 const RENEW_DEADLINE_S: u32 = 10;
 const NODE_GRACE_S: u32 = 40;
+/// The defaults for k3s's own controllers: see rancher/wrangler `pkg/leader`.
+const K3S_LEASE_S: u32 = 45;
+const K3S_RENEW_DEADLINE_S: u32 = 30;
 /// How often kube-controller-manager checks whether a node's grace period is over.
 const NODE_MONITOR_PERIOD_S: u32 = 5;
 /// How often a lease is renewed, in place of every 2 s: each renewal costs a slow guest a write. Some controllers work in rounds
@@ -132,6 +135,20 @@ impl TimingPlan {
         args
     }
 
+    /// The variables for the leases of a server's own controllers. There are none if the scenario gives the server any
+    /// of them: k3s panics unless the three values fit together.
+    pub(super) fn variables(&self, of_scenario: &Environment) -> Environment {
+        let variables = [
+            (LEASE_DURATION_VARIABLE, format!("{}s", K3S_LEASE_S * self.factor)),
+            (RENEW_DEADLINE_VARIABLE, format!("{}s", K3S_RENEW_DEADLINE_S * self.factor)),
+            (RETRY_PERIOD_VARIABLE, RETRY_PERIOD.to_owned()),
+        ];
+        if self.factor <= 1 || variables.iter().any(|(name, _)| of_scenario.contains_key(*name)) {
+            return Environment::new();
+        }
+        variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
     /// The argument for every node's kubelet, with k3s's flag for it. With CSI migration, a kubelet gives up if its
     /// node is registered late, and k3s continues without it. Disabling CSI migration only affects cloud volumes.
     pub(super) fn kubelet_args(&self) -> Option<(&'static str, &'static str)> {
@@ -142,7 +159,8 @@ impl TimingPlan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::testing::{guests, shipped};
+    use crate::plan::Inputs;
+    use crate::plan::testing::{guests, inputs, shipped};
 
     fn plan(timing: Timing, accel: Accel, slowdown: f64) -> TimingPlan {
         let mut scenario = shipped("simple").scenario;
@@ -196,6 +214,28 @@ mod tests {
             assert!(lease > renew && renew * 5 > s("leader-elect-retry-period") * 6, "{args:?}");
             assert!(s("election-timeout") >= 5 * s("heartbeat-interval"), "{args:?}");
         }
+    }
+
+    #[test]
+    fn servers_get_longer_leases_for_k3s_itself_unless_the_scenario_times_them() {
+        let variables = |timing, own: &[(&str, &str)]| {
+            let mut loaded = shipped("simple-agent");
+            loaded.scenario.timing = timing;
+            loaded.scenario.environment.extend(own.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
+            let inputs = Inputs { calibration: guests(Accel::Tcg, 4.0), ..inputs() };
+            let plan = crate::plan::plan(&loaded.scenario, &loaded.profile, &inputs).unwrap();
+            let [server, agent] = &plan.nodes[..] else { panic!("{:?}", plan.nodes) };
+            assert!(agent.timing_variables.is_empty());
+            server.timing_variables.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>()
+        };
+        let longer = [
+            "CATTLE_ELECTION_LEASE_DURATION=180s",
+            "CATTLE_ELECTION_RENEW_DEADLINE=120s",
+            "CATTLE_ELECTION_RETRY_PERIOD=5s",
+        ];
+        assert_eq!(variables(Timing::Auto, &[("GOGC", "50")]), longer);
+        assert!(variables(Timing::Off, &[]).is_empty());
+        assert!(variables(Timing::Auto, &[("CATTLE_ELECTION_LEASE_DURATION", "60s")]).is_empty());
     }
 
     #[test]

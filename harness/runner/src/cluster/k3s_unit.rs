@@ -85,10 +85,11 @@ async fn write_environment(
         DATASTORE_PLACEHOLDER => cx.plan.datastore.endpoint(),
         _ => None,
     };
-    let env = environment(&node.k3s_args, hidden).map_err(|arg| {
+    let mut env = environment(&node.k3s_args, hidden).map_err(|arg| {
         // `{arg:?}` escapes the argument, which may contain any character.
         Failure::new(Blame::Configuration, format!("argument {arg:?} cannot be passed safely to {}", node.k3s_unit))
     })?;
+    env.extend(node.timing_variables.iter().map(|(name, value)| format!("{name}=\"{value}\"\n")));
     crate::context::registries::configure(cx, guest, node).await?;
     let limit = cx.limit(within);
     // The file contains the token, so only root can read it, and its content is never on a command line.

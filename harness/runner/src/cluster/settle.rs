@@ -453,6 +453,10 @@ mod tests {
         assert_eq!(at(9, lease("kube-scheduler", "a", 2)), None);
         assert!(at(10, lease("kube-scheduler", "b", 3)).unwrap().contains("changed holder"));
         assert_eq!(at(11, lease("kube-scheduler", "b", 3)), None);
+        for name in ["k3s", "k3s-etcd"] {
+            assert_eq!(at(12, lease(name, "a", 1)), None);
+            assert!(at(20, lease(name, "a", 1)).is_some_and(|late| late.contains("is overdue")), "{name}");
+        }
         // Leases of other programs do not count.
         assert_eq!(at(12, lease("cert-manager", "a", 1)), None);
         assert_eq!(at(99, lease("cert-manager", "a", 1)), None);

@@ -9,8 +9,7 @@
 use std::time::Duration;
 
 use futures::future::select_all;
-use guest::cluster::{ObjectQuery, ResourceKind};
-use jiff::Timestamp;
+use guest::cluster::{ClusterApi, ObjectQuery, ResourceKind};
 use k3s::labels::LEAVE_ETCD;
 use k3s::ports::ETCD_PEER_PORT;
 use k3s::scripts::WIPE_CLUSTER_STATE;
@@ -261,10 +260,7 @@ async fn remove_from_cluster(step: &CurrentStep<'_>, node: &NodePlan, through: J
             "apiVersion": "v1", "kind": "Node", "metadata": {"name": node.name, "annotations": {LEAVE_ETCD: "true"}},
         });
         let apis = [step.api(&through.api.name)?];
-        if step.steps.is_off(&node.name) {
-            // A controller on another server has to remove it, and must become leader first.
-            abandoned_leases::remove_abandoned(step.steps.cx, &apis[0], &node.name, Timestamp::now()).await;
-        }
+        free_leases(step, &apis[0], None).await;
         let object = object(node);
         with_any_api(step, &apis, &object_name(node), |api| api.apply(&object, &wanted)).await?;
         wait_until_left_etcd(step, node, through.etcd).await?;
@@ -313,11 +309,20 @@ async fn wait_for_member_discovery(step: &CurrentStep<'_>, leaving: &NodePlan) -
 async fn delete_node(step: &CurrentStep<'_>, node: &NodePlan, through: &NodePlan) -> Result<(), Failure> {
     step.progress(None, format!("deleting {}", object_name(node)));
     let api = step.api(&through.name)?;
-    if node.role == Role::Server {
-        // A controller on another server has to finalize the node, and must become leader first.
-        abandoned_leases::remove_abandoned(step.steps.cx, &api, &node.name, Timestamp::now()).await;
-    }
+    free_leases(step, &api, Some(node)).await;
     delete_and_wait(step, &[api], &object_name(node), |api| api.delete(object(node))).await
+}
+
+/// Removes the leases of the servers that are off, and of the `stopped` node. The controllers that remove etcd members
+/// and finalize nodes run only on the server that holds their lease.
+async fn free_leases(step: &CurrentStep<'_>, api: &ClusterApi, stopped: Option<&NodePlan>) {
+    let cx = step.steps.cx;
+    let off = cx.plan.nodes.iter().filter(|node| step.steps.is_off(&node.name));
+    let servers = off.chain(stopped).filter(|node| node.role == Role::Server);
+    let absent: Vec<&str> = servers.map(|node| node.name.as_str()).collect();
+    if !absent.is_empty() {
+        abandoned_leases::remove_of_absent(cx, api, &absent).await;
+    }
 }
 
 fn object_name(node: &NodePlan) -> String {
@@ -400,6 +405,8 @@ mod tests {
             "var/lib/rancher/k3s/server/db/etcd/member/wal",
             "var/lib/rancher/k3s/server/db/state.db",
             "var/lib/rancher/k3s/server/token",
+            "var/lib/rancher/k3s/server/tls-1766760000/server-ca.key",
+            "var/lib/rancher/k3s/agent/tls-1766760000/client-kubelet.key",
             "var/lib/rancher/k3s/agent/etc/k3s-agent-load-balancer.json",
             "var/lib/rancher/k3s/agent/etc/k3s-api-server-agent-load-balancer.json",
             "var/lib/rancher/k3s/agent/etc/k3s-etcd-server-load-balancer.json",
@@ -408,6 +415,7 @@ mod tests {
         let kept = [
             "etc/rancher/k3s/config.yaml",
             "var/lib/rancher/k3s/server/db/snapshots/step-1",
+            "var/lib/rancher/k3s/server/tls-of-ours/root-ca.pem",
             "var/lib/rancher/k3s/agent/etc/containerd/config.toml.tmpl",
             "var/lib/rancher/k3s/agent/etc/containerd/config-v3.toml.tmpl",
             "var/lib/rancher/k3s/agent/etc/kubelet.conf.d/10-pods.conf",
