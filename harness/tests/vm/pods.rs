@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::lab::{Bench, ONE_SERVER, is_within};
+use crate::lab::{Bench, ONE_SERVER, Run, is_within};
 
 const CI: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../ci");
 
@@ -102,18 +102,61 @@ fn without_agent(scenario: &str) -> String {
     rest.join("\n")
 }
 
+/// One pod that completes, and one that runs until it is deleted.
+const SHORT_LIVED: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: completes}
+spec: {restartPolicy: Never, containers: [{name: main, image: 'busybox:1.37', command: ['true']}]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: is-deleted}
+spec: {terminationGracePeriodSeconds: 1, containers: [{name: main, image: 'busybox:1.37', command: [sleep, 1d]}]}
+";
+
+/// Steps that continue the example's.
+const PODS_END: &str = "
+  - apply: short-lived.yaml
+  - {wait: pod/completes, for: '{.status.phase}=Succeeded', within: 3m}
+  - {wait: pod/is-deleted, for: Ready, within: 3m}
+  - delete: short-lived.yaml
+";
+
+/// Asserts that neither the run nor `harness diagnose` takes what a healthy kubelet logs for a failure.
+#[track_caller]
+fn assert_no_alarm(bench: &Bench, run: &Run) {
+    let path = run.dir.join("nodes/server-1/journal.log");
+    let journal = std::fs::read_to_string(&path).unwrap();
+    for pod in ["completes", "is-deleted"] {
+        assert!(journal.contains(&format!("pod=\"default/{pod}\"")), "{path:?} has no line of the kubelet on {pod}");
+    }
+    let events = std::fs::read_to_string(run.dir.join("events.ndjson")).unwrap();
+    let is_alarm = |line: &&str| line.contains(r#""fatal-sign":"#) || line.contains(r#""finding":"#);
+    assert_eq!(events.lines().find(is_alarm), None);
+
+    let diagnosed = bench.harness(&["diagnose", "--json", path.to_str().unwrap()]).output().unwrap();
+    let diagnosed: serde_json::Value = serde_json::from_slice(&diagnosed.stdout).unwrap();
+    assert!(matches!(diagnosed["outcome"].as_str(), Some("healthy" | "nothing-recognised")), "{diagnosed:#}");
+    for verdict in [&run.json("verdict.json")["verdict"], &diagnosed] {
+        assert!(verdict["id"].is_null() && verdict["look_alike"].is_null(), "{verdict:#}");
+    }
+}
+
 /// `ci/example` runs the example on two nodes. A cluster takes minutes to start, so the failures are tested on this one too.
 #[test]
 fn the_example_runs_on_one_node() {
     let pods = Pods::new();
     let bench = &pods.bench;
-    bench.write("cluster.yaml", &without_agent(EXAMPLE));
+    bench.write("cluster.yaml", &(without_agent(EXAMPLE) + PODS_END));
+    bench.write("short-lived.yaml", SHORT_LIVED);
     bench.write("app.yaml", include_str!("../../../scenarios/example/app.yaml"));
     let args = ["run", "./cluster.yaml", "--k3s", "standin", "--format", "plain", "--keep"];
     let run = bench.finish(&mut pods.harness(&args));
     run.assert_exit(0);
     assert!(run.stdout().contains("NOT real k3s"), "{}", run.stdout());
     assert!(run.stdout().contains("the app still answers"), "{}", run.stdout());
+    assert_no_alarm(bench, &run);
 
     let record = run.json("images.json");
     for name in ["docker.io/library/busybox:1.37", "docker.io/rancher/mirrored-pause:3.6"] {
