@@ -106,9 +106,14 @@ impl ControlPlane {
 
     /// Runs kubectl with shell-quoted arguments, and returns its output.
     pub(super) async fn kubectl(&self, args: &str) -> String {
+        self.try_kubectl(args).await.unwrap_or_else(|error| panic!("kubectl {args}: {error}"))
+    }
+
+    /// Like [`Self::kubectl`], but returns the standard error if it fails.
+    pub(super) async fn try_kubectl(&self, args: &str) -> Result<String, String> {
         let words = shell_words::split(&format!("--kubeconfig=kubeconfig --cache-dir=cache {args}")).unwrap();
         let kubectl = self.spawn(self.programs.join("kubectl"), words.iter().map(String::as_str)).await;
-        assert!(self.watching(kubectl.exited()).await.success(), "kubectl {args}: {}", kubectl.stderr_tail());
-        kubectl.stdout_tail().trim().to_owned()
+        let succeeded = self.watching(kubectl.exited()).await.success();
+        if succeeded { Ok(kubectl.stdout_tail().trim().to_owned()) } else { Err(kubectl.stderr_tail()) }
     }
 }

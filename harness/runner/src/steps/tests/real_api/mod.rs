@@ -3,6 +3,7 @@
 //! There is no kubelet: the tests write the status of pods themselves. A control plane takes seconds to start, so each
 //! test makes several checks.
 
+mod campaign;
 mod control_plane;
 mod crashes;
 mod kustomizations;
