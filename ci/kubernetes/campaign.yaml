@@ -1,5 +1,5 @@
 # Runs each shard of a campaign in a pod with /dev/kvm. Set up for 10 shards: `harness shards … --shards 10`. Build the image
-# from the Containerfile in this folder. The pods need no privileges.
+# from the Containerfile in this folder. The pods meet the Pod Security level `baseline`.
 #
 #   kubectl delete --ignore-not-found job/campaign job/merge configmap/campaign     # left by an earlier campaign
 #   kubectl create configmap campaign --from-file=campaign.json
@@ -10,9 +10,9 @@
 #   kubectl logs job/merge
 #   kubectl wait --for=condition=complete --timeout=0 job/merge     # fails if the merge failed
 #
-# If a shard is lost, the merge reports the campaign as incomplete.
+# If a shard is lost, the merge reports the campaign as incomplete; `kubectl logs --selector job-name=campaign --prefix` shows why.
 # A shard exits with 0 once it has run its attempts, whatever their results. It is retried, possibly on the same node, if its
-# environment failed (exit code 3), but not after a configuration error (2) or a harness bug (4).
+# environment failed (exit code 3) or its pod was deleted, but not after a configuration error (2) or a harness bug (4).
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -67,7 +67,7 @@ spec:
               cpu: "4"
               memory: 8Gi
             limits:
-              # github.com/squat/generic-device-plugin, with `path: /dev/kvm` in its configuration
+              # github.com/squat/generic-device-plugin, with `--domain squat.ai`, and a device named kvm with `path: /dev/kvm`
               squat.ai/kvm: 1
           volumeMounts:
             - {name: campaign, mountPath: /campaign, readOnly: true}

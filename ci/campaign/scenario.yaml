@@ -1,0 +1,7 @@
+name: campaign
+description: the cheapest run that boots a guest, for the campaign of ci/campaign/test
+profile: simple
+image: debian-k3s
+nodes:
+  - {name: server-1, role: server, vcpus: 1, memory_mib: 768}
+settle_ms: 0
