@@ -71,7 +71,7 @@ fn simple_forms_and_is_restored_from_a_snapshot() {
     bench.write("scenarios/after.yaml", &steps::BEFORE.replace("before", "after"));
     let run = bench.run("simple", &[]);
     assert_passed(&bench, &run, &["server-1", "server-2"]);
-    assert_eq!(run.json("plan.json")["steps"].as_array().unwrap().len(), 14);
+    assert_eq!(run.json("plan.json")["steps"].as_array().unwrap().len(), 16);
 }
 
 /// A run with `--warm` that is one of several attempts, as `harness detect` starts them.
@@ -201,10 +201,7 @@ fn split_role_servers_form_and_survive_losing_the_full_server() {
     bench.write("scenarios/split.yaml", steps::SPLIT);
     let run = bench.run("split", &[]);
     assert_passed(&bench, &run, &["etcd-1", "agent-1", "server-1", "control-1"]);
-    assert_verified(
-        &run,
-        "agent-1 Ready; control-1 Ready (control-plane, master); etcd-1 Ready (etcd); server-1 Ready",
-    );
+    assert_verified(&run, "agent-1 Ready; control-1 Ready (control-plane); etcd-1 Ready (etcd); server-1 Ready");
     assert_verified(&run, "2 etcd members");
 }
 
@@ -220,7 +217,7 @@ fn servers_form_on_an_external_datastore() {
     bench.write("scenarios/server-ca.key", &key.serialize_pem());
     let run = bench.run("outside", &[]);
     assert_passed(&bench, &run, &["server-1", "server-2"]);
-    assert_verified(&run, "server-2 Ready (control-plane, master); datastore http://db:2379");
+    assert_verified(&run, "server-2 Ready (control-plane); datastore http://db:2379");
     let found = std::process::Command::new("grep").args(["-rl", "a-token-of-ours"]).arg(&run.dir).output().unwrap();
     assert_eq!(String::from_utf8_lossy(&found.stdout), "");
     assert!(run.dir.join("nodes/db/journal.log").exists());
@@ -246,7 +243,7 @@ fn simple_agent_joins_a_worker_and_is_upgraded() {
     std::fs::write(&manifest, r#"[{"RepoTags":["docker.io/library/app:1"]}]"#).unwrap();
     let mut tar = std::process::Command::new("tar");
     assert!(tar.arg("-cf").arg(tarball).arg("-C").arg(bench.path()).arg("manifest.json").status().unwrap().success());
-    let run = bench.run("simple-agent", &["--from-step", "2"]);
+    let run = bench.run("simple-agent", &["--from-step", "2", "--timing", "scaled"]);
     assert_passed(&bench, &run, &["server-1", "agent-1"]);
 }
 

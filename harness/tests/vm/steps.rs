@@ -72,7 +72,9 @@ steps:
     for: Absent
     hold: 2s
   - include: rotate-certificates
+  - {run: ls /var/lib/rancher/k3s/server/tls-*/server-ca.key, on: servers}
   - include: rejoin
+  - {run: "! ls -d /var/lib/rancher/k3s/server/tls-*", on: servers}
 "#;
 
 /// Steps for two servers. One is lost, and the other continues as the cluster. Then the lost one returns with its disk,
@@ -95,7 +97,7 @@ steps:
   - k3s: join
     on: server-1
     token: $WRONG
-    expect: {failure: 401 Unauthorized}
+    expect: {failure: not authorized}
   - {k3s: restore, on: server-1, from: $OLD}
   - wait: cluster
   - {wait: configmap/before, for: Absent}
@@ -141,6 +143,11 @@ steps:
   - run: k3s ctr images ls -q
     on: all
     expect: {output: "docker.io/library/app:1"}
+  - run: grep -z CATTLE_ELECTION_RENEW_DEADLINE= /proc/$(systemctl show --value -p MainPID k3s-server)/environ
+  - {run: mkdir -p /var/lib/rancher/k3s/server/manifests, on: agent-1}
+  - {k3s: rotate-certificates, on: agent-1}
+  - run: cd /var/lib/rancher/k3s/agent && test -s client-kubelet.crt && test -s tls-*/client-kubelet.crt && ! cmp client-kubelet.crt tls-*/client-kubelet.crt
+    on: agent-1
   - run: k3s token create --ttl 1h
     save_as: TOKEN
   - k3s: snapshot
@@ -157,7 +164,7 @@ steps:
   - run: test "$HARNESS_NODES" = server-1
   - node: on
     on: agent-1
-  - run: test ! -e /var/lib/rancher/k3s/agent/client-kubelet.key && ! systemctl is-active k3s-agent
+  - run: cd /var/lib/rancher/k3s/agent && test ! -e client-kubelet.key && ! ls -d tls-* && ! systemctl is-active k3s-agent
     on: agent-1
   - k3s: restore
     from: $GOOD
