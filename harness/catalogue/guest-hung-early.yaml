@@ -2,8 +2,8 @@ id: GUEST-HUNG-EARLY
 kind: look-alike
 name: the guest's kernel hung before it had a console
 summary: >-
-  QEMU is running, but the guest has not read a disk or printed anything. Its kernel is incompatible with the CPU that QEMU
-  provides.
+  QEMU is running, but the guest has not read a disk or printed anything, and its CPUs stay in the same code. Its kernel is
+  probably incompatible with the CPU that QEMU provides.
 class: configuration
 attribution: environment
 signs:
@@ -19,7 +19,7 @@ rules:
   - name: no sign of life
     all: [[no-sign-of-life]]
     confidence: high
-    because: even a slow guest reads its disks much earlier than this
+    because: even a slow guest keeps reaching new code, and then reads its disks
 explains: [NOT-READY-YET]
 looks_like: [VM-NO-ANSWER, GUEST-PANIC]
 remedy:

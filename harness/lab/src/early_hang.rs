@@ -1,9 +1,11 @@
 //! Detects a guest that hangs before it can print anything.
 //!
 //! A kernel that hangs in its first second has no console yet. Seen from outside, it neither reads a disk nor writes to
-//! a console, whereas a working kernel reads its disks as soon as their drivers are loaded. The guest is watched until
-//! its init has unpacked the seed; after that, it may legitimately be idle.
+//! a console, whereas a working kernel reads its disks as soon as their drivers are loaded. Under nested KVM that can
+//! take a minute, so the vCPUs are watched too: those of a working kernel keep reaching new code, and those of a hung one
+//! do not. The guest is watched until its init has unpacked the seed; after that, it may legitimately be idle.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::fs;
 use std::time::{Duration, Instant};
@@ -22,6 +24,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 const SILENCE_MARGIN: Duration = Duration::from_secs(10);
 /// How often the guest is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Instructions within a block of this size count as the same code, so that a loop is soon known.
+const CODE_BLOCK_BYTES: u64 = 256;
 /// A console log larger than this shows that the guest is alive.
 const CONSOLE_MAX_BYTES: u64 = 1024 * 1024;
 
@@ -38,7 +42,7 @@ pub struct EarlyHang {
 impl fmt::Display for EarlyHang {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let silent_s = self.silent_for.as_secs();
-        write!(f, "no sign of life for {silent_s} s: no disk activity and no console output; ")?;
+        write!(f, "no sign of life for {silent_s} s: no disk activity, no console output and no new code; ")?;
         for (at, vcpu) in self.vcpus.iter().enumerate() {
             write!(f, "{}vCPU {at} {vcpu}", if at == 0 { "" } else { ", " })?;
         }
@@ -51,6 +55,8 @@ impl fmt::Display for EarlyHang {
 struct Signs {
     disk_operations: u64,
     console_bytes: u64,
+    /// In how many different blocks of code its vCPUs were found.
+    code_blocks: usize,
 }
 
 /// Waits until a booting guest has been silent for longer than a working one would be, on a host where guests are
@@ -64,11 +70,12 @@ async fn wait_for_hang(vm: &Vm, silence_max: Duration) -> EarlyHang {
     let Ok(threads) = VcpuThreads::of(vm).await else { return std::future::pending().await };
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut last = Signs::default();
+    // The set grows by at most one entry for each vCPU and poll, until the deadline of the boot.
+    let (mut last, mut code_seen) = (Signs::default(), HashSet::new());
     let (mut since, mut waited) = (Instant::now(), threads.waited());
     loop {
         tick.tick().await;
-        let Some(signs) = read_signs(vm).await else { return std::future::pending().await };
+        let Some(signs) = read_signs(vm, &mut code_seen).await else { return std::future::pending().await };
         let now = threads.waited();
         if signs != last {
             (last, since, waited) = (signs, Instant::now(), now);
@@ -91,11 +98,12 @@ fn longest_wait(before: &[Duration], now: &[Duration]) -> Duration {
 }
 
 /// The guest's signs of life so far; `None` once it has unpacked its seed, or if QEMU does not answer.
-async fn read_signs(vm: &Vm) -> Option<Signs> {
+async fn read_signs(vm: &Vm, code_seen: &mut HashSet<u64>) -> Option<Signs> {
     let disk_operations = vm.disk_operations().await.ok()?;
     let console = vm.spec().console_log.clone();
     let console_bytes = blocking(move || bytes_before_seed(&console)).await?;
-    Some(Signs { disk_operations, console_bytes })
+    code_seen.extend(vm.vcpu_states().await.ok()?.iter().map(|vcpu| vcpu.address / CODE_BLOCK_BYTES));
+    Some(Signs { disk_operations, console_bytes, code_blocks: code_seen.len() })
 }
 
 /// The size of the console log; `None` once it shows that the guest has unpacked its seed, or exceeds the size limit.
@@ -124,8 +132,8 @@ mod tests {
 
     /// Starts a guest that runs `code` as its kernel's setup code (see Linux, `Documentation/arch/x86/boot.rst`).
     async fn guest(dir: &Utf8Path, code: &[u8], supervisor: &Supervisor) -> Vm {
-        let mut kernel = vec![0_u8; 0x2000];
-        kernel[0x1f1] = 4;
+        let mut kernel = vec![0_u8; 0x4000];
+        kernel[0x1f1] = 16;
         kernel[0x1fe..0x206].copy_from_slice(b"\x55\xaa\xeb\x3eHdrS");
         kernel[0x206..0x208].copy_from_slice(&0x0200_u16.to_le_bytes());
         kernel[0x211] = 1;
@@ -195,6 +203,21 @@ mod tests {
         };
         timeout(Duration::from_secs(60), writes).await.unwrap();
         assert!(timeout(2 * TEST_SILENCE_MAX, wait_for_hang(&vm, TEST_SILENCE_MAX)).await.is_err());
+        assert!(supervisor.shutdown(Duration::from_secs(5)).await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_silent_guest_lives_while_it_reaches_new_code() {
+        let (_dir, dir) = temp();
+        let supervisor = Supervisor::new().unwrap();
+        // Each block waits for eight ticks of the timer, 0.44 s: `sti; mov cx, 8; l: hlt; loop l`, and then `nop`s.
+        let mut block = vec![0xfb, 0xb9, 8, 0, 0xf4, 0xe2, 0xfd];
+        block.resize(256, 0x90);
+        let code = [block.repeat(16), vec![0xeb, 0xfe]].concat();
+        let vm = guest(&dir, &code, &supervisor).await;
+        let hang = timeout(Duration::from_secs(120), wait_for_hang(&vm, TEST_SILENCE_MAX)).await.unwrap();
+        // The setup code starts at 0x200 in the kernel.
+        assert_eq!(hang.vcpus[0], VcpuState { address: 0x40 + 16 * 256, halted: false }, "given up before `jmp $`");
         assert!(supervisor.shutdown(Duration::from_secs(5)).await.is_empty());
     }
 
