@@ -9,12 +9,13 @@ signs:
   - name: qemu-refused
     meaning: fatal
     says: QEMU refused to run
-    anchors: ["qemu-system-", "Could not access KVM", "exceeds the maximum cpus supported", "exceeds max CPUs supported"]
-    pattern: 'qemu-system-\S+: (.*: )?([Cc]ould not|[Ff]ailed to|[Cc]annot|error: failed|invalid accelerator|unable to|CPU model .* requires KVM|.*not supported by this QEMU|.*[Cc]onnection refused)|Could not access KVM kernel module|Number of SMP (cpus|CPUs) requested \([0-9]+\) exceeds (the maximum cpus|max CPUs) supported by'
+    anchors: ["qemu-system-", "qemu-kvm: ", "Could not access KVM", "exceeds the maximum cpus supported", "exceeds max CPUs supported"]
+    pattern: 'qemu-(system-\S+|kvm): (.*: )?([Cc]ould not|[Ff]ailed to|[Cc]annot|error: failed|invalid accelerator|unable to|CPU model .* requires KVM|.*not supported by this QEMU|.*[Cc]onnection refused)|Could not access KVM kernel module|Number of SMP (cpus|CPUs) requested \([0-9]+\) exceeds (the maximum cpus|max CPUs) supported by'
     unless: 'warning:'
     examples:
       - 'qemu-system-x86_64: failed to initialize kvm: Permission denied'
       - 'Could not access KVM kernel module: No such file or directory'
+      - 'qemu-kvm: -drive file=root.qcow2: Could not open backing file'
       - 'qemu-system-x86_64: error: failed to set MSR 0x10a to 0x0'
       - 'Number of SMP cpus requested (1728) exceeds the maximum cpus supported by KVM (1024)'
     not_examples:
