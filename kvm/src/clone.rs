@@ -6,6 +6,9 @@
 //!
 //! This needs QEMU 8.2 or later. Earlier versions map a file only if they may write to it, and one QEMU could then change the RAM
 //! of all others.
+//!
+//! RAM in a file gets no huge pages, so the guest faults on every 4 KiB that it touches first. Under nested KVM, each fault goes
+//! through two hypervisors, and sharing is not worth that.
 
 use std::fs::{File, OpenOptions};
 use std::os::fd::AsRawFd as _;
@@ -16,7 +19,9 @@ use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
+use crate::accel::Accel;
 use crate::error::Error;
+use crate::host::has_cpu_flag;
 use crate::process::Supervisor;
 use crate::save_restore::{INCOMING, Ram, open_file};
 use crate::spec::{VmSpec, own_descriptor};
@@ -25,12 +30,17 @@ use crate::vm::Vm;
 /// The arguments with which QEMU prints the text for [`supports_clones`].
 pub const CLONES_PROBE: [&str; 2] = ["-object", "memory-backend-file,help"];
 
-/// Whether guests can be saved for clones here. `help` is what QEMU prints for [`CLONES_PROBE`].
+/// Whether guests under `accel` are to be saved for clones here. `help` is what QEMU prints for [`CLONES_PROBE`].
 #[must_use]
-pub fn supports_clones(help: &str) -> bool {
+pub fn supports_clones(help: &str, accel: Accel) -> bool {
     // `ulimit -f` also applies to memory files, and SIGXFSZ would kill this process.
     let files_have_no_limit = getrlimit(Resource::RLIMIT_FSIZE).is_ok_and(|(soft, _)| soft == RLIM_INFINITY);
-    files_have_no_limit && maps_read_only_ram(help)
+    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    files_have_no_limit && maps_read_only_ram(help) && !is_nested(accel, &cpuinfo)
+}
+
+fn is_nested(accel: Accel, cpuinfo: &str) -> bool {
+    accel == Accel::Kvm && has_cpu_flag(cpuinfo, "hypervisor")
 }
 
 fn maps_read_only_ram(help: &str) -> bool {
@@ -110,6 +120,13 @@ fn ram_options(spec: &VmSpec, file: &File, access: &str) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ram_is_not_shared_under_nested_kvm() {
+        let (vm, metal) = ("processor\t: 0\nflags\t\t: fpu hypervisor svm\n", "flags\t\t: fpu svm\n");
+        let cases = [(Accel::Kvm, vm), (Accel::Kvm, metal), (Accel::Tcg, vm)];
+        assert_eq!(cases.map(|(accel, cpuinfo)| is_nested(accel, cpuinfo)), [true, false, false]);
+    }
 
     #[test]
     fn a_qemu_supports_clones_if_it_can_map_a_read_only_file_as_ram() {

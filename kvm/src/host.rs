@@ -136,6 +136,12 @@ fn pressure_some_avg10(pressure: &str) -> Option<f64> {
     some.split_whitespace().find_map(|field| field.strip_prefix("avg10="))?.parse().ok()
 }
 
+/// Whether the text of `/proc/cpuinfo` lists this flag.
+pub(crate) fn has_cpu_flag(cpuinfo: &str, flag: &str) -> bool {
+    let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
+    flags.split_whitespace().any(|listed| listed == flag)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

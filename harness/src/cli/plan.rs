@@ -5,9 +5,10 @@ use kvm::{AccelChoice, Calibration};
 
 use crate::cli::common::run_options::Subject;
 use crate::cli::k3s::options_for;
-use crate::cli::{base, print, print_value, quarantine, runtime, usage};
+use crate::cli::run::load_scenario;
+use crate::cli::{print, print_value, quarantine, runtime, usage};
 use model::plan::{Inputs, Paths, plan};
-use model::scenario::{Scenario, Step, load};
+use model::scenario::{Scenario, Step};
 use record::error::CommandError;
 use record::exit::Blame;
 use runner::{check_variables, k3s_binary};
@@ -34,7 +35,7 @@ impl Args {
 }
 
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
-    let mut loaded = load(&args.scenario, &base()).map_err(|error| usage("failed to read the scenario", &error))?;
+    let mut loaded = load_scenario(&args.scenario)?;
     let (source, mut warnings) = args.subject.apply_to(&mut loaded)?;
     let scenario = &loaded.scenario;
     let recipe = args.subject.recipe(&loaded).map(drop);
@@ -54,7 +55,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
             break;
         }
     }
-    let calibration = calibration(args.subject.accel(), !args.no_measure)?;
+    let calibration = calibration(args.subject.accel(), !args.no_measure)?.unless_given(args.subject.slowdown);
     let inputs = Inputs {
         lab: "plan".to_owned(),
         warm: args.subject.warm(),

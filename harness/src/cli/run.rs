@@ -83,7 +83,7 @@ impl Args {
     /// Whether the local files for k3s, its images and every upgrade target are readable and suitable for guests. If
     /// not, a retry cannot help.
     pub(super) fn has_k3s(&self) -> bool {
-        let Ok(mut loaded) = load(&self.scenario, &base()) else { return false };
+        let Ok(mut loaded) = load_scenario(&self.scenario) else { return false };
         let Ok((source, _)) = self.subject.apply_to(&mut loaded) else { return false };
         let scenario = &mut loaded.scenario;
         let before_k3s = scenario.before_k3s.len();
@@ -174,6 +174,7 @@ fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result
         k3s,
         mirrors: subject.mirrors.registry_mirror.clone(),
         accel: subject.accel(),
+        slowdown: subject.slowdown,
         warm: subject.warm(),
         wait_for_host: host_wait.wait_for_host,
         keep: Keep::Always(LabFate::Gone),

@@ -177,6 +177,12 @@ impl Recorder {
         lock(&self.shared.restarts).all()
     }
 
+    /// Gives failures that may recover the time that they need in guests of this speed.
+    pub fn set_slowdown(&self, slowdown: f64) {
+        let mut classifier = lock(&self.shared.classifier);
+        *classifier = classifier.clone().with_slowdown(slowdown);
+    }
+
     /// Waits for a text in the journals from now on: of one node, or of all.
     #[must_use]
     pub fn listen_for(&self, node: Option<&str>, text: &str) -> Arc<AwaitedMessage> {

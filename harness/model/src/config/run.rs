@@ -16,8 +16,8 @@ use crate::config::Wait;
 /// Anything with a wider effect must come from the command line or the environment.
 ///
 /// `k3s_base_url` is not among them: it names a server that the host connects to, and whose k3s it trusts.
-pub const DECIDED_BY_CHECKOUT: [&str; 8] =
-    ["k3s", "airgap_images", "image", "timing", "lean", "accel", "warm", "wait_for_host"];
+pub const DECIDED_BY_CHECKOUT: [&str; 9] =
+    ["k3s", "airgap_images", "image", "timing", "lean", "accel", "slowdown", "warm", "wait_for_host"];
 
 /// Default options for `harness run`, `detect` and `plan`, as if given on every command line. Each has a command-line
 /// option of the same name and an environment variable (`HARNESS_ACCEL` for `accel`). The variable overrides this file,
@@ -51,6 +51,9 @@ pub struct RunConfig {
     /// How guests are run. `kvm` fails if KVM is not usable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accel: Option<AccelChoice>,
+    /// How many times slower guests run than on hardware, from 1 to 20, in place of the measured figure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub slowdown: Option<f64>,
     /// Whether runs resume machines frozen by earlier runs: a formed cluster (`true`), or just `booted` machines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warm: Option<WarmStart>,
@@ -70,7 +73,8 @@ impl RunConfig {
     /// and its value.
     #[must_use]
     pub fn options(&self) -> Vec<(&'static str, String)> {
-        let Self { k3s, k3s_base_url: _, airgap_images, image, timing, lean, accel, warm, wait_for_host } = self;
+        let Self { k3s, k3s_base_url: _, airgap_images, image, timing, lean, accel, slowdown, warm, wait_for_host } =
+            self;
         let all = [
             ("k3s", k3s.as_ref().map(ToString::to_string)),
             ("airgap_images", airgap_images.as_ref().map(ToString::to_string)),
@@ -78,6 +82,7 @@ impl RunConfig {
             ("timing", timing.as_ref().map(ToString::to_string)),
             ("lean", lean.as_ref().map(ToString::to_string)),
             ("accel", accel.as_ref().map(ToString::to_string)),
+            ("slowdown", slowdown.as_ref().map(ToString::to_string)),
             ("warm", warm.as_ref().map(ToString::to_string)),
             ("wait_for_host", wait_for_host.as_ref().map(ToString::to_string)),
         ];
@@ -107,6 +112,9 @@ impl RunConfig {
         }
         if let Some(image) = self.image.as_ref().filter(|image| !is_name(image)) {
             return Err(at("image", format!("invalid name {image:?}")).expected(NAME));
+        }
+        if let Some(slowdown) = self.slowdown {
+            kvm::calibrate::check_slowdown(slowdown).map_err(|why| at("slowdown", why))?;
         }
         if let Some(url) = &self.k3s_base_url {
             let at = |why: String| at("k3s_base_url", why);

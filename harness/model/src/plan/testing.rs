@@ -25,6 +25,7 @@ pub fn inputs() -> Inputs {
         calibration: Calibration {
             accel: Accel::Tcg,
             iterations_per_s: 3.0e8,
+            overheads: None,
             slowdown: 9.8,
             own_slowdown: 9.8,
             measured: true,

@@ -4,6 +4,7 @@ pub(crate) mod changes;
 mod members;
 mod progress;
 pub(crate) mod registries;
+mod slowdown;
 pub(crate) mod ssh_keys;
 
 use std::future::Future;
@@ -70,8 +71,8 @@ pub(crate) struct Context {
     pub(crate) guard: Guard,
     pub(crate) record: RunDir,
     pub(crate) recorder: Recorder,
-    /// How much slower guests are than on the reference host. Scales the timeouts of single guest commands.
-    pub(crate) slowdown: f64,
+    /// How many times slower guests have turned out to be than the plan says.
+    correction: Mutex<f64>,
     /// The registry mirror; `None` if the plan lists no registry, or another process owns the lab.
     pub(crate) mirror: Option<LabMirror>,
     /// Which nodes are in the cluster.
@@ -105,7 +106,6 @@ pub(crate) struct PhaseStart {
 impl Context {
     #[must_use]
     pub(crate) fn new(plan: Plan, sink: EventSink, guard: Guard, record: RunDir, recorder: Recorder) -> Self {
-        let slowdown = plan.host.slowdown;
         let members = Mutex::new(plan.formed());
         Self {
             plan,
@@ -113,7 +113,7 @@ impl Context {
             guard,
             record,
             recorder,
-            slowdown,
+            correction: Mutex::new(1.0),
             mirror: None,
             members,
             records: Records::default(),
@@ -130,13 +130,13 @@ impl Context {
             .iter()
             .find(|planned| planned.phase == phase)
             .map_or(60_000, |planned| planned.deadline_ms);
-        Duration::from_millis(ms)
+        self.corrected(ms)
     }
 
     /// A limit for one command in a guest, scaled by the host's speed.
     #[must_use]
     pub(crate) fn limit(&self, on_reference: Duration) -> Duration {
-        on_reference.mul_f64(self.slowdown)
+        on_reference.mul_f64(self.slowdown())
     }
 
     /// Runs a phase, or a node's part of one: announces it, races it against the alarm and its deadline, and

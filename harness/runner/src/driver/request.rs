@@ -33,6 +33,8 @@ pub struct RunRequest {
     /// The user's own mirrors of container registries.
     pub mirrors: Vec<RegistryMirror>,
     pub accel: AccelChoice,
+    /// The slowdown of guests that the user has given, in place of the measured one.
+    pub slowdown: Option<f64>,
     /// The frozen state that the run may resume from. If there is none, the run freezes its own VMs for later runs.
     pub warm: WarmStart,
     /// How long to wait for other labs to free capacity.

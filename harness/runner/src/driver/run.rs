@@ -133,7 +133,7 @@ async fn measure_and_plan(
         k3s: k3s.label.clone(),
         properties: k3s.properties,
         host: kvm::host_facts(),
-        calibration: calibration.map_err(|error| calibration_error(&error))?,
+        calibration: calibration.map_err(|error| calibration_error(&error))?.unless_given(request.slowdown),
         paths: Paths { disks: dirs.disks().to_owned(), sockets: dirs.sockets().to_owned(), root, kernel, initrd },
     };
     let scenario = &request.loaded.scenario;

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use camino::Utf8Path;
 use futures::future::try_join_all;
@@ -303,6 +303,7 @@ async fn boot_one(
     events: SshEventSink,
 ) -> Result<Guest, Failure> {
     cx.phase(Phase::Boot, Some(&node.name), "the guest to accept SSH connections with the expected host key", async {
+        let began = Instant::now();
         let port = list(cx, node, vm, seeds).await?;
         let seed = seeds.node(&node.name)?;
         let key_error = |error: GuestError| Failure::from_error(Blame::Harness, "failed to read an SSH key", &error);
@@ -312,7 +313,7 @@ async fn boot_one(
             user: USER.to_owned(),
             host_key: seed.host_key.public().map_err(key_error)?,
             identity: Arc::new(seeds.client_key.private().map_err(key_error)?),
-            slowdown: cx.slowdown,
+            slowdown: cx.slowdown(),
             events,
         };
         // Times out just before the phase's deadline, because this error reports the number of attempts and their
@@ -324,7 +325,7 @@ async fn boot_one(
             connected = Guest::connect_with_signals(target, limit, &seen) => connected,
             never = watch_from_outside(vm, &node.mgmt.interface, &seen) => match never {},
             // A resumed guest booted long ago. It may be idle, which would look like a hang.
-            hang = hangs_early(vm, cx.slowdown), if resumed.is_none() => {
+            hang = hangs_early(vm, cx.slowdown()), if resumed.is_none() => {
                 return Err(hung_early(cx, node, &hang).await);
             }
         };
@@ -333,7 +334,10 @@ async fn boot_one(
                 let behind = warm_start::prepare_resumed_guest(cx, warm, &guest).await?;
                 Ok(PhaseResult::new(guest, format!("reachable over SSH; clock corrected (was {behind:.1} s behind)")))
             }
-            Ok(guest) => Ok(PhaseResult::new(guest, "reachable over SSH")),
+            Ok(guest) => {
+                cx.observe_boot(&node.name, began.elapsed());
+                Ok(PhaseResult::new(with_slowdown(guest, cx.slowdown()).await, "reachable over SSH"))
+            }
             Err(error) => Err(match &error {
                 GuestError::HostKeyMismatch { offered, .. } => match seeds.owner_of(offered) {
                     Some(other) => wrong_node_failure(&node.name, other),
@@ -349,6 +353,16 @@ async fn boot_one(
         }
     })
     .await
+}
+
+/// The same guest, with the time limits of its connection scaled by this slowdown.
+async fn with_slowdown(guest: Guest, slowdown: f64) -> Guest {
+    if slowdown <= guest.target().slowdown {
+        return guest;
+    }
+    let target = SshTarget { slowdown, ..guest.target().clone() };
+    guest.disconnect().await;
+    Guest::unconnected(target)
 }
 
 /// Notifies the connection attempts, through `seen`, when QEMU shows that the guest's network is up and that it has
@@ -392,8 +406,8 @@ async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure 
         failure.because(format!("last console output:\n{}", last_lines.join("\n")))
     };
     failure.hint(
-        "this QEMU and this guest kernel are incompatible; try another version of either (`harness doctor` shows \
-             the QEMU version)",
+        "this QEMU and this guest kernel may be incompatible; try another version of either, or a higher --slowdown if \
+         this machine is very slow",
     )
 }
 

@@ -40,7 +40,7 @@ pub(super) async fn part(
     waits_for: &str,
     work: impl Future<Output = Outcome>,
 ) -> Result<(), Failure> {
-    let (guard, deadline) = (step.guard.after_failure(), Duration::from_millis(step.plan.deadline_ms));
+    let (guard, deadline) = (step.guard.after_failure(), step.deadline());
     let limits = Limits { guard: &guard, deadline, grace: step.limit(AFTER_DEADLINE), tests: Some(&step.tests) };
     step.steps.cx.part(super::part(step.plan, node), limits, waits_for, work).await
 }
@@ -51,7 +51,7 @@ pub(super) async fn until_deadline<T>(
     waits_for: &str,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    step.guard.race(waits_for, Duration::from_millis(step.plan.deadline_ms), work).await
+    step.guard.race(waits_for, step.deadline(), work).await
 }
 
 /// Copies the guest's files that match the patterns. Returns a suffix for the step's note.

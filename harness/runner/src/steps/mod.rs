@@ -233,8 +233,13 @@ fn part(plan: &StepPlan, node: Option<&str>) -> Part {
 
 impl<'a> CurrentStep<'a> {
     fn new(steps: &'a Steps<'a>, plan: &'a StepPlan, guard: Guard) -> Self {
-        let until = Instant::now() + Duration::from_millis(plan.deadline_ms);
+        let until = Instant::now() + steps.cx.corrected(plan.deadline_ms);
         Self { steps, plan, guard, until, tests: Mutex::default(), printed: Mutex::default() }
+    }
+
+    /// How long each part of this step may take.
+    fn deadline(&self) -> Duration {
+        self.steps.cx.corrected(self.plan.deadline_ms)
     }
 
     /// Returns a copy of this step for undoing its changes, which runs even after a failure.
@@ -303,12 +308,8 @@ impl<'a> CurrentStep<'a> {
         waits_for: String,
         work: impl Future<Output = Outcome>,
     ) -> Result<(), Failure> {
-        let limits = Limits {
-            guard: &self.guard,
-            deadline: Duration::from_millis(self.plan.deadline_ms),
-            grace: Duration::ZERO,
-            tests: Some(&self.tests),
-        };
+        let limits =
+            Limits { guard: &self.guard, deadline: self.deadline(), grace: Duration::ZERO, tests: Some(&self.tests) };
         self.steps.cx.part(part(self.plan, node), limits, waits_for, work).await
     }
 

@@ -259,7 +259,7 @@ async fn set_links(step: &CurrentStep<'_>, nics: &[String], up: bool) -> Result<
         Ok(PhaseResult::new((), format!("{cables} {state}")))
     };
     // The step's own deadline is that of the steps under `during`, which may be shorter than this wait.
-    let (deadline, grace) = (Duration::from_millis(step.plan.deadline_ms), step.limit(NOTICE_TIMEOUT));
+    let (deadline, grace) = (step.deadline(), step.limit(NOTICE_TIMEOUT));
     let limits = Limits { guard: &step.guard, deadline, grace, tests: None };
     step.steps.cx.part(part(step.plan, None), limits, format!("{cables} to be {state}"), work).await
 }

@@ -146,9 +146,9 @@ async fn version(tools: &OwnedTools) -> Result<String, Failure> {
     Ok(ask_qemu(tools, "version", &["--version"]).await?.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Whether this host's QEMU can start clones, which share their RAM.
-pub(crate) async fn qemu_supports_clones(tools: &OwnedTools) -> Result<bool, Failure> {
-    Ok(kvm::supports_clones(&ask_qemu(tools, "options", &kvm::CLONES_PROBE).await?))
+/// Whether this host's QEMU can start clones of the plan's VMs, which share their RAM.
+pub(crate) async fn qemu_supports_clones(plan: &Plan, tools: &OwnedTools) -> Result<bool, Failure> {
+    Ok(kvm::supports_clones(&ask_qemu(tools, "options", &kvm::CLONES_PROBE).await?, plan.host.accel))
 }
 
 /// What QEMU prints for these arguments. `topic` names it in messages.

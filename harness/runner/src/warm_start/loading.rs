@@ -61,7 +61,7 @@ pub(crate) async fn load_or_give_up(
         let rejected = warm.frozen().map(|frozen| frozen.created().to_owned());
         // This releases the lease, so the last of several runs that were rejected at once can remove the VMs.
         warm.machines =
-            Machines::New(NewMachines { name, fit, cloneable: qemu_supports_clones(tools).await?, rejected });
+            Machines::New(NewMachines { name, fit, cloneable: qemu_supports_clones(&cx.plan, tools).await?, rejected });
         let files = cx.plan.nodes.iter().flat_map(files_of_attempt).collect();
         blocking(move || remove_all(files)).await?;
         let note = match blocking(move || store.discard_cluster(&id, None)).await {

@@ -116,7 +116,12 @@ impl Warm {
                     (Machines::Frozen(cluster), keys, note)
                 }
                 Err(why) => {
-                    let new = NewMachines { name, fit, cloneable: qemu_supports_clones(tools).await?, rejected: None };
+                    let new = NewMachines {
+                        name,
+                        fit,
+                        cloneable: qemu_supports_clones(&cx.plan, tools).await?,
+                        rejected: None,
+                    };
                     (
                         Machines::New(new),
                         Keys::new(&cx.plan)?,

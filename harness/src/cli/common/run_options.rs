@@ -34,10 +34,18 @@ pub(in crate::cli) struct Subject {
     /// The accelerator for guests; `auto` checks whether KVM is usable and reports the result [default: auto]
     #[arg(long, value_name = "auto|kvm|tcg", env = "HARNESS_ACCEL")]
     accel: Option<AccelChoice>,
+    /// How many times slower guests run than on hardware, from 1 to 20; deadlines and k3s's timeouts follow it [default:
+    /// measured]
+    #[arg(long, value_name = "N", value_parser = slowdown, env = "HARNESS_SLOWDOWN")]
+    pub(in crate::cli) slowdown: Option<f64>,
     /// Resume a cluster or booted machines frozen by an earlier run; if none match, freeze new ones [default:
     /// false]
     #[arg(long, value_name = "true|booted|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", env = "HARNESS_WARM")]
     warm: Option<WarmStart>,
+}
+
+fn slowdown(text: &str) -> Result<f64, String> {
+    kvm::calibrate::check_slowdown(text.parse().unwrap_or(f64::NAN))
 }
 
 /// Where container images come from.
@@ -123,6 +131,7 @@ impl Subject {
         argv.extend(self.mirrors.registry_mirror.iter().map(|mirror| format!("--registry-mirror={mirror}")));
         argv.extend(self.image.as_ref().map(|image| format!("--image={image}")));
         argv.extend(self.tuning.argv());
+        argv.extend(self.slowdown.map(|slowdown| format!("--slowdown={slowdown}")));
         argv.extend(self.warm.map(|warm| format!("--warm={warm}")));
         argv
     }

@@ -1,10 +1,10 @@
 //! Measures how fast guest code runs on this host, by timing a small guest. A lab's deadlines are scaled by the result.
 //!
-//! The guest is a dedicated 64 KiB firmware image (`-bios`), so that nothing else runs. It loops over a
-//! read-modify-write of memory, a call, a return and a conditional jump in 16-bit real mode, then writes to QEMU's
-//! `isa-debug-exit` port. Unlike a plain counter, this mix exercises what makes translated code slow (address lookups,
-//! indirect jumps). Two runs with different counts are timed from process start to exit, so that their difference is
-//! the loop alone.
+//! Each guest repeats one kind of work, and is timed from QEMU's start to its exit. The time of a guest that does nothing is
+//! subtracted. Under nested KVM, plain code runs as fast as on hardware, but leaving the guest and touching new memory cost
+//! many times as much. So under KVM these are timed too, and weighted by how often a boot does each.
+
+mod firmware;
 
 use std::fs::File;
 use std::io::Write as _;
@@ -17,10 +17,12 @@ use tokio::time::timeout;
 
 use crate::accel::{Accel, AccelChoice, AccelReport};
 use crate::error::Error;
+use crate::host::has_cpu_flag;
 use crate::process::{CommandSpec, Handed, Supervisor};
 use crate::spec::{PANIC_ACTION, QEMU, SANDBOX, own_descriptor};
 use crate::sys::time_stamp;
 use crate::vm::unfit_qemu;
+use firmware::{DONE_STATUS, Work};
 
 /// Iterations a second of the same four instructions run natively, which is what hardware virtualisation does with a guest's: 355 million at best in five runs of 200 million, as 64-bit
 /// code, on a shared Intel Xeon at 2.6 GHz.
@@ -32,10 +34,18 @@ pub const REFERENCE_ITERATIONS_PER_S: f64 = 350e6;
 /// Iterations a second of the same loop under TCG (QEMU 7.2) on the same host: 72 to 99 million in three runs.
 const TCG_TYPICAL_ITERATIONS_PER_S: f64 = 90e6;
 
-/// The value that the guest writes to the exit port. QEMU then exits with `2 * value + 1` (QEMU,
-/// `hw/misc/debugexit.c`).
-const DONE: u8 = 0x2a;
-const DONE_STATUS: i32 = 2 * DONE as i32 + 1;
+/// The cost of exits and first touches on hardware. These are estimates, on the slow side; they were not measured.
+const REFERENCE_OVERHEADS: Overheads = Overheads { exit_us: 5.0, first_touch_us: 2.0 };
+
+/// What a boot of the shipped image consists of on hardware: seconds of guest code (an estimate), and exits and pages as KVM
+/// counted them.
+const BOOT_CODE_S: f64 = 1.5;
+const BOOT_EXITS: f64 = 53_000.0;
+const BOOT_PAGES: f64 = 34_000.0;
+
+/// How many exits and first touches are timed. Either takes some hundredths of a second on hardware.
+const TIMED_EXITS: u32 = 8_000;
+const TIMED_PAGES: u32 = 16_384;
 
 /// Up to this slowdown a guest under KVM counts as running on hardware: there are no warnings, and k3s keeps its
 /// default timeouts.
@@ -47,9 +57,6 @@ pub const SLOWDOWN_MAX: f64 = 20.0;
 /// How long one run may take.
 const RUN_MAX: Duration = Duration::from_secs(10);
 
-/// The smallest firmware that QEMU's PC machines accept.
-const FIRMWARE_BYTES: usize = 64 * 1024;
-
 /// The speed of a guest on one virtual CPU.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Calibration {
@@ -57,8 +64,11 @@ pub struct Calibration {
     pub accel: Accel,
     /// Loop iterations a second.
     pub iterations_per_s: f64,
-    /// How many times slower than [`REFERENCE_ITERATIONS_PER_S`], from 1 to [`SLOWDOWN_MAX`]. Callers can scale a
-    /// timeout by it without clamping.
+    /// `None` unless they were measured under KVM.
+    #[serde(default)]
+    pub overheads: Option<Overheads>,
+    /// How many times slower than on hardware, from 1 to [`SLOWDOWN_MAX`]. Callers can scale a timeout by it without
+    /// clamping.
     pub slowdown: f64,
     /// The slowdown without the time that the guest waited for a core, so independent of other load on the host.
     #[serde(default = "hardware")]
@@ -68,6 +78,28 @@ pub struct Calibration {
     /// Frequency of the host's time stamp counter, which emulated guests see, too. `None` under KVM, or if the
     /// frequency varies or could not be measured.
     pub tsc_khz: Option<u32>,
+}
+
+/// What virtualisation adds to a guest's own code.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Overheads {
+    /// Microseconds for an exit to QEMU and back.
+    pub exit_us: f64,
+    /// Microseconds for the first write to 4 KiB of RAM.
+    pub first_touch_us: f64,
+}
+
+impl Overheads {
+    /// The seconds of a boot with these overheads, if guest code runs `code` times slower than on hardware.
+    fn boot_s(self, code: f64) -> f64 {
+        BOOT_CODE_S * code + (BOOT_EXITS * self.exit_us + BOOT_PAGES * self.first_touch_us) / 1e6
+    }
+}
+
+/// Checks a slowdown that the user has given.
+pub fn check_slowdown(slowdown: f64) -> Result<f64, String> {
+    let is_valid = (1.0..=SLOWDOWN_MAX).contains(&slowdown);
+    is_valid.then_some(slowdown).ok_or_else(|| format!("expected a number from 1 to {SLOWDOWN_MAX}"))
 }
 
 impl Calibration {
@@ -81,14 +113,23 @@ impl Calibration {
         Self::new(accel, iterations_per_s, false)
     }
 
+    /// Replaces the slowdown by the one that the user has given, if any.
+    #[must_use]
+    pub fn unless_given(self, given: Option<f64>) -> Self {
+        given.map_or(self, |slowdown| Self { slowdown, own_slowdown: slowdown, measured: false, ..self })
+    }
+
     fn new(accel: Accel, iterations_per_s: f64, measured: bool) -> Self {
-        let slowdown = slowdown(iterations_per_s);
-        Self { accel, iterations_per_s, slowdown, own_slowdown: slowdown, measured, tsc_khz: None }
+        let slowdown = slowdown(iterations_per_s, None);
+        Self { accel, iterations_per_s, overheads: None, slowdown, own_slowdown: slowdown, measured, tsc_khz: None }
     }
 }
 
-fn slowdown(iterations_per_s: f64) -> f64 {
-    (REFERENCE_ITERATIONS_PER_S / iterations_per_s).clamp(1.0, SLOWDOWN_MAX)
+/// How much slower than on hardware guest code runs, or a boot, whichever is worse.
+fn slowdown(iterations_per_s: f64, overheads: Option<Overheads>) -> f64 {
+    let code = (REFERENCE_ITERATIONS_PER_S / iterations_per_s).max(1.0);
+    let boot = overheads.map_or(1.0, |overheads| overheads.boot_s(code) / REFERENCE_OVERHEADS.boot_s(1.0));
+    code.max(boot).min(SLOWDOWN_MAX)
 }
 
 /// The default of [`Calibration::own_slowdown`], for calibrations stored before that field existed.
@@ -107,7 +148,8 @@ pub async fn measure(report: AccelReport, supervisor: &Supervisor) -> (AccelRepo
     }
 }
 
-/// Measures the speed of guests, in about a fifth of a second: by two runs of QEMU, or three if QEMU first had to be read from the disk.
+/// Measures the speed of guests, in a few tenths of a second: by two runs of QEMU, two more under KVM, and one more if QEMU first
+/// had to be read from the disk.
 ///
 /// # Errors
 /// [`Error::Calibration`] if the guest did not complete its loop, or any error from starting QEMU.
@@ -120,28 +162,41 @@ pub async fn calibrate(accel: Accel, supervisor: &Supervisor) -> Result<Calibrat
     };
     let few = 1;
     let begin = if accel == Accel::Tcg && has_steady_tsc() { Moment::now() } else { None };
-    let mut start_up = run(accel, few, supervisor).await?;
-    let full_run = run(accel, many, supervisor).await?;
+    let mut start_up = run(accel, Work::Loop(few), supervisor).await?;
+    let full_run = run(accel, Work::Loop(many), supervisor).await?;
     // The first start may include reading QEMU from the disk. Subtracting such a start would make a slow guest look
     // fast, so it is measured again.
     if full_run.elapsed < start_up.elapsed * 5 / 3 {
-        let again = run(accel, few, supervisor).await?;
+        let again = run(accel, Work::Loop(few), supervisor).await?;
         start_up = if again.elapsed < start_up.elapsed { again } else { start_up };
     }
-    let looped = full_run.beyond(start_up);
     let tsc_khz = begin.and_then(|begin| Moment::now()?.khz_since(&begin));
-    let speed = |took: Duration| f64::from(many - few) / took.as_secs_f64();
-    let own_slowdown = slowdown(speed(full_run.cpu_beyond(start_up)));
-    Ok(Calibration { tsc_khz, own_slowdown, ..Calibration::new(accel, speed(looped), true) })
+    let overhead_runs = match accel {
+        Accel::Kvm => {
+            let exits = run(accel, Work::Exits(TIMED_EXITS), supervisor).await?;
+            Some((exits, run(accel, Work::FirstTouches(TIMED_PAGES), supervisor).await?))
+        }
+        Accel::Tcg => None,
+    };
+    let figures = |beyond: fn(RunTime, RunTime) -> Duration| {
+        let each_s = |run: RunTime, count: u32| beyond(run, start_up).as_secs_f64() / f64::from(count);
+        let overheads = overhead_runs.map(|(exits, touches)| Overheads {
+            exit_us: each_s(exits, TIMED_EXITS) * 1e6,
+            first_touch_us: each_s(touches, TIMED_PAGES) * 1e6,
+        });
+        (1.0 / each_s(full_run, many - few), overheads)
+    };
+    let ((iterations_per_s, overheads), own) = (figures(RunTime::beyond), figures(RunTime::cpu_beyond));
+    let (slowdown, own_slowdown) = (slowdown(iterations_per_s, overheads), slowdown(own.0, own.1));
+    Ok(Calibration { accel, iterations_per_s, overheads, slowdown, own_slowdown, measured: true, tsc_khz })
 }
 
 /// Whether the frequency of the host's time stamp counter does not vary.
 fn has_steady_tsc() -> bool {
     let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let flags = cpuinfo.lines().find(|line| line.starts_with("flags")).unwrap_or_default();
     // A guest has `tsc_known_freq` if its hypervisor reports the frequency (Linux,
     // `arch/x86/include/asm/cpufeatures.h`).
-    flags.split_whitespace().any(|flag| matches!(flag, "constant_tsc" | "tsc_known_freq"))
+    has_cpu_flag(&cpuinfo, "constant_tsc") || has_cpu_flag(&cpuinfo, "tsc_known_freq")
 }
 
 /// A moment by the host's clock and by its time stamp counter.
@@ -193,17 +248,17 @@ impl RunTime {
     }
 }
 
-async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<RunTime, Error> {
+async fn run(accel: Accel, work: Work, supervisor: &Supervisor) -> Result<RunTime, Error> {
     let failed = |what: String| Error::Calibration { accel, what };
     // The firmware is in memory, so that no file can be left behind. QEMU is handed its descriptor.
     let memory = memfd_create("harness-calibrate", MFdFlags::MFD_CLOEXEC)
         .map_err(|error| failed(format!("failed to create the firmware file: {error}")))?;
     let mut memory = File::from(memory);
     memory
-        .write_all(&firmware(iterations))
+        .write_all(&work.firmware())
         .map_err(|error| failed(format!("failed to write the firmware file: {error}")))?;
     let path = own_descriptor(memory.as_raw_fd());
-    let accel_option = accel.to_string();
+    let (accel_option, memory_option) = (accel.to_string(), format!("{}M", work.memory_mib()));
     let command = CommandSpec::new("qemu calibration", QEMU).args([
         "-sandbox",
         SANDBOX,
@@ -218,7 +273,7 @@ async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<R
         "-cpu",
         accel.cpu_model(),
         "-m",
-        "16M",
+        &memory_option,
         "-bios",
         &path,
         "-device",
@@ -232,10 +287,7 @@ async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<R
         supervisor.spawn_confined(command, Handed { fds: vec![memory.into()], kvm: accel == Accel::Kvm }).await?;
     let Ok(exit) = timeout(RUN_MAX, process.exited()).await else {
         process.terminate(Duration::ZERO).await?;
-        return Err(failed(format!(
-            "a guest loop of {iterations} iterations did not finish within {} ms",
-            RUN_MAX.as_millis()
-        )));
+        return Err(failed(format!("a guest loop did not finish within {} ms", RUN_MAX.as_millis())));
     };
     let elapsed = begin.elapsed();
     if exit.code == Some(DONE_STATUS) {
@@ -245,34 +297,6 @@ async fn run(accel: Accel, iterations: u32, supervisor: &Supervisor) -> Result<R
         return Err(error);
     }
     Err(failed(format!("QEMU {exit} (expected exit status {DONE_STATUS}): {}", process.stderr_tail().trim())))
-}
-
-/// The firmware: the code at the image's start, and at the reset vector, 16 bytes before its end, a jump there.
-fn firmware(iterations: u32) -> Vec<u8> {
-    let [a, b, c, d] = iterations.to_le_bytes();
-    #[rustfmt::skip]
-    let code = [
-        0x31, 0xc0,                   // 00     xor ax, ax
-        0x8e, 0xd8,                   // 02     mov ds, ax
-        0x8e, 0xd0,                   // 04     mov ss, ax
-        0xbc, 0x00, 0x70,             // 06     mov sp, 0x7000
-        0xbf, 0x00, 0x05,             // 09     mov di, 0x500
-        0x66, 0xb9, a, b, c, d,       // 0c     mov ecx, iterations
-        0xff, 0x05,                   // 12 l:  inc word [di]
-        0xe8, 0x0a, 0x00,             // 14     call f
-        0x66, 0x49,                   // 17     dec ecx
-        0x75, 0xf7,                   // 19     jnz l
-        0xb0, DONE,                   // 1b     mov al, DONE
-        0xe6, 0xf4,                   // 1d     out 0xf4, al
-        0xeb, 0xfe,                   // 1f     jmp $
-        0xc3,                         // 21 f:  ret
-    ];
-    let mut image = vec![0xf4; FIRMWARE_BYTES];
-    image[..code.len()].copy_from_slice(&code);
-    // jmp far to f000:0000, where the image is, too. After a near jump, the code segment would be one that real mode cannot have, and
-    // which a KVM without "unrestricted guest" emulates instruction by instruction.
-    image[FIRMWARE_BYTES - 16..FIRMWARE_BYTES - 11].copy_from_slice(&[0xea, 0x00, 0x00, 0x00, 0xf0]);
-    image
 }
 
 #[cfg(test)]
@@ -315,16 +339,33 @@ mod tests {
     }
 
     #[test]
-    fn the_firmware_holds_the_count_and_ends_at_the_reset_vector() {
-        let image = firmware(0x0403_0201);
-        assert_eq!(image.len(), FIRMWARE_BYTES);
-        assert_eq!(image[0x0e..0x12], [1, 2, 3, 4]);
-        let jump = &image[FIRMWARE_BYTES - 15..FIRMWARE_BYTES - 11];
-        assert_eq!(jump, [0, 0, 0, 0xf0], "the jump leads to the image's first byte, by offset and segment");
-        // Both jumps of the loop are relative to the instruction after them.
-        let call = 0x17 + usize::from(u16::from_le_bytes([image[0x15], image[0x16]]));
-        assert_eq!((image[0x14], image[call]), (0xe8, 0xc3), "the call leads to the `ret`");
-        let back = 0x1b_usize.strict_add_signed(isize::from(i8::from_le_bytes([image[0x1a]])));
-        assert_eq!((image[0x19], &image[back..back + 2]), (0x75, &[0xff, 0x05][..]), "the loop begins with the `inc`");
+    fn nested_kvm_is_slow_although_its_loop_is_not() {
+        let with =
+            |exit_us, first_touch_us| slowdown(REFERENCE_ITERATIONS_PER_S, Some(Overheads { exit_us, first_touch_us }));
+        assert!((with(5.0, 2.0) - 1.0).abs() < 1e-9);
+        assert!((with(1.0, 0.1) - 1.0).abs() < 1e-9, "faster than the reference");
+        assert!(with(40.0, 2.0) > 2.0, "costly exits");
+        assert!(with(5.0, 150.0) > SLOWDOWN_FINE, "no huge pages");
+        let slow_code = slowdown(REFERENCE_ITERATIONS_PER_S / 8.0, Some(REFERENCE_OVERHEADS));
+        assert!((slow_code - 8.0).abs() < 1e-9, "cheap exits do not make up for slow code");
+    }
+
+    #[test]
+    fn a_given_slowdown_replaces_the_measured_one() {
+        let measured = Calibration { tsc_khz: Some(2_600_000), ..Calibration::new(Accel::Tcg, 35e6, true) };
+        assert_eq!(measured.unless_given(None), measured);
+        let expected = Calibration { slowdown: 2.5, own_slowdown: 2.5, measured: false, ..measured };
+        assert_eq!(measured.unless_given(Some(2.5)), expected);
+        for refused in [0.9, 20.1, f64::NAN] {
+            assert_eq!(check_slowdown(refused), Err("expected a number from 1 to 20".to_owned()));
+        }
+    }
+
+    #[tokio::test]
+    async fn every_kind_of_work_runs_to_its_end() {
+        let supervisor = Supervisor::new().unwrap();
+        for work in [Work::Loop(1000), Work::Exits(TIMED_EXITS), Work::FirstTouches(TIMED_PAGES)] {
+            assert!(run(Accel::Tcg, work, &supervisor).await.is_ok(), "{work:?}");
+        }
     }
 }
