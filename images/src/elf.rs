@@ -20,6 +20,12 @@ impl Machine {
     pub const X86_64: Self = Self(62);
     /// `EM_AARCH64`.
     pub const AARCH64: Self = Self(183);
+    /// `EM_386`.
+    pub(crate) const X86: Self = Self(3);
+    /// `EM_ARM`.
+    pub(crate) const ARM: Self = Self(40);
+    /// `EM_RISCV`.
+    pub(crate) const RISCV: Self = Self(243);
 
     /// The machine this program runs on, which is the one its guests have.
     pub fn host() -> Option<Self> {
@@ -88,7 +94,7 @@ pub fn check_for_guest(path: &Utf8Path) -> Result<(), ElfError> {
     check(path, expected)
 }
 
-fn parse(header: &[u8]) -> Result<Machine, String> {
+pub(crate) fn parse(header: &[u8]) -> Result<Machine, String> {
     if header.is_empty() {
         return Err("the file is empty".to_owned());
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use camino::{Utf8Path, Utf8PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
+use crate::disk::Disk;
 use crate::error::Error;
 use crate::file_system;
 use crate::lock::{self, Held};
@@ -105,6 +106,7 @@ pub struct ClusterName {
 pub struct NewCluster {
     store: Store,
     work: TempFolder,
+    disks: Vec<String>,
     #[expect(dead_code, reason = "held to keep other processes from changing the store")]
     lock: Held,
 }
@@ -149,7 +151,7 @@ impl Store {
         file_system::require_free(self.dir(), mib_max)?;
         let work = TempFolder::new(self.dir())?;
         only_for_its_owner(&work.dir)?;
-        Ok(NewCluster { store: self.clone(), work, lock })
+        Ok(NewCluster { store: self.clone(), work, disks: Vec::new(), lock })
     }
 
     /// Removes an unusable frozen cluster, unless it is in use elsewhere, or another process builds or removes
@@ -178,6 +180,13 @@ impl NewCluster {
         &self.work.dir
     }
 
+    /// Notes the disks that its machines are based on, so that `gc` keeps them as long as the cluster.
+    #[must_use]
+    pub fn based_on<'a>(mut self, disks: impl IntoIterator<Item = &'a Disk>) -> Self {
+        self.disks.extend(disks.into_iter().map(|disk| disk.id().to_owned()));
+        self
+    }
+
     /// Moves the files into the store under `name`, in place of a cluster that is there.
     ///
     /// # Errors
@@ -202,7 +211,8 @@ impl NewCluster {
     fn sealed(&self, name: &ClusterName, files: &[String]) -> Result<Manifest, Error> {
         let seal = |file: &String| FileEntry::seal(&self.work.dir, file, DigestKind::Quick);
         let sealed = side_by_side(files, seal).into_iter().collect::<Result<_, _>>()?;
-        Ok(Manifest::new(&name.id, &name.scenario, &name.k3s, Some(name.image.clone()), sealed))
+        let manifest = Manifest::new(&name.id, &name.scenario, &name.k3s, Some(name.image.clone()), sealed);
+        Ok(Manifest { disks: self.disks.clone(), ..manifest })
     }
 }
 

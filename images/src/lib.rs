@@ -4,12 +4,16 @@
 //! [`seed`] holds what differs from node to node. [`model::contract`] has the names and paths on which images and the code
 //! that boots them rely. This crate starts no process itself: its caller's [`tool::ToolRunner`] runs the tools.
 //!
+//! Images that were built elsewhere come in through [`disk`].
+//!
 //! Container images for pods come through the mirror in [`registry`].
 
 pub mod airgap;
 mod build;
+pub mod cidata;
 mod cluster_archive;
 mod cpio;
+pub mod disk;
 pub mod download;
 pub mod elf;
 mod error;
@@ -21,6 +25,7 @@ mod lock;
 mod manifest;
 pub mod namespaces;
 pub mod overlay;
+pub mod ovmf;
 pub mod payload;
 pub mod recipe;
 pub mod registry;

@@ -33,6 +33,9 @@ pub(crate) struct Manifest {
     /// Identifier of the artifact it was made from: an image's root file system, or a frozen cluster's image.
     #[serde(rename = "rootfs")]
     pub(crate) made_from: Option<String>,
+    /// Identifiers of the disks that a frozen cluster's machines are based on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) disks: Vec<String>,
     pub(crate) created: String,
     pub(crate) files: Vec<FileEntry>,
 }
@@ -84,22 +87,28 @@ pub(crate) fn side_by_side<T: Sync, R: Send>(files: &[T], work: impl Fn(&T) -> R
 }
 
 impl FileEntry {
-    /// Makes the file `name` of `folder` read-only, syncs it to disk and records its size, time and digest.
-    pub(crate) fn seal(folder: &Utf8Path, name: &str, digest: DigestKind) -> Result<Self, Error> {
+    /// Like [`FileEntry::seal`], but leaves the digest to a caller that knows it.
+    pub(crate) fn seal_unread(folder: &Utf8Path, name: &str) -> Result<Self, Error> {
         let path = folder.join(name);
         let file = std::fs::File::open(&path).map_err(Error::io("open", &path))?;
         file.set_permissions(std::fs::Permissions::from_mode(0o444))
             .map_err(Error::io("set the permissions of", &path))?;
         file.sync_all().map_err(Error::io("sync", &path))?;
         let meta = file.metadata().map_err(Error::io("stat", &path))?;
-        let mut sealed = Self {
+        Ok(Self {
             name: name.to_owned(),
             size: meta.len(),
             mtime_ns: mtime_ns(&meta),
             sha256: String::new(),
-            sparse: digest == DigestKind::Sparse,
+            sparse: false,
             crc32: None,
-        };
+        })
+    }
+
+    /// Makes the file `name` of `folder` read-only, syncs it to disk and records its size, time and digest.
+    pub(crate) fn seal(folder: &Utf8Path, name: &str, digest: DigestKind) -> Result<Self, Error> {
+        let path = folder.join(name);
+        let mut sealed = Self { sparse: digest == DigestKind::Sparse, ..Self::seal_unread(folder, name)? };
         let read = match digest {
             DigestKind::Full => sha256_file(&path).map(|sha256| sealed.sha256 = sha256),
             DigestKind::Sparse => sparse::digest(&path).map(|sha256| sealed.sha256 = sha256),
@@ -156,6 +165,7 @@ impl Manifest {
             name: name.to_owned(),
             k3s: k3s.to_owned(),
             made_from,
+            disks: Vec::new(),
             created: jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
             files,
         }
@@ -250,6 +260,11 @@ impl Manifest {
     pub(crate) fn check_content(&self, folder: &Utf8Path) -> Vec<String> {
         let fault = |file: &FileEntry| file.modified_ns(folder).err().or_else(|| file.check_content(folder));
         side_by_side(&self.files, fault).into_iter().flatten().collect()
+    }
+
+    /// Identifiers of the artifacts that this one needs.
+    pub(crate) fn into_sources(self) -> impl Iterator<Item = String> {
+        self.made_from.into_iter().chain(self.disks)
     }
 
     pub(crate) fn digest_of(&self, name: &str) -> Option<&str> {

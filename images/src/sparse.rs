@@ -12,18 +12,24 @@ use sha2::{Digest, Sha256};
 use crate::hex;
 
 /// Size of a block in bytes.
-const BLOCK: usize = 64 * 1024;
+pub(crate) const BLOCK: usize = 64 * 1024;
+pub(crate) static ZEROS: [u8; BLOCK] = [0; BLOCK];
 
 /// The digest of the image at `path`, hexadecimal.
 ///
 /// It is the SHA-256 of the offset (8 bytes, little endian) and the bytes of every 64 KiB block that is not all zeros, followed by
 /// the image's size (8 bytes). It does not depend on which zeros are holes, so a copy has the same digest.
 pub(crate) fn digest(path: &Utf8Path) -> std::io::Result<String> {
+    digest_with(&File::open(path)?, |_| Ok(()))
+}
+
+/// Like [`digest`]. `progress` is told the offset of each block, and stops the work by failing.
+pub(crate) fn digest_with(file: &File, progress: impl Fn(u64) -> std::io::Result<()>) -> std::io::Result<String> {
     let mut hash = Sha256::new();
-    let size = for_each_block(&File::open(path)?, |offset, block| {
+    let size = for_each_block(file, |offset, block| {
         hash.update(offset.to_le_bytes());
         hash.update(block);
-        Ok(())
+        progress(offset)
     })?;
     hash.update(size.to_le_bytes());
     Ok(hex(&hash.finalize()))
@@ -57,7 +63,6 @@ pub fn copy(from: &File, to: &Utf8Path) -> std::io::Result<()> {
 
 /// Calls `visit` with the offset and the bytes of each block that is not all zeros, in order. Returns the file's size.
 fn for_each_block(file: &File, mut visit: impl FnMut(u64, &[u8]) -> std::io::Result<()>) -> std::io::Result<u64> {
-    static ZEROS: [u8; BLOCK] = [0; BLOCK];
     let size = file.metadata()?.len();
     let mut block = vec![0u8; BLOCK];
     let mut offset = 0;
@@ -76,7 +81,7 @@ fn for_each_block(file: &File, mut visit: impl FnMut(u64, &[u8]) -> std::io::Res
 }
 
 /// Where data begins at or after `offset`; `None` where only a hole is left.
-fn next_data(file: &File, offset: u64) -> std::io::Result<Option<u64>> {
+pub(crate) fn next_data(file: &File, offset: u64) -> std::io::Result<Option<u64>> {
     let from = i64::try_from(offset).map_err(|_| std::io::Error::from(std::io::ErrorKind::FileTooLarge))?;
     match lseek(file, from, Whence::SeekData) {
         Ok(at) => Ok(Some(at.unsigned_abs())),

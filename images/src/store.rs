@@ -4,6 +4,7 @@
 //! STORE/build.lock        held by the process that builds or removes something: one at a time
 //! STORE/rootfs/KEY/       rootfs.tar, manifest.json, lease
 //! STORE/images/ID/        root.raw, vmlinuz, initrd.img, manifest.json, lease
+//! STORE/disks/ID/         disk.raw, origins.json, manifest.json, lease
 //! STORE/clusters/ID/      the memory and the disk of every node, keys, manifest.json, lease
 //! STORE/tmp/              builds and removals in progress; only leftovers if no process holds the lock
 //! ```
@@ -14,8 +15,8 @@
 //! detected by its size and time before every use, and by its digest in [`Store::verify`]. If only the time differs, as
 //! in copies of a store, the digest decides.
 //!
-//! An image's `root.raw` is mostly holes: its digest covers the non-zero blocks only. The files of frozen clusters have
-//! a CRC-32, all others a plain SHA-256.
+//! `root.raw` and `disk.raw` are mostly holes: their digests cover the non-zero blocks only. The files of frozen
+//! clusters have a CRC-32, all others a plain SHA-256.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -26,6 +27,7 @@ use rustix::io::Errno;
 use serde::Serialize;
 
 use crate::build::{BuildEvent, INITRD, KERNEL, OnEvent, Plan, ROOT, ROOTFS_MIB, ROOTFS_TAR, blocking};
+use crate::disk::DISKS;
 use crate::error::Error;
 use crate::frozen_clusters::CLUSTERS;
 use crate::lock::{self, Held};
@@ -107,7 +109,9 @@ impl Store {
         }
         // The store removes unused files from these folders, so none of them may be a symlink to unrelated files.
         let store = Folder::open(&dir).map_err(Error::io("open folder", &dir))?;
-        for part in [IMAGES, ROOTFS, CLUSTERS, TMP] {
+        // The folder of disks comes with the first disk, so that a read-only store without one can be opened.
+        let disks = dir.join(DISKS).symlink_metadata().is_ok().then_some(DISKS);
+        for part in [IMAGES, ROOTFS, CLUSTERS, TMP].into_iter().chain(disks) {
             store.folder(part).map_err(Error::io("store images in", dir.join(part)))?;
         }
         Ok(Self { dir })
@@ -280,7 +284,7 @@ impl Store {
 
     /// Returns the result of `find`. A damaged artifact is discarded and reported, and the result is then `None`. The
     /// caller holds the store's lock.
-    fn usable_or_discard<T>(
+    pub(crate) fn usable_or_discard<T>(
         &self,
         part: &str,
         id: &str,
@@ -363,6 +367,9 @@ impl Store {
     fn entries(&self, part: &str) -> Result<Vec<String>, Error> {
         let folder = self.dir.join(part);
         let mut names = Vec::new();
+        if part == DISKS && !folder.exists() {
+            return Ok(names);
+        }
         for entry in folder.read_dir_utf8().map_err(Error::io("read folder", &folder))? {
             names.push(entry.map_err(Error::io("read folder", &folder))?.file_name().to_owned());
         }

@@ -55,24 +55,25 @@ enum ImageCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List stored images and frozen clusters, and downloaded k3s releases and container images
+    /// List stored images, disks and frozen clusters, and downloaded k3s releases and container images
     #[command(after_help = "Example:\n    harness image list")]
     List {
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Verify the checksums of all images, frozen clusters and container images
+    /// Verify the checksums of all images, disks, frozen clusters and container images
     #[command(after_help = "Example:\n    harness image verify")]
     Verify,
-    /// Remove leftovers of earlier builds, and images, frozen clusters and downloads that have not been used for a
-    /// while
+    /// Remove leftovers of earlier builds, and images, disks, frozen clusters and downloads that have not been used
+    /// for a while
     #[command(after_help = "Examples:\n    harness image gc --unused-days 0\n    harness image gc --max-gib 40")]
     Gc {
         /// Keep anything used within this many days
         #[arg(long, default_value_t = 14)]
         unused_days: u32,
-        /// Maximum total size of images, frozen clusters and frozen labs; the least recently used are removed first
+        /// Maximum total size of images, disks, frozen clusters and frozen labs; the least recently used are removed
+        /// first
         #[arg(long)]
         max_gib: Option<u32>,
     },
@@ -177,6 +178,7 @@ async fn with_tools<T>(
 
 fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError> {
     let images = store.list().map_err(|error| store_error("failed to list images", &error))?;
+    let disks = store.disks().map_err(|error| store_error("failed to list disks", &error))?;
     let clusters = store.clusters().map_err(|error| store_error("failed to list frozen clusters", &error))?;
     let downloads =
         release_cache::list(&folders.cache).map_err(|error| store_error("failed to list downloads", &error))?;
@@ -185,7 +187,7 @@ fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError
         .map_err(|error| store_error("failed to list container images", &error))?;
     if json {
         print_value(&serde_json::json!({
-            "images": images, "clusters": clusters, "downloads": downloads, "container_images": pulled,
+            "images": images, "disks": disks, "clusters": clusters, "downloads": downloads, "container_images": pulled,
         }))?;
         return Ok(0);
     }
@@ -194,11 +196,13 @@ fn list(folders: &Folders, store: &Store, json: bool) -> Result<u8, CommandError
         let fault = info.fault.as_ref().map_or_else(String::new, |fault| format!("  UNUSABLE: {fault}"));
         let id = info.id.get(..12).unwrap_or(&info.id);
         let (name, mib) = (&info.name, info.disk_bytes / (1024 * 1024));
-        let _ = writeln!(out, "{id}  {what}{name}  {mib} MiB on disk  used {}  {}{fault}", info.last_used, info.k3s);
+        let k3s = if info.k3s.is_empty() { String::new() } else { format!("  {}", info.k3s) };
+        let _ = writeln!(out, "{id}  {what}{name}  {mib} MiB on disk  used {}{k3s}{fault}", info.last_used);
     };
     images.iter().for_each(|info| add_line(info, ""));
+    disks.iter().for_each(|info| add_line(info, "disk "));
     clusters.iter().for_each(|info| add_line(info, "frozen cluster of "));
-    if images.is_empty() {
+    if images.is_empty() && disks.is_empty() {
         out.push_str("no images; build one with `harness image build`, or start a run\n");
     }
     for found in &downloads {

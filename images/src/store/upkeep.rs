@@ -8,17 +8,18 @@ use serde::Serialize;
 
 use super::{IMAGES, ROOTFS, Store, TMP, rfc3339};
 use crate::build::blocking;
+use crate::disk::DISKS;
 use crate::error::Error;
 use crate::frozen_clusters::CLUSTERS;
 use crate::manifest::{LEASE, Manifest};
 use crate::{file_system, lock};
 use support::files::folder::remove_tree;
 
-/// An image or a frozen cluster as [`Store::list`] and [`Store::clusters`] show it.
+/// An image, a disk or a frozen cluster as [`Store::list`], [`Store::disks`] and [`Store::clusters`] show it.
 #[derive(Debug, Clone, Serialize)]
 pub struct ImageInfo {
     pub id: String,
-    /// The recipe's name, or the scenario's for a cluster. Empty if the manifest cannot be read.
+    /// The name of the recipe, the disk's file or the cluster's scenario. Empty if the manifest cannot be read.
     pub name: String,
     /// Label of the k3s in it.
     pub k3s: String,
@@ -35,7 +36,7 @@ pub struct ImageInfo {
 /// The result of [`Store::verify`] for one artifact.
 #[derive(Debug, Clone, Serialize)]
 pub struct Verification {
-    /// `image`, `rootfs` or `cluster`.
+    /// `image`, `rootfs`, `disk` or `cluster`.
     pub kind: &'static str,
     pub id: String,
     /// The recipe's name.
@@ -87,6 +88,11 @@ impl Store {
         self.infos(IMAGES)
     }
 
+    /// All unpacked disks, newest first.
+    pub fn disks(&self) -> Result<Vec<ImageInfo>, Error> {
+        self.infos(DISKS)
+    }
+
     /// All frozen clusters, newest first.
     pub fn clusters(&self) -> Result<Vec<ImageInfo>, Error> {
         self.infos(CLUSTERS)
@@ -130,7 +136,7 @@ impl Store {
         let store = self.clone();
         blocking(move || {
             let mut found = Vec::new();
-            for (kind, part) in [("image", IMAGES), ("rootfs", ROOTFS), ("cluster", CLUSTERS)] {
+            for (kind, part) in [("image", IMAGES), ("rootfs", ROOTFS), ("disk", DISKS), ("cluster", CLUSTERS)] {
                 for id in store.ids(part)? {
                     let folder = store.dir.join(part).join(&id);
                     // An artifact without a lease file is damaged or has just been removed; loading its manifest shows
@@ -175,14 +181,14 @@ impl Store {
         };
         let mut needed = std::collections::BTreeSet::new();
         // Visit derived artifacts before their sources.
-        for part in [CLUSTERS, IMAGES, ROOTFS] {
+        for part in [CLUSTERS, IMAGES, ROOTFS, DISKS] {
             for id in self.ids(part)? {
                 let folder = self.dir.join(part).join(&id);
                 let mut manifest = Manifest::load(&folder).ok().flatten();
                 let is_wanted = unused(&folder, now) < unused_for || needed.contains(&id);
                 let is_kept = is_wanted && manifest.as_mut().is_some_and(|found| found.check(&folder).is_none());
                 if is_kept || !self.remove_unused(part, &id, &mut report) {
-                    needed.extend(manifest.and_then(|manifest| manifest.made_from));
+                    needed.extend(manifest.into_iter().flat_map(Manifest::into_sources));
                 }
             }
         }
@@ -210,11 +216,11 @@ impl Store {
     fn uses(&self, now: SystemTime) -> Result<Vec<(Duration, u64)>, Error> {
         let (mut uses, mut unused_by_derived) = (Vec::new(), BTreeMap::new());
         // Visit derived artifacts before their sources.
-        for part in [CLUSTERS, IMAGES, ROOTFS] {
+        for part in [CLUSTERS, IMAGES, ROOTFS, DISKS] {
             for id in self.ids(part)? {
                 let folder = self.dir.join(part).join(&id);
                 let unused = unused_by_derived.get(&id).copied().into_iter().fold(unused(&folder, now), Duration::min);
-                if let Some(source) = Manifest::load(&folder).ok().flatten().and_then(|manifest| manifest.made_from) {
+                for source in Manifest::load(&folder).ok().flatten().into_iter().flat_map(Manifest::into_sources) {
                     let least = unused_by_derived.entry(source).or_insert(unused);
                     *least = unused.min(*least);
                 }

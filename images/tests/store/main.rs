@@ -407,7 +407,8 @@ async fn overlay_never_overwrites_a_file() {
     let path: Utf8PathBuf = bench.store.dir().join("node.qcow2");
     std::fs::write(&path, "kept").unwrap();
     let image = bench.ensure(&Tools::new(Behaviour::Fine), "").await.unwrap();
-    let error = images::overlay::create(&image.files.root, &path, &Tools::new(Behaviour::Fine)).await.unwrap_err();
+    let error =
+        images::overlay::create(&image.files.root, &path, None, &Tools::new(Behaviour::Fine)).await.unwrap_err();
     assert!(error.to_string().contains("could not create overlay"), "{error}");
     assert_eq!(std::fs::read_to_string(&path).unwrap(), "kept");
 }
