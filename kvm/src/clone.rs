@@ -20,11 +20,12 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
 use crate::accel::Accel;
+use crate::command_line::own_descriptor;
 use crate::error::Error;
 use crate::host::has_cpu_flag;
 use crate::process::Supervisor;
 use crate::save_restore::{INCOMING, Ram, open_file};
-use crate::spec::{VmSpec, own_descriptor};
+use crate::spec::VmSpec;
 use crate::vm::Vm;
 
 /// The arguments with which QEMU prints the text for [`supports_clones`].

@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
+use crate::command_line::device_id;
 use crate::error::Error;
-use crate::spec::device_id;
 use crate::vm::{Vm, VmEvent};
 
 impl Vm {
@@ -14,17 +14,31 @@ impl Vm {
     /// # Errors
     /// [`Error::Qmp`]; [`Error::NoSshForward`] if no NIC of the spec has one; [`Error::VmExited`] if QEMU has exited.
     pub async fn ssh_port(&self) -> Result<u16, Error> {
+        self.host_port_of(22).await
+    }
+
+    /// Forwards another port on the host's 127.0.0.1, chosen by QEMU, to a port of the guest, and returns it.
+    ///
+    /// # Errors
+    /// As [`Vm::ssh_port`].
+    pub async fn forward_port(&self, nic: &str, guest_port: u16) -> Result<u16, Error> {
+        let command = format!("hostfwd_add {nic} tcp:127.0.0.1:0-:{guest_port}");
+        self.execute("human-monitor-command", json!({ "command-line": command })).await?;
+        self.host_port_of(guest_port).await
+    }
+
+    async fn host_port_of(&self, guest_port: u16) -> Result<u16, Error> {
         let answer = self.execute("human-monitor-command", json!({ "command-line": "info usernet" })).await?;
         let text = answer.as_str().unwrap_or_default();
-        forwarded_port(text, 22)
+        forwarded_port(text, guest_port)
             .ok_or_else(|| Error::NoSshForward { vm: self.name().to_owned(), answer: text.chars().take(400).collect() })
     }
 
-    /// How many connections to the guest's SSH port the guest itself has accepted. QEMU's user-mode network accepts
+    /// How many connections to one of its ports the guest itself has accepted. QEMU's user-mode network accepts
     /// every connection at once, so only QEMU's own table shows whether the guest has answered.
-    pub async fn ssh_connections_accepted(&self) -> Result<usize, Error> {
+    pub async fn connections_accepted(&self, guest_port: u16) -> Result<usize, Error> {
         let answer = self.execute("human-monitor-command", json!({ "command-line": "info usernet" })).await?;
-        Ok(taken_connections(answer.as_str().unwrap_or_default(), 22))
+        Ok(taken_connections(answer.as_str().unwrap_or_default(), guest_port))
     }
 
     /// Waits until the guest has brought the interface of a NIC up, as its driver's list of multicast groups shows:

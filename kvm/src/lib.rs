@@ -7,11 +7,13 @@ pub mod accel;
 pub mod calibrate;
 mod cgroup;
 mod clone;
+mod command_line;
 mod error;
 mod guest_network;
 pub mod host;
 mod inspect;
 pub mod mac;
+mod platform;
 pub mod process;
 mod qemu_files;
 pub mod qmp;
@@ -28,17 +30,19 @@ pub use accel::{Accel, AccelChoice, AccelReport, KvmProbe, resolve};
 pub use calibrate::{Calibration, SLOWDOWN_FINE, SLOWDOWN_MAX, calibrate, measure};
 pub use cgroup::MemoryGroup;
 pub use clone::{CLONES_PROBE, supports_clones};
+pub use command_line::{argv, argv_handed_over};
 pub use error::Error;
 pub use host::{HostFacts, host_facts};
 pub use inspect::VcpuState;
 pub use mac::{Mac, MacError};
+pub use platform::{PlatformSpec, UefiSpec, oem_strings};
 pub use process::{
     CommandSpec, Confinement, ExitInfo, NewOutput, OutputPosition, PidFd, Process, Sink, Stdin, Supervisor, Survivor,
     find_program,
 };
-pub use qemu_files::{DiskDescriptors, QemuDescriptors};
+pub use qemu_files::{DiskDescriptors, PlatformDescriptors, QemuDescriptors};
 pub use qmp::{Qmp, QmpError, QmpEvent};
-pub use spec::{DiskFormat, DiskSpec, NicBackend, NicSpec, SpecError, VmSpec, argv, argv_handed_over};
+pub use spec::{DiskFormat, DiskSpec, NicBackend, NicSpec, SpecError, VmSpec};
 pub use vde::{
     FRAME_MAX_BYTES, Link, LinkEnd, Port, PortSpec, Switch, SwitchExit, SwitchSpec, SwitchSpecError, VLAN_MAX,
 };

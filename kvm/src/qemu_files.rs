@@ -10,9 +10,11 @@ use std::os::unix::net::UnixListener;
 
 use camino::{Utf8Path, Utf8PathBuf};
 use nix::libc;
+use nix::sys::memfd::{MFdFlags, memfd_create};
 use tokio::net::UnixStream;
 
 use crate::error::Error;
+use crate::platform::PlatformSpec;
 use crate::process::{OwnUser, readable_by_all};
 use crate::spec::{DiskSpec, NicBackend, VmSpec};
 use crate::vde::{OwnSocket, Plugged, plug};
@@ -32,6 +34,23 @@ pub struct QemuDescriptors {
     pub qmp: RawFd,
     /// For each NIC in the order of the specification that is plugged into a switch, a datagram socket that is connected to its port.
     pub nics: Vec<Option<RawFd>>,
+    /// Those of the firmware and the consoles, if the specification has them.
+    pub platform: PlatformDescriptors,
+}
+
+/// The descriptors of a [`PlatformSpec`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PlatformDescriptors {
+    /// The UEFI firmware's code, for reading.
+    pub uefi_code: RawFd,
+    /// Its variables: for reading, and for reading and writing.
+    pub uefi_vars: [RawFd; 2],
+    /// A copy of the SMBIOS structure in memory.
+    pub smbios: RawFd,
+    /// The socket of the serial console, listening.
+    pub serial: RawFd,
+    /// The socket of the virtio console, listening.
+    pub virtio_console: RawFd,
 }
 
 /// The descriptors of one disk.
@@ -72,8 +91,11 @@ impl QemuFiles {
         let (files_of, is_other_user) = (spec.clone(), user.is_some());
         let opened = tokio::task::spawn_blocking(move || Self::files(&files_of, is_other_user)).await;
         let mut this = opened.map_err(|_| Error::ShuttingDown { name: spec.name.clone() })??;
-        let listener = UnixListener::bind(&spec.qmp_socket).map_err(io_error("listen on", &spec.qmp_socket))?;
-        this.numbers.qmp = this.add(listener);
+        this.numbers.qmp = this.listen(&spec.qmp_socket)?;
+        if let Some(platform) = &spec.platform {
+            this.numbers.platform.serial = this.listen(&platform.serial_socket)?;
+            this.numbers.platform.virtio_console = this.listen(&platform.virtio_console_socket)?;
+        }
         for nic in &spec.nics {
             let number = match &nic.backend {
                 NicBackend::User { .. } => None,
@@ -92,8 +114,17 @@ impl QemuFiles {
 
     fn files(spec: &VmSpec, is_other_user: bool) -> Result<Self, Error> {
         let mut this = Self::default();
-        this.numbers.kernel = this.add(open_reopenable(&spec.kernel, is_other_user)?);
-        this.numbers.initrd = this.add(open_reopenable(&spec.initrd, is_other_user)?);
+        // The files of another build may hold secrets, and need not be readable by QEMU's user.
+        let whole = |path| if spec.platform.is_some() { in_memory(path) } else { open_reopenable(path, is_other_user) };
+        if let Some(kernel) = &spec.kernel {
+            this.numbers.kernel = this.add(whole(kernel)?);
+        }
+        if let Some(initrd) = &spec.initrd {
+            this.numbers.initrd = this.add(whole(initrd)?);
+        }
+        if let Some(platform) = &spec.platform {
+            this.firmware(platform)?;
+        }
         for disk in &spec.disks {
             let numbers = this.disk(disk)?;
             this.numbers.disks.push(numbers);
@@ -101,6 +132,21 @@ impl QemuFiles {
         let mut appending = OpenOptions::new();
         this.numbers.console = this.add(open(appending.append(true).create(true).mode(0o600), &spec.console_log)?);
         Ok(this)
+    }
+
+    fn firmware(&mut self, platform: &PlatformSpec) -> Result<(), Error> {
+        let read = |path| open(OpenOptions::new().read(true), path);
+        if let Some(uefi) = &platform.uefi {
+            self.numbers.platform.uefi_code = self.add(read(&uefi.code)?);
+            let write = open(OpenOptions::new().read(true).write(true), &uefi.vars)?;
+            self.numbers.platform.uefi_vars = [self.add(read(&uefi.vars)?), self.add(write)];
+        }
+        self.numbers.platform.smbios = self.add(in_memory(&platform.smbios)?);
+        Ok(())
+    }
+
+    fn listen(&mut self, path: &Utf8Path) -> Result<RawFd, Error> {
+        Ok(self.add(UnixListener::bind(path).map_err(io_error("listen on", path))?))
     }
 
     fn disk(&mut self, disk: &DiskSpec) -> Result<DiskDescriptors, Error> {
@@ -148,6 +194,22 @@ fn open_reopenable(path: &Utf8Path, is_other_user: bool) -> Result<File, Error> 
         return Err(Error::NotConfined { what, remedy: "make the file readable with `chmod a+r`" });
     }
     Ok(file)
+}
+
+/// The largest file that is copied into memory. QEMU loads no larger initrd.
+const IN_MEMORY_MAX_BYTES: u64 = 2 << 30;
+
+/// Copies a file into memory, where QEMU can open it again by its descriptor's name, whatever its permissions.
+fn in_memory(path: &Utf8Path) -> Result<File, Error> {
+    let mut file = open(OpenOptions::new().read(true), path)?;
+    let mut copy = || {
+        if file.metadata()?.len() > IN_MEMORY_MAX_BYTES {
+            return Err(std::io::ErrorKind::FileTooLarge.into());
+        }
+        let mut copy = File::from(memfd_create("harness-file", MFdFlags::MFD_CLOEXEC)?);
+        std::io::copy(&mut file, &mut copy).map(|_| copy)
+    };
+    copy().map_err(io_error("read", path))
 }
 
 fn io_error(action: &'static str, path: &Utf8Path) -> impl FnOnce(std::io::Error) -> Error {

@@ -1,15 +1,14 @@
-//! A VM as plain data, and the QEMU command line that follows from it: pure, so that a plan can print it and a test can pin it without any VM.
+//! A VM as plain data.
 
 use std::collections::HashSet;
-use std::os::fd::RawFd;
 
-use camino::{Utf8Path, Utf8PathBuf};
+use camino::Utf8PathBuf;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::accel::Accel;
 use crate::mac::Mac;
-use crate::qemu_files::QemuDescriptors;
+use crate::platform::PlatformSpec;
 use crate::{UNIX_PATH_MAX_BYTES, socket_path_fits};
 
 /// The program every VM runs in. [`crate::find_program`] also finds it where a distribution has renamed it.
@@ -30,14 +29,19 @@ pub struct VmSpec {
     pub vcpus: u32,
     /// Guest memory.
     pub memory_mib: u32,
-    /// The kernel to boot directly.
-    #[schemars(with = "String")]
-    pub kernel: Utf8PathBuf,
-    /// The initial RAM file system.
-    #[schemars(with = "String")]
-    pub initrd: Utf8PathBuf,
-    /// The kernel command line.
+    /// The kernel to boot directly. Without one, the firmware boots from the first disk.
+    #[schemars(with = "Option<String>")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kernel: Option<Utf8PathBuf>,
+    /// The initial RAM file system of that kernel.
+    #[schemars(with = "Option<String>")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initrd: Option<Utf8PathBuf>,
+    /// The command line of that kernel.
     pub cmdline: String,
+    /// Firmware and consoles, for a guest whose image was not built for the harness.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub platform: Option<PlatformSpec>,
     /// Disks; the guest tells them apart by serial, never by order.
     pub disks: Vec<DiskSpec>,
     /// Network interfaces; the guest tells them apart by MAC, never by order.
@@ -200,247 +204,22 @@ impl VmSpec {
                 return Err(SpecError::Duplicate { field: "MAC address", value: nic.mac.to_string() });
             }
         }
-        socket_path_fits(&self.qmp_socket)
+        self.sockets().try_for_each(|path| socket_path_fits(path))
+    }
+
+    /// The sockets that QEMU listens on.
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = &Utf8PathBuf> {
+        let consoles = self.platform.iter().flat_map(|own| [&own.serial_socket, &own.virtio_console_socket]);
+        std::iter::once(&self.qmp_socket).chain(consoles)
+    }
+
+    /// The UEFI firmware, if the VM has one.
+    #[must_use]
+    pub fn uefi(&self) -> Option<&crate::UefiSpec> {
+        self.platform.as_ref()?.uefi.as_ref()
     }
 }
 
 fn in_range(field: &'static str, value: u64, min: u64, max: u64) -> Result<(), SpecError> {
     if (min..=max).contains(&value) { Ok(()) } else { Err(SpecError::OutOfRange { field, value, min, max }) }
-}
-
-/// A value inside a QEMU option: a comma would end it, so it is doubled (QEMU's `qemu-options` syntax).
-fn escape(value: &str) -> String {
-    value.replace(',', ",,")
-}
-
-/// What QEMU may not do, by its own seccomp filter (QEMU, `qemu-options.hx`): obsolete system calls, gaining privileges, starting processes, and setting its own priority and affinity.
-pub(crate) const SANDBOX: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
-
-/// Makes QEMU pause a guest whose kernel panicked. The option exists since QEMU 6.0.
-pub(crate) const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
-
-/// The VM's command line, program first, with all files given by path, as for starting it by hand.
-///
-/// A [`crate::Vm`] is started with [`argv_handed_over`] instead, which is the same machine.
-///
-/// Choices that are not obvious from the data:
-/// - `q35` with the devices no node needs left out (`-nodefaults`, no USB, SMBus or SATA, no option ROMs): less to emulate and to probe.
-/// - `-msg timestamp=on` prefixes QEMU's messages on standard error with the host's time.
-/// - No `-no-reboot`: a guest that reboots shows as a RESET event and boots again, with its console appended to; with the option QEMU would end instead.
-/// - `-action panic=pause` with a `pvpanic` device: a panicked guest is paused, and a GUEST_PANICKED event reports it.
-/// - `ctrl_vlan=off`: only the guest's kernel filters VLANs. A QEMU that reads a saved memory forgets which VLANs the
-///   guest has asked for (seen with 7.2).
-/// - `cache=unsafe` drops only the host's fsync: what the guest flushed is in the host's page cache and outlives QEMU's death, and lab disks need not outlive the host's.
-#[must_use]
-pub fn argv(spec: &VmSpec) -> Vec<String> {
-    command_line(spec, &ByPath)
-}
-
-/// The same command line, but with each file given by the number of a descriptor that QEMU inherits. The paths are
-/// there only as labels (`opaque`), for people and to find a lab's processes by.
-#[must_use]
-pub fn argv_handed_over(spec: &VmSpec, numbers: &QemuDescriptors) -> Vec<String> {
-    command_line(spec, numbers)
-}
-
-/// How the command line names the files and sockets that QEMU uses: by path ([`ByPath`]) or by descriptor ([`QemuDescriptors`]).
-trait Naming {
-    /// The `-drive` options for locking the disk's files.
-    const LOCKING: &'static str = "";
-
-    /// Adds the options that must come before those that refer to them.
-    fn declare(&self, spec: &VmSpec, args: &mut Args);
-    fn kernel(&self, spec: &VmSpec) -> String;
-    fn initrd(&self, spec: &VmSpec) -> String;
-    /// The file of a `-drive`, and its backing image.
-    fn disk(&self, spec: &VmSpec, at: usize) -> (String, Option<String>);
-    fn console(&self, spec: &VmSpec) -> String;
-    /// The backend of the control channel's socket.
-    fn qmp(&self, spec: &VmSpec) -> String;
-    /// The `-netdev` of a NIC that is plugged into a switch.
-    fn switch_port(&self, at: usize, id: &str, socket_dir: &Utf8Path, port: u16) -> String;
-}
-
-struct ByPath;
-
-impl Naming for ByPath {
-    fn declare(&self, _: &VmSpec, _: &mut Args) {}
-
-    fn kernel(&self, spec: &VmSpec) -> String {
-        spec.kernel.to_string()
-    }
-
-    fn initrd(&self, spec: &VmSpec) -> String {
-        spec.initrd.to_string()
-    }
-
-    fn disk(&self, spec: &VmSpec, at: usize) -> (String, Option<String>) {
-        let disk = &spec.disks[at];
-        (disk.path.to_string(), disk.backing.as_ref().map(ToString::to_string))
-    }
-
-    fn console(&self, spec: &VmSpec) -> String {
-        spec.console_log.to_string()
-    }
-
-    fn qmp(&self, spec: &VmSpec) -> String {
-        format!("path={}", escape(spec.qmp_socket.as_str()))
-    }
-
-    fn switch_port(&self, _: usize, id: &str, socket_dir: &Utf8Path, port: u16) -> String {
-        format!("vde,id={id},sock={},port={port}", escape(socket_dir.as_str()))
-    }
-}
-
-/// Files are named as sets of descriptors (`/dev/fdset/N`), from which QEMU takes the one that is open in the mode it
-/// needs. QEMU cannot open the kernel and the initrd from such a set, so these are named `/proc/self/fd/N`.
-impl Naming for QemuDescriptors {
-    /// Only this lab uses the files, so they need no locks. Besides, a QEMU that continues after its memory was saved
-    /// would wait for locks that it holds itself, through another of the descriptors.
-    const LOCKING: &'static str = ",file.locking=off";
-
-    fn declare(&self, spec: &VmSpec, args: &mut Args) {
-        let mut add = |fd: RawFd, set: usize, path: &Utf8Path| {
-            args.pair("-add-fd", format!("fd={fd},set={set},opaque={}", escape(path.as_str())));
-        };
-        for (at, (disk, numbers)) in spec.disks.iter().zip(&self.disks).enumerate() {
-            add(numbers.read, file_set(at), &disk.path);
-            if let Some(write) = numbers.write {
-                add(write, file_set(at), &disk.path);
-            }
-            if let (Some(backing), Some(path)) = (numbers.backing, &disk.backing) {
-                add(backing, backing_set(at), path);
-            }
-        }
-        add(self.console, CONSOLE_SET, &spec.console_log);
-    }
-
-    fn kernel(&self, _: &VmSpec) -> String {
-        own_descriptor(self.kernel)
-    }
-
-    fn initrd(&self, _: &VmSpec) -> String {
-        own_descriptor(self.initrd)
-    }
-
-    fn disk(&self, spec: &VmSpec, at: usize) -> (String, Option<String>) {
-        (fdset(file_set(at)), spec.disks[at].backing.as_ref().map(|_| fdset(backing_set(at))))
-    }
-
-    fn console(&self, _: &VmSpec) -> String {
-        fdset(CONSOLE_SET)
-    }
-
-    fn qmp(&self, _: &VmSpec) -> String {
-        format!("fd={}", self.qmp)
-    }
-
-    fn switch_port(&self, at: usize, id: &str, _: &Utf8Path, _: u16) -> String {
-        // A specification and its numbers belong together; without a number QEMU refuses to start.
-        format!("socket,id={id},fd={}", self.nics.get(at).copied().flatten().unwrap_or(-1))
-    }
-}
-
-/// The set of the console; those of the disks follow, two for each.
-const CONSOLE_SET: usize = 0;
-
-fn file_set(disk: usize) -> usize {
-    2 * disk + 1
-}
-
-fn backing_set(disk: usize) -> usize {
-    2 * disk + 2
-}
-
-fn fdset(set: usize) -> String {
-    format!("/dev/fdset/{set}")
-}
-
-/// The path by which a process opens one of its own descriptors (proc(5)).
-pub(crate) fn own_descriptor(fd: RawFd) -> String {
-    format!("/proc/self/fd/{fd}")
-}
-
-/// The size of TCG's translation cache, in addition to guest memory. The default is an eighth of the host's memory, up
-/// to 1 GiB. A lab's claim on the host does not include it: a guest rarely uses all of its own memory as well, and
-/// three guests of 2 GiB must be able to start on a runner with 7 GiB.
-const TRANSLATIONS_MIB: u32 = 512;
-
-fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
-    let mut args = Args(vec![QEMU.to_owned()]);
-    args.pair("-sandbox", SANDBOX);
-    args.pair("-name", escape(&spec.name));
-    args.0.extend(["-nodefaults", "-no-user-config"].map(String::from));
-    args.pair("-msg", "timestamp=on");
-    args.pair("-display", "none");
-    args.pair("-machine", "q35,usb=off,smbus=off,sata=off,vmport=off");
-    let accel = match spec.accel {
-        Accel::Tcg => format!("tcg,thread=multi,tb-size={TRANSLATIONS_MIB}"),
-        Accel::Kvm => "kvm".to_owned(),
-    };
-    args.pair("-accel", accel);
-    args.pair("-cpu", spec.accel.cpu_model());
-    args.pair("-smp", spec.vcpus.to_string());
-    args.pair("-m", format!("{}M", spec.memory_mib));
-    args.pair("-kernel", naming.kernel(spec));
-    args.pair("-initrd", naming.initrd(spec));
-    args.pair("-append", spec.cmdline.as_str());
-    naming.declare(spec, &mut args);
-    for (at, disk) in spec.disks.iter().enumerate() {
-        let (file, backing) = naming.disk(spec, at);
-        let backing = backing.map(|path| {
-            format!(",backing.driver=raw,backing.file.driver=file,backing.file.filename={}", escape(&path))
-        });
-        let read_only = if disk.read_only { ",read-only=on" } else { "" };
-        args.pair(
-            "-drive",
-            format!(
-                "if=none,id=disk-{serial},format={format},cache=unsafe{read_only},file={file}{locking}{backing}",
-                serial = disk.serial,
-                format = disk.format.as_str(),
-                file = escape(&file),
-                locking = N::LOCKING,
-                backing = backing.unwrap_or_default(),
-            ),
-        );
-        args.pair("-device", format!("virtio-blk-pci,drive=disk-{serial},serial={serial}", serial = disk.serial));
-    }
-    for (at, nic) in spec.nics.iter().enumerate() {
-        let id = &nic.id;
-        let netdev = match &nic.backend {
-            NicBackend::User { ssh_forward } => {
-                let forward = if *ssh_forward { ",hostfwd=tcp:127.0.0.1:0-:22" } else { "" };
-                format!("user,id={id},restrict=on{forward}")
-            }
-            NicBackend::Vde { socket_dir, port } => naming.switch_port(at, id, socket_dir, *port),
-        };
-        args.pair("-netdev", netdev);
-        args.pair(
-            "-device",
-            format!("virtio-net-pci,id={},netdev={id},mac={},romfile=,ctrl_vlan=off", device_id(id), nic.mac),
-        );
-    }
-    args.pair("-object", "rng-random,id=rng0,filename=/dev/urandom");
-    args.pair("-device", "virtio-rng-pci,rng=rng0");
-    args.pair("-device", "pvpanic");
-    args.0.extend(PANIC_ACTION.map(String::from));
-    args.pair("-chardev", format!("file,id=console,append=on,path={}", escape(&naming.console(spec))));
-    args.pair("-serial", "chardev:console");
-    args.pair("-chardev", format!("socket,id=qmp,{},server=on,wait=off", naming.qmp(spec)));
-    args.pair("-mon", "chardev=qmp,mode=control");
-    args.0
-}
-
-/// QEMU's id for the device that the guest sees. The NIC's own id is that of its `-netdev`.
-pub(crate) fn device_id(nic: &str) -> String {
-    format!("nic-{nic}")
-}
-
-struct Args(Vec<String>);
-
-impl Args {
-    fn pair(&mut self, option: &str, value: impl Into<String>) {
-        self.0.push(option.to_owned());
-        self.0.push(value.into());
-    }
 }

@@ -13,11 +13,12 @@ use tokio::time::timeout;
 
 use crate::accel::Accel;
 use crate::clone::RamFile;
+use crate::command_line::argv_handed_over;
 use crate::error::Error;
 use crate::process::{CommandSpec, DEFAULT_TAIL_BYTES, ExitInfo, Handed, Process, Sink, Supervisor};
 use crate::qemu_files::{HeldPort, QemuFiles};
 use crate::qmp::{Qmp, QmpError, QmpEvent};
-use crate::spec::{VmSpec, argv_handed_over};
+use crate::spec::VmSpec;
 use crate::unix_socket;
 
 /// How long QEMU may take from its start to its QMP answer. A busy host needs seconds; a QEMU that fails exits, which is noticed at once.
@@ -117,7 +118,9 @@ impl Vm {
         ram: Option<RamFile>,
     ) -> Result<Self, Error> {
         spec.validate()?;
-        unix_socket::claim(&spec.qmp_socket).await?;
+        for socket in spec.sockets() {
+            unix_socket::claim(socket).await?;
+        }
         let QemuFiles { numbers, mut fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?).await?;
         let (handed_ram, own_ram) = ram.map(|ram| (ram.handed, ram.own)).unzip();
         fds.extend(handed_ram.map(Into::into));

@@ -16,10 +16,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::accel::{Accel, AccelChoice, AccelReport};
+use crate::command_line::{PANIC_ACTION, SANDBOX, own_descriptor};
 use crate::error::Error;
 use crate::host::has_cpu_flag;
 use crate::process::{CommandSpec, Handed, Supervisor};
-use crate::spec::{PANIC_ACTION, QEMU, SANDBOX, own_descriptor};
+use crate::spec::QEMU;
 use crate::sys::time_stamp;
 use crate::vm::unfit_qemu;
 use firmware::{DONE_STATUS, Work};

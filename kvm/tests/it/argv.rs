@@ -1,7 +1,7 @@
 //! Snapshots of the QEMU command line.
 use kvm::{
-    Accel, DiskDescriptors, DiskFormat, DiskSpec, Mac, NicBackend, NicSpec, QemuDescriptors, SpecError, VmSpec, argv,
-    argv_handed_over,
+    Accel, DiskDescriptors, DiskFormat, DiskSpec, Mac, NicBackend, NicSpec, PlatformDescriptors, PlatformSpec,
+    QemuDescriptors, SpecError, UefiSpec, VmSpec, argv, argv_handed_over,
 };
 
 fn spec(accel: Accel) -> VmSpec {
@@ -16,8 +16,9 @@ fn spec(accel: Accel) -> VmSpec {
         accel,
         vcpus: 2,
         memory_mib: 2048,
-        kernel: "/store/vmlinuz".into(),
-        initrd: "/store/initrd.img".into(),
+        kernel: Some("/store/vmlinuz".into()),
+        initrd: Some("/store/initrd.img".into()),
+        platform: None,
         cmdline: "console=ttyS0 quiet".into(),
         disks: vec![
             DiskSpec {
@@ -85,10 +86,32 @@ fn handed_over() {
         DiskDescriptors { read: 15, ..DiskDescriptors::default() },
     ];
     let nics = vec![None, Some(18), Some(19)];
-    let numbers = QemuDescriptors { kernel: 10, initrd: 11, disks, console: 16, qmp: 17, nics };
+    let numbers =
+        QemuDescriptors { kernel: 10, initrd: 11, disks, console: 16, qmp: 17, nics, ..QemuDescriptors::default() };
     let mut odd = spec(Accel::Tcg);
     odd.disks[1].path = "/run/a,b/server-1.seed".into();
     insta::assert_snapshot!(lines(argv_handed_over(&odd, &numbers)));
+}
+
+#[test]
+fn with_secure_boot_handed_over() {
+    let uefi = UefiSpec { code: "/run/lab/code".into(), vars: "/run/lab/vars".into(), secure_boot: true };
+    let platform = PlatformSpec {
+        uefi: Some(uefi),
+        smbios: "/run/lab/smbios".into(),
+        serial_socket: "/run/lab/tty".into(),
+        virtio_console_socket: "/run/lab/hvc".into(),
+    };
+    let spec = VmSpec { kernel: None, initrd: None, platform: Some(platform), ..spec(Accel::Kvm) };
+    let disks = vec![
+        DiskDescriptors { read: 12, write: Some(13), backing: Some(14) },
+        DiskDescriptors { read: 15, ..DiskDescriptors::default() },
+    ];
+    let platform =
+        PlatformDescriptors { uefi_code: 20, uefi_vars: [21, 22], smbios: 23, serial: 24, virtio_console: 25 };
+    let nics = vec![None, Some(18), Some(19)];
+    let numbers = QemuDescriptors { disks, console: 16, qmp: 17, nics, platform, ..QemuDescriptors::default() };
+    insta::assert_snapshot!(lines(argv_handed_over(&spec, &numbers)));
 }
 
 #[test]

@@ -48,8 +48,9 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
         accel: Accel::Tcg,
         vcpus: 1,
         memory_mib: 64,
-        kernel: dir.join("kernel"),
-        initrd: dir.join("initrd"),
+        kernel: Some(dir.join("kernel")),
+        initrd: Some(dir.join("initrd")),
+        platform: None,
         cmdline: String::new(),
         disks: vec![
             DiskSpec {

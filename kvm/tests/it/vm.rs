@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use camino::{Utf8Path, Utf8PathBuf};
 use kvm::{
-    Accel, DiskFormat, DiskSpec, Error, Mac, NicBackend, NicSpec, PortSpec, Supervisor, Switch, SwitchSpec, Vm,
-    VmEvent, VmSpec,
+    Accel, DiskFormat, DiskSpec, Error, Mac, NicBackend, NicSpec, PlatformSpec, PortSpec, Supervisor, Switch,
+    SwitchSpec, Vm, VmEvent, VmSpec,
 };
 use serde_json::Value;
 use tokio::sync::broadcast::Receiver;
@@ -64,8 +64,9 @@ fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
         accel: Accel::Tcg,
         vcpus: 1,
         memory_mib: 64,
-        kernel: kernel_path,
-        initrd,
+        kernel: Some(kernel_path),
+        initrd: Some(initrd),
+        platform: None,
         cmdline: "a=1,2 b".into(),
         disks: vec![DiskSpec {
             path: dir.join("a,b.raw"),
@@ -221,7 +222,7 @@ async fn a_qemu_that_will_not_start_says_why() {
     assert!(std::fs::read_to_string(dir.join("stderr")).unwrap().contains("Image is not in qcow2 format"));
     // The files that QEMU is handed are opened by this process, so the error is this process's own.
     let mut missing = spec(&dir, &[IDLE]);
-    missing.kernel = dir.join("nowhere");
+    missing.kernel = Some(dir.join("nowhere"));
     let error = Vm::start(missing, &sup).await.unwrap_err().to_string();
     assert_eq!(error, format!("could not open {}: No such file or directory (os error 2)", dir.join("nowhere")));
     let mut no_switch = spec(&dir, &[IDLE]);
@@ -323,4 +324,52 @@ async fn the_ram_file_of_a_cloneable_guest_is_freed_when_qemu_exits() {
     vm.stop(GRACE).await.unwrap();
     while !matches!(events.recv().await.unwrap(), VmEvent::Exited(_)) {}
     assert!(vm.ram_file().is_none());
+}
+
+/// Sends each byte that arrives on the first serial port back, plus one.
+const ECHO_NEXT: &[u8] = &[
+    0xba, 0xfd, 0x03, // l: mov dx, 0x3fd
+    0xec, 0xa8, 0x01, 0x74, 0xf8, // in al, dx; test al, 1; jz l
+    0xba, 0xf8, 0x03, // mov dx, 0x3f8
+    0xec, 0xfe, 0xc0, 0xee, // in al, dx; inc al; out dx, al
+    0xeb, 0xef, // jmp l
+];
+
+#[tokio::test]
+async fn a_bios_boots_the_first_disk_and_the_console_is_logged_and_typed_on() {
+    use tokio::io::AsyncWriteExt as _;
+    let (_dir, dir) = temp();
+    let sup = Supervisor::new().unwrap();
+    let (smbios, serial_socket) = (dir.join("smbios"), dir.join("tty"));
+    std::fs::write(&smbios, kvm::oem_strings(&["a=b"]).unwrap()).unwrap();
+    let platform = PlatformSpec {
+        uefi: None,
+        smbios,
+        serial_socket: serial_socket.clone(),
+        virtio_console_socket: dir.join("hvc"),
+    };
+    let spec = VmSpec { kernel: None, initrd: None, platform: Some(platform), ..spec(&dir, &[]) };
+    // With interrupts off, the BIOS does not read the serial port itself.
+    let mut disk = [&[0xfa], PRINT_OK, ECHO_NEXT].concat();
+    disk.resize(1 << 20, 0);
+    disk[510..512].copy_from_slice(&[0x55, 0xaa]);
+    std::fs::write(&spec.disks[0].path, disk).unwrap();
+    let log = spec.console_log.clone();
+    let logged = async |text: &str| {
+        let has_it = || std::fs::read(&log).is_ok_and(|log| String::from_utf8_lossy(&log).contains(text));
+        let appears = async {
+            while !has_it() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(6 * GRACE, appears).await.unwrap_or_else(|_| panic!("no {text:?} on the console"));
+    };
+    let vm = Vm::start(spec, &sup).await.unwrap();
+    logged("SeaBIOS").await;
+    logged("ok\n").await;
+    let mut console = tokio::net::UnixStream::connect(&serial_socket).await.unwrap();
+    console.write_all(b"HAL").await.unwrap();
+    logged("IBM").await;
+    vm.unplug_console().await.unwrap();
+    assert!(vm.stop(GRACE).await.unwrap().exit.success());
 }
