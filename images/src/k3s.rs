@@ -108,6 +108,9 @@ pub enum K3sError {
     /// A release was requested from a function that only resolves local files.
     #[error("k3s {version} is a release, not a local file")]
     NotLocal { version: String },
+    /// `image` was given where a binary of this host is needed.
+    #[error("`image` means the k3s inside a disk image, expected file:/path/to/k3s, release:VERSION or standin")]
+    InImage,
     #[error("interrupted")]
     Interrupted,
 }
@@ -181,6 +184,7 @@ pub fn resolve_local(source: &K3sSource, cache: &Utf8Path) -> Result<K3sBinary, 
             Ok(K3sBinary { kubernetes, ..to_binary(source, path, sha256, label) })
         }
         K3sSource::Release(version) => Err(K3sError::NotLocal { version: version.clone() }),
+        K3sSource::Image => Err(K3sError::InImage),
     }
 }
 
@@ -195,7 +199,7 @@ pub fn check(source: &K3sSource) -> Result<(), K3sError> {
             standin::StandinPlace::File(path) => Ok(elf::check_for_guest(&path)?),
             standin::StandinPlace::Embedded => Ok(()),
         },
-        K3sSource::Release(_) => Ok(()),
+        K3sSource::Release(_) | K3sSource::Image => Ok(()),
     }
 }
 
@@ -276,7 +280,7 @@ fn to_binary(source: &K3sSource, path: Utf8PathBuf, sha256: String, label: Strin
 pub fn packages(source: &K3sSource) -> Vec<String> {
     match source {
         K3sSource::Standin => standin::packages(),
-        K3sSource::File(_) | K3sSource::Release(_) => Vec::new(),
+        K3sSource::File(_) | K3sSource::Release(_) | K3sSource::Image => Vec::new(),
     }
 }
 

@@ -82,6 +82,8 @@ impl K3sSource {
                 flags.iter().map(|flag| Some(find(flag).is_some_and(|flag| flag.last.is_none()))).collect()
             }
             Self::Release(version) => flags.iter().map(|flag| release_has_flag(version, flag)).collect(),
+            // Its version is only known after boot.
+            Self::Image => flags.iter().map(|flag| find(flag).map(|_| true)).collect(),
             Self::File(path) => {
                 // A file that cannot be searched counts as naming every flag. If it cannot be read, the run reports
                 // that.

@@ -58,6 +58,8 @@ impl K3sSource {
                     slowest: Some(Slowest::REAL),
                 }
             }
+            // Its version is only known after boot, so it counts as a current k3s.
+            Self::Image => K3sProperties { etcd_arg: true, csi_gate: false, slowest: Some(Slowest::REAL) },
             // A file that cannot be read counts as a current k3s here; the run reports the error, not the plan.
             Self::File(path) => {
                 let mut program = open(path).ok();

@@ -16,12 +16,14 @@ pub enum K3sSource {
     Standin,
     /// A published release: `release:v1.35.0+k3s1`.
     Release(String),
+    /// The k3s that the user's own image contains: `image`.
+    Image,
 }
 
 /// An invalid source of k3s or of its air-gap images.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    #[error("invalid k3s source {text:?}: expected file:/path/to/k3s, standin or release:VERSION")]
+    #[error("invalid k3s source {text:?}: expected file:/path/to/k3s, standin, release:VERSION or image")]
     Syntax { text: String },
     #[error("invalid k3s version {version:?}: expected a version such as v1.35.0+k3s1")]
     Version { version: String },
@@ -46,6 +48,7 @@ impl FromStr for K3sSource {
         let syntax = || SourceError::Syntax { text: text.to_owned() };
         match text.split_once(':') {
             None if text == "standin" => Ok(Self::Standin),
+            None if text == "image" => Ok(Self::Image),
             Some(("file", path)) if !path.is_empty() => Ok(Self::File(path.into())),
             Some(("release", version)) if !version.is_empty() => {
                 if is_version(version) {
@@ -64,6 +67,7 @@ impl fmt::Display for K3sSource {
         match self {
             Self::File(path) => write!(f, "file:{path}"),
             Self::Standin => f.write_str("standin"),
+            Self::Image => f.write_str("image"),
             Self::Release(version) => write!(f, "release:{version}"),
         }
     }
@@ -71,8 +75,8 @@ impl fmt::Display for K3sSource {
 
 support::string_type!(
     K3sSource,
-    "A source of the k3s binary: file:/path/to/k3s, release:VERSION or standin.",
-    concat!("^(standin|file:.+|release:", version_pattern!(), ")$")
+    "A source of the k3s binary: file:/path/to/k3s, release:VERSION, standin, or image for the one in your own disk image.",
+    concat!("^(standin|image|file:.+|release:", version_pattern!(), ")$")
 );
 
 #[cfg(test)]
@@ -81,7 +85,8 @@ mod tests {
 
     #[test]
     fn sources_round_trip_through_text() {
-        for text in ["standin", "file:/x/k3s", "file:k3s", "release:v1.35.0+k3s1", "release:v1.21.2-rc1+k3s1"] {
+        for text in ["standin", "image", "file:/x/k3s", "file:k3s", "release:v1.35.0+k3s1", "release:v1.21.2-rc1+k3s1"]
+        {
             assert_eq!(text.parse::<K3sSource>().unwrap().to_string(), text);
         }
         for text in ["", "stand-in", "file:", "release:", "v1.35.0+k3s1", "release"] {

@@ -40,6 +40,12 @@ pub const ROOT_SERIAL: &str = "root";
 /// Virtio serial of the read-only disk that holds the seed (a plain tar).
 pub const SEED_SERIAL: &str = "seed";
 
+/// Virtio serial of a node's extra disk, from 1.
+#[must_use]
+pub fn extra_serial(number: usize) -> String {
+    format!("extra-{number}")
+}
+
 /// The guest file that holds the image's identifier, as one line.
 pub const IMAGE_ID_PATH: &str = "/etc/harness/image";
 

@@ -1,6 +1,6 @@
 //! Run options that apply unless the command line or the environment sets them.
 
-use crate::scenario::{NAME, Timing, WarmStart, file_below, is_name};
+use crate::scenario::{ImageSource, Timing, WarmStart, file_below};
 use camino::Utf8Path;
 use k3s::K3sSource;
 use k3s::airgap::{AirgapImages, OneOrSeveral};
@@ -26,7 +26,7 @@ pub const DECIDED_BY_CHECKOUT: [&str; 9] =
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Run")]
 pub struct RunConfig {
-    /// Where k3s comes from, overriding the scenario: `release:v1.35.0+k3s1`, `standin`, or `file:k3s` for a file in
+    /// Where k3s comes from, overriding the scenario: `release:v1.35.0+k3s1`, `standin`, `image`, or `file:k3s` for a file in
     /// this file's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub k3s: Option<K3sSource>,
@@ -39,7 +39,8 @@ pub struct RunConfig {
     #[serde(deserialize_with = "one_or_several", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<OneOrSeveral>")]
     pub airgap_images: Option<AirgapImages>,
-    /// The recipe of the guest image, overriding the scenario.
+    /// What the nodes boot, overriding the scenario: the name of a recipe, or `disk:PATH` for a disk image in this
+    /// file's folder or below it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Whether k3s's own timeouts are extended, overriding the scenario.
@@ -110,8 +111,15 @@ impl RunConfig {
                 *path = below("airgap_images", path)?;
             }
         }
-        if let Some(image) = self.image.as_ref().filter(|image| !is_name(image)) {
-            return Err(at("image", format!("invalid name {image:?}")).expected(NAME));
+        if let Some(image) = &mut self.image {
+            let invalid = |why: String| {
+                at("image", format!("invalid name {image:?}")).expected(why.trim_start_matches("expected "))
+            };
+            if let ImageSource::Own(own) = image.parse().map_err(invalid)? {
+                let expected = format!("a file inside this file's folder; for other files, use --image {image}");
+                let refused = |why: String| at("image", why.replacen("file:", "disk:", 1)).expected(expected);
+                *image = format!("disk:{}", file_below(folder, &own.disk).map_err(refused)?);
+            }
         }
         if let Some(slowdown) = self.slowdown {
             kvm::calibrate::check_slowdown(slowdown).map_err(|why| at("slowdown", why))?;

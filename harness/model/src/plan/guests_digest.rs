@@ -2,7 +2,7 @@
 
 use crate::scenario::{Token, WarmStart};
 use camino::Utf8PathBuf;
-use kvm::{NicBackend, VmSpec};
+use kvm::{NicBackend, PlatformSpec, VmSpec};
 use sha2::{Digest as _, Sha256};
 
 use super::model::FilePlan;
@@ -53,14 +53,17 @@ impl Plan {
         });
         let seeds: Vec<String> = seeds.collect();
         // Plain data can always be serialized.
-        let text = serde_json::to_vec(&(nodes, seeds, &self.without, secrets, registries)).unwrap_or_default();
+        let mut text = serde_json::to_vec(&(nodes, seeds, &self.without, secrets, registries)).unwrap_or_default();
+        if self.own_images().next().is_some() {
+            text.extend(serde_json::to_vec(&(self.network, self.k3s_in_image)).unwrap_or_default());
+        }
         support::text::hex(&Sha256::digest(&text))
     }
 
     /// The time stamp counter frequency passed to the guests; `None` if they measure it themselves.
     #[must_use]
     pub fn tsc_khz(&self) -> Option<u32> {
-        let words = self.nodes.first()?.vm.cmdline.split(' ');
+        let words = self.nodes.iter().flat_map(|node| node.vm.cmdline.split(' '));
         words.filter_map(|word| word.strip_prefix(TSC_KHZ)).find_map(|khz| khz.parse().ok())
     }
 }
@@ -70,8 +73,18 @@ fn without_lab_paths(node: &NodePlan) -> NodePlan {
     let name = |path: &mut Utf8PathBuf| *path = path.file_name().unwrap_or_default().into();
     let mut node = node.clone();
     node.files.retain(|file| file.path != NodePlan::ATTEMPT_PATH);
-    let VmSpec { kernel, initrd, cmdline, disks, nics, console_log, qmp_socket, stderr_log, .. } = &mut node.vm;
-    [kernel, initrd, console_log, qmp_socket, stderr_log].into_iter().for_each(name);
+    if let Some(own) = &mut node.own_image {
+        // Only the content counts, not where the files are or how the disk is packed.
+        (own.disk, own.sha256) = (Utf8PathBuf::new(), None);
+        own.kernel.iter_mut().chain(&mut own.initrd).for_each(|file| file.path = Utf8PathBuf::new());
+    }
+    let VmSpec { kernel, initrd, cmdline, platform, disks, nics, console_log, qmp_socket, stderr_log, .. } =
+        &mut node.vm;
+    kernel.iter_mut().chain(initrd).chain([console_log, qmp_socket, stderr_log]).for_each(name);
+    if let Some(PlatformSpec { uefi, smbios, serial_socket, virtio_console_socket }) = platform {
+        let firmware = uefi.iter_mut().flat_map(|uefi| [&mut uefi.code, &mut uefi.vars]);
+        firmware.chain([smbios, serial_socket, virtio_console_socket]).for_each(name);
+    }
     for disk in disks {
         name(&mut disk.path);
         disk.backing.iter_mut().for_each(name);

@@ -10,6 +10,7 @@ mod k3s_args;
 mod model;
 mod network;
 mod nodes;
+mod own_image;
 mod phases;
 #[cfg(test)]
 mod property_tests;
@@ -25,16 +26,20 @@ mod tests;
 mod timing;
 mod vcpus;
 
+use std::collections::BTreeMap;
+
 use camino::Utf8PathBuf;
-use k3s::K3sProperties;
+use k3s::{K3sProperties, K3sSource};
 use kvm::{Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value};
 pub use model::{
     AddressPlan, BondPlan, DhcpPlan, FilePlan, GuestCheck, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
-    Oversubscription, PhasePlan, PhaseScope, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
+    Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
+pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
+pub use phases::{PhasePlan, PhaseScope};
 pub use steps::StepPlan;
 
 use crate::scenario::{Profile, Role, Scenario, Vcpus, WarmStart};
@@ -62,6 +67,8 @@ pub struct Inputs {
     pub calibration: Calibration,
     /// The folders and files of the lab.
     pub paths: Paths,
+    /// What is known of the user's own images, by node. Empty for a plan that is only shown.
+    pub disks: BTreeMap<String, DiskFacts>,
 }
 
 impl Inputs {
@@ -82,6 +89,8 @@ pub struct Paths {
     pub root: Utf8PathBuf,
     pub kernel: Utf8PathBuf,
     pub initrd: Utf8PathBuf,
+    /// The unpacked disks of the nodes that boot the user's own image, by node.
+    pub bases: BTreeMap<String, Utf8PathBuf>,
 }
 
 impl Paths {
@@ -94,7 +103,13 @@ impl Paths {
             root: "<image>/root.raw".into(),
             kernel: "<image>/vmlinuz".into(),
             initrd: "<image>/initrd".into(),
+            bases: BTreeMap::new(),
         }
+    }
+
+    /// The unpacked disk of a node that boots the user's own image, or a placeholder.
+    fn base_of(&self, node: &str) -> Utf8PathBuf {
+        self.bases.get(node).cloned().unwrap_or_else(|| format!("<cache>/{node}/disk.raw").into())
     }
 }
 
@@ -220,9 +235,11 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         description: scenario.description.clone(),
         profile: profile.name.clone(),
         k3s: inputs.k3s.clone(),
+        k3s_in_image: scenario.k3s == K3sSource::Image,
         registries: scenario.registries.clone(),
         airgap_images: scenario.airgap_images.clone(),
-        image: scenario.image.clone(),
+        image: own_image::image_name(scenario),
+        network: scenario.network,
         datastore: scenario.datastore.clone(),
         token: scenario.token.clone(),
         expect: scenario.expect.clone(),

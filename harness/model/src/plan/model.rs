@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::registry::Registry;
 use crate::scenario::{
-    Addressing, BondMode, Datastore, Environment, Expect, Joins, Parts, Phase, Role, SUPERVISOR_PORT, Token,
+    Addressing, BondMode, Datastore, Environment, Expect, Joins, NetworkBy, Parts, Phase, Role, SUPERVISOR_PORT, Token,
 };
 
 use crate::plan::k3s_args::last_value;
-use crate::plan::phases::in_joining_order;
+use crate::plan::own_image::OwnImagePlan;
+use crate::plan::phases::{PhasePlan, in_joining_order};
 use crate::plan::steps::StepPlan;
 
 /// Everything a run would do.
@@ -32,14 +33,20 @@ pub struct Plan {
     pub profile: String,
     /// The k3s source, as shown in all output.
     pub k3s: String,
+    /// Whether the nodes run the k3s that their own images contain.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub k3s_in_image: bool,
     /// The container registries that nodes may pull from, through the harness's mirror.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub registries: Vec<Registry>,
     /// The image tarballs copied into every node for k3s to import.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
-    /// The recipe of the guest image.
+    /// The recipe of the guest image; if no node boots one, `disk:` and the path of the first node's disk.
     pub image: String,
+    /// Who configures the profile's networks on nodes that boot a disk image of the user's own.
+    #[serde(default, skip_serializing_if = "NetworkBy::is_harness")]
+    pub network: NetworkBy,
     /// Where the cluster stores its objects.
     #[serde(default, skip_serializing_if = "Datastore::is_etcd")]
     pub datastore: Datastore,
@@ -233,6 +240,12 @@ pub struct NodePlan {
     pub vcpus: u32,
     /// Memory, in MiB.
     pub memory_mib: u32,
+    /// The disk image of the user's own that it boots, instead of the recipe's image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_image: Option<OwnImagePlan>,
+    /// The sizes of its further, empty disks in MiB.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extra_disks_mib: Vec<u32>,
     /// Its hostname, also its name in the cluster.
     pub hostname: String,
     /// systemd's machine id: 32 hexadecimal digits.
@@ -469,33 +482,4 @@ impl Default for PrewarmPlan {
     fn default() -> Self {
         Self { attempts: 3, attempt_timeout_ms: 15_000, pause_ms: 2_000 }
     }
-}
-
-/// What a phase's deadline applies to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum PhaseScope {
-    /// The whole lab at once.
-    Lab,
-    /// Each node, in parallel.
-    EachNode,
-    /// Each listed node, one after the other.
-    OneByOne,
-}
-
-/// A phase with its deadline.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-pub struct PhasePlan {
-    /// The phase.
-    pub phase: Phase,
-    /// What the deadline applies to.
-    pub scope: PhaseScope,
-    /// The nodes it works on; none means there is nothing to do.
-    pub nodes: Vec<String>,
-    /// The time after which the phase is aborted.
-    pub deadline_ms: u64,
-    /// The deadline on hardware KVM with a core per vCPU.
-    pub base_ms: u64,
-    /// How the deadline was derived from the base.
-    pub scaled_by: String,
 }

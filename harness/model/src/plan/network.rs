@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kvm::{Mac, PortSpec, SwitchSpec};
 
 use super::model::{LinkEnd, LinkPlan, NicPlan};
+use super::own_image::fixed_mac;
 use super::{Inputs, PlanError};
 use crate::scenario::{Bond, Network, Nic, Profile, Scenario};
 
@@ -86,17 +87,19 @@ fn ports(
     // One address per name asked for, so the iterator cannot run dry before the names do.
     let mut next_mac = || macs.next().ok_or(kvm::MacError::TooMany { asked: 0 });
     let mut nodes = Vec::new();
-    for node in &scenario.nodes {
-        let mgmt = next_mac()?;
+    for (node, index) in scenario.nodes.iter().zip(1..=u8::MAX) {
+        let is_fixed = scenario.image_of(node).own().is_some();
+        let mut mac = |nic| next_mac().map(|derived| if is_fixed { fixed_mac(index, nic) } else { derived });
+        let mgmt = mac(0)?;
         let mut nics = Vec::new();
-        for nic in &profile.nics {
+        for (nic, number) in profile.nics.iter().zip(1..=u8::MAX) {
             let no_switch = || PlanError::NoSwitch { profile: profile.name.clone(), switch: nic.switch.clone() };
             let switch = switches.iter_mut().find(|switch| switch.name == nic.switch).ok_or_else(no_switch)?;
             let port = next_port(switch);
             if let Some(carried) = carried.get(nic.name.as_str()) {
                 switch.ports.push(carried.port(port, format!("{} {}", node.name, nic.name)));
             }
-            nics.push(NicPlan { name: nic.name.clone(), mac: next_mac()?, switch: nic.switch.clone(), port });
+            nics.push(NicPlan { name: nic.name.clone(), mac: mac(number)?, switch: nic.switch.clone(), port });
         }
         nodes.push(NodePorts { mgmt, nics });
     }

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 use super::k3s_args::{self, Place};
 use super::model::{AddressPlan, BondPlan, FilePlan, GuestCheck, MgmtPlan, NicPlan, NodePlan, TimingPlan};
 use super::network::{Layout, MGMT_INTERFACE, NodePorts};
+use super::own_image::OwnImagePlan;
 use super::vcpus::NodeVcpus;
 use super::{Inputs, PlanError};
 use crate::contract;
@@ -48,7 +49,12 @@ pub(super) fn nodes(
         let k3s_args = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Vec::new() };
         let environment = environment(scenario, node);
         first.get_or_insert(cluster.address);
-        let vm = vm(node, vcpus, inputs, ports, layout);
+        let mut vm = vm(node, vcpus, inputs, ports, layout);
+        let own_image = scenario.image_of(node).own().map(|own| {
+            let planned = OwnImagePlan::of(node, own, inputs);
+            planned.adapt(&mut vm, own.cmdline.as_deref(), inputs);
+            planned
+        });
         vm.validate().map_err(|source| PlanError::Vm { node: node.name.clone(), source })?;
         nodes.push(NodePlan {
             name: node.name.clone(),
@@ -57,6 +63,8 @@ pub(super) fn nodes(
             index,
             vcpus,
             memory_mib: node.memory_mib,
+            own_image,
+            extra_disks_mib: node.extra_disks_mib.clone(),
             hostname: node.name.clone(),
             machine_id: machine_id(inputs.identity(), &node.name),
             mgmt: MgmtPlan {
@@ -164,13 +172,19 @@ fn bond(profile: &Profile, nics: &[NicPlan]) -> Option<BondPlan> {
 
 fn vm(node: &ScenarioNode, vcpus: u32, inputs: &Inputs, ports: &NodePorts, layout: &Layout) -> VmSpec {
     let paths = &inputs.paths;
-    let disk = |name: &str, format, read_only, serial: &str| DiskSpec {
-        path: paths.disks.join(name),
-        backing: (format == DiskFormat::Qcow2).then(|| paths.root.clone()),
+    let disk = |end: &str, format, read_only, serial: &str| DiskSpec {
+        path: paths.disks.join(format!("{}.{end}", node.name)),
+        backing: (serial == contract::ROOT_SERIAL).then(|| paths.root.clone()),
         format,
         read_only,
         serial: serial.to_owned(),
     };
+    let mut disks = vec![
+        disk("qcow2", DiskFormat::Qcow2, false, contract::ROOT_SERIAL),
+        disk("seed", DiskFormat::Raw, true, contract::SEED_SERIAL),
+    ];
+    let extra = (1..=node.extra_disks_mib.len()).map(contract::extra_serial);
+    disks.extend(extra.map(|serial| disk(&format!("{serial}.qcow2"), DiskFormat::Qcow2, false, &serial)));
     let mut nics = vec![NicSpec {
         id: MGMT_INTERFACE.to_owned(),
         mac: ports.mgmt,
@@ -189,13 +203,11 @@ fn vm(node: &ScenarioNode, vcpus: u32, inputs: &Inputs, ports: &NodePorts, layou
         accel: inputs.calibration.accel,
         vcpus,
         memory_mib: node.memory_mib,
-        kernel: paths.kernel.clone(),
-        initrd: paths.initrd.clone(),
+        kernel: Some(paths.kernel.clone()),
+        initrd: Some(paths.initrd.clone()),
         cmdline: cmdline(&inputs.calibration),
-        disks: vec![
-            disk(&format!("{}.qcow2", node.name), DiskFormat::Qcow2, false, contract::ROOT_SERIAL),
-            disk(&format!("{}.seed", node.name), DiskFormat::Raw, true, contract::SEED_SERIAL),
-        ],
+        platform: None,
+        disks,
         nics,
         console_log: paths.disks.join(format!("{}.console", node.name)),
         qmp_socket: paths.sockets.join(format!("{}.qmp", node.name)),

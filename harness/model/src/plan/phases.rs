@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::Inputs;
-use super::model::{NodePlan, Oversubscription, PhasePlan, PhaseScope, Plan, PrewarmPlan, TimingPlan};
+use super::model::{NodePlan, Oversubscription, Plan, PrewarmPlan, TimingPlan};
 use super::steps::{StepPlan, steps};
 use crate::scenario::{Joins, Phase, Scenario};
 
@@ -17,6 +19,35 @@ const MAX_FACTOR: f64 = 40.0;
 
 /// Why the phase `preflight` has the same time on every host.
 const PREFLIGHT_SCALING: &str = "not scaled: runs on the host";
+
+/// What a phase's deadline applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum PhaseScope {
+    /// The whole lab at once.
+    Lab,
+    /// Each node, in parallel.
+    EachNode,
+    /// Each listed node, one after the other.
+    OneByOne,
+}
+
+/// A phase with its deadline.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct PhasePlan {
+    /// The phase.
+    pub phase: Phase,
+    /// What the deadline applies to.
+    pub scope: PhaseScope,
+    /// The nodes it works on; none means there is nothing to do.
+    pub nodes: Vec<String>,
+    /// The time after which the phase is aborted.
+    pub deadline_ms: u64,
+    /// The deadline on hardware KVM with a core per vCPU.
+    pub base_ms: u64,
+    /// How the deadline was derived from the base.
+    pub scaled_by: String,
+}
 
 enum Scaling {
     /// Guests do the work: the base is multiplied by how slow they are.
@@ -55,6 +86,12 @@ pub(super) fn phases(
     let attempts = u64::from(prewarm.attempts);
     let prewarm_ms = attempts * prewarm.attempt_timeout_ms + attempts.saturating_sub(1) * prewarm.pause_ms;
 
+    // The user's own image goes through firmware, a boot loader and its first boot, which may end in a reboot. k3s may then
+    // have to be copied into it.
+    let has_own_image = nodes.iter().any(|node| node.own_image.is_some());
+    let (boot_ms, identify_ms, sanitize_ms) =
+        if has_own_image { (120_000, 30_000, 45_000) } else { (30_000, 10_000, 15_000) };
+
     let phase = |phase, scope, nodes: &[String], base_ms: u64, scaling| {
         let (deadline_ms, scaled_by) = match scaling {
             // Rounded up to whole seconds, which are easier to read.
@@ -74,9 +111,9 @@ pub(super) fn phases(
         phase(Phase::Preflight, Lab, &all, 30_000, Fixed(PREFLIGHT_SCALING)),
         phase(Phase::Image, Lab, &all, 1_200_000, Fixed("not scaled: runs on the host; a build downloads packages")),
         phase(Phase::Network, Lab, &all, 20_000, Guest),
-        phase(Phase::Boot, EachNode, &all, 30_000, Guest),
-        phase(Phase::Identify, EachNode, &all, 10_000, Guest),
-        phase(Phase::Sanitize, EachNode, &with_k3s, 15_000, Guest),
+        phase(Phase::Boot, EachNode, &all, boot_ms, Guest),
+        phase(Phase::Identify, EachNode, &all, identify_ms, Guest),
+        phase(Phase::Sanitize, EachNode, &with_k3s, sanitize_ms, Guest),
         phase(Phase::Primary, OneByOne, &primary, 120_000, Guest),
         phase(Phase::Prewarm, OneByOne, joiners, prewarm_ms, Fixed("not scaled: 3 attempts of 15 s, 2 s apart")),
         phase(Phase::Join, OneByOne, joiners, 120_000, Guest),

@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 use k3s::paths::IMAGES_DIR;
 use kvm::PortSpec;
 
-use super::model::{GuestCheck, NodePlan, PhasePlan, PhaseScope, Plan};
+use super::model::{GuestCheck, NodePlan, Plan};
+use super::phases::{PhasePlan, PhaseScope};
 use super::steps::StepPlan;
 use crate::scenario::steps::Scope;
 use crate::scenario::{ExpectedOutcome, Joins};
@@ -45,7 +46,12 @@ impl Plan {
             let sources: Vec<String> = self.airgap_images.each().iter().map(ToString::to_string).collect();
             page.field("air-gap images", &format!("{} in {IMAGES_DIR}", sources.join(", ")));
         }
-        page.field("image", &self.image);
+        if self.nodes.iter().any(|node| node.own_image.is_none()) {
+            page.field("image", &self.image);
+        }
+        if !self.network.is_harness() {
+            page.field("network", "configured by the nodes' own images, and checked against the profile");
+        }
         if !self.datastore.is_etcd() {
             page.field("datastore", &self.datastore.to_string());
         }
@@ -182,6 +188,23 @@ impl Plan {
 }
 
 impl NodePlan {
+    /// What the node boots if that is the user's own image, and its extra disks.
+    fn disk_rows(&self) -> Vec<(&'static str, String)> {
+        let mut rows = Vec::new();
+        if let Some(own) = &self.own_image {
+            let size = own.disk_mib.map(|mib| format!(", enlarged to {mib} MiB")).unwrap_or_default();
+            rows.push(("disk", format!("{}{size}", own.describe())));
+            let assumed = if own.firmware_assumed { " (assumed; a run detects it from the disk)" } else { "" };
+            rows.push(("firmware", format!("{}{assumed}", own.firmware)));
+            rows.extend(own.kernel.iter().map(|file| ("kernel", file.path.to_string())));
+            rows.extend(own.initrd.iter().map(|file| ("initrd", file.path.to_string())));
+            rows.extend(own.login.iter().map(|login| ("login", login.user.clone())));
+        }
+        let extra = |(mib, number)| ("disk", format!("{}, empty, {mib} MiB", crate::contract::extra_serial(number)));
+        rows.extend(self.extra_disks_mib.iter().zip(1..).map(extra));
+        rows
+    }
+
     fn render(&self, page: &mut Page) {
         page.title(&format!(
             "{}: {}, node {}, {} vCPU, {} MiB{}",
@@ -200,6 +223,9 @@ impl NodePlan {
         let row = |page: &mut Page, name: &str, what: &str| page.line(1, &format!("{name:<10} {what}"));
         let dev =
             |page: &mut Page, name: &str, mac: String, what: String| row(page, name, &format!("{mac:<18} {what}"));
+        for (name, what) in self.disk_rows() {
+            row(page, name, &what);
+        }
         dev(page, &mgmt.interface, mgmt.mac.to_string(), format!("{}/{}, management (SSH)", mgmt.address, mgmt.prefix));
         for nic in &self.nics {
             let bond = self.bond.iter().find(|bond| bond.members.contains(&nic.name));

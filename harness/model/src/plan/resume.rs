@@ -1,7 +1,7 @@
 //! Adapts a plan to another lab that resumes the same frozen VMs: under another id, with its files in other folders.
 
 use camino::{Utf8Path, Utf8PathBuf};
-use kvm::{Calibration, NicBackend};
+use kvm::{Calibration, NicBackend, PlatformSpec};
 
 use super::guests_digest::with_tsc_khz;
 use super::{NodePlan, Paths, Plan};
@@ -50,15 +50,30 @@ impl Plan {
 
 fn move_node(node: &mut NodePlan, paths: &Paths) {
     let vm = &mut node.vm;
-    vm.kernel.clone_from(&paths.kernel);
-    vm.initrd.clone_from(&paths.initrd);
+    let base = if node.own_image.is_some() {
+        for file in vm.kernel.iter_mut().chain(&mut vm.initrd) {
+            *file = within(&paths.disks, file);
+        }
+        paths.base_of(&node.name)
+    } else {
+        (vm.kernel, vm.initrd) = (Some(paths.kernel.clone()), Some(paths.initrd.clone()));
+        paths.root.clone()
+    };
+    if let Some(PlatformSpec { uefi, smbios, serial_socket, virtio_console_socket }) = &mut vm.platform {
+        for file in uefi.iter_mut().flat_map(|uefi| [&mut uefi.code, &mut uefi.vars]).chain([smbios]) {
+            *file = within(&paths.disks, file);
+        }
+        for socket in [serial_socket, virtio_console_socket] {
+            *socket = within(&paths.sockets, socket);
+        }
+    }
     vm.console_log = within(&paths.disks, &vm.console_log);
     vm.stderr_log = within(&paths.disks, &vm.stderr_log);
     vm.qmp_socket = within(&paths.sockets, &vm.qmp_socket);
     for disk in &mut vm.disks {
         disk.path = within(&paths.disks, &disk.path);
         if let Some(backing) = &mut disk.backing {
-            backing.clone_from(&paths.root);
+            backing.clone_from(&base);
         }
     }
     for nic in &mut vm.nics {
@@ -115,7 +130,7 @@ mod tests {
         let here = Inputs { warm: WarmStart::Formed, ..inputs() };
         let folder = |name: &str| camino::Utf8PathBuf::from(format!("/elsewhere/{name}"));
         let [disks, sockets, root, kernel, initrd] = ["d", "s", "i/root", "i/vmlinuz", "i/initrd"].map(folder);
-        let paths = Paths { disks, sockets, root, kernel, initrd };
+        let paths = Paths { disks, sockets, root, kernel, initrd, ..Paths::placeholders() };
         let there = Inputs { lab: "other2".to_owned(), paths: paths.clone(), ..here.clone() };
         let [here, there] = [here, there].map(|inputs| plan(&loaded.scenario, &loaded.profile, &inputs).unwrap());
         assert_ne!(here, there);

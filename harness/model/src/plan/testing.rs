@@ -32,6 +32,7 @@ pub fn inputs() -> Inputs {
             tsc_khz: Some(2_600_000),
         },
         paths: Paths::placeholders(),
+        disks: std::collections::BTreeMap::new(),
     }
 }
 
@@ -46,5 +47,13 @@ pub fn shipped(name: &str) -> Loaded {
 
 pub fn plan_of(name: &str) -> Plan {
     let loaded = shipped(name);
+    plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap()
+}
+
+/// The plan of a shipped scenario whose nodes boot `disk.wic`, with the k3s in it.
+pub fn plan_with_own_image(name: &str) -> Plan {
+    let mut loaded = shipped(name);
+    loaded.replace_image(&"disk:disk.wic".parse().unwrap());
+    loaded.scenario.k3s = k3s::K3sSource::Image;
     plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap()
 }

@@ -12,7 +12,7 @@ use super::Phase;
 use super::datastore::Datastore;
 use super::definition::{ExpectedOutcome, Joins, Role, Scenario, Vcpus};
 use super::profile::{Addressing, Profile};
-use super::{k3s, node_files, server_components, steps};
+use super::{check_images, k3s, node_files, server_components, steps};
 use subnets::{reserved_subnets, subnet_path, subnets};
 
 /// Maximum length of an interface name: `IFNAMSIZ` in `linux/if.h` is 16 bytes, including the terminating NUL.
@@ -57,7 +57,7 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
     check_name(&scenario.name, &path!["name"], doc)?;
     check_description(&scenario.description, &path!["description"], doc)?;
     check_name(&scenario.profile, &path!["profile"], doc)?;
-    check_name(&scenario.image, &path!["image"], doc)?;
+    check_images::check(scenario, doc)?;
     for (index, images) in scenario.airgap_images.each().iter().enumerate() {
         if let Err(error) = images.version(&scenario.k3s) {
             let expected = "`release:VERSION`, `file:images.tar.zst` in the scenario's folder, or `none`";

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Phase;
 use super::datastore::Datastore;
+use super::image::{ImageSource, NetworkBy, OwnImage};
 use super::k3s::{K3sConfig, K3sFlags};
 use super::node_files::{Environment, NodeFile};
 use super::steps::Step;
@@ -41,9 +42,12 @@ pub struct Scenario {
     /// from. A `file:` must be in the scenario's folder or below it.
     #[serde(default, with = "OneOrSeveral", skip_serializing_if = "AirgapImages::is_none")]
     pub airgap_images: AirgapImages,
-    /// The recipe of the guest image.
+    /// What the nodes boot, unless `--image` overrides it: the name of a recipe, or `{disk: PATH}`.
     #[serde(default = "default_image")]
-    pub image: String,
+    pub image: ImageSource,
+    /// Who configures the profile's networks on nodes that boot a disk image of your own.
+    #[serde(default, skip_serializing_if = "NetworkBy::is_harness")]
+    pub network: NetworkBy,
     /// The nodes; the first is the server the others join. Helpers are outside the cluster.
     #[schemars(length(min = 1, max = 9))]
     pub nodes: Vec<ScenarioNode>,
@@ -100,6 +104,30 @@ impl Scenario {
         self.nodes.iter().any(|node| node.role.in_cluster())
     }
 
+    /// The image that a node boots.
+    #[must_use]
+    pub fn image_of<'a>(&'a self, node: &'a ScenarioNode) -> &'a ImageSource {
+        node.image.as_ref().unwrap_or(&self.image)
+    }
+
+    /// The recipe of the nodes that boot one; `None` if all have a disk image of the user's own.
+    #[must_use]
+    pub fn recipe(&self) -> Option<&str> {
+        self.nodes.iter().find_map(|node| self.image_of(node).recipe())
+    }
+
+    /// The nodes that boot a disk image of the user's own, each with its image.
+    pub fn own_images(&self) -> impl Iterator<Item = (&ScenarioNode, &OwnImage)> {
+        self.nodes.iter().filter_map(|node| Some((node, self.image_of(node).own()?)))
+    }
+
+    /// The user's own images that some node boots, to change them.
+    pub fn own_images_mut(&mut self) -> impl Iterator<Item = &mut OwnImage> {
+        let shared = self.nodes.iter().any(|node| node.image.is_none()).then_some(&mut self.image);
+        let of_nodes = self.nodes.iter_mut().filter_map(|node| node.image.as_mut());
+        shared.into_iter().chain(of_nodes).filter_map(ImageSource::own_mut)
+    }
+
     /// Each k3s that a step upgrades to.
     pub fn upgrades(&self) -> impl Iterator<Item = &K3sSource> {
         self.steps.iter().flat_map(Step::with_inner).filter_map(|step| step.action.k3s()?.to.as_ref())
@@ -138,6 +166,17 @@ pub struct ScenarioNode {
     #[serde(default = "default_memory_mib")]
     #[schemars(range(min = 256, max = 65_536))]
     pub memory_mib: u32,
+    /// What this node boots, instead of the scenario's `image`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<ImageSource>,
+    /// The size of its disk in MiB, if that is to be larger than the disk image of your own that it boots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 2_097_152))]
+    pub disk_mib: Option<u32>,
+    /// The sizes of further, empty disks in MiB. The first is `/dev/disk/by-id/virtio-extra-1`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 8), inner(range(min = 1, max = 2_097_152)))]
+    pub extra_disks_mib: Vec<u32>,
     /// k3s flags for this node, as in its `config.yaml`. They override the harness's defaults.
     #[serde(default, skip_serializing_if = "K3sConfig::is_empty")]
     pub k3s_config: K3sConfig,
@@ -355,8 +394,8 @@ fn default_k3s() -> K3sSource {
     K3sSource::Release(DEFAULT_K3S.trim_start_matches("release:").to_owned())
 }
 
-fn default_image() -> String {
-    "debian-k3s".to_owned()
+fn default_image() -> ImageSource {
+    ImageSource::Recipe("debian-k3s".to_owned())
 }
 
 const fn default_settle_ms() -> u64 {

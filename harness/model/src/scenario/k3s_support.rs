@@ -128,13 +128,14 @@ impl StepSettings {
 }
 
 impl Loaded {
-    /// Checks the flags and components that the scenario sets for k3s, and the files that it installs for k3s to read.
+    /// Checks the nodes' images, the flags and components that the scenario sets for k3s, and the files that it installs for k3s to read.
     /// Returns warnings for settings that may work, or that just have no effect.
     ///
     /// # Errors
     /// Returns the first setting that this k3s cannot use, with its location. If the scenario expects a failure, the
     /// setting may be intentional, and is a warning instead.
     pub fn check_for(&self, k3s: &K3sSource) -> Result<Vec<String>, YamlError> {
+        self.check_images(k3s)?;
         let doc = &Source::new(Document { text: &self.text, file: &self.file });
         let mut warnings = Vec::new();
         let mut given = direct_flags(self, doc);

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::{self, Document};
-use super::definition::Scenario;
+use super::check_images;
+use super::definition::{Scenario, ScenarioNode};
 use super::k3s_support::StepSettings;
 use super::node_files;
 use super::profile::Profile;
@@ -88,8 +89,10 @@ impl Loaded {
     /// the project's own.
     #[must_use]
     pub fn unknown_image(&self, recipes: &[String], folder: &Utf8Path) -> YamlError {
-        let (doc, image) = (Document { text: &self.text, file: &self.file }, &self.scenario.image);
-        unknown_name(doc, ("image", image), recipes, folder)
+        let (doc, image) = (Document { text: &self.text, file: &self.file }, self.scenario.recipe());
+        let names_it = |node: &ScenarioNode| node.image.as_ref().is_some_and(|own| own.recipe() == image);
+        let node = self.scenario.nodes.iter().position(names_it).map(|index| vec!["nodes".into(), index.into()]);
+        unknown_name(doc, &node.unwrap_or_default(), ("image", image.unwrap_or_default()), recipes, folder)
     }
 
     /// The folder of the scenario's file, or the working folder for a shipped scenario.
@@ -161,6 +164,7 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     };
     if let Some(own_folder) = own_folder {
         resolve_file_sources(&mut scenario, own_folder, scenario_doc)?;
+        check_images::resolve(&mut scenario, own_folder, scenario_doc)?;
     }
     node_files::read(&mut scenario.files, own_folder, &["files".into()], scenario_doc)?;
     for (index, node) in scenario.nodes.iter_mut().enumerate() {
@@ -175,7 +179,9 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     let Some((profile_source, profile_text)) = find(&scenario.profile, &folders, SHIPPED_PROFILES)? else {
         let profiles: Vec<String> =
             folders.iter().flat_map(|folder| stems(folder)).chain(shipped_names(SHIPPED_PROFILES)).collect();
-        return Err(unknown_name(scenario_doc, ("profile", &scenario.profile), &sorted(profiles), &folders[0]).into());
+        return Err(
+            unknown_name(scenario_doc, &[], ("profile", &scenario.profile), &sorted(profiles), &folders[0]).into()
+        );
     };
     let profile_file = file_name(&profile_source, &scenario.profile, "profiles/");
     let profile_doc = Document { text: &profile_text, file: &profile_file };
@@ -190,10 +196,16 @@ pub fn load(name: &str, base: &Utf8Path) -> Result<Loaded, LoadError> {
     Ok(Loaded { scenario, scenario_source, profile, profile_source, file, text, step_settings })
 }
 
-/// Builds the error for a field whose value is not among `names`. Files in `folder` can add more names.
-fn unknown_name(doc: Document<'_>, (field, name): (&str, &str), names: &[String], folder: &Utf8Path) -> YamlError {
+/// Builds the error for a field of `parent` whose value is not among `names`. Files in `folder` can add more names.
+fn unknown_name(
+    doc: Document<'_>,
+    parent: &[Segment],
+    (field, name): (&str, &str),
+    names: &[String],
+    folder: &Utf8Path,
+) -> YamlError {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let error = doc.at(&[field.into()], format!("unknown {field} `{name}`"));
+    let error = doc.at(&[parent, &[field.into()]].concat(), format!("unknown {field} `{name}`"));
     let own = folder.join(format!("{name}.yaml"));
     error.did_you_mean(name, names.iter().copied()).expected(format!("{}, or your own in {own}", check::one_of(&names)))
 }

@@ -7,11 +7,14 @@
 //! Nothing here depends on the host or on a running lab; [`crate::plan`] handles those.
 
 mod check;
+mod check_images;
 mod datastore;
 mod definition;
+mod image;
 mod k3s;
 mod k3s_support;
 mod load;
+mod login;
 mod node_files;
 mod profile;
 mod server_components;
@@ -26,8 +29,10 @@ mod warm;
 pub use check::{NAME, is_name};
 pub use datastore::Datastore;
 pub use definition::{DEFAULT_K3S, Expect, ExpectedOutcome, Joins, Role, Scenario, ScenarioNode, Timing, Vcpus};
+pub use image::{Firmware, ImageSource, NetworkBy, OwnImage};
 pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT, is_safe_for_unit};
 pub use load::{FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load};
+pub use login::{Login, LoginSecrets, SecretSource};
 pub use node_files::{Environment, NodeFile};
 pub use profile::{Addressing, Bond, BondMode, Network, Nic, Profile};
 pub use server_components::Parts;

@@ -6,6 +6,7 @@ use super::*;
 
 mod cluster;
 mod files;
+mod images;
 mod k3s_release;
 mod manifests;
 mod members;
@@ -137,7 +138,7 @@ fn defaults() {
     let loaded = Folder::new(SCENARIO, None).load().unwrap();
     let node = &loaded.scenario.nodes[0];
     assert_eq!((node.vcpus, node.memory_mib), (Vcpus::Auto, 2048));
-    assert_eq!(loaded.scenario.image, "debian-k3s");
+    assert_eq!(loaded.scenario.recipe(), Some("debian-k3s"));
     assert_eq!(loaded.scenario.k3s.to_string(), DEFAULT_K3S);
 }
 

@@ -296,6 +296,10 @@ fn read(
                 (Some(_), K3sAction::Configure) => {}
                 (Some(_), _) => so_far.for_k3s.expect_refusal(),
             }
+            if k3s.to == Some(K3sSource::Image) {
+                let error = origin.doc.at(&at("to"), "cannot upgrade to the k3s in the image");
+                return Err(error.expected("`release:VERSION`, `file:PATH` or `standin`"));
+            }
             if let Some(K3sSource::File(path)) = &mut k3s.to {
                 *path = origin.existing(path, &at("to"), false)?;
             }
