@@ -55,6 +55,14 @@ signs:
     not_examples:
       - "error: hash mismatch in fixed-output derivation '/nix/store/abc-k3s-1.31.0.tar.gz.drv':"
       - 'Download sha256 does not match 11aa, got 22bb'
+  - name: disk-of-another
+    meaning: fatal
+    says: a node's disk image is not the one that was meant for it
+    anchors: ["wrong sha256", "but the same content"]
+    pattern: 'cannot use .+: wrong sha256: expected [0-9a-f]{64}, found|the disks of \S+ and \S+ have different paths but the same content'
+    examples:
+      - 'cannot use out/server-2.wic: wrong sha256: expected 9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08, found 60303ae22b998861bce3b28f33eec1be758a213c86c93c076dbe9f558c11c752'
+      - 'the disks of server-1 and server-2 have different paths but the same content (FM-3)'
   - name: address-of-another
     meaning: fatal_unless_recovered
     says: a node does not have the expected address
@@ -74,6 +82,10 @@ rules:
     ends_wait: at-once
     confidence: high
     because: the node's identity was compared with the plan after boot
+  - name: wrong disk
+    all: [[disk-of-another]]
+    confidence: high
+    because: the digests of the disk images were compared before boot
   - name: wrong artifact
     all: [[artifact-differs]]
     confidence: medium
@@ -100,7 +112,8 @@ remedy:
   - compare the two values above; the file for the node's actual name was registered under its expected name
   - "if you build your own images, give each variant a unique output name, or register each artifact before building the next"
 remedy_in_run:
-  - "run `harness image verify`, then retry; images and seeds are content-addressed"
+  - "with a recipe, run `harness image verify`, then retry; images and seeds are content-addressed"
+  - "with your own disk images, check which file each node names, and give each variant a unique output name in your build"
 prevention:
   - there is one base image plus a seed per node, both content-addressed
   - every artifact is registered as it is built

@@ -135,7 +135,8 @@ remedy:
   - "compare `file /usr/local/bin/k3s` with `uname -m`"
   - remove the cached download and fetch it again; include the architecture and version in the cache key and file name
 remedy_in_run:
-  - "run `harness image gc --unused-days 0`, then retry (this also removes unused frozen labs)"
+  - "with a recipe, run `harness image gc --unused-days 0`, then retry (this also removes unused frozen labs)"
+  - "with your own disk image, build it for this host's architecture, and include the architecture in your build's cache keys"
 prevention:
   - every cache key and file name includes the architecture and version
   - the ELF architecture of every guest binary is checked before it is added to an image

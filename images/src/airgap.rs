@@ -41,7 +41,7 @@ pub fn in_place(images: &AirgapImages, mut tarball: GuestFile) -> GuestFile {
 /// # Errors
 /// As [`AirgapImages::version`], and if a tarball cannot be read or downloaded, or does not match the published
 /// digest.
-pub(crate) async fn resolve(
+pub async fn resolve(
     images: &AirgapImages,
     k3s: &K3sSource,
     cache: &Utf8Path,

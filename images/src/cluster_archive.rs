@@ -1,9 +1,10 @@
-//! Archives that move a frozen cluster and its backing image to another host.
+//! Archives that move a frozen cluster and its backing images to another host.
 //!
-//! An archive is a tar file with one folder for the image and one for the cluster, each starting with the manifest,
-//! followed by the files it lists. Archives are untrusted: nothing in them decides where a file is written, and their
+//! An archive is a tar file with one folder for the image, if there is one, one for each disk of the user's own, and one
+//! for the cluster. Each starts with the manifest, followed by the files it lists. Archives are untrusted: nothing in them decides where a file is written, and their
 //! content is verified against the manifest before it enters the store.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write};
 use std::os::unix::fs::PermissionsExt as _;
@@ -13,6 +14,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use tar::{Entries, Entry};
 
 use crate::build::ROOT;
+use crate::disk::{BASE, DISKS};
 use crate::error::Error;
 use crate::file_system;
 use crate::frozen_clusters::{CLUSTERS, FrozenCluster, only_for_its_owner};
@@ -25,29 +27,36 @@ use crate::temp_folder::TempFolder;
 const MANIFEST_MAX_BYTES: u64 = 1024 * 1024;
 /// The largest file that is written: guests have disks and memory of some GiB.
 const FILE_MAX_BYTES: u64 = 1 << 40;
+/// The most images and disks in an archive: one for each node.
+const BASES_MAX: usize = model::scenario::MAX_NODES;
 /// How many MiB stay free when a file is written.
 const SPARE_MIB: u64 = 256;
 /// Zeros in blocks of this size are not written, so that they take no space on the disk.
 const BLOCK_BYTES: usize = 64 * 1024;
 
 impl Store {
-    /// Writes a frozen cluster and its backing image as an archive.
-    pub fn export(&self, cluster: &FrozenCluster, image: &Image, out: impl Write) -> Result<(), Error> {
-        let gone = || Error::Corrupt { path: image.files.root.clone(), reason: "the image is missing".to_owned() };
-        let (folder, image_manifest, _lease) = self.lease(IMAGES, &image.id)?.ok_or_else(gone)?;
-        // An image built elsewhere from the same recipe may have other packages, so the image is identified by its
-        // content.
-        let id = content_id(image);
-        let image_manifest = Manifest { id: id.clone(), made_from: None, ..image_manifest };
-        let cluster_manifest = Manifest { made_from: Some(id), ..cluster.manifest.clone() };
+    /// Writes a frozen cluster as an archive, with the recipe's image and the disks that it is based on.
+    pub fn export(&self, cluster: &FrozenCluster, image: Option<&Image>, out: impl Write) -> Result<(), Error> {
+        let gone =
+            |path: &Utf8Path| Error::Corrupt { path: path.to_owned(), reason: "the image is missing".to_owned() };
         let mut archive = tar::Builder::new(out);
-        add(&mut archive, (IMAGES, &image_manifest), &folder)?;
+        if let Some(image) = image {
+            let (folder, manifest, _lease) = self.lease(IMAGES, &image.id)?.ok_or_else(|| gone(&image.files.root))?;
+            // An image built elsewhere from the same recipe may have other packages, so the image is identified by its
+            // content.
+            add(&mut archive, (IMAGES, &Manifest { id: content_id(image), made_from: None, ..manifest }), &folder)?;
+        }
+        for id in cluster.manifest.disks.iter().collect::<BTreeSet<_>>() {
+            let (folder, manifest, _lease) = self.lease(DISKS, id)?.ok_or_else(|| gone(&cluster.folder))?;
+            add(&mut archive, (DISKS, &manifest), &folder)?;
+        }
+        let cluster_manifest = Manifest { made_from: image.map(content_id), ..cluster.manifest.clone() };
         add(&mut archive, (CLUSTERS, &cluster_manifest), &cluster.folder)?;
         let finished = archive.into_inner().and_then(|mut out| out.flush());
         finished.map_err(Error::io("archive", &cluster.folder))
     }
 
-    /// Reads an archive written by [`Store::export`], and registers the image and the cluster unless the store already
+    /// Reads an archive written by [`Store::export`], and registers the images and the cluster unless the store already
     /// has them. The files of a known image are not unpacked. `id_of` returns the only identifier that a cluster of a
     /// given name may have. Returns the cluster's name and, if the store keeps a different state of it, when that was
     /// frozen. Returns `None` while another process builds or removes something in the store.
@@ -63,15 +72,15 @@ impl Store {
         self.sweep()?;
         let mut archive = tar::Archive::new(archive);
         let mut entries = archive.entries().map_err(|error| unreadable(&error))?;
-        let image_manifest = read_manifest(&mut entries, IMAGES, &id_of)?;
-        let image = self.find_image(|other| files_of(other).eq(files_of(&image_manifest)))?;
-        if image.is_some() {
-            image_manifest.files.iter().try_for_each(|_| next_file(&mut entries, IMAGES).map(drop))?;
-        } else {
-            self.unpack(&mut entries, IMAGES, &image_manifest)?;
-        }
-        let mut manifest = read_manifest(&mut entries, CLUSTERS, &id_of)?;
-        manifest.made_from = Some(image.as_ref().map_or(image_manifest.id, |image| image.id.clone()));
+        let (mut made_from, mut bases) = (None, 0..BASES_MAX);
+        let manifest = loop {
+            match read_manifest(&mut entries, &id_of)? {
+                (CLUSTERS, manifest) => break Manifest { made_from, ..manifest },
+                _ if bases.next().is_none() => return Err(refused("too many images")),
+                (IMAGES, image) => made_from = Some(self.import_base(&mut entries, IMAGES, image)?),
+                (part, disk) => drop(self.import_base(&mut entries, part, disk)?),
+            }
+        };
         if let Ok(Some(there)) = self.cluster(&manifest.id) {
             // A run id, recognisable by its capitals, identifies exactly one lab, which may have been frozen again here
             // since.
@@ -90,14 +99,28 @@ impl Store {
         Ok(Some((manifest.name, None)))
     }
 
+    /// Unpacks an image or a disk, unless the store has it. Returns its identifier in this store.
+    fn import_base<R: Read>(&self, entries: &mut Entries<'_, R>, part: &str, base: Manifest) -> Result<String, Error> {
+        let known = match part {
+            IMAGES => self.find_image(|other| files_of(other).eq(files_of(&base)))?.map(|image| image.id),
+            _ => matches!(self.lease(part, &base.id), Ok(Some(_))).then(|| base.id.clone()),
+        };
+        if let Some(id) = known {
+            return base.files.iter().try_for_each(|_| next_file(entries, &[part]).map(drop)).map(|()| id);
+        }
+        let folder = self.dir().join(part);
+        std::fs::create_dir_all(&folder).map_err(Error::io("create folder", &folder))?;
+        self.unpack(entries, part, &base).map(|()| base.id)
+    }
+
     /// Unpacks the files of an artifact, and registers it. An existing artifact is kept, unless it is damaged.
     fn unpack<R: Read>(&self, entries: &mut Entries<'_, R>, part: &str, manifest: &Manifest) -> Result<(), Error> {
         let work = TempFolder::new(self.dir())?;
-        if part == CLUSTERS {
+        if part != IMAGES {
             only_for_its_owner(&work.dir)?;
         }
         for file in &manifest.files {
-            let (id, name, mut entry) = next_file(entries, part)?;
+            let ((_, id, name), mut entry) = next_file(entries, &[part])?;
             if (&id, &name) != (&manifest.id, &file.name) {
                 return Err(refused(&format!("{} is missing", file.name)));
             }
@@ -166,26 +189,34 @@ fn damaged(fault: &str) -> Error {
     refused(&format!("the contents are corrupt: {fault}"))
 }
 
-/// The next file of an archive, as artifact id, file name and entry. It must belong to this part of the store.
-fn next_file<'a, R: Read>(entries: &mut Entries<'a, R>, part: &str) -> Result<(String, String, Entry<'a, R>), Error> {
+/// Where a file belongs: its part of the store, its artifact's id, and its name.
+type Place<'a> = (&'a str, String, String);
+
+/// The next file of an archive. It must belong to one of these parts of the store.
+fn next_file<'a, 'p, R: Read>(
+    entries: &mut Entries<'a, R>,
+    parts: &[&'p str],
+) -> Result<(Place<'p>, Entry<'a, R>), Error> {
     let entry = entries.next().ok_or_else(|| refused("no frozen lab found"))?;
     let entry = entry.map_err(|error| unreadable(&error))?;
     let path = entry.path().map_err(|error| unreadable(&error))?.into_owned();
-    let place = path.to_str().and_then(|path| path.strip_prefix(part)?.strip_prefix('/')?.split_once('/'));
-    match place {
-        Some((id, file)) if is_id(id) && !file.contains('/') => Ok((id.to_owned(), file.to_owned(), entry)),
+    let within =
+        |part: &&'p str| Some((*part, path.to_str()?.strip_prefix(*part)?.strip_prefix('/')?.split_once('/')?));
+    match parts.iter().find_map(within) {
+        Some((part, (id, file))) if is_id(id) && !file.contains('/') => {
+            Ok(((part, id.to_owned(), file.to_owned()), entry))
+        }
         _ => Err(refused("not a frozen lab")),
     }
 }
 
-/// Reads the manifest of an artifact. An archive must not choose the identifier: other runs would mistake its image for
+/// Reads the manifest of the next artifact, and returns it with its part of the store. An archive must not choose the identifier: other runs would mistake its image for
 /// a locally built one.
 fn read_manifest<R: Read>(
     entries: &mut Entries<'_, R>,
-    part: &str,
     id_of: &impl Fn(&str) -> Option<String>,
-) -> Result<Manifest, Error> {
-    let (id, file, entry) = next_file(entries, part)?;
+) -> Result<(&'static str, Manifest), Error> {
+    let ((part, id, file), entry) = next_file(entries, &[IMAGES, DISKS, CLUSTERS])?;
     if file != MANIFEST {
         return Err(refused("not a frozen lab"));
     }
@@ -195,13 +226,18 @@ fn read_manifest<R: Read>(
     if let Some(file) = manifest.files.iter().find(|file| file.size > FILE_MAX_BYTES) {
         return Err(refused(&format!("{} is too large ({} bytes)", file.name, file.size)));
     }
-    let is_root = |file: &&FileEntry| file.name == ROOT && file.sparse && file.crc32.is_none();
+    let id_of_file = |name: &str| {
+        let root = manifest.files.iter().find(|file| file.name == name && file.sparse && file.crc32.is_none())?;
+        Some(root.sha256.chars().take(ID_LEN).collect())
+    };
     let own = match part {
-        IMAGES => manifest.files.iter().find(is_root).map(|root| root.sha256.chars().take(ID_LEN).collect()),
+        IMAGES => id_of_file(ROOT),
+        // With a list of its origins, a disk would pass for any file of this host.
+        DISKS => id_of_file(BASE).filter(|_| manifest.files.len() == 1),
         _ => id_of(&manifest.name),
     };
     if own.as_deref() == Some(id.as_str()) {
-        Ok(manifest)
+        Ok((part, manifest))
     } else {
         Err(refused("the identifier does not match the contents"))
     }
@@ -273,153 +309,4 @@ fn write_sparse(from: &mut impl Read, folder: &Utf8Path, listed: &FileEntry) -> 
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ClusterName;
-    use crate::manifest::DigestKind;
-
-    fn store(dir: &tempfile::TempDir) -> Store {
-        Store::open(Utf8Path::from_path(dir.path()).unwrap()).unwrap()
-    }
-
-    /// An image with a root file system that is mostly holes, and a cluster of its machines.
-    fn frozen(store: &Store, root: &[u8]) -> (FrozenCluster, Image) {
-        frozen_as("run-1", store, root)
-    }
-
-    fn frozen_as(name: &str, store: &Store, root: &[u8]) -> (FrozenCluster, Image) {
-        let (image, cluster) = ("ab".repeat(16), "cd".repeat(16));
-        let work = TempFolder::new(store.dir()).unwrap();
-        let file = File::create_new(work.dir.join(ROOT)).unwrap();
-        file.set_len(64 << 20).unwrap();
-        std::os::unix::fs::FileExt::write_all_at(&file, root, 5 << 20).unwrap();
-        let sealed = FileEntry::seal(&work.dir, ROOT, DigestKind::Sparse).unwrap();
-        store.register(IMAGES, work, &Manifest::new(&image, "debian", "v1", None, vec![sealed])).unwrap();
-        let place = store.new_cluster(1).unwrap().unwrap();
-        std::fs::write(place.dir().join("a.memory"), "all of it").unwrap();
-        let name = ClusterName { id: cluster.clone(), scenario: name.to_owned(), k3s: "v1".to_owned(), image };
-        place.register(&name, &["a.memory".to_owned()]).unwrap();
-        (store.cluster(&cluster).unwrap().unwrap(), store.image(&name.image).unwrap().unwrap())
-    }
-
-    fn of_lab(name: &str) -> Option<String> {
-        name.eq_ignore_ascii_case("run-1").then(|| "cd".repeat(16))
-    }
-
-    fn exported(store: &Store, frozen: &(FrozenCluster, Image)) -> Vec<u8> {
-        let mut archive = Vec::new();
-        store.export(&frozen.0, &frozen.1, &mut archive).unwrap();
-        archive
-    }
-
-    #[test]
-    fn cluster_imports_on_a_host_that_rebuilt_the_image() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (here, there) = (store(&here), store(&there));
-        let taken = frozen(&here, b"packages of Monday");
-        let archive = exported(&here, &taken);
-        assert!(archive.len() < 1 << 20, "holes are not in it: {}", archive.len());
-        drop(frozen(&there, b"packages of Tuesday"));
-        for _ in 0..2 {
-            assert_eq!(there.import(&*archive, of_lab).unwrap(), Some(("run-1".to_owned(), None)));
-        }
-        let cluster = there.cluster(taken.0.id()).unwrap().unwrap();
-        cluster.check().unwrap();
-        assert_eq!(cluster.text("a.memory").unwrap(), "all of it");
-        assert_eq!(cluster.path("").metadata().unwrap().permissions().mode() & 0o777, 0o700, "it has keys in it");
-        let out_of_the_store = here.dir().join(IMAGES).join(&taken.1.id);
-        assert!(there.image(out_of_the_store.as_str()).unwrap().is_none(), "a path was taken for an identifier");
-        let image = there.image_with_content(&taken.1.id, &taken.1.root_sha256).unwrap().unwrap();
-        assert_eq!(image.root_sha256, taken.1.root_sha256);
-        let root = image.files.root.metadata().unwrap();
-        assert!(std::os::unix::fs::MetadataExt::blocks(&root) < 1024, "its holes take space");
-    }
-
-    /// Imports a lab of this name where one of that name was frozen in another state.
-    fn imported_beside_another(scenario: &str) -> Result<Option<(String, Option<String>)>, Error> {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (here, there) = (store(&here), store(&there));
-        let archive = exported(&here, &frozen_as(scenario, &here, b"packages"));
-        let (cluster, image) = frozen_as(scenario, &there, b"packages");
-        let name = ClusterName {
-            id: cluster.id().to_owned(),
-            scenario: scenario.to_owned(),
-            k3s: "v1".to_owned(),
-            image: image.id,
-        };
-        drop(cluster);
-        assert!(there.discard_cluster(&name.id, None).unwrap());
-        let place = there.new_cluster(1).unwrap().unwrap();
-        std::fs::write(place.dir().join("a.memory"), "of another one").unwrap();
-        place.register(&name, &["a.memory".to_owned()]).unwrap();
-        let imported = there.import(&*archive, of_lab);
-        assert_eq!(there.cluster(&name.id).unwrap().unwrap().text("a.memory").unwrap(), "of another one");
-        imported
-    }
-
-    #[test]
-    fn different_lab_with_the_same_name_is_not_mistaken_for_the_archived_one() {
-        let error = imported_beside_another("run-1").unwrap_err().to_string();
-        assert!(error.contains("a different frozen lab with this name already exists"), "{error}");
-    }
-
-    #[test]
-    fn lab_frozen_again_locally_is_distinguished_from_the_archived_one() {
-        let (name, frozen_here) = imported_beside_another("RUN-1").unwrap().unwrap();
-        assert!(name == "RUN-1" && frozen_here.is_some(), "{name} {frozen_here:?}");
-    }
-
-    #[test]
-    fn existing_intact_image_is_not_unpacked() {
-        for is_intact in [true, false] {
-            let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-            let (here, there) = (store(&here), store(&there));
-            let archive = exported(&here, &frozen(&here, b"packages"));
-            let (cluster, image) = frozen(&there, b"packages");
-            drop(cluster);
-            assert!(there.discard_cluster(&"cd".repeat(16), None).unwrap());
-            if !is_intact {
-                std::fs::remove_file(&image.files.root).unwrap();
-            }
-            assert_eq!(there.import(&*archive, of_lab).unwrap(), Some(("run-1".to_owned(), None)));
-            let found = there.image_with_content("", &image.root_sha256).unwrap().unwrap();
-            assert_eq!(
-                (there.list().unwrap().len(), found.id == image.id),
-                if is_intact { (1, true) } else { (2, false) }
-            );
-            // Otherwise the image would be removed while the cluster stays.
-            let cluster = there.cluster(&"cd".repeat(16)).unwrap().unwrap();
-            assert_eq!(cluster.manifest.made_from, Some(found.id));
-        }
-    }
-
-    #[test]
-    fn damaged_or_foreign_archive_leaves_nothing_behind() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (here, there) = (store(&here), store(&there));
-        let archive = exported(&here, &frozen(&here, b"packages"));
-        let mut damaged = archive.clone();
-        let at = archive.windows(9).position(|bytes| bytes == b"all of it").unwrap();
-        damaged[at] = b'A';
-        let mut foreign = tar::Builder::new(Vec::new());
-        let mut header = tar::Header::new_gnu();
-        header.set_size(1);
-        foreign.append_data(&mut header, "images/../../x", &b"x"[..]).unwrap_err();
-        foreign.append_data(&mut header, "clusters/x/y", &b"x"[..]).unwrap();
-        let foreign = foreign.into_inner().unwrap();
-        let renamed = |_: &str| Some("ef".repeat(16));
-        let error = there.import(&*archive, renamed).unwrap_err().to_string();
-        assert_eq!(error, "cannot use the archive: the identifier does not match the contents");
-        for (archive, why) in [
-            (&archive[..archive.len() / 2], ""),
-            (&damaged, "the contents are corrupt"),
-            (&foreign, "not a frozen lab"),
-            (&[], "no frozen lab found"),
-        ] {
-            let error = there.import(archive, of_lab).unwrap_err();
-            assert!(matches!(&error, Error::Archive(text) if text.contains(why)), "{error}");
-            assert!(there.clusters().unwrap().is_empty(), "{why}");
-            assert_eq!(there.dir().join(crate::store::TMP).read_dir().unwrap().count(), 0);
-        }
-    }
-}
+mod tests;

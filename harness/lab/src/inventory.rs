@@ -309,6 +309,14 @@ pub fn mark_kept(
     Ok(record)
 }
 
+/// Replaces the description of a lab's k3s, once that has been found in its image.
+///
+/// # Errors
+/// [`InventoryError::Io`], also if the lab has no record.
+pub fn name_k3s(dir: &Utf8Path, k3s: String) -> Result<(), InventoryError> {
+    write_record(dir, &LabRecord { k3s, ..read_record(dir)? })
+}
+
 /// The name a node's host key is known by to `ssh` (`HostKeyAlias`).
 #[must_use]
 pub fn host_alias(lab: &str, node: &str) -> String {

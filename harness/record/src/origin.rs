@@ -13,9 +13,9 @@ const NO_STEPS: &str = "none";
 pub struct Tested {
     /// Whether the test is a scenario or a user's command.
     pub kind: TestKind,
-    /// SHA-256 of the scenario with its profile and recipe, or of the command's arguments; hexadecimal.
+    /// SHA-256 of the scenario with its profile, recipe and disk images, or of the command's arguments; hexadecimal.
     pub digest: String,
-    /// SHA-256 of the k3s binary, hexadecimal; empty for a command.
+    /// SHA-256 of the k3s binary, hexadecimal; with `k3s: image`, a digest of the disk images; empty for a command.
     pub k3s_sha256: String,
     /// Which of the scenario's steps were selected, if not all: `until 3`, `from 4`, `none`.
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use images::download::Options;
 use images::elf::ElfError;
 use images::k3s::{K3sBinary, K3sError};
-use k3s::K3sSource;
+use images::release_cache::Lease;
 use k3s::airgap::AirgapImages;
+use k3s::{K3sProperties, K3sSource};
+use model::guest_files::GuestFile;
 use record::Folders;
 use record::blocking::run_cancellable;
 use record::error::CommandError;
@@ -24,9 +26,31 @@ pub struct K3sRequest<'a> {
     pub options: &'a Options,
 }
 
+/// The k3s that a run tests.
+#[derive(Debug, Clone)]
+pub struct TestedK3s {
+    /// The binary to install; `None` if the nodes run the one in their own images.
+    pub binary: Option<K3sBinary>,
+    /// Its name in every output. That of a k3s in an image is replaced once it has been found there.
+    pub label: String,
+    pub properties: K3sProperties,
+    /// The image tarballs for the nodes. A binary lists the same ones.
+    pub airgap_images: Vec<GuestFile>,
+    /// They keep those tarballs in the download cache.
+    _leases: Vec<Lease>,
+}
+
+impl From<K3sBinary> for TestedK3s {
+    fn from(binary: K3sBinary) -> Self {
+        let (label, properties, airgap_images) =
+            (binary.label.clone(), binary.properties, binary.airgap_images.clone());
+        Self { binary: Some(binary), label, properties, airgap_images, _leases: Vec::new() }
+    }
+}
+
 /// A command's k3s binary, plus the signal listener and the runtime that the command continues with.
-pub struct ResolvedK3s {
-    pub binary: K3sBinary,
+pub struct ResolvedK3s<K = K3sBinary> {
+    pub binary: K,
     /// Opened before the binary was resolved, so that no signal is lost between that and the command's own work.
     pub signals: Signals,
     /// The runtime that the signals belong to.
@@ -38,35 +62,67 @@ impl K3sRequest<'_> {
     /// SIGHUP abort this immediately.
     pub fn resolve(&self, folders: &Folders, output: &Arc<dyn Output>) -> Result<ResolvedK3s, CommandError> {
         let (source, airgap_images, options) = (self.source.clone(), self.airgap_images.clone(), self.options.clone());
-        let (cache, output, runtime) = (folders.cache.clone(), Arc::clone(output), runtime()?);
-        let resolved = runtime.block_on(async {
-            let mut signals = Signals::open()?;
-            // The cache's disk may stall. A separate thread keeps that from blocking signal handling.
-            let resolved = run_cancellable(move || async move {
-                let on_event = |event| output.download(&event);
-                let binary = images::k3s::resolve(&source, &airgap_images, &cache, &options, &on_event).await;
-                binary.map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))
-            });
-            let binary = tokio::select! {
-                binary = resolved => binary?,
-                interrupted = signals.interruption() => return Err(interrupted),
-            };
-            Ok((binary, signals))
-        });
-        match resolved {
-            Ok((binary, signals)) => Ok(ResolvedK3s { binary, signals, runtime }),
-            Err(error) => {
-                // A DNS lookup may still be running, and waiting for it would delay an interrupted command.
-                runtime.shutdown_background();
-                Err(error)
-            }
+        let (cache, output) = (folders.cache.clone(), Arc::clone(output));
+        until_interrupted(move || async move {
+            let on_event = |event| output.download(&event);
+            let binary = images::k3s::resolve(&source, &airgap_images, &cache, &options, &on_event).await;
+            binary.map_err(|error| command_error(&format!("failed to get k3s from {source}"), &error))
+        })
+    }
+
+    /// As [`K3sRequest::resolve`], but also accepts the k3s in the nodes' own images.
+    pub(crate) fn resolve_for_run(
+        &self,
+        folders: &Folders,
+        output: &Arc<dyn Output>,
+    ) -> Result<ResolvedK3s<TestedK3s>, CommandError> {
+        if *self.source != K3sSource::Image {
+            let ResolvedK3s { binary, signals, runtime } = self.resolve(folders, output)?;
+            return Ok(ResolvedK3s { binary: binary.into(), signals, runtime });
+        }
+        let (wanted, options) = (self.airgap_images.clone(), self.options.clone());
+        let (cache, output) = (folders.cache.clone(), Arc::clone(output));
+        until_interrupted(move || async move {
+            let (source, on_event) = (K3sSource::Image, |event| output.download(&event));
+            let found = images::airgap::resolve(&wanted, &source, &cache, &options, &on_event).await;
+            let (airgap_images, _leases) =
+                found.map_err(|error| command_error("failed to get the air-gap images", &error))?;
+            let (label, properties) = (IN_IMAGE_LABEL.to_owned(), source.properties(std::fs::File::open));
+            Ok(TestedK3s { binary: None, label, properties, airgap_images, _leases })
+        })
+    }
+}
+
+/// The label of a k3s in the user's own image, until a node has booted and said which it is.
+const IN_IMAGE_LABEL: &str = "the k3s in the image";
+
+/// Starts a command's runtime and signal listener, and gets its k3s.
+fn until_interrupted<K: Send + 'static, F: Future<Output = Result<K, CommandError>> + 'static>(
+    get: impl FnOnce() -> F + Send + 'static,
+) -> Result<ResolvedK3s<K>, CommandError> {
+    let runtime = runtime()?;
+    let resolved = runtime.block_on(async {
+        let mut signals = Signals::open()?;
+        // The cache's disk may stall. A separate thread keeps that from blocking signal handling.
+        let binary = tokio::select! {
+            binary = run_cancellable(get) => binary?,
+            interrupted = signals.interruption() => return Err(interrupted),
+        };
+        Ok((binary, signals))
+    });
+    match resolved {
+        Ok((binary, signals)) => Ok(ResolvedK3s { binary, signals, runtime }),
+        Err(error) => {
+            // A DNS lookup may still be running, and waiting for it would delay an interrupted command.
+            runtime.shutdown_background();
+            Err(error)
         }
     }
 }
 
 pub fn command_error(context: &str, error: &K3sError) -> CommandError {
     let blame = match error {
-        K3sError::Source(_) => Blame::Configuration,
+        K3sError::Source(_) | K3sError::InImage => Blame::Configuration,
         _ if error.is_only_cached() => Blame::Configuration,
         K3sError::Interrupted => Blame::Interrupted,
         _ => Blame::Environment,

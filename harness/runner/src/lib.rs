@@ -17,6 +17,7 @@ pub mod git;
 pub mod k3s_binary;
 pub mod origin;
 mod output;
+mod own_disks;
 pub mod runtime;
 pub mod secrets;
 pub mod signals;

@@ -4,19 +4,20 @@
 //! These facts are only recorded and never affect a verdict. Anything that cannot be determined within a few seconds is
 //! left out.
 
+mod tested;
+
 use std::io::Read as _;
 use std::time::Duration;
 
 use camino::Utf8Path;
-use images::k3s::K3sBinary;
-use k3s::K3sSource;
 use kvm::Supervisor;
 use model::plan::NodePlan;
-use model::scenario::steps::{ManifestSource, Step};
-use model::scenario::{Loaded, NodeFile, Scenario, WarmStart};
-use record::origin::{Attempt, CiJob, Origin, Runner, Sources, TestKind, Tested};
+use model::scenario::{NodeFile, Scenario, WarmStart};
+use record::origin::{Attempt, CiJob, Origin, Runner, Sources};
 use sha2::{Digest as _, Sha256};
 use support::text::hex;
+
+pub use tested::tested;
 
 /// Timeout for git to compare the work tree with its last commit.
 const GIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -24,9 +25,6 @@ const GIT_TIMEOUT: Duration = Duration::from_secs(3);
 const CHANGES_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Maximum size of a changed file that is hashed. For a larger file, only the size is used.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// Maximum size of a step's file that is hashed in each run, enough for a k3s binary. For a larger file, only the size
-/// is used.
-const STEP_FILE_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Maximum length of a variable's value; longer values are truncated.
 const VALUE_CHARS_MAX: usize = 256;
 
@@ -51,51 +49,6 @@ type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub fn variables(name: &str) -> Option<String> {
     let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
     Some(value.chars().take(VALUE_CHARS_MAX).collect())
-}
-
-/// Identifies what is tested: the scenario with all its inputs, and the k3s.
-#[must_use]
-pub fn tested(loaded: &Loaded, recipe: &images::recipe::Recipe, k3s: &K3sBinary) -> Tested {
-    let mut scenario = loaded.scenario.clone();
-    // The paths of these files are not part of what is tested. Their content is covered by digests.
-    scenario.k3s = K3sSource::Standin;
-    scenario.airgap_images = k3s::airgap::AirgapImages::default();
-    let mut parts = vec![
-        serde_json::to_vec(&scenario).unwrap_or_default(),
-        serde_json::to_vec(&loaded.profile).unwrap_or_default(),
-        serde_json::to_vec(recipe).unwrap_or_default(),
-    ];
-    // For a file that is read from the scenario's folder, the serialized scenario only has the name, so add the
-    // content.
-    let of_nodes = scenario.nodes.iter().flat_map(|node| &node.files);
-    parts.extend(scenario.files.iter().chain(of_nodes).map(|file| file.bytes.clone()));
-    let steps = scenario.before_k3s.iter().chain(&scenario.steps).flat_map(Step::with_inner);
-    // Stop at the first `host` step: it may regenerate the files of later steps in every run.
-    parts.extend(steps.take_while(|step| !step.action.may_write_files()).flat_map(step_inputs));
-    parts.extend(k3s.airgap_images.iter().map(|images| images.sha256.clone().into_bytes()));
-    let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
-    let k3s_sha256 = k3s.sha256.clone();
-    Tested { kind: TestKind::Scenario, digest: digest(&parts), k3s_sha256, ..Tested::default() }
-}
-
-/// The content of the files that a step uses, which the serialized scenario only names: the objects of manifests, and a
-/// fingerprint of every other file.
-fn step_inputs(step: &Step) -> Vec<Vec<u8>> {
-    let files = step.action.input_files();
-    let objects = step.read_manifests().unwrap_or_default().into_iter().flat_map(|source| match source {
-        ManifestSource::Objects(all) => all.iter().map(|manifest| manifest.object.to_string().into_bytes()).collect(),
-        ManifestSource::Kustomization(kustomization) => kustomization.files.into_values().collect::<Vec<_>>(),
-    });
-    objects.chain(files.into_iter().map(|file| fingerprint(file).into_bytes())).collect()
-}
-
-/// A machine-independent fingerprint of a file: its digest, or its size if it is large. An unreadable file is reported
-/// later, by the step that uses it.
-fn fingerprint(file: &Utf8Path) -> String {
-    match std::fs::metadata(file) {
-        Ok(meta) if meta.len() > STEP_FILE_BYTES_MAX => format!("{} bytes", meta.len()),
-        _ => support::files::sha256_file(file).unwrap_or_default(),
-    }
 }
 
 /// Hashes several byte strings together. Each length is included, so that moving bytes from one part to the next
@@ -430,43 +383,6 @@ mod tests {
         assert_eq!(attempt(&|_| None), None);
         let seeded = attempt(&|name| (name == variable::SEED).then(|| "7".to_owned())).unwrap();
         assert_eq!((seeded.number, seeded.seed, seeded.campaign.as_str()), (1, 7, ""));
-    }
-
-    #[test]
-    fn a_file_that_a_step_uses_is_part_of_what_is_tested() {
-        let dir = tempfile::tempdir().unwrap();
-        let folder = Utf8Path::from_path(dir.path()).unwrap();
-        let object = |name: &str| format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}");
-        let tarball = format!("{:257}ustar", "");
-        let files = [("app.yaml", object("a")), ("images.tar", tarball), ("note", "a".into()), ("k3s", "a".into())];
-        let write = |name: &str, text: &str| std::fs::write(folder.join(name), text).unwrap();
-        files.iter().for_each(|(name, text)| write(name, text));
-        let text = "name: x
-description: x
-profile: simple
-nodes: [{name: a, role: server}]
-steps:
-  - apply: app.yaml
-  - images: images.tar
-  - k3s: upgrade
-    to: file:k3s
-  - unplug: eth1
-    on: a
-    during: [{files: [{path: /etc/note, from: note}]}]
-";
-        write("x.yaml", text);
-        let used = || {
-            let scenario = model::scenario::load(folder.join("x.yaml").as_str(), folder).unwrap().scenario;
-            scenario.steps.iter().flat_map(Step::with_inner).flat_map(step_inputs).collect::<Vec<_>>()
-        };
-        let before = used();
-        assert_eq!(before, used());
-        for (name, text) in &files {
-            write(name, &if *name == "app.yaml" { object("b") } else { format!("{text}b") });
-            let changed = before.iter().zip(used()).filter(|(one, other)| *one != other).count();
-            assert_eq!(changed, 1, "{name}");
-            write(name, text);
-        }
     }
 
     #[test]

@@ -13,6 +13,8 @@ pub trait Output: Send + Sync {
     /// Creates the reporter for the events of one run.
     fn reporter(&self) -> Box<dyn Reporter>;
     fn download(&self, event: &DownloadEvent);
+    /// Progress in reading a disk image of the user's own, before the run starts.
+    fn disk_progress(&self, what: &str);
     fn finished(&self, run: &Finished);
     fn thawed(&self);
     /// This is the last call: the process then gives up its terminal.

@@ -1,8 +1,11 @@
 //! `harness plan`: prints everything a run would do. Works without KVM, an image or root.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ::k3s::K3sSource;
 use kvm::{AccelChoice, Calibration};
 
+use crate::cli::common::redaction::read_logins;
 use crate::cli::common::run_options::Subject;
 use crate::cli::k3s::options_for;
 use crate::cli::run::load_scenario;
@@ -37,9 +40,11 @@ impl Args {
 pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     let mut loaded = load_scenario(&args.scenario)?;
     let (source, mut warnings) = args.subject.apply_to(&mut loaded)?;
+    let logins = read_logins(&mut loaded.scenario);
     let scenario = &loaded.scenario;
     let recipe = args.subject.recipe(&loaded).map(drop);
-    for refused in [quarantine::in_force(&scenario.name).map(drop), recipe, check_variables(scenario, |_| true)] {
+    for refused in [quarantine::in_force(&scenario.name).map(drop), recipe, logins, check_variables(scenario, |_| true)]
+    {
         // The first line of a cause has its location. The remaining lines only quote the source.
         let causes = |error: CommandError| {
             error.chain.iter().flat_map(|cause| cause.lines().next()).collect::<Vec<_>>().join(": ")
@@ -64,6 +69,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
         host: kvm::host_facts(),
         calibration,
         paths: Paths::placeholders(),
+        disks: BTreeMap::new(),
     };
     let mut plan =
         plan(&loaded.scenario, &loaded.profile, &inputs).map_err(|error| usage("failed to plan the run", &error))?;
@@ -76,7 +82,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Checks the k3s and air-gap image files that a run would use, including upgrades in steps, and the other files that
+/// Checks the k3s, air-gap image and disk image files that a run would use, including upgrades in steps, and the other files that
 /// steps use. A missing file is only a warning, since it may not have been built yet.
 fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, CommandError> {
     let (mut warnings, images) = (Vec::new(), &scenario.airgap_images);
@@ -96,6 +102,10 @@ fn check_files(k3s: &K3sSource, scenario: &Scenario) -> Result<Vec<String>, Comm
             }
         }
     }
+    let of_images =
+        scenario.own_images().flat_map(|(_, own)| [&own.disk].into_iter().chain(&own.kernel).chain(&own.initrd));
+    let missing: BTreeSet<_> = of_images.filter(|file| !file.exists()).collect();
+    warnings.extend(missing.into_iter().map(|file| format!("a run would fail: {file} does not exist")));
     for (number, step) in (1..).zip(scenario.before_k3s.iter().chain(&scenario.steps)) {
         let missing = step.with_inner().flat_map(Step::missing_files);
         warnings.extend(missing.map(|file| {

@@ -9,6 +9,7 @@ use record::origin::Attempt;
 use record::run_result::RunReport;
 use runner::{Keep, LabFate, RunRequest, StepRange, keep, origin};
 
+use crate::cli::common::redaction::read_logins;
 use crate::cli::common::run_options::{HostWait, Subject};
 use crate::cli::detect::AttemptOptions;
 use crate::cli::detect::shard::{self, Part};
@@ -22,6 +23,7 @@ use crate::reporter::Format;
 #[command(after_help = "Examples:
     harness run bonding-vlans --k3s file:./k3s
     harness run smoke --k3s standin --format plain
+    harness run smoke --image disk:server.wic --k3s image
     harness run bonding-vlans --keep-on-failure --keep-for 1h
     harness run bonding-vlans --keep-on-failure=frozen
     harness run ./mine.yaml --until-step 3 --keep
@@ -164,6 +166,7 @@ pub(super) fn load_scenario(name: &str) -> Result<Loaded, CommandError> {
 fn request(mut loaded: Loaded, subject: &Subject, host_wait: HostWait) -> Result<RunRequest, CommandError> {
     let catalogue = load_catalogue(None)?;
     let (k3s, warnings) = subject.apply_to(&mut loaded)?;
+    read_logins(&mut loaded.scenario)?;
     let sources = std::iter::once(&k3s).chain(loaded.scenario.upgrades());
     Ok(RunRequest {
         recipe: subject.recipe(&loaded)?,

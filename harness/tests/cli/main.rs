@@ -14,6 +14,7 @@ mod init;
 mod neighbours;
 mod over_time;
 mod own;
+mod own_disks;
 mod release;
 mod scripts;
 mod slow_disk;

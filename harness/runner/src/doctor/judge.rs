@@ -26,6 +26,7 @@ const SOCKET_NAME_BYTES: usize = 40;
 #[must_use]
 pub fn diagnose(seen: Seen) -> Diagnosis {
     let mut findings: Vec<Finding> = seen.tools.iter().map(|tool| tool_finding(tool, &seen)).collect();
+    findings.push(uefi_firmware(&seen));
     findings.push(containment(&seen));
     findings.push(archive_keys(&seen));
     findings.extend(guests(&seen));
@@ -62,6 +63,19 @@ fn sudo(seen: &Seen, command: &str) -> String {
 fn install(seen: &Seen, packages: &str) -> String {
     let how = install_hint(packages, seen.has_apt);
     if seen.has_apt { sudo(seen, &how) } else { how }
+}
+
+fn uefi_firmware(seen: &Seen) -> Finding {
+    let finding = |text: &str| Finding::ok(Area::RunTools, "UEFI firmware", text);
+    match &seen.uefi_firmware {
+        Some(path) => finding(path.as_str()),
+        None if seen.need_uefi.is_empty() => finding("not installed; only your own UEFI disk images need it (ovmf)"),
+        None => {
+            let consequence = format!("UEFI disk images cannot boot; this may affect {}", seen.need_uefi.join(", "));
+            let missing = finding("not found").warning(consequence, install(seen, "ovmf"));
+            Finding { package: Some("ovmf".to_owned()), ..missing }
+        }
+    }
 }
 
 fn tool_finding(tool: &ToolSeen, seen: &Seen) -> Finding {

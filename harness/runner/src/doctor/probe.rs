@@ -19,7 +19,7 @@ use lab::dirs::sockets_folder;
 use lab::host_limits::HostLimits;
 use lab::ledger::{Entry, Ledger};
 use model::plan::{Inputs, Paths, PlanError, plan};
-use model::scenario::{WarmStart, list_scenarios, load};
+use model::scenario::{Firmware, OwnImage, WarmStart, list_scenarios, load};
 use record::Folders;
 
 /// How long reading the ledger of labs may take.
@@ -41,6 +41,10 @@ pub struct Seen {
     pub containment_fault: Option<String>,
     /// Debian's archive keys, with which an image build checks packages.
     pub archive_keyring: Option<Utf8PathBuf>,
+    /// The UEFI firmware for disk images of the user's own.
+    pub uefi_firmware: Option<Utf8PathBuf>,
+    /// The valid scenarios whose disk images may need it.
+    pub need_uefi: Vec<String>,
     /// The system's settings for user namespaces.
     pub namespaces: UserNamespaces,
     /// Cores, memory, load.
@@ -191,6 +195,8 @@ pub async fn probe(folders: &Folders, base: &Utf8Path) -> Result<Seen, kvm::Erro
         containment_fault,
         has_apt: has_apt(),
         archive_keyring: images::archive_keyring(),
+        uefi_firmware: images::ovmf::find(false).ok().map(|found| found.code),
+        need_uefi: need_uefi(base),
         host,
         memory_groups,
         limits: HostLimits::read(),
@@ -387,6 +393,15 @@ fn images_in_store(cache: &Utf8Path) -> usize {
     listed.map_or(0, |listed| listed.iter().filter(|image| image.fault.is_none()).count())
 }
 
+/// The scenarios with a disk image that asks for UEFI, or leaves its firmware to be detected.
+fn need_uefi(base: &Utf8Path) -> Vec<String> {
+    let may_need = |own: &OwnImage| own.firmware.map_or(own.kernel.is_none(), |firmware| firmware != Firmware::Bios);
+    let names = list_scenarios(base).into_iter().map(|listed| listed.name);
+    names
+        .filter(|name| load(name, base).is_ok_and(|loaded| loaded.scenario.own_images().any(|(_, own)| may_need(own))))
+        .collect()
+}
+
 /// What each scenario needs on this machine, according to its plan.
 fn needs(base: &Utf8Path, host: &HostFacts, accel: &AccelSeen, folders: &Folders) -> Vec<Need> {
     let calibration = accel.calibration.unwrap_or_else(|| Calibration::assumed(kvm::Accel::Tcg));
@@ -417,6 +432,7 @@ fn needs(base: &Utf8Path, host: &HostFacts, accel: &AccelSeen, folders: &Folders
             host: host.clone(),
             calibration,
             paths: paths.clone(),
+            disks: std::collections::BTreeMap::new(),
         };
         match plan(&loaded.scenario, &loaded.profile, &inputs) {
             Err(error) => none(error.to_string(), matches!(error, PlanError::Vm { .. } | PlanError::Switch { .. })),

@@ -79,6 +79,8 @@ fn good() -> Seen {
         root: false,
         user: "ada".to_owned(),
         kernel: "6.1.0-18-amd64".to_owned(),
+        uefi_firmware: Some("/usr/share/OVMF/OVMF_CODE_4M.fd".into()),
+        need_uefi: Vec::new(),
         tools: vec![
             tool("qemu-system-x86_64", "qemu-system-x86", Purpose::Run, Some("QEMU emulator version 7.2.22")),
             tool("qemu-img", "qemu-utils", Purpose::Run, Some("qemu-img version 7.2.22")),
@@ -445,4 +447,13 @@ fn joining_the_kvm_group_is_the_whole_advice_only_if_the_group_may_use_the_devic
     let text = advice(debian, KvmDevice::Accessible, false, "QEMU cannot use it: /dev/kvm is accessible only to root");
     assert!(text.contains("chgrp kvm") && text.contains("udev") && !text.contains("usermod"), "{text}");
     assert!(advice(wsl, KvmDevice::Absent, false, "").contains("nestedVirtualization=true"));
+}
+
+#[test]
+fn missing_uefi_firmware_matters_only_to_scenarios_with_disks() {
+    let without = |need_uefi| diagnose(Seen { uefi_firmware: None, need_uefi, ..good() });
+    assert_eq!(without(Vec::new()).count(Level::Warning), 0);
+    let needed = without(vec!["mine".to_owned()]);
+    assert!(needed.run_possible);
+    assert_eq!(needed.mend, ["sudo apt-get install ovmf"]);
 }

@@ -2,6 +2,7 @@
 //! identified by the run's id, or by the name it was frozen under. For the frozen VMs that other runs start from, see
 //! `warm_start.rs`.
 
+mod bases;
 mod differences;
 mod freezer;
 
@@ -9,12 +10,11 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use camino::Utf8Path;
-use images::store::Image;
-use images::{FrozenCluster, ImageFiles, Store};
+use images::{FrozenCluster, Store};
 use kvm::Calibration;
 use lab::evidence::EvidencePump;
 use lab::{Alarm, OwnedTools};
-use model::plan::{NodePlan, Paths, Phase, Plan};
+use model::plan::{Phase, Plan};
 use record::blocking::blocking;
 use record::error::CommandError;
 use record::exit::Blame;
@@ -29,10 +29,12 @@ use crate::context::{Context, PhaseResult};
 use crate::driver::ThawRequest;
 use crate::driver::started_lab::StartedLab;
 use crate::formation::boot::{self, Seeds};
+use crate::formation::image::paths;
 use crate::formation::network;
 use crate::formation::preflight;
 use crate::warm_start::frozen_compatibility::FrozenOn;
 use crate::warm_start::frozen_files;
+use crate::warm_start::lab_images::LabImages;
 use crate::warm_start::{ID_DIGITS, Warm, load_lab};
 pub(super) use freezer::{Freezer, freeze};
 
@@ -43,9 +45,10 @@ const LAB: &str = "lab.json";
 #[derive(Serialize, Deserialize)]
 struct LabFile {
     plan: Plan,
-    /// The id of the disks' backing image; `root_sha256` is that image's digest.
-    image: String,
-    root_sha256: String,
+    /// The id of the recipe's image, if any node boots it; `root_sha256` is that image's digest. The plan has the
+    /// digests of the user's own disks.
+    image: Option<String>,
+    root_sha256: Option<String>,
     /// `None` in labs frozen by earlier versions, which cannot be exported.
     #[serde(default)]
     frozen_on: Option<FrozenOn>,
@@ -58,7 +61,7 @@ pub struct FrozenLab {
     store: Store,
     keys: Keys,
     plan: Plan,
-    image: Image,
+    images: LabImages,
     frozen_on: Option<FrozenOn>,
     /// Whether the guests' clocks run wrong on this host.
     tsc_differs: bool,
@@ -88,15 +91,14 @@ impl FrozenLab {
         };
         let cluster = store.cluster(&identifier(name)).map_err(failed)?.ok_or_else(missing)?;
         let (keys, text) = (frozen_files::keys_of(&cluster).map_err(failed)?, cluster.text(LAB).map_err(failed)?);
-        let LabFile { plan, image, root_sha256, frozen_on } = serde_json::from_str(&text)
+        let lab: LabFile = serde_json::from_str(&text)
             .map_err(|error| CommandError::new(Blame::Environment, "failed to read the frozen lab's plan", &error))?;
         // The guests may have rebooted since their memory was marked.
         let keys = Keys { mark: None, ..keys };
-        check_plan(&plan, &cluster)?;
-        let image = store.image_with_content(&image, &root_sha256).map_err(failed)?;
-        let image = image
-            .ok_or_else(|| CommandError::plain(Blame::Environment, "the base image of the lab's disks is missing"))?;
-        Ok(Self { name: name.to_owned(), cluster, store, keys, plan, image, frozen_on, tsc_differs: false })
+        bases::check_plan(&lab.plan, &cluster)?;
+        let images = bases::find(&store, &lab)?;
+        let LabFile { plan, frozen_on, .. } = lab;
+        Ok(Self { name: name.to_owned(), cluster, store, keys, plan, images, frozen_on, tsc_differs: false })
     }
 
     /// Whether a lab was frozen here under this name, or left by the run with this id.
@@ -105,13 +107,13 @@ impl FrozenLab {
         !matches!(store.cluster(&identifier(name)), Ok(None))
     }
 
-    /// Exports the lab and its base image as an archive for another host.
+    /// Exports the lab and its base images as an archive for another host.
     pub fn export(&self, out: impl Write) -> Result<(), images::Error> {
         if self.frozen_on.is_none() {
             let why = "the lab was frozen by an older harness; refresh it with `harness thaw` and `harness freeze`";
             return Err(images::Error::Archive(why.to_owned()));
         }
-        self.store.export(&self.cluster, &self.image, out)
+        self.store.export(&self.cluster, self.images.recipe.as_ref(), out)
     }
 
     /// Imports a lab written by [`FrozenLab::export`]. Returns its name. If the lab has since been frozen again on this
@@ -139,26 +141,10 @@ impl FrozenLab {
     /// The lab's plan, moved to the folders of a new lab.
     #[must_use]
     pub fn plan(&self, lab: &str, disks: &Utf8Path, sockets: &Utf8Path) -> Plan {
-        let ImageFiles { root, kernel, initrd } = self.image.files.clone();
-        let paths = Paths { disks: disks.to_owned(), sockets: sockets.to_owned(), root, kernel, initrd };
+        let image = self.images.recipe.as_ref().map(|image| image.files.clone());
+        let paths = paths(disks, sockets, image, &self.images.disks);
         Plan { warnings: Vec::new(), ..self.plan.clone().moved(lab, &paths) }
     }
-}
-
-/// Validates the names and disks of a plan. A lab may come from another host, and must only access its own files.
-fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), CommandError> {
-    let refused = |what: String| Err(CommandError::plain(Blame::Configuration, format!("invalid frozen lab: {what}")));
-    for node in &plan.nodes {
-        let has_base = |disk: &kvm::DiskSpec| disk.format == kvm::DiskFormat::Raw || disk.backing.is_some();
-        if !model::scenario::is_name(&node.name) || node.vm.name != node.name || !node.vm.disks.iter().all(has_base) {
-            return refused(format!("machine {:?} has an invalid name or disk", node.name));
-        }
-        let disk = cluster.path(&frozen_files::disk_of(&node.name));
-        if images::overlay::has_external_data_file(&disk).unwrap_or(true) {
-            return refused(format!("{disk} is not a disk created by the harness"));
-        }
-    }
-    Ok(())
 }
 
 /// The identifier of the frozen lab with this name, or of the run with this id.
@@ -180,7 +166,7 @@ pub(super) async fn thaw(
 ) -> Result<StartedLab, Failure> {
     let StartedLab { lab, guests, session, dirs, ticket, .. } = &mut started_lab;
     let (tools, cache) = (OwnedTools::new(session.supervisor.clone()), &session.runner.folders.cache);
-    let FrozenLab { name, store, image, cluster, tsc_differs, frozen_on, .. } = frozen;
+    let FrozenLab { name, store, images, cluster, tsc_differs, frozen_on, .. } = frozen;
     // Release the frozen lab: no process can replace it while it is in use.
     drop(cluster);
     // The problem that the lab was frozen for may recur, and must not abort the thaw.
@@ -190,12 +176,12 @@ pub(super) async fn thaw(
         // Reject an incompatible lab immediately, without waiting for capacity.
         let (here, claimed) = tokio::try_join!(
             check_host_compatible(&cx, &tools, frozen_on.as_ref()),
-            preflight::preflight(&cx, &tools, dirs.disks(), cache, request.wait_for_host),
+            preflight::preflight(&cx, &tools, dirs.disks(), cache, request.wait_for_host, true),
         )?;
         *ticket = Some(claimed);
         let frozen = find_again(&cx, &store, &name).await?;
         let names = |plan: &Plan| plan.nodes.iter().map(|node| node.name.clone()).collect::<Vec<_>>();
-        if frozen.image.root_sha256 != image.root_sha256 || names(&frozen.plan) != names(&cx.plan) {
+        if frozen.images.content() != images.content() || names(&frozen.plan) != names(&cx.plan) {
             let message = "another lab was frozen under this name while this one was waiting for host resources";
             return Err(Failure::environment(message).hint(format!("run `harness thaw {name}` to resume the new one")));
         }
@@ -231,7 +217,7 @@ pub(super) async fn thaw(
     }
     drop(pump.finish().await);
     // If this lab is frozen again, it keeps its name.
-    let freezer = warm.map(|warm| Freezer::new(name, &cx, (image, store), warm.keys(), tools));
+    let freezer = warm.map(|warm| Freezer::new(name, &cx, (images, store), warm.keys(), tools));
     let lab = StartedLab { freezer, mirror: cx.mirror.take(), ..started_lab };
     match started {
         Ok(()) => Ok(lab),
@@ -304,9 +290,8 @@ async fn check(cx: &Context, cluster: &FrozenCluster) -> Result<(), Failure> {
 async fn create_disks(cx: &Context, cluster: &FrozenCluster, folder: &Utf8Path) -> Result<Changes, Failure> {
     let more = frozen_files::copying_max(&cx.plan, Some(cluster));
     cx.longer_phase(Phase::Boot, more, "the frozen disks and seeds to be copied", async {
-        let files_of = |node: &NodePlan| [frozen_files::seed_of(&node.name), frozen_files::disk_of(&node.name)];
-        let files = cx.plan.nodes.iter().flat_map(|node| files_of(node).map(|file| (node.name.as_str(), file)));
-        frozen_files::copy_into_lab(cluster, files.collect(), folder).await?;
+        let files = [frozen_files::seeds_of, frozen_files::state_of].map(|of| frozen_files::files_of(&cx.plan, of));
+        frozen_files::copy_into_lab(cluster, files.concat(), folder).await?;
         let (from, folder) = (cluster.path(CHANGES), folder.to_owned());
         let copied = blocking(move || {
             if from.exists() {

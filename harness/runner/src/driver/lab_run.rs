@@ -3,8 +3,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use images::K3sBinary;
-use images::store::{Image, Store};
+use images::store::Store;
 use lab::evidence::EvidencePump;
 use lab::{LabDirs, OwnedTools};
 use model::plan::{Phase, Plan};
@@ -26,7 +25,10 @@ use crate::context::registries::LabMirror;
 use crate::context::ssh_keys::Keys;
 use crate::formation::boot::Disks;
 use crate::formation::{self, Formation, collect, image, preflight};
+use crate::k3s_binary::TestedK3s;
+use crate::own_disks::OwnDisks;
 use crate::steps::{self, HostContext, Steps};
+use crate::warm_start::lab_images::LabImages;
 use crate::warm_start::{self, Warm};
 
 /// Timeout for opening the image store, which creates a few folders.
@@ -41,9 +43,9 @@ pub(super) struct Ended {
     pub(super) frozen_as: Option<String>,
 }
 
-/// What the VMs are started from. The image is locked, so that no other process removes it.
+/// What the VMs are started from. The images are locked, so that no other process removes them.
 struct Prepared {
-    image: Image,
+    images: LabImages,
     store: Store,
     keys: Arc<Keys>,
     warm: Option<Warm>,
@@ -54,7 +56,7 @@ struct Prepared {
 pub(super) async fn run(
     run: &RecordedRun,
     request: &RunRequest,
-    k3s: &K3sBinary,
+    (k3s, disks): (&TestedK3s, OwnDisks),
     (plan, dirs): (Plan, LabDirs),
     classifier: Classifier,
     live: &OnceLock<LiveFindings>,
@@ -63,9 +65,9 @@ pub(super) async fn run(
     live.get_or_init(|| LiveFindings::of(&cx));
     let message = cx.plan.expect.message.as_deref().map(|text| cx.recorder.listen_for(None, text));
     let tools = OwnedTools::new(run.session.supervisor.clone());
-    let (prepared, worked) = match prepare(&mut cx, &mut lab, &tools, request, k3s).await {
+    let (prepared, worked) = match prepare(&mut cx, &mut lab, &tools, request, k3s, disks).await {
         Ok(mut prepared) => {
-            let worked = work(&cx, &mut lab, &mut pump, &tools, request, &mut prepared).await;
+            let worked = work(&cx, &mut lab, &mut pump, &tools, (request, k3s), &mut prepared).await;
             (Some(prepared), worked)
         }
         Err(failure) => (None, Err(failure)),
@@ -82,16 +84,20 @@ pub(super) async fn run(
     }
     let evidence = pump.finish().await;
     let message_was_logged = message.is_some_and(|listener| listener.was_logged());
-    let findings = Findings { plan: Some(&cx.plan), failure, message_was_logged, evidence, phases: cx.records() };
+    let (phases, machines) = (cx.records(), cx.machines.so_far());
+    let findings = Findings { plan: Some(&cx.plan), failure, message_was_logged, evidence, phases, machines };
     let mut report = judge::judge(&run.header, run.record.path().as_str(), findings, run.elapsed_ms());
+    if cx.plan.k3s != report.k3s {
+        name_k3s(&mut cx, &lab, &report.k3s).await;
+    }
     lab.mirror = cx.mirror.take();
     report.pulled_images = lab.mirror.as_ref().map(LabMirror::images).unwrap_or_default();
     let name = if let Keep::FrozenAs(name) = &request.keep { name } else { &run.header.run };
-    if let Some(Prepared { image, store, keys, warm }) = prepared {
-        report.image = Some(image.id.clone());
+    if let Some(Prepared { images, store, keys, warm }) = prepared {
+        report.image = Some(images.id());
         report.caveats.extend(warm.as_ref().and_then(Warm::caveat));
         lab.shared_ram = warm.and_then(|warm| warm.shared_ram(&cx.plan).cloned());
-        lab.freezer = Some(Freezer::new(name.clone(), &cx, (image, store), keys, tools));
+        lab.freezer = Some(Freezer::new(name.clone(), &cx, (images, store), keys, tools));
     }
     if cx.guard.interrupted() {
         // The sender of the signal may kill this process before teardown finishes, so write the verdict now.
@@ -117,23 +123,37 @@ async fn prepare(
     lab: &mut StartedLab,
     tools: &OwnedTools,
     request: &RunRequest,
-    k3s: &K3sBinary,
+    k3s: &TestedK3s,
+    OwnDisks { disks, wrong_disk, .. }: OwnDisks,
 ) -> Result<Prepared, Failure> {
     write_plan(cx).await;
+    if let Some(failure) = wrong_disk {
+        return cx.phase(Phase::Image, None, "the disk images", async { Err(failure) }).await;
+    }
     let folders = lab.session.runner.folders.clone();
     let cache = folders.cache.clone();
     let open = blocking(move || image::open_store(&folders));
     let store = cx.guard.race("the image store to open", STORE_OPEN_MAX, open).await;
     let store = store.map_err(|failure| failure.in_phase(Phase::Image))?;
-    lab.ticket = Some(preflight::preflight(cx, tools, lab.dir(), &cache, request.wait_for_host).await?);
-    let image = image::image(cx, &store, tools, &request.recipe, k3s).await?;
+    lab.ticket = Some(preflight::preflight(cx, tools, lab.dir(), &cache, request.wait_for_host, false).await?);
+    let images = image::images(cx, &store, tools, request.recipe.as_ref(), k3s, disks).await?;
     let warm = match warm_start::is_possible(cx, request.warm) {
-        true => Some(Warm::find(cx, request.warm, store.clone(), tools, &image).await?),
+        true => Some(Warm::find(cx, request.warm, store.clone(), tools, &images).await?),
         false => None,
     };
     let keys = warm.as_ref().map_or_else(|| Keys::new(&cx.plan).map(Arc::new), |warm| Ok(warm.keys()))?;
     cx.mirror = LabMirror::start(cx, request.mirrors.clone(), &cache, tools)?;
-    Ok(Prepared { image, store, keys, warm })
+    Ok(Prepared { images, store, keys, warm })
+}
+
+/// Puts the k3s that was found in the nodes' images into the plan and the inventory, so that a lab that is kept or frozen
+/// names it, too.
+async fn name_k3s(cx: &mut Context, lab: &StartedLab, k3s: &str) {
+    k3s.clone_into(&mut cx.plan.k3s);
+    cx.record.write_json_detached("plan.json", &cx.plan);
+    let (dir, k3s) = (lab.dir().to_owned(), k3s.to_owned());
+    // A lab without an inventory has been warned of.
+    let _ = tokio::time::timeout(PLAN_WRITE_MAX, blocking(move || lab::inventory::name_k3s(&dir, k3s))).await;
 }
 
 async fn write_plan(cx: &Context) {
@@ -159,12 +179,13 @@ async fn work(
     lab: &mut StartedLab,
     pump: &mut EvidencePump,
     tools: &OwnedTools,
-    request: &RunRequest,
-    Prepared { image, keys, warm, .. }: &mut Prepared,
+    (request, k3s): (&RunRequest, &TestedK3s),
+    Prepared { images, keys, warm, .. }: &mut Prepared,
 ) -> Result<(), Failure> {
     let StartedLab { lab, guests, dirs, session, .. } = lab;
     let disks = Disks { folder: dirs.disks(), tools };
-    let started = Formation { cx, disks, image, keys, warm: warm.as_mut() }.start_machines(lab, pump, guests).await;
+    let started =
+        Formation { cx, disks, images, k3s, keys, warm: warm.as_mut() }.start_machines(lab, pump, guests).await;
     let warm = warm.as_ref();
     if let Err(failure) = started {
         return Err(warm_start::discard_frozen(cx, warm, failure).await);

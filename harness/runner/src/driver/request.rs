@@ -29,7 +29,8 @@ pub struct RunRequest {
     pub steps: StepRange,
     pub k3s: K3sSource,
     pub downloads: Options,
-    pub recipe: Recipe,
+    /// `None` if all nodes boot a disk image of the user's own.
+    pub recipe: Option<Recipe>,
     /// The user's own mirrors of container registries.
     pub mirrors: Vec<RegistryMirror>,
     pub accel: AccelChoice,

@@ -1,13 +1,13 @@
-//! Takes a run from its request to its report: fetch k3s → create the records → measure → plan → lab → verdict.
+//! Takes a run from its request to its report: fetch k3s and disks → create the records → measure → plan → lab → verdict.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use images::{ImageFiles, K3sBinary, Store};
 use lab::{Guard, LabDirs};
-use model::plan::{Inputs, Paths, Plan, PlanError, plan};
+use model::plan::{Inputs, Plan, PlanError, plan};
 use record::RunHeader;
-use record::blocking::blocking;
+use record::blocking::{blocking, run_cancellable};
 use record::error::CommandError;
 use record::event::EventKind;
 use record::exit::Blame;
@@ -22,10 +22,11 @@ use super::lab_run::{self, Ended};
 use super::recorded_run::RecordedRun;
 use super::session::{self, Session};
 use super::{Keep, RunRequest, Runner, StepRange, quarantine, remove_folders, telemetry};
-use crate::formation::image::store_folder;
+use crate::formation::image::{paths, store_folder};
 use crate::formation::preflight::{has_apt, install_hint};
-use crate::k3s_binary::{K3sRequest, ResolvedK3s};
+use crate::k3s_binary::{K3sRequest, ResolvedK3s, TestedK3s};
 use crate::output::on_thread;
+use crate::own_disks::OwnDisks;
 use crate::signals::Signals;
 use crate::{Finished, origin};
 
@@ -44,13 +45,20 @@ impl Runner {
         let before_k3s = loaded.scenario.before_k3s.len();
         let _leases = self.provide_for_steps(&mut loaded.scenario, |step| steps.includes(step, before_k3s), options)?;
         let wanted = K3sRequest { source, airgap_images: &loaded.scenario.airgap_images, options };
-        let ResolvedK3s { binary, signals, runtime } = wanted.resolve(&self.folders, &self.output)?;
+        let ResolvedK3s { binary: k3s, signals, runtime } = wanted.resolve_for_run(&self.folders, &self.output)?;
         if is_stopped() {
             return Err(CommandError::plain(Blame::Interrupted, "interrupted before the run started"));
         }
-        let image = Store::files_of(&store_folder(&self.folders), recipe, &[binary.guest_binary()])
+        if let (Some(recipe), None) = (recipe.as_mut(), &k3s.binary) {
+            // Only helpers boot this image, and there is no k3s to put into it.
+            recipe.binaries.remove("k3s");
+        }
+        let binaries: Vec<_> = k3s.binary.iter().map(K3sBinary::guest_binary).collect();
+        let image = recipe.as_ref().map(|recipe| Store::files_of(&store_folder(&self.folders), recipe, &binaries));
+        let image = image
+            .transpose()
             .map_err(|error| CommandError::new(Blame::Configuration, "failed to read the recipe", &error))?;
-        let ended = runtime.block_on(self.run_with(request, binary, image, signals));
+        let ended = runtime.block_on(self.run_with(request, k3s, image, signals));
         // Do not wait for a thread that hangs in a write.
         runtime.shutdown_background();
         ended
@@ -59,13 +67,17 @@ impl Runner {
     async fn run_with(
         &self,
         mut request: RunRequest,
-        k3s: K3sBinary,
-        image: ImageFiles,
+        k3s: TestedK3s,
+        image: Option<ImageFiles>,
         mut signals: Signals,
     ) -> Result<RunReport, CommandError> {
         let session = Session::open(self)?;
-        let header = tokio::select! {
-            header = header(&request, &k3s) => header,
+        let describe = async {
+            let disks = self.own_disks(&request).await?;
+            Ok::<_, CommandError>((header(&request, &k3s, &disks).await, disks))
+        };
+        let (header, disks) = tokio::select! {
+            described = describe => described?,
             interrupted = signals.interruption() => return Err(interrupted),
         };
         if let Some(attempt) = &request.attempt {
@@ -84,12 +96,12 @@ impl Runner {
         run.announce(request.loaded.profile.name.clone(), nodes.collect());
         let planned = tokio::select! {
             biased;
-            plan = measure_and_plan(&run.session, &request, &k3s, image, &dirs) => plan,
+            plan = measure_and_plan(&run.session, &request, &k3s, (image, &disks), &dirs) => plan,
             alarm = run.session.guard.wait_for_alarm() => Err(alarm.to_failure().into()),
         };
         match planned {
             Ok(plan) => {
-                let ended = lab_run::run(&run, &request, &k3s, (plan, dirs), classifier, &live).await;
+                let ended = lab_run::run(&run, &request, (&k3s, disks), (plan, dirs), classifier, &live).await;
                 // A kept lab does not need the release to stay in the cache.
                 drop(k3s);
                 close(&run, &request, ended, listener, relay).await
@@ -97,13 +109,24 @@ impl Runner {
             Err(error) => Err(close_without_plan(&run, error, dirs, &classifier, listener).await),
         }
     }
+
+    /// Unpacks the disk images of the user's own, on another thread: their disk may stall.
+    async fn own_disks(&self, request: &RunRequest) -> Result<OwnDisks, CommandError> {
+        let (scenario, store, output) =
+            (request.loaded.scenario.clone(), store_folder(&self.folders), Arc::clone(&self.output));
+        run_cancellable(move || async move {
+            OwnDisks::resolve(&scenario, &store, &|what| output.disk_progress(what)).await
+        })
+        .await
+    }
 }
 
 /// Describes what the run tests.
-async fn header(request: &RunRequest, k3s: &K3sBinary) -> RunHeader {
-    let (loaded, recipe, binary) = (request.loaded.clone(), request.recipe.clone(), k3s.clone());
+async fn header(request: &RunRequest, k3s: &TestedK3s, disks: &OwnDisks) -> RunHeader {
+    let (loaded, recipe, binary, disks) =
+        (request.loaded.clone(), request.recipe.clone(), k3s.clone(), disks.facts.clone());
     // This reads the steps' files, possibly from a slow disk.
-    let mut tested = blocking(move || origin::tested(&loaded, &recipe, &binary)).await;
+    let mut tested = blocking(move || origin::tested(&loaded, recipe.as_ref(), &binary, &disks)).await;
     let StepRange { from, until } = request.steps;
     if from.is_some() || until.is_some() {
         // A subset of the steps is a different test: its result says nothing about the full scenario.
@@ -118,8 +141,8 @@ async fn header(request: &RunRequest, k3s: &K3sBinary) -> RunHeader {
 async fn measure_and_plan(
     session: &Session,
     request: &RunRequest,
-    k3s: &K3sBinary,
-    ImageFiles { root, kernel, initrd }: ImageFiles,
+    k3s: &TestedK3s,
+    (image, disks): (Option<ImageFiles>, &OwnDisks),
     dirs: &LabDirs,
 ) -> Result<Plan, CommandError> {
     let accel = kvm::resolve(request.accel).await.map_err(|error| {
@@ -134,7 +157,8 @@ async fn measure_and_plan(
         properties: k3s.properties,
         host: kvm::host_facts(),
         calibration: calibration.map_err(|error| calibration_error(&error))?.unless_given(request.slowdown),
-        paths: Paths { disks: dirs.disks().to_owned(), sockets: dirs.sockets().to_owned(), root, kernel, initrd },
+        paths: paths(dirs.disks(), dirs.sockets(), image, &disks.disks),
+        disks: disks.facts.clone(),
     };
     let scenario = &request.loaded.scenario;
     let mut plan = plan(scenario, &request.loaded.profile, &inputs)

@@ -132,6 +132,7 @@ pub(super) mod tests {
             Box::new(Self)
         }
         fn download(&self, _: &DownloadEvent) {}
+        fn disk_progress(&self, _: &str) {}
         fn finished(&self, _: &Finished) {}
         fn thawed(&self) {}
         fn kept(&self, _: &LabRecord, _: Duration) {}

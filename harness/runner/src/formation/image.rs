@@ -1,14 +1,19 @@
-//! The image phase: takes the base image of all nodes from the store, or builds it.
+//! The image phase: takes the recipe's image from the store, or builds it, and reports on the user's own disks.
 
-use camino::Utf8PathBuf;
-use images::BuildEvent;
+use std::collections::{BTreeMap, BTreeSet};
+
+use camino::{Utf8Path, Utf8PathBuf};
+use images::disk::Disk;
 use images::k3s::K3sBinary;
 use images::recipe::Recipe;
 use images::store::{Image, Store};
+use images::{BuildEvent, ImageFiles};
 
 use crate::context::{Context, PhaseResult};
+use crate::k3s_binary::TestedK3s;
+use crate::warm_start::lab_images::LabImages;
 use lab::OwnedTools;
-use model::plan::Phase;
+use model::plan::{Paths, Phase};
 use record::Folders;
 use record::blocking::run_cancellable;
 use record::event::Part;
@@ -30,23 +35,64 @@ pub fn open_store(folders: &Folders) -> Result<Store, Failure> {
     })
 }
 
-/// Finds or builds the image.
+/// Where the files of a lab are, if its nodes boot this recipe's image and these disks.
+pub(crate) fn paths(
+    folder: &Utf8Path,
+    sockets: &Utf8Path,
+    image: Option<ImageFiles>,
+    disks: &BTreeMap<String, Disk>,
+) -> Paths {
+    let bases = disks.iter().map(|(node, disk)| (node.clone(), disk.base.clone())).collect();
+    let paths = Paths { disks: folder.to_owned(), sockets: sockets.to_owned(), bases, ..Paths::placeholders() };
+    match image {
+        Some(ImageFiles { root, kernel, initrd }) => Paths { root, kernel, initrd, ..paths },
+        None => paths,
+    }
+}
+
+/// Returns all that the nodes boot from.
 ///
 /// # Errors
 /// A configuration failure where the recipe or the k3s is at fault, else the environment's.
-pub(crate) async fn image(
+pub(crate) async fn images(
+    cx: &Context,
+    store: &Store,
+    tools: &OwnedTools,
+    recipe: Option<&Recipe>,
+    k3s: &TestedK3s,
+    disks: BTreeMap<String, Disk>,
+) -> Result<LabImages, Failure> {
+    if !disks.is_empty() {
+        let each: BTreeSet<String> =
+            cx.plan.own_images().map(|(_, own)| format!("{}, {}", own.describe(), own.firmware)).collect();
+        let note = each.into_iter().collect::<Vec<_>>().join("; ");
+        cx.phase(Phase::Image, None, "the disk images", async { Ok(PhaseResult::new((), note)) }).await?;
+    }
+    let recipe = match recipe {
+        Some(recipe) => Some(image(cx, store, tools, recipe, k3s.binary.as_ref()).await?),
+        None => None,
+    };
+    let files = k3s.binary.iter().flat_map(|binary| &binary.kubernetes).chain(&k3s.airgap_images);
+    let installed = k3s.binary.iter().map(|binary| binary.sha256.clone()).chain(files.map(|file| file.sha256.clone()));
+    Ok(LabImages { recipe, disks, installed: installed.collect() })
+}
+
+/// Finds or builds the image of a recipe.
+async fn image(
     cx: &Context,
     store: &Store,
     tools: &OwnedTools,
     recipe: &Recipe,
-    k3s: &K3sBinary,
+    k3s: Option<&K3sBinary>,
 ) -> Result<Image, Failure> {
-    cx.phase(Phase::Image, None, format!("the image {} with {}", recipe.name, k3s.label), async {
+    let with = k3s.map_or_else(|| "without k3s".to_owned(), |k3s| format!("with {}", k3s.label));
+    cx.phase(Phase::Image, None, format!("the image {} {with}", recipe.name), async {
         let sink = cx.sink.clone();
         let report = move |event: BuildEvent| sink.progress(Part::of(Phase::Image, None), describe_event(&event));
         let (store, tools) = (store.clone(), tools.clone());
-        let (wanted, binary) = (recipe.clone(), k3s.guest_binary());
-        let ensured = run_cancellable(move || async move { store.ensure(&wanted, &[binary], &tools, &report).await });
+        let (wanted, binary) = (recipe.clone(), k3s.map(K3sBinary::guest_binary));
+        let ensured =
+            run_cancellable(move || async move { store.ensure(&wanted, binary.as_slice(), &tools, &report).await });
         let image = ensured.await.map_err(|error| {
             let failure =
                 Failure::from_error(blame(&error), format!("failed to prepare the image {}", recipe.name), &error);

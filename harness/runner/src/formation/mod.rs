@@ -8,9 +8,12 @@ pub mod image;
 mod join;
 pub(crate) mod network;
 mod network_repair;
+mod node_disks;
+mod own_image;
 pub(crate) mod preflight;
 mod primary;
 mod sanitize;
+mod way_in;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +21,6 @@ use std::sync::Arc;
 use boot::{Disks, Seeds};
 use futures::future::join_all;
 use guest::Guest;
-use images::store::Image;
 use kvm::Vm;
 use lab::Lab;
 use lab::dhcp::Leases;
@@ -31,13 +33,17 @@ use record::failure::Failure;
 use crate::cluster::access::Access;
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, registries};
+use crate::k3s_binary::TestedK3s;
+use crate::warm_start::lab_images::LabImages;
 use crate::warm_start::{self, Warm};
 
 /// What the machines of a run are started from.
 pub(crate) struct Formation<'a> {
     pub(crate) cx: &'a Context,
     pub(crate) disks: Disks<'a>,
-    pub(crate) image: &'a Image,
+    pub(crate) images: &'a LabImages,
+    /// The k3s under test, to be installed on the nodes that boot the user's own image.
+    pub(crate) k3s: &'a TestedK3s,
     pub(crate) keys: &'a Keys,
     /// The frozen VMs that the run resumes or saves for later runs; `None` if it does neither.
     pub(crate) warm: Option<&'a mut Warm>,
@@ -51,15 +57,15 @@ impl Formation<'_> {
         pump: &mut EvidencePump,
         guests: &mut BTreeMap<String, Guest>,
     ) -> Result<(), Failure> {
-        let Self { cx, disks, image, keys, .. } = self;
+        let Self { cx, disks, images, keys, .. } = self;
         let leases = network::start_switches(cx, lab).await?;
         let mut seeds = Seeds::make(cx, keys, self.warm.as_deref())?;
-        boot::create_disks(cx, disks, &seeds, &image.files.root, self.warm.as_deref()).await?;
+        boot::create_disks(cx, disks, &seeds, self.warm.as_deref()).await?;
         seeds.list(cx, disks.folder).await?;
         if let Some(warm) = self.warm.as_deref_mut()
-            && warm_start::load_or_give_up(cx, warm, lab, image, disks.tools).await?
+            && warm_start::load_or_give_up(cx, warm, lab, images, disks.tools).await?
         {
-            boot::create_disks(cx, disks, &seeds, &image.files.root, Some(warm)).await?;
+            boot::create_disks(cx, disks, &seeds, Some(warm)).await?;
         }
         let warm = self.warm.as_deref();
         // Each node is prepared as soon as it has booted. While others still boot, that costs no time.
@@ -79,7 +85,7 @@ impl Formation<'_> {
             (self.cx, guest.node(), self.warm.as_deref().map_or(WarmStart::No, Warm::resumed_from));
         let node =
             cx.plan.node(name).ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has no node {name}")))?;
-        let expected = identify::Identity { seed: seeds.node(name)?.id.clone(), image: self.image.id.clone() };
+        let expected = identify::Identity { seed: seeds.node(name)?.id.clone(), image: self.images.source_id() };
         // A frozen guest has its addresses, and renews their leases when it is time.
         let leases = if resumed_from == WarmStart::No { leases } else { &[] };
         let check = async {
@@ -93,6 +99,14 @@ impl Formation<'_> {
                 || cx.plan.without.contains(&Phase::Sanitize);
             if is_left_alone { Ok(()) } else { sanitize::sanitize(cx, &guest).await }
         };
+        if node.own_image.is_some() {
+            clean.await?;
+            let (k3s, is_shared) = (self.k3s, self.warm.is_some());
+            own_image::OwnMachine { cx, guest: &guest, node, k3s, identity: &expected, is_shared }
+                .set_up(check)
+                .await?;
+            return registries::serve(cx, guest.clone()).await;
+        }
         tokio::try_join!(check, clean, registries::serve(cx, guest.clone())).map(drop)
     }
 }

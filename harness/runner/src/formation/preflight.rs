@@ -1,9 +1,11 @@
 //! The preflight phase: checks that this host can do what the plan asks for, before anything is started.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use camino::Utf8Path;
 
+use super::node_disks;
 use crate::context::{Context, DISK_MIB_PER_NODE, PhaseResult};
 use lab::OwnedTools;
 use lab::host_limits::HostLimits;
@@ -23,7 +25,8 @@ pub(crate) const RUN_TOOLS: [(&str, &str); 3] =
 /// Timeout for the host checks. The rest of the phase's deadline is for waiting on other labs.
 const CHECKS_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Reports the plan's warnings, checks tools, folders and disk space, then claims the lab's share of the host.
+/// Reports the plan's warnings, checks tools, folders and disk space, then claims the lab's share of the host. A lab
+/// that is thawed brings its own firmware.
 ///
 /// # Errors
 /// Fails on missing tools (with the command that installs them), an unusable folder, a full disk, or if other labs
@@ -34,6 +37,7 @@ pub(crate) async fn preflight(
     disks: &Utf8Path,
     cache: &Utf8Path,
     wait_max: Duration,
+    is_thaw: bool,
 ) -> Result<Ticket, Failure> {
     for warning in cx.plan.caveats.iter().chain(&cx.plan.warnings) {
         cx.sink.warn(warning.clone());
@@ -44,7 +48,12 @@ pub(crate) async fn preflight(
     cx.phase(Phase::Preflight, None, "host checks and available resources", async {
         let (nodes, tools) = (cx.plan.nodes.len() as u64, tools.clone());
         let (disks, cache) = (disks.to_owned(), cache.to_owned());
-        let checks = run_cancellable(move || async move { host_checks(nodes, &tools, &disks, &cache).await });
+        let uefi = cx.plan.nodes.iter().filter_map(|node| node.vm.uefi()).filter(|_| !is_thaw);
+        let secure_boot: BTreeSet<bool> = uefi.map(|uefi| uefi.secure_boot).collect();
+        let checks = run_cancellable(move || async move {
+            secure_boot.into_iter().try_for_each(|secure_boot| node_disks::firmware(secure_boot).map(drop))?;
+            host_checks(nodes, &tools, &disks, &cache).await
+        });
         let free_mib = cx.guard.race("tools, folders and disk space to be checked", CHECKS_DEADLINE, checks).await?;
         let ticket = claim(cx, wait_max).await?;
         let claimed = ticket.claim();

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use images::store::ImageInfo;
-use images::{Image, ToolCommand, ToolRunner as _};
+use images::{ToolCommand, ToolRunner as _};
 use kvm::Accel;
 use lab::OwnedTools;
 use model::plan::Plan;
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::warm_start::ID_DIGITS;
+use crate::warm_start::lab_images::LabImages;
 
 /// Version of the storage format. Increase it when clusters frozen by an earlier harness become unusable.
 const FROZEN_VERSION: u32 = 2;
@@ -37,8 +38,13 @@ pub(crate) struct Fit {
 }
 
 impl Fit {
-    pub(crate) async fn of(plan: &Plan, start: WarmStart, image: &Image, tools: &OwnedTools) -> Result<Self, Failure> {
-        let (image, qemu) = (image.root_sha256.clone(), version(tools).await?);
+    pub(crate) async fn of(
+        plan: &Plan,
+        start: WarmStart,
+        images: &LabImages,
+        tools: &OwnedTools,
+    ) -> Result<Self, Failure> {
+        let (image, qemu) = (images.content(), version(tools).await?);
         Ok(Self { image, qemu, cpu: cpu_for(plan), guests: plan.guests_digest(start) })
     }
 

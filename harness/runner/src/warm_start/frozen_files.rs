@@ -6,7 +6,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use futures::future::{join_all, try_join_all};
 use images::file_system::{free_mib, require_free, shares_blocks};
 use images::{FrozenCluster, NewCluster, Store};
-use kvm::Vm;
+use kvm::{Vm, VmSpec};
 use lab::{Lab, Start};
 use model::plan::Plan;
 use record::blocking::{blocking, run_cancellable};
@@ -32,9 +32,32 @@ pub(crate) fn seed_of(node: &str) -> String {
     format!("{node}.seed")
 }
 
-/// The name of a node's own disk in the lab's folder, and among frozen files.
-pub(crate) fn disk_of(node: &str) -> String {
-    format!("{node}.qcow2")
+/// The files in the lab's folder that are frozen with a VM's memory: its writable disks and its UEFI variables, and
+/// the firmware, kernel and initrd that it needs to resume and to reboot.
+pub(crate) fn state_of(vm: &VmSpec) -> Vec<Utf8PathBuf> {
+    let disks = vm.disks.iter().filter(|disk| !disk.read_only).map(|disk| &disk.path);
+    let firmware = vm.uefi().into_iter().flat_map(|uefi| [&uefi.code, &uefi.vars]);
+    // The kernel of a recipe's image is in the store.
+    let kernel = vm.kernel.iter().chain(&vm.initrd).filter(|_| vm.platform.is_some());
+    disks.chain(firmware).chain(kernel).cloned().collect()
+}
+
+/// The files in the lab's folder that carry a VM's keys. A run writes its own; a frozen lab brings them along.
+pub(crate) fn seeds_of(vm: &VmSpec) -> Vec<Utf8PathBuf> {
+    let disks = vm.disks.iter().filter(|disk| disk.read_only).map(|disk| &disk.path);
+    disks.chain(vm.platform.iter().map(|platform| &platform.smbios)).cloned().collect()
+}
+
+/// The name of a file of the lab's folder among frozen files.
+pub(crate) fn name_of(file: &Utf8Path) -> String {
+    file.file_name().unwrap_or_default().to_owned()
+}
+
+/// The names of the files that `of` lists for each node of a plan, each with its node.
+pub(crate) fn files_of(plan: &Plan, of: fn(&VmSpec) -> Vec<Utf8PathBuf>) -> Vec<(&str, String)> {
+    let each =
+        plan.nodes.iter().flat_map(|node| of(&node.vm).into_iter().map(|file| (node.name.as_str(), name_of(&file))));
+    each.collect()
 }
 
 /// Timeout for reading or writing `mib` MiB on the plan's host.
@@ -55,8 +78,8 @@ pub(crate) fn copying_max(plan: &Plan, frozen: Option<&FrozenCluster>) -> Durati
 
 /// Upper bound in MiB on the size of the plan's VMs once frozen: all memory, plus the current size of the disks.
 pub(crate) fn mib_max(plan: &Plan) -> u64 {
-    let disks = plan.nodes.iter().flat_map(|node| &node.vm.disks).filter(|disk| !disk.read_only);
-    plan.nodes.iter().map(|node| u64::from(node.memory_mib)).sum::<u64>() + mib_of(disks.map(|disk| &disk.path))
+    let files: Vec<Utf8PathBuf> = plan.nodes.iter().flat_map(|node| state_of(&node.vm)).collect();
+    plan.nodes.iter().map(|node| u64::from(node.memory_mib)).sum::<u64>() + mib_of(files.iter())
 }
 
 /// The total size of these files in MiB.
@@ -148,14 +171,15 @@ pub(crate) enum SavedRam {
 /// Saves the memory and the disks of the VMs, which are paused, and the keys into a folder. Returns the files' names.
 pub(crate) async fn save(lab: &Lab, into: &Utf8Path, keys: &Keys, ram: SavedRam) -> Result<Vec<String>, String> {
     let write = lab.vms().map(async |vm| {
-        let (mut files, disk) = (save_memory(vm, into, ram).await?, disk_of(vm.name()));
-        let own = vm.spec().disks.iter().find(|disk| !disk.read_only);
-        let from = own.ok_or_else(|| format!("{} has no writable disk", vm.name()))?.path.clone();
-        let to = into.join(&disk);
-        blocking(move || copy(&from, &to))
-            .await
-            .map_err(|error| format!("failed to copy the disk of {}: {error}", vm.name()))?;
-        files.push(disk);
+        let mut files = save_memory(vm, into, ram).await?;
+        for from in state_of(vm.spec()) {
+            let name = name_of(&from);
+            let to = into.join(&name);
+            blocking(move || copy(&from, &to))
+                .await
+                .map_err(|error| format!("failed to copy the disk of {}: {error}", vm.name()))?;
+            files.push(name);
+        }
         Ok::<_, String>(files)
     });
     let mut files: Vec<String> = try_join_all(write).await?.into_iter().flatten().collect();

@@ -6,7 +6,6 @@
 use std::io::ErrorKind;
 
 use camino::Utf8PathBuf;
-use images::Image;
 use lab::{Lab, OwnedTools};
 use model::plan::{NodePlan, Phase};
 use record::blocking::blocking;
@@ -14,6 +13,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::frozen_compatibility::{Fit, qemu_supports_clones};
+use super::lab_images::LabImages;
 use super::{Machines, NewMachines, Warm, frozen_files, name_of};
 use crate::context::{Context, PhaseResult};
 
@@ -49,19 +49,25 @@ pub(crate) async fn load_or_give_up(
     cx: &Context,
     warm: &mut Warm,
     lab: &mut Lab,
-    image: &Image,
+    images: &LabImages,
     tools: &OwnedTools,
 ) -> Result<bool, Failure> {
     let Some(rejection) = load(cx, warm, lab).await? else { return Ok(false) };
     cx.sink.warn(format!("booting new machines because the frozen ones cannot be used: {rejection}"));
     cx.phase(Phase::Boot, None, "the frozen machines to be removed", async {
-        let fit = Fit::of(&cx.plan, warm.start, image, tools).await?;
-        let name = name_of(&cx.plan, warm.start, image, &fit);
+        let fit = Fit::of(&cx.plan, warm.start, images, tools).await?;
+        let name = name_of(&cx.plan, warm.start, images, &fit);
         let (store, id) = (warm.store.clone(), name.id.clone());
         let rejected = warm.frozen().map(|frozen| frozen.created().to_owned());
         // This releases the lease, so the last of several runs that were rejected at once can remove the VMs.
-        warm.machines =
-            Machines::New(NewMachines { name, fit, cloneable: qemu_supports_clones(&cx.plan, tools).await?, rejected });
+        let disks = images.disks.values().cloned().collect();
+        warm.machines = Machines::New(NewMachines {
+            name,
+            fit,
+            disks,
+            cloneable: qemu_supports_clones(&cx.plan, tools).await?,
+            rejected,
+        });
         let files = cx.plan.nodes.iter().flat_map(files_of_attempt).collect();
         blocking(move || remove_all(files)).await?;
         let note = match blocking(move || store.discard_cluster(&id, None)).await {
@@ -75,9 +81,11 @@ pub(crate) async fn load_or_give_up(
 }
 
 /// The files that a VM leaves after it was rejected. QEMU's log is one: its errors would count against the new VM.
-fn files_of_attempt(node: &NodePlan) -> impl Iterator<Item = Utf8PathBuf> {
-    let disks = node.vm.disks.iter().filter(|disk| !disk.read_only).map(|disk| disk.path.clone());
-    disks.chain([node.vm.stderr_log.clone()])
+fn files_of_attempt(node: &NodePlan) -> impl Iterator<Item = Utf8PathBuf> + use<> {
+    frozen_files::state_of(&node.vm)
+        .into_iter()
+        .chain(frozen_files::seeds_of(&node.vm))
+        .chain([node.vm.stderr_log.clone()])
 }
 
 fn remove_all(files: Vec<Utf8PathBuf>) -> Result<(), Failure> {

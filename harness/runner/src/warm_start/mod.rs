@@ -12,6 +12,7 @@ mod freeze;
 pub(crate) mod frozen_compatibility;
 pub(crate) mod frozen_files;
 mod heartbeats;
+pub(crate) mod lab_images;
 mod loading;
 mod resumed_guest;
 
@@ -22,7 +23,8 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use guest::cluster::ClusterApi;
 use guest::{Guest, Since};
-use images::{ClusterName, FrozenCluster, Image, Store};
+use images::disk::Disk;
+use images::{ClusterName, FrozenCluster, Store};
 use jiff::Timestamp;
 use lab::{Alarm, OwnedTools, Start};
 use model::plan::{Phase, Plan};
@@ -41,6 +43,7 @@ use crate::warm_start::frozen_compatibility::{Fit, qemu_supports_clones};
 use clocks::Clocks;
 pub(crate) use freeze::freeze_at;
 pub(crate) use heartbeats::{wait_renewed, wait_until_due};
+use lab_images::LabImages;
 pub(crate) use loading::{load_lab, load_or_give_up};
 pub(crate) use resumed_guest::prepare as prepare_resumed_guest;
 
@@ -78,6 +81,8 @@ enum Machines {
 struct NewMachines {
     name: ClusterName,
     fit: Fit,
+    /// The user's own disks that they are based on.
+    disks: Vec<Disk>,
     /// Whether QEMU can resume them as clones, which share their RAM.
     cloneable: bool,
     /// When the VMs of the same name that QEMU has rejected were frozen. They may still be in the store.
@@ -85,12 +90,12 @@ struct NewMachines {
 }
 
 /// The name under which the VMs of this plan are frozen.
-fn name_of(plan: &Plan, start: WarmStart, image: &Image, fit: &Fit) -> ClusterName {
+fn name_of(plan: &Plan, start: WarmStart, images: &LabImages, fit: &Fit) -> ClusterName {
     let scenario = match start {
         WarmStart::Booted => format!("{}, booted", plan.scenario),
         WarmStart::No | WarmStart::Formed => plan.scenario.clone(),
     };
-    ClusterName { id: fit.id(), scenario, k3s: plan.k3s.clone(), image: image.id.clone() }
+    ClusterName { id: fit.id(), scenario, k3s: plan.k3s.clone(), image: images.source_id() }
 }
 
 impl Warm {
@@ -103,11 +108,11 @@ impl Warm {
         start: WarmStart,
         store: Store,
         tools: &OwnedTools,
-        image: &Image,
+        images: &LabImages,
     ) -> Result<Self, Failure> {
         cx.phase(Phase::Image, None, "compatible frozen machines to be found", async {
-            let fit = Fit::of(&cx.plan, start, image, tools).await?;
-            let name = name_of(&cx.plan, start, image, &fit);
+            let fit = Fit::of(&cx.plan, start, images, tools).await?;
+            let name = name_of(&cx.plan, start, images, &fit);
             let (machines, keys, note) = match usable(cx, &store, &name, &fit).await {
                 Ok((cluster, keys)) => {
                     let shared =
@@ -119,6 +124,7 @@ impl Warm {
                     let new = NewMachines {
                         name,
                         fit,
+                        disks: images.disks.values().cloned().collect(),
                         cloneable: qemu_supports_clones(&cx.plan, tools).await?,
                         rejected: None,
                     };

@@ -5,9 +5,11 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::sync::LazyLock;
 
-use model::scenario::Scenario;
+use model::scenario::{LoginSecrets, Scenario};
+use record::error::CommandError;
+use record::exit::Blame;
 use support::text::printable::{defuse_ci_commands, printable};
-use support::text::redact::{Redactor, Secret};
+use support::text::redact::{Redactor, SECRET_BYTES_MIN, Secret};
 
 use crate::cli::Command;
 
@@ -54,6 +56,29 @@ pub(in crate::cli) fn learn_scenario(scenario: &Scenario) {
             tracing::warn!(%error, "a secret from the scenario may appear in the output");
         }
     }
+}
+
+/// Reads the keys and passwords of the accounts in the user's own images, and registers them with the redactor.
+pub(in crate::cli) fn read_logins(scenario: &mut Scenario) -> Result<(), CommandError> {
+    for login in scenario.own_images_mut().filter_map(|own| own.login.as_mut()) {
+        let read = login.read_secrets(|name| std::env::var(name).ok());
+        read.map_err(|why| CommandError::plain(Blame::Configuration, why))?;
+        let LoginSecrets { key, password } = &login.secrets;
+        let key = key.as_ref().map(|pem| Secret::private_key(pem.as_bytes()));
+        for secret in key.into_iter().chain(password.as_deref().map(secret_of_password)) {
+            if let Err(error) = redactor().learn(secret) {
+                tracing::warn!(%error, "a secret of the login may appear in the output");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Test images often have a password such as `root` or `debian`. Redacting a short word would damage names and paths in
+/// the records, so it is not redacted. The harness itself never writes a password anywhere.
+fn secret_of_password(password: &str) -> Secret {
+    let is_word = password.len() < SECRET_BYTES_MIN || password.bytes().all(|byte| byte.is_ascii_lowercase());
+    if is_word { Secret::new(password).without_short_parts() } else { Secret::new(password) }
 }
 
 /// Returns the names of the variables that contain a secret.
@@ -123,6 +148,17 @@ impl Write for CleanStderr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn passwords_are_redacted_unless_they_are_short_words() {
+        let is_redacted = |password: &str| {
+            let redactor = Redactor::new();
+            redactor.learn(secret_of_password(password)).unwrap();
+            redactor.clean(&format!("said {password} twice")) == "said [redacted] twice"
+        };
+        assert_eq!(["hunter22", "correcthorsebattery"].map(is_redacted), [true; 2]);
+        assert_eq!(["", "r00t", "harness"].map(is_redacted), [false; 3]);
+    }
 
     #[test]
     fn only_secret_variables_are_redacted() {

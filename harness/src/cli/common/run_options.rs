@@ -8,7 +8,7 @@ use images::registry::{MIRROR_ENV, RegistryMirror};
 use k3s::K3sSource;
 use k3s::release::BASE_URL_ENV;
 use kvm::AccelChoice;
-use model::scenario::{Loaded, WarmStart};
+use model::scenario::{ImageSource, Loaded, WarmStart};
 use record::error::CommandError;
 
 use crate::cli::common::redaction::learn_scenario;
@@ -19,16 +19,18 @@ use crate::cli::usage;
 /// What is tested, and how.
 #[derive(Debug, Clone, clap::Args)]
 pub(in crate::cli) struct Subject {
-    /// The k3s to test: file:/path/to/k3s, release:VERSION or standin [default: the scenario's]
+    /// The k3s to test: file:/path/to/k3s, release:VERSION, standin, or image for the one in your own disk image
+    /// [default: the scenario's]
     #[arg(long, value_name = "SOURCE", env = "HARNESS_K3S")]
     k3s: Option<K3sSource>,
     #[command(flatten)]
     k3s_args: K3sArgs,
     #[command(flatten)]
     pub(in crate::cli) mirrors: RegistryMirrors,
-    /// The recipe for the guest image [default: the scenario's]
-    #[arg(long, value_name = "NAME", value_parser = crate::cli::name, env = "HARNESS_IMAGE")]
-    image: Option<String>,
+    /// What the nodes boot: a recipe, or disk:PATH for a disk image of your own; nodes with their own `image` keep it
+    /// [default: the scenario's]
+    #[arg(long, value_name = "NAME|disk:PATH", env = "HARNESS_IMAGE")]
+    image: Option<ImageSource>,
     #[command(flatten)]
     tuning: Tuning,
     /// The accelerator for guests; `auto` checks whether KVM is usable and reports the result [default: auto]
@@ -75,16 +77,17 @@ impl Subject {
         self.warm.unwrap_or_default()
     }
 
-    /// Loads the recipe of the guests' image. An error points into the scenario, unless an option named the image.
+    /// Loads the recipe of the guests' image, if any node boots one. An error points into the scenario, unless an option named the image.
     ///
     /// # Errors
     /// Fails if there is no such recipe, or it is invalid.
-    pub(in crate::cli) fn recipe(&self, loaded: &Loaded) -> Result<Recipe, CommandError> {
-        let (recipes, image) = (recipes(), &loaded.scenario.image);
-        recipes.load(image).map_err(|error| match error {
+    pub(in crate::cli) fn recipe(&self, loaded: &Loaded) -> Result<Option<Recipe>, CommandError> {
+        let Some(image) = loaded.scenario.recipe() else { return Ok(None) };
+        let (recipes, given) = (recipes(), self.image.as_ref().and_then(ImageSource::recipe));
+        recipes.load(image).map(Some).map_err(|error| match error {
             // The missing recipe may instead be one that this recipe extends.
             RecipeError::NotFound { ref name, searched: Some(ref folder), .. }
-                if self.image.is_none() && name == image =>
+                if given != Some(image) && name == image =>
             {
                 usage("failed to read the scenario", &loaded.unknown_image(&recipes.names(), folder))
             }
@@ -105,16 +108,15 @@ impl Subject {
     /// Applies these options to the scenario. Returns the k3s source, and warnings about settings that this k3s may not
     /// use.
     pub(in crate::cli) fn apply_to(&self, loaded: &mut Loaded) -> Result<(K3sSource, Vec<String>), CommandError> {
+        let unused = self.image.as_ref().and_then(|image| loaded.replace_image(image));
         let scenario = &mut loaded.scenario;
         learn_scenario(scenario);
         let source = self.k3s.clone().unwrap_or_else(|| scenario.k3s.clone());
         scenario.airgap_images = self.k3s_args.airgap_images(&source, &scenario.airgap_images)?;
-        if let Some(image) = &self.image {
-            scenario.image.clone_from(image);
-        }
+        scenario.k3s = source.clone();
         self.tuning.apply(scenario);
         let warnings = loaded.check_for(&source).map_err(|error| usage("failed to read the scenario", &error))?;
-        Ok((source, warnings))
+        Ok((source, unused.into_iter().chain(warnings).collect()))
     }
 
     /// These options as arguments of another `harness run`, which may start in another folder.
@@ -129,7 +131,12 @@ impl Subject {
         }));
         argv.extend(self.k3s_args.argv());
         argv.extend(self.mirrors.registry_mirror.iter().map(|mirror| format!("--registry-mirror={mirror}")));
-        argv.extend(self.image.as_ref().map(|image| format!("--image={image}")));
+        argv.extend(self.image.as_ref().map(|image| match image.own() {
+            Some(own) => {
+                format!("--image=disk:{}", camino::absolute_utf8(&own.disk).unwrap_or_else(|_| own.disk.clone()))
+            }
+            None => format!("--image={image}"),
+        }));
         argv.extend(self.tuning.argv());
         argv.extend(self.slowdown.map(|slowdown| format!("--slowdown={slowdown}")));
         argv.extend(self.warm.map(|warm| format!("--warm={warm}")));

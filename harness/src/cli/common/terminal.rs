@@ -42,6 +42,11 @@ impl Output for Terminal {
         }
     }
 
+    fn disk_progress(&self, what: &str) {
+        // Standard error may be closed; the work continues.
+        let _ = writeln!(std::io::stderr(), "image: {}", plain(what));
+    }
+
     fn finished(&self, run: &Finished) {
         let mut text = reporter::summary(&run.report);
         text.extend(run.save_error.iter().map(|error| format!("  {error}\n")));

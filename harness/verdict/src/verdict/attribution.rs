@@ -1,7 +1,7 @@
 //! Decides who is to blame for a failure, from the catalogue entry of its mode and the host's measurements.
 
 use crate::blame::Blame;
-use crate::catalogue::{EndsWait, Mode, Rule};
+use crate::catalogue::{Class, EndsWait, Mode, Rule};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::phase::Phase;
@@ -100,7 +100,9 @@ pub(super) fn assess<'a>(all: &Classifier, context: &'a Context, mode: &Mode, fi
         reasons.push("it recovered afterwards".to_owned());
     }
     // This harness played no part in a log from elsewhere, so blame the configuration of the machines instead.
-    if context.health == Health::Unknown && attribution == Blame::Harness {
+    // The same goes for an image that the user has built.
+    let is_users_artifact = mode.class == Class::Artifact && context.blame == Some(Blame::Configuration);
+    if (context.health == Health::Unknown || is_users_artifact) && attribution == Blame::Harness {
         attribution = Blame::Configuration;
     }
     match context.blame.filter(|step| *step != attribution) {

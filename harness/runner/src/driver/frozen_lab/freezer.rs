@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use camino::Utf8Path;
-use images::store::Image;
 use images::{ClusterName, NewCluster, Store};
 use lab::{Lab, OwnedTools};
 use model::plan::{Phase, Plan};
@@ -25,6 +24,7 @@ use crate::warm_start;
 use crate::warm_start::frozen_compatibility::FrozenOn;
 use crate::warm_start::frozen_files;
 use crate::warm_start::frozen_files::SavedRam;
+use crate::warm_start::lab_images::LabImages;
 
 /// Timeout for reaching the moment before the next heartbeats, which are 10 s apart: a fixed part, and the preceding
 /// work on hardware.
@@ -83,7 +83,7 @@ pub(in crate::driver) struct Freezer {
     name: String,
     plan: Plan,
     keys: Arc<Keys>,
-    image: Image,
+    images: LabImages,
     store: Store,
     /// Used to query QEMU's version.
     tools: OwnedTools,
@@ -95,11 +95,11 @@ impl Freezer {
     pub(in crate::driver) fn new(
         name: String,
         cx: &Context,
-        (image, store): (Image, Store),
+        (images, store): (LabImages, Store),
         keys: Arc<Keys>,
         tools: OwnedTools,
     ) -> Self {
-        Self { name, plan: cx.plan.clone(), keys, image, store, tools, wait_max: cx.deadline(Phase::Image) }
+        Self { name, plan: cx.plan.clone(), keys, images, store, tools, wait_max: cx.deadline(Phase::Image) }
     }
 
     /// The name that identifies the lab to `harness thaw`.
@@ -119,6 +119,7 @@ impl Freezer {
         let plan = self.plan.clone();
         let mib_max = blocking(move || frozen_files::mib_max(&plan)).await;
         let place = frozen_files::reserve(&self.store, mib_max, self.wait_max, on_wait).await?;
+        let place = place.based_on(self.images.disks.values());
         let ran = lab.pause(BTreeSet::new()).await.map_err(|failure| failure.one_line())?;
         let paused = Instant::now();
         let limit = frozen_files::disk_max(&self.plan, mib_max);
@@ -150,7 +151,7 @@ impl Freezer {
             // `harness image list` shows this name, and `harness thaw` takes it.
             scenario: name.to_owned(),
             k3s: self.plan.k3s.clone(),
-            image: self.image.id.clone(),
+            image: self.images.source_id(),
         };
         let replaced = run_cancellable(move || async move { place.replace(&name, &files).await });
         match timeout(limit, replaced).await {
@@ -167,10 +168,12 @@ impl Freezer {
         let frozen_on = FrozenOn::this_machine(&self.plan, &self.tools).await;
         let frozen_on = Some(frozen_on.map_err(|failure| failure.one_line())?);
         let mut files = frozen_files::save(lab, into, &self.keys, SavedRam::InOneFile).await?;
-        let (image, root_sha256) = (self.image.id.clone(), self.image.root_sha256.clone());
+        let (image, root_sha256) =
+            self.images.recipe.as_ref().map(|image| (image.id.clone(), image.root_sha256.clone())).unzip();
         let about = LabFile { plan: self.plan.clone(), image, root_sha256, frozen_on };
         let about = serde_json::to_vec(&about).map_err(|error| error.to_string())?;
-        let seeds: Vec<String> = self.plan.nodes.iter().map(|node| frozen_files::seed_of(&node.name)).collect();
+        let seeds: Vec<String> =
+            frozen_files::files_of(&self.plan, frozen_files::seeds_of).into_iter().map(|(_, file)| file).collect();
         files.extend(seeds.iter().cloned().chain([LAB.to_owned()]));
         let (from, into) = (folder.to_owned(), into.to_owned());
         let copied = blocking(move || {
