@@ -179,6 +179,7 @@ fn build_run(
     bytes: u64,
 ) -> IndexedRun {
     let lines = |lines: Vec<String>| lines.iter().take(LINES_MAX).map(|text| bounded_line(text)).collect();
+    let k3s = bounded_name(&header.k3s_label(report.as_ref()));
     let mut run = IndexedRun {
         id: header.run,
         record,
@@ -194,7 +195,7 @@ fn build_run(
             // The steps are already part of the name.
             ..Tested::default()
         },
-        k3s: bounded_name(&header.k3s),
+        k3s,
         image: None,
         origin: origin(header.origin),
         attempt: header.attempt.map(|attempt| Attempt {

@@ -11,6 +11,8 @@ use verdict::{HostFacts, UnitRestarts};
 
 use verdict::Phase;
 
+use crate::machines::{FoundK3s, MachineChange};
+
 pub use queue::{EventSink, Events, Next};
 
 /// Something that happened in a run, with the time it happened at.
@@ -157,6 +159,10 @@ pub enum EventKind {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         tests: Vec<TestRecord>,
     },
+    /// The harness changed a machine that boots from the user's own disk.
+    MachineChanged(MachineChange),
+    /// The k3s in a node's image was found.
+    K3sFound(FoundK3s),
     /// A bond is up, and one of its legs carries the traffic.
     BondActive {
         /// The node.
@@ -266,6 +272,8 @@ impl EventKind {
             | Self::HostMeasured { .. }
             | Self::PhaseStarted { .. }
             | Self::PhaseFinished { .. }
+            | Self::MachineChanged(_)
+            | Self::K3sFound(_)
             | Self::FatalSign { .. }
             | Self::Interrupted { .. }
             | Self::RunFinished { .. } => false,

@@ -23,6 +23,7 @@ pub mod exit;
 pub mod failure;
 mod folders;
 mod guest_clock;
+pub mod machines;
 pub mod origin;
 pub mod outcome;
 pub mod read_back;

@@ -20,6 +20,7 @@ use serde_json::{Map, Value};
 pub use self::plan::{StoredNode, StoredPlan};
 pub use self::verdict::{StoredEvidence, StoredFailure, StoredPhase, StoredTest, StoredVerdict};
 use crate::exit::Blame;
+use crate::machines::FoundK3s;
 use crate::origin::{Attempt, Origin, Tested};
 
 /// Maximum size in bytes of a document that is read back, such as `verdict.json`. The test cases of one step take at
@@ -109,6 +110,12 @@ pub struct StoredHeader {
 }
 
 impl StoredHeader {
+    /// The description of the k3s under test. One in the user's own image is only known once a node has booted.
+    #[must_use]
+    pub fn k3s_label(&self, verdict: Option<&StoredVerdict>) -> String {
+        verdict.and_then(|verdict| FoundK3s::label_of_all(&verdict.k3s_found)).unwrap_or_else(|| self.k3s.clone())
+    }
+
     /// Reads only the run's id. `None` for another program's `run.json`, which names no lab.
     #[must_use]
     pub fn salvage_id(bytes: &[u8]) -> Option<String> {

@@ -10,6 +10,7 @@ pub use crate::event::TestRecord;
 use crate::event::{EventKind, PhaseOutcome};
 use crate::exit::Blame;
 use crate::failure::Failure;
+use crate::machines::{FoundK3s, MachineChange};
 use crate::read_back::{PASSED_UNEXPECTEDLY, failed_at_its_end, known_failure, part_name, step_at_fault};
 
 /// Version of `verdict.json`.
@@ -102,6 +103,12 @@ pub struct RunReport {
     /// The guest image its nodes had; none if it did not get that far.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The k3s that was found in each node's image, if the scenario uses that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub k3s_found: Vec<FoundK3s>,
+    /// What the harness changed in the machines that boot from the user's own disks, in the order it did.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub machine_changes: Vec<MachineChange>,
     /// The container images that its nodes pulled through the harness's mirror.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pulled_images: Vec<PulledImage>,

@@ -66,7 +66,7 @@ impl Documents {
         Ok(ReportedRun {
             id: one_line(&header.run, NAME_CHARS_MAX),
             name: one_line(&header.scenario, NAME_CHARS_MAX),
-            k3s: one_line(&header.k3s, NAME_CHARS_MAX),
+            k3s: one_line(&header.k3s_label(verdict.as_ref()), NAME_CHARS_MAX),
             started: header.started,
             command: header.command,
             options: header.options,

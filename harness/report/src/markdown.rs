@@ -161,6 +161,14 @@ fn details(run: &ReportedRun) -> String {
         }
         out.push_str("\n</details>\n");
     }
+    if !verdict.machine_changes.is_empty() {
+        out.push_str("\n<details><summary>Changes to the machines</summary>\n\n| node | change |\n|---|---|\n");
+        for change in run.changes_by_node() {
+            let _ =
+                writeln!(out, "| {} | {} |", code(&one_line(&change.node, 200)), code(&one_line(&change.what, 1000)));
+        }
+        out.push_str("\n</details>\n");
+    }
     out.push('\n');
     out
 }
@@ -296,6 +304,22 @@ mod tests {
         assert!(page.contains(&format!("<p>{why}</p>")), "{page}");
         let junit = crate::junit(&[run], crate::JUNIT_BYTES_MAX).unwrap();
         assert!(junit.contains(&format!("\nknown: {why}\n")), "{junit}");
+    }
+
+    #[test]
+    fn the_k3s_of_an_image_and_the_changes_to_machines_are_shown() {
+        let mut record = Record::passed(1);
+        record.header["k3s"] = "the k3s in the image".into();
+        let verdict = record.verdict.as_mut().unwrap();
+        verdict["k3s_found"] = serde_json::json!([{"node": "a", "binary": "/usr/bin/k3s", "version": "v0.0.0-standin", "is_standin": true}]);
+        verdict["machine_changes"] =
+            serde_json::json!([{"node": "b", "what": HOSTILE}, {"node": "a", "what": "set the host name to a"}]);
+        let runs = [record.run()];
+        for text in [markdown(&runs, SUMMARY_BYTES_MAX), crate::html(&runs)] {
+            assert!(text.contains("NOT real k3s") && text.contains("Changes to the machines"), "{text}");
+            assert!(text.find("set the host name to a").unwrap() < text.find("someone").unwrap(), "{text}");
+            assert!(!text.contains("<script>alert"), "{text}");
+        }
     }
 
     #[test]

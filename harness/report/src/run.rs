@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use record::exit::Blame;
+use record::machines::MachineChange;
 use record::origin::{Attempt, Origin, Tested};
 pub use record::outcome::Outcome;
 use record::read_back::{
@@ -193,6 +194,13 @@ impl ReportedRun {
                 .or_else(|| found.last_message().map(str::to_owned))
                 .unwrap_or_else(|| self.failure_message()),
         }
+    }
+
+    /// What the harness changed in the machines, node by node.
+    pub(crate) fn changes_by_node(&self) -> Vec<&MachineChange> {
+        let mut changes: Vec<_> = self.verdict.machine_changes.iter().collect();
+        changes.sort_by(|a, b| a.node.cmp(&b.node));
+        changes
     }
 
     /// The label for contributing causes. In a passed run they are only warnings.

@@ -119,6 +119,8 @@ fn line(event: &EventKind) -> Option<String> {
             let restarts_suffix = restarts::restarts_suffix(node.as_deref(), *outcome, restarts);
             format!("{title} {mark} {took} {name}{note}{tries}{restarts_suffix}")
         }
+        EventKind::MachineChanged(change) => format!("changed    {:<10}   {}", change.node, change.what),
+        EventKind::K3sFound(found) => format!("k3s        {:<10}   {}, at {}", found.node, found.label(), found.binary),
         EventKind::PrewarmMeasured { node, tcp_ms, tls_ms } => {
             let show = |samples: &[Option<f64>]| {
                 samples

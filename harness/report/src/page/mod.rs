@@ -109,6 +109,7 @@ fn render_run(run: &ReportedRun, number: usize) -> Markup {
         @let time = time::draw(run);
         @if !time.0.is_empty() { h3 { "Timeline" } (time) }
         (phases(run))
+        (changes(run))
         @if !run.logs.is_empty() { h3 { "Logs" } (logs::logs(run, number, &places)) }
         @let network = network::draw(&run.plan, &run.timeline.active_legs);
         @if !network.0.is_empty() { h3 { "Network: " (run.plan.profile) } (network) }
@@ -204,6 +205,22 @@ fn phases(run: &ReportedRun) -> Markup {
                                 @if let Some((failed, all)) = summarize_tests(&phase.tests, TESTS_SHOWN) { (tests(&failed, &all)) }
                             }
                         }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn changes(run: &ReportedRun) -> Markup {
+    html! {
+        @if !run.verdict.machine_changes.is_empty() {
+            details {
+                summary { "Changes to the machines" }
+                div .wide tabindex="0" role="group" aria-label="Changes" {
+                    table {
+                        thead { tr { th { "Node" } th { "Change" } } }
+                        tbody { @for change in run.changes_by_node() { tr { td { (change.node) } td { (change.what) } } } }
                     }
                 }
             }

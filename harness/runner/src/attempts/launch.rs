@@ -192,9 +192,12 @@ fn read_run_records(events: &Utf8Path) -> Option<RunRecords> {
     let folder = Utf8Path::new(&run_dir);
     let header: Option<StoredHeader> = read_back::load(&folder.join("run.json"));
     let is_scenario = |header: &&StoredHeader| header.tested.kind == TestKind::Scenario;
-    let k3s = header.as_ref().filter(is_scenario).map(|header| header.k3s.clone());
+    let report: Option<RunReport> = read_back::load(&folder.join("verdict.json"));
+    // The verdict also knows a k3s that was found in the user's own image.
+    let label = |header: &StoredHeader| report.as_ref().map_or(&header.k3s, |report| &report.k3s).clone();
+    let k3s = header.as_ref().filter(is_scenario).map(label);
     let tested = header.map(|header| header.tested);
-    Some(RunRecords { run, k3s, tested, report: read_back::load(&folder.join("verdict.json")) })
+    Some(RunRecords { run, k3s, tested, report })
 }
 
 /// The try that a run's verdict describes.

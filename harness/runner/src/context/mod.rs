@@ -1,6 +1,7 @@
 //! The context that every phase gets: the plan, the guard, the event sink, the run folder, and the methods that run and record a phase.
 
 pub(crate) mod changes;
+pub(crate) mod machines;
 mod members;
 mod progress;
 pub(crate) mod registries;
@@ -26,6 +27,7 @@ use record::run_result::{PhaseRecord, TestRecord};
 use support::text::millis;
 use verdict::UnitRestarts;
 
+use crate::context::machines::SharedNotes;
 use crate::context::progress::Progress;
 use crate::context::registries::LabMirror;
 
@@ -77,6 +79,8 @@ pub(crate) struct Context {
     pub(crate) mirror: Option<LabMirror>,
     /// Which nodes are in the cluster.
     pub(crate) members: Mutex<Members>,
+    /// What was found and changed in the machines that boot from the user's own disks.
+    pub(crate) machines: SharedNotes,
     records: Records,
     progress: Mutex<Progress>,
 }
@@ -116,6 +120,7 @@ impl Context {
             correction: Mutex::new(1.0),
             mirror: None,
             members,
+            machines: SharedNotes::default(),
             records: Records::default(),
             progress: Mutex::default(),
         }

@@ -12,10 +12,12 @@ use record::error::CommandError;
 use record::event::PhaseOutcome;
 use record::exit::Blame;
 use record::failure::Failure;
+use record::machines::FoundK3s;
 use record::run_result::{PhaseRecord, RunReport, SCHEMA_VERSION};
 use verdict::{Classifier, Health, Verdict};
 
 use super::teardown::Leftovers;
+use crate::context::machines::{MachineNotes, SharedNotes};
 use crate::context::{Context, Records};
 
 /// What is known of a run when its phases are over.
@@ -28,12 +30,14 @@ pub(super) struct Findings<'a> {
     pub(super) message_was_logged: bool,
     pub(super) evidence: EvidenceSoFar,
     pub(super) phases: Vec<PhaseRecord>,
+    pub(super) machines: MachineNotes,
 }
 
 impl Findings<'_> {
     pub(super) fn without_lab(failure: Option<Failure>, classifier: Classifier) -> Self {
         let evidence = EvidenceSoFar { classifier, restarts: Vec::new(), host: HostSummary::default() };
-        Self { plan: None, failure, message_was_logged: false, evidence, phases: Vec::new() }
+        let (phases, machines) = (Vec::new(), MachineNotes::default());
+        Self { plan: None, failure, message_was_logged: false, evidence, phases, machines }
     }
 }
 
@@ -42,11 +46,13 @@ pub(super) struct LiveFindings {
     plan: Plan,
     recorder: Recorder,
     phases: Records,
+    machines: SharedNotes,
 }
 
 impl LiveFindings {
     pub(super) fn of(cx: &Context) -> Self {
-        Self { plan: cx.plan.clone(), recorder: cx.recorder.clone(), phases: cx.live_records() }
+        let (phases, machines) = (cx.live_records(), cx.machines.clone());
+        Self { plan: cx.plan.clone(), recorder: cx.recorder.clone(), phases, machines }
     }
 
     /// The findings if the run ended now with this failure.
@@ -57,13 +63,13 @@ impl LiveFindings {
             failure = failure.in_phase(cut.phase);
             failure.node = failure.node.or_else(|| cut.node.clone());
         }
-        let evidence = self.recorder.so_far();
-        Findings { plan: Some(&self.plan), failure: Some(failure), message_was_logged: false, evidence, phases }
+        let (plan, evidence, machines) = (Some(&self.plan), self.recorder.so_far(), self.machines.so_far());
+        Findings { plan, failure: Some(failure), message_was_logged: false, evidence, phases, machines }
     }
 }
 
 pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, elapsed_ms: u64) -> RunReport {
-    let Findings { plan, mut failure, message_was_logged, evidence, phases } = findings;
+    let Findings { plan, mut failure, message_was_logged, evidence, phases, machines } = findings;
     let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
     let context = context(plan, failure.as_ref(), &evidence);
     let verdict = evidence.classifier.conclude(&context);
@@ -75,7 +81,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         schema_version: SCHEMA_VERSION,
         run: header.run.clone(),
         scenario: header.scenario.clone(),
-        k3s: header.k3s.clone(),
+        k3s: FoundK3s::label_of_all(&machines.k3s).unwrap_or_else(|| header.k3s.clone()),
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
         passed: blame.is_none(),
         failure_expected: plan.is_some_and(|plan| plan.expect.outcome == ExpectedOutcome::Failure),
@@ -92,6 +98,8 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         phases,
         elapsed_ms,
         image: None,
+        k3s_found: machines.k3s,
+        machine_changes: machines.changes,
         pulled_images: Vec::new(),
         slowdown: plan.map(|plan| plan.host.slowdown),
         run_dir: run_dir.to_owned(),

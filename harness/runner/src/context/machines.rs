@@ -1,0 +1,53 @@
+//! Records what a run finds in the machines that boot from the user's own disks, and what it changes in them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use record::event::EventKind;
+use record::machines::{FoundK3s, MachineChange};
+
+use crate::context::Context;
+
+/// What has been recorded so far.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct MachineNotes {
+    pub(crate) changes: Vec<MachineChange>,
+    pub(crate) k3s: Vec<FoundK3s>,
+}
+
+/// The notes of a run, shared with the code that reports it if it is aborted.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SharedNotes(Arc<Mutex<MachineNotes>>);
+
+impl SharedNotes {
+    fn lock(&self) -> MutexGuard<'_, MachineNotes> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn so_far(&self) -> MachineNotes {
+        self.lock().clone()
+    }
+}
+
+impl Context {
+    /// Records a change that the harness has made to a node's machine, in the past tense: `set the host name to
+    /// server-1`. It becomes an event, and is listed in `verdict.json` and the reports. A repeated change is listed
+    /// once. Changes to a machine with the harness's own image are not recorded.
+    pub(crate) fn changed(&self, node: &str, what: impl Into<String>) {
+        if self.plan.node(node).is_none_or(|node| node.own_image.is_none()) {
+            return;
+        }
+        let what = self.record.redactor().clean(&what.into()).into_owned();
+        let change = MachineChange { node: node.to_owned(), what };
+        let mut notes = self.machines.lock();
+        if !notes.changes.contains(&change) {
+            notes.changes.push(change.clone());
+            self.sink.emit(EventKind::MachineChanged(change));
+        }
+    }
+
+    /// Records the k3s that a node's image contains.
+    pub(crate) fn found_k3s(&self, found: FoundK3s) {
+        self.machines.lock().k3s.push(found.clone());
+        self.sink.emit(EventKind::K3sFound(found));
+    }
+}
