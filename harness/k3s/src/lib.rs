@@ -8,6 +8,7 @@ pub mod flags;
 pub mod labels;
 pub mod leases;
 pub mod log_lines;
+pub mod own_image;
 pub mod paths;
 pub mod ports;
 mod properties;

@@ -4,21 +4,23 @@
 pub const SHOW_UNITS: &str = "systemctl --no-pager --failed; systemctl --no-pager show -p Id,ActiveState,SubState,Result,NRestarts,ExecMainStatus,ExecMainStartTimestamp k3s-server.service k3s-agent.service; systemctl --no-pager status k3s-server.service k3s-agent.service";
 
 /// Lists a server's files, and prints the type of the k3s binary.
-pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -200; file -b /usr/local/bin/k3s 2>/dev/null; od -An -tx1 -N20 /usr/local/bin/k3s";
+pub const SHOW_FILES: &str = "ls -laR /var/lib/rancher/k3s/server 2>/dev/null | head -n 200; b=$(command -v k3s || echo /usr/local/bin/k3s); file -bL $b 2>/dev/null; od -An -tx1 -N20 $b";
 
 /// Lists all pods and events, if k3s has written its kubeconfig.
 pub const SHOW_EVENTS: &str = "test -e /etc/rancher/k3s/k3s.yaml && k3s kubectl get pods,events -A -o wide";
 
 /// Prints k3s's flags and configuration. The key `token` of a configuration file is too common a word to be redacted
 /// everywhere, so its value is removed here. The version comes last, so that a hanging k3s loses only that.
-pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
+pub const SHOW_CONFIG: &str = "for f in /etc/default/k3s-server /etc/default/k3s-agent /etc/harness/k3s.env /etc/rancher/k3s/config.yaml /etc/rancher/k3s/config.yaml.d/*; do \
     [ -e \"$f\" ] && echo \"# $f\" && sed -E 's/^([[:space:]]*\"?(agent-)?token\"?[[:space:]]*:).*/\\1 [redacted]/' \"$f\"; done; \
     for p in $(pidof k3s); do tr '\\0' ' ' <\"/proc/$p/cmdline\"; echo; done; timeout 5 k3s --version";
 
 /// Prints etcd's members, version and health, and what `endpoint status` would say: leader, size, raft's indexes. The
 /// members come from the peer port. Its certificate is not checked, since it may be what is wrong; HTTP/1.1 is used,
 /// since HTTP/2 is for gRPC there.
-pub const SHOW_ETCD: &str = "d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--node-ip \\([0-9a-f.:]*\\).*/\\1/p' /etc/default/k3s-server); \
+pub const SHOW_ETCD: &str = "command -v curl >/dev/null || { echo 'not collected: the guest has no curl'; exit; }; \
+    f=/etc/harness/k3s.env; [ -e $f ] || f=/etc/default/k3s-server; \
+    d=/var/lib/rancher/k3s/server/tls/etcd; a=$(sed -n 's/.*--node-ip \\([0-9a-f.:]*\\).*/\\1/p' $f); \
     case $a in *:*) a=\"[$a]\" ;; esac; \
     peer=\"--cacert $d/peer-ca.crt --cert $d/peer-server-client.crt --key $d/peer-server-client.key\"; \
     echo '# members'; curl -sSkm 3 --http1.1 $peer \"https://$a:2380/members\"; echo; \
@@ -46,7 +48,7 @@ pub const ROTATE_AGENT_CERTIFICATES: &str = "d=/var/lib/rancher/k3s/server; \
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{paths, ports, units};
+    use crate::{own_image, paths, ports, units};
 
     #[test]
     fn scripts_agree_with_the_constants() {
@@ -55,8 +57,8 @@ mod tests {
             (SHOW_UNITS, &units::IN_IMAGE),
             (SHOW_FILES, &[paths::DATA_DIR, paths::BINARY]),
             (SHOW_EVENTS, &[paths::KUBECONFIG]),
-            (SHOW_CONFIG, &[units::SERVER_ENV_PATH, units::AGENT_ENV_PATH, paths::CONFIG]),
-            (SHOW_ETCD, &[paths::ETCD_TLS_DIR, units::SERVER_ENV_PATH, &peer, &metrics]),
+            (SHOW_CONFIG, &[units::SERVER_ENV_PATH, units::AGENT_ENV_PATH, own_image::ENV_PATH, paths::CONFIG]),
+            (SHOW_ETCD, &[paths::ETCD_TLS_DIR, units::SERVER_ENV_PATH, own_image::ENV_PATH, &peer, &metrics]),
             (WIPE_CLUSTER_STATE, &[paths::DATA_DIR, paths::KUBECONFIG]),
             (ROTATE_AGENT_CERTIFICATES, &[paths::DATA_DIR]),
         ];

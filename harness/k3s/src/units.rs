@@ -15,8 +15,11 @@ pub const AGENT_ENV_PATH: &str = "/etc/default/k3s-agent";
 /// The units of a guest image that run k3s.
 pub const IN_IMAGE: [&str; 2] = [SERVER, AGENT];
 
-/// All units that may run k3s, including the server unit of its install script.
-pub const ALL: [&str; 3] = [SERVER, AGENT, "k3s.service"];
+/// The server unit of k3s's install script. Some images use it for both roles.
+pub const INSTALLED: &str = "k3s.service";
+
+/// All units that may run k3s.
+pub const ALL: [&str; 3] = [SERVER, AGENT, INSTALLED];
 
 /// Whether a unit belongs to k3s, judging by its name.
 #[must_use]

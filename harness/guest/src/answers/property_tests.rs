@@ -81,6 +81,8 @@ proptest! {
         check(units::UnitState::read(&guest_output).map(drop))?;
         check(units::UnitStart::read(&guest_output).map(drop))?;
         check(sanitize::Cleaned::read(&guest_output, &["k3s.service"], &["/a"]).map(drop))?;
+        check(super::machine::Machine::read(&[&bytes[..], b"\0"].concat().into()).map(drop))?;
+        check(super::machine::Progress::read(&guest_output, 3).map(drop))?;
         check(clock::reading(&bytes).map(drop))?;
         check(clock::uptime(&guest_output).map(drop))?;
         check(path::kind(&guest_output).map(drop))?;

@@ -62,18 +62,27 @@ pub fn seed_files(plan: &Plan, node: &NodePlan, keys: &NodeKeys) -> Vec<SeedFile
         content: file.content.clone(),
     }));
     management(node, &mut files);
+    files.0.extend(lab_network_files(node));
+    files.0.sort_by(|a, b| a.path.cmp(&b.path));
+    files.0
+}
+
+/// The files that configure the profile's NICs, bond and VLANs.
+#[must_use]
+pub fn lab_network_files(node: &NodePlan) -> Vec<SeedFile> {
+    let mut files = Files(Vec::new());
     nics(node, &mut files);
     if let Some(bond) = &node.bond {
         bond_files(node, bond, &mut files);
     }
     vlans(node, &mut files);
     link_modules(node, &mut files);
-    files.0.sort_by(|a, b| a.path.cmp(&b.path));
     files.0
 }
 
 /// A drop-in for these variables, escaped as systemd.exec(5) requires for `Environment=`: `%` begins a specifier there.
-fn environment(variables: &Environment) -> String {
+#[must_use]
+pub fn environment(variables: &Environment) -> String {
     let mut text = "[Service]\n".to_owned();
     for (name, value) in variables {
         let value = value.replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
@@ -83,7 +92,9 @@ fn environment(variables: &Environment) -> String {
     text
 }
 
-fn hosts(plan: &Plan) -> String {
+/// The content of `/etc/hosts`.
+#[must_use]
+pub fn hosts(plan: &Plan) -> String {
     let mut text = "127.0.0.1 localhost\n".to_owned();
     if plan.nodes.iter().any(|node| node.cluster_ips().any(|ip| ip.is_ipv6())) {
         text.push_str("::1 localhost\n");

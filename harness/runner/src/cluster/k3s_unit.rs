@@ -93,14 +93,21 @@ async fn write_environment(
     crate::context::registries::configure(cx, guest, node).await?;
     let limit = cx.limit(within);
     // The file contains the token, so only root can read it, and its content is never on a command line.
-    guest.write_file_then(environment_path(node.role), 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
+    let path = environment_path(node);
+    let output = guest.write_file_then(path, 0o600, env.as_bytes(), then, limit).await.map_err(|error| {
         Failure::from_error(Blame::Environment, format!("failed to configure and start {}", node.k3s_unit), &error)
-    })
+    })?;
+    cx.changed(&node.name, format!("wrote the plan's flags for k3s to {path}"));
+    Ok(output)
 }
 
-/// The path of the unit's environment file for this role.
-pub(crate) fn environment_path(role: Role) -> &'static str {
-    if role == Role::Server { k3s::units::SERVER_ENV_PATH } else { k3s::units::AGENT_ENV_PATH }
+/// The path of the environment file of a node's unit.
+pub(crate) fn environment_path(node: &NodePlan) -> &'static str {
+    match node.role {
+        _ if node.own_image.is_some() => k3s::own_image::ENV_PATH,
+        Role::Server => k3s::units::SERVER_ENV_PATH,
+        Role::Agent | Role::Helper => k3s::units::AGENT_ENV_PATH,
+    }
 }
 
 /// A command that stops a unit, enqueues its next start, and prints when that was, as the guest's time since boot.

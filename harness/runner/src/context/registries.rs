@@ -203,7 +203,9 @@ pub(crate) async fn configure(cx: &Context, guest: &Guest, node: &NodePlan) -> R
     let registries = cx.plan.registries.iter().map(ToString::to_string);
     let Some(text) = read(cx, guest, node).await?.with_mirror(registries, &endpoint()) else { return Ok(()) };
     let written = guest.write_file(file_of(node), 0o600, text.as_bytes(), cx.limit(GUEST_MAX)).await;
-    written.map_err(|error| guest_failure(format!("failed to write {}", file_of(node)), &error))
+    written.map_err(|error| guest_failure(format!("failed to write {}", file_of(node)), &error))?;
+    cx.changed(&node.name, format!("added the harness's registry mirror to {}", file_of(node)));
+    Ok(())
 }
 
 /// The ways in which a node can get an image without the lab's mirror.

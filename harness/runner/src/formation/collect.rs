@@ -22,13 +22,13 @@ const ITEMS: [(&str, &str); 11] = [
     ("dmesg.log", "dmesg"),
     (
         "ip.txt",
-        "ip -d -s link; echo; ip addr; echo; ip route show table all; echo; ip neigh; for b in /proc/net/bonding/*; do [ -e \"$b\" ] && echo && echo \"$b\" && cat \"$b\"; done; for v in /proc/net/vlan/*; do [ -e \"$v\" ] && echo && echo \"$v\" && cat \"$v\"; done",
+        "ip -d -s link || ip link; echo; ip addr; echo; ip route show table all; echo; ip neigh; for b in /proc/net/bonding/*; do [ -e \"$b\" ] && echo && echo \"$b\" && cat \"$b\"; done; for v in /proc/net/vlan/*; do [ -e \"$v\" ] && echo && echo \"$v\" && cat \"$v\"; done",
     ),
     ("units.txt", scripts::SHOW_UNITS),
-    ("sockets.txt", "ss -lntup"),
+    ("sockets.txt", "ss -lntup || netstat -lntu || cat /proc/net/tcp /proc/net/udp"),
     (
         "resources.txt",
-        "df -h; echo; df -i; echo; free -m; echo; cat /proc/loadavg /proc/pressure/* 2>/dev/null; echo; ps -eo pid,ppid,stat,pcpu,rss,etime,args --sort=-pcpu | head -40",
+        "df -h; echo; df -i; echo; free -m; echo; cat /proc/loadavg /proc/pressure/* 2>/dev/null; echo; { ps -eo pid,ppid,stat,pcpu,rss,etime,args --sort=-pcpu || ps; } | head -n 40",
     ),
     ("k3s.txt", scripts::SHOW_CONFIG),
     ("etcd.txt", scripts::SHOW_ETCD),
@@ -46,7 +46,7 @@ const K3S_ONLY_ITEMS: [&str; 3] = ["k3s.txt", "files.txt", "pods.txt"];
 
 /// Prints the last lines of the containers' logs with their names. The container that has written last comes first.
 const PODS: &str =
-    "ls -t /var/log/pods/*/*/*.log 2>/dev/null | head -50 | xargs -r tail -v -n 50 2>/dev/null | head -c 1000000";
+    "ls -t /var/log/pods/*/*/*.log 2>/dev/null | head -n 50 | xargs -r tail -v -n 50 2>/dev/null | head -c 1000000";
 
 /// How much longer than its deadline a command may take before it is abandoned, together with its partial output.
 const BACKSTOP: Duration = Duration::from_secs(2);

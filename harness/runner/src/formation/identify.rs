@@ -1,8 +1,10 @@
 //! The identify phase: checks that each guest is the node that the plan says it is (FM-3).
 
+use std::net::IpAddr;
+
 use crate::context::{Context, PhaseResult};
 use guest::answers::network::{GuestIdentity, Hostname, Id};
-use model::plan::{NodePlan, Phase};
+use model::plan::{GuestCheck, NodePlan, Phase};
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -44,6 +46,39 @@ pub(crate) async fn identify(
         Err(failure)
     })
     .await
+}
+
+/// The other nodes with their addresses, if this node boots the user's own image, which may have one of them built in.
+fn addresses_of_others(node: &NodePlan) -> impl Iterator<Item = (&str, IpAddr)> {
+    node.checks.iter().filter(|_| node.own_image.is_some()).filter_map(|check| match check {
+        GuestCheck::Reach { node, address, .. } => Some((node.as_str(), *address)),
+        _ => None,
+    })
+}
+
+/// A line for the loop that waits for a guest's network: it leaves the loop if `$addresses` has one of another node.
+pub(crate) fn stop_at_address_of_another(node: &NodePlan) -> String {
+    let patterns: Vec<String> = addresses_of_others(node).map(|(_, address)| format!("*' {address}/'*")).collect();
+    if patterns.is_empty() {
+        String::new()
+    } else {
+        format!("case $addresses in {}) break ;; esac\n", patterns.join("|"))
+    }
+}
+
+/// Checks that a guest has no address of another node (FM-3).
+pub(crate) fn check_no_address_of_another(who: &GuestIdentity, node: &NodePlan) -> Result<(), Failure> {
+    let taken = |(other, address): (&str, IpAddr)| {
+        let interface = &who.addresses.iter().find(|is| is.address == address)?.interface;
+        let (name, disk) = (&node.name, &node.own_image.as_ref()?.disk);
+        let failure = Failure::new(Blame::Configuration, format!("{name} is not the node the plan says it is (FM-3)"))
+            .because(format!("identify: {name}: address on {interface} is {address}, which the plan gives to {other}"))
+            .hint(format!(
+                "{disk} seems to be built for {other}; check which disk each node boots, and the order of the nodes"
+            ));
+        Some(failure.in_phase(Phase::Identify))
+    };
+    addresses_of_others(node).find_map(taken).map_or(Ok(()), Err)
 }
 
 fn short(digest: &str) -> &str {

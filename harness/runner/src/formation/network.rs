@@ -9,7 +9,7 @@ use kvm::Mac;
 use tokio::time::Instant;
 
 use crate::context::{Context, PhaseResult, guest_failure};
-use crate::formation::identify::IDENTITY_SCRIPT;
+use crate::formation::identify::{self, IDENTITY_SCRIPT};
 use crate::formation::network_repair;
 use guest::answers::network::{Answer, GuestIdentity};
 use guest::{Guest, GuestError};
@@ -88,7 +88,8 @@ pub(crate) async fn check_interfaces(
         let limit = cx.deadline(Phase::Network);
         let until = Instant::now() + limit;
         let left = || until.saturating_duration_since(Instant::now());
-        let may_repair = !network_repair::has_injected_fault(&cx.plan, node);
+        let may_repair =
+            !network_repair::has_injected_fault(&cx.plan, node) && !network_repair::is_left_to_image(&cx.plan, node);
         let wait = if may_repair { limit / 2 } else { limit };
         let mut seen = observe(guest, node, leases, wait, until, nics_up).await?;
         let mut attempts = 1;
@@ -98,6 +99,7 @@ pub(crate) async fn check_interfaces(
             attempts += 1;
         }
         let (leased, answer) = seen.map_err(|incomplete| network_repair::blame(&cx.plan, node, incomplete))?;
+        identify::check_no_address_of_another(&answer.who, node)?;
         for (bond, leg) in &answer.bonds {
             let (node, bond, leg) = (node.name.clone(), bond.to_string(), leg.to_string());
             cx.sink.emit(EventKind::BondActive { node, bond, leg });
@@ -343,13 +345,18 @@ fn wait_script(node: &NodePlan, limit: Duration) -> String {
                 script.push_str(&format!("case $alive in *' {leg} '*) ;; *) m=\"$m;{message}\" ;; esac\n"));
             }
         }
-        let Some(message) = failure_message(check) else { continue };
+        // In the user's own image, the management NIC keeps its name.
+        let is_management = matches!(check, GuestCheck::Nic { mac, .. } if *mac == node.mgmt.mac);
+        let Some(message) = failure_message(check).filter(|_| !is_management || node.own_image.is_none()) else {
+            continue;
+        };
         let test = match check {
             GuestCheck::Nic { interface, mac } => {
                 if is_leg(interface) {
-                    // A leg has the bond's MAC address. Its own is its `permaddr`, which only `ip` shows.
+                    // A leg has the bond's MAC address. Its own is its `permaddr`, which BusyBox's `ip` does not show.
                     format!(
-                        "is=${{links#*\": {interface}: \"}}; case ${{is%%\"$nl\"*}} in *' {mac}'*) ;; *) false ;; esac"
+                        "is=${{links#*\": {interface}: \"}}; case ${{is%%\"$nl\"*}} in *' {mac}'*) ;; \
+                         *) read -r is </sys/class/net/{interface}/bonding_slave/perm_hwaddr && [ $is = {mac} ] ;; esac"
                     )
                 } else {
                     format!("read -r is </sys/class/net/{interface}/address && [ $is = {mac} ]")
@@ -378,12 +385,13 @@ fn wait_script(node: &NodePlan, limit: Duration) -> String {
     }
     // If the plan has no IPv6 addresses, the guest's autoconfigured ones are not listed: each is one more line to read.
     let families = if node.addresses.iter().all(|own| own.address.is_ipv4()) { "-4 " } else { "" };
+    let taken = identify::stop_at_address_of_another(node);
     let seconds = guest_wait_limit(limit).as_secs().max(1);
     let patience = (seconds / 8).max(3);
     format!(
         "nl='\n'\nn=0\nread -r up _ </proc/uptime\nend=$((${{up%.*}}+{seconds}))\nsince=\nwhile :; do\nm=\nother=\nover=\n\
          read -r up _ </proc/uptime\n[ ${{up%.*}} -lt $end ] || over=1\n\
-         addresses=$(ip {families}-o addr show up)\n{addresses}\
+         addresses=$(ip {families}-o addr show up)\n{taken}{addresses}\
          if [ -z \"$m\" ] || [ -n \"$over\" ]; then\n{links}{script}fi\n\
          [ -z \"$m\" ] && break\n\
          if [ -z \"$other\" ]; then since=${{since:-${{up%.*}}}}; [ $((${{up%.*}}-since)) -lt {patience} ] || over=1; else since=; fi\n\
@@ -436,6 +444,21 @@ mod tests {
         assert!(stdout.contains("missing eth1 up with 192.168.1.1/24\n"), "{stdout}");
         assert!(stdout.contains(&format!("missing eth1 with MAC {}\n", node.nics[0].mac)), "{stdout}");
         assert_eq!(read(&stdout).missing.len(), stdout.lines().count(), "what is said is understood");
+    }
+
+    #[test]
+    fn an_own_image_with_the_address_of_another_node_is_not_waited_for() {
+        let plan = model::plan::testing::plan_with_own_image("vlans");
+        let (node, sys) = (&plan.nodes[0], tempfile::tempdir().unwrap());
+        let (code, stdout) = run_script(node, "3: eth1.200    inet 192.168.200.2/24 brd scope global\n", sys.path());
+        assert_eq!(code, Some(0), "{stdout}");
+        let who = Answer::read(&stdout.into_bytes().into(), &[]).unwrap().who;
+        let failure = identify::check_no_address_of_another(&who, node).unwrap_err();
+        assert!(
+            failure
+                .one_line()
+                .contains("server-1: address on eth1.200 is 192.168.200.2, which the plan gives to server-2")
+        );
     }
 
     #[test]

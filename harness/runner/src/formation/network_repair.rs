@@ -30,6 +30,11 @@ pub(crate) fn has_injected_fault(plan: &Plan, node: &NodePlan) -> bool {
     node.vm.nics.iter().any(|nic| nic.unplugged) || !node.addresses.iter().filter_map(|own| own.vlan).all(is_carried)
 }
 
+/// Whether the node's own image configures its network.
+pub(crate) fn is_left_to_image(plan: &Plan, node: &NodePlan) -> bool {
+    node.own_image.is_some() && !plan.network.is_harness()
+}
+
 /// Warns that the guest's network is `incomplete`, and makes the guest set it up again.
 ///
 /// # Errors
@@ -46,9 +51,16 @@ pub(crate) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failur
     if has_injected_fault(plan, node) {
         return incomplete;
     }
+    if is_left_to_image(plan, node) {
+        return incomplete
+            .because(format!("with `network: image`, the image has to set up the profile {}", plan.profile));
+    }
     let incomplete = incomplete.because("restarting systemd-networkd did not help");
     if let Some(file) = node.files.iter().find(|file| NETWORK_FOLDERS.iter().any(|name| file.path.contains(name))) {
         return incomplete.because(format!("the scenario writes {}, which may be the cause", file.path));
+    }
+    if let Some(image) = &node.own_image {
+        return incomplete.because(format!("the guest boots {}, which may be the cause", image.disk));
     }
     if !Recipes::default().names().contains(&plan.image) {
         return incomplete.because(format!("the guest uses the custom image {}, which may be the cause", plan.image));
@@ -90,6 +102,7 @@ mod tests {
         assert_eq!(changed(&|plan| plan.nodes[1].vm.nics[1].unplugged = true), Blame::Configuration);
         assert_eq!(changed(&|plan| plan.nodes[0].vm.nics[1].unplugged = true), Blame::Harness, "another node's NIC");
         assert_eq!(changed(&|plan| plan.image = "mine".to_owned()), Blame::Configuration);
+        assert_eq!(blame_of(&model::plan::testing::plan_with_own_image("vlans")), Blame::Configuration);
         assert_eq!(with_file("/etc/modprobe.d/mine.conf"), Blame::Configuration);
         assert_eq!(with_file("/etc/rancher/k3s/registries.yaml"), Blame::Harness);
     }

@@ -77,7 +77,13 @@ done"#
 /// Cleans one node and checks that it is clean.
 pub(crate) async fn sanitize(cx: &Context, guest: &Guest) -> Result<(), Failure> {
     cx.phase(Phase::Sanitize, Some(guest.node()), "k3s processes and state to be removed", async {
-        Ok(PhaseResult::new((), note(&clean(cx, guest).await?)))
+        let cleaned = clean(cx, guest).await?;
+        for (verb, all) in [("stopped", &cleaned.was_running), ("removed", &cleaned.removed)] {
+            if !all.is_empty() {
+                cx.changed(guest.node(), format!("{verb} {}", listed(all)));
+            }
+        }
+        Ok(PhaseResult::new((), note(&cleaned)))
     })
     .await
 }

@@ -203,7 +203,7 @@ fn list_command(patterns: &[String]) -> String {
     let patterns: Vec<String> = patterns.iter().map(|pattern| pattern_for_shell(pattern)).collect();
     format!(
         "for f in {}; do if [ -f \"$f\" ]; then \
-         [ $(stat -c %s -- \"$f\") -le {FILE_MAX_BYTES} ] && sign={FITS} || sign=-; printf '%s%s\\0' $sign \"$f\"; fi; done",
+         [ $(wc -c <\"$f\") -le {FILE_MAX_BYTES} ] && sign={FITS} || sign=-; printf '%s%s\\0' $sign \"$f\"; fi; done",
         patterns.join(" ")
     )
 }

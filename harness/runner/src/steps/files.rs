@@ -74,18 +74,7 @@ pub(super) async fn upload(
 ) -> Result<(), Failure> {
     let length = tokio::fs::metadata(from).await.map_err(|error| unreadable(from, &error))?.len();
     step.progress(Some(guest.node()), format!("copying {from}, {} MiB", length / (1024 * 1024)));
-    let command = format!(
-        "umask 077; t={target}.$$.tmp; if cat >\"$t\" && [ \"$(stat -c %s -- \"$t\")\" = {length} ] && chmod {mode:o} -- \"$t\" && \
-         mv -fT -- \"$t\" {target}; then exit 0; fi; rm -f -- \"$t\"; exit 1",
-        target = quote(to)
-    );
-    let copy = async || {
-        let file = tokio::fs::File::open(from).await.map_err(|source| {
-            let (node, what) = (guest.node().to_owned(), format!("failed to read {from}"));
-            GuestError::Local { node, what, source }
-        })?;
-        send(guest, &command, file).await
-    };
+    let copy = async || copy_to_guest(guest, from, to, mode).await;
     match retry_while_unreachable(step, guest.node(), &format!("failed to copy {from} to {to}"), step.until, copy)
         .await?
     {
@@ -94,6 +83,27 @@ pub(super) async fn upload(
             Err(Failure::product(format!("failed to copy {from} to {to}")).because(error_output.tail(500)))
         }
     }
+}
+
+/// One attempt of [`upload`]. Returns the guest's stderr if it could not write the file.
+pub(crate) async fn copy_to_guest(
+    guest: &Guest,
+    from: &Utf8Path,
+    to: &str,
+    mode: u32,
+) -> Result<Option<GuestOutput>, GuestError> {
+    let unreadable =
+        |source| GuestError::Local { node: guest.node().to_owned(), what: format!("failed to read {from}"), source };
+    let file = tokio::fs::File::open(from).await.map_err(unreadable)?;
+    let length = file.metadata().await.map_err(unreadable)?.len();
+    // mv(1) would move the file into a folder of that name.
+    let command = format!(
+        "if [ -d {target} ]; then echo {target} is a directory >&2; exit 1; fi; umask 077; t={target}.$$.tmp; \
+         if cat >\"$t\" && [ $(wc -c <\"$t\") = {length} ] && chmod -- {mode:o} \"$t\" && mv -f -- \"$t\" {target}; \
+         then exit 0; fi; rm -f -- \"$t\"; exit 1",
+        target = quote(to)
+    );
+    send(guest, &command, file).await
 }
 
 /// Pipes an image tarball into an import command in a guest. It is decompressed on the host, because `ctr` of

@@ -222,7 +222,7 @@ pub(super) async fn wipe_node(step: &CurrentStep<'_>, node: &NodePlan) -> Result
     stop(step, node).await?;
     let at_boot = format!("/etc/systemd/system/multi-user.target.wants/{}", node.k3s_unit);
     // The unit's environment file is removed as well, since it contains the token.
-    let line = format!("rm -f {at_boot} {} && {WIPE_CLUSTER_STATE}", environment_path(node.role));
+    let line = format!("rm -f {at_boot} {} && {WIPE_CLUSTER_STATE}", environment_path(node));
     command(step, &node.name, &line, WIPE_TIMEOUT).await?;
     // Its stopped k3s no longer counts as an outage.
     step.steps.mark_up(&node.name);

@@ -17,7 +17,6 @@ use guest::GuestError;
 use guest::answers::token::JoinToken;
 use guest::cluster::ClusterApi;
 use k3s::K3sSource;
-use k3s::paths::BINARY;
 use k3s::scripts::ROTATE_AGENT_CERTIFICATES;
 use model::guest_files::GuestFile;
 use model::plan::{NodePlan, is_given};
@@ -398,10 +397,11 @@ pub(super) fn import_if_active(unit: &str) -> String {
 /// Upgrades k3s on one node, and waits until the API shows the new kubelet version. The binary on disk need not be the
 /// one that runs.
 async fn upgrade_one(step: &CurrentStep<'_>, binary: &Utf8Path, node: &NodePlan) -> Result<(), Failure> {
-    let new = format!("{BINARY}.new");
+    let installed = if node.own_image.is_some() { k3s::own_image::BINARY } else { k3s::paths::BINARY };
+    let new = format!("{installed}.new");
     upload(step, step.guest(&node.name)?, binary, &new, 0o755).await?;
     // `k3s --version` prints a second line, with the version of Go.
-    let line = format!("version=$({new} --version) && mv -f {new} {BINARY} && echo \"$version\" | head -n 1");
+    let line = format!("version=$({new} --version) && mv -f {new} {installed} && echo \"$version\" | head -n 1");
     let version = command(step, &node.name, &line, COMMAND).await?;
     if !step.is_member(node) {
         // A node outside the cluster starts the new k3s when it joins.

@@ -73,6 +73,7 @@ use crate::cluster::access::Access;
 use crate::context::changes::Changes;
 use crate::context::{Context, Limits, PhaseResult};
 pub use api_port::ApiPort;
+pub(crate) use files::copy_to_guest;
 pub(crate) use kustomize::check_kubectl;
 
 /// Maximum size of a value that a step saves for later steps.

@@ -1,8 +1,8 @@
 //! The `run` step: runs a script on nodes.
 //!
 //! The script is written to a file in the guest, so it needs no quoting. It is run by `bash -eo pipefail`, as in GitHub
-//! Actions, or by the program in its `#!` line. Background processes do not keep the step open. A script that times out
-//! is killed with all its descendants.
+//! Actions, by `sh -e` in a guest without bash, or by the program in its `#!` line. Background processes do not keep the
+//! step open. A script that times out is killed with all its descendants.
 
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ use crate::context::PhaseResult;
 
 /// The path prefix of script files in a guest. The folder is in memory and always exists.
 const PATH_PREFIX: &str = "/run/harness-step-";
+/// The same for a script in the user's own image, which may not allow programs in `/run`.
+const OWN_IMAGE_PATH_PREFIX: &str = "/var/tmp/harness-step-";
 /// The timeout for writing a file, and the delay before the script is run again.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const RERUN_DELAY: Duration = Duration::from_secs(1);
@@ -61,6 +63,13 @@ async fn on_node(
     }
 }
 
+/// The command that runs a script with bash, or with sh if there is no bash.
+fn in_shell(script: &str) -> String {
+    format!(
+        "command -v bash >/dev/null && exec bash --noprofile --norc -eo pipefail {script}; exec /bin/sh -e {script}"
+    )
+}
+
 struct Script {
     command: String,
 }
@@ -73,7 +82,10 @@ impl Script {
         guest: &Guest,
     ) -> Result<Self, Failure> {
         let number = step.plan.number;
-        let (script, variables) = (format!("{PATH_PREFIX}{number}"), format!("{PATH_PREFIX}{number}.env"));
+        let has_interpreter = run.script.starts_with("#!");
+        let is_own_image = step.steps.cx.plan.node(guest.node()).is_some_and(|node| node.own_image.is_some());
+        let prefix = if has_interpreter && is_own_image { OWN_IMAGE_PATH_PREFIX } else { PATH_PREFIX };
+        let (script, variables) = (format!("{prefix}{number}"), format!("{PATH_PREFIX}{number}.env"));
         let saved = step.saved();
         let mut own = step.variables();
         own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
@@ -88,8 +100,8 @@ impl Script {
         };
         retry_while_unreachable(step, guest.node(), "failed to write the script to the guest", step.until, write)
             .await?;
-        let interpreter = if run.script.starts_with("#!") { "" } else { "bash --noprofile --norc -eo pipefail " };
-        Ok(Self { command: format!(". {variables}; cd /root; exec {interpreter}{script}") })
+        let start = if has_interpreter { format!("exec {script}") } else { in_shell(&script) };
+        Ok(Self { command: format!(". {variables}; cd /root 2>/dev/null; {start}") })
     }
 
     /// Runs the script repeatedly as `within` and `hold` require. Returns the number of attempts and the step's note.
@@ -279,6 +291,17 @@ mod tests {
             let done = retry_while_unreachable(&step, "server-1", "writing", step.until, attempt).await;
             assert_eq!(done.is_ok(), answers, "{machine}");
         }
+    }
+
+    #[test]
+    fn a_script_runs_without_bash_and_stops_at_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let script = folder.path().join("script");
+        std::fs::write(&script, "echo begun\nfalse\necho continued\n").unwrap();
+        let mut command = std::process::Command::new("/bin/sh");
+        let output =
+            command.args(["-c", &in_shell(script.to_str().unwrap())]).env("PATH", folder.path()).output().unwrap();
+        assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(1), b"begun\n".as_slice()));
     }
 
     #[test]

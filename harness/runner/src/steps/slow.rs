@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use guest::Guest;
 use model::scenario::steps::Slow;
+use record::exit::Blame;
 use record::failure::Failure;
 use tokio::time::Instant;
 
@@ -26,6 +27,7 @@ pub(super) async fn slow(step: &CurrentStep<'_>, slow: &Slow) -> Result<(), Fail
     // A rebooting guest responds before its NICs are renamed.
     let named = |nic: &str| format!("until [ -e /sys/class/net/{nic} ]; do sleep 0.1; done");
     let slowing = line(slow, |nic| format!("{}; tc qdisc replace dev {nic} root {netem}", named(nic)));
+    try_join_all(all.iter().map(|guest| check_tc(step, guest))).await?;
     let ended = match set(step, slow, &all, "slowed", &slowing).await {
         Ok(()) => {
             lock(&step.steps.slowed).extend(all.iter().map(|guest| (guest.node().to_owned(), slowing.clone())));
@@ -41,6 +43,24 @@ pub(super) async fn slow(step: &CurrentStep<'_>, slow: &Slow) -> Result<(), Fail
     // A machine that was switched off in the meantime has lost the setting.
     let on: Vec<&Guest> = all.into_iter().filter(|guest| !step.steps.is_off(guest.node())).collect();
     ended.and(set(&step.for_revert(), slow, &on, "restored", &restoring).await)
+}
+
+/// Checks that a guest with the user's own image has tc(8).
+async fn check_tc(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
+    let node = guest.node();
+    if step.steps.cx.plan.node(node).is_none_or(|node| node.own_image.is_none()) {
+        return Ok(());
+    }
+    let check = async {
+        let ask = async || guest.exec("command -v tc", step.limit(COMMAND_TIMEOUT)).await;
+        let end = step.until.min(Instant::now() + step.limit(RETRY_MAX));
+        if retry_while_unreachable(step, node, "failed to look for tc", end, ask).await?.success() {
+            return Ok(PhaseResult::new((), "tc is installed"));
+        }
+        Err(Failure::new(Blame::Configuration, format!("the image of {node} has no `tc`, which `slow` needs"))
+            .hint("add tc (iproute2) and the kernel module sch_netem to the image"))
+    };
+    step.part(Some(node), "tc to be found".to_owned(), check).await
 }
 
 /// Slows the links of a rebooted node again, if they should currently be slow.

@@ -173,7 +173,7 @@ async fn restore_on_new_machine(step: &CurrentStep<'_>, first: &NodePlan, file: 
     step.change_k3s_args(first, [&cluster_args[..], &own_args(&step.k3s_args(first))].concat());
     write_unit_env(step, first).await?;
     // The snapshot's content is encrypted with the token, which is read from the unit's environment file.
-    let env_file = environment_path(Role::Server);
+    let env_file = environment_path(first);
     reset(step, first, Some(file), &format!("set -a; . {env_file}; set +a; ")).await?;
     start(step, first).await?;
     cx.with_members(|members| {
@@ -197,9 +197,13 @@ async fn reset(step: &CurrentStep<'_>, server: &NodePlan, file: Option<&str>, be
     }
     // Run with the unit's environment and folder: k3s looks for programs on that PATH, and for its token below the
     // current folder.
+    let unset = match server.own_image {
+        Some(_) => format!("unset {} && ", k3s::own_image::PLANNED_VARIABLES.join(" ")),
+        None => String::new(),
+    };
     let line = format!(
         "cd {DATA_DIR} && variables=$(systemctl show --value --property=Environment {}) && \
-         {{ [ -z \"$variables\" ] || eval \"export $variables\"; }} && {before}k3s server {} >&2",
+         {{ [ -z \"$variables\" ] || eval \"export $variables\"; }} && {unset}{before}k3s server {} >&2",
         server.k3s_unit,
         flags.join(" "),
     );

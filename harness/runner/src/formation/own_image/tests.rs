@@ -1,0 +1,241 @@
+//! Runs the scripts with dash and with BusyBox, on a temporary folder in place of the guest's root.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use guest::answers::machine::Progress;
+use k3s::own_image::ENV_PATH;
+use model::plan::Plan;
+use model::plan::testing::plan_with_own_image;
+
+use super::*;
+
+const SHELLS: [&[&str]; 2] = [&["dash"], &["busybox", "sh"]];
+/// They do not overlap.
+const GUEST_FOLDERS: [&str; 6] = ["/etc/", "/var/lib", "/sys/class/", "/proc/", "/usr/lib/", "/usr/bin/k3s"];
+
+/// Stands in for the programs that would change this host. `systemctl show` prints the file `show/UNIT`.
+const STUBS: &str = r#"
+systemctl() { if [ "$1" = show ]; then cat "$ROOT/show/$3" 2>/dev/null; else echo "systemctl $*" >>"$ROOT/calls"; fi; }
+ip() { case $* in *'route show'*) cat "$ROOT/routes" 2>/dev/null ;; *) echo "ip $*" >>"$ROOT/calls" ;; esac; }
+modprobe() { echo "modprobe $*" >>"$ROOT/calls"; }
+udevadm() { :; }
+ifquery() { false; }
+"#;
+
+struct Root {
+    folder: tempfile::TempDir,
+    shell: &'static [&'static str],
+}
+
+impl Root {
+    /// A machine with a k3s that prints its arguments and some variables, and with `enp0s3` as the node's first NIC.
+    fn new(shell: &'static [&'static str], node: &NodePlan) -> Self {
+        let root = Self { folder: tempfile::tempdir().unwrap(), shell };
+        let k3s = "#!/bin/sh\n[ \"$1\" != --version ] || exec echo 'k3s version v0.0.0-standin (not real k3s)'\n\
+                   printf '%s|' \"$@\" \"token=$K3S_TOKEN\" \"url=$K3S_URL\"\n";
+        root.write("/usr/bin/k3s", k3s);
+        fs::set_permissions(root.path("/usr/bin/k3s"), fs::Permissions::from_mode(0o755)).unwrap();
+        root.write("/sys/class/net/enp0s3/address", &format!("{}\n", node.nics[0].mac));
+        for empty in
+            ["/sys/class/net/enp0s3/device", "/proc/sys/kernel/hostname", "/etc/systemd/system/a", "/var/lib/a"]
+        {
+            root.write(empty, "");
+        }
+        root.write("/show/systemd-networkd.service", "Id=systemd-networkd.service\nLoadState=loaded\n");
+        root
+    }
+
+    fn path(&self, path: &str) -> PathBuf {
+        self.folder.path().join(&path[1..])
+    }
+
+    fn inside(&self, text: &str) -> String {
+        let root = self.folder.path().to_str().unwrap();
+        let marked =
+            GUEST_FOLDERS.iter().fold(text.to_owned(), |text, folder| text.replace(folder, &format!("\0{folder}")));
+        marked.replace('\0', root)
+    }
+
+    fn outside(&self, bytes: &[u8]) -> String {
+        String::from_utf8_lossy(bytes).replace(self.folder.path().to_str().unwrap(), "")
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        fs::create_dir_all(self.path(path).parent().unwrap()).unwrap();
+        fs::write(self.path(path), self.inside(text)).unwrap();
+    }
+
+    fn read(&self, path: &str) -> String {
+        self.outside(&fs::read(self.path(path)).unwrap())
+    }
+
+    fn add_unit(&self, name: &str, state: &str, command: &str) {
+        let path = format!("/usr/lib/systemd/system/{name}");
+        self.write(&path, &format!("[Service]\nExecStart={command}\n"));
+        let program = command.split(' ').next().unwrap();
+        let shown = format!(
+            "ExecStart={{ path={program} ; argv[]={command} }}\nEnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n\
+             Id={name}\nLoadState=loaded\nActiveState={state}\nJob=\nFragmentPath={path}\n"
+        );
+        self.write(&format!("/show/{name}"), &shown);
+    }
+
+    fn sh(&self, script: &str, args: &[&str]) -> Output {
+        let mut command = Command::new(self.shell[0]);
+        command.args(&self.shell[1..]).args(["-c", &format!("{STUBS}{}", self.inside(script)), "sh"]).args(args);
+        command
+            .env("ROOT", self.folder.path())
+            .env("K3S_TOKEN", "baked")
+            .env("K3S_URL", "https://baked")
+            .output()
+            .unwrap()
+    }
+
+    fn inspect(&self, node: &NodePlan) -> Machine {
+        let output = self.sh(&inspect::script(node, true), &[]);
+        assert_eq!(self.outside(&output.stderr), "", "{:?}", self.shell);
+        Machine::read(&self.outside(&output.stdout).into_bytes().into()).unwrap()
+    }
+
+    /// Runs a script to its end, and returns the changes that it has reported.
+    fn run(&self, script: &Script) -> Vec<String> {
+        let output = self.sh(&script.text(), &[]);
+        let progress = Progress::read(&output.stdout.into(), script.changes().len()).unwrap();
+        assert!(progress.finished, "{:?}: {}", self.shell, self.outside(&output.stderr));
+        progress.made.iter().map(|number| script.changes()[*number].clone()).collect()
+    }
+
+    fn adopt(&self, node: &NodePlan) -> Vec<String> {
+        let (machine, mut script) = (self.inspect(node), Script::default());
+        unit::adopt(&mut script, node, &machine, machine.binary.as_deref(), &[]);
+        self.run(&script)
+    }
+}
+
+fn with_each_shell(test: impl Fn(&Root, &Plan, &NodePlan)) {
+    let plan = plan_with_own_image("vlans");
+    SHELLS.into_iter().for_each(|shell| test(&Root::new(shell, &plan.nodes[0]), &plan, &plan.nodes[0]));
+}
+
+#[test]
+fn the_images_unit_keeps_its_flags_except_those_of_the_plan() {
+    with_each_shell(|root, _, node| {
+        root.add_unit("k3s-server.service", "activating", "/usr/bin/k3s server $K3S_SERVER_OPTS");
+        root.add_unit("k3s-agent.service", "inactive", "/usr/bin/k3s agent");
+        root.write("/etc/default/k3s", "K3S_SERVER_OPTS=\"--config=/etc/own.yaml\"\n");
+        root.write("/etc/own.yaml", "token: baked\ndebug: true\n");
+        root.write("/etc/rancher/k3s/config.yaml.d/a.yaml", "cluster-init: true\n");
+        root.write("/etc/rancher/k3s/config.yaml", "debug: true\n");
+        let machine = root.inspect(node);
+        let found = inspect::k3s_of("server-1", &machine).unwrap();
+        assert_eq!((found.binary.as_str(), found.is_standin), ("/usr/bin/k3s", true));
+        assert_eq!(machine.units.iter().map(|unit| unit.is_started).collect::<Vec<_>>(), [true, false]);
+        assert!(machine.free_mib.is_some() && unit::warning(node, &machine).is_none());
+
+        insta::allow_duplicates! { insta::assert_snapshot!(root.adopt(node).join("\n")) };
+        assert_eq!((root.read("/etc/own.yaml"), root.read("/etc/own.yaml.orig").len()), ("debug: true\n".into(), 25));
+        let drop_in = root.read("/etc/systemd/system/k3s-server.service.d/zz-harness.conf");
+        let command = "\nExecStart=\nExecStart=/bin/sh /etc/harness/start-k3s /usr/bin/k3s server $K3S_SERVER_OPTS\n";
+        assert!(drop_in.ends_with(command), "{drop_in}");
+
+        let start = |env: &str, own: &str| {
+            root.write(ENV_PATH, env);
+            let output = root.sh(&root.read(unit::LAUNCHER_PATH), &own.split(' ').collect::<Vec<_>>());
+            root.outside(&[output.stdout, output.stderr].concat())
+        };
+        let own = "k3s server --token baked --debug --cluster-init -s=https://a --node-label server --node-ip=10.0.0.1";
+        assert_eq!(
+            start("K3S_ARGS=\"--node-ip 192.168.200.1 '--cron=0 * *' a<5%\"\nK3S_TOKEN=\"ours\"\n", own),
+            "server|--debug|--node-label|server|--node-ip|192.168.200.1|--cron=0 * *|a<5%|token=ours|url=|"
+        );
+        assert_eq!(start("K3S_ARGS=\"--v=1\"\n", "wrapper --flag"), "server|--v=1|token=|url=|");
+    });
+}
+
+#[test]
+fn a_unit_of_another_name_becomes_an_alias_and_a_missing_one_is_added() {
+    with_each_shell(|root, _, node| {
+        root.add_unit("k3s-agent.service", "inactive", "/usr/bin/k3s agent");
+        assert!(root.adopt(node).contains(&"added /etc/systemd/system/k3s-server.service".to_owned()));
+        assert!(root.read("/etc/systemd/system/k3s-server.service").contains("\nRestart=always\n"));
+
+        root.add_unit("k3s.service", "active", "/bin/sh -c 'exec k3s server --debug'");
+        assert!(
+            unit::warning(node, &root.inspect(node))
+                .unwrap()
+                .contains("k3s.service does not run `k3s server` directly")
+        );
+        root.adopt(node);
+        assert_eq!(root.read("/etc/systemd/system/k3s.service"), root.read("/usr/lib/systemd/system/k3s.service"));
+        assert!(root.path("/etc/systemd/system/k3s.service").is_symlink());
+        assert!(root.read("/calls").ends_with("systemctl stop k3s.service\nsystemctl daemon-reload\n"));
+    });
+}
+
+#[test]
+fn the_name_and_the_network_can_be_set_twice() {
+    with_each_shell(|root, plan, node| {
+        root.write("/etc/hosts", "127.0.1.1 node\n");
+        root.write("/sys/class/net/enp0s3/upper_vlan7", "");
+        root.write("/sys/class/net/vlan7/address", "");
+        let (machine, mut script) = (root.inspect(node), Script::default());
+        network::name(&mut script, plan, node, &machine, &Identity { seed: "ab".into(), image: "cd".into() });
+        network::configure(&mut script, node, &machine).unwrap();
+        let changes = root.run(&script);
+        insta::allow_duplicates! { insta::assert_snapshot!(format!("{}\n\n{}", changes.join("\n"), root.read("/calls"))) };
+        let hosts = root.read("/etc/hosts");
+        assert!(hosts.ends_with("192.168.200.2 server-2 # harness\n127.0.1.1 node\n"), "{hosts}");
+        assert_eq!(root.read("/proc/sys/kernel/hostname"), "server-1");
+        assert!(root.read("/etc/systemd/network/00-harness-30-eth1.200.network").contains("Destination=0.0.0.0/0"));
+        root.run(&script);
+        assert_eq!(root.read("/etc/hosts"), hosts);
+
+        root.write(CHANGES_PATH, &changes_file("ab", ["wrote /größe"].into_iter()));
+        let resumed = root.inspect(node);
+        assert_eq!((resumed.set_up_with.unwrap(), resumed.changes), ("ab".into(), vec!["wrote /gr??e".to_owned()]));
+    });
+}
+
+#[test]
+fn a_default_route_of_the_image_is_kept_unless_it_leads_to_the_management_network() {
+    with_each_shell(|root, _, node| {
+        assert!(network::routes(node, true).is_empty());
+        for (routes, is_added) in
+            [("", true), ("default via 10.0.2.2 dev eth0", true), ("default via 10.1.1.1 dev eth1", false)]
+        {
+            root.write("/routes", routes);
+            let mut script = Script::default();
+            let route = network::routes(node, false).remove(0);
+            script.change_if(&route.is_missing, route.change, &route.command);
+            assert_eq!(root.run(&script).len(), usize::from(is_added), "{routes}");
+        }
+    });
+}
+
+#[test]
+fn what_an_image_lacks_is_named() {
+    let plan = plan_with_own_image("vlans");
+    let (node, mut machine) = (&plan.nodes[0], Machine { architecture: "x86_64".into(), ..Machine::default() });
+    let network = |machine: &Machine| network::configure(&mut Script::default(), node, machine).unwrap_err().one_line();
+    assert!(network(&machine).ends_with("systemd-networkd is not installed, or is masked"));
+    machine.features.push(Feature::Networkd);
+    assert!(network(&machine).contains("it has no NIC with MAC 52:54:"));
+    machine.other_manager = Some("connman");
+    assert!(network(&machine).contains("connman configures its NICs"));
+
+    let k3s = |machine: &Machine| inspect::k3s_of("server-1", machine).unwrap_err().one_line();
+    assert!(k3s(&machine).starts_with("the image of server-1 has no k3s"));
+    (machine.binary, machine.version) = (Some("/usr/bin/k3s".into()), Some(Err("libc.so.6 is missing".into())));
+    assert!(k3s(&machine).ends_with("did not print a version on server-1: libc.so.6 is missing"));
+    machine.binary_architecture = Some("aarch64");
+    assert_eq!(k3s(&machine), "/usr/bin/k3s on server-1 has the wrong architecture: expected x86_64, found aarch64");
+
+    machine.free_mib = Some(200);
+    assert!(install::check_space("server-1", &machine, 20, false).is_ok());
+    let small = install::check_space("server-1", &machine, 70, true).unwrap_err();
+    assert!(small.one_line().ends_with("200 MiB are free, and k3s needs at least 320 MiB"), "{small:?}");
+    assert!(small.hint.unwrap().contains("`disk_mib` enlarges the disk but no partition"));
+}
