@@ -466,10 +466,8 @@ fn named<'a>(text: &'a [u8], head: &mut Head<'a>) -> Option<&'a [u8]> {
         head.node.get_or_insert(name);
         return Some(&rest[2..]);
     }
-    if let Some(rest) = rest.strip_prefix(b"> ") {
-        return Some(rest);
-    }
-    None
+    // These names are the prompts of firmware and boot loaders.
+    rest.strip_prefix(b"> ").filter(|_| !matches!(name, b"Shell" | b"grub" | b"U-Boot"))
 }
 
 /// The text after the `job<TAB>step<TAB>` columns of `gh run view --log`.
