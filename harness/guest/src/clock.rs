@@ -21,8 +21,16 @@ const UPTIME_STEP: Duration = Duration::from_millis(10);
 
 /// Answers every line with the guest's uptime and time of day. If the line holds a number of seconds, the time of day
 /// is first shifted by that. A shell without `EPOCHREALTIME` (new in bash 5) uses date(1).
-const COMMAND: &str = "while read -r by; do [ -z \"$by\" ] || date --set=\"$by seconds\" >/dev/null || exit; \
-    read -r up _ </proc/uptime; echo \"$up ${EPOCHREALTIME:-$(date +%s.%6N)}\"; done";
+///
+/// Only GNU's date shifts the clock. Another one sets it to the whole seconds that follow on the line. From then on, or
+/// if it prints no fractions, the answer is the middle of the current second and ends with [`COARSE`].
+const COMMAND: &str = "c=; while read -r by to; do \
+    [ -z \"$by\" ] || date --set=\"$by seconds\" >/dev/null 2>&1 || { c=1; date -s @$to >/dev/null; } || exit; \
+    read -r up _ </proc/uptime; t=${EPOCHREALTIME:-$(date +%s.%6N)}; \
+    case $c:$t in :*[.,][0-9][0-9][0-9][0-9][0-9][0-9]) ;; *) t=\"${t%%[.,]*}.5 coarse\" ;; esac; echo \"$up $t\"; done";
+const COARSE: &[u8] = b" coarse";
+/// The uncertainty of a coarse clock: it is read and set in whole seconds.
+const COARSE_STEP: Duration = Duration::from_secs(1);
 
 /// How far a clock may be off after it was set.
 const SET_WITHIN: Duration = Duration::from_millis(50);
@@ -68,7 +76,8 @@ impl Guest {
             }
             leap += behind;
             // A relative change, so that it does not matter when the guest makes it.
-            by = format!("{:+.6}", behind.as_secs_f64());
+            let nearest_second = (Timestamp::now().as_millisecond() + 500) / 1000;
+            by = format!("{:+.6} {nearest_second}", behind.as_secs_f64());
         }
         Err(self.clock_error("still wrong after being set"))
     }
@@ -152,14 +161,16 @@ impl<'a> ClockShell<'a> {
             }
         };
         let round_trip = asked.1.elapsed();
-        let read = crate::answers::clock::reading(&answer);
+        let (answer, step) =
+            answer.strip_suffix(COARSE).map_or((&answer[..], Duration::ZERO), |rest| (rest, COARSE_STEP));
+        let read = crate::answers::clock::reading(answer);
         let (uptime, realtime) = read.map_err(|refused| self.guest.clock_error(&refused.to_string()))?;
         Ok(Some(ClockReading {
             at: asked.0 + round_trip / 2,
             moment: asked.1 + round_trip / 2,
             realtime,
             uptime: uptime + UPTIME_STEP / 2,
-            uncertainty: round_trip / 2 + UPTIME_STEP / 2,
+            uncertainty: round_trip / 2 + UPTIME_STEP / 2 + step,
         }))
     }
 
@@ -198,13 +209,22 @@ mod tests {
     const DATE: &str =
         r#"case $1 in --set=*) echo "${1#--set=}" >>FILE ;; *) exec date --date="$(cat FILE)" "$1" ;; esac"#;
 
+    /// The same without fractions of seconds and relative times, as in BusyBox.
+    const SMALL_DATE: &str = r#"case $1 in --set=*) exit 1 ;; -s) echo "$((${2#@} - $(date +%s))) seconds" >FILE ;;
+        *) exec date --date="$(cat FILE)" +%s.%%6N ;; esac"#;
+
     #[tokio::test]
     async fn a_clock_that_is_behind_is_set() {
+        assert_is_set(DATE).await;
+        assert_is_set(SMALL_DATE).await;
+    }
+
+    async fn assert_is_set(date: &str) {
         let sshd = Sshd::start();
         let guest = sshd.guest().await;
         let path = |name: &str| sshd.dir.path().join(name).display().to_string();
         std::fs::write(path("off"), "-3600 seconds\n").unwrap();
-        std::fs::write(path("date"), DATE.replace("FILE", &path("off"))).unwrap();
+        std::fs::write(path("date"), date.replace("FILE", &path("off"))).unwrap();
         let command = COMMAND.replace("date ", &format!("sh {} ", path("date"))).replace("EPOCHREALTIME", "NOT_SET");
         for behind in [3600.0, 0.0] {
             let leap = guest.set_clock_by(&command).await.unwrap();

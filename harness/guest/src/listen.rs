@@ -76,13 +76,16 @@ impl Guest {
     }
 }
 
-/// The command that ends an sshd that still listens on the port. A guest that was frozen has one: it serves the
-/// connection of the run that froze it.
+/// The command that ends an SSH server that still listens on the port. A guest that was frozen has one: it serves the
+/// connection of the run that froze it. In `/proc/net/tcp`, state 0A is LISTEN, and the tenth field is the socket's inode.
 fn free_port(port: u16) -> String {
     format!(
-        r#"found=$(ss -Hltnp 'sport = :{port}'); case $found in *'(("sshd'*) ;; *) exit ;; esac
-           pid=${{found#*pid=}}; pid=${{pid%%,*}}; kill -KILL "$pid"
-           while [ -e "/proc/$pid/exe" ]; do sleep 0.05; done"#
+        r#"set -- $(grep ':{port:04X} 00000000:0000 0A ' /proc/net/tcp); [ $# -ge 10 ] || exit
+           for p in /proc/[0-9]*; do
+             read -r name <"$p/comm" || continue; case $name in sshd*|dropbear*) ;; *) continue ;; esac
+             case $(ls -l "$p/fd") in *"socket:[${{10}}]"*) ;; *) continue ;; esac
+             kill -KILL "${{p#/proc/}}"; while [ -e "$p/exe" ]; do sleep 0.05 || sleep 1; done
+           done"#
     )
 }
 
