@@ -81,7 +81,7 @@ fn take(content: &[u8]) -> String {
         let lines = "while IFS= read -r l && printf '%s\\n' \"$l\"; do n=$((n+${#l}+1)); done";
         format!("n=0; {lines} > \"$t\"; [ $n = {length} ]")
     } else {
-        format!("cat > \"$t\" && [ \"$(stat -c %s -- \"$t\")\" = {length} ]")
+        format!("cat > \"$t\" && [ $(wc -c < \"$t\") = {length} ]")
     }
 }
 
@@ -184,10 +184,12 @@ impl Guest {
         // Under this umask the file already has mode 600, so that chmod need not be started.
         let chmod = match mode & 0o7777 {
             0o600 => String::new(),
-            mode => format!("chmod {mode:o} -- \"$t\" && "),
+            mode => format!("chmod -- {mode:o} \"$t\" && "),
         };
+        // mv(1) would move the file into a folder of that name.
         let command = format!(
-            "umask 077; t={target}.$$.tmp; if {taken} && {chmod}mv -fT -- \"$t\" {target}; \
+            "if [ -d {target} ]; then echo {target} is a directory >&2; exit 1; fi; \
+             umask 077; t={target}.$$.tmp; if {taken} && {chmod}mv -f -- \"$t\" {target}; \
              then {then}; exit; fi; rm -f -- \"$t\"; exit 1",
             taken = take(content),
         );
@@ -195,7 +197,7 @@ impl Guest {
         self.succeeded(&format!("write {path}"), output)
     }
 
-    fn succeeded(&self, command: &str, output: ExecOutput) -> Result<ExecOutput, GuestError> {
+    pub(super) fn succeeded(&self, command: &str, output: ExecOutput) -> Result<ExecOutput, GuestError> {
         if output.success() {
             return Ok(output);
         }

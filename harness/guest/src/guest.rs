@@ -139,7 +139,7 @@ impl Guest {
         Guest::over(target, None)
     }
 
-    fn over(target: SshTarget, connection: Option<Connection>) -> Guest {
+    pub(super) fn over(target: SshTarget, connection: Option<Connection>) -> Guest {
         let connections = AtomicU64::new(connection.is_some().into());
         Guest {
             inner: Arc::new(Inner {

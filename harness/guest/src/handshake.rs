@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use russh::client::{self, AuthResult, ChannelOpenHandle, DisconnectReason, Msg, Session};
-use russh::keys::{PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
+use russh::keys::{Algorithm, PrivateKey, PrivateKeyWithHashAlg, PublicKey, PublicKeyOrCertificate};
 use russh::{Channel, ChannelId, ChannelOpenFailure, Preferred, kex};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
@@ -23,7 +23,8 @@ use crate::answers::output::quoted;
 /// The SSH library's callbacks. They accept only the pinned host key, and keep the reason why the connection ended and the
 /// server's reasons for TCP connections that it could not make.
 pub(super) struct SshHandler {
-    key: PublicKey,
+    /// `None` accepts any key.
+    key: Option<PublicKey>,
     ended: Arc<OnceLock<String>>,
     refusals: mpsc::Sender<String>,
     forwarded: Forwarded,
@@ -60,7 +61,7 @@ impl client::Handler for SshHandler {
 
     async fn check_server_key(&mut self, offered: &PublicKeyOrCertificate) -> Result<bool, Self::Error> {
         let offered = offered.public_key();
-        if offered.key_data() == self.key.key_data() {
+        if self.key.as_ref().is_none_or(|key| offered.key_data() == key.key_data()) {
             return Ok(true);
         }
         Err(HandshakeError::HostKey { offered: fingerprint(&offered) })
@@ -128,7 +129,22 @@ impl client::Handler for SshHandler {
     }
 }
 
-fn client_config(target: &SshTarget) -> client::Config {
+/// Which host key a connection accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum HostKey {
+    Pinned,
+    Any,
+}
+
+fn client_config(target: &SshTarget, host_key: HostKey) -> client::Config {
+    let key = match host_key {
+        // Only the pinned kind of key is asked for: a server without one fails here, not in `check_server_key`.
+        HostKey::Pinned => vec![target.host_key.algorithm()],
+        // The SSH library is built without RSA.
+        HostKey::Any => {
+            Preferred::DEFAULT.key.iter().filter(|key| !matches!(key, Algorithm::Rsa { .. })).cloned().collect()
+        }
+    };
     let keepalive_interval = target.scaled(Duration::from_secs(5));
     let keepalive_max = 3;
     client::Config {
@@ -141,8 +157,7 @@ fn client_config(target: &SshTarget) -> client::Config {
                 kex::EXTENSION_OPENSSH_STRICT_KEX_AS_CLIENT,
             ]
             .into(),
-            // Only the pinned kind of key is asked for: a server without one fails here, not in `check_server_key`.
-            key: vec![target.host_key.algorithm()].into(),
+            key: key.into(),
             ..Preferred::DEFAULT
         },
         nodelay: true,
@@ -200,11 +215,22 @@ pub(super) async fn banner(target: &SshTarget, given_up: impl Future<Output = ()
 
 /// Key exchange and login on a connection whose banner has arrived.
 pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<Connection, GuestError> {
-    let lost = |reason: String| GuestError::ConnectionLost {
-        node: target.node.clone(),
-        during: "during the handshake".into(),
-        reason,
-    };
+    let mut connection = key_exchange(target, stream, HostKey::Pinned).await?;
+    log_in_with_key(target, &mut connection, &target.identity).await?;
+    Ok(connection)
+}
+
+fn lost_in_handshake(target: &SshTarget, reason: String) -> GuestError {
+    GuestError::ConnectionLost { node: target.node.clone(), during: "during the handshake".into(), reason }
+}
+
+/// The key exchange. The connection is not logged in yet.
+pub(super) async fn key_exchange(
+    target: &SshTarget,
+    stream: TcpStream,
+    host_key: HostKey,
+) -> Result<Connection, GuestError> {
+    let lost = |reason| lost_in_handshake(target, reason);
     let mismatch = |offered: String| GuestError::HostKeyMismatch {
         node: target.node.clone(),
         expected: fingerprint(&target.host_key),
@@ -214,27 +240,39 @@ pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<C
     let (refusals, refused) = mpsc::channel(REFUSALS_MAX);
     let forwarded = Forwarded::default();
     let handler = SshHandler {
-        key: target.host_key.clone(),
+        key: (host_key == HostKey::Pinned).then(|| target.host_key.clone()),
         ended: Arc::clone(&ended),
         refusals,
         forwarded: Arc::clone(&forwarded),
     };
-    let mut handle =
-        client::connect_stream(Arc::new(client_config(target)), stream, handler).await.map_err(|e| match e {
+    let handle = client::connect_stream(Arc::new(client_config(target, host_key)), stream, handler).await.map_err(
+        |e| match e {
             HandshakeError::HostKey { offered } => mismatch(offered),
             HandshakeError::Ssh(russh::Error::NoCommonAlgo { kind: russh::AlgorithmKind::Key, theirs, .. }) => {
                 mismatch(format!("a different key type ({})", quoted(&theirs.join(","))))
             }
             HandshakeError::Ssh(e) => lost(e.to_string()),
             e @ HandshakeError::Channel => lost(e.to_string()),
-        })?;
-    let key = PrivateKeyWithHashAlg::new(Arc::clone(&target.identity), None);
-    let answer = handle.authenticate_publickey(&target.user, key).await.map_err(|e| lost(e.to_string()))?;
+        },
+    )?;
+    Ok(Connection::new(handle, forwarded, ended, refused))
+}
+
+pub(super) async fn log_in_with_key(
+    target: &SshTarget,
+    connection: &mut Connection,
+    key: &Arc<PrivateKey>,
+) -> Result<(), GuestError> {
+    let lost = |reason| lost_in_handshake(target, reason);
+    let key = PrivateKeyWithHashAlg::new(Arc::clone(key), None);
+    let answer = connection.handle.authenticate_publickey(&target.user, key).await.map_err(|e| lost(e.to_string()))?;
     match answer {
-        AuthResult::Success => Ok(Connection::new(handle, forwarded, ended, refused)),
+        AuthResult::Success => Ok(()),
         // The library reports a connection that broke during the login as a failure without alternatives.
-        AuthResult::Failure { remaining_methods, .. } if remaining_methods.is_empty() && handle.is_closed() => {
-            Err(lost(ended.get().cloned().unwrap_or_else(|| "closed during login".into())))
+        AuthResult::Failure { remaining_methods, .. }
+            if remaining_methods.is_empty() && connection.handle.is_closed() =>
+        {
+            Err(lost(connection.ended.get().cloned().unwrap_or_else(|| "closed during login".into())))
         }
         AuthResult::Failure { remaining_methods, .. } => Err(GuestError::AuthRefused {
             node: target.node.clone(),
@@ -245,11 +283,7 @@ pub(super) async fn handshake(target: &SshTarget, stream: TcpStream) -> Result<C
 }
 
 pub(super) fn handshake_timed_out(target: &SshTarget) -> GuestError {
-    GuestError::ConnectionLost {
-        node: target.node.clone(),
-        during: "during the handshake".into(),
-        reason: "timed out".into(),
-    }
+    lost_in_handshake(target, "timed out".into())
 }
 
 /// One connection, one attempt, within `limit`.

@@ -14,6 +14,8 @@
 //! | `journal` | the journal, followed without loss or repetition |
 //! | `clock` | the guest's clock against the host's |
 //! | `ssh_event` | events of the connection, for a run's evidence |
+//! | `terminal` | a login and a script on a console |
+//! | `visit` | a script through an SSH server whose host key is not known |
 //! | `quote` | quoting for the guest's shell |
 //!
 //! Architecture invariant: nothing here knows about machines, images, plans or k3s. It takes an address
@@ -34,12 +36,16 @@ mod pipe;
 mod quote;
 mod session;
 mod ssh_event;
+mod terminal;
+mod visit;
 mod wait_for_ssh;
 
 #[cfg(test)]
 mod hostile_tests;
 #[cfg(test)]
 mod pipe_tests;
+#[cfg(test)]
+mod terminal_tests;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -58,6 +64,8 @@ pub use keys::{KeyPair, fingerprint, generate_ed25519, parse_private, parse_publ
 pub use line_stream::{LineStream, StdStream, StreamEnd, StreamItem};
 pub use quote::quote;
 pub use ssh_event::{AttemptClass, SshEvent, SshEventSink};
+pub use terminal::{Terminal, TerminalError};
+pub use visit::Visit;
 pub use wait_for_ssh::BootSignals;
 
 /// A public SSH key (the type of the `ssh-key` crate, so that callers need not name it).

@@ -28,7 +28,7 @@ const LINGERS_MAX: u32 = 10;
 pub(super) struct Connection {
     pub(super) handle: Handle<SshHandler>,
     pub(super) forwarded: Forwarded,
-    ended: Arc<OnceLock<String>>,
+    pub(super) ended: Arc<OnceLock<String>>,
     /// The server's reasons for TCP connections that it could not make, in their order: the library's error has only a number.
     refused: tokio::sync::Mutex<mpsc::Receiver<String>>,
     /// A session channel opened ahead of its use, which saves every command a round trip.
@@ -150,7 +150,9 @@ impl Session {
     /// Asks for the command to be run. An error means that the connection is lost.
     pub(super) async fn exec(&mut self, command: &str) -> Result<(), russh::Error> {
         self.started = true;
-        self.writer.exec(true, format!("export {TAG}={};{command}", self.tag)).await
+        // Only a machine that boots from the user's own disk has this folder.
+        let bin = k3s::own_image::BIN_DIR;
+        self.writer.exec(true, format!("export {TAG}={};[ ! -d {bin} ]||PATH={bin}:$PATH;{command}", self.tag)).await
     }
 
     /// What ended the connection, for messages.
@@ -274,9 +276,9 @@ fn kill_command(tag: &str) -> String {
     // The group is the third field after the program's name in `stat`, which ends with the last `)`: see proc(5).
     format!(
         "exec 2>/dev/null; killed=; empty=0; n=0; while [ $n -lt {KILL_SCANS_MAX} ]; do n=$((n+1)); found=; \
-           for f in $(grep -lsaF {TAG}={head}''{tail} /proc/[0-9]*/cmdline /proc/[0-9]*/environ); do \
+           for f in $(grep -lsF {TAG}={head}''{tail} /proc/[0-9]*/cmdline /proc/[0-9]*/environ); do \
              read -r s <${{f%/*}}/stat || continue; set -- ${{s##*) }}; \
-             [ \"$3\" -gt 1 ] && kill -s KILL -- -$3 && found=1; \
+             [ \"$3\" -gt 1 ] && kill -KILL -$3 && found=1; \
            done; \
            if [ $found ]; then killed=1; continue; fi; \
            empty=$((empty+1)); if [ $killed ] || [ $empty = 2 ]; then exit 0; fi; sleep 1; \

@@ -7,15 +7,18 @@
 //! | module | what it parses |
 //! |---|---|
 //! | `sanitize` | what was found and removed before k3s starts |
+//! | `access` | the reports of the scripts that give access to a user's image |
 //! | `clock` | a guest's time since boot and time of day |
 //! | `console` | the initrd's failure message on the serial console |
 //! | `etcd` | etcd's members and its health |
 //! | `pem` | certificates and keys in PEM |
 //! | `journal` | journal entries, and who wrote them |
 //! | `json` | JSON into types: errors name the field's path, lists are bounded |
+//! | `k3s_config` | k3s's configuration files in a user's image |
 //! | `kinds` | the kinds of objects of a Kubernetes API, and what adds kinds to it |
 //! | `kubeconfig` | the administrator's kubeconfig |
 //! | `leases` | leases: their holder and their last renewal |
+//! | `machine` | what a user's image contains, and what was changed in it |
 //! | `network` | interfaces, bonds and addresses, and a guest's identity |
 //! | `nodes` | node objects and the events of a watch on them |
 //! | `objects` | objects of any kind |
@@ -24,17 +27,21 @@
 //! | `readyz` | the readiness checks of an API server |
 //! | `refused` | the error of these parsers, and how it quotes a guest |
 //! | `registries` | k3s's `registries.yaml` |
+//! | `screen` | a console's recent output: its lines and its prompt |
 //! | `token` | the token nodes join with |
 //! | `units` | the state of a systemd unit, and when it started |
 
+pub mod access;
 pub mod clock;
 pub mod console;
 pub mod etcd;
 pub mod journal;
 mod json;
+pub mod k3s_config;
 pub mod kinds;
 pub mod kubeconfig;
 pub mod leases;
+pub mod machine;
 pub mod network;
 pub mod nodes;
 pub mod objects;
@@ -45,6 +52,7 @@ pub mod readyz;
 pub mod refused;
 pub mod registries;
 pub mod sanitize;
+pub mod screen;
 pub mod token;
 pub mod units;
 
