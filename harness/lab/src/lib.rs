@@ -2,6 +2,7 @@
 //! evidence and claims on memory.
 
 pub mod alarm;
+pub mod boot_watch;
 pub mod console;
 pub mod dhcp;
 pub mod dirs;

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use camino::Utf8Path;
 use futures::future::try_join_all;
@@ -15,21 +15,21 @@ use kvm::Vm;
 use model::contract::SEED_FAILED_MARK;
 use model::guest_files::SeedFile;
 use tokio::sync::oneshot;
-use tokio::time::MissedTickBehavior;
 
+use super::way_in::{self, Delivery, Entrance, NotEntered};
 use crate::context::ssh_keys::Keys;
 use crate::context::{Context, PhaseResult};
-use crate::warm_start::frozen_files::{self, disk_of, seed_of};
+use crate::warm_start::frozen_files::{self, seed_of};
 use crate::warm_start::{self, Warm};
-use guest::{BootSignals, Guest, GuestError, KeyPair, Since, SshEventSink, SshTarget, fingerprint as fingerprint_of};
-use lab::early_hang::{EarlyHang, hangs_early};
-use lab::evidence::{EvidencePump, Stream};
+use guest::{Guest, GuestError, KeyPair, Since, SshEventSink, SshTarget, fingerprint as fingerprint_of};
+use lab::boot_watch::with_console;
+use lab::evidence::EvidencePump;
 use lab::inventory::{Inventory, InventoryError};
 use lab::load_sampler::VcpuThreads;
 use lab::{Lab, Machine, OwnedTools, Start, console};
 use model::plan::seedfiles::{self, NodeKeys};
 use model::plan::{NodePlan, Phase};
-use record::blocking::{blocking, run_cancellable};
+use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
 
@@ -38,8 +38,6 @@ const CONSOLE_LINES: usize = 8;
 
 /// The user that the harness logs in as.
 const USER: &str = "root";
-/// How often QEMU is asked whether the guest has accepted a connection. This is cheap: QEMU reads a table on the host.
-const CONNECTIONS_POLL: Duration = Duration::from_millis(100);
 /// Timeout for creating the lab's inventory, which is two small files.
 const INVENTORY_MAX: Duration = Duration::from_secs(30);
 
@@ -104,6 +102,13 @@ impl Seeds {
         self.nodes.get(name).ok_or_else(|| Failure::new(Blame::Harness, format!("no seed was generated for {name}")))
     }
 
+    /// What is delivered to a node: its own seed, unless the scenario gives it another node's.
+    fn delivery(&self, node: &NodePlan) -> Result<Delivery<'_>, Failure> {
+        let seed = self.node(node.seed_of.as_deref().unwrap_or(&node.name))?;
+        let authorized = &self.client_key.public_openssh;
+        Ok(Delivery { host_key: &seed.host_key, authorized, seed: (&seed.files, &seed.id) })
+    }
+
     /// Creates the lab's inventory.
     ///
     /// # Errors
@@ -126,37 +131,25 @@ pub(crate) async fn create_disks(
     cx: &Context,
     disks: Disks<'_>,
     seeds: &Seeds,
-    base: &Utf8Path,
     warm: Option<&Warm>,
 ) -> Result<(), Failure> {
     let (nodes, frozen) = (&cx.plan.nodes, warm.and_then(Warm::frozen));
     let more = frozen_files::copying_max(&cx.plan, frozen);
     cx.longer_phase(Phase::Boot, more, "disks and seeds to be created", async {
-        try_join_all(nodes.iter().map(|node| write_seed(node, seeds, disks.folder))).await?;
+        try_join_all(nodes.iter().map(|node| write_offers(node, seeds, disks.folder))).await?;
         if let Some(frozen) = frozen {
-            let files = nodes.iter().map(|node| (node.name.as_str(), disk_of(&node.name))).collect();
+            let files = frozen_files::files_of(&cx.plan, frozen_files::state_of);
             frozen_files::copy_into_lab(frozen, files, disks.folder).await?;
         } else {
-            try_join_all(nodes.iter().map(|node| create_overlay(node, disks, base))).await?;
+            try_join_all(nodes.iter().map(|node| super::node_disks::create(node, disks.tools))).await?;
         }
         Ok(PhaseResult::new((), "disks and seeds created"))
     })
     .await
 }
 
-async fn write_seed(node: &NodePlan, seeds: &Seeds, folder: &Utf8Path) -> Result<(), Failure> {
-    let seed = seeds.node(node.seed_of.as_deref().unwrap_or(&node.name))?;
-    let (files, id, path) = (seed.files.clone(), seed.id.clone(), folder.join(seed_of(&node.name)));
-    let written = blocking(move || images::seed::write(&files, &id, &path)).await;
-    written.map_err(|error| Failure::from_error(Blame::Environment, "failed to write the seed", &error).on(&node.name))
-}
-
-async fn create_overlay(node: &NodePlan, disks: Disks<'_>, base: &Utf8Path) -> Result<(), Failure> {
-    let (base, tools, overlay) = (base.to_owned(), disks.tools.clone(), disks.folder.join(disk_of(&node.name)));
-    let created = run_cancellable(move || async move { images::overlay::create(&base, &overlay, &tools).await }).await;
-    created.map_err(|error| {
-        Failure::from_error(Blame::Environment, "failed to create the disk overlay", &error).on(&node.name)
-    })
+async fn write_offers(node: &NodePlan, seeds: &Seeds, folder: &Utf8Path) -> Result<(), Failure> {
+    way_in::write_offers(node, seeds.delivery(node)?, &folder.join(seed_of(&node.name))).await
 }
 
 /// Starts all VMs and waits until each answers over SSH, except those that stay off. A guest is added to `guests` as
@@ -179,6 +172,10 @@ where
 {
     // A frozen VM only counts as started once QEMU has loaded its memory.
     let more = frozen_files::reading_max(&cx.plan, warm.and_then(Warm::frozen));
+    // The first boot of a user's own image may reboot by itself.
+    let first_boots = cx.plan.own_images().filter(|_| warm.and_then(Warm::frozen).is_none());
+    let mut reboots: BTreeMap<_, _> =
+        first_boots.map(|(node, _)| (&node.name, lab.announce_reboot(&node.name))).collect();
     let machines = cx
         .longer_phase(Phase::Boot, more, "QEMU to start", async {
             for node in &cx.plan.nodes {
@@ -212,9 +209,15 @@ where
         })
         .await?;
     let recorder = pump.recorder();
-    let booting = machines.into_iter().map(|(node, vm)| async {
-        let guest = boot_one(cx, node, &vm, seeds, warm, recorder.ssh_events(&node.name)).await?;
-        Ok::<_, Failure>((guest, vm))
+    let booting = machines.into_iter().map(|(node, vm)| {
+        let (reboot, events) = (reboots.remove(&node.name), recorder.ssh_events(&node.name));
+        async move {
+            let _reboot = reboot;
+            match boot_one(cx, node, &vm, seeds, warm, events).await {
+                Ok(guest) => Ok((guest, vm)),
+                Err(failure) => Err(with_own_console(cx, failure).await),
+            }
+        }
     });
     each_prepared(booting, |(guest, vm): (Guest, Arc<Vm>)| {
         // The preparation owns `under_way`. Dropping it, on success or failure, completes `over`.
@@ -229,6 +232,14 @@ where
         }
     })
     .await
+}
+
+/// Adds the last lines of the console to the failure of a node that boots a user's own image.
+async fn with_own_console(cx: &Context, failure: Failure) -> Failure {
+    match cx.plan.own_images().find(|(node, _)| failure.node.as_ref() == Some(&node.name)) {
+        Some((node, _)) if failure.blame != Blame::Interrupted => with_console(failure, &node.vm.console_log).await,
+        _ => failure,
+    }
 }
 
 /// Waits until all VMs have booted, and prepares each as soon as it is up.
@@ -281,7 +292,7 @@ fn is_off(warm: Option<&Warm>, node: &NodePlan) -> bool {
 
 /// Finds the host port that is forwarded to a guest's SSH server, and adds the guest to the inventory.
 async fn list(cx: &Context, node: &NodePlan, vm: &Vm, seeds: &Seeds) -> Result<u16, Failure> {
-    let port = vm.ssh_port().await;
+    let port = way_in::host_port(node, vm).await;
     let port = port.map_err(|error| {
         Failure::from_error(Blame::Environment, "failed to find the guest's forwarded SSH port", &error)
     })?;
@@ -303,7 +314,6 @@ async fn boot_one(
     events: SshEventSink,
 ) -> Result<Guest, Failure> {
     cx.phase(Phase::Boot, Some(&node.name), "the guest to accept SSH connections with the expected host key", async {
-        let began = Instant::now();
         let port = list(cx, node, vm, seeds).await?;
         let seed = seeds.node(&node.name)?;
         let key_error = |error: GuestError| Failure::from_error(Blame::Harness, "failed to read an SSH key", &error);
@@ -316,29 +326,21 @@ async fn boot_one(
             slowdown: cx.slowdown(),
             events,
         };
-        // Times out just before the phase's deadline, because this error reports the number of attempts and their
-        // result.
-        let limit = cx.deadline(Phase::Boot).mul_f64(0.99);
-        let seen = BootSignals::default();
-        let resumed = warm.filter(|warm| warm.frozen().is_some());
-        let connected = tokio::select! {
-            connected = Guest::connect_with_signals(target, limit, &seen) => connected,
-            never = watch_from_outside(vm, &node.mgmt.interface, &seen) => match never {},
-            // A resumed guest booted long ago. It may be idle, which would look like a hang.
-            hang = hangs_early(vm, cx.slowdown()), if resumed.is_none() => {
-                return Err(hung_early(cx, node, &hang).await);
-            }
-        };
-        match connected {
-            Ok(guest) if let Some(warm) = resumed => {
+        let entrance = Entrance { cx, node, vm, target, delivery: seeds.delivery(node)? };
+        let entered = async {
+            if let Some(warm) = warm.filter(|warm| warm.frozen().is_some()) {
+                let guest = entrance.resumed().await?;
                 let behind = warm_start::prepare_resumed_guest(cx, warm, &guest).await?;
                 Ok(PhaseResult::new(guest, format!("reachable over SSH; clock corrected (was {behind:.1} s behind)")))
+            } else {
+                let (guest, way) = entrance.booting().await?;
+                Ok(PhaseResult::new(with_slowdown(guest, cx.slowdown()).await, way.note()))
             }
-            Ok(guest) => {
-                cx.observe_boot(&node.name, began.elapsed());
-                Ok(PhaseResult::new(with_slowdown(guest, cx.slowdown()).await, "reachable over SSH"))
-            }
-            Err(error) => Err(match &error {
+        };
+        match entered.await {
+            Ok(result) => Ok(result),
+            Err(NotEntered::Other(failure)) => Err(failure),
+            Err(NotEntered::Ssh(error)) => Err(match &error {
                 GuestError::HostKeyMismatch { offered, .. } => match seeds.owner_of(offered) {
                     Some(other) => wrong_node_failure(&node.name, other),
                     None => Failure::from_error(
@@ -363,52 +365,6 @@ async fn with_slowdown(guest: Guest, slowdown: f64) -> Guest {
     let target = SshTarget { slowdown, ..guest.target().clone() };
     guest.disconnect().await;
     Guest::unconnected(target)
-}
-
-/// Notifies the connection attempts, through `seen`, when QEMU shows that the guest's network is up and that it has
-/// accepted a connection. Never returns.
-async fn watch_from_outside(vm: &Vm, mgmt: &str, seen: &BootSignals) -> Infallible {
-    match vm.interface_up(mgmt).await {
-        Ok(()) => seen.up(),
-        Err(error) => {
-            tracing::debug!(%error, "failed to query QEMU for the guest's network state");
-            seen.connect_now();
-        }
-    }
-    let mut tick = tokio::time::interval(CONNECTIONS_POLL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
-        match vm.ssh_connections_accepted().await {
-            Ok(0) => {}
-            Ok(_) => break seen.accepted(),
-            // The connection attempts continue without this signal, one at a time. If QEMU has exited, the alarm aborts
-            // them.
-            Err(error) => {
-                tracing::debug!(%error, "failed to query QEMU for connections");
-                break seen.accepted();
-            }
-        }
-    }
-    std::future::pending().await
-}
-
-/// The failure of a guest that hung before it could log why.
-async fn hung_early(cx: &Context, node: &NodePlan, hang: &EarlyHang) -> Failure {
-    // Also noted in the evidence, so that the run folder shows it.
-    cx.recorder.note(&Stream::qmp(&node.name), "hang", &format!("the guest shows {hang}"));
-    let failure =
-        Failure::environment("the guest hung early in boot, without logging an error").because(hang.to_string());
-    let last_lines = console::last_lines(&node.vm.console_log, CONSOLE_LINES).await;
-    let failure = if last_lines.is_empty() {
-        failure
-    } else {
-        failure.because(format!("last console output:\n{}", last_lines.join("\n")))
-    };
-    failure.hint(
-        "this QEMU and this guest kernel may be incompatible; try another version of either, or a higher --slowdown if \
-         this machine is very slow",
-    )
 }
 
 /// The failure of a guest that did not answer: what was tried, and the last lines of its console.

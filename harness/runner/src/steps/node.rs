@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use guest::Guest;
 use kvm::Vm;
+use lab::boot_watch::BootWatch;
 use model::plan::NodePlan;
 use model::scenario::steps::NodeAction;
 use record::exit::Blame;
@@ -35,6 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const INTERFACE_UP_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a guest may take, on hardware, to notice a cable. A profile's bond checks its links at least once a second.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a user's own image may reboot in one step. A boot loader tries an update three times before it gives up.
+const REBOOTS_MAX: usize = 6;
 /// Prints an id that changes with every boot.
 const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
@@ -98,9 +101,27 @@ async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     enable_k3s(step, guest).await?;
     // The reboot breaks the connection, so the result means nothing.
     let reboot = async { drop(guest.exec("systemctl reboot", step.limit(COMMAND_TIMEOUT)).await) };
-    until_rebooted(|| boot_id(step, guest), reboot, step.limit(POLL_INTERVAL)).await;
+    let rebooted = async {
+        until_rebooted(|| boot_id(step, guest), reboot, step.limit(POLL_INTERVAL)).await;
+        Ok(())
+    };
+    unless_stalled(step, guest, rebooted).await?;
     slow_again(step, guest).await?;
     wait_for_k3s(step, guest).await
+}
+
+/// Runs `boot`, but fails as soon as the boot of a user's own image stalls. Only the lab's owner can see that.
+async fn unless_stalled(
+    step: &CurrentStep<'_>,
+    guest: &Guest,
+    boot: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let (Ok(vm), Some(_)) = (vm(step, guest.node()), &plan_of(step, guest)?.own_image) else { return boot.await };
+    let watch = BootWatch::new(vm, step.steps.cx.slowdown(), REBOOTS_MAX).skip_output().await;
+    tokio::select! {
+        booted = boot => booted,
+        failure = watch.until_stalled() => Err(failure),
+    }
 }
 
 /// Reboots a node, and waits until it is back. `boot_id` returns `None` while the node does not respond.
@@ -183,6 +204,11 @@ impl Drop for Booting<'_> {
 
 /// Boots a machine that is off, and waits until it responds.
 async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
+    unless_stalled(step, guest, power_on(step, guest)).await?;
+    slow_again(step, guest).await
+}
+
+async fn power_on(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
     let (vm, interface) = (vm(step, guest.node())?, &plan_of(step, guest)?.mgmt.interface);
     ask_qemu(step, guest.node(), "cont", Value::Null).await?;
     // The machine now counts as on, even if its k3s fails.
@@ -193,7 +219,7 @@ async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
     drop(booting);
     // The previous boot is gone, so any response comes from the new one.
     wait_for_boot_id(|| boot_id(step, guest), step.limit(POLL_INTERVAL)).await;
-    slow_again(step, guest).await
+    Ok(())
 }
 
 async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {

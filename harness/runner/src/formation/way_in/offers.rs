@@ -1,0 +1,87 @@
+//! The ways in that an image takes by itself at boot: systemd credentials, and cloud-init's NoCloud volume.
+
+use std::io::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use camino::Utf8Path;
+use record::exit::Blame;
+use record::failure::Failure;
+use serde_json::json;
+
+use super::Way;
+use super::scripts::{Installer, PATH};
+
+/// The lines around the installer in the SMBIOS strings.
+const BEGIN: &str = "# begin harness";
+const END: &str = "# end harness";
+const UNIT: &str = "harness-install.service";
+/// The unit that pulls it in. Services start after this target, whatever else the image waits for.
+const TARGET: &str = "basic.target";
+
+/// Writes the SMBIOS structure with the credentials, and the NoCloud volume. Blocks.
+pub(super) fn write(node: &str, installer: &Installer, smbios: &Utf8Path, volume: &Utf8Path) -> Result<(), Failure> {
+    let structure = kvm::oem_strings(&smbios_strings(installer))
+        .ok_or_else(|| Failure::new(Blame::Harness, "the credentials do not fit into SMBIOS"))?;
+    record::private_file(smbios)
+        .and_then(|mut file| file.write_all(&structure))
+        .map_err(|error| Failure::from_error(Blame::Environment, format!("failed to write {smbios}"), &error))?;
+    let (meta_data, user_data) = (format!("instance-id: harness-{node}\n"), user_data(installer));
+    images::cidata::write(&[("meta-data", meta_data.as_bytes()), ("user-data", user_data.as_bytes())], volume)
+        .map_err(|error| Failure::from_error(Blame::Environment, "failed to write the volume for cloud-init", &error))
+}
+
+/// The credentials, and then the installer. That is no credential, because systemd 252 reads only the first 4 KiB.
+pub(super) fn smbios_strings(installer: &Installer) -> Vec<String> {
+    let encoded = |(name, value)| format!("io.systemd.credential.binary:{name}={}", STANDARD.encode::<String>(value));
+    let script = format!("\n{BEGIN}\n{}{END}\n", installer.for_root(Way::Credentials));
+    credentials(installer).into_iter().map(encoded).chain([script]).collect()
+}
+
+/// The command that runs the installer from the files that hold SMBIOS strings.
+pub(super) fn run_installer(files: &str) -> String {
+    format!("sed -n '/^{BEGIN}/,/^{END}/p' {files} | sh")
+}
+
+/// The credentials, by name (systemd.system-credentials(7)).
+///
+/// systemd 256 takes units from credentials. Earlier versions only create files, after they have planned the boot. They
+/// are made to read the new unit as `telinit q` would, and start it because an active target upholds it. If that is not
+/// possible either, root's key remains, for the image's own SSH server.
+fn credentials(installer: &Installer) -> [(String, String); 4] {
+    let unit = format!(
+        "[Unit]\nDescription=Install SSH access for the test harness\nConditionPathExists=!/etc/initrd-release\n\n\
+         [Service]\nType=oneshot\nRemainAfterExit=yes\nEnvironment=PATH={PATH}\nExecStart=-/bin/sh -c \"{}\"\n",
+        run_installer("/sys/firmware/dmi/entries/11-*/raw"),
+    );
+    let drop_in = format!("[Unit]\nWants={UNIT}\nUpholds={UNIT}\n");
+    let file = |path: &str, text: &str| format!("f+~ {path} 0644 - - - {}\n", STANDARD.encode(text));
+    let tmpfiles = [
+        file(&format!("/run/systemd/system/{UNIT}"), &unit),
+        file(&format!("/run/systemd/system/{TARGET}.d/harness.conf"), &drop_in),
+        format!("w~ /run/initctl - - - - {}\n", STANDARD.encode(reload_request())),
+    ];
+    [
+        ("tmpfiles.extra".to_owned(), tmpfiles.concat()),
+        (format!("systemd.extra-unit.{UNIT}"), unit),
+        (format!("systemd.unit-dropin.{TARGET}"), drop_in),
+        ("ssh.authorized_keys.root".to_owned(), format!("{}\n", installer.authorized)),
+    ]
+}
+
+/// `struct init_request` of initctl(5) for a little-endian guest: the magic number, "change the runlevel", and `q`.
+fn reload_request() -> Vec<u8> {
+    let mut request = [0x0309_1969, 1, u32::from(b'q')].map(u32::to_le_bytes).concat();
+    request.resize(384, 0);
+    request
+}
+
+/// `bootcmd` runs early, and at every boot. The harness sets the host name and `/etc/hosts` itself.
+pub(super) fn user_data(installer: &Installer) -> String {
+    // As a string, the command becomes a part of a script. cloud-init would log the arguments of a list.
+    let command = format!("(\n{})", installer.for_root(Way::CloudInit));
+    format!(
+        "#cloud-config\n{}\n",
+        json!({ "preserve_hostname": true, "manage_etc_hosts": false, "bootcmd": [command] })
+    )
+}

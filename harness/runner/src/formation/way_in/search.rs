@@ -1,0 +1,211 @@
+//! The boot of a user's own image: tries all ways in at once, until one has worked or the boot has stalled.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use guest::answers::access::{Report, Stage, stage};
+use guest::{Guest, GuestError, SshEventSink, SshTarget};
+use lab::boot_watch::{BootEvent, BootWatch};
+use model::plan::{OwnImagePlan, Phase};
+use record::exit::Blame;
+use record::failure::Failure;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::logins::{Account, Logins, Progress};
+use super::scripts::{PORT, REPORT};
+use super::{Entrance, NotEntered, Way};
+use crate::context::guest_failure;
+
+/// How often a first boot may reboot: the firmware's fallback loader, a resized disk and a relabelled one each do.
+const REBOOTS_MAX: usize = 3;
+/// On hardware: how long the other ways have once one has failed, which shows that the machine has booted.
+const OTHERS_MAX: Duration = Duration::from_secs(5);
+/// The same while the scenario's account waits for an SSH server, which may still be making its host keys.
+const SSH_SERVER_MAX: Duration = Duration::from_secs(30);
+/// On hardware: how long the harness's SSH server may take to answer once it has been started.
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+/// On hardware: how long the image's units may take to start after the login, and the timeout of one query.
+const UNITS_MAX: Duration = Duration::from_secs(30);
+const REPORT_MAX: Duration = Duration::from_secs(15);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Parts of the names of units that may wait for what only later phases provide.
+const NOT_AWAITED: [&str; 4] = ["k3s", "wait-online", "time-wait-sync", ".device"];
+
+/// Logs in, and waits until the boot has finished. After a reboot, all ways are tried again.
+pub(super) async fn enter(entrance: &Entrance<'_>, image: &OwnImagePlan) -> Result<(Guest, Way), NotEntered> {
+    let Entrance { cx, node, vm, .. } = entrance;
+    let (installer, account) = (entrance.delivery.installer(node)?, Account::of(image.login.as_ref())?);
+    let mut watch = BootWatch::new(vm, cx.slowdown(), REBOOTS_MAX);
+    let end = Instant::now() + entrance.limit();
+    loop {
+        let logins = Logins::new(&installer, &account, cx.slowdown());
+        let entered = async {
+            let guest = tokio::select! {
+                // The deadline below comes first.
+                guest = entrance.connect(entrance.limit() * 2) => guest?,
+                failure = hopeless(&logins, account.has_secret(), cx.slowdown()) => return Err(failure.into()),
+                () = sleep_until(end) => {
+                    let failure = not_entered(&logins.progress.borrow());
+                    return Err(Failure { timed_out: true, ..failure }.into());
+                }
+            };
+            // A dialogue that is under way must finish, so that it leaves the console as it was.
+            logins.reached(Some(Stage::Serving));
+            drop(logins.turn().await);
+            let way = finish_boot(entrance, &guest).await?;
+            Ok((guest, way))
+        };
+        tokio::select! {
+            entered = entered => return entered,
+            reset = until_reset(&mut watch, &logins) => reset?,
+            failed = try_logins(entrance, &logins) => match failed? {},
+        }
+        cx.progress(Phase::Boot, Some(&node.name), "the machine has rebooted by itself");
+    }
+}
+
+/// Follows the console until the machine reboots.
+///
+/// # Errors
+/// The boot has stalled, or the installer has failed.
+async fn until_reset(watch: &mut BootWatch, logins: &Logins<'_>) -> Result<(), Failure> {
+    while watch.next().await? == BootEvent::Output {
+        match stage(watch.screen()) {
+            Some(Stage::Failed(why)) => {
+                return Err(Failure::new(Blame::Configuration, "failed to set up SSH in the machine").because(why));
+            }
+            stage => logins.reached(stage),
+        }
+    }
+    Ok(())
+}
+
+/// Tries the consoles and the image's SSH server. Their results are in `logins`.
+async fn try_logins(entrance: &Entrance<'_>, logins: &Logins<'_>) -> Result<Infallible, Failure> {
+    let Entrance { node, vm, target, .. } = entrance;
+    let platform = node.vm.platform.as_ref().ok_or_else(|| Failure::new(Blame::Harness, "the VM has no consoles"))?;
+    let port = vm.ssh_port().await.map_err(|error| {
+        Failure::from_error(Blame::Environment, "failed to find the guest's forwarded SSH port", &error)
+    })?;
+    let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let server = SshTarget { addr, events: SshEventSink::none(), ..target.clone() };
+    let ssh = async {
+        // If QEMU cannot report this, the attempts begin at once.
+        let _ = vm.interface_up(&node.mgmt.interface).await;
+        logins.ssh(&server).await;
+    };
+    tokio::join!(
+        logins.console(Way::VirtioConsole, &platform.virtio_console_socket),
+        logins.console(Way::SerialConsole, &platform.serial_socket),
+        ssh,
+    );
+    std::future::pending().await
+}
+
+/// Completes when waiting longer for the harness's SSH server is pointless.
+pub(super) async fn hopeless(logins: &Logins<'_>, has_secret: bool, slowdown: f64) -> Failure {
+    let mut changes = logins.progress.subscribe();
+    loop {
+        let progress = changes.borrow_and_update().clone();
+        let limit = match progress.stage {
+            Some(Stage::Serving) => ANSWER_MAX,
+            // The service starts only after the early boot, which may take long.
+            Some(_) => Duration::MAX,
+            None if progress.failed.is_empty() => Duration::MAX,
+            None if has_secret && progress.why_failed(Way::Ssh).is_none() => SSH_SERVER_MAX,
+            None => OTHERS_MAX,
+        };
+        let limit = Duration::try_from_secs_f64(limit.as_secs_f64() * slowdown).unwrap_or(Duration::MAX);
+        if timeout(limit, changes.changed()).await.is_err() {
+            // A way that is still logging in gets its chance.
+            drop(logins.turn().await);
+            if !changes.has_changed().unwrap_or(false) {
+                return not_entered(&progress);
+            }
+        }
+    }
+}
+
+/// Says how far the installer has got, or else what was tried and what each way needs.
+fn not_entered(progress: &Progress) -> Failure {
+    let failure = Failure::new(Blame::Configuration, "found no way into the machine");
+    match progress.stage {
+        Some(Stage::Serving) => failure
+            .because(format!("the harness's SSH server was started, but does not answer on port {PORT}"))
+            .hint(format!("if the image has a firewall, let it accept TCP port {PORT} on the first NIC")),
+        Some(_) => failure
+            .because("the harness's SSH server was installed, but systemd has not started it")
+            .hint("a unit of the early boot may hang; see the node's console.log in the run folder"),
+        None => {
+            let line = |way: Way| {
+                let (unused, needs) = requirement(way);
+                format!("{}: {} (needs {needs})", way.name(), progress.why_failed(way).unwrap_or(unused))
+            };
+            failure.because(format!("tried:\n{}", Way::INSTALLING.map(line).join("\n"))).hint(
+                "name an account of the image with `login: {user: …, password: …}` or `key` in the scenario's `image`",
+            )
+        }
+    }
+}
+
+/// What shows that an image does not have a way, and what the way needs.
+fn requirement(way: Way) -> (&'static str, &'static str) {
+    match way {
+        Way::Seed => ("not unpacked", "the harness's initrd"),
+        Way::Credentials => ("not used", "systemd 252 or later, and a kernel with CONFIG_DMI_SYSFS=y"),
+        Way::CloudInit => ("not used", "cloud-init with the NoCloud data source"),
+        Way::VirtioConsole => ("no shell or login prompt", "a root shell or a getty on /dev/hvc0"),
+        Way::SerialConsole => ("no shell or login prompt", "a getty on ttyS0, and `login` unless root has no password"),
+        Way::Ssh => ("no answer", "DHCP on the first NIC, and a `login` that is root or may use sudo"),
+    }
+}
+
+/// Waits until the image's units have started: one of them may still reboot the machine. Records the changes, and
+/// returns the way that has worked.
+async fn finish_boot(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Failure> {
+    let (cx, name) = (entrance.cx, &entrance.node.name);
+    let end = Instant::now() + cx.limit(UNITS_MAX);
+    loop {
+        match report(entrance, guest).await {
+            Ok(report) if report.is_shutting_down => {
+                cx.progress(Phase::Boot, Some(name), "the machine is shutting down")
+            }
+            Ok(report) => {
+                let is_awaited = |unit: &&String| !NOT_AWAITED.iter().any(|part| unit.contains(part));
+                let Some(unit) = report.busy_units.iter().find(is_awaited) else {
+                    return Ok(recorded(entrance, report));
+                };
+                if Instant::now() >= end {
+                    cx.sink.warn(format!("{name} is still starting {unit}; continuing anyway"));
+                    return Ok(recorded(entrance, report));
+                }
+                cx.progress(Phase::Boot, Some(name), format!("logged in; waiting for {unit} to start"));
+            }
+            // The machine may be rebooting.
+            Err(error) if error.is_transient() => cx.progress(Phase::Boot, Some(name), error.to_string()),
+            Err(GuestError::Failed { .. }) if Instant::now() < end => {}
+            Err(error) => return Err(guest_failure("failed to query the state of the boot", &error)),
+        }
+        sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Records the changes that an earlier run has made to get into a machine that it then froze.
+pub(super) async fn record_changes(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Failure> {
+    let report = report(entrance, guest).await;
+    report.map(|report| recorded(entrance, report)).map_err(|error| guest_failure("failed to list the changes", &error))
+}
+
+async fn report(entrance: &Entrance<'_>, guest: &Guest) -> Result<Report, GuestError> {
+    let output = guest.exec_ok(REPORT, entrance.cx.limit(REPORT_MAX)).await?;
+    Report::read(&output.stdout, &Way::INSTALLING.map(Way::id))
+        .map_err(|refused| GuestError::malformed(guest.node(), "the installer's report", &refused))
+}
+
+fn recorded(entrance: &Entrance<'_>, report: Report) -> Way {
+    for change in report.changes {
+        entrance.cx.changed(&entrance.node.name, change);
+    }
+    Way::INSTALLING[report.way]
+}
