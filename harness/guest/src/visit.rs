@@ -91,6 +91,9 @@ async fn takes_password(connection: &mut Connection, user: &str, password: &str)
 
 #[cfg(test)]
 mod tests {
+    use russh::server::{self, Auth};
+    use russh::{MethodKind, MethodSet};
+
     use super::*;
     use crate::generate_ed25519;
     use crate::testing::Sshd;
@@ -103,5 +106,61 @@ mod tests {
         assert_eq!(visit.run("echo $((6*7))").await.unwrap().text(), "42\n");
         let refused = Visit::log_in(&target, Some(&Arc::new(other.private().unwrap())), Some("wrong")).await;
         assert!(matches!(refused, Err(GuestError::AuthRefused { .. })));
+    }
+
+    /// Accepts one password, by one method. A real sshd would need an account on this host.
+    struct Asker(MethodKind);
+
+    impl Asker {
+        fn judge(&self, is_right: bool) -> Result<Auth, russh::Error> {
+            let proceed_with_methods = Some(MethodSet::from(&[self.0][..]));
+            Ok(if is_right { Auth::Accept } else { Auth::Reject { proceed_with_methods, partial_success: false } })
+        }
+    }
+
+    impl server::Handler for Asker {
+        type Error = russh::Error;
+
+        async fn auth_none(&mut self, _: &str) -> Result<Auth, Self::Error> {
+            self.judge(false)
+        }
+
+        async fn auth_password(&mut self, _: &str, password: &str) -> Result<Auth, Self::Error> {
+            self.judge(self.0 == MethodKind::Password && password == "right")
+        }
+
+        async fn auth_keyboard_interactive<'a>(
+            &'a mut self,
+            _: &str,
+            _: &str,
+            response: Option<server::Response<'a>>,
+        ) -> Result<Auth, Self::Error> {
+            let Some(mut response) = response else {
+                let prompts = vec![("Secret? ".into(), false)].into();
+                return Ok(Auth::Partial { name: "".into(), instructions: "".into(), prompts });
+            };
+            self.judge(
+                self.0 == MethodKind::KeyboardInteractive && response.next().is_some_and(|typed| typed == "right"),
+            )
+        }
+    }
+
+    #[tokio::test]
+    async fn a_password_is_sent_by_the_method_that_the_server_offers() {
+        let sshd = Sshd::start();
+        let (keys, auth_rejection_time) = (vec![sshd.host.private().unwrap()], Duration::ZERO);
+        let config = Arc::new(server::Config { keys, auth_rejection_time, ..server::Config::default() });
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = SshTarget { addr: listener.local_addr().unwrap(), slowdown: 4.0, ..sshd.target() };
+        for method in [MethodKind::Password, MethodKind::KeyboardInteractive] {
+            for password in ["right", "wrong"] {
+                let serve = async {
+                    let stream = listener.accept().await.unwrap().0;
+                    server::run_stream(Arc::clone(&config), stream, Asker(method)).await.unwrap()
+                };
+                let (_session, visit) = tokio::join!(serve, Visit::log_in(&target, None, Some(password)));
+                assert_eq!(visit.is_ok(), password == "right", "{method:?}");
+            }
+        }
     }
 }

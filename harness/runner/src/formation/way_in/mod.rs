@@ -164,7 +164,7 @@ impl Entrance<'_> {
     pub(super) async fn resumed(&self) -> Result<Guest, NotEntered> {
         let guest = self.connect(self.limit()).await?;
         if self.node.own_image.is_some() {
-            search::record_changes(self, &guest).await?;
+            search::record_changes(self, &guest).await;
         }
         Ok(guest)
     }

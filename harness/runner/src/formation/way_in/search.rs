@@ -182,8 +182,9 @@ async fn finish_boot(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Fail
                 }
                 cx.progress(Phase::Boot, Some(name), format!("logged in; waiting for {unit} to start"));
             }
-            // The machine may be rebooting.
-            Err(error) if error.is_transient() => cx.progress(Phase::Boot, Some(name), error.to_string()),
+            Err(error) if error.is_transient() => {
+                cx.progress(Phase::Boot, Some(name), "no answer; the machine may be rebooting")
+            }
             Err(GuestError::Failed { .. }) if Instant::now() < end => {}
             Err(error) => return Err(guest_failure("failed to query the state of the boot", &error)),
         }
@@ -191,10 +192,13 @@ async fn finish_boot(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Fail
     }
 }
 
-/// Records the changes that an earlier run has made to get into a machine that it then froze.
-pub(super) async fn record_changes(entrance: &Entrance<'_>, guest: &Guest) -> Result<Way, Failure> {
-    let report = report(entrance, guest).await;
-    report.map(|report| recorded(entrance, report)).map_err(|error| guest_failure("failed to list the changes", &error))
+/// Records the changes that an earlier run has made to get into a machine that it then froze. A lab may have been frozen
+/// because it is broken, so this only warns if it fails.
+pub(super) async fn record_changes(entrance: &Entrance<'_>, guest: &Guest) {
+    match report(entrance, guest).await {
+        Ok(report) => _ = recorded(entrance, report),
+        Err(error) => entrance.cx.sink.warn(format!("failed to list the changes that gave access: {error}")),
+    }
 }
 
 async fn report(entrance: &Entrance<'_>, guest: &Guest) -> Result<Report, GuestError> {
