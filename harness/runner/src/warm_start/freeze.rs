@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use guest::Guest;
 use guest::cluster::ClusterApi;
-use images::NewCluster;
+use images::{ClusterName, NewCluster};
 use jiff::Timestamp;
 use lab::Lab;
 use model::scenario::WarmStart;
 use record::blocking::blocking;
 use record::error::chain_of;
 use record::failure::Failure;
+use record::machines::FoundK3s;
 use support::text::{human_ms, millis};
 use tokio::time::timeout;
 
@@ -168,7 +169,8 @@ impl Freeze<'_> {
     async fn register(&self, place: NewCluster, mut files: Vec<String>, limit: Duration) -> Result<(), String> {
         let fit = (FIT, serde_json::to_string(&self.new.fit).unwrap_or_default());
         let expiry = self.expiry.map(|expiry| (certificates::EXPIRY, expiry.to_string()));
-        let name = self.new.name.clone();
+        let found = FoundK3s::label_of_all(&self.cx.machines.so_far().k3s);
+        let name = ClusterName { k3s: found.unwrap_or_else(|| self.new.name.k3s.clone()), ..self.new.name.clone() };
         let registered = blocking(move || {
             for (file, text) in std::iter::once(fit).chain(expiry) {
                 let path = place.dir().join(file);

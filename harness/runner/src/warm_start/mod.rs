@@ -234,7 +234,9 @@ async fn usable(cx: &Context, store: &Store, name: &ClusterName, fit: &Fit) -> R
             let mut others = blocking(move || from.clusters_named(&scenario, FIT)).await.unwrap_or_default();
             // A lab that was frozen under the scenario's name has no such file.
             others.retain(|(_, fit)| fit.is_some());
-            return Err(fit.explain_mismatch(&name.k3s, &others));
+            // The k3s in an image is not known yet, and can only differ if the image does.
+            let unknown = others.first().filter(|_| cx.plan.k3s_in_image);
+            return Err(fit.explain_mismatch(unknown.map_or(&name.k3s, |(newest, _)| &newest.k3s), &others));
         }
         Err(error) => {
             let why = chain_of(&error).join(": ");
