@@ -14,7 +14,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 use record::machines::FoundK3s;
 use record::run_result::{PhaseRecord, RunReport, SCHEMA_VERSION};
-use verdict::{Classifier, Health, Verdict};
+use verdict::{Class, Classifier, Health, Verdict};
 
 use super::teardown::Leftovers;
 use crate::context::machines::{MachineNotes, SharedNotes};
@@ -72,7 +72,10 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     let Findings { plan, mut failure, message_was_logged, evidence, phases, machines } = findings;
     let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
     let context = context(plan, failure.as_ref(), &evidence);
-    let verdict = evidence.classifier.conclude(&context);
+    let mut verdict = evidence.classifier.conclude(&context);
+    if plan.is_some_and(|plan| is_state_of_own_image(plan, &verdict)) {
+        verdict.attribution = Some(Blame::Configuration);
+    }
     let blame = match plan {
         Some(plan) => blame(&plan.expect, failure.as_ref(), has_message, &verdict),
         None => failure.as_ref().map(|failure| failure.blame),
@@ -137,6 +140,15 @@ fn check_expected_message(expected: &Expect, was_logged: bool, failure: &mut Opt
         failure.chain.push(format!("the scenario expects the message {message:?}, which was not logged"));
     }
     is_found
+}
+
+/// Whether the verdict blames the harness for state that the user's own image has created, although the scenario has
+/// told it to leave that state alone (FM-2).
+fn is_state_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
+    let node = verdict.node.as_deref().and_then(|node| plan.node(node));
+    (verdict.class, verdict.attribution) == (Some(Class::State), Some(Blame::Harness))
+        && plan.without.contains(&Phase::Sanitize)
+        && node.is_some_and(|node| node.own_image.is_some())
 }
 
 /// Who is to blame; `None` if the run passed.
@@ -204,6 +216,23 @@ mod tests {
         assert!(
             unsaid.unwrap().one_line().ends_with("the scenario expects the message \"another\", which was not logged")
         );
+    }
+
+    #[test]
+    fn a_baked_token_that_the_scenario_leaves_in_its_image_is_not_blamed_on_the_harness() {
+        let blame = |mut plan: Plan, without: &[Phase]| {
+            plan.without = without.iter().copied().collect();
+            let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
+            let line = "panic: bootstrap data already found and encrypted with different token";
+            let _ =
+                classifier.observe(&verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), None, line));
+            let failure = Failure::new(Blame::Harness, "FM-2").in_phase(Phase::Primary).on("server-1");
+            let findings = Findings { plan: Some(&plan), ..Findings::without_lab(Some(failure), classifier) };
+            judge(&record::testing::header(), "/runs/x", findings, 1).blame.unwrap()
+        };
+        let (own, ours) = (model::plan::testing::plan_with_own_image("smoke"), model::plan::testing::plan_of("smoke"));
+        assert_eq!(blame(own.clone(), &[Phase::Sanitize]), Blame::Configuration);
+        assert_eq!((blame(own, &[]), blame(ours, &[Phase::Sanitize])), (Blame::Harness, Blame::Harness));
     }
 
     #[test]

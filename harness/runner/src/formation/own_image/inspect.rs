@@ -136,7 +136,8 @@ pub(super) fn k3s_of(node: &str, machine: &Machine) -> Result<FoundK3s, Failure>
     if let Some(found) = machine.binary_architecture.filter(|found| !machine.architecture.starts_with(found)) {
         let expected = &machine.architecture;
         let message = format!("{binary} on {node} has the wrong architecture: expected {expected}, found {found}");
-        return Err(Failure::product(message).hint(format!("build the image with the k3s binary for {expected}")));
+        return Err(Failure::new(Blame::Configuration, message)
+            .hint(format!("build the image with the k3s binary for {expected}")));
     }
     match machine.version.clone().unwrap_or_else(|| Err(String::new())) {
         Ok(version) => {
