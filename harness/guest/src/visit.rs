@@ -156,9 +156,10 @@ mod tests {
             for password in ["right", "wrong"] {
                 let serve = async {
                     let stream = listener.accept().await.unwrap().0;
-                    server::run_stream(Arc::clone(&config), stream, Asker(method)).await.unwrap()
+                    server::run_stream(Arc::clone(&config), stream, Asker(method)).await
                 };
-                let (_session, visit) = tokio::join!(serve, Visit::log_in(&target, None, Some(password)));
+                let (session, visit) = tokio::join!(serve, Visit::log_in(&target, None, Some(password)));
+                let _session = session.unwrap();
                 assert_eq!(visit.is_ok(), password == "right", "{method:?}");
             }
         }

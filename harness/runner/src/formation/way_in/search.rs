@@ -142,8 +142,8 @@ fn not_entered(progress: &Progress) -> Failure {
                 let (unused, needs) = requirement(way);
                 format!("{}: {} (needs {needs})", way.name(), progress.why_failed(way).unwrap_or(unused))
             };
-            failure.because(format!("tried:\n{}", Way::INSTALLING.map(line).join("\n"))).hint(
-                "name an account of the image with `login: {user: …, password: …}` or `key` in the scenario's `image`",
+            failure.because(format!("tried systemd credentials, cloud-init, the consoles and SSH\n{}", Way::INSTALLING.map(line).join("\n"))).hint(
+                "set `login` in the scenario's `image` to an account of the image: its `user`, and a `key` or `password`",
             )
         }
     }

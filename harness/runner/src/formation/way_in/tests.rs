@@ -205,13 +205,15 @@ async fn once_a_way_has_failed_the_others_have_seconds_and_all_are_listed() {
     assert_eq!(began.elapsed().as_secs(), 10);
     insta::assert_snapshot!(failure.chain.join("\n"), @r"
     found no way into the machine
-    tried:
+    tried systemd credentials, cloud-init, the consoles and SSH
     systemd credentials: not used (needs systemd 252 or later, and a kernel with CONFIG_DMI_SYSFS=y)
     cloud-init: not used (needs cloud-init with the NoCloud data source)
     the console hvc0: no shell or login prompt (needs a root shell or a getty on /dev/hvc0)
     the serial console: the login as root needs a password (needs a getty on ttyS0, and `login` unless root has no password)
     the image's SSH server: no answer (needs DHCP on the first NIC, and a `login` that is root or may use sudo)
     ");
+    let hint = failure.hint.unwrap();
+    assert_eq!(support::text::redact::redact(&hint), hint);
     logins.reached(Some(Stage::Installing));
     timeout(hour, hopeless(&logins, false, 2.0)).await.expect_err("the early boot may take long");
     logins.reached(Some(Stage::Serving));
