@@ -221,7 +221,7 @@ mod tests {
     #[test]
     fn a_baked_token_that_the_scenario_leaves_in_its_image_is_not_blamed_on_the_harness() {
         let blame = |mut plan: Plan, without: &[Phase]| {
-            plan.without = without.iter().copied().collect();
+            plan.without = without.to_vec();
             let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
             let line = "panic: bootstrap data already found and encrypted with different token";
             let _ =
