@@ -48,9 +48,14 @@ signs:
   - name: boot-loader-prompt
     meaning: fatal_unless_recovered
     says: the boot loader stopped at its prompt
-    anchors: ["grub", "U-Boot", "Failed to boot both"]
-    pattern: '(^|[ .])grub( rescue)?> *$|^U-Boot> *$|Failed to boot both default and fallback entries'
-    examples: ['grub> ', 'grub rescue> ', 'U-Boot> ', 'Failed to boot both default and fallback entries.']
+    anchors: ["grub", "U-Boot", "Failed to boot both", "Minimal BASH-like"]
+    pattern: '(^|[ .])grub( rescue)?> *$|^U-Boot> *$|Failed to boot both default and fallback entries|Minimal BASH-like line editing is supported'
+    examples:
+      - 'grub> '
+      - 'grub rescue> '
+      - 'U-Boot> '
+      - 'Failed to boot both default and fallback entries.'
+      - '   Minimal BASH-like line editing is supported. For the first word, TAB'
     not_examples: ['grub> boot', 'Generating grub configuration file ...', 'U-Boot 2023.01 (Jan 01 2026 - 00:00:00 +0000)']
   - name: initramfs-shell
     meaning: fatal_unless_recovered
