@@ -32,7 +32,19 @@ signs:
     unless: 'x509'
     examples:
       - 'level=fatal msg="Error: preparing server: failed to validate token: failed to get CA certs: Get \"https://192.168.1.160:6443/cacerts\": EOF"'
+  - name: etcd-join-waits
+    meaning: symptom
+    says: the server's etcd did not answer the joining node
+    anchors: ["Retrying etcd cluster join", "Waiting to retrieve etcd cluster member list"]
+    pattern: 'Retrying etcd cluster join: .*timed out|Waiting to retrieve etcd cluster member list: '
+    counts: {at_least: 3, within_s: 900, lasting_s: 120}
+    examples: ['level=info msg="Retrying etcd cluster join: MemberAdd request timed out"']
 rules:
+  - name: etcd does not answer
+    all: [[etcd-join-waits]]
+    unless_recovered_by: [k3s-up, node-ready, node-registered]
+    confidence: low
+    because: the joining node waited minutes for the cluster's etcd, which has no quorum or cannot be reached on port 2379
   - name: open and not serving
     all: [[join-cut, join-cut-fatal]]
     none: [{sign: server-answers, when: any, scope: lab}]

@@ -181,6 +181,8 @@ signs:
     says: k3s (RKE2, etcd) was stopped deliberately
     anchors: ["Stopping Lightweight", "Stopping k3s", "Stopping K3s", "Stopping Rancher", "Stopping rke2", "Stopping etcd", "signal; shutting down", "signal, shutting down", "Signal received: ", "econd shutdown signal received: "]
     pattern: 'Stopping (Lightweight Kubernetes|k3s|K3s|Rancher Kubernetes|rke2|etcd)|received (terminated |interrupt )?signal[;,] shutting down|msg="(Signal|Second shutdown signal) received: '
+    # k3s also logs this when it shuts down because of an error.
+    unless: 'Stopping etcd server\.\.\.'
     examples:
       - 'Stopping Lightweight Kubernetes...'
       - 'Stopping k3s-server.service - Lightweight Kubernetes...'
@@ -189,6 +191,7 @@ signs:
       - 'time="2026-11-21T02:50:00Z" level=debug msg="Signal received: terminated"'
     not_examples:
       - 'time="2026-11-21T02:50:00Z" level=error msg="Shutdown request received: \"kubelet exited: no such flag\""'
+      - 'time="2026-11-21T02:50:00Z" level=info msg="Stopping etcd server..."'
       # k3s also logs this before its final error.
       - 'time="2026-11-21T02:50:00Z" level=info msg="Shutdown request received"'
   - name: system-going-down

@@ -1,7 +1,7 @@
 //! Fragments of k3s's log lines that the harness acts on while it waits.
 
 /// Messages that k3s and its etcd log during startup, in any version. Each marks a stage of a start.
-pub const STAGES: [&str; 12] = [
+pub const STAGES: [&str; 13] = [
     "Starting k3s",
     "starting an etcd server",
     "added member",
@@ -13,12 +13,21 @@ pub const STAGES: [&str; 12] = [
     "Running kubelet",
     "Successfully registered node",
     "CIDR not assigned yet",
+    "Flannel found PodCIDR assigned",
     "is up and running",
 ];
 
-/// Markers of the message that a Go program logs before it exits, or that k3s logs when one of its components fails.
-pub const FATAL_MARKERS: [&str; 6] =
-    ["level=fatal ", "level=panic ", "FATA[", "panic: ", "fatal error: ", "Shutdown request received: "];
+/// Markers of the message that a Go program logs before it exits, or that k3s logs when one of its components fails. Today's
+/// Kubernetes logs a lost lease as an ordinary error, and then exits.
+pub const FATAL_MARKERS: [&str; 7] = [
+    "level=fatal ",
+    "level=panic ",
+    "FATA[",
+    "panic: ",
+    "fatal error: ",
+    "Shutdown request received: ",
+    "eaderelection lost",
+];
 
 /// Fragments of error messages about a server that does not answer, or not yet.
 pub const UNREACHABLE_MARKERS: [&str; 12] = [

@@ -100,6 +100,7 @@ pub(crate) const CONFIG: Examples = &[
     ("airgap_images", "release"),
     ("image", "debian-k3s"),
     ("warm", "true"),
+    ("slowdown", "4"),
     ("wait_for_host", "10m"),
     ("detect", "{severity: {medium: 0.01, high: 0.1, critical: 0.5}}"),
     ("severity", "{medium: 0.01, high: 0.1, critical: 0.5}"),

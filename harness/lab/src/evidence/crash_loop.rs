@@ -305,6 +305,14 @@ mod tests {
     }
 
     #[test]
+    fn a_lost_lease_is_the_reason_of_an_exit() {
+        let lost = r#"E1226 10:00:00.000001     612 server.go:309] "Leaderelection lost""#;
+        let mut journals = Journals::of(&["server-1"]);
+        let stuck = (0..3).find_map(|_| journals.start("server-1", 1, 1, lost)).unwrap();
+        assert!(stuck.fatal_message.ends_with(lost), "{stuck:?}");
+    }
+
+    #[test]
     fn better_start_resets_the_count() {
         for better in [(6, 60), (5, 90)] {
             let mut journals = Journals::of(&["server-1"]);

@@ -274,7 +274,7 @@ quarantine:
     #[test]
     fn checkout_can_set_only_the_listed_options() {
         let text = "run:\n  k3s: standin\n  k3s_base_url: https://mirror/k3s\n  airgap_images: none\n  image: mine\n  timing: off\n  \
-        lean: true\n  accel: tcg\n  warm: true\n  wait_for_host: 1h\n";
+        lean: true\n  accel: tcg\n  slowdown: 2.5\n  warm: true\n  wait_for_host: 1h\n";
         let project = parsed(text).unwrap();
         let serialized = serde_json::to_value(&project.config().run).unwrap();
         let schema = serde_json::to_value(schemars::schema_for!(crate::config::RunConfig)).unwrap();
