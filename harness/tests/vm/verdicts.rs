@@ -237,7 +237,10 @@ fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
     assert!(journal.contains(&"x".repeat(9000)), "the long line is not whole");
     // The host's record of the lost connection is there, too.
     let ssh = std::fs::read_to_string(run.dir.join("nodes/late/ssh.log")).unwrap();
-    assert_eq!(ssh.matches("connected after").count(), 2, "{ssh}");
+    // After a boot that was slower than expected, the harness connects again with longer time limits.
+    let events = std::fs::read_to_string(run.dir.join("events.ndjson")).unwrap();
+    let connections = 2 + usize::from(events.contains("deadlines are extended, but"));
+    assert_eq!(ssh.matches("connected after").count(), connections, "{ssh}");
     assert!(ssh.contains("journal stream interrupted, resuming at the last entry"), "{ssh}");
     assert!(run.dir.join("nodes/late/qemu.log").exists());
 }
