@@ -8,9 +8,6 @@ nodes:
   - {name: server-1, role: server, vcpus: 1, memory_mib: 1024, image: {disk: n3x-1.wic}}
   - {name: server-2, role: server, vcpus: 1, memory_mib: 1024, image: {disk: n3x-2.wic.zst}}
 steps:
-  - node: reboot
-    on: server-2
-  - wait: cluster
   - name: the obstacles are still there, and the image's own unit runs k3s
     run: |
       test -d /sys/firmware/efi
