@@ -56,11 +56,11 @@ pub(crate) fn blame(plan: &Plan, node: &NodePlan, incomplete: Failure) -> Failur
             .because(format!("with `network: image`, the image has to set up the profile {}", plan.profile));
     }
     let incomplete = incomplete.because("restarting systemd-networkd did not help");
-    if let Some(file) = node.files.iter().find(|file| NETWORK_FOLDERS.iter().any(|name| file.path.contains(name))) {
-        return incomplete.because(format!("the scenario writes {}, which may be the cause", file.path));
-    }
     if let Some(image) = &node.own_image {
         return incomplete.because(format!("the guest boots {}, which may be the cause", image.disk));
+    }
+    if let Some(file) = node.files.iter().find(|file| NETWORK_FOLDERS.iter().any(|name| file.path.contains(name))) {
+        return incomplete.because(format!("the scenario writes {}, which may be the cause", file.path));
     }
     if !Recipes::default().names().contains(&plan.image) {
         return incomplete.because(format!("the guest uses the custom image {}, which may be the cause", plan.image));

@@ -220,7 +220,11 @@ pub(super) async fn wipe_node(step: &CurrentStep<'_>, node: &NodePlan) -> Result
         return Ok(());
     }
     stop(step, node).await?;
-    let at_boot = format!("/etc/systemd/system/multi-user.target.wants/{}", node.k3s_unit);
+    // In a user's own image, the unit stays enabled: it does not start without its environment file.
+    let at_boot = match node.own_image {
+        Some(_) => String::new(),
+        None => format!("/etc/systemd/system/multi-user.target.wants/{}", node.k3s_unit),
+    };
     // The unit's environment file is removed as well, since it contains the token.
     let line = format!("rm -f {at_boot} {} && {WIPE_CLUSTER_STATE}", environment_path(node));
     command(step, &node.name, &line, WIPE_TIMEOUT).await?;

@@ -81,6 +81,10 @@ async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<bool, Failu
     if !step.is_member(node) {
         return Ok(false);
     }
+    if node.own_image.is_some() {
+        // Its unit was enabled when it was set up, possibly in another folder.
+        return Ok(true);
+    }
     // The symlink must reach the disk before the power is cut. Only its folder is synced, because other unsynced data
     // should be lost.
     let line = format!(

@@ -198,7 +198,13 @@ async fn reset(step: &CurrentStep<'_>, server: &NodePlan, file: Option<&str>, be
     // Run with the unit's environment and folder: k3s looks for programs on that PATH, and for its token below the
     // current folder.
     let unset = match server.own_image {
-        Some(_) => format!("unset {} && ", k3s::own_image::PLANNED_VARIABLES.join(" ")),
+        Some(_) => {
+            step.steps.cx.sink.warn(format!(
+                "{}: the reset uses the image's config.yaml, but not the flags or environment files of its unit",
+                server.name
+            ));
+            format!("unset {} && ", k3s::own_image::PLANNED_VARIABLES.join(" "))
+        }
         None => String::new(),
     };
     let line = format!(

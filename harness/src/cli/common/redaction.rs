@@ -75,7 +75,7 @@ pub(in crate::cli) fn read_logins(scenario: &mut Scenario) -> Result<(), Command
 }
 
 /// Test images often have a password such as `root` or `debian`. Redacting a short word would damage names and paths in
-/// the records, so it is not redacted. The harness itself never writes a password anywhere.
+/// the records, so it is not redacted. The harness itself writes no password to a record, but a console may echo one.
 fn secret_of_password(password: &str) -> Secret {
     let is_word = password.len() < SECRET_BYTES_MIN || password.bytes().all(|byte| byte.is_ascii_lowercase());
     if is_word { Secret::new(password).without_short_parts() } else { Secret::new(password) }

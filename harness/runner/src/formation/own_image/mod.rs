@@ -36,6 +36,9 @@ const CHANGES_PATH: &str = "/etc/harness/changes";
 /// How many changes that file lists, and how long each may be.
 const CHANGES_MAX: usize = 400;
 const CHANGE_MAX_CHARS: usize = 1000;
+/// Folders whose files are only read while a machine boots.
+const READ_AT_BOOT: [&str; 6] =
+    ["/sysctl.d/", "/modules-load.d/", "/modprobe.d/", "/tmpfiles.d/", "/udev/", "/systemd/network/"];
 
 /// A node that has booted from the user's own disk, and what it is set up with.
 pub(super) struct OwnMachine<'a> {
@@ -183,6 +186,10 @@ impl OwnMachine<'_> {
             node.files.iter().filter(|file| !self.is_shared || file.path != NodePlan::ATTEMPT_PATH).collect();
         for file in &own_files {
             install::write(cx, guest, file).await?;
+            if READ_AT_BOOT.iter().any(|folder| file.path.contains(folder)) {
+                let (name, path) = (&node.name, &file.path);
+                cx.sink.warn(format!("{name}: {path} was written after the boot, so it takes effect at the next one"));
+            }
         }
         let mut changes = cx.machines.so_far().changes;
         changes.retain(|change| change.node == node.name);

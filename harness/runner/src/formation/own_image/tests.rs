@@ -139,7 +139,7 @@ fn the_images_unit_keeps_its_flags_except_those_of_the_plan() {
         assert_eq!((root.read("/etc/own.yaml"), root.read("/etc/own.yaml.orig").len()), ("debug: true\n".into(), 25));
         let drop_in = root.read("/etc/systemd/system/k3s-server.service.d/zz-harness.conf");
         let command = "\nExecStart=\nExecStart=/bin/sh /etc/harness/start-k3s /usr/bin/k3s server $K3S_SERVER_OPTS\n";
-        assert!(drop_in.ends_with(command), "{drop_in}");
+        assert!(drop_in.ends_with(command) && drop_in.contains("\nRestart=always\n"), "{drop_in}");
 
         let start = |env: &str, own: &str| {
             root.write(ENV_PATH, env);
@@ -162,6 +162,8 @@ fn a_unit_of_another_name_becomes_an_alias_and_a_missing_one_is_added() {
         assert!(root.adopt(node).contains(&"added /etc/systemd/system/k3s-server.service".to_owned()));
         assert!(root.read("/etc/systemd/system/k3s-server.service").contains("\nRestart=always\n"));
 
+        root.add_unit("k3s.service", "active", "/usr/bin/start-k3s server --debug");
+        assert!(unit::warning(node, &root.inspect(node)).is_some());
         root.add_unit("k3s.service", "active", "/bin/sh -c 'exec k3s server --debug'");
         assert!(
             unit::warning(node, &root.inspect(node))

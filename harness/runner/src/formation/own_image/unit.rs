@@ -26,15 +26,15 @@ fn source<'a>(node: &NodePlan, machine: &'a Machine) -> Option<&'a K3sUnit> {
     machine.units.first().filter(|unit| unit.name == node.k3s_unit || unit.name == INSTALLED)
 }
 
-/// A warning if the image's command is not `… server FLAGS` or `… agent FLAGS`, so that its flags cannot be kept.
+/// A warning if the image's command is not `k3s server FLAGS` or `k3s agent FLAGS`, so that it cannot be kept whole.
 pub(super) fn warning(node: &NodePlan, machine: &Machine) -> Option<String> {
     let (unit, command) = (source(node, machine)?, machine.command.as_ref()?);
     let role = node.role.to_string();
-    let has_role = command.split_whitespace().any(|word| word.trim_matches(['"', '\'']) == role);
-    let is_in_shell = command.split_whitespace().take_while(|word| *word != role).any(|word| word == "-c");
-    (!has_role || is_in_shell).then(|| {
+    let mut words = command.split_whitespace().map(|word| word.trim_matches(['"', '\'']));
+    let is_k3s = words.next().is_some_and(|program| program.rsplit('/').next() == Some("k3s"));
+    (!is_k3s || !words.any(|word| word == role)).then(|| {
         format!(
-            "{}: {} does not run `k3s {role}` directly; starting k3s without the flags of that command",
+            "{}: {} does not run `k3s {role}` directly; starting k3s without that wrapper, which may lose flags or variables",
             node.name, unit.name
         )
     })
@@ -101,11 +101,12 @@ pub(super) fn adopt(script: &mut Script, node: &NodePlan, machine: &Machine, bin
     script.add("systemctl daemon-reload");
 }
 
-/// The harness waits for k3s to notify systemd, however long that takes, and needs all of its log.
+/// The harness waits for k3s to notify systemd, however long that takes, and needs all of its log. A k3s that loses its
+/// leases may exit with status 0, and has to come back by itself (FM-1).
 fn drop_in(node: &NodePlan, command: &str) -> String {
     format!(
-        "[Unit]\nConditionPathExists={ENV_PATH}\n\n{}Type=notify\nTimeoutStartSec=0\nSyslogIdentifier=k3s\n\
-         LogRateLimitIntervalSec=0\nEnvironmentFile=-{}\nExecStart=\nExecStart=/bin/sh {LAUNCHER_PATH} {command}\n",
+        "[Unit]\nConditionPathExists={ENV_PATH}\n\n{}Type=notify\nTimeoutStartSec=0\nRestart=always\nRestartSec=5\n\
+         SyslogIdentifier=k3s\nLogRateLimitIntervalSec=0\nEnvironmentFile=-{}\nExecStart=\nExecStart=/bin/sh {LAUNCHER_PATH} {command}\n",
         seedfiles::environment(&node.environment),
         NodePlan::K3S_ATTEMPT_PATH,
     )

@@ -21,7 +21,8 @@ use crate::context::guest_failure;
 const REBOOTS_MAX: usize = 3;
 /// On hardware: how long the other ways have once one has failed, which shows that the machine has booted.
 const OTHERS_MAX: Duration = Duration::from_secs(5);
-/// The same while the scenario's account waits for an SSH server, which may still be making its host keys.
+/// The same while the scenario's account waits for an SSH server, which may still be making its host keys, or
+/// if only that server has answered.
 const SSH_SERVER_MAX: Duration = Duration::from_secs(30);
 /// On hardware: how long the harness's SSH server may take to answer once it has been started.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
@@ -113,6 +114,8 @@ pub(super) async fn hopeless(logins: &Logins<'_>, has_secret: bool, slowdown: f6
             // The service starts only after the early boot, which may take long.
             Some(_) => Duration::MAX,
             None if progress.failed.is_empty() => Duration::MAX,
+            // An SSH server can answer well before a getty starts.
+            None if progress.failed.iter().all(|(way, _)| *way == Way::Ssh) => SSH_SERVER_MAX,
             None if has_secret && progress.why_failed(Way::Ssh).is_none() => SSH_SERVER_MAX,
             None => OTHERS_MAX,
         };

@@ -193,6 +193,16 @@ fn a_key_that_cannot_be_read_is_a_configuration_error() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_refusal_over_ssh_leaves_a_getty_time_to_start() {
+    let (machine, account) = (Machine::new(), Account::of(None).unwrap());
+    let logins = Logins::new(&machine.installer, &account, 1.0);
+    logins.progress.send_modify(|progress| progress.failed.push((Way::Ssh, "the key was refused".to_owned())));
+    let began = Instant::now();
+    hopeless(&logins, false, 1.0).await;
+    assert_eq!(began.elapsed().as_secs(), 30);
+}
+
+#[tokio::test(start_paused = true)]
 async fn once_a_way_has_failed_the_others_have_seconds_and_all_are_listed() {
     let (machine, account) = (Machine::new(), Account::of(None).unwrap());
     let logins = Logins::new(&machine.installer, &account, 1.0);
