@@ -73,7 +73,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     let has_message = plan.is_none_or(|plan| check_expected_message(&plan.expect, message_was_logged, &mut failure));
     let context = context(plan, failure.as_ref(), &evidence);
     let mut verdict = evidence.classifier.conclude(&context);
-    if plan.is_some_and(|plan| is_state_of_own_image(plan, &verdict)) {
+    if plan.is_some_and(|plan| is_fault_of_own_image(plan, &verdict)) {
         verdict.attribution = Some(Blame::Configuration);
     }
     let blame = match plan {
@@ -142,13 +142,16 @@ fn check_expected_message(expected: &Expect, was_logged: bool, failure: &mut Opt
     is_found
 }
 
-/// Whether the verdict blames the harness for state that the user's own image has created, although the scenario has
-/// told it to leave that state alone (FM-2).
-fn is_state_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
+/// Whether the verdict blames the harness for something in the user's own image: its k3s (FM-7), or state that the
+/// scenario has told the harness to leave alone (FM-2).
+fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
     let node = verdict.node.as_deref().and_then(|node| plan.node(node));
-    (verdict.class, verdict.attribution) == (Some(Class::State), Some(Blame::Harness))
-        && plan.without.contains(&Phase::Sanitize)
-        && node.is_some_and(|node| node.own_image.is_some())
+    let is_from_image = match verdict.class {
+        Some(Class::State) => plan.without.contains(&Phase::Sanitize),
+        Some(Class::Artifact) => plan.k3s_in_image,
+        _ => false,
+    };
+    is_from_image && verdict.attribution == Some(Blame::Harness) && node.is_some_and(|node| node.own_image.is_some())
 }
 
 /// Who is to blame; `None` if the run passed.
@@ -218,18 +221,28 @@ mod tests {
         );
     }
 
+    /// Who is blamed if this line of server-1's journal raises the alarm.
+    fn blame_for_line(plan: &Plan, line: &str) -> Blame {
+        let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
+        let _ = classifier.observe(&verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), None, line));
+        let failure = Failure::new(Blame::Harness, "a fatal sign").in_phase(Phase::Primary).on("server-1");
+        let findings = Findings { plan: Some(plan), ..Findings::without_lab(Some(failure), classifier) };
+        judge(&record::testing::header(), "/runs/x", findings, 1).blame.unwrap()
+    }
+
+    #[test]
+    fn an_images_own_k3s_for_another_architecture_is_not_blamed_on_the_harness() {
+        let line = "k3s-server.service: Failed to execute /usr/bin/k3s: Exec format error";
+        let blame = |k3s_in_image| {
+            blame_for_line(&Plan { k3s_in_image, ..model::plan::testing::plan_with_own_image("smoke") }, line)
+        };
+        assert_eq!([true, false].map(blame), [Blame::Configuration, Blame::Harness]);
+    }
+
     #[test]
     fn a_baked_token_that_the_scenario_leaves_in_its_image_is_not_blamed_on_the_harness() {
-        let blame = |mut plan: Plan, without: &[Phase]| {
-            plan.without = without.to_vec();
-            let mut classifier = Classifier::new(&verdict::shipped::catalogue().unwrap());
-            let line = "panic: bootstrap data already found and encrypted with different token";
-            let _ =
-                classifier.observe(&verdict::Evidence::new(Some("server-1"), verdict::Source::journal(), None, line));
-            let failure = Failure::new(Blame::Harness, "FM-2").in_phase(Phase::Primary).on("server-1");
-            let findings = Findings { plan: Some(&plan), ..Findings::without_lab(Some(failure), classifier) };
-            judge(&record::testing::header(), "/runs/x", findings, 1).blame.unwrap()
-        };
+        let line = "panic: bootstrap data already found and encrypted with different token";
+        let blame = |plan: Plan, without: &[Phase]| blame_for_line(&Plan { without: without.to_vec(), ..plan }, line);
         let (own, ours) = (model::plan::testing::plan_with_own_image("smoke"), model::plan::testing::plan_of("smoke"));
         assert_eq!(blame(own.clone(), &[Phase::Sanitize]), Blame::Configuration);
         assert_eq!((blame(own, &[]), blame(ours, &[Phase::Sanitize])), (Blame::Harness, Blame::Harness));
