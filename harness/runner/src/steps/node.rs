@@ -55,9 +55,9 @@ pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(
     step.each_of(guests, waits_for, |guest| async move {
         let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(guest.node()));
         match action {
-            NodeAction::Reboot => reboot(step, guest).await,
+            NodeAction::Reboot => Box::pin(reboot(step, guest)).await,
             NodeAction::Off => switch_off(step, guest).await,
-            NodeAction::On => switch_on(step, guest).await,
+            NodeAction::On => Box::pin(switch_on(step, guest)).await,
         }
     })
     .await
@@ -109,7 +109,7 @@ async fn reboot(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
         until_rebooted(|| boot_id(step, guest), reboot, step.limit(POLL_INTERVAL)).await;
         Ok(())
     };
-    unless_stalled(step, guest, rebooted).await?;
+    unless_stalled(step, guest, Box::pin(rebooted)).await?;
     slow_again(step, guest).await?;
     wait_for_k3s(step, guest).await
 }
@@ -208,7 +208,7 @@ impl Drop for Booting<'_> {
 
 /// Boots a machine that is off, and waits until it responds.
 async fn boot(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> {
-    unless_stalled(step, guest, power_on(step, guest)).await?;
+    unless_stalled(step, guest, Box::pin(power_on(step, guest))).await?;
     slow_again(step, guest).await
 }
 
