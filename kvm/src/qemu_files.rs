@@ -114,8 +114,12 @@ impl QemuFiles {
 
     fn files(spec: &VmSpec, is_other_user: bool) -> Result<Self, Error> {
         let mut this = Self::default();
+        // A guest's RAM has to hold its kernel and its initrd.
+        let max_bytes = u64::from(spec.memory_mib) << 20;
         // The files of another build may hold secrets, and need not be readable by QEMU's user.
-        let whole = |path| if spec.platform.is_some() { in_memory(path) } else { open_reopenable(path, is_other_user) };
+        let whole = |path| {
+            if spec.platform.is_some() { in_memory(path, max_bytes) } else { open_reopenable(path, is_other_user) }
+        };
         if let Some(kernel) = &spec.kernel {
             this.numbers.kernel = this.add(whole(kernel)?);
         }
@@ -141,7 +145,7 @@ impl QemuFiles {
             let write = open(OpenOptions::new().read(true).write(true), &uefi.vars)?;
             self.numbers.platform.uefi_vars = [self.add(read(&uefi.vars)?), self.add(write)];
         }
-        self.numbers.platform.smbios = self.add(in_memory(&platform.smbios)?);
+        self.numbers.platform.smbios = self.add(in_memory(&platform.smbios, SMBIOS_MAX_BYTES)?);
         Ok(())
     }
 
@@ -196,14 +200,14 @@ fn open_reopenable(path: &Utf8Path, is_other_user: bool) -> Result<File, Error> 
     Ok(file)
 }
 
-/// The largest file that is copied into memory. QEMU loads no larger initrd.
-const IN_MEMORY_MAX_BYTES: u64 = 2 << 30;
+/// The largest file of SMBIOS structures. Firmware takes far less.
+const SMBIOS_MAX_BYTES: u64 = 1 << 20;
 
 /// Copies a file into memory, where QEMU can open it again by its descriptor's name, whatever its permissions.
-fn in_memory(path: &Utf8Path) -> Result<File, Error> {
+fn in_memory(path: &Utf8Path, max_bytes: u64) -> Result<File, Error> {
     let mut file = open(OpenOptions::new().read(true), path)?;
     let mut copy = || {
-        if file.metadata()?.len() > IN_MEMORY_MAX_BYTES {
+        if file.metadata()?.len() > max_bytes {
             return Err(std::io::ErrorKind::FileTooLarge.into());
         }
         let mut copy = File::from(memfd_create("harness-file", MFdFlags::MFD_CLOEXEC)?);

@@ -5,7 +5,7 @@ use std::io::Read as _;
 
 use camino::Utf8Path;
 use images::{FrozenCluster, Store};
-use kvm::DiskFormat;
+use kvm::{DiskFormat, VmSpec};
 use model::plan::Plan;
 use record::error::CommandError;
 use record::exit::Blame;
@@ -22,6 +22,9 @@ pub(super) fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), Com
         if !model::scenario::is_name(&node.name) || !is_consistent {
             return refused(format!("machine {:?} has an invalid name or disk", node.name));
         }
+        if let Some(file) = foreign_file(&node.vm) {
+            return refused(format!("machine {:?} may not use a file named {file:?}", node.name));
+        }
         for disk in node.vm.disks.iter().filter(|disk| disk.format == DiskFormat::Qcow2) {
             let file = cluster.path(&name_of(&disk.path));
             // QEMU is told the base of an overlay, and ignores the one in its header.
@@ -34,6 +37,20 @@ pub(super) fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), Com
         }
     }
     Ok(())
+}
+
+/// The first file of a VM whose name is not one that a plan gives to such a file. The lab's folder also holds the
+/// harness's own files, which a guest must not get as a disk or a console.
+fn foreign_file(vm: &VmSpec) -> Option<String> {
+    let disks = vm.disks.iter().map(|disk| (&disk.path, if disk.read_only { "seed" } else { "qcow2" }));
+    let mut files: Vec<_> = disks.chain([(&vm.console_log, "console"), (&vm.stderr_log, "stderr")]).collect();
+    if let Some(platform) = &vm.platform {
+        files.push((&platform.smbios, "smbios"));
+        files.extend(platform.uefi.iter().flat_map(|uefi| [(&uefi.code, "uefi-code"), (&uefi.vars, "uefi-vars")]));
+        files.extend(vm.kernel.iter().map(|kernel| (kernel, "kernel")));
+        files.extend(vm.initrd.iter().map(|initrd| (initrd, "initrd")));
+    }
+    files.into_iter().find(|(path, kind)| path.extension() != Some(kind)).map(|(path, _)| name_of(path))
 }
 
 /// Whether a qcow2 file names a backing file: bytes 8 to 15 are the offset of that name (QEMU, `docs/interop/qcow2.txt`).
@@ -65,6 +82,26 @@ mod tests {
     use kvm::DiskSpec;
 
     use super::*;
+
+    #[test]
+    fn a_machine_may_not_use_the_files_of_the_harness() {
+        let vm = model::plan::testing::plan_with_own_image("smoke").nodes.remove(0).vm;
+        assert_eq!(
+            (foreign_file(&vm), foreign_file(&model::plan::testing::plan_of("smoke").nodes[0].vm)),
+            (None, None)
+        );
+        let changes: [fn(&mut VmSpec) -> &mut camino::Utf8PathBuf; 4] = [
+            |vm| &mut vm.disks[0].path,
+            |vm| &mut vm.console_log,
+            |vm| &mut vm.stderr_log,
+            |vm| &mut vm.platform.as_mut().unwrap().smbios,
+        ];
+        for file_of in changes {
+            let mut vm = vm.clone();
+            *file_of(&mut vm) = "/labs/x/lab.json.part".into();
+            assert_eq!(foreign_file(&vm).as_deref(), Some("lab.json.part"));
+        }
+    }
 
     #[test]
     fn an_extra_disk_may_not_name_a_file_of_the_host() {
