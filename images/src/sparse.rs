@@ -23,7 +23,7 @@ pub(crate) fn digest(path: &Utf8Path) -> std::io::Result<String> {
     digest_with(&File::open(path)?, |_| Ok(()))
 }
 
-/// Like [`digest`]. `progress` is told the offset of each block, and stops the work by failing.
+/// Like [`digest`]. `progress` is called with the offset of each block; an error from it cancels the work.
 pub(crate) fn digest_with(file: &File, progress: impl Fn(u64) -> std::io::Result<()>) -> std::io::Result<String> {
     let mut hash = Sha256::new();
     let size = for_each_block(file, |offset, block| {

@@ -57,8 +57,8 @@ trait Naming {
 
     /// Adds the options that must come before those that refer to them.
     fn declare(&self, spec: &VmSpec, args: &mut Args);
-    /// A file that QEMU reads whole when it starts.
-    fn whole(&self, path: &Utf8Path, number: fn(&QemuDescriptors) -> RawFd) -> String;
+    /// A file that QEMU loads into memory when it starts: the kernel, the initrd or the SMBIOS structures.
+    fn boot_file(&self, path: &Utf8Path, number: fn(&QemuDescriptors) -> RawFd) -> String;
     /// The files of the firmware's code and variables.
     fn flash(&self, uefi: &UefiSpec) -> [String; 2];
     /// The file of a `-drive`, and its backing image.
@@ -75,7 +75,7 @@ struct ByPath;
 impl Naming for ByPath {
     fn declare(&self, _: &VmSpec, _: &mut Args) {}
 
-    fn whole(&self, path: &Utf8Path, _: fn(&QemuDescriptors) -> RawFd) -> String {
+    fn boot_file(&self, path: &Utf8Path, _: fn(&QemuDescriptors) -> RawFd) -> String {
         path.to_string()
     }
 
@@ -130,7 +130,7 @@ impl Naming for QemuDescriptors {
         }
     }
 
-    fn whole(&self, _: &Utf8Path, number: fn(&QemuDescriptors) -> RawFd) -> String {
+    fn boot_file(&self, _: &Utf8Path, number: fn(&QemuDescriptors) -> RawFd) -> String {
         own_descriptor(number(self))
     }
 
@@ -206,9 +206,9 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
     args.pair("-smp", spec.vcpus.to_string());
     args.pair("-m", format!("{}M", spec.memory_mib));
     if let Some(kernel) = &spec.kernel {
-        args.pair("-kernel", naming.whole(kernel, |numbers| numbers.kernel));
+        args.pair("-kernel", naming.boot_file(kernel, |numbers| numbers.kernel));
         if let Some(initrd) = &spec.initrd {
-            args.pair("-initrd", naming.whole(initrd, |numbers| numbers.initrd));
+            args.pair("-initrd", naming.boot_file(initrd, |numbers| numbers.initrd));
         }
         args.pair("-append", spec.cmdline.as_str());
     }
@@ -257,7 +257,7 @@ fn firmware<N: Naming>(spec: &VmSpec, platform: &PlatformSpec, naming: &N, args:
     args.pair("-boot", "strict=on");
     args.pair(
         "-smbios",
-        format!("file={}", escape(&naming.whole(&platform.smbios, |numbers| numbers.platform.smbios))),
+        format!("file={}", escape(&naming.boot_file(&platform.smbios, |numbers| numbers.platform.smbios))),
     );
 }
 

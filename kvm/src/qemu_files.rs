@@ -117,14 +117,14 @@ impl QemuFiles {
         // A guest's RAM has to hold its kernel and its initrd.
         let max_bytes = u64::from(spec.memory_mib) << 20;
         // The files of another build may hold secrets, and need not be readable by QEMU's user.
-        let whole = |path| {
+        let open_boot_file = |path| {
             if spec.platform.is_some() { in_memory(path, max_bytes) } else { open_reopenable(path, is_other_user) }
         };
         if let Some(kernel) = &spec.kernel {
-            this.numbers.kernel = this.add(whole(kernel)?);
+            this.numbers.kernel = this.add(open_boot_file(kernel)?);
         }
         if let Some(initrd) = &spec.initrd {
-            this.numbers.initrd = this.add(whole(initrd)?);
+            this.numbers.initrd = this.add(open_boot_file(initrd)?);
         }
         if let Some(platform) = &spec.platform {
             this.firmware(platform)?;

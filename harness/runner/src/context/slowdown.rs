@@ -76,8 +76,7 @@ mod tests {
 
     #[test]
     fn shared_cores_and_a_given_slowdown_are_not_corrected() {
-        let loaded = model::plan::testing::shipped("smoke");
-        let mut plan = model::plan::plan(&loaded.scenario, &loaded.profile, &model::plan::testing::inputs()).unwrap();
+        let mut plan = model::plan::testing::plan_of("smoke");
         let slow = Duration::from_secs(12);
         plan.oversubscription.ratio = 1.0;
         assert_eq!(shown_by_boot(&plan, 1.0, slow), Some(4.0));

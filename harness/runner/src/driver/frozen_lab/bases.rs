@@ -27,7 +27,7 @@ pub(super) fn check_plan(plan: &Plan, cluster: &FrozenCluster) -> Result<(), Com
         }
         for disk in node.vm.disks.iter().filter(|disk| disk.format == DiskFormat::Qcow2) {
             let file = cluster.path(&name_of(&disk.path));
-            // QEMU is told the base of an overlay, and ignores the one in its header.
+            // The command line sets the backing file of an overlay, which overrides the one in its header.
             if disk.backing.is_none() && names_backing_file(&file).unwrap_or(true) {
                 return refused(format!("machine {:?} has an invalid name or disk", node.name));
             }
