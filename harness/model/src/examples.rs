@@ -83,6 +83,20 @@ pub(crate) const SCENARIO: Examples = &[
     ("delay", "100ms"),
     ("loss", "5%"),
     ("rate", "10mbit"),
+    ("partition", "[server-1]"),
+    ("drop", "eth1"),
+    ("mtu", "1400"),
+    ("starve", "10%"),
+    ("clock", "-400d"),
+    ("probe", "curl -fsS -m 1 http://server-1:30080"),
+    ("jitter", "20ms"),
+    ("flap", "2s"),
+    ("peers", "[server-2]"),
+    ("forward_delay", "5s"),
+    ("sync_delay", "200ms"),
+    ("iops", "50"),
+    ("outage_max", "2s"),
+    ("every", "100ms"),
 ];
 
 pub(crate) const PROFILE: Examples = &[

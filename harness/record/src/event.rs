@@ -11,6 +11,7 @@ use verdict::{HostFacts, UnitRestarts};
 
 use verdict::Phase;
 
+use crate::fault::FaultRecord;
 use crate::machines::{FoundK3s, MachineChange};
 
 pub use queue::{EventSink, Events, Next};
@@ -163,6 +164,8 @@ pub enum EventKind {
     MachineChanged(MachineChange),
     /// The k3s in a node's image was found.
     K3sFound(FoundK3s),
+    /// A fault was applied, observed, lifted, or observed to be gone.
+    Fault(FaultRecord),
     /// A bond is up, and one of its legs carries the traffic.
     BondActive {
         /// The node.
@@ -274,6 +277,7 @@ impl EventKind {
             | Self::PhaseFinished { .. }
             | Self::MachineChanged(_)
             | Self::K3sFound(_)
+            | Self::Fault(_)
             | Self::FatalSign { .. }
             | Self::Interrupted { .. }
             | Self::RunFinished { .. } => false,

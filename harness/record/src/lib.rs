@@ -5,6 +5,7 @@
 //! | `event` | the event stream between a run and the code that displays or records it |
 //! | `exit` | who is to blame, and the matching exit code |
 //! | `failure` | the first failure that ended a run |
+//! | `fault` | the receipt of a fault that was injected |
 //! | `error` | the error a command ends with, and hints |
 //! | `read_back` | reads records written by any version |
 //! | `origin` | what a run tested, from which sources, on which machine, as which attempt |
@@ -21,6 +22,7 @@ pub mod error;
 pub mod event;
 pub mod exit;
 pub mod failure;
+pub mod fault;
 mod folders;
 mod guest_clock;
 pub mod machines;

@@ -121,6 +121,7 @@ fn line(event: &EventKind) -> Option<String> {
         }
         EventKind::MachineChanged(change) => format!("changed    {:<10}   {}", change.node, change.what),
         EventKind::K3sFound(found) => format!("k3s        {:<10}   {}, at {}", found.node, found.label(), found.binary),
+        EventKind::Fault(entry) => format!("fault      {}: {}: {}", entry.fault, entry.stage, entry.detail),
         EventKind::PrewarmMeasured { node, tcp_ms, tls_ms } => {
             let show = |samples: &[Option<f64>]| {
                 samples

@@ -167,8 +167,8 @@ impl Plan {
                 page.line(1, &format!("{number:>2}  {deadline:>9}  {on:<20}  {name}"));
             };
             line(&step.number.to_string(), step, &format!("{}{before}{always}", step.name));
-            for inner in &step.during {
-                line("", inner, &format!("  {}", inner.step.name));
+            for (depth, inner) in step.with_inner().into_iter().skip(1) {
+                line("", inner, &format!("{}{}", "  ".repeat(depth), inner.step.name));
             }
         }
     }
@@ -178,6 +178,7 @@ impl Plan {
         match (step.step.action.scope(), step.nodes.as_slice()) {
             (Scope::Host, _) => "this machine".to_owned(),
             (Scope::Cluster, _) => "the cluster".to_owned(),
+            (Scope::Switches, _) => "the network".to_owned(),
             (_, nodes) if nodes.len() > 1 && nodes.iter().eq(self.members().map(|node| &node.name)) => {
                 "all nodes".to_owned()
             }

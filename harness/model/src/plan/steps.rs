@@ -32,6 +32,13 @@ pub struct StepPlan {
 }
 
 impl StepPlan {
+    /// This step and all steps under its `during`, in the order in which they start. Each comes with its depth, from 0.
+    #[must_use]
+    pub fn with_inner(&self) -> Vec<(usize, &Self)> {
+        let inner = self.during.iter().flat_map(Self::with_inner).map(|(depth, step)| (depth + 1, step));
+        std::iter::once((0, self)).chain(inner).collect()
+    }
+
     /// The number and the name of the step, by which a run names it: `3 the app answers`.
     #[must_use]
     pub fn label(&self) -> String {
@@ -168,16 +175,14 @@ fn planned(number: usize, name: String, step: &Step, members: &mut Members, fact
     for (at, inner) in (1..).zip(&step.during) {
         during.push(planned(number, format!("{name}, {at}: {}", inner.name), inner, members, factor));
     }
+    members.end_step(step, &meant);
     let own_ms =
         step.within.map_or_else(|| step.action.default_deadline_ms(affected_count), |within| millis(within.get()));
-    let (base_ms, deadline_ms) = match during.as_slice() {
-        // The time for which a condition has to hold is not scaled: it passes equally fast on every host.
-        [] => (
-            own_ms,
-            scale(own_ms, factor).next_multiple_of(1000) + step.text().hold.map_or(0, |hold| millis(hold.get())),
-        ),
-        _ => (during.iter().map(|inner| inner.base_ms).sum(), during.iter().map(|inner| inner.deadline_ms).sum()),
-    };
+    // The time for which a condition has to hold is not scaled: it passes equally fast on every host.
+    let hold_ms = step.text().hold.map_or(0, |hold| millis(hold.get()));
+    let inner_ms: u64 = during.iter().map(|inner| inner.deadline_ms).sum();
+    let deadline_ms = scale(own_ms, factor).next_multiple_of(1000) + hold_ms + inner_ms;
+    let base_ms = own_ms + during.iter().map(|inner| inner.base_ms).sum::<u64>();
     StepPlan { number, before_k3s: false, name, nodes: meant, deadline_ms, base_ms, during, step: step.clone() }
 }
 

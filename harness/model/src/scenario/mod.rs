@@ -8,6 +8,7 @@
 
 mod check;
 mod check_images;
+mod clock_offset;
 mod datastore;
 mod definition;
 mod image;
@@ -18,6 +19,7 @@ mod login;
 mod node_files;
 mod profile;
 mod server_components;
+mod share;
 pub mod steps;
 mod subnet;
 #[cfg(test)]
@@ -27,6 +29,7 @@ mod wait_duration;
 mod warm;
 
 pub use check::{NAME, is_name};
+pub use clock_offset::ClockOffset;
 pub use datastore::Datastore;
 pub use definition::{DEFAULT_K3S, Expect, ExpectedOutcome, Joins, Role, Scenario, ScenarioNode, Timing, Vcpus};
 pub use image::{Firmware, ImageSource, NetworkBy, OwnImage};
@@ -36,6 +39,7 @@ pub use login::{Login, LoginSecrets, SecretSource};
 pub use node_files::{Environment, NodeFile};
 pub use profile::{Addressing, Bond, BondMode, Network, Nic, Profile};
 pub use server_components::Parts;
+pub use share::Share;
 pub use steps::Step;
 pub use subnet::{Subnet, Subnets};
 pub use token::Token;

@@ -65,12 +65,16 @@ pub enum BondMode {
     /// One member carries all traffic; the others are on standby.
     #[default]
     ActiveBackup,
+    /// All members carry traffic, as negotiated with the switches by LACP.
+    #[serde(rename = "802.3ad")]
+    Lacp,
 }
 
 impl fmt::Display for BondMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ActiveBackup => f.pad("active-backup"),
+            Self::Lacp => f.pad("802.3ad"),
         }
     }
 }

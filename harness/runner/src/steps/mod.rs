@@ -24,6 +24,7 @@ mod api_port;
 mod artifacts;
 mod changes;
 mod condition;
+mod faults;
 mod files;
 mod host;
 mod image_pull;
@@ -99,6 +100,8 @@ pub(crate) struct Steps<'a> {
     artifacts: Mutex<BTreeSet<String>>,
     /// The nodes that have a cable unplugged now.
     unplugged: Mutex<BTreeSet<String>>,
+    /// The faults that steps have injected so far, in order.
+    fault_periods: Mutex<Vec<faults::FaultPeriod>>,
 }
 
 impl<'a> Steps<'a> {
@@ -128,6 +131,7 @@ impl<'a> Steps<'a> {
             slowed: Mutex::default(),
             artifacts: Mutex::default(),
             unplugged: Mutex::default(),
+            fault_periods: Mutex::default(),
         }
     }
 
@@ -284,8 +288,8 @@ impl<'a> CurrentStep<'a> {
             Action::Files(files) => Box::pin(files::files(self, files)).await,
             Action::Images(tarballs) => Box::pin(files::images(self, tarballs)).await,
             Action::Node(action) => Box::pin(node::node(self, *action)).await,
-            Action::Unplug(nics) => Box::pin(node::unplug(self, nics)).await,
-            Action::Slow(slow) => Box::pin(slow::slow(self, slow)).await,
+            Action::Fault(fault) => Box::pin(faults::run(self, fault)).await,
+            Action::Probe(_) => Err(Failure::new(Blame::Harness, "TEMPORARY: probe")),
             Action::Include(path) => {
                 Err(Failure::new(Blame::Harness, format!("the steps in {path} were not loaded before the run")))
             }

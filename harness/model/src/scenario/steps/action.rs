@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use serde_json_path::JsonPath;
 
+use super::fault::Fault;
+use super::probe::Probe;
 use super::saved_targets::saved;
-use super::slow::Slow;
 use super::syntax::StringOrList;
 use crate::guest_files::GuestFile;
 use crate::scenario::{K3sConfig, NodeFile, Role, ScenarioNode};
@@ -89,10 +90,10 @@ pub enum Action {
     Images(Vec<Utf8PathBuf>),
     /// Reboots nodes, or switches them off or on.
     Node(NodeAction),
-    /// Unplugs these NICs, by their guest names, while other steps run.
-    Unplug(Vec<String>),
-    /// Slows links down while other steps run.
-    Slow(Slow),
+    /// Injects a fault while other steps run.
+    Fault(Fault),
+    /// Repeats a script while other steps run, and measures its outages.
+    Probe(Probe),
     /// A placeholder for the steps of another file, until that file has been read.
     Include(Utf8PathBuf),
 }
@@ -361,28 +362,12 @@ pub struct K3sStep {
     pub refusal: Option<String>,
 }
 
-/// An operation on a node's machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "kebab-case")]
+/// An operation on a node's machine that lasts beyond its step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeAction {
-    /// Reboot the machine cleanly, and wait until it and k3s are up again.
     Reboot,
-    /// Cut the machine's power.
     Off,
-    /// Power the machine on, and wait until it and k3s are up.
     On,
-}
-
-impl NodeAction {
-    /// Its keyword in a scenario.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Reboot => "reboot",
-            Self::Off => "off",
-            Self::On => "on",
-        }
-    }
 }
 
 /// What is deleted.

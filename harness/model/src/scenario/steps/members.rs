@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{Action, K3sAction, K3sStep, NodeAction, OnNodes, Scope, Step};
+use super::{Action, Fault, K3sAction, K3sStep, NodeAction, OnNodes, Scope, Step};
 use crate::scenario::{Datastore, Joins, Parts, Role, Scenario};
 
 /// The flag that makes a server initialize embedded etcd.
@@ -21,6 +21,8 @@ pub struct Members {
     machines: Vec<Machine>,
     /// The machines that a step has switched off.
     off: BTreeSet<String>,
+    /// Those of them that are only paused.
+    paused: BTreeSet<String>,
     datastore: Datastore,
 }
 
@@ -51,7 +53,8 @@ impl fmt::Display for Refusal {
 impl Members {
     /// The machines of a lab whose cluster has this datastore.
     pub fn new(machines: impl IntoIterator<Item = Machine>, datastore: &Datastore) -> Self {
-        Self { machines: machines.into_iter().collect(), off: BTreeSet::new(), datastore: datastore.clone() }
+        let (off, paused) = Default::default();
+        Self { machines: machines.into_iter().collect(), off, paused, datastore: datastore.clone() }
     }
 
     /// The members for steps before k3s starts. Nodes that join later are among them, because they have to be prepared,
@@ -134,6 +137,21 @@ impl Members {
         self.machines.iter().filter(is_meant).map(|machine| machine.name.as_str()).collect()
     }
 
+    /// Returns the machines at the other end of a partition or of a path with a smaller MTU. The step's own machines are
+    /// on the same side of a partition, so they are not among its peers.
+    #[must_use]
+    pub fn peers(&self, step: &Step) -> Vec<&str> {
+        let Action::Fault(fault) = &step.action else { return Vec::new() };
+        let own = if matches!(fault, Fault::Partition { .. }) { self.targets(step) } else { Vec::new() };
+        let is_peer = |machine: &&Machine| match fault.peers() {
+            Some((_, OnNodes::Named(names))) => names.contains(&machine.name),
+            Some((_, group)) => group.includes_role(machine.role),
+            None => true,
+        };
+        let peers = self.machines.iter().filter(is_peer).map(|machine| machine.name.as_str());
+        peers.filter(|peer| !own.contains(peer)).collect()
+    }
+
     /// Whether a step needs a formed cluster.
     #[must_use]
     pub fn needs_cluster(&self, step: &Step) -> bool {
@@ -155,11 +173,17 @@ impl Members {
         let meant: Vec<String> = self.targets(step).into_iter().map(str::to_owned).collect();
         let k3s = match &step.action {
             Action::K3s(k3s) => k3s,
-            Action::Node(NodeAction::Off) => return self.off.extend(meant),
+            Action::Node(NodeAction::Off) | Action::Fault(Fault::PowerCut) => return self.off.extend(meant),
+            Action::Fault(Fault::Pause) => {
+                self.paused.extend(meant.clone());
+                return self.off.extend(meant);
+            }
             // Any machine that was off may be on now.
-            Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => return self.off.clear(),
+            Action::Node(NodeAction::On) if matches!(step.on, OnNodes::Saved(_)) => {
+                return self.off.clone_from(&self.paused);
+            }
             Action::Node(NodeAction::On) => return self.off.retain(|name| !meant.contains(name)),
-            Action::Node(NodeAction::Reboot) | Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => return,
+            Action::Node(NodeAction::Reboot) | Action::Fault(_) | Action::Probe(_) | Action::Include(_) => return,
             Action::Wait(_) | Action::Run(_) | Action::Host(_) | Action::Files(_) | Action::Images(_) => return,
             Action::Apply(_) | Action::Delete(_) => return,
         };
@@ -178,6 +202,14 @@ impl Members {
             }
             K3sAction::Configure if k3s.refusal.is_none() && starts_etcd(k3s) => self.begin_etcd(),
             _ => {}
+        }
+    }
+
+    /// Applies the end of a step, after those under its `during`: a fault is lifted from its `targets`.
+    pub fn end_step(&mut self, step: &Step, targets: &[String]) {
+        if matches!(step.action, Action::Fault(Fault::Pause | Fault::PowerCut)) {
+            self.off.retain(|name| !targets.contains(name));
+            self.paused.retain(|name| !targets.contains(name));
         }
     }
 
@@ -221,13 +253,7 @@ impl Members {
             );
         }
         let meant: Vec<&Machine> = self.targets(step).into_iter().filter_map(|name| self.machine(name)).collect();
-        if meant.is_empty() && step.action.scope() != Scope::Host && !matches!(step.on, OnNodes::Saved(_)) {
-            return refused(
-                "on",
-                "`on` matches no nodes at this step".to_owned(),
-                "at least one node; use `helpers` for machines outside the cluster",
-            );
-        }
+        self.check_targets(step, &meant)?;
         // An `always` step may run even though the step that switches its machines off was skipped.
         if !step.always {
             self.check_machines(step, &meant)?;
@@ -273,6 +299,27 @@ impl Members {
         Ok(())
     }
 
+    /// Checks that a step has machines to act on, and that none of them is paused.
+    fn check_targets(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
+        let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
+        let (on, scope) = (step.nodes_option(), step.action.scope());
+        if meant.is_empty() && !matches!(scope, Scope::Host | Scope::Switches) && !matches!(step.on, OnNodes::Saved(_))
+        {
+            let expected = "at least one node; use `helpers` for machines outside the cluster";
+            return refused(on, format!("`{on}` matches no nodes at this step"), expected);
+        }
+        if let Some(paused) = meant.iter().find(|machine| self.paused.contains(&machine.name))
+            && (step.action.needs_machines() || step.verb() == "node")
+        {
+            return refused(on, format!("`{}` is paused at this step", paused.name), "different nodes");
+        }
+        if matches!(&step.action, Action::Fault(fault) if fault.peers().is_some()) && self.peers(step).is_empty() {
+            let expected = "at least one other machine; helpers count only if they are named";
+            return refused(step.verb(), format!("`{}` has no machine on the other side", step.verb()), expected);
+        }
+        Ok(())
+    }
+
     /// Checks that the machines a step needs are on.
     fn check_machines(&self, step: &Step, meant: &[&Machine]) -> Result<(), Refusal> {
         let refused = |option, message: String, expected| Err(Refusal { option, message, expected });
@@ -284,6 +331,10 @@ impl Members {
         if step.action.needs_all_members(meant)
             && let Some(off) = members.clone().find(|member| self.is_off(member))
         {
+            if self.paused.contains(&off.name) {
+                let message = format!("cluster member `{}` is paused at this step", off.name);
+                return refused(step.verb(), message, "this step after the `node: pause` step");
+            }
             let message = format!("cluster member `{}` is powered off at this step", off.name);
             return refused(step.verb(), message, "an earlier `node: on` or `k3s: leave` step for that node");
         }

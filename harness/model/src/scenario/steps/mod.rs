@@ -7,10 +7,13 @@
 //! ARCHITECTURE.md says how to add a verb.
 
 mod action;
+mod check_faults;
 mod delete_target;
+mod fault;
 mod kustomization;
 mod manifests;
 mod members;
+mod probe;
 mod read;
 mod saved_targets;
 mod slow;
@@ -26,13 +29,15 @@ pub use action::{
     ProgramOptions, Removal, RunStep, STAYS_READY, WaitTarget, standard_path,
 };
 pub use delete_target::resembles_built_in_kind;
+pub use fault::{Direction, DiskAction, Fault, FrameKind, SwitchAction};
 pub use kustomization::Kustomization;
 pub use manifests::{MANIFEST_MAX_BYTES, Manifest, ManifestError, ManifestSource};
 pub use members::{Machine, Members, Refusal, starts_etcd};
+pub use probe::Probe;
 pub use slow::Slow;
 pub use step_files::STEPS_MAX;
 pub(super) use step_files::{check, load};
-pub use syntax::{StepText, StringOrList};
+pub use syntax::{NodeArgument, StepText, StringOrList};
 pub(crate) use verbs::Scope;
 pub use verbs::has_one_record;
 
@@ -40,6 +45,8 @@ use crate::scenario::Wait;
 use verbs::{VERBS, Verb};
 
 const DURING_MAX: usize = 32;
+/// How many faults and probes can be nested.
+const DEPTH_MAX: usize = 4;
 
 /// A validated step, ready to run.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -77,6 +84,16 @@ impl Step {
         Box::new(std::iter::once(self).chain(self.during.iter().flat_map(Self::with_inner)))
     }
 
+    /// The key under which its nodes are written.
+    fn nodes_option(&self) -> &'static str {
+        if self.text.partition.is_some() { "partition" } else { "on" }
+    }
+
+    /// How many levels of `during` it has.
+    fn depth(&self) -> usize {
+        self.during.iter().map(|inner| 1 + inner.depth()).max().unwrap_or(0)
+    }
+
     /// Marks the step to also run after a failure, if `always` is set.
     fn always(mut self, always: bool) -> Self {
         self.always |= always;
@@ -105,7 +122,11 @@ impl TryFrom<StepText> for Step {
         let action = Action::read(&text)?;
         debug_assert_eq!(action.verb(), verb.name);
         let during = read_during(verb, &text)?;
-        let on = text.on.as_ref().map_or_else(|| Ok(action.default_nodes()), OnNodes::read)?;
+        let on = match text.partition.as_ref().or(text.on.as_ref()) {
+            _ if action.scope() == Scope::Switches => OnNodes::Named(Vec::new()),
+            Some(nodes) => OnNodes::read(nodes)?,
+            None => action.default_nodes(),
+        };
         saved_targets::check(&action, &on)?;
         Ok(Self {
             name: text.name.clone().unwrap_or_else(|| text.title(verb)),
@@ -125,15 +146,16 @@ fn read_during(verb: &Verb, text: &StepText) -> Result<Vec<Step>, String> {
     if during.is_empty() || during.len() > DURING_MAX {
         return Err(format!("`{}` needs 1 to {DURING_MAX} steps under `during`", verb.name));
     }
-    let during = during.iter().cloned().map(Step::try_from).collect::<Result<Vec<_>, _>>()?;
-    if let Some(inner) = during.iter().find(|step| !step.during.is_empty() || matches!(step.action, Action::Include(_)))
-    {
-        return Err(format!("`{}` is not allowed under `during`", inner.verb()));
+    if during.iter().any(|step| matches!(step.action, Action::Include(_))) {
+        return Err("`include` is not allowed under `during`".to_owned());
+    }
+    if during.iter().any(|step| step.depth() >= DEPTH_MAX) {
+        return Err(format!("`during` is nested too deeply, expected at most {DEPTH_MAX} levels"));
     }
     if during.iter().any(|step| step.always) {
         return Err(format!("`always` is not allowed under `during`; set it on the `{}` step", verb.name));
     }
-    Ok(during)
+    Ok(during.clone())
 }
 
 impl schemars::JsonSchema for Step {

@@ -3,12 +3,13 @@
 use camino::Utf8PathBuf;
 
 use super::action::{
-    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, Object, ObjectWait, ProgramOptions, Removal, RunStep,
-    WaitTarget, standard_path,
+    Action, Condition, ExpectedOutput, Host, K3sAction, K3sStep, NodeAction, Object, ObjectWait, ProgramOptions,
+    Removal, RunStep, WaitTarget, standard_path,
 };
+use super::fault::{Fault, positive};
+use super::probe::Probe;
 use super::saved_targets::saved;
-use super::slow::{Slow, number_and_unit};
-use super::syntax::{StepText, StringOrList};
+use super::syntax::{NodeArgument, StepText, StringOrList};
 use crate::scenario::{Wait, is_name};
 
 const SCRIPT_MAX_BYTES: usize = 64 * 1024;
@@ -57,42 +58,30 @@ impl Action {
         if let Some(tarballs) = &text.images {
             return paths("images", tarballs).map(Self::Images);
         }
-        if let Some(action) = text.node {
-            return Ok(Self::Node(action));
+        if let Some(fault) = Fault::read(text)? {
+            return Ok(Self::Fault(fault));
         }
-        if let Some(nics) = &text.unplug {
-            return if nics.0.is_empty() {
-                Err("`unplug` requires at least one NIC, such as eth1".to_owned())
-            } else {
-                Ok(Self::Unplug(nics.0.clone()))
-            };
+        if let Some(argument) = text.node {
+            return node(argument, text.during.is_some());
         }
-        if let Some(nics) = &text.slow {
-            return Slow::read(nics, text).map(Self::Slow);
+        if let Some(script) = &text.probe {
+            return probe(script, text).map(Self::Probe);
         }
         text.include.clone().map(Self::Include).ok_or_else(|| "the step has no verb".to_owned())
     }
 }
 
-impl Slow {
-    fn read(nics: &StringOrList, text: &StepText) -> Result<Self, String> {
-        let (delay, loss, rate) = (text.delay.map(Wait::get), text.loss.clone(), text.rate.clone());
-        if nics.0.is_empty() || (delay.is_none() && loss.is_none() && rate.is_none()) {
-            return Err("`slow` requires a NIC and at least one of `delay`, `loss` and `rate`".to_owned());
+fn node(argument: NodeArgument, has_during: bool) -> Result<Action, String> {
+    match (argument, has_during) {
+        (NodeArgument::Reboot, false) => Ok(Action::Node(NodeAction::Reboot)),
+        (NodeArgument::Off, false) => Ok(Action::Node(NodeAction::Off)),
+        (NodeArgument::On, false) => Ok(Action::Node(NodeAction::On)),
+        (NodeArgument::Off, true) => Ok(Action::Fault(Fault::PowerCut)),
+        (NodeArgument::Pause, true) => Ok(Action::Fault(Fault::Pause)),
+        (NodeArgument::Pause, false) => Err("`node: pause` requires `during`".to_owned()),
+        (NodeArgument::Reboot | NodeArgument::On, true) => {
+            Err("`during` can only be used with `node: off` and `node: pause`".to_owned())
         }
-        let percent = |text: &String| text.strip_suffix('%').and_then(|number| number.parse::<f64>().ok());
-        if let Some(loss) =
-            loss.as_ref().filter(|text| percent(text).is_none_or(|share| !(0.0..=100.0).contains(&share)))
-        {
-            return Err(format!("invalid loss `{loss}`, expected a percentage such as 5%"));
-        }
-        let is_rate = |text: &String| {
-            number_and_unit(text).is_some_and(|(number, _)| number.parse::<u32>().is_ok_and(|number| number > 0))
-        };
-        if let Some(rate) = rate.as_ref().filter(|text| !is_rate(text)) {
-            return Err(format!("invalid rate `{rate}`, expected a rate such as 512kbit, 10mbit or 1gbit"));
-        }
-        Ok(Self { nics: nics.0.clone(), delay, loss, rate })
     }
 }
 
@@ -272,6 +261,16 @@ fn run(text: &str, step: &StepText) -> Result<RunStep, String> {
     })
 }
 
+fn probe(text: &str, step: &StepText) -> Result<Probe, String> {
+    Ok(Probe {
+        script: script("probe", text)?,
+        outage_max: step.outage_max.map(Wait::get),
+        every: positive("every", step.every)?,
+        timeout: positive("timeout", step.timeout)?,
+        program_options: program_options(step)?,
+    })
+}
+
 fn host(command: &str, step: &StepText) -> Result<Host, String> {
     let command = script("host", command)?;
     Ok(Host { command, expect: expected(step)?, junit: step.junit.clone(), program_options: program_options(step)? })
@@ -370,13 +369,18 @@ fn k3s(action: K3sAction, text: &StepText) -> Result<K3sStep, String> {
             action.as_str()
         ));
     }
+    let from = match text.from.as_ref().map(|from| from.0.as_slice()) {
+        Some([snapshot]) => Some(snapshot.clone()),
+        Some(several) => return Err(format!("`from` requires one snapshot, found {}", several.len())),
+        None => None,
+    };
     Ok(K3sStep {
         action,
         refusal,
         config: text.config.clone().unwrap_or_default(),
         to: text.to.clone(),
         images: Vec::new(),
-        from: text.from.clone(),
+        from,
         save_as: text.save_as.clone(),
         token,
     })

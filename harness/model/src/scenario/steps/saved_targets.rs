@@ -61,8 +61,8 @@ impl Step {
 
     /// All variables that earlier steps must save for this one. Scripts are not inspected.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
-        let beside = [&self.text.from, &self.text.token].into_iter();
-        beside.filter_map(|text| text.as_deref()?.strip_prefix('$')).chain(self.variable())
+        let beside = self.text.from.iter().flat_map(|from| &from.0).chain(&self.text.token);
+        beside.filter_map(|text| text.strip_prefix('$')).chain(self.variable())
     }
 
     /// Substitutes the saved value for [`Step::variable`], and validates the step like one whose nodes are known before

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use super::syntax::{StepText, StringOrList};
+use crate::scenario::Wait;
+
 /// Impairments for a set of links.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Slow {
@@ -9,6 +12,8 @@ pub struct Slow {
     pub nics: Vec<String>,
     /// The delay added to each packet.
     pub delay: Option<Duration>,
+    /// By how much the delay varies, up and down.
+    pub jitter: Option<Duration>,
     /// The packet loss: `5%`.
     pub loss: Option<String>,
     /// The rate limit: `10mbit`.
@@ -16,7 +21,7 @@ pub struct Slow {
 }
 
 /// Splits a tc(8) rate such as `10mbit` into its number and the size of its unit in bits.
-pub(super) fn number_and_unit(rate: &str) -> Option<(&str, f64)> {
+fn number_and_unit(rate: &str) -> Option<(&str, f64)> {
     let units = [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)];
     units.into_iter().find_map(|(unit, bits)| Some((rate.strip_suffix(unit)?, bits)))
 }
@@ -27,13 +32,38 @@ fn bits_per_s(rate: &str) -> Option<u64> {
 }
 
 impl Slow {
+    pub(super) fn read(nics: &StringOrList, text: &StepText) -> Result<Self, String> {
+        let (delay, loss, rate) = (text.delay.map(Wait::get), text.loss.clone(), text.rate.clone());
+        if nics.0.is_empty() || (delay.is_none() && loss.is_none() && rate.is_none()) {
+            return Err("`slow` requires a NIC and at least one of `delay`, `loss` and `rate`".to_owned());
+        }
+        let percent = |text: &String| text.strip_suffix('%').and_then(|number| number.parse::<f64>().ok());
+        if let Some(loss) =
+            loss.as_ref().filter(|text| percent(text).is_none_or(|share| !(0.0..=100.0).contains(&share)))
+        {
+            return Err(format!("invalid loss `{loss}`, expected a percentage such as 5%"));
+        }
+        let is_rate = |text: &String| {
+            number_and_unit(text).is_some_and(|(number, _)| number.parse::<u32>().is_ok_and(|number| number > 0))
+        };
+        if let Some(rate) = rate.as_ref().filter(|text| !is_rate(text)) {
+            return Err(format!("invalid rate `{rate}`, expected a rate such as 512kbit, 10mbit or 1gbit"));
+        }
+        let jitter = text.jitter.map(Wait::get);
+        if jitter > delay {
+            return Err("`jitter` requires a `delay` that is at least as long".to_owned());
+        }
+        Ok(Self { nics: nics.0.clone(), delay, jitter, loss, rate })
+    }
+
     /// The queueing discipline for these links, as arguments of tc(8).
     #[must_use]
     pub fn netem(&self) -> String {
         let delay = self.delay.map(|delay| format!(" delay {}us", delay.as_micros()));
+        let jitter = self.jitter.map(|jitter| format!(" {}us", jitter.as_micros()));
         let loss = self.loss.as_ref().map(|loss| format!(" loss {loss}"));
         let rate = self.rate.as_ref().map(|rate| format!(" rate {rate}"));
-        let options = [delay, loss, rate].into_iter().flatten().collect::<String>();
+        let options = [delay, jitter, loss, rate].into_iter().flatten().collect::<String>();
         format!("netem{options} limit {}", self.queue_packets())
     }
 

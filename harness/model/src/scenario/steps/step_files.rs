@@ -7,10 +7,10 @@ use support::text::yaml::{self, Segment, YamlError};
 
 use super::Step;
 use super::action::{Action, K3sAction, Removal, STAYS_READY, WaitTarget};
-use super::delete_target;
 use super::manifests::{self, bytes_of};
 use super::members::{CLUSTER_INIT, Members, Refusal};
-use crate::scenario::check::{Document, one_of};
+use super::{check_faults, delete_target};
+use crate::scenario::check::Document;
 use crate::scenario::k3s::K3sFlags;
 use crate::scenario::k3s_support::{StepSettings, is_read_by_k3s};
 use crate::scenario::{Datastore, NodeFile, Profile, Role, Scenario, file_below, k3s, node_files};
@@ -60,8 +60,8 @@ struct StateAfterSteps {
     runs_program: bool,
     /// The names of the variables that they save.
     saved: Vec<String>,
-    /// The names of the NICs that every node has.
-    nics: Vec<String>,
+    /// How every node is wired.
+    profile: Profile,
 }
 
 impl Origin<'_> {
@@ -95,9 +95,12 @@ fn check_steps(steps: &[Step], field: &str, scenario: &Scenario, doc: Document<'
 
 fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
     let at = |field: &str| [place, &[field.into()]].concat();
-    if let Some(name) = step.on.unknown_node(&scenario.nodes) {
+    let peers = if let Action::Fault(fault) = &step.action { fault.peers() } else { None };
+    let mut lists = std::iter::once((step.nodes_option(), &step.on)).chain(peers);
+    if let Some((option, name)) = lists.find_map(|(option, nodes)| Some((option, nodes.unknown_node(&scenario.nodes)?)))
+    {
         let names: Vec<&str> = scenario.nodes.iter().map(|node| node.name.as_str()).collect();
-        let error = doc.at(&at("on"), format!("unknown node `{name}`")).did_you_mean(name, names.iter().copied());
+        let error = doc.at(&at(option), format!("unknown node `{name}`")).did_you_mean(name, names.iter().copied());
         return Err(error.expected(format!("`all`, `servers`, `agents`, `helpers`, or names: {}", names.join(", "))));
     }
     match &step.action {
@@ -118,7 +121,7 @@ fn check_step(step: &Step, place: &[Segment], scenario: &Scenario, doc: Document
             Some(_) => k3s::check_refused(&k3s.config, place, doc)?,
         },
         Action::Wait(_) | Action::Run(_) | Action::Apply(_) | Action::Delete(_) | Action::Host(_) => {}
-        Action::Images(_) | Action::Node(_) | Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => {}
+        Action::Images(_) | Action::Node(_) | Action::Fault(_) | Action::Probe(_) | Action::Include(_) => {}
     }
     for (index, inner) in step.during.iter().enumerate() {
         check_step(inner, &[place, &["during".into(), index.into()]].concat(), scenario, doc)?;
@@ -141,7 +144,7 @@ pub(crate) fn load(
         applied: Vec::new(),
         runs_program: false,
         saved: Vec::new(),
-        nics: profile.nics.iter().map(|nic| nic.name.clone()).collect(),
+        profile: profile.clone(),
     };
     scenario.before_k3s = load_list("before_k3s", scenario, &mut so_far, origin)?;
     so_far.members = Members::formed(scenario);
@@ -258,6 +261,7 @@ fn read(
     check_use(&step, so_far, doc, place)?;
     so_far.saved.extend(step.text().save_as.clone());
     let roles = so_far.members.roles(&step);
+    let targets: Vec<String> = so_far.members.targets(&step).into_iter().map(str::to_owned).collect();
     so_far.members.apply_step(&step);
     step.folder = origin.folder.unwrap_or(Utf8Path::new("")).to_owned();
     match &mut step.action {
@@ -305,16 +309,17 @@ fn read(
             }
         }
         Action::Wait(_) | Action::Run(_) | Action::Delete(Removal::Object(_)) | Action::Host(_) => {}
-        Action::Node(_) | Action::Unplug(_) | Action::Slow(_) | Action::Include(_) => {}
+        Action::Node(_) | Action::Fault(_) | Action::Probe(_) | Action::Include(_) => {}
     }
     so_far.runs_program |= step.action.may_write_files();
     for (index, inner) in step.during.iter_mut().enumerate() {
         *inner = read(inner.clone(), so_far, origin, &[place, &["during".into(), index.into()]].concat())?;
     }
+    so_far.members.end_step(&step, &targets);
     Ok(step)
 }
 
-/// Rejects a step that uses an unsaved variable or an unknown NIC: it would fail mid-run, perhaps with k3s down. Also
+/// Rejects a step that uses an unsaved variable or a name that the profile lacks: it would fail mid-run, perhaps with k3s down. Also
 /// rejects a step that would always pass.
 fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
     let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
@@ -322,10 +327,8 @@ fn check_use(step: &Step, so_far: &StateAfterSteps, doc: Document<'_>, place: &[
         let error = doc.at(place, format!("no earlier step saves ${name}"));
         return Err(error.expected(format!("an earlier step with `save_as: {name}`")));
     }
-    if let Some(nic) = step.action.nics().iter().find(|nic| !so_far.nics.contains(nic)) {
-        let nics: Vec<&str> = so_far.nics.iter().map(String::as_str).collect();
-        let error = at(step.verb(), format!("the profile has no NIC `{nic}`"));
-        return Err(error.did_you_mean(nic, nics.iter().copied()).expected(one_of(&nics)));
+    if let Action::Fault(fault) = &step.action {
+        check_faults::check(fault, &so_far.profile, doc, place)?;
     }
     if let Action::Wait(WaitTarget::Object(wait)) = &step.action
         && wait.proves_nothing()

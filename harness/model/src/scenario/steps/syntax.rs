@@ -6,15 +6,17 @@ use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::action::{ExpectedOutput, K3sAction, NodeAction};
+use super::Step;
+use super::action::{ExpectedOutput, K3sAction};
+use super::fault::{Direction, DiskAction, FrameKind, SwitchAction};
 use super::verbs::{VERBS, Verb};
-use crate::scenario::{K3sConfig, NodeFile, Wait};
+use crate::scenario::{ClockOffset, K3sConfig, NodeFile, Share, Wait};
 
 /// Maximum length of the title generated for an unnamed step.
 const TITLE_CHARS: usize = 80;
 
 /// A step as written: one of the verbs, and options.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct StepText {
     /// The step's name in output and reports. Defaults to its verb and argument.
@@ -46,22 +48,47 @@ pub struct StepText {
     /// Import tarballs of container images on nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<StringOrList>,
-    /// Reboot a node, or power it off or on.
+    /// Reboot a node, pause it, or power it off or on.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub node: Option<NodeAction>,
+    pub node: Option<NodeArgument>,
     /// Unplug a NIC while the steps under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unplug: Option<StringOrList>,
-    /// Add delay, packet loss or a rate limit to what a node sends on a NIC, while the steps under `during` run.
+    /// Add delay, packet loss or a rate limit to what a node sends on a NIC, or slow its `disk` down, while the steps
+    /// under `during` run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow: Option<StringOrList>,
+    /// Cut these nodes off from the other nodes of the cluster, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<StringOrList>,
+    /// Drop the frames of a NIC or a network, with the carrier still up, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drop: Option<StringOrList>,
+    /// Drop packets of more than this many bytes to and from a node, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
+    /// Cut the power of the switches under `on`, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub switch: Option<SwitchAction>,
+    /// Leave a node only this share of one CPU, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub starve: Option<Share>,
+    /// Set a node's clock forward or back, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clock: Option<ClockOffset>,
+    /// Fill a node's disk, while the steps under `during` run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<DiskAction>,
+    /// Repeat a script on nodes while the steps under `during` run, and report for how long it failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub probe: Option<String>,
     /// Run the steps of another file.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub include: Option<Utf8PathBuf>,
 
     /// The target nodes: names, `all` of the cluster, `servers`, `agents`, `helpers`, or `$NAME` for names that a step
-    /// has saved.
+    /// has saved. For `switch`, the switches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on: Option<StringOrList>,
     /// What to wait for: `Present`, `Absent`, `Ready`, `Available`, `Complete`, another condition's type, or the value
@@ -106,28 +133,76 @@ pub struct StepText {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to: Option<K3sSource>,
     /// The snapshot: its file on the node, or `$NAME` for a saved value. If omitted, the cluster continues with the
-    /// server's current data.
+    /// server's current data. For `partition`, the machines on the other side [default: all].
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub from: Option<String>,
+    pub from: Option<StringOrList>,
     /// The token to join with: `$NAME` for a saved value. If omitted, nodes join with the cluster's token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     /// The link's delay: `100ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay: Option<Wait>,
+    /// By how much the link's delay varies, up and down: `20ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jitter: Option<Wait>,
     /// The link's packet loss: `5%`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loss: Option<String>,
     /// The link's rate limit: `512kbit`, `10mbit`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<String>,
-    /// The steps to run while the NIC is unplugged or the link is slow.
+    /// Pull the cable and plug it in by turns, each for this long: `2s`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<Vec<super::Step>>")]
-    pub during: Option<Vec<StepText>>,
+    pub flap: Option<Wait>,
+    /// Which frames of the nodes are dropped [default: both].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub direction: Option<Direction>,
+    /// Drop only frames of this kind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub only: Option<FrameKind>,
+    /// The machines at the other end of the paths with the smaller MTU. If omitted, all machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peers: Option<StringOrList>,
+    /// How long the switch forwards nothing after its carrier has returned [default: 1s].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forward_delay: Option<Wait>,
+    /// The time added to each sync of the disk: `200ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync_delay: Option<Wait>,
+    /// The most reads and writes of the disk per second.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub iops: Option<u32>,
+    /// A folder on the file system to fill. If omitted, k3s's data folder.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub path: Option<Utf8PathBuf>,
+    /// The longest outage with which the probe passes. If omitted, outages are only reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outage_max: Option<Wait>,
+    /// The time between the starts of the probe's attempts. If omitted, it depends on the guests' speed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub every: Option<Wait>,
+    /// The steps to run while the fault lasts, or beside the probe.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub during: Option<Vec<Step>>,
     /// Whether the step also runs after a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub always: bool,
+}
+
+/// An operation on a node's machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(rename = "NodeAction")]
+pub enum NodeArgument {
+    /// Reboot the machine cleanly, and wait until it and k3s are up again.
+    Reboot,
+    /// Cut the machine's power. With `during`, it is switched on again after those steps.
+    Off,
+    /// Power the machine on, and wait until it and k3s are up.
+    On,
+    /// Stop the machine while the steps under `during` run. It keeps its memory.
+    Pause,
 }
 
 impl Verb {
@@ -180,6 +255,7 @@ impl StepText {
             .and_then(|mut fields| fields.get_mut(verb.name).map(std::mem::take))
         {
             Some(serde_json::Value::String(text)) => text.trim().lines().next().unwrap_or_default().to_owned(),
+            Some(serde_json::Value::Number(number)) => number.to_string(),
             Some(serde_json::Value::Array(items)) => {
                 let names = items.iter().filter_map(|item| item.as_str().or_else(|| item["path"].as_str()));
                 names.collect::<Vec<_>>().join(" ")
@@ -189,9 +265,12 @@ impl StepText {
         let selector = self.selector.as_ref().map_or_else(String::new, |selector| format!(" with {selector}"));
         let namespace = self.namespace.as_ref().map_or_else(String::new, |namespace| format!(" in {namespace}"));
         let condition = self.condition.as_ref().map_or_else(String::new, |condition| format!(" for {condition}"));
-        // Nodes selected by a variable are not in the plan, so the title names the variable.
-        let on = self.on.iter().flat_map(|on| &on.0).find(|on| on.starts_with('$'));
-        let on = on.map_or_else(String::new, |on| format!(" on {on}"));
+        // Switches, and nodes selected by a variable, are not among the step's nodes in the plan, so the title names them.
+        let on = match self.on.as_ref().map(|on| on.0.join(" ")) {
+            Some(switches) if self.switch.is_some() => format!(" {switches}"),
+            Some(variable) if variable.starts_with('$') => format!(" on {variable}"),
+            _ => String::new(),
+        };
         let title = format!("{} {about}{selector}{namespace}{condition}{on}", verb.name);
         match title.char_indices().nth(TITLE_CHARS) {
             Some((end, _)) => format!("{}…", title[..end].trim_end()),

@@ -150,7 +150,7 @@ fn invalid_steps_are_rejected_with_their_location() {
 #[test]
 fn slow_links_translate_to_tc_arguments() {
     let text = "- {slow: eth1, delay: 100ms, loss: 0.5%, rate: 10mbit, on: all, during: [{run: a}]}";
-    let Action::Slow(slow) = &steps(text).unwrap()[0].action else { panic!("another action") };
+    let Action::Fault(Fault::Slow(slow)) = &steps(text).unwrap()[0].action else { panic!("another action") };
     assert_eq!(slow.netem(), "netem delay 100000us loss 0.5% rate 10mbit limit 250");
     let queue = |rate: Option<&str>| Slow { rate: rate.map(str::to_owned), ..slow.clone() }.netem();
     assert!(queue(None).ends_with(" limit 100000"));

@@ -8,8 +8,9 @@ use camino::{Utf8Path, Utf8PathBuf};
 use k3s::K3sSource;
 use support::text::millis;
 
-use super::action::Action::{self, Apply, Delete, Files, Host, Images, Include, K3s, Node, Run, Slow, Unplug, Wait};
+use super::action::Action::{self, Apply, Delete, Fault, Files, Host, Images, Include, K3s, Node, Probe, Run, Wait};
 use super::action::{K3sAction, K3sStep, NodeAction, Object, ObjectWait, OnNodes, ProgramOptions, Removal, WaitTarget};
+use super::fault::Fault::{PowerCut, SwitchOff};
 use super::members::Machine;
 use crate::scenario::Role;
 
@@ -37,10 +38,21 @@ pub(super) const VERBS: &[Verb] = &[
         options: "on config to from save_as token expect name always within" },
     Verb { name: "files", one_record: false, required: &[], options: "on name always within" },
     Verb { name: "images", one_record: false, required: &[], options: "on name always within" },
-    Verb { name: "node", one_record: false, required: &["on"], options: "on name always within" },
-    Verb { name: "unplug", one_record: true, required: &["on", "during"], options: "on during name always" },
+    Verb { name: "node", one_record: false, required: &["on"], options: "on during name always within" },
+    Verb { name: "unplug", one_record: true, required: &["on", "during"], options: "on flap during name always" },
     Verb { name: "slow", one_record: true, required: &["on", "during"],
-        options: "on delay loss rate during name always" },
+        options: "on delay jitter loss rate sync_delay iops during name always" },
+    Verb { name: "partition", one_record: true, required: &["during"], options: "from direction during name always" },
+    Verb { name: "drop", one_record: true, required: &["on", "during"],
+        options: "on direction only during name always" },
+    Verb { name: "mtu", one_record: true, required: &["on", "during"], options: "on peers during name always" },
+    Verb { name: "switch", one_record: true, required: &["on", "during"],
+        options: "on forward_delay during name always" },
+    Verb { name: "starve", one_record: true, required: &["on", "during"], options: "on during name always" },
+    Verb { name: "clock", one_record: true, required: &["on", "during"], options: "on during name always" },
+    Verb { name: "disk", one_record: true, required: &["on", "during"], options: "on path during name always" },
+    Verb { name: "probe", one_record: true, required: &["during"],
+        options: "on outage_max every timeout environment during name always" },
     Verb { name: "include", one_record: false, required: &[], options: "always" },
 ];
 
@@ -56,6 +68,7 @@ pub fn has_one_record(key: &str) -> bool {
 pub(crate) enum Scope {
     Host,
     Cluster,
+    Switches,
     Nodes,
 }
 
@@ -72,8 +85,8 @@ impl Action {
             Files(_) => "files",
             Images(_) => "images",
             Node(_) => "node",
-            Unplug(_) => "unplug",
-            Slow(_) => "slow",
+            Fault(fault) => fault.verb(),
+            Probe(_) => "probe",
             Include(_) => "include",
         }
     }
@@ -81,8 +94,9 @@ impl Action {
     pub(crate) fn scope(&self) -> Scope {
         match self {
             Host(_) => Scope::Host,
+            Fault(SwitchOff { .. }) => Scope::Switches,
             Wait(_) | Apply(_) | Delete(_) => Scope::Cluster,
-            Run(_) | K3s(_) | Files(_) | Images(_) | Node(_) | Unplug(_) | Slow(_) | Include(_) => Scope::Nodes,
+            Run(_) | K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => Scope::Nodes,
         }
     }
 
@@ -91,7 +105,7 @@ impl Action {
         match self {
             K3s(k3s) if k3s.needs_etcd() => OnNodes::FirstServer,
             Host(_) | K3s(_) | Files(_) | Images(_) => OnNodes::All,
-            Wait(_) | Run(_) | Apply(_) | Delete(_) | Node(_) | Unplug(_) | Slow(_) | Include(_) => {
+            Wait(_) | Run(_) | Apply(_) | Delete(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => {
                 OnNodes::FirstServer
             }
         }
@@ -111,9 +125,9 @@ impl Action {
             K3s(k3s) if k3s.action == K3sAction::Snapshot => 2 * MINUTE,
             // The images of the new release are copied to all nodes at once, and imported there.
             K3s(k3s) if k3s.action == K3sAction::Upgrade => 5 * MINUTE + restarts,
-            K3s(_) | Node(_) => restarts,
-            // Changing a link takes no time, and the steps under `during` have their own deadlines.
-            Unplug(_) | Slow(_) | Include(_) => 0,
+            K3s(_) | Node(_) | Fault(PowerCut) => restarts,
+            // The steps under `during` have their own deadlines, and so has each stage of a fault.
+            Fault(_) | Probe(_) | Include(_) => 0,
         }
     }
 
@@ -123,7 +137,7 @@ impl Action {
             Wait(target) => u64::from(*target == WaitTarget::Cluster),
             K3s(k3s) if matches!(k3s.action, K3sAction::Join | K3sAction::Rejoin) => nodes.max(1),
             Run(_) | Apply(_) | Delete(_) | Host(_) | K3s(_) | Files(_) | Images(_) => 0,
-            Node(_) | Unplug(_) | Slow(_) | Include(_) => 0,
+            Node(_) | Fault(_) | Probe(_) | Include(_) => 0,
         }
     }
 
@@ -131,7 +145,8 @@ impl Action {
     #[must_use]
     pub fn disturbs(&self) -> bool {
         match self {
-            K3s(_) | Node(_) | Unplug(_) | Slow(_) => true,
+            K3s(_) | Node(_) | Fault(_) => true,
+            Probe(_) => false,
             Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) | Images(_) | Include(_) => false,
         }
     }
@@ -142,14 +157,14 @@ impl Action {
         match self {
             Host(_) => true,
             Wait(_) | Run(_) | Apply(_) | Delete(_) | K3s(_) | Files(_) | Images(_) => false,
-            Node(_) | Unplug(_) | Slow(_) | Include(_) => false,
+            Node(_) | Fault(_) | Probe(_) | Include(_) => false,
         }
     }
 
     pub(super) fn is_allowed_before_k3s(&self) -> bool {
         match self {
             Run(_) | Files(_) | Host(_) => true,
-            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Node(_) | Unplug(_) | Slow(_) | Include(_) => false,
+            Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => false,
         }
     }
 
@@ -157,8 +172,8 @@ impl Action {
     pub(super) fn needs_cluster(&self, targets_member: bool) -> bool {
         match self {
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Images(_) => true,
-            Node(NodeAction::Reboot | NodeAction::On) => targets_member,
-            Run(_) | Host(_) | Files(_) | Node(NodeAction::Off) | Unplug(_) | Slow(_) | Include(_) => false,
+            Node(NodeAction::Reboot | NodeAction::On) | Fault(PowerCut) => targets_member,
+            Run(_) | Host(_) | Files(_) | Node(NodeAction::Off) | Fault(_) | Probe(_) | Include(_) => false,
         }
     }
 
@@ -167,18 +182,19 @@ impl Action {
         match self {
             K3s(_) | Images(_) => true,
             Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) => false,
-            Node(_) | Unplug(_) | Slow(_) | Include(_) => false,
+            Node(_) | Fault(_) | Probe(_) | Include(_) => false,
         }
     }
 
     /// Whether its targets must be powered on.
     pub(super) fn needs_machines(&self) -> bool {
         match self {
-            Run(_) | Files(_) | Images(_) | Slow(_) | Node(NodeAction::Reboot) => true,
+            Run(_) | Files(_) | Images(_) | Probe(_) | Node(NodeAction::Reboot) => true,
+            Fault(fault) => fault.needs_machines(),
             // A node that is off can leave the cluster.
             K3s(k3s) => k3s.action != K3sAction::Leave,
             Node(NodeAction::Off | NodeAction::On) => false,
-            Wait(_) | Apply(_) | Delete(_) | Host(_) | Unplug(_) | Include(_) => false,
+            Wait(_) | Apply(_) | Delete(_) | Host(_) | Include(_) => false,
         }
     }
 
@@ -190,7 +206,7 @@ impl Action {
             // continues without the machines that are off.
             K3s(k3s) => k3s.action == K3sAction::Restore && k3s.from.is_some() && targets.iter().any(|one| one.is_in),
             Run(_) | Apply(_) | Delete(_) | Host(_) | Files(_) | Images(_) => false,
-            Node(_) | Unplug(_) | Slow(_) | Include(_) => false,
+            Node(_) | Fault(_) | Probe(_) | Include(_) => false,
         }
     }
 
@@ -203,7 +219,7 @@ impl Action {
             K3s(k3s) if k3s.refusal.is_some() && matches!(k3s.action, K3sAction::Restart | K3sAction::Start) => false,
             // Nodes join through a server, and only the API shows whether an agent is up.
             K3s(k3s) => k3s.action == K3sAction::Join || targets.iter().any(|one| one.role == Role::Agent),
-            Run(_) | Host(_) | Files(_) | Images(_) | Node(_) | Unplug(_) | Slow(_) | Include(_) => false,
+            Run(_) | Host(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => false,
         }
     }
 
@@ -213,8 +229,9 @@ impl Action {
         match self {
             Run(run) => Some((&run.script, &run.program_options)),
             Host(host) => Some((&host.command, &host.program_options)),
+            Probe(probe) => Some((&probe.script, &probe.program_options)),
             Wait(_) | Apply(_) | Delete(_) | K3s(_) | Files(_) | Images(_) => None,
-            Node(_) | Unplug(_) | Slow(_) | Include(_) => None,
+            Node(_) | Fault(_) | Include(_) => None,
         }
     }
 
@@ -223,7 +240,7 @@ impl Action {
         match self {
             Apply(paths) | Delete(Removal::Manifests(paths)) => paths,
             Wait(_) | Run(_) | Delete(Removal::Object(_)) | Host(_) | K3s(_) | Files(_) | Images(_) => &[],
-            Node(_) | Unplug(_) | Slow(_) | Include(_) => &[],
+            Node(_) | Fault(_) | Probe(_) | Include(_) => &[],
         }
     }
 
@@ -235,18 +252,7 @@ impl Action {
             Images(tarballs) => tarballs.iter().map(Utf8PathBuf::as_path).collect(),
             K3s(K3sStep { to: Some(K3sSource::File(binary)), .. }) => vec![binary],
             Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | K3s(_) => Vec::new(),
-            Node(_) | Unplug(_) | Slow(_) | Include(_) => Vec::new(),
-        }
-    }
-
-    /// The target NICs, by their guest names.
-    #[must_use]
-    pub fn nics(&self) -> &[String] {
-        match self {
-            Unplug(nics) => nics,
-            Slow(slow) => &slow.nics,
-            Wait(_) | Run(_) | Apply(_) | Delete(_) | Host(_) | K3s(_) | Files(_) | Images(_) => &[],
-            Node(_) | Include(_) => &[],
+            Node(_) | Fault(_) | Probe(_) | Include(_) => Vec::new(),
         }
     }
 
@@ -255,7 +261,7 @@ impl Action {
         match self {
             Wait(WaitTarget::Object(ObjectWait { object, .. })) | Delete(Removal::Object(object)) => Some(object),
             Wait(WaitTarget::Cluster) | Delete(Removal::Manifests(_)) | Run(_) | Apply(_) | Host(_) => None,
-            K3s(_) | Files(_) | Images(_) | Node(_) | Unplug(_) | Slow(_) | Include(_) => None,
+            K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => None,
         }
     }
 
@@ -263,7 +269,7 @@ impl Action {
         match self {
             Wait(WaitTarget::Object(ObjectWait { object, .. })) | Delete(Removal::Object(object)) => Some(object),
             Wait(WaitTarget::Cluster) | Delete(Removal::Manifests(_)) | Run(_) | Apply(_) | Host(_) => None,
-            K3s(_) | Files(_) | Images(_) | Node(_) | Unplug(_) | Slow(_) | Include(_) => None,
+            K3s(_) | Files(_) | Images(_) | Node(_) | Fault(_) | Probe(_) | Include(_) => None,
         }
     }
 }

@@ -1,0 +1,41 @@
+//! Checks the NICs, networks and switches that a fault names against the profile.
+
+use support::text::yaml::{Segment, YamlError};
+
+use super::fault::{Fault, FrameKind};
+use crate::scenario::check::{Document, one_of};
+use crate::scenario::{BondMode, Profile};
+
+/// Checks the fault of the step at `place`.
+pub(super) fn check(fault: &Fault, profile: &Profile, doc: Document<'_>, place: &[Segment]) -> Result<(), YamlError> {
+    let at = |field: &str, message: String| doc.at(&[place, &[field.into()]].concat(), message);
+    let known = |field: &str, what: &str, names: &[String], known: Vec<&str>| {
+        let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) else { return Ok(()) };
+        let error = at(field, format!("the profile has no {what} `{name}`"));
+        Err(error.did_you_mean(name, known.iter().copied()).expected(one_of(&known)))
+    };
+    let nics = profile.nics.iter().map(|nic| nic.name.as_str());
+    match fault {
+        Fault::Slow(slow) if slow.nics == ["disk"] && !nics.clone().any(|nic| nic == "disk") => {
+            Err(at("slow", "`slow: disk` has an option for NICs".to_owned()).expected("`sync_delay` or `iops`"))
+        }
+        Fault::Slow(slow) => known("slow", "NIC", &slow.nics, nics.collect()),
+        Fault::Unplug { nics: names, .. } => known("unplug", "NIC", names, nics.collect()),
+        Fault::Drop { links, only: None, .. } => {
+            let networks = profile.networks.iter().map(|network| network.name.as_str());
+            known("drop", "NIC or network", links, nics.chain(networks).collect())
+        }
+        Fault::Drop { links, only: Some(FrameKind::Lacp), .. } => {
+            let Some(bond) = profile.bond.as_ref().filter(|bond| bond.mode == BondMode::Lacp) else {
+                let error = at("only", "the nodes of this profile send no LACP frames".to_owned());
+                return Err(error.expected("a profile whose bond has `mode: 802.3ad`"));
+            };
+            known("drop", "bond member", links, bond.members.iter().map(String::as_str).collect())
+        }
+        Fault::SwitchOff { switches, .. } => {
+            known("on", "switch", switches, profile.switches.iter().map(String::as_str).collect())
+        }
+        Fault::Partition { .. } | Fault::Mtu { .. } | Fault::Starve(_) | Fault::Pause | Fault::PowerCut => Ok(()),
+        Fault::ClockJump(_) | Fault::SlowDisk { .. } | Fault::FullDisk(_) => Ok(()),
+    }
+}

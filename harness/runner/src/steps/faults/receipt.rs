@@ -1,0 +1,179 @@
+//! Takes a fault through its four stages, and records each: applied, observed, lifted, observed to be gone.
+
+use std::time::Duration;
+
+use record::event::EventKind;
+use record::exit::Blame;
+use record::failure::Failure;
+use record::fault::{FaultRecord, FaultStage};
+use tokio::time::Instant;
+
+use crate::context::{Limits, PhaseResult};
+use crate::steps::{CurrentStep, lock, part};
+
+/// How long each stage may take on hardware, unless the fault needs longer.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The result of a measurement, with the figures that support it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::steps) enum Measured {
+    Yes(String),
+    No(String),
+    /// Why nothing could be measured, such as a machine that is off.
+    Unknown(String),
+}
+
+/// A kind of fault. Each method may be cancelled, and must bound its own waits: a measurement that takes too long is
+/// [`Measured::No`] or [`Measured::Unknown`].
+pub(in crate::steps) trait Injection {
+    /// What applying it waits for: `eth1 on server-1 to be unplugged`.
+    fn until_applied(&self) -> String;
+    /// What lifting it waits for.
+    fn until_lifted(&self) -> String;
+    /// Puts the fault in place, and says what was done.
+    async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure>;
+    /// Runs beside the steps under `during`, and is cancelled when they end. It returns only to fail the step.
+    async fn maintain(&mut self, _step: &CurrentStep<'_>) -> Failure {
+        std::future::pending().await
+    }
+    /// Measures whether the fault has had an effect since it was applied.
+    async fn effect(&mut self, step: &CurrentStep<'_>) -> Measured;
+    /// Removes the fault, and says what was done. It is also called if `apply` has failed or was cancelled.
+    async fn lift(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure>;
+    /// Measures whether the effect has ended.
+    async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured;
+    /// How much longer than other faults it may take to apply or to lift.
+    fn extra_time(&self, _step: &CurrentStep<'_>) -> Duration {
+        Duration::ZERO
+    }
+}
+
+/// When a fault was in place.
+#[derive(Debug, Clone)]
+pub(in crate::steps) struct FaultPeriod {
+    /// The name of its step.
+    pub(in crate::steps) name: String,
+    /// When the harness began to apply it.
+    pub(in crate::steps) from: Instant,
+    /// When its step ended; `None` until then.
+    pub(in crate::steps) until: Option<Instant>,
+}
+
+/// Applies a fault, runs the steps under `during`, and lifts the fault, even after a failure.
+///
+/// # Errors
+/// The first failure. A fault without an effect is one: the steps under `during` have then tested nothing.
+pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Injection) -> Result<(), Failure> {
+    let period = {
+        let mut periods = lock(&step.steps.fault_periods);
+        periods.push(FaultPeriod { name: step.plan.step.name.clone(), from: Instant::now(), until: None });
+        periods.len() - 1
+    };
+    let applied = Box::pin(apply(step, &mut fault)).await;
+    let progress = if applied.is_ok() { Progress::Applied } else { Progress::NotApplied };
+    let ended = match applied {
+        Ok(()) => tokio::select! {
+            ended = Box::pin(step.execute_inner()) => ended,
+            failure = Box::pin(fault.maintain(step)) => Err(failure),
+        },
+        failed => failed,
+    };
+    let progress = if ended.is_ok() { Progress::Passed } else { progress };
+    let lifted = Box::pin(lift(&step.for_revert(), &mut fault, progress)).await;
+    lock(&step.steps.fault_periods)[period].until = Some(Instant::now());
+    ended.and(lifted)
+}
+
+/// How far a step has come when its fault is lifted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    NotApplied,
+    Applied,
+    /// The steps under `during` have passed.
+    Passed,
+}
+
+async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(), Failure> {
+    let (waits_for, deadline) = (fault.until_applied(), step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
+    let work = async {
+        let done = fault.apply(step).await?;
+        note(step, FaultStage::Applied, &done);
+        Ok(PhaseResult::new((), done))
+    };
+    let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
+    step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
+}
+
+async fn lift(step: &CurrentStep<'_>, fault: &mut impl Injection, progress: Progress) -> Result<(), Failure> {
+    let (waits_for, deadline) = (fault.until_lifted(), 3 * step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
+    let work = async {
+        if progress == Progress::NotApplied {
+            return Ok(PhaseResult::new((), fault.lift(step).await?));
+        }
+        let effect = fault.effect(step).await;
+        match &effect {
+            Measured::Yes(seen) => note(step, FaultStage::Observed, seen),
+            Measured::No(why) | Measured::Unknown(why) => note(step, FaultStage::NotObserved, why),
+        }
+        let done = fault.lift(step).await?;
+        note(step, FaultStage::Lifted, &done);
+        let recovery = fault.recovery(step).await;
+        match &recovery {
+            Measured::Yes(seen) => note(step, FaultStage::Gone, seen),
+            Measured::No(why) | Measured::Unknown(why) => note(step, FaultStage::NotGone, why),
+        }
+        if progress == Progress::Passed {
+            judge(effect, recovery)?;
+        }
+        Ok(PhaseResult::new((), done))
+    };
+    let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
+    step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
+}
+
+/// Decides whether a step whose inner steps have passed passes too.
+fn judge(effect: Measured, recovery: Measured) -> Result<(), Failure> {
+    match (effect, recovery) {
+        (Measured::No(why), _) => {
+            Err(Failure::new(Blame::Configuration, format!("the fault had no effect: {why}")).hint(
+                "the steps under `during` did not test this fault; make them use what it affects, or let them last longer",
+            ))
+        }
+        (Measured::Unknown(why), _) => {
+            Err(Failure::new(Blame::Configuration, format!("failed to measure the effect of the fault: {why}"))
+                .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`"))
+        }
+        (_, Measured::No(why)) => Err(Failure::product(format!("the fault was lifted, but its effect remains: {why}"))),
+        (Measured::Yes(_), Measured::Yes(_) | Measured::Unknown(_)) => Ok(()),
+    }
+}
+
+fn note(step: &CurrentStep<'_>, stage: FaultStage, detail: &str) {
+    step.steps.cx.sink.emit(EventKind::Fault(FaultRecord {
+        step: Some(step.plan.label()),
+        fault: step.plan.step.name.clone(),
+        nodes: step.plan.nodes.clone(),
+        stage,
+        detail: detail.to_owned(),
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_observed_fault_that_does_not_remain_passes() {
+        let (yes, no, unknown) =
+            (Measured::Yes("a".to_owned()), Measured::No("b".to_owned()), Measured::Unknown("c".to_owned()));
+        for (effect, recovery, blame) in [
+            (&yes, &yes, None),
+            (&yes, &unknown, None),
+            (&yes, &no, Some(Blame::Product)),
+            (&no, &yes, Some(Blame::Configuration)),
+            (&unknown, &yes, Some(Blame::Configuration)),
+        ] {
+            assert_eq!(judge(effect.clone(), recovery.clone()).err().map(|failure| failure.blame), blame);
+        }
+    }
+}
