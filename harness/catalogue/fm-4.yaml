@@ -3,7 +3,8 @@ kind: failure
 name: slow first TCP connection on bonded VDE links
 summary: >-
   k3s gave up fetching /cacerts from the server because the connection timed out, although the server was reachable. The first
-  connection over a new bond and VLAN can take several seconds while ARP and the bond settle.
+  connection over a new bond and VLAN can take several seconds while ARP and the bond settle. One cause is a stale neighbour
+  entry with the broadcast address: ping works, but TCP stalls for 7 s or more, until Linux has checked the entry.
 class: timing
 attribution: environment
 deliberate_cause: any-node
@@ -95,6 +96,7 @@ explains: [NOT-READY-YET]
 contributing: [FM-5]
 remedy:
   - "retry; the second connection over the same path is fast (run `time curl -ks https://SERVER:6443/cacerts` twice)"
+  - "before the first connection, run `ip neigh show to SERVER` on the joining node; if it shows ff:ff:ff:ff:ff:ff, remove whatever adds that entry"
   - "warm up the path before k3s starts: add an ExecStartPre that retries /cacerts until it succeeds"
   - "if every attempt times out, the cause is different: look for a firewall, an MTU that is too large for the VLAN, or a bond whose two ends use different links"
 remedy_in_run:

@@ -224,7 +224,12 @@ fn events_are_valid_and_others_are_not() {
             note: "n".into(),
             restarts: vec![UnitRestarts { node: "server-1".into(), restarts: 2, ..UnitRestarts::default() }],
         },
-        EventKind::PrewarmMeasured { node: "server-2".into(), tcp_ms: vec![None, Some(7.5)], tls_ms: vec![] },
+        EventKind::PrewarmMeasured {
+            node: "server-2".into(),
+            tcp_ms: vec![None, Some(7.5)],
+            tls_ms: vec![],
+            neighbour: None,
+        },
         EventKind::RunFinished {
             passed: false,
             exit_code: 130,

@@ -183,6 +183,10 @@ pub enum EventKind {
         tcp_ms: Vec<Option<f64>>,
         /// The same for the TLS handshake that follows.
         tls_ms: Vec<Option<f64>>,
+        /// If the first connection was slow, the joiner's neighbour entry for the server as it was before:
+        /// `ff:ff:ff:ff:ff:ff (broadcast) STALE`, `none` or `unknown`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        neighbour: Option<String>,
     },
     /// A systemd unit exited and was started again.
     UnitRestarted {

@@ -122,7 +122,7 @@ fn line(event: &EventKind) -> Option<String> {
         EventKind::MachineChanged(change) => format!("changed    {:<10}   {}", change.node, change.what),
         EventKind::K3sFound(found) => format!("k3s        {:<10}   {}, at {}", found.node, found.label(), found.binary),
         EventKind::Fault(entry) => format!("fault      {}: {}: {}", entry.fault, entry.stage, entry.detail),
-        EventKind::PrewarmMeasured { node, tcp_ms, tls_ms } => {
+        EventKind::PrewarmMeasured { node, tcp_ms, tls_ms, neighbour } => {
             let show = |samples: &[Option<f64>]| {
                 samples
                     .iter()
@@ -130,7 +130,9 @@ fn line(event: &EventKind) -> Option<String> {
                     .collect::<Vec<_>>()
                     .join(", ")
             };
-            format!("prewarm    {node:<10}   handshakes in ms: tcp {}; tls {}", show(tcp_ms), show(tls_ms))
+            let entry =
+                neighbour.as_ref().map_or_else(String::new, |entry| format!("; neighbour entry before: {entry}"));
+            format!("prewarm    {node:<10}   handshakes in ms: tcp {}; tls {}{entry}", show(tcp_ms), show(tls_ms))
         }
         EventKind::UnitRestarted { node, unit, restarts, apart_ms, detail } => {
             let nth = restarts::nth(*restarts, *apart_ms);

@@ -19,6 +19,7 @@
 //! | `kubeconfig` | the administrator's kubeconfig |
 //! | `leases` | leases: their holder and their last renewal |
 //! | `machine` | what a user's image contains, and what was changed in it |
+//! | `neighbour` | the entries of the neighbour table for an address |
 //! | `network` | interfaces, bonds and addresses, and a guest's identity |
 //! | `nodes` | node objects and the events of a watch on them |
 //! | `objects` | objects of any kind |
@@ -42,6 +43,7 @@ pub mod kinds;
 pub mod kubeconfig;
 pub mod leases;
 pub mod machine;
+pub mod neighbour;
 pub mod network;
 pub mod nodes;
 pub mod objects;

@@ -2,14 +2,15 @@
 //! the first one may be slow (FM-4).
 
 use std::cell::RefCell;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use support::retry::{Class, Policy, retry};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::context::{Context, Limits, PhaseResult};
 use guest::Guest;
+use guest::answers::neighbour::{self, Neighbour};
 use guest::cluster::{PrewarmError, PrewarmSample, prewarm as probe};
 use model::plan::{NodePlan, Phase};
 use model::scenario::Role;
@@ -21,6 +22,10 @@ use record::failure::Failure;
 const PATH: &str = "/cacerts";
 /// Extra time after the phase's deadline, by which the last attempt ends, to report the results of the attempts.
 const GRACE: Duration = Duration::from_secs(5);
+/// How long reading the neighbour entry may take. It is part of [`GRACE`].
+const NEIGHBOUR_MAX: Duration = Duration::from_secs(3);
+/// A TCP handshake is slow from here on: Linux sends the SYN again after one second.
+const SLOW_MS: f64 = 1_000.0;
 
 #[derive(Debug, thiserror::Error)]
 enum ProbeFailure {
@@ -77,6 +82,8 @@ pub(crate) async fn warm(
     let planned = &cx.plan.prewarm;
     let policy = Policy::Constant { interval: Duration::from_millis(planned.pause_ms), max_attempts: planned.attempts };
     let limit = Duration::from_millis(planned.attempt_timeout_ms);
+    // The first connection repairs a bad entry, so it has to be read before anyone knows whether it matters.
+    let neighbour = neighbour_entry(guest, server.cluster_ip).await;
     let until = Instant::now() + cx.deadline(Phase::Prewarm);
     let samples = RefCell::new(Vec::new());
     let ask = |_| async {
@@ -97,9 +104,10 @@ pub(crate) async fn warm(
         let _ = timeout_at(until, ask(0)).await;
     }
     let samples = samples.into_inner();
-    emit(cx, guest.node(), &samples);
+    let neighbour = samples.first().is_some_and(is_slow).then_some(neighbour);
+    emit(cx, guest.node(), &samples, neighbour.clone());
     match warmed {
-        Ok(warmed) => Ok(PhaseResult::new((), note(&samples)).after(warmed.attempts)),
+        Ok(warmed) => Ok(PhaseResult::new((), note(&samples, neighbour.as_deref())).after(warmed.attempts)),
         Err(last) => Err(Failure::from_error(
             last.error.blame(),
             format!("{} failed to connect over TCP and TLS to {url} after {} attempts", guest.node(), last.attempts),
@@ -108,22 +116,41 @@ pub(crate) async fn warm(
     }
 }
 
-fn emit(cx: &Context, node: &str, samples: &[PrewarmSample]) {
+/// Describes a guest's neighbour entry for an address. It is only evidence, so a failure to read it fails nothing.
+async fn neighbour_entry(guest: &Guest, address: IpAddr) -> String {
+    let command = neighbour::command(address);
+    let output = timeout(NEIGHBOUR_MAX, guest.exec_ok(&command, NEIGHBOUR_MAX)).await;
+    match output.ok().and_then(|output| Neighbour::read(&output.ok()?.stdout).ok()) {
+        Some(entries) if entries.is_empty() => "none".to_owned(),
+        Some(entries) => entries.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "),
+        None => "unknown".to_owned(),
+    }
+}
+
+/// Whether TCP connected late, or not at all within the time limit.
+fn is_slow(sample: &PrewarmSample) -> bool {
+    sample.connect_ms >= SLOW_MS || sample.error == Some(PrewarmError::Timeout)
+}
+
+fn emit(cx: &Context, node: &str, samples: &[PrewarmSample], neighbour: Option<String>) {
     cx.sink.emit(EventKind::PrewarmMeasured {
         node: node.to_owned(),
         tcp_ms: samples.iter().map(|sample| sample.ok.then_some(sample.connect_ms)).collect(),
         tls_ms: samples.iter().map(|sample| sample.ok.then_some(sample.tls_ms)).collect(),
+        neighbour,
     });
 }
 
-fn note(samples: &[PrewarmSample]) -> String {
+fn note(samples: &[PrewarmSample], neighbour: Option<&str>) -> String {
     let one = |sample: &PrewarmSample| format!("tcp {:.0} ms, tls {:.0} ms", sample.connect_ms, sample.tls_ms);
     let mut good = samples.iter().filter(|sample| sample.ok);
-    match (good.next(), good.next()) {
+    let times = match (good.next(), good.next()) {
         (Some(first), Some(second)) => format!("first {}; then {}", one(first), one(second)),
         (Some(first), None) => one(first),
         (None, _) => String::new(),
-    }
+    };
+    let slow = neighbour.map(|entry| format!("; the first connection was slow, neighbour entry before it: {entry}"));
+    format!("{times}{}", slow.unwrap_or_default())
 }
 
 #[cfg(test)]
