@@ -6,7 +6,7 @@ summary: >-
   host is not responding. The build makes no progress and the task cannot be killed.
 class: resource
 attribution: environment
-phases: [preflight, image]
+phases: [preflight, image, steps]
 signs:
   - name: hung-task
     meaning: fatal_unless_recovered
@@ -56,7 +56,10 @@ signs:
     says: the hung task is waiting for another file system or a disk
     anchors: ["jbd2_", "ext4_", "xfs_", "btrfs_", "nfs4_", "nfs_", "zio_wait", "txg_wait", "fuse_", "blk_mq_", "cv_wait_common"]
     pattern: '\b(jbd2_|ext4_|xfs_|btrfs_|nfs4?_|zio_wait|txg_wait|fuse_|blk_mq_|cv_wait_common)\w*(\.\w+)*\+0x'
+    # A frame with a question mark is a leftover on the stack, not a caller.
+    unless: '\? [\w.]+\+0x'
     examples: [' jbd2_journal_commit_transaction+0x10c/0x1a20 [jbd2]']
+    not_examples: [' ? ext4_file_read_iter+0x5b/0x1a0']
   - name: refused-9p
     meaning: fatal
     says: a folder is on 9p or drvfs, or syncing it does not complete

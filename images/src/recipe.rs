@@ -22,6 +22,7 @@ pub const DEFAULT_DISK_MIB: u32 = 8192;
 
 /// Recipes that are embedded in the program.
 const EMBEDDED: &[(&str, &str)] = &[
+    ("debian-9p", include_str!("../recipes/debian-9p.yaml")),
     ("debian-k3s", include_str!("../recipes/debian-k3s.yaml")),
     ("debian-k3s-unbundled", include_str!("../recipes/debian-k3s-unbundled.yaml")),
 ];

@@ -44,6 +44,24 @@ pub fn host_facts() -> HostFacts {
     }
 }
 
+/// Confines this thread, and the threads and processes that it starts, to at most `cores` of the cores it may use now.
+///
+/// # Errors
+/// Fails if the kernel refuses to tell or to set the thread's affinity.
+pub fn limit_cores(cores: usize) -> nix::Result<()> {
+    use nix::sched::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
+
+    let this = nix::unistd::Pid::from_raw(0);
+    let (allowed, mut few) = (sched_getaffinity(this)?, CpuSet::new());
+    // Begin with the core that the scheduler has chosen, so that concurrent runs do not all get the first one.
+    let current = sched_getcpu()?;
+    let all = (current..CpuSet::count()).chain(0..current);
+    for core in all.filter(|&core| allowed.is_set(core) == Ok(true)).take(cores) {
+        few.set(core)?;
+    }
+    sched_setaffinity(this, &few)
+}
+
 /// Prefixes of the CPU flags by which programs and kernels select code paths. The other flags depend on the host's
 /// kernel and its boot options, and most guests get none of them.
 const SEEN_BY_GUESTS: [&str; 38] = [

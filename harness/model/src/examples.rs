@@ -34,6 +34,8 @@ pub(crate) const SCENARIO: Examples = &[
     ("datastore", "sqlite"),
     ("disable", "[traefik]"),
     ("without", "[settle]"),
+    ("host_cores", "1"),
+    ("/expect.mode", "FM-4"),
     ("message", "connection refused"),
     ("nodes", "[{name: server-1, role: server}]"),
     ("nodes.name", "server-1"),
@@ -217,7 +219,7 @@ mod tests {
         let expected = |text| yaml::parse_with_examples::<Scenario>(text, "a", SCENARIO).unwrap_err().expected.unwrap();
         assert_eq!(
             &*expected("expect: failure"),
-            "a mapping with the keys `outcome`, `phase`, `message`; for example `expect: {outcome: failure}`"
+            "a mapping with the keys `outcome`, `phase`, `message`, `mode`; for example `expect: {outcome: failure}`"
         );
         assert_eq!(
             &*expected("steps: [{run: x, expect: failure}]"),

@@ -311,6 +311,9 @@ fn render_mode(mode: &Mode, all: &[Mode]) -> String {
     if !related.is_empty() {
         let _ = write!(out, "\n{related}");
     }
+    if let Some([causes, prevents]) = model::scenario::scenarios_of_mode(&mode.id) {
+        let _ = writeln!(out, "\nto see it happen: harness run {causes}\nto see it prevented: harness run {prevents}");
+    }
     if !mode.rules.is_empty() {
         out.push_str("\nmatches if any of these rules applies\n");
     }

@@ -60,6 +60,7 @@ pub(super) fn run(args: Args) -> Result<u8, CommandError> {
             break;
         }
     }
+    runner::limit_cores(scenario)?;
     let calibration = calibration(args.subject.accel(), !args.no_measure)?.unless_given(args.subject.slowdown);
     let inputs = Inputs {
         lab: "plan".to_owned(),

@@ -56,7 +56,12 @@ pub fn summary(report: &RunReport) -> String {
         }
     }
     let unexpected = report.failure.as_ref().filter(|_| !report.passed);
-    let failed = unexpected.is_some_and(|failure| failure.blame != Blame::Interrupted);
+    // A run whose phases all passed can still lack the mode that its scenario expects.
+    let phases_passed = report.verdict.outcome == verdict::Outcome::Passed;
+    let failed = !phases_passed && unexpected.is_some_and(|failure| failure.blame != Blame::Interrupted);
+    for recovered in report.verdict.consequences.iter().filter(|_| phases_passed) {
+        let _ = writeln!(out, "  warning: {recovered}");
+    }
     if unexpected.is_some() && report.is_explained() {
         for line in report.verdict.render_within(text_columns(2, verdict::COLUMNS)).lines() {
             let _ = writeln!(out, "  {line}");

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
-
 use crate::lab::{Bench, is_within};
 
 /// An image that enables k3s at boot with a token baked into it.
@@ -12,21 +10,19 @@ const BAKED_RECIPE: &str = include_str!("baked.yaml");
 #[test]
 fn an_auto_start_race_is_prevented_by_sanitize_and_is_fm_2_without_it() {
     let bench = Bench::new();
-    bench.write("images/recipes/baked.yaml", BAKED_RECIPE);
-    let scenario = |name: &str, more: &str| {
-        format!(
-            "name: {name}\ndescription: k3s starts at boot\nprofile: simple\nimage: baked\nsettle_ms: 2000\nnodes:\n\
-             \x20 - {{name: server-1, role: server, vcpus: 1}}\n  - {{name: server-2, role: server, vcpus: 1}}\n{more}"
-        )
-    };
-    bench.write("prevented.yaml", &scenario("prevented", ""));
-    let run = bench.run("./prevented.yaml", &[]);
+    let run = bench.run("fm-2-prevented", &[]);
     run.assert_exit(0);
-    assert!(run.stdout().contains("prevented an auto-start race"), "the image did not start k3s at boot");
+    assert!(run.stdout().contains("prevented an auto-start race"), "the machine did not start k3s at boot");
 
+    // Unlike in `fm-2`, the race is on a second server, so that there is a healthy one to collect evidence from.
+    bench.write("images/recipes/baked.yaml", BAKED_RECIPE);
     // The k3s that the image has started on server-2 is past the point at which it has a token of its own.
-    let has_token = "before_k3s: [{run: test -s /var/lib/rancher/k3s/server/token, on: server-2, within: 2m}]";
-    bench.write("raced.yaml", &scenario("raced", &format!("without: [sanitize]\n{has_token}\n")));
+    bench.write(
+        "raced.yaml",
+        "name: raced\nprofile: simple\nimage: baked\nsettle_ms: 2000\nwithout: [sanitize]\n\
+         nodes: [{name: server-1, role: server, vcpus: 1}, {name: server-2, role: server, vcpus: 1}]\n\
+         before_k3s: [{run: test -s /var/lib/rancher/k3s/server/token, on: server-2, within: 2m}]\n",
+    );
     let run = bench.run("./raced.yaml", &[]);
     bench.assert_clean();
     let verdict = run.json("verdict.json");
@@ -109,22 +105,12 @@ fn ended_after_ms(events: &[serde_json::Value]) -> f64 {
     (at(&ended["at"]) - at(&sign["event"]["fatal-sign"]["printed_at"])).total(jiff::Unit::Millisecond).unwrap()
 }
 
-/// An image whose faults depend on the node's name. On `foreign`, the ELF header of k3s is changed to aarch64 once the
-/// guest runs. On `late`, the clock is set back an hour before sshd starts. While k3s starts, sshd and its sessions are
-/// killed in the middle of a series of numbered lines that ends with a 9,000-byte line. `late` also starts k3s at boot,
-/// but so late that the harness gets there first.
+/// An image with faults for a node named `late`. Its clock is set back an hour before sshd starts. While k3s starts, sshd
+/// and its sessions are killed in the middle of a series of numbered lines that ends with a 9,000-byte line. It also starts
+/// k3s at boot, but so late that the harness gets there first.
 const FLAWED_RECIPE: &str = r#"name: flawed
 extends: debian-k3s
 files:
-  - path: /etc/systemd/system/foreign.service
-    content: |
-      [Unit]
-      ConditionHost=foreign
-      Before=ssh.service
-      [Service]
-      Type=oneshot
-      RemainAfterExit=yes
-      ExecStart=/bin/sh -c "printf '\267\000' | dd of=/usr/local/bin/k3s bs=1 seek=18 conv=notrunc"
   - path: /etc/systemd/system/late.service
     content: |
       [Unit]
@@ -137,7 +123,7 @@ files:
   - path: /etc/systemd/system/ssh.service.d/10-flaws.conf
     content: |
       [Unit]
-      Wants=foreign.service late.service
+      Wants=late.service
   - path: /etc/systemd/system/restless.service
     content: |
       [Unit]
@@ -169,14 +155,12 @@ units:
   enable: [k3s-server.service]
 "#;
 
-fn flawed(bench: &Bench, node: &str) -> crate::lab::Run {
+fn flawed(bench: &Bench) -> crate::lab::Run {
     bench.write("images/recipes/flawed.yaml", FLAWED_RECIPE);
     bench.write(
         "flawed.yaml",
-        &format!(
-            "name: flawed\ndescription: one node that goes wrong\nprofile: simple\nimage: flawed\nsettle_ms: 2000\n\
-             nodes:\n  - {{name: {node}, role: server}}\n"
-        ),
+        "name: flawed\ndescription: one node that goes wrong\nprofile: simple\nimage: flawed\nsettle_ms: 2000\n\
+         nodes:\n  - {name: late, role: server}\n",
     );
     bench.run("./flawed.yaml", &[])
 }
@@ -184,12 +168,12 @@ fn flawed(bench: &Bench, node: &str) -> crate::lab::Run {
 #[test]
 fn a_binary_for_another_architecture_in_the_guest_is_fm_7_at_once() {
     let bench = Bench::new();
-    let run = flawed(&bench, "foreign");
+    let run = bench.run("fm-7", &[]);
     bench.assert_clean();
     let verdict = run.json("verdict.json");
     assert_eq!(verdict["verdict"]["id"], "FM-7", "{verdict:#}");
     assert_eq!(verdict["failure"]["phase"], "primary");
-    assert_ne!(run.output.status.code(), Some(0));
+    run.assert_exit(0);
     // The run's folder alone leads to the same verdict.
     let diagnosed = bench.harness(&["diagnose", "--json", run.dir.to_str().unwrap()]).output().unwrap();
     let diagnosed: serde_json::Value = serde_json::from_slice(&diagnosed.stdout).unwrap();
@@ -198,13 +182,18 @@ fn a_binary_for_another_architecture_in_the_guest_is_fm_7_at_once() {
     let lag_ms = ended_after_ms(&events(&run));
     println!("from the refused exec to the end of the phase: {lag_ms:.0} ms");
     assert_ended_soon(lag_ms);
+
+    let run = bench.run("fm-7-prevented", &[]);
+    run.assert_exit(0);
+    bench.assert_clean();
+    assert!(run.stdout().contains("expected x86_64, found aarch64"), "{}", run.stdout());
 }
 
 #[test]
 fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
     let bench = Bench::new();
     let began = jiff::Timestamp::now();
-    let run = flawed(&bench, "late");
+    let run = flawed(&bench);
     let ended = jiff::Timestamp::now();
     run.assert_exit(0);
     bench.assert_clean();
@@ -248,20 +237,28 @@ fn a_wrong_clock_is_noticed_and_no_line_is_lost_or_misplaced_when_sshd_dies() {
 #[test]
 fn a_node_with_another_nodes_seed_is_fm_3_in_identify() {
     let bench = Bench::new();
-    bench.write(
-        "mixed.yaml",
-        "name: mixed\ndescription: seeds mixed up\nprofile: simple\nnodes:\n  - {name: server-1, role: server}\n\
-         \x20 - {name: server-2, role: server, seed_of: server-1}\n",
-    );
-    let run = bench.run("./mixed.yaml", &[]);
+    let run = bench.run("fm-3", &[]);
     bench.assert_clean();
-    assert_ne!(run.output.status.code(), Some(0));
+    run.assert_exit(0);
     let verdict = run.json("verdict.json");
     assert_eq!(verdict["verdict"]["id"], "FM-3", "{verdict:#}");
-    assert_eq!(verdict["failure"]["phase"], "identify");
-    assert_eq!(verdict["failure"]["node"], "server-2");
+    assert_eq!(verdict["failure"]["node"], "node-2");
     // The records of the node that did answer are kept.
-    assert!(run.dir.join("nodes/server-1/journal.log").exists());
+    assert!(run.dir.join("nodes/node-1/journal.log").exists());
+}
+
+#[test]
+fn prewarm_records_the_neighbour_entry_behind_a_slow_connection() {
+    let bench = Bench::new();
+    let run = bench.run("fm-4-prevented", &[]);
+    run.assert_exit(0);
+    bench.assert_clean();
+    let entry = "ff:ff:ff:ff:ff:ff (broadcast) STALE";
+    let events = events(&run);
+    assert!(events.iter().any(|event| event["event"]["prewarm-measured"]["neighbour"] == entry), "{}", run.stdout());
+    let mut finished = events.iter().map(|event| &event["event"]["phase-finished"]);
+    let prewarm = finished.find(|finished| finished["phase"] == "prewarm").unwrap();
+    assert!(prewarm["note"].as_str().unwrap().ends_with(entry), "{prewarm}");
 }
 
 /// At its first start, k3s is up, but without a kubelet, as on a starved host. From the second start on, the interface exists
@@ -281,15 +278,7 @@ files:
 /// On a host with too few cores a kubelet may give up, too.
 #[test]
 fn more_vcpus_than_cores_pass_with_fm_5_named_and_a_lost_kubelet_started_again() {
-    // Leaves this thread two cores, however many the machine has. The processes it starts inherit that.
-    let this = nix::unistd::Pid::from_raw(0);
-    let allowed = sched_getaffinity(this).unwrap();
-    let mut few = CpuSet::new();
-    for core in (0..CpuSet::count()).filter(|&core| allowed.is_set(core).unwrap()).take(2) {
-        few.set(core).unwrap();
-    }
-    sched_setaffinity(this, &few).unwrap();
-    let cores = std::thread::available_parallelism().unwrap().get();
+    let cores = std::thread::available_parallelism().unwrap().get().min(2);
     let bench = Bench::new();
     // With more than two vCPUs for each core, emulated guests hang at times: see `plan/src/vcpus.rs`.
     let vcpus = 2 * cores;
@@ -297,8 +286,8 @@ fn more_vcpus_than_cores_pass_with_fm_5_named_and_a_lost_kubelet_started_again()
     bench.write(
         "crowded.yaml",
         &format!(
-            "name: crowded\ndescription: more vCPUs than cores\nprofile: simple\nimage: deserted\nsettle_ms: 2000\nnodes:\n\
-             \x20 - {{name: server-1, role: server, vcpus: {vcpus}}}\n"
+            "name: crowded\ndescription: more vCPUs than cores\nprofile: simple\nimage: deserted\nsettle_ms: 2000\n\
+             host_cores: {cores}\nnodes:\n  - {{name: server-1, role: server, vcpus: {vcpus}}}\n"
         ),
     );
     let run = bench.run("./crowded.yaml", &[]);

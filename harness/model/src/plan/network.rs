@@ -169,6 +169,13 @@ pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
         }
     }
     warnings.extend(untagged_together(profile));
+    if let Some(cores) = scenario.host_cores {
+        let cores = support::text::count_of(u32::from(cores.get()), "core");
+        warnings.push(format!("injected fault: the run may use only {cores} of this machine"));
+    }
+    if scenario.foreign_k3s {
+        warnings.push("injected fault: k3s is replaced by a program for aarch64".to_owned());
+    }
     for node in &scenario.nodes {
         if let Some(other) = &node.seed_of {
             warnings.push(format!("injected fault: {} boots with the seed of {other}", node.name));

@@ -179,6 +179,8 @@ fn labs() -> impl Strategy<Value = (Scenario, Profile)> {
                 token: None,
                 disable: Vec::new(),
                 without: Vec::new(),
+                host_cores: None,
+                foreign_k3s: false,
                 expect: Expect::default(),
                 before_k3s: Vec::new(),
                 steps: Vec::new(),

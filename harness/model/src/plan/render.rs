@@ -58,12 +58,14 @@ impl Plan {
         page.field("lab", &self.lab);
         let expect = match (self.expect.outcome, self.expect.phase) {
             (ExpectedOutcome::Pass, _) => "pass".to_owned(),
+            (ExpectedOutcome::Any, _) => "pass or failure".to_owned(),
             (ExpectedOutcome::Failure, None) => "failure".to_owned(),
             (ExpectedOutcome::Failure, Some(phase)) => format!("failure in phase {phase}"),
         };
         let message =
             self.expect.message.as_ref().map_or_else(String::new, |text| format!(", with the message {text:?}"));
-        page.field("expected", &format!("{expect}{message}"));
+        let mode = self.expect.mode.as_ref().map_or_else(String::new, |id| format!(", with {id} in the verdict"));
+        page.field("expected", &format!("{expect}{message}{mode}"));
         let host = &self.host;
         let cores = support::text::count_of(host.cores, "core");
         let basis = if host.measured { "measured" } else { "assumed" };

@@ -10,7 +10,7 @@ use support::text::yaml::{Segment, YamlError};
 use super::MAX_NODES;
 use super::Phase;
 use super::datastore::Datastore;
-use super::definition::{ExpectedOutcome, Joins, Role, Scenario, Vcpus};
+use super::definition::{Joins, Role, Scenario, Vcpus};
 use super::profile::{Addressing, Profile};
 use super::{check_images, k3s, node_files, server_components, steps};
 use subnets::{reserved_subnets, subnet_path, subnets};
@@ -108,14 +108,11 @@ pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), Yam
             return Err(doc.at(&path!["without", index], message).expected("`sanitize`, `prewarm` or `settle`"));
         }
     }
-    if scenario.expect.outcome == ExpectedOutcome::Pass && scenario.expect.phase.is_some() {
-        let message = "`phase` cannot be used with `outcome: pass`";
-        return Err(doc.at(&path!["expect", "phase"], message).expected("`outcome: failure`, or no `phase`"));
+    if scenario.foreign_k3s && scenario.recipe().is_none() {
+        let message = "`foreign_k3s` only works with an image that is built from a recipe";
+        return Err(doc.at(&path!["foreign_k3s"], message).expected("a node that boots a recipe, or no `foreign_k3s`"));
     }
-    if scenario.expect.outcome == ExpectedOutcome::Pass && scenario.expect.message.is_some() {
-        let message = "`message` cannot be used with `outcome: pass`";
-        return Err(doc.at(&path!["expect", "message"], message).expected("`outcome: failure`, or no `message`"));
-    }
+    super::expect::check(&scenario.expect, doc)?;
     steps::check(scenario, doc)
 }
 

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Phase;
 use super::datastore::Datastore;
+use super::expect::Expect;
 use super::image::{ImageSource, NetworkBy, OwnImage};
 use super::k3s::{K3sConfig, K3sFlags};
 use super::node_files::{Environment, NodeFile};
@@ -86,8 +87,14 @@ pub struct Scenario {
     /// Preventive phases to skip, to show what they prevent: sanitize, prewarm or settle.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub without: Vec<Phase>,
+    /// Fault injection: the run and its guests may use only this many of the host's cores (FM-5).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_cores: Option<std::num::NonZeroU16>,
+    /// Fault injection: the image is to be built with a program for aarch64 in place of k3s (FM-7).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub foreign_k3s: bool,
     /// How the run is expected to end.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::expect::read")]
     pub expect: Expect,
     /// Steps to run after the machines have booted and before k3s starts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -361,32 +368,6 @@ impl Timing {
     fn is_auto(&self) -> bool {
         *self == Self::Auto
     }
-}
-
-/// How a run is expected to end.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Expect {
-    /// Whether the run is expected to pass or fail.
-    #[serde(default)]
-    pub outcome: ExpectedOutcome,
-    /// The phase in which the failure is expected. If omitted, any phase matches.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub phase: Option<Phase>,
-    /// Text that must appear in a node's journal or in the harness's failure message. If omitted, any failure matches.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub message: Option<String>,
-}
-
-/// Pass or failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum ExpectedOutcome {
-    /// The cluster forms.
-    #[default]
-    Pass,
-    /// The run fails, as intended.
-    Failure,
 }
 
 fn default_k3s() -> K3sSource {

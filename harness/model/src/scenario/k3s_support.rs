@@ -15,7 +15,8 @@ use serde::{Deserialize, Deserializer};
 use support::text::yaml::{self, Segment, YamlError};
 
 use super::check::Document;
-use super::definition::{ExpectedOutcome, Role};
+use super::definition::Role;
+use super::expect::ExpectedOutcome;
 use super::k3s::{K3sConfig, K3sFlags, reserved_arg_reason, reserved_flag_reason, split};
 use super::load::{FileOrigin, Loaded};
 use super::node_files::NodeFile;

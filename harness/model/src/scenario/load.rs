@@ -42,6 +42,20 @@ const SHIPPED_SCENARIOS: &[(&str, &str)] = shipped! {
     "dual-stack": "dual-stack.yaml",
     "simple-agent": "simple-agent.yaml",
     "vlans-broken": "vlans-broken.yaml",
+    "fm-1": "failure-modes/fm-1.yaml",
+    "fm-1-prevented": "failure-modes/fm-1-prevented.yaml",
+    "fm-2": "failure-modes/fm-2.yaml",
+    "fm-2-prevented": "failure-modes/fm-2-prevented.yaml",
+    "fm-3": "failure-modes/fm-3.yaml",
+    "fm-3-prevented": "failure-modes/fm-3-prevented.yaml",
+    "fm-4": "failure-modes/fm-4.yaml",
+    "fm-4-prevented": "failure-modes/fm-4-prevented.yaml",
+    "fm-5": "failure-modes/fm-5.yaml",
+    "fm-5-prevented": "failure-modes/fm-5-prevented.yaml",
+    "fm-6": "failure-modes/fm-6.yaml",
+    "fm-6-prevented": "failure-modes/fm-6-prevented.yaml",
+    "fm-7": "failure-modes/fm-7.yaml",
+    "fm-7-prevented": "failure-modes/fm-7-prevented.yaml",
 };
 
 const SHIPPED_PROFILES: &[(&str, &str)] = shipped! {
@@ -254,6 +268,14 @@ pub fn list_scenarios(base: &Utf8Path) -> Vec<Listed> {
     list(&folder, own_scenarios(&folder), SHIPPED_SCENARIOS, |name, _, _| {
         load(name, base).map(|loaded| loaded.scenario.description)
     })
+}
+
+/// The shipped scenarios of a failure mode: the one that causes it, and the one in which it is prevented.
+#[must_use]
+pub fn scenarios_of_mode(id: &str) -> Option<[String; 2]> {
+    let name = id.to_ascii_lowercase();
+    let pair = [name.clone(), format!("{name}-prevented")];
+    pair.iter().all(|wanted| shipped_names(SHIPPED_SCENARIOS).any(|name| name == *wanted)).then_some(pair)
 }
 
 /// Lists all profiles available in the working folder `base`, sorted by name.

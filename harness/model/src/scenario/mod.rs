@@ -11,6 +11,7 @@ mod check_images;
 mod clock_offset;
 mod datastore;
 mod definition;
+mod expect;
 mod image;
 mod k3s;
 mod k3s_support;
@@ -31,10 +32,13 @@ mod warm;
 pub use check::{NAME, is_name};
 pub use clock_offset::ClockOffset;
 pub use datastore::Datastore;
-pub use definition::{DEFAULT_K3S, Expect, ExpectedOutcome, Joins, Role, Scenario, ScenarioNode, Timing, Vcpus};
+pub use definition::{DEFAULT_K3S, Joins, Role, Scenario, ScenarioNode, Timing, Vcpus};
+pub use expect::{Expect, ExpectedOutcome};
 pub use image::{Firmware, ImageSource, NetworkBy, OwnImage};
 pub use k3s::{FlagValue, K3sConfig, K3sFlags, SUPERVISOR_PORT, is_safe_for_unit};
-pub use load::{FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load};
+pub use load::{
+    FileOrigin, Listed, LoadError, Loaded, file_below, list_profiles, list_scenarios, load, scenarios_of_mode,
+};
 pub use login::{Login, LoginSecrets, SecretSource};
 pub use node_files::{Environment, NodeFile};
 pub use profile::{Addressing, Bond, BondMode, Network, Nic, Profile};

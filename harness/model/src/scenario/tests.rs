@@ -5,6 +5,7 @@ use camino::{Utf8Path, Utf8PathBuf};
 use super::*;
 
 mod cluster;
+mod faults;
 mod files;
 mod images;
 mod k3s_release;
@@ -89,7 +90,7 @@ fn shipped_scenarios_and_profiles_are_valid() {
     let base = Utf8Path::from_path(nowhere.path()).unwrap();
     let scenarios = list_scenarios(base);
     assert_eq!(
-        scenarios.iter().map(|s| s.name.as_str()).collect::<Vec<_>>(),
+        scenarios.iter().map(|s| s.name.as_str()).filter(|name| !name.starts_with("fm-")).collect::<Vec<_>>(),
         [
             "bonding-vlans",
             "bonding-vlans-3",
@@ -110,8 +111,13 @@ fn shipped_scenarios_and_profiles_are_valid() {
         let loaded = load(&listed.name, base).unwrap();
         assert_eq!(loaded.scenario.name, listed.name);
         assert_eq!(loaded.scenario.k3s.to_string(), DEFAULT_K3S, "every shipped scenario names the default k3s");
+        let Expect { outcome, mode, .. } = loaded.scenario.expect;
         let broken = listed.name.ends_with("-broken");
-        assert_eq!(loaded.scenario.expect.outcome == ExpectedOutcome::Failure, broken, "{}", listed.name);
+        assert!(mode.is_some() || (outcome == ExpectedOutcome::Failure) == broken, "{}", listed.name);
+    }
+    for id in (1..=7).map(|number| format!("FM-{number}")) {
+        let [causes, _] = scenarios_of_mode(&id).unwrap();
+        assert_eq!(load(&causes, base).unwrap().scenario.expect.mode, Some(id));
     }
 }
 
@@ -218,7 +224,8 @@ fn nodes_of_other_kinds_are_understood() {
         Expect {
             outcome: ExpectedOutcome::Failure,
             phase: Some(Phase::Network),
-            message: Some("unreachable".to_owned())
+            message: Some("unreachable".to_owned()),
+            mode: None
         }
     );
 }
@@ -230,7 +237,7 @@ fn no_such_scenario() {
     insta::assert_snapshot!(error);
     let LoadError::Unknown { known, .. } = error else { panic!("{error}") };
     assert_eq!(
-        known,
+        known.into_iter().filter(|name| !name.starts_with("fm-")).collect::<Vec<_>>(),
         [
             "bonding-vlans",
             "bonding-vlans-3",

@@ -16,6 +16,7 @@ use record::machines::FoundK3s;
 use record::run_result::{PhaseRecord, RunReport, SCHEMA_VERSION};
 use verdict::{Class, Classifier, Health, Verdict};
 
+use super::expected_mode;
 use super::teardown::Leftovers;
 use crate::context::machines::{MachineNotes, SharedNotes};
 use crate::context::{Context, Records};
@@ -76,8 +77,13 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     if plan.is_some_and(|plan| is_fault_of_own_image(plan, &verdict)) {
         verdict.attribution = Some(Blame::Configuration);
     }
+    let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
+        ExpectedOutcome::Any => failure.is_some(),
+        outcome => outcome == ExpectedOutcome::Failure,
+    });
+    let has_mode = plan.is_none_or(|plan| expected_mode::check(&plan.expect, &verdict, &mut failure));
     let blame = match plan {
-        Some(plan) => blame(&plan.expect, failure.as_ref(), has_message, &verdict),
+        Some(plan) => blame(&plan.expect, failure.as_ref(), has_message && has_mode, &verdict),
         None => failure.as_ref().map(|failure| failure.blame),
     };
     RunReport {
@@ -87,7 +93,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
         k3s: FoundK3s::label_of_all(&machines.k3s).unwrap_or_else(|| header.k3s.clone()),
         caveats: plan.map(|plan| plan.caveats.clone()).unwrap_or_default(),
         passed: blame.is_none(),
-        failure_expected: plan.is_some_and(|plan| plan.expect.outcome == ExpectedOutcome::Failure),
+        failure_expected,
         exit_code: blame.map_or(0, Blame::exit_code),
         blame,
         quarantined: None,
@@ -154,8 +160,8 @@ fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
     is_from_image && verdict.attribution == Some(Blame::Harness) && node.is_some_and(|node| node.own_image.is_some())
 }
 
-/// Who is to blame; `None` if the run passed.
-fn blame(expected: &Expect, failure: Option<&Failure>, has_message: bool, verdict: &Verdict) -> Option<Blame> {
+/// Who is to blame; `None` if the run passed. `matches` is whether the run has the expected message and mode.
+fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, verdict: &Verdict) -> Option<Blame> {
     match failure {
         Some(failure) if failure.blame == Blame::Interrupted => Some(Blame::Interrupted),
         None if expected.outcome == ExpectedOutcome::Failure => Some(Blame::Product),
@@ -165,11 +171,11 @@ fn blame(expected: &Expect, failure: Option<&Failure>, has_message: bool, verdic
             // tested, so its blame stays: the evidence explains its failure, and does not replace it.
             let weighed = verdict.attribution.filter(|_| failure.step.is_none());
             let blame = weighed.unwrap_or(failure.blame);
-            let expected_here = expected.outcome == ExpectedOutcome::Failure
+            let expected_here = expected.outcome != ExpectedOutcome::Pass
                 && expected.phase.is_none_or(|phase| failure.phase == Some(phase))
-                && has_message
-                // A switch that dies or a starved host is never what a scenario expects.
-                && matches!(blame, Blame::Product | Blame::Configuration);
+                && matches
+                // A switch that dies or a starved host is not what a scenario expects, unless it names that mode.
+                && (expected.mode.is_some() || matches!(blame, Blame::Product | Blame::Configuration));
             (!expected_here).then_some(blame)
         }
     }

@@ -18,7 +18,7 @@ use super::frozen_lab::{self, Freezer};
 use super::judge::{self, Findings, LiveFindings};
 use super::recorded_run::RecordedRun;
 use super::started_lab::StartedLab;
-use super::{Keep, LabFate, RunRequest, teardown};
+use super::{Keep, LabFate, RunRequest, foreign_k3s, teardown};
 use crate::context::Context;
 use crate::context::changes::Changes;
 use crate::context::registries::LabMirror;
@@ -136,6 +136,11 @@ async fn prepare(
     let store = cx.guard.race("the image store to open", STORE_OPEN_MAX, open).await;
     let store = store.map_err(|failure| failure.in_phase(Phase::Image))?;
     lab.ticket = Some(preflight::preflight(cx, tools, lab.dir(), &cache, request.wait_for_host, false).await?);
+    let foreign = match request.loaded.scenario.foreign_k3s {
+        true => Some(foreign_k3s::substitute(cx, k3s, lab.dir()).await?),
+        false => None,
+    };
+    let k3s = foreign.as_ref().unwrap_or(k3s);
     let images = image::images(cx, &store, tools, request.recipe.as_ref(), k3s, disks).await?;
     let warm = match warm_start::is_possible(cx, request.warm) {
         true => Some(Warm::find(cx, request.warm, store.clone(), tools, &images).await?),

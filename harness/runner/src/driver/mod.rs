@@ -1,6 +1,8 @@
 //! The entry points: each takes a request, and drives formation and steps from start to end.
 
 mod command;
+mod expected_mode;
+mod foreign_k3s;
 pub mod freeze_requests;
 mod frozen_lab;
 mod judge;
@@ -29,6 +31,7 @@ pub use frozen_lab::FrozenLab;
 pub use judge::report_of_error;
 pub use kept_lab::StepsRequest;
 pub use request::{Keep, LabFate, RunRequest, StepRange, check_variables};
+pub use run::limit_cores;
 pub use teardown::remove_folders;
 pub use thaw::ThawRequest;
 

@@ -41,6 +41,8 @@ impl Runner {
     /// Fails if the run ends before it has a plan, or its lab cannot be kept as requested. All other failures are in
     /// the report.
     pub fn run(&self, mut request: RunRequest, is_stopped: impl FnOnce() -> bool) -> Result<RunReport, CommandError> {
+        // First of all, so that every thread and process of the run inherits it.
+        limit_cores(&request.loaded.scenario)?;
         let RunRequest { loaded, steps, k3s: source, downloads: options, recipe, .. } = &mut request;
         let before_k3s = loaded.scenario.before_k3s.len();
         let _leases = self.provide_for_steps(&mut loaded.scenario, |step| steps.includes(step, before_k3s), options)?;
@@ -119,6 +121,16 @@ impl Runner {
         })
         .await
     }
+}
+
+/// Applies a scenario's `host_cores` to this thread, and to all that it starts from now on.
+///
+/// # Errors
+/// Fails if the kernel refuses.
+pub fn limit_cores(scenario: &model::scenario::Scenario) -> Result<(), CommandError> {
+    let Some(cores) = scenario.host_cores else { return Ok(()) };
+    kvm::host::limit_cores(cores.get().into())
+        .map_err(|error| CommandError::new(Blame::Environment, "failed to apply `host_cores`", &error))
 }
 
 /// Describes what the run tests.

@@ -115,6 +115,10 @@ impl Subject {
         scenario.airgap_images = self.k3s_args.airgap_images(&source, &scenario.airgap_images)?;
         scenario.k3s = source.clone();
         self.tuning.apply(scenario);
+        if scenario.expect.mode.is_some() {
+            let catalogue = crate::cli::diagnose::load_catalogue(None)?;
+            loaded.check_expected_mode(&catalogue).map_err(|error| usage("failed to read the scenario", &error))?;
+        }
         let warnings = loaded.check_for(&source).map_err(|error| usage("failed to read the scenario", &error))?;
         Ok((source, unused.into_iter().chain(warnings).collect()))
     }

@@ -141,6 +141,8 @@ fn the_catalogue_is_listed_and_shown() {
     harness(dir).args(["catalogue", "show", "fm-2"]).assert().code(0).stdout(
         predicate::str::contains("FM-2 stale bootstrap data")
             .and(predicate::str::contains("\nlook-alikes: "))
+            .and(predicate::str::contains("harness run fm-2\n"))
+            .and(predicate::str::contains("harness run fm-2-prevented\n"))
             .and(predicate::str::contains("what to do"))
             .and(predicate::str::contains("/")),
     );
