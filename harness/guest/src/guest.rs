@@ -3,7 +3,7 @@
 //! The SSH library puts a channel's data into that channel's queue, and stops reading the connection while the queue is
 //! full. A slow reader of one channel would block all of them, so the readers here never wait long for their caller. If
 //! it is too slow, `stream` drops lines and counts them, and `journal` stops the command and restarts it later. Only
-//! `pipe` waits.
+//! `pipe` and `dialog` wait.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

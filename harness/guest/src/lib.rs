@@ -9,6 +9,7 @@
 //! | `wait_for_ssh` | connecting to a guest until it answers |
 //! | `exec` | one command: output, status, deadline; files over it |
 //! | `line_stream` | a long-running command, line by line |
+//! | `dialog` | a long-running command that is sent lines, too |
 //! | `pipe` | a command whose standard streams are connected to the caller's |
 //! | `listen` | a port in the guest that leads to the harness |
 //! | `journal` | the journal, followed without loss or repetition |
@@ -24,6 +25,7 @@
 pub mod answers;
 mod clock;
 pub mod cluster;
+mod dialog;
 mod error;
 mod exec;
 mod guest;
@@ -56,6 +58,7 @@ mod texts_tests;
 mod wait_for_ssh_tests;
 
 pub use clock::ClockReading;
+pub use dialog::Dialog;
 pub use error::GuestError;
 pub use exec::ExecOutput;
 pub use guest::{Guest, GuestStream, SshTarget};

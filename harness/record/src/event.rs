@@ -13,6 +13,7 @@ use verdict::Phase;
 
 use crate::fault::FaultRecord;
 use crate::machines::{FoundK3s, MachineChange};
+use crate::outage::{OutageRecord, ProbeRecord};
 
 pub use queue::{EventSink, Events, Next};
 
@@ -166,7 +167,11 @@ pub enum EventKind {
     K3sFound(FoundK3s),
     /// A fault was applied, observed, lifted, or observed to be gone.
     Fault(FaultRecord),
-    /// A bond is up, and one of its legs carries the traffic.
+    /// The script of a probe did not succeed for a while. The event comes when that time is over.
+    Outage(OutageRecord),
+    /// A probe has stopped on a node.
+    ProbeFinished(ProbeRecord),
+    /// A bond is up, and this leg carries traffic. An 802.3ad bond has one such event for each leg.
     BondActive {
         /// The node.
         node: String,
@@ -274,6 +279,7 @@ impl EventKind {
             | Self::UnitRestarted { .. }
             | Self::ClockMeasured { .. }
             | Self::BondActive { .. }
+            | Self::Outage(_)
             | Self::MachineEvent { .. } => true,
             Self::RunStarted { .. }
             | Self::HostMeasured { .. }
@@ -282,6 +288,7 @@ impl EventKind {
             | Self::MachineChanged(_)
             | Self::K3sFound(_)
             | Self::Fault(_)
+            | Self::ProbeFinished(_)
             | Self::FatalSign { .. }
             | Self::Interrupted { .. }
             | Self::RunFinished { .. } => false,

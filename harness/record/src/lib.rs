@@ -6,6 +6,7 @@
 //! | `exit` | who is to blame, and the matching exit code |
 //! | `failure` | the first failure that ended a run |
 //! | `fault` | the receipt of a fault that was injected |
+//! | `outage` | the outages that a probe has measured |
 //! | `error` | the error a command ends with, and hints |
 //! | `read_back` | reads records written by any version |
 //! | `origin` | what a run tested, from which sources, on which machine, as which attempt |
@@ -27,6 +28,7 @@ mod folders;
 mod guest_clock;
 pub mod machines;
 pub mod origin;
+pub mod outage;
 pub mod outcome;
 pub mod read_back;
 pub mod run_clock;

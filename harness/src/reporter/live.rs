@@ -9,6 +9,7 @@ use support::text::human_ms;
 use support::text::printable::printable;
 use support::text::redact::Redactor;
 
+use super::faults::{Notice, notice};
 use super::restarts::restarts_suffix;
 use super::{Reporter, has_colours, line, mark, part_name, scope, step_name};
 
@@ -89,7 +90,15 @@ impl Reporter for LiveReporter {
                 let _ = self.screen.clear();
             }
             other => {
-                if let Some(text) = line(other) {
+                if let Some(Notice { part, scope, text, is_warning }) = notice(other) {
+                    let sign = match is_warning {
+                        true if self.colours => "\u{1b}[33m!\u{1b}[0m",
+                        true => "!",
+                        false => " ",
+                    };
+                    let text = format!("{:<21} {:>9}  {text}", format!("{part} {scope}"), "");
+                    self.print_line(&format!("{sign} {}", printable(&self.redactor.clean(&text))));
+                } else if let Some(text) = line(other) {
                     self.print_line(&printable(&self.redactor.clean(&text)));
                 }
             }

@@ -1,6 +1,7 @@
 //! Reporters: each turns the run's stream of events into output for one kind of reader.
 
 mod download;
+mod faults;
 mod live;
 mod ndjson;
 mod plain;
@@ -73,8 +74,27 @@ fn scope(node: Option<&str>) -> &str {
 
 /// A phase's name, or a step's number.
 fn part_name(phase: Phase, step: Option<&str>) -> String {
-    let number = step.and_then(|step| step.split(' ').next());
-    number.map_or_else(|| phase.to_string(), |number| format!("step {number}"))
+    step.map_or_else(|| phase.to_string(), step_number)
+}
+
+/// Splits a step's label into its number and its own name. The label of a step under `during` continues that of the
+/// outer step: `4 unplug eth1, 2: the app answers` is `4.2` and `the app answers`.
+fn split_label(label: &str) -> (String, &str) {
+    let (number, mut name) = label.split_once(' ').unwrap_or((label, ""));
+    let mut number = number.to_owned();
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    for (at, comma) in label.match_indices(", ") {
+        if let Some((inner, rest)) = label[at + comma.len()..].split_once(": ").filter(|(inner, _)| is_number(inner)) {
+            number.extend([".", inner]);
+            name = rest;
+        }
+    }
+    (number, name)
+}
+
+/// `step 4.2`.
+fn step_number(label: &str) -> String {
+    format!("step {}", split_label(label).0)
 }
 
 /// The first two columns of a line: `boot       server-1  `.
@@ -84,8 +104,8 @@ fn title(phase: Phase, node: Option<&str>, step: Option<&str>) -> String {
 
 /// A step's name as a message prefix. Empty for a phase.
 fn step_name(step: Option<&str>) -> String {
-    let name = step.and_then(|step| step.split_once(' ')).map(|(_, name)| format!("{name}: "));
-    name.unwrap_or_default()
+    let name = step.map(|step| split_label(step).1).filter(|name| !name.is_empty());
+    name.map(|name| format!("{name}: ")).unwrap_or_default()
 }
 
 /// Formats an event as a line. Returns `None` for events that are not shown.
@@ -121,7 +141,10 @@ fn line(event: &EventKind) -> Option<String> {
         }
         EventKind::MachineChanged(change) => format!("changed    {:<10}   {}", change.node, change.what),
         EventKind::K3sFound(found) => format!("k3s        {:<10}   {}, at {}", found.node, found.label(), found.binary),
-        EventKind::Fault(entry) => format!("fault      {}: {}: {}", entry.fault, entry.stage, entry.detail),
+        EventKind::Fault(_) | EventKind::Outage(_) => {
+            let faults::Notice { part, scope, text, .. } = faults::notice(event)?;
+            format!("{part:<10} {scope:<10}   {text}")
+        }
         EventKind::PrewarmMeasured { node, tcp_ms, tls_ms, neighbour } => {
             let show = |samples: &[Option<f64>]| {
                 samples
@@ -148,7 +171,8 @@ fn line(event: &EventKind) -> Option<String> {
         EventKind::Interrupted { signal } => {
             format!("{signal}: shutting down gracefully; to force an exit, wait a second and send it again")
         }
-        EventKind::RunFinished { .. } => return None,
+        // The step's note and the summary have their figures.
+        EventKind::ProbeFinished(_) | EventKind::RunFinished { .. } => return None,
     })
 }
 

@@ -10,6 +10,7 @@
 //! | `access` | the reports of the scripts that give access to a user's image |
 //! | `clock` | a guest's time since boot and time of day |
 //! | `console` | the initrd's failure message on the serial console |
+//! | `disk_space` | the free space of a file system |
 //! | `etcd` | etcd's members and its health |
 //! | `pem` | certificates and keys in PEM |
 //! | `journal` | journal entries, and who wrote them |
@@ -25,6 +26,7 @@
 //! | `objects` | objects of any kind |
 //! | `output` | the raw output of a command, before it is parsed |
 //! | `path` | whether a path is a file or a folder |
+//! | `probe` | the starts and ends of a probe's attempts |
 //! | `readyz` | the readiness checks of an API server |
 //! | `refused` | the error of these parsers, and how it quotes a guest |
 //! | `registries` | k3s's `registries.yaml` |
@@ -35,6 +37,7 @@
 pub mod access;
 pub mod clock;
 pub mod console;
+pub mod disk_space;
 pub mod etcd;
 pub mod journal;
 mod json;
@@ -50,6 +53,7 @@ pub mod objects;
 pub mod output;
 pub mod path;
 pub mod pem;
+pub mod probe;
 pub mod readyz;
 pub mod refused;
 pub mod registries;

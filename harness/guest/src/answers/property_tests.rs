@@ -84,6 +84,7 @@ proptest! {
         check(super::machine::Machine::read(&[&bytes[..], b"\0"].concat().into()).map(drop))?;
         check(super::machine::Progress::read(&guest_output, 3).map(drop))?;
         check(clock::reading(&bytes).map(drop))?;
+        check(super::probe::ProbeLine::read(&bytes).map(drop))?;
         check(clock::uptime(&guest_output).map(drop))?;
         check(path::kind(&guest_output).map(drop))?;
         check_message(&quoted(&String::from_utf8_lossy(&bytes)))?;

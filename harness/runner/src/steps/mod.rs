@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `wait`, `condition`, `pods`, `pod_log` | `wait`: conditions on objects or the cluster; why pods are not running |
 //! | `script` | `run`: scripts on nodes |
+//! | `probe` | `probe`: measures outages beside other steps |
 //! | `manifests`, `kustomize` | `apply` and `delete` |
 //! | `host` | `host`: programs on the host, and their access to the cluster |
 //! | `k3s`, `snapshots` | `k3s`: restarts, configuration, upgrades; snapshots of etcd |
@@ -13,6 +14,7 @@
 //! | `node`, `link_state` | `node` and `unplug`: machines and their cables |
 //! | `slow` | `slow`: link delay, packet loss and rate limits |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
+//! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
 //! | `changes` | state changed by steps, for later steps and for `harness step` |
 //!
 //! A failed step is a product failure, with the step's own reason first. Later steps are skipped, except those marked
@@ -38,6 +40,8 @@ mod node;
 mod output;
 mod pod_log;
 mod pods;
+mod probe;
+mod reach;
 mod refused_start;
 mod script;
 mod slow;
@@ -98,10 +102,12 @@ pub(crate) struct Steps<'a> {
     slowed: Mutex<BTreeMap<String, String>>,
     /// The artifact names already used in the run folder.
     artifacts: Mutex<BTreeSet<String>>,
-    /// The nodes that have a cable unplugged now.
-    unplugged: Mutex<BTreeSet<String>>,
+    /// The nodes that faults have cut off, once for each fault.
+    unreachable: Mutex<Vec<(String, reach::Unreachable)>>,
     /// The faults that steps have injected so far, in order.
     fault_periods: Mutex<Vec<faults::FaultPeriod>>,
+    /// The receipts of the `node: off` steps whose machines are still off.
+    power_receipts: Mutex<Vec<faults::OpenReceipt>>,
 }
 
 impl<'a> Steps<'a> {
@@ -130,8 +136,9 @@ impl<'a> Steps<'a> {
             outages: Mutex::default(),
             slowed: Mutex::default(),
             artifacts: Mutex::default(),
-            unplugged: Mutex::default(),
+            unreachable: Mutex::default(),
             fault_periods: Mutex::default(),
+            power_receipts: Mutex::default(),
         }
     }
 
@@ -277,6 +284,7 @@ impl<'a> CurrentStep<'a> {
     }
 
     async fn execute_action(&self) -> Result<(), Failure> {
+        faults::refuse_paused(self)?;
         // The futures are large. Boxing them means that only the one that runs takes memory.
         match &self.plan.step.action {
             Action::Wait(waited) => Box::pin(wait::wait(self, waited)).await,
@@ -289,7 +297,7 @@ impl<'a> CurrentStep<'a> {
             Action::Images(tarballs) => Box::pin(files::images(self, tarballs)).await,
             Action::Node(action) => Box::pin(node::node(self, *action)).await,
             Action::Fault(fault) => Box::pin(faults::run(self, fault)).await,
-            Action::Probe(_) => Err(Failure::new(Blame::Harness, "TEMPORARY: probe")),
+            Action::Probe(settings) => Box::pin(probe::probe(self, settings)).await,
             Action::Include(path) => {
                 Err(Failure::new(Blame::Harness, format!("the steps in {path} were not loaded before the run")))
             }
@@ -360,6 +368,7 @@ impl<'a> CurrentStep<'a> {
     }
 
     fn check_is_on(&self, node: &str) -> Result<(), Failure> {
+        faults::check_is_not_paused(self, node)?;
         if !self.steps.is_off(node) {
             return Ok(());
         }
@@ -379,9 +388,9 @@ impl<'a> CurrentStep<'a> {
         }
     }
 
-    /// The APIs of all servers that are on. If one does not respond, another may.
+    /// The APIs of all servers that are on, and that no fault has cut off. If one does not respond, another may.
     fn apis(&self) -> Result<Vec<ClusterApi>, Failure> {
-        let servers = self.only_on(self.steps.cx.api_servers())?;
+        let servers = self.steps.most_reachable(self.only_on(self.steps.cx.api_servers())?);
         servers.into_iter().map(|server| self.api(&server.name)).collect()
     }
 

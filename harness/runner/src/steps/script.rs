@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use guest::{Guest, GuestError, StdStream, StreamEnd, StreamItem, quote};
-use model::scenario::steps::RunStep;
+use model::scenario::steps::{ProgramOptions, RunStep};
 use record::exit::Blame;
 use record::failure::Failure;
 use support::text::{human_ms, millis};
@@ -70,6 +70,46 @@ fn in_shell(script: &str) -> String {
     )
 }
 
+/// A script and its variables, as files in a guest.
+pub(super) struct ScriptFiles {
+    pub(super) variables: String,
+    pub(super) script: String,
+    /// The command with which a shell that has read the variables replaces itself by the script.
+    pub(super) start: String,
+}
+
+impl ScriptFiles {
+    /// Writes the files, whose paths end with `name`. A guest that does not respond is tried until `end`.
+    pub(super) async fn write(
+        step: &CurrentStep<'_>,
+        guest: &Guest,
+        name: &str,
+        (text, options): (&str, &ProgramOptions),
+        secrets: &[(String, String)],
+        end: Instant,
+    ) -> Result<Self, Failure> {
+        let has_interpreter = text.starts_with("#!");
+        let is_own_image = step.steps.cx.plan.node(guest.node()).is_some_and(|node| node.own_image.is_some());
+        let prefix = if has_interpreter && is_own_image { OWN_IMAGE_PATH_PREFIX } else { PATH_PREFIX };
+        let (script, variables) = (format!("{prefix}{name}"), format!("{PATH_PREFIX}{name}.env"));
+        let saved = step.saved();
+        let mut own = step.variables();
+        own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
+        let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
+        let all = all.chain(options.variables.iter().chain(secrets).map(|(name, value)| (name, value)));
+        let environment: String = all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
+        let write = async || {
+            let limit = step.limit(WRITE_TIMEOUT);
+            // The variables go into a file for root only: every process of the guest can read a command line.
+            guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
+            guest.write_file(&script, 0o700, text.as_bytes(), limit).await
+        };
+        retry_while_unreachable(step, guest.node(), "failed to write the script to the guest", end, write).await?;
+        let start = if has_interpreter { format!("exec {script}") } else { in_shell(&script) };
+        Ok(Self { variables, script, start })
+    }
+}
+
 struct Script {
     command: String,
 }
@@ -81,26 +121,9 @@ impl Script {
         secrets: &[(String, String)],
         guest: &Guest,
     ) -> Result<Self, Failure> {
-        let number = step.plan.number;
-        let has_interpreter = run.script.starts_with("#!");
-        let is_own_image = step.steps.cx.plan.node(guest.node()).is_some_and(|node| node.own_image.is_some());
-        let prefix = if has_interpreter && is_own_image { OWN_IMAGE_PATH_PREFIX } else { PATH_PREFIX };
-        let (script, variables) = (format!("{prefix}{number}"), format!("{PATH_PREFIX}{number}.env"));
-        let saved = step.saved();
-        let mut own = step.variables();
-        own.push(("HARNESS_NODE".to_owned(), guest.node().to_owned()));
-        let all = own.iter().map(|(name, value)| (name, value)).chain(&saved);
-        let all = all.chain(run.program_options.variables.iter().chain(secrets).map(|(name, value)| (name, value)));
-        let environment: String = all.map(|(name, value)| format!("export {name}={}\n", quote(value))).collect();
-        let write = async || {
-            let limit = step.limit(WRITE_TIMEOUT);
-            // The variables go into a file for root only: every process of the guest can read a command line.
-            guest.write_file(&variables, 0o600, environment.as_bytes(), limit).await?;
-            guest.write_file(&script, 0o700, run.script.as_bytes(), limit).await
-        };
-        retry_while_unreachable(step, guest.node(), "failed to write the script to the guest", step.until, write)
-            .await?;
-        let start = if has_interpreter { format!("exec {script}") } else { in_shell(&script) };
+        let (name, program) = (step.plan.number.to_string(), (run.script.as_str(), &run.program_options));
+        let ScriptFiles { variables, start, .. } =
+            ScriptFiles::write(step, guest, &name, program, secrets, step.until).await?;
         Ok(Self { command: format!(". {variables}; cd /root 2>/dev/null; {start}") })
     }
 

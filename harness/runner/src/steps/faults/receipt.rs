@@ -55,6 +55,8 @@ pub(in crate::steps) struct FaultPeriod {
     pub(in crate::steps) name: String,
     /// When the harness began to apply it.
     pub(in crate::steps) from: Instant,
+    /// When the harness began to lift it; `None` until then.
+    pub(in crate::steps) lifted: Option<Instant>,
     /// When its step ended; `None` until then.
     pub(in crate::steps) until: Option<Instant>,
 }
@@ -66,7 +68,12 @@ pub(in crate::steps) struct FaultPeriod {
 pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Injection) -> Result<(), Failure> {
     let period = {
         let mut periods = lock(&step.steps.fault_periods);
-        periods.push(FaultPeriod { name: step.plan.step.name.clone(), from: Instant::now(), until: None });
+        periods.push(FaultPeriod {
+            name: step.plan.step.name.clone(),
+            from: Instant::now(),
+            lifted: None,
+            until: None,
+        });
         periods.len() - 1
     };
     let applied = Box::pin(apply(step, &mut fault)).await;
@@ -79,7 +86,7 @@ pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Inj
         failed => failed,
     };
     let progress = if ended.is_ok() { Progress::Passed } else { progress };
-    let lifted = Box::pin(lift(&step.for_revert(), &mut fault, progress)).await;
+    let lifted = Box::pin(lift(&step.for_revert(), &mut fault, progress, period)).await;
     lock(&step.steps.fault_periods)[period].until = Some(Instant::now());
     ended.and(lifted)
 }
@@ -104,7 +111,12 @@ async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(),
     step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
 }
 
-async fn lift(step: &CurrentStep<'_>, fault: &mut impl Injection, progress: Progress) -> Result<(), Failure> {
+async fn lift(
+    step: &CurrentStep<'_>,
+    fault: &mut impl Injection,
+    progress: Progress,
+    period: usize,
+) -> Result<(), Failure> {
     let (waits_for, deadline) = (fault.until_lifted(), 3 * step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
     let work = async {
         if progress == Progress::NotApplied {
@@ -115,6 +127,7 @@ async fn lift(step: &CurrentStep<'_>, fault: &mut impl Injection, progress: Prog
             Measured::Yes(seen) => note(step, FaultStage::Observed, seen),
             Measured::No(why) | Measured::Unknown(why) => note(step, FaultStage::NotObserved, why),
         }
+        lock(&step.steps.fault_periods)[period].lifted = Some(Instant::now());
         let done = fault.lift(step).await?;
         note(step, FaultStage::Lifted, &done);
         let recovery = fault.recovery(step).await;

@@ -1,0 +1,107 @@
+//! The `probe` step: repeats a script on nodes while the steps under `during` run, and measures for how long it fails.
+//!
+//! | file | concern |
+//! |---|---|
+//! | `attempts` | the shell in the guest that starts and kills overlapping attempts |
+//! | `measure` | the pace of the attempts on one node, and when to stop |
+//! | `outages` | pure: from the starts and ends of attempts to outages |
+//! | `judge` | the faults beside an outage, and whether the step passes |
+//!
+//! All times are taken on the host, because faults can stop or change the clocks of guests.
+
+mod attempts;
+mod judge;
+mod measure;
+mod outages;
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use futures::future::join_all;
+use model::scenario::steps::{Action, Fault, Probe};
+use record::exit::Blame;
+use record::failure::Failure;
+use support::text::{human_ms, millis};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::{CurrentStep, Outcome, part};
+use crate::context::{Limits, PhaseResult};
+use judge::Measurement;
+use measure::{Ready, StepsEnd};
+
+/// How long the probe may take to start and to stop on hardware, besides the time of its attempts.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The steps under `during` are never cancelled, so their faults are lifted before an outage fails the step.
+pub(super) async fn probe(step: &CurrentStep<'_>, probe: &Probe) -> Result<(), Failure> {
+    let end = OnceLock::new();
+    let ready = Box::pin(start(step, probe)).await?;
+    let deadline = step.limit(STAGE_TIMEOUT) + ready.iter().map(Ready::time_to_end).max().unwrap_or_default();
+    let (sender, measurements) = oneshot::channel();
+    let measure = async {
+        // An interrupted step no longer waits for them.
+        let _ = sender.send(join_all(ready.into_iter().map(|ready| ready.measure(&end))).await);
+    };
+    let steps = async {
+        let ended = Box::pin(step.execute_inner()).await;
+        end.get_or_init(|| StepsEnd { at: Instant::now(), passed: ended.is_ok() });
+        let work = async {
+            let stopped = |_| Failure::new(Blame::Harness, "the probe stopped without a result");
+            conclude(step, probe, &measurements.await.map_err(stopped)?, ended.is_ok())
+        };
+        let limits = Limits { guard: &step.guard.after_failure(), deadline, grace: Duration::ZERO, tests: None };
+        let judged = step.steps.cx.part(part(step.plan, None), limits, "the script to succeed again", work).await;
+        ended.and(judged)
+    };
+    tokio::join!(Box::pin(measure), Box::pin(steps)).1
+}
+
+/// Starts the probe on all its nodes, or on none.
+async fn start<'a>(step: &'a CurrentStep<'a>, probe: &'a Probe) -> Result<Vec<Ready<'a>>, Failure> {
+    let guests = step.guests()?;
+    let work = async {
+        let (mut ready, mut failure) = (Vec::new(), None);
+        for started in join_all(guests.into_iter().map(|guest| Ready::start(step, probe, guest))).await {
+            match started {
+                Ok(one) => ready.push(one),
+                Err(failed) => failure = failure.or(Some(failed)),
+            }
+        }
+        if let Some(failure) = failure {
+            join_all(ready.into_iter().map(Ready::close)).await;
+            return Err(failure);
+        }
+        let pace = |one: &Ready<'_>| format!("every {} on {}", human_ms(millis(one.pace.every)), one.guest.node());
+        let note = format!("probing {}", ready.iter().map(pace).collect::<Vec<_>>().join(", "));
+        Ok(PhaseResult::new(ready, note))
+    };
+    let deadline = step.limit(STAGE_TIMEOUT + 3 * probe.timeout.unwrap_or_default());
+    let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
+    step.steps.cx.part(part(step.plan, None), limits, "the script to succeed", work).await
+}
+
+/// Judges the measurements, unless the steps under `during` have failed: the probe has then stopped early.
+fn conclude(step: &CurrentStep<'_>, probe: &Probe, measurements: &[Measurement], steps_passed: bool) -> Outcome {
+    if steps_passed {
+        if let Some(alarm) = step.guard.alarm() {
+            return Err(alarm.to_failure());
+        }
+        let judge = |one: &Measurement| one.judge(probe.outage_max, is_disturbed(step, &one.totals.node)).err();
+        // An outage that was measured on one node outweighs a stall on another.
+        if let Some(failure) = measurements.iter().filter_map(judge).min_by_key(|one| one.blame != Blame::Product) {
+            return Err(failure);
+        }
+    }
+    let notes: Vec<String> = measurements.iter().map(|one| format!("{}: {}", one.totals.node, one.totals)).collect();
+    Ok(PhaseResult::new((), notes.join("; ")))
+}
+
+/// Whether the steps under `during` stop a node or slow it down.
+fn is_disturbed(step: &CurrentStep<'_>, node: &str) -> bool {
+    step.plan.with_inner().iter().any(|(_, inner)| {
+        let action = &inner.step.action;
+        matches!(action, Action::Node(_) | Action::Fault(Fault::Pause | Fault::PowerCut | Fault::Starve(_)))
+            && inner.nodes.iter().any(|target| target == node)
+    })
+}
