@@ -136,10 +136,12 @@ mod tests {
     fn step_appears_in_the_rows_of_the_nodes_it_acts_on() {
         let step = |number: u32, name: &str, verb: Value| json!({ "number": number, "name": name, "nodes": ["server-1", "agent-1"], "step": verb });
         let mut unplug = step(3, "unplug eth1", json!({ "unplug": ["eth1"] }));
-        unplug["during"] = json!([step(3, "unplug eth1, 1: k3s restart", json!({ "k3s": "restart" }))]);
+        let mut slow = step(3, "unplug eth1, 1: slow", json!({ "slow": ["eth2"] }));
+        slow["during"] = json!([step(3, "unplug eth1, 1: slow, 1: k3s restart", json!({ "k3s": "restart" }))]);
+        unplug["during"] = json!([slow]);
         let steps =
             [step(1, "k3s restart", json!({ "k3s": "restart" })), step(2, "tests", json!({ "host": "x" })), unplug];
-        let events = ["1 k3s restart", "2 tests", "3 unplug eth1", "3 unplug eth1, 1: k3s restart"].map(|step| {
+        let events = ["1 k3s restart", "2 tests", "3 unplug eth1", "3 unplug eth1, 1: slow, 1: k3s restart"].map(|step| {
             json!({ "at": "2026-12-17T20:00:01Z", "elapsed_ms": 1000, "event": { "phase-started": { "phase": "steps", "step": step } } })
                 .to_string()
         });
@@ -151,7 +153,7 @@ mod tests {
         };
         let timeline = documents.run(&Redactor::new()).unwrap().timeline;
         let row = |node| timeline.row(node).into_iter().map(|span| span.phase.as_str()).collect::<Vec<_>>();
-        let of_nodes = ["step 1 k3s restart", "step 3 unplug eth1", "step 3 unplug eth1, 1: k3s restart"];
+        let of_nodes = ["step 1 k3s restart", "step 3 unplug eth1", "step 3 unplug eth1, 1: slow, 1: k3s restart"];
         assert_eq!((row(Some("server-1")), row(Some("agent-1"))), (of_nodes.to_vec(), of_nodes.to_vec()));
         assert_eq!(row(None), ["step 2 tests"]);
     }

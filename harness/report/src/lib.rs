@@ -7,6 +7,7 @@
 //! | `documents` | parses the documents of a run folder, of any version, into a [`ReportedRun`] with bounded, printable texts |
 //! | `run_folder` | reads a run folder, with size limits |
 //! | `plan`, `timeline` | the nodes that each step acts on; what happened when |
+//! | `faults` | faults with their receipts, and the outages beside them |
 //! | `attempt_runs` | the runs of one attempt, in order |
 //! | `printable` | escapes text that a CI runner would interpret as a command |
 //! | `junit` | JUnit XML |
@@ -23,6 +24,7 @@
 
 mod attempt_runs;
 mod documents;
+mod faults;
 mod json;
 mod junit;
 mod markdown;

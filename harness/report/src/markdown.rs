@@ -19,6 +19,8 @@ pub const COMMENT_BYTES_MAX: usize = 65_535;
 const END_BYTES: usize = 400;
 /// Maximum number of failed test cases listed per step.
 const TESTS_SHOWN: usize = 30;
+/// Maximum number of faults, probes and outages listed per run.
+const FAULTS_SHOWN: usize = 40;
 /// Maximum number of passed runs listed.
 const PASSES_SHOWN: usize = 500;
 
@@ -142,6 +144,7 @@ fn details(run: &ReportedRun) -> String {
     for (what, text) in contributing.chain(remedy).chain(caveats).take(20) {
         let _ = writeln!(out, "- {what}: {}", prose(&one_line(text, 500)));
     }
+    out.push_str(&faults(run));
     if !verdict.phases.is_empty() {
         out.push_str("\n<details><summary>Phases</summary>\n\n| phase | node | duration | |\n|---|---|--:|---|\n");
         for phase in &verdict.phases {
@@ -170,6 +173,27 @@ fn details(run: &ReportedRun) -> String {
         out.push_str("\n</details>\n");
     }
     out.push('\n');
+    out
+}
+
+/// The table of faults and outages; empty if the run has none.
+fn faults(run: &ReportedRun) -> String {
+    let items = run.timeline.items();
+    if items.is_empty() {
+        return String::new();
+    }
+    let mut out = "\n| start | length | faults and outages | nodes | |\n|--:|--:|---|---|---|\n".to_owned();
+    for item in items.iter().take(FAULTS_SHOWN) {
+        let (from, length, title) =
+            (human_ms(item.from_ms), human_ms(item.length_ms), code(&one_line(&item.title, 200)));
+        let title = if item.kind.is_warning() { format!("**{title}**") } else { title };
+        let nodes = if item.nodes.is_empty() { String::new() } else { code(&one_line(&item.nodes, 200)) };
+        let details: Vec<String> = item.details.iter().map(|detail| code(&one_line(detail, 400))).collect();
+        let _ = writeln!(out, "| {from} | {length} | {title} | {nodes} | {} |", details.join("<br>"));
+    }
+    if items.len() > FAULTS_SHOWN {
+        let _ = writeln!(out, "| | | … {} more | | |", items.len() - FAULTS_SHOWN);
+    }
     out
 }
 

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use support::text::printable::printable_json;
 
+use crate::faults::Item;
 use crate::run::{Outcome, ReportedRun};
 use crate::timeline::Span;
 
@@ -121,11 +122,13 @@ fn resource(run: &ReportedRun, context: &TraceContext) -> Value {
     let trace = context.parent.as_ref().map_or_else(|| id(run, "trace", 16), |parent| parent.trace.clone());
     let root_span = root_span(run, &trace, context.parent.as_ref());
     let phases = run.timeline.spans.iter().enumerate().map(|(at, span)| phase(run, &trace, at, span));
+    let items = run.timeline.items();
+    let faults = items.iter().enumerate().map(|(at, item)| fault(run, &trace, at, item));
     json!({
         "resource": { "attributes": attributes },
         "scopeSpans": [{
             "scope": { "name": "harness", "version": run.harness_version },
-            "spans": std::iter::once(root_span).chain(phases).collect::<Vec<_>>(),
+            "spans": std::iter::once(root_span).chain(phases).chain(faults).collect::<Vec<_>>(),
         }],
     })
 }
@@ -207,6 +210,23 @@ fn phase(run: &ReportedRun, trace: &str, at: usize, span: &Span) -> Value {
             "code": if is_failure { STATUS_ERROR } else { STATUS_UNSET },
             "message": if is_failure { span.note.as_str() } else { "" },
         },
+    })
+}
+
+/// The span of a fault, a probe or an outage.
+fn fault(run: &ReportedRun, trace: &str, at: usize, item: &Item) -> Value {
+    let note = item.details.join("; ");
+    let texts = [("harness.kind", item.kind.name()), ("harness.node", &item.nodes), ("harness.note", &note)];
+    json!({
+        "traceId": trace,
+        "spanId": id(run, &format!("fault {at}"), 8),
+        "parentSpanId": id(run, "run", 8),
+        "name": item.title,
+        "kind": KIND_INTERNAL,
+        "startTimeUnixNano": nanos(run, item.from_ms),
+        "endTimeUnixNano": nanos(run, item.from_ms + item.length_ms),
+        "attributes": texts.into_iter().filter_map(|(name, value)| attribute(name, value)).collect::<Vec<_>>(),
+        "status": { "code": STATUS_UNSET, "message": "" },
     })
 }
 

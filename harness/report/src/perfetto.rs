@@ -59,6 +59,19 @@ fn add_run_events(events: &mut Vec<Value>, run: &ReportedRun, pid: usize, begun_
             }));
         }
     }
+    let items = timeline.items();
+    let lanes = timeline.item_lanes(&items.iter().collect::<Vec<_>>());
+    let tid = |lane: usize| rows.len() * LANES_MAX + lane.min(LANES_MAX - 1) + 1;
+    for lane in 0..lanes.iter().max().map_or(0, |last| last + 1) {
+        let args = json!({ "name": "faults and outages" });
+        events.push(json!({ "ph": "M", "pid": pid, "tid": tid(lane), "name": "thread_name", "args": args }));
+    }
+    for (item, lane) in items.iter().zip(lanes) {
+        events.push(json!({
+            "ph": "X", "pid": pid, "tid": tid(lane), "cat": item.kind.name(), "name": item.title, "ts": us(item.from_ms), "dur": item.length_ms * 1000,
+            "args": { "nodes": item.nodes, "note": item.details.join("; ") },
+        }));
+    }
     for (node, shares) in &timeline.cpu {
         for share in shares {
             let args = json!({ "ran": share.ran, "waited": share.waited });

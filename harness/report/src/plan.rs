@@ -26,11 +26,18 @@ struct Step {
     keys: BTreeMap<String, IgnoredAny>,
 }
 
+impl Step {
+    /// Finds the step named `part`: this one, or one at any depth under its `during`.
+    fn find(&self, part: &str) -> Option<&Self> {
+        let is_it = part_name("", Some(&format!("{} {}", self.number, self.name))) == part;
+        if is_it { Some(self) } else { self.during.iter().find_map(|inner| inner.find(part)) }
+    }
+}
+
 impl PlannedSteps {
     /// Returns the nodes that the step named `part` (`step 3 the app answers`) acts on; empty for a lab-wide step.
     pub(crate) fn nodes_of_step(&self, part: &str) -> &[String] {
-        let mut steps = self.steps.iter().flat_map(|step| std::iter::once(step).chain(&step.during));
-        let found = steps.find(|step| part_name("", Some(&format!("{} {}", step.number, step.name))) == part);
+        let found = self.steps.iter().find_map(|step| step.find(part));
         found.filter(|step| step.keys.keys().any(|key| has_one_record(key))).map_or(&[], |step| &step.nodes)
     }
 }

@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use record::outage::{OutageRecord, ProbeRecord};
 use record::read_back::is_step;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::faults::{FaultPeriod, Placed};
 use crate::plan::PlannedSteps;
 
-/// Maximum number of phases, and of marks, that are kept.
+/// Maximum number of phases, of marks, and of faults and outages, that are kept.
 const KEPT_MAX: usize = 4000;
 /// Maximum number of samples kept per node. Longer runs are downsampled.
 const SAMPLES_MAX: usize = 300;
@@ -31,6 +33,15 @@ pub struct Timeline {
     pub spans: Vec<Span>,
     /// Point events.
     pub marks: Vec<Mark>,
+    /// Faults, in the order they were applied.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<FaultPeriod>,
+    /// The totals of each probe on each of its nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<Placed<ProbeRecord>>,
+    /// Outages, and the times in which a probe measured nothing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<Placed<OutageRecord>>,
     /// Each VM's use of the host's CPUs.
     pub cpu: BTreeMap<String, Vec<Share>>,
     /// Each VM's use of the host's memory, in MiB.
@@ -221,6 +232,22 @@ impl Timeline {
         }
         self.end_ms = self.end_ms.max(at_ms);
         let Some((name, fields)) = event.event.into_iter().next() else { return };
+        let is_full = self.faults.len() + self.probes.len() + self.outages.len() >= KEPT_MAX;
+        let added = match name.as_str() {
+            "fault" | "outage" | "probe-finished" if is_full => {
+                self.left_out += 1;
+                return;
+            }
+            "fault" => serde_json::from_value(fields).map(|entry| self.add_fault(entry, at_ms)),
+            "outage" => serde_json::from_value(fields).map(|outage| self.add_outage(outage, at_ms)),
+            "probe-finished" => serde_json::from_value(fields).map(|probe| self.add_probe(probe, at_ms)),
+            _ => return self.add_other(&name, fields, at_ms),
+        };
+        self.unread_lines += usize::from(added.is_err());
+    }
+
+    /// Adds an event about a phase, or a point event.
+    fn add_other(&mut self, name: &str, fields: Value, at_ms: u64) {
         let mut fields: EventFields = serde_json::from_value(fields).unwrap_or_default();
         fields.phase = record::read_back::part_name(&fields.phase, fields.step.as_deref());
         let mut mark = |kind, node, text| {
@@ -230,7 +257,7 @@ impl Timeline {
                 self.left_out += 1;
             }
         };
-        match name.as_str() {
+        match name {
             "phase-started" if self.spans.len() < KEPT_MAX => self.spans.push(Span {
                 phase: fields.phase,
                 node: fields.node,

@@ -3,9 +3,11 @@
 //! It uses maud rather than askama, so pictures and texts are plain functions of the run's types like everything else
 //! here, and every value is escaped by default.
 
+mod faults;
 mod logs;
 mod network;
 mod recent;
+mod scale;
 pub mod svg;
 mod time;
 
@@ -106,6 +108,7 @@ fn render_run(run: &ReportedRun, number: usize) -> Markup {
         (verdict(run))
         @if let Some(recent) = &run.recent { (recent::draw(recent)) }
         (evidence(run, number, &places))
+        (faults::section(&run.timeline))
         @let time = time::draw(run);
         @if !time.0.is_empty() { h3 { "Timeline" } (time) }
         (phases(run))

@@ -3,13 +3,12 @@
 use maud::{Markup, html};
 use support::text::human_ms;
 
+use super::faults;
+use super::scale::{LANE, LEFT, Scale};
 use super::svg::{LETTER, WIDTH, f, fitting, label, picture, px};
 use crate::run::ReportedRun;
 use crate::timeline::{Mark, MarkKind, Share, Span, Timeline, as_f64};
 
-/// Where the time axis begins, to the right of the names.
-const LEFT: f64 = 120.0;
-const LANE: f64 = 20.0;
 /// Height of a VM's CPU time.
 const CPU: f64 = 40.0;
 /// Height of a VM's memory, and of its disks.
@@ -30,15 +29,15 @@ pub(super) fn draw(run: &ReportedRun) -> Markup {
             rows.push(Some(node));
         }
     }
-    let mut y = 24.0;
-    let mut drawn = Vec::new();
+    let (faults, mut y) = faults::rows(timeline, whole_run(timeline), 24.0);
+    let mut drawn = vec![faults];
     for node in rows {
         let (row, height) = row(run, node, y);
         drawn.push(row);
         y += height;
     }
     let inside = html! {
-        (axis(timeline, y))
+        (whole_run(timeline).axis(y))
         @for row in drawn { (row) }
     };
     html! {
@@ -50,20 +49,12 @@ pub(super) fn draw(run: &ReportedRun) -> Markup {
     }
 }
 
-fn x(timeline: &Timeline, ms: u64) -> f64 {
-    LEFT + (WIDTH - LEFT - 10.0) * as_f64(ms.min(timeline.end_ms)) / as_f64(timeline.end_ms.max(1))
+const fn whole_run(timeline: &Timeline) -> Scale {
+    Scale { from_ms: 0, to_ms: timeline.end_ms }
 }
 
-fn axis(timeline: &Timeline, bottom: f64) -> Markup {
-    const STEPS_S: [u64; 15] = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21_600, 86_400];
-    let step = STEPS_S.into_iter().map(|s| s * 1000).find(|step| timeline.end_ms / step <= 10).unwrap_or(604_800_000);
-    html! {
-        @for at in (0..=timeline.end_ms.min(step * 10)).step_by(usize::try_from(step).unwrap_or(usize::MAX)) {
-            @let x = x(timeline, at);
-            line .axis x1=(px(x)) x2=(px(x)) y1="18" y2=(px(bottom)) {}
-            (label(x + 2.0, 13.0, "soft", &if step < 60_000 { format!("{} s", at / 1000) } else { format!("{} min", at / 60_000) }))
-        }
-    }
+fn x(timeline: &Timeline, ms: u64) -> f64 {
+    whole_run(timeline).x(ms)
 }
 
 /// Draws the row of a node or of the lab. Also returns its height.
