@@ -23,10 +23,9 @@ use crate::accel::Accel;
 use crate::command_line::own_descriptor;
 use crate::error::Error;
 use crate::host::has_cpu_flag;
-use crate::process::Supervisor;
 use crate::save_restore::{INCOMING, Ram, open_file};
 use crate::spec::VmSpec;
-use crate::vm::Vm;
+use crate::vm::{Vm, VmHost};
 
 /// The arguments with which QEMU prints the text for [`supports_clones`].
 pub const CLONES_PROBE: [&str; 2] = ["-object", "memory-backend-file,help"];
@@ -61,14 +60,14 @@ impl Vm {
     ///
     /// # Errors
     /// As [`Vm::start`]; [`Error::Memory`] if the host refuses a memory file.
-    pub async fn start_cloneable(spec: VmSpec, sup: &Supervisor) -> Result<Self, Error> {
+    pub async fn start_cloneable<'a>(spec: VmSpec, host: impl Into<VmHost<'a>>) -> Result<Self, Error> {
         let files = memory_file(&spec).and_then(|ram| Ok((ram.try_clone()?, ram)));
         let (handed, ram) = files.map_err(|error| Error::Memory {
             vm: spec.name.clone(),
             what: format!("could not be given a memory file: {error}"),
         })?;
         let options = ram_options(&spec, &handed, "share=on");
-        Self::launch(spec, sup, options, Some(RamFile { handed, own: Some(ram) })).await
+        Self::launch(spec, host.into(), options, Some(RamFile { handed, own: Some(ram) })).await
     }
 
     /// The file that holds the guest's RAM, if the VM was started by [`Vm::start_cloneable`] and has not exited. Clones need a
@@ -85,17 +84,17 @@ impl Vm {
 
     /// Starts a clone from what [`Vm::save_devices`] has written, and a copy of that VM's [`Vm::ram_file`]. Its virtual CPUs stay
     /// stopped until [`Vm::resume`]. The copy must not change while the clone runs.
-    pub async fn start_clone(
+    pub async fn start_clone<'a>(
         spec: VmSpec,
         devices: &Utf8Path,
         ram: &Utf8Path,
-        sup: &Supervisor,
+        host: impl Into<VmHost<'a>>,
     ) -> Result<Self, Error> {
         let devices = open_file(devices, OpenOptions::new().read(true)).await?;
         let ram = open_file(ram, OpenOptions::new().read(true)).await?;
         let mut options = ram_options(&spec, &ram, "share=off,readonly=on,rom=off");
         options.extend(INCOMING.map(String::from));
-        Self::launch(spec, sup, options, Some(RamFile { handed: ram, own: None }))
+        Self::launch(spec, host.into(), options, Some(RamFile { handed: ram, own: None }))
             .await?
             .load(devices, Ram::InOwnFile)
             .await

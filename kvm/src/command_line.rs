@@ -32,6 +32,8 @@ pub(crate) const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 /// - `ctrl_vlan=off`: only the guest's kernel filters VLANs. A QEMU that reads a saved memory forgets which VLANs the
 ///   guest has asked for (seen with 7.2).
 /// - `cache=unsafe` drops only the host's fsync: what the guest flushed is in the host's page cache and outlives QEMU's death, and lab disks need not outlive the host's.
+/// - A wrong hardware clock needs the date, which is known only when the VM starts, so `-rtc` has a placeholder. Under KVM,
+///   such a guest gets no `kvmclock`, from which Linux would take the host's time of day.
 ///
 /// With a [`PlatformSpec`]:
 /// - `graphics=off` makes the BIOS write to the serial console. UEFI always does.
@@ -40,11 +42,11 @@ pub(crate) const PANIC_ACTION: [&str; 2] = ["-action", "panic=pause"];
 /// - A BIOS that boots from the disk has a VGA card: a GRUB that is set up for graphics may not boot without one.
 #[must_use]
 pub fn argv(spec: &VmSpec) -> Vec<String> {
-    command_line(spec, &ByPath)
+    [command_line(spec, &ByPath), crate::rtc::placeholder(spec)].concat()
 }
 
 /// The same command line, but with each file given by the number of a descriptor that QEMU inherits. The paths are
-/// there only as labels (`opaque`), for people and to find a lab's processes by.
+/// there only as labels (`opaque`), for people and to find a lab's processes by. The option `-rtc` is left out.
 #[must_use]
 pub fn argv_handed_over(spec: &VmSpec, numbers: &QemuDescriptors) -> Vec<String> {
     command_line(spec, numbers)
@@ -202,7 +204,8 @@ fn command_line<N: Naming>(spec: &VmSpec, naming: &N) -> Vec<String> {
         Accel::Kvm => "kvm".to_owned(),
     };
     args.pair("-accel", accel);
-    args.pair("-cpu", spec.accel.cpu_model());
+    let kvmclock = if spec.accel == Accel::Kvm && spec.clock_offset_s != 0 { ",kvmclock=off" } else { "" };
+    args.pair("-cpu", format!("{}{kvmclock}", spec.accel.cpu_model()));
     args.pair("-smp", spec.vcpus.to_string());
     args.pair("-m", format!("{}M", spec.memory_mib));
     if let Some(kernel) = &spec.kernel {
@@ -296,10 +299,9 @@ fn nics<N: Naming>(spec: &VmSpec, naming: &N, args: &mut Args) {
         };
         args.pair("-netdev", netdev);
         let slot = if spec.platform.is_some() { format!(",addr={:#x}", FIRST_NIC_SLOT + at) } else { String::new() };
-        args.pair(
-            "-device",
-            format!("virtio-net-pci,id={},netdev={id},mac={},romfile=,ctrl_vlan=off{slot}", device_id(id), nic.mac),
-        );
+        let speed = nic.speed_mbit.map(|mbit| format!(",speed={mbit},duplex=full")).unwrap_or_default();
+        let device = format!("id={},netdev={id},mac={}", device_id(id), nic.mac);
+        args.pair("-device", format!("virtio-net-pci,{device},romfile=,ctrl_vlan=off{speed}{slot}"));
     }
 }
 

@@ -1,5 +1,5 @@
 //! The machine layer: it finds out whether KVM is usable and how fast guests run, starts QEMU and speaks QMP with it,
-//! runs VDE switches, and owns every child process.
+//! runs VDE switches and the relay, and owns every child process.
 //!
 //! It knows nothing of YAML or k3s, and of SSH only the port. It prints nothing.
 
@@ -17,8 +17,12 @@ mod platform;
 pub mod process;
 mod qemu_files;
 pub mod qmp;
+pub mod relay;
+mod rtc;
 mod save_restore;
+mod slow_disk;
 pub mod spec;
+mod starve;
 mod sys;
 mod unix_socket;
 pub mod vde;
@@ -42,11 +46,13 @@ pub use process::{
 };
 pub use qemu_files::{DiskDescriptors, PlatformDescriptors, QemuDescriptors};
 pub use qmp::{Qmp, QmpError, QmpEvent};
+pub use slow_disk::{DiskCounters, DiskLimits, DiskStates};
 pub use spec::{DiskFormat, DiskSpec, NicBackend, NicSpec, SpecError, VmSpec};
+pub use starve::{Starvation, Starver};
 pub use vde::{
     FRAME_MAX_BYTES, Link, LinkEnd, Port, PortSpec, Switch, SwitchExit, SwitchSpec, SwitchSpecError, VLAN_MAX,
 };
-pub use vm::{Vm, VmEvent, VmExit};
+pub use vm::{Vm, VmEvent, VmExit, VmHost};
 
 /// The longest path of a unix socket on Linux: `sun_path` is 108 bytes, including the terminating NUL (unix(7)).
 pub const UNIX_PATH_MAX_BYTES: usize = 107;

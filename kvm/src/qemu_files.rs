@@ -16,6 +16,7 @@ use tokio::net::UnixStream;
 use crate::error::Error;
 use crate::platform::PlatformSpec;
 use crate::process::{OwnUser, readable_by_all};
+use crate::relay::Relay;
 use crate::spec::{DiskSpec, NicBackend, VmSpec};
 use crate::vde::{OwnSocket, Plugged, plug};
 
@@ -32,7 +33,7 @@ pub struct QemuDescriptors {
     pub console: RawFd,
     /// The socket of the control channel, listening.
     pub qmp: RawFd,
-    /// For each NIC in the order of the specification that is plugged into a switch, a datagram socket that is connected to its port.
+    /// For each NIC in the order of the specification that is plugged into a switch, a datagram socket that is connected to its port, or to the relay.
     pub nics: Vec<Option<RawFd>>,
     /// Those of the firmware and the consoles, if the specification has them.
     pub platform: PlatformDescriptors,
@@ -86,7 +87,7 @@ pub(crate) struct HeldPort {
 impl QemuFiles {
     /// Opens everything that the specification names. `user` is the user that QEMU runs as, if different from this
     /// process's.
-    pub(crate) async fn open(spec: &VmSpec, user: Option<&OwnUser>) -> Result<Self, Error> {
+    pub(crate) async fn open(spec: &VmSpec, user: Option<&OwnUser>, relay: Option<&Relay>) -> Result<Self, Error> {
         // Open files on a blocking thread: their disk may stall, and the caller must still be able to cancel.
         let (files_of, is_other_user) = (spec.clone(), user.is_some());
         let opened = tokio::task::spawn_blocking(move || Self::files(&files_of, is_other_user)).await;
@@ -97,11 +98,14 @@ impl QemuFiles {
             this.numbers.platform.virtio_console = this.listen(&platform.virtio_console_socket)?;
         }
         for nic in &spec.nics {
-            let number = match &nic.backend {
-                NicBackend::User { .. } => None,
-                NicBackend::Vde { socket_dir, port } => {
+            let refused = |what| Error::NicNotPlugged { vm: spec.name.clone(), nic: nic.id.clone(), what };
+            let number = match (&nic.backend, relay.and_then(|relay| relay.guest_socket(&spec.name, &nic.id))) {
+                (NicBackend::User { .. }, _) => None,
+                (NicBackend::Vde { .. }, Some(relayed)) => {
+                    Some(this.add(relayed.try_clone().map_err(|error| refused(error.to_string()))?))
+                }
+                (NicBackend::Vde { socket_dir, port }, None) => {
                     let label = format!("{} {}", spec.name, nic.id);
-                    let refused = |what| Error::NicNotPlugged { vm: spec.name.clone(), nic: nic.id.clone(), what };
                     let Plugged { ctl, data, socket } = plug(socket_dir, *port, &label).await?.map_err(refused)?;
                     this.ports.push(HeldPort { _ctl: ctl, _socket: socket });
                     Some(this.add(data.into_std().map_err(|error| refused(error.to_string()))?))

@@ -11,9 +11,8 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast::error::RecvError;
 
 use crate::error::Error;
-use crate::process::Supervisor;
 use crate::spec::VmSpec;
-use crate::vm::{QMP_TIMEOUT, Vm, VmEvent, VmExit};
+use crate::vm::{QMP_TIMEOUT, Vm, VmEvent, VmExit, VmHost};
 
 /// The migration bandwidth limit in bytes per second. QEMU's default is meant for networks.
 const BYTES_PER_S_MAX: u64 = 64 << 30;
@@ -45,9 +44,16 @@ impl Vm {
     ///
     /// # Errors
     /// As [`Vm::start`]; [`Error::StateRejected`] if the saved memory does not match the machine or the host.
-    pub async fn start_with_memory(spec: VmSpec, memory: &Utf8Path, sup: &Supervisor) -> Result<Self, Error> {
+    pub async fn start_with_memory<'a>(
+        spec: VmSpec,
+        memory: &Utf8Path,
+        host: impl Into<VmHost<'a>>,
+    ) -> Result<Self, Error> {
         let stream = open_file(memory, OpenOptions::new().read(true)).await?;
-        Self::launch(spec, sup, INCOMING.map(String::from).into(), None).await?.load(stream, Ram::InStream).await
+        Self::launch(spec, host.into(), INCOMING.map(String::from).into(), None)
+            .await?
+            .load(stream, Ram::InStream)
+            .await
     }
 
     /// Loads a saved state into a QEMU that was started with [`INCOMING`].
@@ -63,8 +69,9 @@ impl Vm {
     }
 
     /// Stops the virtual CPUs. All guest writes have then reached the disk files. Returns whether the CPUs were
-    /// running.
+    /// running. A limit on its CPU time ends, since it would slow down saving.
     pub async fn pause(&self) -> Result<bool, Error> {
+        self.limiter.end();
         let ran = self.execute("query-status", Value::Null).await?["running"] == true;
         self.execute("stop", Value::Null).await?;
         Ok(ran)

@@ -42,6 +42,9 @@ pub struct VmSpec {
     /// Firmware and consoles, for a guest whose image was not built for the harness.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<PlatformSpec>,
+    /// How many seconds its hardware clock is ahead of the host's clock when it starts; negative if it is behind.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub clock_offset_s: i64,
     /// Disks; the guest tells them apart by serial, never by order.
     pub disks: Vec<DiskSpec>,
     /// Network interfaces; the guest tells them apart by MAC, never by order.
@@ -109,6 +112,9 @@ pub struct NicSpec {
     /// Whether its cable is pulled: the guest sees an interface without a carrier, from the start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unplugged: bool,
+    /// The speed that it reports, with full duplex. It limits nothing, but Linux sends no LACP frames without it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub speed_mbit: Option<u32>,
 }
 
 /// The network backend of a NIC.
@@ -218,6 +224,10 @@ impl VmSpec {
     pub fn uefi(&self) -> Option<&crate::UefiSpec> {
         self.platform.as_ref()?.uefi.as_ref()
     }
+}
+
+fn is_zero(number: &i64) -> bool {
+    *number == 0
 }
 
 fn in_range(field: &'static str, value: u64, min: u64, max: u64) -> Result<(), SpecError> {

@@ -1,5 +1,6 @@
 //! A running VM: its QEMU process, the QMP connection to it, and its events, such as resets, panics and its end.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -18,14 +19,19 @@ use crate::error::Error;
 use crate::process::{CommandSpec, DEFAULT_TAIL_BYTES, ExitInfo, Handed, Process, Sink, Supervisor};
 use crate::qemu_files::{HeldPort, QemuFiles};
 use crate::qmp::{Qmp, QmpError, QmpEvent};
-use crate::spec::VmSpec;
-use crate::unix_socket;
+use crate::relay::{Carrier, Relay};
+use crate::spec::{NicSpec, VmSpec};
+use crate::starve::Limiter;
+use crate::{rtc, unix_socket};
 
 /// How long QEMU may take from its start to its QMP answer. A busy host needs seconds; a QEMU that fails exits, which is noticed at once.
 const QMP_START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a QMP command may take: QEMU's main loop answers within milliseconds unless the host stands still.
 pub const QMP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a QMP command may take that waits for the guest's disk requests, which a fault may have slowed.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to wait for QEMU's exit after its QMP connection broke. If QEMU is still running then, the broken connection is reported.
 const EXIT_AFTER_CLOSE: Duration = Duration::from_secs(2);
@@ -87,6 +93,21 @@ impl fmt::Display for VmExit {
     }
 }
 
+/// What a VM is started with, besides its specification.
+#[derive(Debug, Clone, Copy)]
+pub struct VmHost<'a> {
+    /// The owner of its QEMU.
+    pub supervisor: &'a Supervisor,
+    /// The relay of its lab. NICs that this does not have are plugged into their switches directly.
+    pub relay: Option<&'a Relay>,
+}
+
+impl<'a> From<&'a Supervisor> for VmHost<'a> {
+    fn from(supervisor: &'a Supervisor) -> Self {
+        Self { supervisor, relay: None }
+    }
+}
+
 /// A VM. Dropping it kills QEMU at once, as a backstop to [`Vm::stop`].
 #[derive(Debug)]
 pub struct Vm {
@@ -96,8 +117,11 @@ pub struct Vm {
     pub(crate) events: broadcast::Sender<VmEvent>,
     first_events: Mutex<Option<broadcast::Receiver<VmEvent>>>,
     forwarder: JoinHandle<()>,
+    /// Those of the NICs that pass through the relay, by id.
+    carriers: BTreeMap<String, Carrier>,
     /// See [`Vm::ram_file`]. The forwarder owns it, so that its memory is freed when QEMU exits.
     pub(crate) ram_file: Weak<File>,
+    pub(crate) limiter: Arc<Limiter>,
 }
 
 impl Vm {
@@ -106,14 +130,14 @@ impl Vm {
     /// # Errors
     /// [`Error::Spec`]; [`Error::Io`] if the QMP socket is already in use; [`Error::ProgramNotFound`] without QEMU;
     /// [`Error::VmExited`] (`QEMU exited 1: …`) if it exits during startup; [`Error::Qmp`] if it does not answer.
-    pub async fn start(spec: VmSpec, sup: &Supervisor) -> Result<Self, Error> {
-        Self::launch(spec, sup, Vec::new(), None).await
+    pub async fn start<'a>(spec: VmSpec, host: impl Into<VmHost<'a>>) -> Result<Self, Error> {
+        Self::launch(spec, host.into(), Vec::new(), None).await
     }
 
     /// As [`Vm::start`], with further options for QEMU. `ram` is the file of the guest's RAM, if it is in one.
     pub(crate) async fn launch(
         spec: VmSpec,
-        sup: &Supervisor,
+        VmHost { supervisor: sup, relay }: VmHost<'_>,
         options: Vec<String>,
         ram: Option<RamFile>,
     ) -> Result<Self, Error> {
@@ -121,14 +145,14 @@ impl Vm {
         for socket in spec.sockets() {
             unix_socket::claim(socket).await?;
         }
-        let QemuFiles { numbers, mut fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?).await?;
+        let QemuFiles { numbers, mut fds, ports } = QemuFiles::open(&spec, sup.confined_user().await?, relay).await?;
         let (handed_ram, own_ram) = ram.map(|ram| (ram.handed, ram.own)).unzip();
         fds.extend(handed_ram.map(Into::into));
         let own_ram = own_ram.flatten().map(Arc::new);
         let ram_file = own_ram.as_ref().map(Arc::downgrade).unwrap_or_default();
         let mut argv = argv_handed_over(&spec, &numbers).into_iter();
         let program = argv.next().unwrap_or_default();
-        let argv = argv.chain(options);
+        let argv = argv.chain(rtc::options(&spec, jiff::Timestamp::now())).chain(options);
         let mut command = CommandSpec::new(format!("qemu {}", spec.name), program).args(argv);
         command.stderr = Sink::FileAndTail {
             path: spec.stderr_log.clone(),
@@ -137,6 +161,9 @@ impl Vm {
         };
         let handed = Handed { fds, kvm: spec.accel == Accel::Kvm };
         let process = Arc::new(sup.spawn_confined(command, handed).await?);
+        // If QEMU answers afterwards, its process id cannot have been reused by now.
+        let limiter = Limiter::of(process.pid());
+        let limiter = limiter.map_err(|source| Error::Starve { name: format!("VM {}", spec.name), source })?;
         let connected = tokio::select! {
             biased;
             _ = process.exited() => return Err(not_started(died(&spec.name, &process).await)),
@@ -157,10 +184,12 @@ impl Vm {
         let held = (ports, own_ram);
         let forwarder = tokio::spawn(forward(spec.name.clone(), qmp.clone(), process.clone(), events.clone(), held));
         let first_events = Mutex::new(Some(first_events));
-        let vm = Self { spec, process, qmp, events, first_events, forwarder, ram_file };
+        let carrier = |nic: &NicSpec| Some((nic.id.clone(), relay?.carrier(&spec.name, &nic.id)?));
+        let carriers = spec.nics.iter().filter_map(carrier).collect();
+        let vm = Self { spec, process, qmp, events, first_events, forwarder, carriers, ram_file, limiter };
         // The guest's firmware only probes the NICs long after this.
         for nic in vm.spec.nics.iter().filter(|nic| nic.unplugged) {
-            vm.execute("set_link", json!({ "name": nic.id, "up": false })).await?;
+            vm.set_link(&nic.id, false).await?;
         }
         Ok(vm)
     }
@@ -200,6 +229,17 @@ impl Vm {
         Some(VmExit { name: self.spec.name.clone(), exit, stderr_tail: self.process.stderr_tail() })
     }
 
+    /// Plugs the cable of a NIC in, or pulls it. The guest and the relay see its carrier change.
+    ///
+    /// # Errors
+    /// As [`Vm::execute`].
+    pub async fn set_link(&self, nic: &str, up: bool) -> Result<(), Error> {
+        if let Some(carrier) = self.carriers.get(nic) {
+            carrier.set(up);
+        }
+        self.execute("set_link", json!({ "name": nic, "up": up })).await.map(drop)
+    }
+
     /// Disconnects the serial console from its log file for good: the guest's further output is discarded (QAPI `chardev-change`).
     pub async fn unplug_console(&self) -> Result<(), Error> {
         let nowhere = json!({ "id": "console", "backend": { "type": "null", "data": {} } });
@@ -216,7 +256,17 @@ impl Vm {
     /// # Errors
     /// [`Error::VmExited`] if QEMU has exited, else [`Error::Qmp`].
     pub async fn execute(&self, command: &str, arguments: Value) -> Result<Value, Error> {
-        let source = match self.qmp.execute(command, arguments, QMP_TIMEOUT).await {
+        self.execute_within(command, arguments, QMP_TIMEOUT).await
+    }
+
+    pub(crate) async fn execute_within(
+        &self,
+        command: &str,
+        arguments: Value,
+        limit: Duration,
+    ) -> Result<Value, Error> {
+        let _exemption = self.limiter.exempt();
+        let source = match self.qmp.execute(command, arguments, limit).await {
             Ok(value) => return Ok(value),
             Err(source) => source,
         };
@@ -228,9 +278,19 @@ impl Vm {
         Err(Error::Qmp { vm: self.spec.name.clone(), source })
     }
 
+    /// Stops the virtual CPUs. Returns when QEMU did so, in microseconds since the epoch; `None` if they were not running.
+    pub async fn stop_vcpus(&self) -> Result<Option<u64>, Error> {
+        let mut events = self.qmp.events();
+        self.execute_within("stop", Value::Null, DRAIN_TIMEOUT).await?;
+        // QEMU sends the event before its answer.
+        let stop = std::iter::from_fn(|| events.try_recv().ok()).find(|event| event.name == "STOP");
+        Ok(stop.and_then(|event| event.timestamp_us))
+    }
+
     /// Stops QEMU without asking the guest: by QMP `quit`, after `grace` by SIGTERM, and after another `grace` by
     /// SIGKILL. If QEMU has already exited, this only returns how.
     pub async fn stop(&self, grace: Duration) -> Result<VmExit, Error> {
+        self.limiter.end();
         // An error is ignored here: a stuck or broken QMP connection must not delay the end.
         let quit = async {
             let _ = self.qmp.execute("quit", Value::Null, grace.min(QMP_TIMEOUT)).await;
@@ -245,6 +305,7 @@ impl Vm {
 
     /// Asks the guest to power off (ACPI power button) and waits up to the grace; then [`Vm::stop`].
     pub async fn power_off(&self, grace: Duration) -> Result<VmExit, Error> {
+        self.limiter.end();
         let asked = async {
             self.qmp.execute("system_powerdown", Value::Null, grace.min(QMP_TIMEOUT)).await?;
             Ok::<_, QmpError>(self.died().await)

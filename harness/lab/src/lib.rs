@@ -22,7 +22,8 @@ use std::time::Duration;
 
 use camino::Utf8PathBuf;
 use futures::future::{join_all, select_all};
-use kvm::{Link, Port, Supervisor, Switch, Vm, VmSpec};
+use kvm::relay::{Relay, RelayedNic};
+use kvm::{Link, Port, Supervisor, Switch, Vm, VmHost, VmSpec};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
@@ -31,7 +32,7 @@ use crate::process_watch::{Resets, Watch, WatchedVm};
 pub use alarm::{Alarm, AlarmBell, Guard};
 pub use dirs::LabDirs;
 pub use evidence::{Recorder, Stream};
-use model::plan::DhcpPlan;
+use model::plan::{DhcpPlan, LinkPlan};
 pub use process_watch::AnnouncedReboot;
 use record::event::EventSink;
 use record::exit::Blame;
@@ -71,12 +72,12 @@ pub enum Start {
 }
 
 impl Start {
-    async fn launch(self, spec: VmSpec, supervisor: &Supervisor) -> Result<Vm, kvm::Error> {
+    async fn launch(self, spec: VmSpec, host: VmHost<'_>) -> Result<Vm, kvm::Error> {
         match self {
-            Self::Boot => Vm::start(spec, supervisor).await,
-            Self::BootCloneable => Vm::start_cloneable(spec, supervisor).await,
-            Self::Resume(memory) => Vm::start_with_memory(spec, &memory, supervisor).await,
-            Self::Clone { devices, ram } => Vm::start_clone(spec, &devices, &ram, supervisor).await,
+            Self::Boot => Vm::start(spec, host).await,
+            Self::BootCloneable => Vm::start_cloneable(spec, host).await,
+            Self::Resume(memory) => Vm::start_with_memory(spec, &memory, host).await,
+            Self::Clone { devices, ram } => Vm::start_clone(spec, &devices, &ram, host).await,
         }
     }
 }
@@ -89,6 +90,7 @@ pub struct Lab {
     recorder: Recorder,
     switches: Vec<Arc<Switch>>,
     links: Vec<Arc<Link>>,
+    relay: Option<Arc<Relay>>,
     vms: BTreeMap<String, Arc<Vm>>,
     /// The results of [`Lab::load_vms`], by name, until [`Lab::add_vms`] takes them.
     loaded: BTreeMap<String, Result<Vm, kvm::Error>>,
@@ -106,6 +108,7 @@ impl Lab {
             recorder,
             switches: Vec::new(),
             links: Vec::new(),
+            relay: None,
             vms: BTreeMap::new(),
             loaded: BTreeMap::new(),
             resets: Arc::default(),
@@ -155,6 +158,34 @@ impl Lab {
         Ok(())
     }
 
+    /// Starts the relay for these NICs and links, and watches it. VMs that are started later use it.
+    ///
+    /// # Errors
+    /// An environment failure.
+    pub async fn add_relay(&mut self, nics: &[RelayedNic], links: &[LinkPlan]) -> Result<(), Failure> {
+        let ends = |link: &LinkPlan| [&link.a, &link.b].map(|end| (end.switch.clone(), end.port));
+        let links: Vec<_> = links.iter().map(ends).collect();
+        let switches: Vec<&Switch> = self.switches.iter().map(Arc::as_ref).collect();
+        let relay = Relay::start(&switches, nics, &links)
+            .await
+            .map_err(|error| Failure::from_error(Blame::Environment, "failed to start the relay", &error))?;
+        let relay = Arc::new(relay);
+        let (watch, watched, switches) = (self.watch(), Arc::clone(&relay), self.switches.clone());
+        self.watchers.spawn(async move {
+            let why = watched.ended().await;
+            watch.recorder.note(&Stream::vde(), "end", &format!("relay ended: {why}"));
+            port_lost(&watch.bell, &switches, "relay".to_owned(), why).await;
+        });
+        self.relay = Some(relay);
+        Ok(())
+    }
+
+    /// The relay, if the plan has one.
+    #[must_use]
+    pub fn relay(&self) -> Option<&Relay> {
+        self.relay.as_deref()
+    }
+
     /// Plugs the harness's own DHCP server into its switch, and watches it.
     ///
     /// # Errors
@@ -185,8 +216,8 @@ impl Lab {
     /// # Errors
     /// [`kvm::Error::StateRejected`] for the first such VM. All have then been stopped, and others can take their place.
     pub async fn load_vms(&mut self, machines: Vec<(VmSpec, Start)>) -> Result<(), kvm::Error> {
-        let supervisor = &self.supervisor;
-        let load = async |(spec, start): (VmSpec, Start)| (spec.name.clone(), start.launch(spec, supervisor).await);
+        let host = VmHost { supervisor: &self.supervisor, relay: self.relay.as_deref() };
+        let load = async |(spec, start): (VmSpec, Start)| (spec.name.clone(), start.launch(spec, host).await);
         let mut rejection = None;
         for (name, loaded) in join_all(machines.into_iter().map(load)).await {
             match loaded {
@@ -212,7 +243,8 @@ impl Lab {
     /// A failure that blames the environment, with QEMU's output; if several VMs fail, that of the first in order. VMs
     /// that did start belong to the lab nevertheless.
     pub async fn add_vms(&mut self, machines: Vec<Machine>) -> Result<Vec<Arc<Vm>>, Failure> {
-        let supervisor = self.supervisor.clone();
+        let (supervisor, relay) = (self.supervisor.clone(), self.relay.clone());
+        let host = VmHost { supervisor: &supervisor, relay: relay.as_deref() };
         let resumes = machines.iter().any(|machine| matches!(machine.start, Start::Resume(_) | Start::Clone { .. }));
         let on = machines.iter().filter(|machine| !machine.is_off).map(|machine| machine.spec.name.clone()).collect();
         let machines = machines.into_iter().map(|machine| (self.loaded.remove(&machine.spec.name), machine));
@@ -220,7 +252,7 @@ impl Lab {
             let name = spec.name.clone();
             let started = match loaded {
                 Some(loaded) => loaded,
-                None => start.launch(spec, &supervisor).await,
+                None => start.launch(spec, host).await,
             };
             started.map_err(|error| {
                 let failure = Failure::from_error(Blame::Environment, format!("failed to start VM {name}"), &error);
@@ -356,7 +388,7 @@ impl Lab {
         join_all(self.vms.values().map(|vm| vm.died())).await;
     }
 
-    /// Stops everything: VMs, then links, then switches. Returns a message for each part that could not be stopped.
+    /// Stops everything: VMs, then links and the relay, then switches. Returns a message for each part that could not be stopped.
     /// Processes that survive SIGKILL are not included: their supervisor reports them.
     pub async fn teardown(mut self) -> Vec<String> {
         self.stop().await
@@ -373,6 +405,9 @@ impl Lab {
         trouble.extend(ends.into_iter().filter_map(why_not_ended));
         let links = std::mem::take(&mut self.links);
         join_all(links.iter().map(|link| link.unplug())).await;
+        if let Some(relay) = self.relay.take() {
+            relay.stop().await;
+        }
         let switches = std::mem::take(&mut self.switches);
         let ends = join_all(switches.iter().map(|switch| switch.stop(GRACE))).await;
         trouble.extend(ends.into_iter().filter_map(why_not_ended));
@@ -385,7 +420,7 @@ fn why_not_ended<T>(end: Result<T, kvm::Error>) -> Option<String> {
     end.err().filter(|error| !matches!(error, kvm::Error::Survived(_))).map(|error| error.to_string())
 }
 
-/// Raises the alarm when a link or a DHCP server, which run in this process, has lost its port of one of these
+/// Raises the alarm when a link, the relay or a DHCP server, which run in this process, has lost its port of one of these
 /// switches. If a switch has ended, its own watcher raises the alarm, with more details.
 async fn port_lost(bell: &AlarmBell, switches: &[Arc<Switch>], machine: String, what: String) {
     let a_switch_died = select_all(switches.iter().map(|switch| Box::pin(switch.died())));

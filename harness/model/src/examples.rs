@@ -118,6 +118,7 @@ pub(crate) const PROFILE: Examples = &[
     ("vlan", "200"),
     ("subnet", "192.168.1.0/24"),
     ("lease_s", "3600"),
+    ("mtu", "1400"),
     ("cluster_network", "cluster"),
 ];
 

@@ -20,6 +20,7 @@ mod keep;
 mod lacp;
 mod machine_faults;
 mod network;
+mod network_faults;
 mod ownership;
 mod pods;
 mod probe;

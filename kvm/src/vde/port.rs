@@ -45,11 +45,11 @@ const DESCRIPTION_MAX_BYTES: usize = 100;
 /// A port of a switch that this process holds. Dropping it unplugs it.
 #[derive(Debug)]
 pub struct Port {
-    pub(super) name: String,
-    pub(super) ctl: UnixStream,
-    pub(super) data: UnixDatagram,
+    pub(crate) name: String,
+    pub(crate) ctl: UnixStream,
+    pub(crate) data: UnixDatagram,
     /// The last field, so that the socket's file is removed after the sockets are closed.
-    pub(super) socket: OwnSocket,
+    pub(crate) socket: OwnSocket,
 }
 
 /// The datagram socket's file, removed with the port.

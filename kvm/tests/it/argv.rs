@@ -10,6 +10,7 @@ fn spec(accel: Accel) -> VmSpec {
         mac: Mac::derive("lab", "server-1", id),
         backend: NicBackend::Vde { socket_dir: dir.into(), port },
         unplugged: false,
+        speed_mbit: None,
     };
     VmSpec {
         name: "server-1".into(),
@@ -19,6 +20,7 @@ fn spec(accel: Accel) -> VmSpec {
         kernel: Some("/store/vmlinuz".into()),
         initrd: Some("/store/initrd.img".into()),
         platform: None,
+        clock_offset_s: 0,
         cmdline: "console=ttyS0 quiet".into(),
         disks: vec![
             DiskSpec {
@@ -42,6 +44,7 @@ fn spec(accel: Accel) -> VmSpec {
                 mac: Mac::derive("lab", "server-1", "eth0"),
                 backend: NicBackend::User { ssh_forward: true },
                 unplugged: false,
+                speed_mbit: None,
             },
             vde("eth1", "/run/lab/sw-a", 1),
             vde("eth2", "/run/lab/sw-b", 1),
@@ -156,4 +159,10 @@ fn a_spec_survives_json() {
     let json = serde_json::to_string(&spec).unwrap();
     assert_eq!(serde_json::from_str::<VmSpec>(&json).unwrap(), spec);
     assert!(json.contains(r#""backend":{"vde":{"socket_dir":"/run/lab/sw-a","port":1}}"#), "{json}");
+}
+
+#[test]
+fn a_wrong_clock_has_a_placeholder_and_no_kvmclock() {
+    let line = kvm::argv(&VmSpec { clock_offset_s: -3600, ..spec(Accel::Kvm) }).join(" ");
+    assert!(line.contains(" -cpu host,kvmclock=off ") && line.ends_with(" -rtc base=<now-3600s>"), "{line}");
 }

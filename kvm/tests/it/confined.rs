@@ -42,7 +42,13 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
         mgmt_socket: dir.join("sw.mgmt"),
         ports: vec![PortSpec { port: 1, label: "eth1".into(), native_vlan: Some(0), tagged_vlans: vec![] }],
     };
-    let nic = |id: &str, backend| NicSpec { id: id.into(), mac: Mac::derive("t", "n", id), backend, unplugged: false };
+    let nic = |id: &str, backend| NicSpec {
+        id: id.into(),
+        mac: Mac::derive("t", "n", id),
+        backend,
+        unplugged: false,
+        speed_mbit: None,
+    };
     let spec = VmSpec {
         name: "guest".into(),
         accel: Accel::Tcg,
@@ -51,6 +57,7 @@ async fn machine(dir: &Utf8Path, sup: &Supervisor) -> (Switch, VmSpec) {
         kernel: Some(dir.join("kernel")),
         initrd: Some(dir.join("initrd")),
         platform: None,
+        clock_offset_s: 0,
         cmdline: String::new(),
         disks: vec![
             DiskSpec {

@@ -7,5 +7,6 @@ mod confined;
 mod machine;
 mod process;
 mod qmp;
+mod relay;
 mod vde;
 mod vm;

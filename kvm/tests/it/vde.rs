@@ -7,10 +7,10 @@ use kvm::{CommandSpec, Error, FRAME_MAX_BYTES, Link, Port, PortSpec, Supervisor,
 use nix::sys::signal::Signal;
 use tokio::time::timeout;
 
-const GRACE: Duration = Duration::from_secs(5);
+pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
 /// How long a frame that must come may take. A frame that must not come is not waited for: a later one that must come, on the same path, shows that it was dropped.
-const ARRIVES: Duration = Duration::from_secs(5);
+pub(crate) const ARRIVES: Duration = Duration::from_secs(5);
 
 /// Plugs this process into a port.
 async fn plug(switch: &Switch, port: u16) -> Port {
@@ -26,7 +26,7 @@ async fn at(port: &Port) -> Vec<u8> {
 }
 
 /// A broadcast frame of an experimental type (0x88b5, IEEE 802 local experimental), with an 802.1Q tag or without.
-fn frame(vlan: Option<u16>, text: &str) -> Vec<u8> {
+pub(crate) fn frame(vlan: Option<u16>, text: &str) -> Vec<u8> {
     let mut frame = vec![0xff; 6];
     frame.extend([0x52, 0x54, 0, 0, 0, 1]);
     if let Some(vlan) = vlan {
@@ -38,15 +38,15 @@ fn frame(vlan: Option<u16>, text: &str) -> Vec<u8> {
     frame
 }
 
-fn port(port: u16, native_vlan: Option<u16>, tagged: &[u16]) -> PortSpec {
+pub(crate) fn port(port: u16, native_vlan: Option<u16>, tagged: &[u16]) -> PortSpec {
     PortSpec { port, label: format!("nic {port}"), native_vlan, tagged_vlans: tagged.to_vec() }
 }
 
-fn spec(dir: &Utf8Path, name: &str, ports: Vec<PortSpec>) -> SwitchSpec {
+pub(crate) fn spec(dir: &Utf8Path, name: &str, ports: Vec<PortSpec>) -> SwitchSpec {
     SwitchSpec { name: name.into(), socket_dir: dir.join(name), mgmt_socket: dir.join(format!("{name}.mgmt")), ports }
 }
 
-fn temp() -> (tempfile::TempDir, Utf8PathBuf) {
+pub(crate) fn temp() -> (tempfile::TempDir, Utf8PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let path = Utf8PathBuf::from_path_buf(dir.path().to_owned()).unwrap();
     (dir, path)
@@ -148,7 +148,7 @@ async fn joined(dir: &Utf8Path, sup: &Supervisor) -> (Switch, Switch, Link) {
     (left, right, link)
 }
 
-fn signal(switch: &Switch, signal: Signal) {
+pub(crate) fn signal(switch: &Switch, signal: Signal) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(switch.pid() as i32), signal).unwrap();
 }
 

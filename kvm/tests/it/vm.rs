@@ -67,6 +67,7 @@ fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
         kernel: Some(kernel_path),
         initrd: Some(initrd),
         platform: None,
+        clock_offset_s: 0,
         cmdline: "a=1,2 b".into(),
         disks: vec![DiskSpec {
             path: dir.join("a,b.raw"),
@@ -80,6 +81,7 @@ fn spec(dir: &Utf8Path, code: &[&[u8]]) -> VmSpec {
             mac: Mac::derive("t", "n", "eth0"),
             backend: NicBackend::User { ssh_forward: true },
             unplugged: false,
+            speed_mbit: None,
         }],
         console_log: dir.join("console,1.log"),
         qmp_socket: dir.join("q,mp"),
@@ -117,6 +119,7 @@ async fn guest_runs_and_its_events_are_reported() {
         mac: Mac::derive("t", "n", "eth1"),
         backend: NicBackend::Vde { socket_dir: dir.join("s,w"), port: 3 },
         unplugged: true,
+        speed_mbit: None,
     });
     let begin = Instant::now();
     let vm = Vm::start(spec, &sup).await.unwrap();
@@ -233,6 +236,7 @@ async fn a_qemu_that_will_not_start_says_why() {
         mac: Mac::derive("t", "n", "e"),
         backend: NicBackend::Vde { socket_dir: dir.join("none"), port: 1 },
         unplugged: false,
+        speed_mbit: None,
     }];
     let error = Vm::start(no_switch, &sup).await.unwrap_err().to_string();
     assert!(error.starts_with("VM guest,1: failed to connect NIC eth1: No such file"), "{error}");

@@ -3,7 +3,7 @@
 //! | line | when |
 //! |---|---|
 //! | `missing WORDS` | for each part of the planned network that is missing; then no other lines |
-//! | `bond BOND active on LEG` | for each bond |
+//! | `bond BOND active on LEG` | for each leg that carries the traffic of a bond |
 //! | `hostname NAME`, `seed ID`, `image ID` | from the guest's files; empty if a file is missing |
 //! | `addr INTERFACE ADDRESS/PREFIX` | for each address |
 
@@ -30,7 +30,7 @@ const ID_MAX_BYTES: usize = 64;
 pub struct Answer {
     /// The missing parts of the planned network, as the script describes them.
     pub missing: Vec<String>,
-    /// Each bond, with its active leg.
+    /// Each active leg, after its bond.
     pub bonds: Vec<(Interface, Interface)>,
     pub who: GuestIdentity,
 }

@@ -5,6 +5,7 @@
 //! works on any machine, and the rest of the harness only carries out the plan.
 
 mod dhcp;
+mod guest_checks;
 mod guests_digest;
 mod k3s_args;
 mod model;
@@ -14,6 +15,7 @@ mod own_image;
 mod phases;
 #[cfg(test)]
 mod property_tests;
+mod relay;
 mod render;
 mod resume;
 pub mod seedfiles;
@@ -33,9 +35,10 @@ use k3s::{K3sProperties, K3sSource};
 use kvm::{Calibration, HostFacts, SpecError, SwitchSpecError};
 
 pub use crate::scenario::Phase;
+pub use guest_checks::GuestCheck;
 pub use k3s_args::{DATASTORE_PLACEHOLDER, MIRROR_PORT, TOKEN_PLACEHOLDER, is_given, last_value};
 pub use model::{
-    AddressPlan, BondPlan, DhcpPlan, FilePlan, GuestCheck, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
+    AddressPlan, BondPlan, DhcpPlan, FilePlan, HostPlan, LinkEnd, LinkPlan, MgmtPlan, NicPlan, NodePlan,
     Oversubscription, Plan, PrewarmPlan, ReservationPlan, TimingPlan,
 };
 pub use own_image::{BootFile, DiskFacts, LoginPlan, OwnImagePlan};
@@ -256,6 +259,7 @@ pub fn plan(scenario: &Scenario, profile: &Profile, inputs: &Inputs) -> Result<P
         switches: layout.switches,
         links: layout.links,
         dhcp,
+        relay: relay::relayed_nics(scenario, &nodes),
         nodes,
         settle_ms: scenario.settle_ms,
         caveats: timing.caveat().into_iter().chain(scenario.lean.then(|| k3s_args::LEAN_CAVEAT.to_owned())).collect(),

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use k3s::airgap::{AirgapImages, OneOrSeveral};
 use k3s::labels::{CONTROL_PLANE_ROLE, ETCD_ROLE};
 use k3s::ports::API_PORT;
+use kvm::relay::RelayedNic;
 use kvm::{Accel, Mac, SwitchSpec, VmSpec};
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,7 @@ use crate::scenario::{
     Addressing, BondMode, Datastore, Environment, Expect, Joins, NetworkBy, Parts, Phase, Role, SUPERVISOR_PORT, Token,
 };
 
+use crate::plan::guest_checks::GuestCheck;
 use crate::plan::k3s_args::last_value;
 use crate::plan::own_image::OwnImagePlan;
 use crate::plan::phases::{PhasePlan, in_joining_order};
@@ -66,6 +68,9 @@ pub struct Plan {
     /// The harness's own DHCP servers, one for each network that uses DHCP.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dhcp: Vec<DhcpPlan>,
+    /// The NICs whose frames pass through the harness's relay, for faults or LACP. If there are any, so do the links.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub relay: Vec<RelayedNic>,
     /// All machines. The first cluster member is the server that initialises the cluster.
     pub nodes: Vec<NodePlan>,
     /// How long etcd and the API must stay healthy after each join.
@@ -327,6 +332,14 @@ impl NodePlan {
         format!("https://{}", SocketAddr::new(self.cluster_ip, port))
     }
 
+    /// The NICs that carry the frames of a NIC or bond: the NIC itself, or the bond's members.
+    #[must_use]
+    pub fn nics_under(&self, interface: &str) -> Vec<&str> {
+        let members = self.bond.iter().filter(|bond| bond.name == interface).flat_map(|bond| &bond.members);
+        let own = self.nics.iter().map(|nic| &nic.name).filter(|name| *name == interface);
+        members.chain(own).map(String::as_str).collect()
+    }
+
     /// The MAC of a NIC or bond of this node.
     #[must_use]
     pub fn mac_of(&self, interface: &str) -> Option<Mac> {
@@ -390,10 +403,18 @@ pub struct BondPlan {
     pub mode: BondMode,
     /// The link monitoring interval.
     pub miimon_ms: u32,
-    /// The member preferred when all are up.
+    /// The first member, which an active-backup bond prefers.
     pub primary: String,
     /// The bond's MAC: the primary's.
     pub mac: Mac,
+}
+
+impl BondPlan {
+    /// Whether it speaks LACP on this NIC.
+    #[must_use]
+    pub fn negotiates_on(&self, nic: &str) -> bool {
+        self.mode == BondMode::Lacp && self.members.iter().any(|member| member == nic)
+    }
 }
 
 /// An address on a network.
@@ -414,57 +435,9 @@ pub struct AddressPlan {
     /// How the address is assigned.
     #[serde(default, skip_serializing_if = "Addressing::is_static")]
     pub by: Addressing,
-}
-
-/// A check of a guest's network.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
-#[serde(rename_all = "kebab-case", rename_all_fields = "snake_case")]
-pub enum GuestCheck {
-    /// The interface has this (permanent) MAC.
-    Nic {
-        /// The interface.
-        interface: String,
-        /// Its MAC.
-        mac: Mac,
-    },
-    /// The bond's MII status is up, in this mode, with these members and one of them active.
-    Bond {
-        /// The bond.
-        interface: String,
-        /// Its mode.
-        mode: BondMode,
-        /// Its members.
-        members: Vec<String>,
-    },
-    /// The VLAN link exists on this parent with this id.
-    Vlan {
-        /// The link.
-        interface: String,
-        /// Its parent interface.
-        parent: String,
-        /// The VLAN.
-        vlan: u16,
-    },
-    /// The interface is up and has the address.
-    Address {
-        /// The interface.
-        interface: String,
-        /// The address.
-        address: IpAddr,
-        /// Prefix length.
-        prefix: u8,
-    },
-    /// Another node is reachable on a network.
-    Reach {
-        /// The network.
-        network: String,
-        /// The outgoing interface.
-        interface: String,
-        /// The other node.
-        node: String,
-        /// Its address.
-        address: IpAddr,
-    },
+    /// The MTU of the interface, if the profile sets one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u16>,
 }
 
 /// How the path from a joining node to its server is probed before k3s is started (FM-4).

@@ -7,7 +7,7 @@ use kvm::{Mac, PortSpec, SwitchSpec};
 use super::model::{LinkEnd, LinkPlan, NicPlan};
 use super::own_image::fixed_mac;
 use super::{Inputs, PlanError};
-use crate::scenario::{Bond, Network, Nic, Profile, Scenario};
+use crate::scenario::{Bond, BondMode, Network, Nic, Profile, Scenario};
 
 /// The management NIC's name in every guest.
 pub(super) const MGMT_INTERFACE: &str = "eth0";
@@ -168,6 +168,14 @@ pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
             ));
         }
     }
+    if let Some(bond) = profile.bond.as_ref().filter(|bond| bond.miimon_ms == 0) {
+        warnings.push(match bond.mode {
+            BondMode::ActiveBackup => {
+                format!("{} has `miimon_ms: 0`: it will not fail over when a member loses its carrier", bond.name)
+            }
+            BondMode::Lacp => format!("{} has `miimon_ms: 0`, but Linux uses 100 ms in 802.3ad mode", bond.name),
+        });
+    }
     warnings.extend(untagged_together(profile));
     if let Some(cores) = scenario.host_cores {
         let cores = support::text::count_of(u32::from(cores.get()), "core");
@@ -179,6 +187,9 @@ pub(super) fn warnings(scenario: &Scenario, profile: &Profile) -> Vec<String> {
     for node in &scenario.nodes {
         if let Some(other) = &node.seed_of {
             warnings.push(format!("injected fault: {} boots with the seed of {other}", node.name));
+        }
+        if let Some(offset) = node.clock {
+            warnings.push(format!("injected fault: {} boots with a clock that is off by {offset}", node.name));
         }
         for nic in &node.unplugged {
             warnings.push(format!("injected fault: {nic} on {} is unplugged", node.name));
@@ -206,6 +217,16 @@ mod tests {
         let expected = "server-2 uses VLAN 201 for network cluster; its switch ports do not carry it";
         let warnings = plan_of("vlans-broken").warnings;
         assert!(warnings.iter().any(|warning| warning.ends_with(expected)), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_bond_that_does_not_check_its_links_causes_a_warning() {
+        for (scenario, expected) in [("bonding-vlans", "will not fail over"), ("lacp-vlans", "Linux uses 100 ms")] {
+            let mut loaded = shipped(scenario);
+            loaded.profile.bond.as_mut().unwrap().miimon_ms = 0;
+            let warnings = plan(&loaded.scenario, &loaded.profile, &inputs()).unwrap().warnings;
+            assert!(warnings.iter().any(|warning| warning.contains(expected)), "{warnings:?}");
+        }
     }
 
     #[test]

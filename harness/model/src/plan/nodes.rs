@@ -5,19 +5,22 @@ use std::net::{IpAddr, Ipv4Addr};
 use kvm::{Accel, Calibration, DiskFormat, DiskSpec, NicBackend, NicSpec, VmSpec};
 use sha2::{Digest as _, Sha256};
 
+use super::guest_checks::checks;
 use super::k3s_args::{self, Place};
-use super::model::{AddressPlan, BondPlan, FilePlan, GuestCheck, MgmtPlan, NicPlan, NodePlan, TimingPlan};
+use super::model::{AddressPlan, BondPlan, FilePlan, MgmtPlan, NicPlan, NodePlan, TimingPlan};
 use super::network::{Layout, MGMT_INTERFACE, NodePorts};
 use super::own_image::OwnImagePlan;
 use super::vcpus::NodeVcpus;
 use super::{Inputs, PlanError};
 use crate::contract;
-use crate::scenario::{Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
+use crate::scenario::{ClockOffset, Environment, NodeFile, Profile, Role, Scenario, ScenarioNode};
 
 /// Every guest's address on its own user-mode network, and the gateway there: QEMU's defaults.
 const MGMT_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 15);
 const MGMT_GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 0, 2, 2);
 const MGMT_PREFIX: u8 = 24;
+/// The speed that the members of an 802.3ad bond report.
+const LACP_SPEED_MBIT: u32 = 1000;
 
 /// The parts of the plan that are decided before the nodes.
 pub(super) struct Given<'a> {
@@ -49,7 +52,8 @@ pub(super) fn nodes(
         let k3s_args = if node.role.in_cluster() { k3s_args::args(scenario, timing, &place) } else { Vec::new() };
         let environment = environment(scenario, node);
         first.get_or_insert(cluster.address);
-        let mut vm = vm(node, vcpus, inputs, ports, layout);
+        let bond = bond(profile, &ports.nics);
+        let mut vm = vm(node, vcpus, inputs, ports, layout, bond.as_ref());
         let own_image = scenario.image_of(node).own().map(|own| {
             let planned = OwnImagePlan::of(node, own, inputs);
             planned.adapt(&mut vm, own.cmdline.as_deref(), inputs);
@@ -75,7 +79,7 @@ pub(super) fn nodes(
                 gateway: MGMT_GATEWAY,
             },
             nics: ports.nics.clone(),
-            bond: bond(profile, &ports.nics),
+            bond,
             addresses,
             cluster_ip: cluster.address,
             flannel_iface: cluster.interface.clone(),
@@ -152,6 +156,7 @@ fn addresses(node: &ScenarioNode, index: u32, profile: &Profile) -> Result<Vec<A
                 address: subnet.host(index).ok_or_else(no_address)?,
                 prefix: subnet.prefix(),
                 by: network.addresses,
+                mtu: network.mtu,
             })
         })
         .collect()
@@ -170,7 +175,14 @@ fn bond(profile: &Profile, nics: &[NicPlan]) -> Option<BondPlan> {
     })
 }
 
-fn vm(node: &ScenarioNode, vcpus: u32, inputs: &Inputs, ports: &NodePorts, layout: &Layout) -> VmSpec {
+fn vm(
+    node: &ScenarioNode,
+    vcpus: u32,
+    inputs: &Inputs,
+    ports: &NodePorts,
+    layout: &Layout,
+    bond: Option<&BondPlan>,
+) -> VmSpec {
     let paths = &inputs.paths;
     let disk = |end: &str, format, read_only, serial: &str| DiskSpec {
         path: paths.disks.join(format!("{}.{end}", node.name)),
@@ -190,12 +202,14 @@ fn vm(node: &ScenarioNode, vcpus: u32, inputs: &Inputs, ports: &NodePorts, layou
         mac: ports.mgmt,
         backend: NicBackend::User { ssh_forward: true },
         unplugged: false,
+        speed_mbit: None,
     }];
     for nic in &ports.nics {
         if let Some(switch) = layout.switches.iter().find(|switch| switch.name == nic.switch) {
             let backend = NicBackend::Vde { socket_dir: switch.socket_dir.clone(), port: nic.port };
             let unplugged = node.unplugged.contains(&nic.name);
-            nics.push(NicSpec { id: nic.name.clone(), mac: nic.mac, backend, unplugged });
+            let speed_mbit = bond.filter(|bond| bond.negotiates_on(&nic.name)).map(|_| LACP_SPEED_MBIT);
+            nics.push(NicSpec { id: nic.name.clone(), mac: nic.mac, backend, unplugged, speed_mbit });
         }
     }
     VmSpec {
@@ -207,6 +221,7 @@ fn vm(node: &ScenarioNode, vcpus: u32, inputs: &Inputs, ports: &NodePorts, layou
         initrd: Some(paths.initrd.clone()),
         cmdline: cmdline(&inputs.calibration),
         platform: None,
+        clock_offset_s: node.clock.map_or(0, ClockOffset::seconds),
         disks,
         nics,
         console_log: paths.disks.join(format!("{}.console", node.name)),
@@ -227,41 +242,4 @@ fn cmdline(calibration: &Calibration) -> String {
 /// A machine id that depends only on the lab and the node: 128 bits of a SHA-256, as machine-id(5) requires.
 fn machine_id(lab: &str, node: &str) -> String {
     support::text::hex(&Sha256::digest(format!("machine-id {lab} {node}"))[..16])
-}
-
-fn checks(node: &NodePlan, nodes: &[NodePlan]) -> Vec<GuestCheck> {
-    let mut checks = vec![GuestCheck::Nic { interface: node.mgmt.interface.clone(), mac: node.mgmt.mac }];
-    checks.extend(node.nics.iter().map(|nic| GuestCheck::Nic { interface: nic.name.clone(), mac: nic.mac }));
-    checks.extend(node.bond.iter().map(|bond| GuestCheck::Bond {
-        interface: bond.name.clone(),
-        mode: bond.mode,
-        members: bond.members.clone(),
-    }));
-    for own in &node.addresses {
-        if let Some(vlan) = own.vlan {
-            let link = GuestCheck::Vlan { interface: own.interface.clone(), parent: own.parent.clone(), vlan };
-            // An IPv4 and an IPv6 address can share one VLAN link.
-            if !checks.contains(&link) {
-                checks.push(link);
-            }
-        }
-        let (interface, address, prefix) = (own.interface.clone(), own.address, own.prefix);
-        checks.push(GuestCheck::Address { interface, address, prefix });
-    }
-    for own in &node.addresses {
-        for other in nodes.iter().filter(|other| other.name != node.name) {
-            let same = |theirs: &&AddressPlan| {
-                theirs.network == own.network && theirs.address.is_ipv4() == own.address.is_ipv4()
-            };
-            for theirs in other.addresses.iter().filter(same) {
-                checks.push(GuestCheck::Reach {
-                    network: own.network.clone(),
-                    interface: own.interface.clone(),
-                    node: other.name.clone(),
-                    address: theirs.address,
-                });
-            }
-        }
-    }
-    checks
 }

@@ -71,6 +71,7 @@ fn nodes(nics: usize, networks: usize) -> impl Strategy<Value = Vec<ScenarioNode
                 extra_disks_mib: Vec::new(),
                 vlans: vlans.into_iter().map(|(network, vlan)| (format!("#{network}"), vlan)).collect(),
                 unplugged: unplugged.into_iter().map(|nic| format!("#{nic}")).collect(),
+                clock: None,
                 seed_of: None,
                 k3s_config: K3sConfig::new(),
                 k3s_args: Vec::new(),
@@ -100,7 +101,7 @@ fn profiles() -> impl Strategy<Value = Profile> {
         let switch_names = (0..switches).map(|n| name(n, 16)).collect::<Vec<_>>();
         let nic_names = (0..nics).map(interface).collect::<Vec<_>>();
         let networks = (0..networks).map(network).collect::<Vec<_>>();
-        (switch_names, nic_names, interface(9), networks, any::<bool>(), edge(&[10, 1000], &[9, 1001])).prop_map(
+        (switch_names, nic_names, interface(9), networks, any::<bool>(), edge(&[0, 10, 1000], &[9, 1001])).prop_map(
             move |(switches, nic_names, bond, networks, joined, miimon_ms)| {
                 let nic = |(n, name): (usize, &String)| Nic {
                     name: name.clone(),
@@ -124,6 +125,7 @@ fn profiles() -> impl Strategy<Value = Profile> {
                     subnet,
                     addresses,
                     lease_s: (addresses == Addressing::Dhcp).then_some(lease_s),
+                    mtu: None,
                 };
                 let networks: Vec<Network> = networks.into_iter().map(network).collect();
                 Profile {

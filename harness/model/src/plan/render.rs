@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 use k3s::paths::IMAGES_DIR;
 use kvm::PortSpec;
 
-use super::model::{GuestCheck, NodePlan, Plan};
+use super::guest_checks::GuestCheck;
+use super::model::{NodePlan, Plan};
 use super::phases::{PhasePlan, PhaseScope};
 use super::steps::StepPlan;
 use crate::scenario::steps::Scope;
-use crate::scenario::{ExpectedOutcome, Joins};
+use crate::scenario::{BondMode, ExpectedOutcome, Joins};
 
 /// Widest line the page tries to keep to, in characters.
 const WIDTH: usize = 110;
@@ -21,6 +22,7 @@ impl Plan {
         let mut page = Page(String::new());
         self.head(&mut page);
         self.network(&mut page);
+        self.relay(&mut page);
         self.dhcp(&mut page);
         for node in &self.nodes {
             node.render(&mut page);
@@ -108,6 +110,18 @@ impl Plan {
         }
         for link in &self.links {
             page.line(1, &format!("{} port {} = {} port {}", link.a.switch, link.a.port, link.b.switch, link.b.port));
+        }
+    }
+
+    fn relay(&self, page: &mut Page) {
+        if self.relay.is_empty() {
+            return;
+        }
+        page.title("relay (the harness forwards the frames of these NICs, for faults or LACP)");
+        let width = self.relay.iter().map(|nic| nic.node.len()).max().unwrap_or(0);
+        for nics in self.relay.chunk_by(|a, b| a.node == b.node) {
+            let names = nics.iter().map(|nic| format!("{}{}", nic.nic, if nic.lacp { " (LACP)" } else { "" }));
+            page.line(1, &format!("{:width$}  {}", nics[0].node, names.collect::<Vec<_>>().join(", ")));
         }
     }
 
@@ -236,13 +250,11 @@ impl NodePlan {
             dev(page, &nic.name, nic.mac.to_string(), format!("{} port {}{bond}", nic.switch, nic.port));
         }
         if let Some(bond) = &self.bond {
-            let what = format!(
-                "{} over {}, primary {}, miimon {} ms",
-                bond.mode,
-                bond.members.join(" "),
-                bond.primary,
-                bond.miimon_ms
-            );
+            let how = match bond.mode {
+                BondMode::ActiveBackup => format!("primary {}", bond.primary),
+                BondMode::Lacp => "fast rate, layer3+4".to_owned(),
+            };
+            let what = format!("{} over {}, {how}, miimon {} ms", bond.mode, bond.members.join(" "), bond.miimon_ms);
             dev(page, &bond.name, bond.mac.to_string(), what);
         }
         for address in &self.addresses {
@@ -297,8 +309,10 @@ fn describe(check: &GuestCheck) -> String {
     match check {
         GuestCheck::Nic { interface, mac } => format!("{interface} is {mac}"),
         GuestCheck::Bond { interface, mode, members } => {
-            format!("{interface} is up in {mode} mode with members {}, one of them active", members.join(" and "))
+            let state = if *mode == BondMode::Lacp { "all aggregated" } else { "one of them active" };
+            format!("{interface} is up in {mode} mode with members {}, {state}", members.join(" and "))
         }
+        GuestCheck::Mtu { interface, bytes } => format!("{interface} has MTU {bytes}"),
         GuestCheck::Vlan { interface, parent, vlan } => format!("{interface} carries VLAN {vlan} on {parent}"),
         GuestCheck::Address { interface, address, prefix } => format!("{interface} is up with {address}/{prefix}"),
         GuestCheck::Reach { network, interface, node, address } => {

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 
 use crate::guest_files::SeedFile;
 use crate::plan::{AddressPlan, BondPlan, NodePlan, Plan};
-use crate::scenario::{Addressing, Environment};
+use crate::scenario::{Addressing, BondMode, Environment};
 
 /// The line of a `[Network]` section that turns DHCP on.
 const DHCP: &str = "DHCP=ipv4";
@@ -132,7 +132,7 @@ fn nics(node: &NodePlan, files: &mut Files) {
         match node.bond.as_ref().filter(|bond| bond.members.contains(&nic.name)) {
             Some(bond) => {
                 let mut lines = vec![format!("Bond={}", bond.name)];
-                if bond.primary == nic.name {
+                if bond.mode == BondMode::ActiveBackup && bond.primary == nic.name {
                     lines.push("PrimarySlave=yes".to_owned());
                 }
                 files.network(10, &nic.name, &Setup { lines, ..Setup::default() });
@@ -145,9 +145,13 @@ fn nics(node: &NodePlan, files: &mut Files) {
 fn bond_files(node: &NodePlan, bond: &BondPlan, files: &mut Files) {
     // Otherwise the bonding module would create its own bond0, in another mode, as soon as it is loaded.
     files.add("/etc/modprobe.d/harness-bonding.conf", 0o644, "options bonding max_bonds=0\n");
+    let options = match bond.mode {
+        BondMode::ActiveBackup => "PrimaryReselectPolicy=always\nFailOverMACPolicy=none",
+        BondMode::Lacp => "LACPTransmitRate=fast\nTransmitHashPolicy=layer3+4",
+    };
     let netdev = format!(
         "[NetDev]\nName={}\nKind=bond\nMACAddress={}\n\n\
-         [Bond]\nMode={}\nMIIMonitorSec={}ms\nPrimaryReselectPolicy=always\nFailOverMACPolicy=none\n",
+         [Bond]\nMode={}\nMIIMonitorSec={}ms\n{options}\n",
         bond.name, bond.mac, bond.mode, bond.miimon_ms
     );
     files.add(&format!("/etc/systemd/network/20-{}.netdev", bond.name), 0o644, &netdev);
@@ -162,6 +166,7 @@ struct Setup {
     /// Sections that follow `[Network]`.
     sections: Vec<String>,
     ipv6: bool,
+    mtu: Option<u16>,
 }
 
 impl Setup {
@@ -172,6 +177,7 @@ impl Setup {
             if own.interface == interface {
                 setup.address(own);
                 setup.ipv6 |= own.address.is_ipv6();
+                setup.mtu = own.mtu;
                 // k3s, flannel and others take the interface of the default route for the node's own. On the management NIC, all nodes have
                 // the same address. The kernel also needs a route to a service's address before it sends packets for it to a pod.
                 if node.cluster_ips().any(|ip| ip == own.address) {
@@ -249,7 +255,8 @@ impl Files {
     }
 
     fn network(&mut self, order: u32, name: &str, setup: &Setup) {
-        let mut text = format!("[Match]\nName={name}\n\n[Link]\nRequiredForOnline=no\n\n[Network]\n");
+        let mtu = setup.mtu.map(|bytes| format!("MTUBytes={bytes}\n")).unwrap_or_default();
+        let mut text = format!("[Match]\nName={name}\n\n[Link]\nRequiredForOnline=no\n{mtu}\n[Network]\n");
         // IPv6 needs a link-local address: the kernel asks from it for neighbours that have been quiet for a while.
         let link_local = if setup.ipv6 { "ipv6" } else { "no" };
         let _ = writeln!(text, "LinkLocalAddressing={link_local}\nIPv6AcceptRA=no\nLLMNR=no\nLLDP=no");
@@ -300,7 +307,7 @@ pub(crate) mod tests {
 
     #[test]
     fn seeds_of_the_shipped_scenarios() {
-        for name in ["smoke", "simple", "dhcp-simple", "dual-stack", "vlans", "bonding-vlans"] {
+        for name in ["smoke", "simple", "dhcp-simple", "dual-stack", "vlans", "bonding-vlans", "lacp-vlans"] {
             let plan = plan_of(name);
             let last = plan.nodes.last().unwrap();
             insta::assert_snapshot!(format!("seed_{name}"), page(&seed_files(&plan, last, &keys())));

@@ -50,7 +50,8 @@ macro_rules! path {
     ($($segment:expr),* $(,)?) => { [$(Segment::from($segment)),*] };
 }
 
-// Declared after the macro, which it uses.
+// Declared after the macro, which they use.
+mod links;
 mod subnets;
 
 pub(super) fn scenario(scenario: &Scenario, doc: Document<'_>) -> Result<(), YamlError> {
@@ -191,6 +192,11 @@ fn node(scenario: &Scenario, index: usize, doc: Document<'_>) -> Result<(), Yaml
         let message = format!("memory size of {} MiB is out of range", node.memory_mib);
         return Err(doc.at(&path!["nodes", index, "memory_mib"], message).expected("256 to 65536"));
     }
+    // The clock of any guest can be a few seconds off after it has booted.
+    if let Some(offset) = node.clock.filter(|offset| offset.seconds().abs() < 10) {
+        let message = format!("clock offset {offset} is too small to be measured after a boot");
+        return Err(doc.at(&path!["nodes", index, "clock"], message).expected("at least 10s"));
+    }
     if let Some(other) = &node.seed_of
         && (other == &node.name || !scenario.nodes.iter().any(|one| &one.name == other))
     {
@@ -284,12 +290,10 @@ pub(super) fn profile(profile: &Profile, doc: Document<'_>) -> Result<(), YamlEr
                 return Err(doc.at(&path!["bond", "members", index], message).expected("no duplicates"));
             }
         }
-        if !(10..=1000).contains(&bond.miimon_ms) {
-            let message = format!("link check interval of {} ms is out of range", bond.miimon_ms);
-            return Err(doc.at(&path!["bond", "miimon_ms"], message).expected("10 to 1000"));
-        }
+        links::bond_settings(bond, profile, doc)?;
     }
-    check_networks(profile, &nics, doc)
+    check_networks(profile, &nics, doc)?;
+    links::mtus(profile, doc)
 }
 
 fn check_networks(profile: &Profile, nics: &[&str], doc: Document<'_>) -> Result<(), YamlError> {

@@ -38,6 +38,7 @@ const SHIPPED_SCENARIOS: &[(&str, &str)] = shipped! {
     "vlans": "vlans.yaml",
     "bonding-vlans": "bonding-vlans.yaml",
     "bonding-vlans-3": "bonding-vlans-3.yaml",
+    "lacp-vlans": "lacp-vlans.yaml",
     "dhcp-simple": "dhcp-simple.yaml",
     "dual-stack": "dual-stack.yaml",
     "simple-agent": "simple-agent.yaml",
@@ -62,6 +63,7 @@ const SHIPPED_PROFILES: &[(&str, &str)] = shipped! {
     "simple": "profiles/simple.yaml",
     "vlans": "profiles/vlans.yaml",
     "bonding-vlans": "profiles/bonding-vlans.yaml",
+    "lacp-vlans": "profiles/lacp-vlans.yaml",
     "dhcp-simple": "profiles/dhcp-simple.yaml",
     "dual-stack": "profiles/dual-stack.yaml",
 };

@@ -48,12 +48,12 @@ pub struct Nic {
 pub struct Bond {
     /// Its name in the guest.
     pub name: String,
-    /// The member NICs. The first is preferred when all are up.
+    /// The member NICs. In active-backup mode, the first is preferred when all are up.
     pub members: Vec<String>,
     /// The bonding mode.
     #[serde(default)]
     pub mode: BondMode,
-    /// How often the members' links are checked, in milliseconds.
+    /// How often the members' links are checked, in milliseconds; 0 for never.
     #[serde(default = "default_miimon_ms")]
     pub miimon_ms: u32,
 }
@@ -99,6 +99,10 @@ pub struct Network {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 10, max = 604_800))]
     pub lease_s: Option<u32>,
+    /// The MTU of its interface. The default is also the most: VDE carries no jumbo frames.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 576, max = 1500))]
+    pub mtu: Option<u16>,
 }
 
 /// How the nodes of a network get their addresses. The plan assigns the addresses in either case.

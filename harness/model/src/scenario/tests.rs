@@ -96,6 +96,7 @@ fn shipped_scenarios_and_profiles_are_valid() {
             "bonding-vlans-3",
             "dhcp-simple",
             "dual-stack",
+            "lacp-vlans",
             "simple",
             "simple-agent",
             "smoke",
@@ -244,6 +245,7 @@ fn no_such_scenario() {
             "dhcp-simple",
             "dual-stack",
             "lab",
+            "lacp-vlans",
             "simple",
             "simple-agent",
             "smoke",
@@ -383,7 +385,7 @@ fn wrong_profiles() {
         ("members: [eth1, eth2]", "members: [eth1]"),
         ("members: [eth1, eth2]", "members: [eth1, eth1]"),
         ("members: [eth1, eth2]", "members: [eth1, eth3]"),
-        ("members: [eth1, eth2]", "members: [eth1, eth2], mode: 802.3ad"),
+        ("members: [eth1, eth2]", "members: [eth1, eth2], mode: balance-rr"),
         ("members: [eth1, eth2]", "members: [eth1, eth2], miimon_ms: 5"),
         ("vlan: 200", "vlan: 4095"),
         ("vlan: 200", "vlan: 4094"),
@@ -411,6 +413,14 @@ fn wrong_profiles() {
         ("subnet: 192.168.200.0/24", "subnet: 192.168.200.0/24, addresses: dhpc"),
         ("subnet: 192.168.200.0/24", "subnet: 192.168.200.0/24, lease_s: 60"),
         ("subnet: 192.168.200.0/24", "subnet: 192.168.200.0/24, addresses: dhcp, lease_s: 5"),
+        ("vlan: 200", "vlan: 200, mtu: 9000"),
+        ("vlan: 200", "vlan: 200, mtu: 575"),
+        ("192.168.200.0/24", "[192.168.200.0/24, fd00:200::/64], mtu: 1279"),
+        ("vlan: 200", "mtu: 1400"),
+        (
+            "joined: true\nnics:\n  - {name: eth1, switch: left}\n  - {name: eth2, switch: right}\nbond: {",
+            "nics:\n  - {name: eth1, switch: left}\n  - {name: eth2, switch: right}\nbond: {mode: 802.3ad, ",
+        ),
     ]);
     insta::assert_snapshot!(seen);
 }

@@ -8,12 +8,14 @@ pub mod image;
 mod join;
 pub(crate) mod network;
 mod network_repair;
+mod network_script;
 mod node_disks;
 mod own_image;
 pub(crate) mod preflight;
 mod primary;
 mod sanitize;
 mod way_in;
+mod wrong_clock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

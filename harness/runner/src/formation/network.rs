@@ -9,8 +9,8 @@ use kvm::Mac;
 use tokio::time::Instant;
 
 use crate::context::{Context, PhaseResult, guest_failure};
-use crate::formation::identify::{self, IDENTITY_SCRIPT};
-use crate::formation::network_repair;
+use crate::formation::network_script::{can_be_missing, guest_wait_limit, wait_script};
+use crate::formation::{identify, network_repair};
 use guest::answers::network::{Answer, GuestIdentity};
 use guest::{Guest, GuestError};
 use lab::Lab;
@@ -29,7 +29,7 @@ const SCRIPT_NAME: &str = "the network check script";
 /// The port of the last attempt: an image may have a firewall that drops packets to other ports.
 const SSH_PORT: u16 = 22;
 
-/// Starts the plan's switches, links them, and plugs in the DHCP servers. Returns the leases of each server.
+/// Starts the plan's switches, links them, starts the relay, and plugs in the DHCP servers. Returns the leases of each server.
 pub(crate) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Leases>, Failure> {
     let plan = &cx.plan;
     cx.phase(Phase::Network, None, "the switches and VLAN trunks to be set up", async {
@@ -42,8 +42,13 @@ pub(crate) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Le
                 .position(|switch| switch.name == name)
                 .ok_or_else(|| Failure::new(Blame::Harness, format!("the plan has a link to an unknown switch {name}")))
         };
-        for link in &plan.links {
-            lab.add_link((position(&link.a.switch)?, link.a.port), (position(&link.b.switch)?, link.b.port)).await?;
+        if plan.relay.is_empty() {
+            for link in &plan.links {
+                lab.add_link((position(&link.a.switch)?, link.a.port), (position(&link.b.switch)?, link.b.port))
+                    .await?;
+            }
+        } else {
+            lab.add_relay(&plan.relay, &plan.links).await?;
         }
         let mut leases = Vec::new();
         for server in &plan.dhcp {
@@ -52,6 +57,7 @@ pub(crate) async fn start_switches(cx: &Context, lab: &mut Lab) -> Result<Vec<Le
         let counted = [
             count(plan.switches.len(), "switch", "switches"),
             count(plan.links.len(), "link", "links"),
+            count(plan.relay.len(), "relayed NIC", "relayed NICs"),
             count(plan.dhcp.len(), "DHCP server", "DHCP servers"),
         ];
         Ok(PhaseResult::new(leases, counted.into_iter().flatten().collect::<Vec<_>>().join(", ")))
@@ -104,7 +110,14 @@ pub(crate) async fn check_interfaces(
             let (node, bond, leg) = (node.name.clone(), bond.to_string(), leg.to_string());
             cx.sink.emit(EventKind::BondActive { node, bond, leg });
         }
-        let note = answer.bonds.first().map_or_else(String::new, |(bond, leg)| format!(", {bond} active on {leg}"));
+        let note = match answer.bonds.as_slice() {
+            [] => String::new(),
+            [(bond, leg)] => format!(", {bond} active on {leg}"),
+            legs @ [(bond, _), ..] => {
+                let legs: Vec<&str> = legs.iter().map(|(_, leg)| leg.as_str()).collect();
+                format!(", {bond} aggregates {}", legs.join(" and "))
+            }
+        };
         let addresses = node.addresses.iter().map(|address| {
             let by =
                 leased.get(&address.network).map(|after| format!(" by DHCP in {} ms", support::text::millis(*after)));
@@ -285,181 +298,11 @@ async fn check_path(cx: &Context, guest: &Guest, address: IpAddr, message: Strin
     ))
 }
 
-/// How much of a time limit a guest may spend on waiting. The rest is left for it to name what is missing: on a busy host, one
-/// round of checks takes far longer than the pause between rounds.
-fn guest_wait_limit(limit: Duration) -> Duration {
-    limit.saturating_sub((limit / 5).max(Duration::from_secs(5)))
-}
-
-/// The message that the guest prints if a check fails; `None` for a check that the script does not perform.
-fn failure_message(check: &GuestCheck) -> Option<String> {
-    match check {
-        GuestCheck::Nic { interface, mac } => Some(format!("{interface} with MAC {mac}")),
-        GuestCheck::Bond { interface, mode, members } => {
-            Some(format!("{interface}: {mode} with {} active", members.join(" or ")))
-        }
-        GuestCheck::Vlan { interface, parent, vlan } => Some(format!("{interface}: VLAN {vlan} on {parent}")),
-        GuestCheck::Address { interface, address, prefix } => Some(format!("{interface} up with {address}/{prefix}")),
-        GuestCheck::Reach { .. } => None,
-    }
-}
-
-fn dead_leg(leg: &str, bond: &str) -> String {
-    format!("bond member {leg} of {bond} has no carrier")
-}
-
-/// Everything that [`wait_script`] can name as missing.
-fn can_be_missing(node: &NodePlan) -> Vec<String> {
-    let legs = |check: &GuestCheck| match check {
-        GuestCheck::Bond { interface, members, .. } => members.iter().map(|leg| dead_leg(leg, interface)).collect(),
-        _ => Vec::new(),
-    };
-    node.checks.iter().flat_map(|check| legs(check).into_iter().chain(failure_message(check))).collect()
-}
-
-/// A script that waits in the guest until all checks pass, or prints what is missing. It mostly reads files: each
-/// program costs an emulated CPU tens of milliseconds, so a round starts only one or two. Addresses appear last during
-/// boot, so the rest is checked when they are present, and once more on timeout.
-///
-/// The legs of a bond are not waited for until the deadline, since they do not come long after the addresses. They are reported
-/// once nothing else has been missing for an eighth of the time.
-fn wait_script(node: &NodePlan, limit: Duration) -> String {
-    let (mut script, mut addresses) = (String::new(), String::new());
-    let mut note = String::new();
-    let is_leg = |nic: &String| node.bond.as_ref().is_some_and(|bond| bond.members.contains(nic));
-    let links = if node.bond.is_some() { "links=$(ip -o link show)\n" } else { "" };
-    for check in &node.checks {
-        if let GuestCheck::Bond { interface, mode, members } = check {
-            let active = members.iter().map(|leg| format!("\"Currently Active Slave: {leg}\"")).collect::<Vec<_>>();
-            script.push_str(&format!(
-                "mode= leg= of= alive=; {{ while IFS= read -r is; do case $is in \
-                 \"Bonding Mode: \"*\"({mode})\"*) mode=1 ;; \
-                 {active}) leg=${{is##* }} ;; \
-                 \"Slave Interface: \"*) of=${{is##* }} ;; \
-                 \"MII Status: up\") alive=\"$alive $of \" ;; \
-                 esac; done </proc/net/bonding/{interface}; }} 2>/dev/null\n",
-                active = active.join("|"),
-            ));
-            for leg in members {
-                let message = dead_leg(leg, interface);
-                script.push_str(&format!("case $alive in *' {leg} '*) ;; *) m=\"$m;{message}\" ;; esac\n"));
-            }
-        }
-        // In the user's own image, the management NIC keeps its name.
-        let is_management = matches!(check, GuestCheck::Nic { mac, .. } if *mac == node.mgmt.mac);
-        let Some(message) = failure_message(check).filter(|_| !is_management || node.own_image.is_none()) else {
-            continue;
-        };
-        let test = match check {
-            GuestCheck::Nic { interface, mac } => {
-                if is_leg(interface) {
-                    // A leg has the bond's MAC address. Its own is its `permaddr`, which BusyBox's `ip` does not show.
-                    format!(
-                        "is=${{links#*\": {interface}: \"}}; case ${{is%%\"$nl\"*}} in *' {mac}'*) ;; \
-                         *) read -r is </sys/class/net/{interface}/bonding_slave/perm_hwaddr && [ $is = {mac} ] ;; esac"
-                    )
-                } else {
-                    format!("read -r is </sys/class/net/{interface}/address && [ $is = {mac} ]")
-                }
-            }
-            GuestCheck::Bond { interface, .. } => {
-                note = format!("[ -z \"$leg\" ] || echo \"bond {interface} active on $leg\"\n");
-                "[ -n \"$mode\" ] && [ -n \"$leg\" ]".to_owned()
-            }
-            GuestCheck::Vlan { interface, parent, vlan } => {
-                format!(
-                    "vid= dev=; while IFS= read -r is; do case $is in \
-                     *\"VID: {vlan}\"|*\"VID: {vlan}\"[!0-9]*) vid=1 ;; \"Device: {parent}\") dev=1 ;; \
-                     esac; done </proc/net/vlan/{interface} && [ \"$vid$dev\" = 11 ]"
-                )
-            }
-            GuestCheck::Address { interface, address, prefix } => {
-                let family = if address.is_ipv4() { "inet" } else { "inet6" };
-                format!("case $addresses in *\": {interface}    {family} {address}/{prefix} \"*) ;; *) false ;; esac")
-            }
-            GuestCheck::Reach { .. } => continue,
-        };
-        let checks = if matches!(check, GuestCheck::Address { .. }) { &mut addresses } else { &mut script };
-        let other = if matches!(check, GuestCheck::Bond { .. }) { "" } else { " other=1;" };
-        checks.push_str(&format!("{{ {test}; }} 2>/dev/null || {{ m=\"$m;{message}\";{other} }}\n"));
-    }
-    // If the plan has no IPv6 addresses, the guest's autoconfigured ones are not listed: each is one more line to read.
-    let families = if node.addresses.iter().all(|own| own.address.is_ipv4()) { "-4 " } else { "" };
-    let taken = identify::stop_at_address_of_another(node);
-    let seconds = guest_wait_limit(limit).as_secs().max(1);
-    let patience = (seconds / 8).max(3);
-    format!(
-        "nl='\n'\nn=0\nread -r up _ </proc/uptime\nend=$((${{up%.*}}+{seconds}))\nsince=\nwhile :; do\nm=\nother=\nover=\n\
-         read -r up _ </proc/uptime\n[ ${{up%.*}} -lt $end ] || over=1\n\
-         addresses=$(ip {families}-o addr show up)\n{taken}{addresses}\
-         if [ -z \"$m\" ] || [ -n \"$over\" ]; then\n{links}{script}fi\n\
-         [ -z \"$m\" ] && break\n\
-         if [ -z \"$other\" ]; then since=${{since:-${{up%.*}}}}; [ $((${{up%.*}}-since)) -lt {patience} ] || over=1; else since=; fi\n\
-         if [ -n \"$over\" ]; then echo \"$m\" | tr ';' '\\n' | sed -n 's/^./missing &/p'; exit 1; fi\nn=$((n+1)); if [ $n -lt 20 ]; then sleep 0.1; else sleep 0.5; fi\ndone\n{note}{IDENTITY_SCRIPT}exit 0\n"
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use lab::dhcp::open_leases;
     use model::plan::testing::plan_of;
-
-    /// Runs the script with this output of `ip` and the NICs' MACs below `sys`. Returns its exit code and its output.
-    fn run_script(node: &NodePlan, ip: &str, sys: &std::path::Path) -> (Option<i32>, String) {
-        // The shortest limit: it leaves the guest one second.
-        let script = wait_script(node, Duration::from_secs(6)).replace("/sys/class/net", sys.to_str().unwrap());
-        let script = format!("ip() {{ printf '%s' '{ip}'; }}\n{script}");
-        let output = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
-        (output.status.code(), String::from_utf8(output.stdout).unwrap())
-    }
-
-    #[test]
-    fn guest_reports_missing_interfaces_or_its_identity() {
-        let plan = plan_of("simple");
-        let node = &plan.nodes[0];
-        let sys = tempfile::tempdir().unwrap();
-        let mut addresses = String::new();
-        for check in &node.checks {
-            match check {
-                GuestCheck::Nic { interface, mac } => {
-                    std::fs::create_dir(sys.path().join(interface)).unwrap();
-                    std::fs::write(sys.path().join(interface).join("address"), format!("{mac}\n")).unwrap();
-                }
-                GuestCheck::Address { interface, address, prefix } => {
-                    addresses.push_str(&format!("2: {interface}    inet {address}/{prefix} brd scope global\n"));
-                }
-                _ => {}
-            }
-        }
-        let (code, stdout) = run_script(node, &addresses, sys.path());
-        assert_eq!(code, Some(0), "{stdout}");
-        assert!(stdout.contains("\naddr eth1 192.168.1.1/24\n") && stdout.starts_with("hostname "), "{stdout}");
-        let read = |stdout: &str| Answer::read(&stdout.as_bytes().to_vec().into(), &can_be_missing(node)).unwrap();
-        assert_eq!(read(&stdout).who.addresses.len(), node.addresses.len());
-        // Everything missing is named, although the other checks normally wait for the addresses.
-        std::fs::write(sys.path().join("eth1/address"), "52:54:00:00:00:01\n").unwrap();
-        let (code, stdout) = run_script(node, "", sys.path());
-        assert_eq!(code, Some(1), "{stdout}");
-        assert!(stdout.contains("missing eth1 up with 192.168.1.1/24\n"), "{stdout}");
-        assert!(stdout.contains(&format!("missing eth1 with MAC {}\n", node.nics[0].mac)), "{stdout}");
-        assert_eq!(read(&stdout).missing.len(), stdout.lines().count(), "what is said is understood");
-    }
-
-    #[test]
-    fn an_own_image_with_the_address_of_another_node_is_not_waited_for() {
-        let plan = model::plan::testing::plan_with_own_image("vlans");
-        let (node, sys) = (&plan.nodes[0], tempfile::tempdir().unwrap());
-        let (code, stdout) = run_script(node, "3: eth1.200    inet 192.168.200.2/24 brd scope global\n", sys.path());
-        assert_eq!(code, Some(0), "{stdout}");
-        let who = Answer::read(&stdout.into_bytes().into(), &[]).unwrap().who;
-        let failure = identify::check_no_address_of_another(&who, node).unwrap_err();
-        assert!(
-            failure
-                .one_line()
-                .contains("server-1: address on eth1.200 is 192.168.200.2, which the plan gives to server-2")
-        );
-    }
 
     #[test]
     fn broken_dual_stack_path_names_its_address_family() {

@@ -1,0 +1,11 @@
+name: lacp-vlans
+description: "two servers on a VLAN trunk over two switches, bonded with LACP"
+profile: lacp-vlans
+k3s: release:v1.35.0+k3s1
+image: debian-k3s
+nodes:
+  - {name: server-1, role: server, vcpus: auto, memory_mib: 2048}
+  - {name: server-2, role: server, vcpus: auto, memory_mib: 2048}
+settle_ms: 10000
+disable: [traefik, servicelb, metrics-server]
+expect: {outcome: pass}
