@@ -124,6 +124,14 @@ pub enum Error {
         /// QEMU's reason, in one line.
         why: String,
     },
+    /// A process cannot be limited to a share of a CPU.
+    #[error("could not limit the CPU time of {name}: {source}")]
+    Starve {
+        /// The VM or the process.
+        name: String,
+        /// The operating system's error.
+        source: io::Error,
+    },
     /// QEMU exited unexpectedly.
     #[error("{0}")]
     VmExited(Box<VmExit>),

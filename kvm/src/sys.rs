@@ -1,4 +1,4 @@
-//! The one place of this crate with unsafe code: what runs between fork and exec, descriptors that the runtime watches, guest memory for the KVM probe, and the time stamp counter.
+//! The one place of this crate with unsafe code: what runs between fork and exec, descriptors that the runtime watches, guest memory for the KVM probe, the time stamp counter, and the CPU clock of a process.
 #![expect(
     unsafe_code,
     reason = "a hook between fork and exec, a watched descriptor, memory handed to the kernel and a register cannot be had safely; all are audited here"
@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
 use kvm_bindings::kvm_userspace_memory_region;
 use kvm_ioctls::VmFd;
@@ -119,6 +120,19 @@ pub(crate) fn time_stamp() -> Option<u64> {
     return Some(unsafe { std::arch::x86_64::_rdtsc() });
     #[cfg(not(target_arch = "x86_64"))]
     None
+}
+
+/// The CPU time that all threads of a process have used, including those that have ended (clock_getcpuclockid(3)).
+pub(crate) fn cpu_time(pid: u32) -> io::Result<Duration> {
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: the call writes only to the variable that it is given, which outlives it.
+    let error = unsafe { libc::clock_getcpuclockid(pid.cast_signed(), &raw mut clock) };
+    if error != 0 {
+        return Err(io::Error::from_raw_os_error(error));
+    }
+    // SAFETY: as above.
+    Errno::result(unsafe { libc::clock_gettime(clock, &raw mut time) })?;
+    Ok(Duration::from_secs(time.tv_sec.unsigned_abs()) + Duration::from_nanos(time.tv_nsec.unsigned_abs()))
 }
 
 /// Registers a descriptor with the runtime for read readiness.

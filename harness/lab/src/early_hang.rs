@@ -157,6 +157,7 @@ mod tests {
             kernel: Some(dir.join("kernel")),
             initrd: Some(dir.join("initrd")),
             platform: None,
+            clock_offset_s: 0,
             cmdline: String::new(),
             disks: vec![disk],
             nics: Vec::new(),
