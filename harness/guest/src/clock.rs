@@ -1,5 +1,6 @@
 //! Compares the guest's clock with the host's, by a few round trips over one running command, and sets it.
 
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,30 +54,52 @@ pub struct ClockReading {
     pub uncertainty: Duration,
 }
 
+impl ClockReading {
+    /// How far the guest's time of day is ahead of the host's.
+    #[must_use]
+    pub fn offset(&self) -> SignedDuration {
+        self.realtime.duration_since(self.at)
+    }
+}
+
+/// `3600.0 s behind the host's (to within 12 ms)`.
+impl fmt::Display for ClockReading {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let way = if self.offset().is_negative() { "behind" } else { "ahead of" };
+        let (seconds, uncertainty_ms) = (self.offset().as_secs_f64().abs(), self.uncertainty.as_millis());
+        write!(f, "{seconds:.1} s {way} the host's (to within {uncertainty_ms} ms)")
+    }
+}
+
 impl Guest {
     /// Sets the guest's clock to the host's, within 50 ms or the uncertainty of the measurement. Returns how far it was behind.
     ///
     /// # Errors
     /// As [`Guest::clock`]; [`GuestError::Malformed`] if the clock cannot be set.
     pub async fn set_clock(&self) -> Result<SignedDuration, GuestError> {
-        self.set_clock_by(COMMAND).await
+        self.set_clock_offset(SignedDuration::ZERO).await
     }
 
-    /// As [`Guest::set_clock`], with another command than [`COMMAND`].
-    async fn set_clock_by(&self, command: &str) -> Result<SignedDuration, GuestError> {
+    /// As [`Guest::set_clock`], but leaves the clock ahead of the host's by `offset`. Returns how far it was moved.
+    pub async fn set_clock_offset(&self, offset: SignedDuration) -> Result<SignedDuration, GuestError> {
+        self.set_clock_by(COMMAND, offset).await
+    }
+
+    /// As [`Guest::set_clock_offset`], with another command than [`COMMAND`].
+    async fn set_clock_by(&self, command: &str, offset: SignedDuration) -> Result<SignedDuration, GuestError> {
         let mut shell = ClockShell::start(self, command).await?;
         let (mut leap, mut by) = (SignedDuration::ZERO, String::new());
         for _ in 0..SET_ATTEMPTS {
             shell.end = self.clock_end();
             let reading = shell.read(&by, SET_WITHIN / 2).await?;
-            let behind = reading.at.duration_since(reading.realtime);
+            let behind = offset - reading.offset();
             if behind.unsigned_abs() <= SET_WITHIN.max(reading.uncertainty) {
                 shell.finish().await;
                 return Ok(leap);
             }
             leap += behind;
             // A relative change, so that it does not matter when the guest makes it.
-            let nearest_second = (Timestamp::now().as_millisecond() + 500) / 1000;
+            let nearest_second = (i128::from(Timestamp::now().as_millisecond()) + offset.as_millis() + 500) / 1000;
             by = format!("{:+.6} {nearest_second}", behind.as_secs_f64());
         }
         Err(self.clock_error("still wrong after being set"))
@@ -226,8 +249,8 @@ mod tests {
         std::fs::write(path("off"), "-3600 seconds\n").unwrap();
         std::fs::write(path("date"), date.replace("FILE", &path("off"))).unwrap();
         let command = COMMAND.replace("date ", &format!("sh {} ", path("date"))).replace("EPOCHREALTIME", "NOT_SET");
-        for behind in [3600.0, 0.0] {
-            let leap = guest.set_clock_by(&command).await.unwrap();
+        for (offset_s, behind) in [(0, 3600.0), (0, 0.0), (-60, -60.0)] {
+            let leap = guest.set_clock_by(&command, SignedDuration::from_secs(offset_s)).await.unwrap();
             assert!((leap.as_secs_f64() - behind).abs() < 2.0, "{leap:?}");
         }
     }

@@ -41,6 +41,12 @@ impl VcpuThreads {
         Ok(Self { node: vm.name().to_owned(), pid: vm.pid(), threads })
     }
 
+    /// How long all threads together have run; `None` if the kernel does not report it.
+    #[must_use]
+    pub fn ran(&self) -> Option<Duration> {
+        cpu_time(self).map(|time| Duration::from_nanos(time.ran_ns))
+    }
+
     /// How long each thread has been runnable but waiting for a CPU; zero if the kernel does not report it.
     pub(crate) fn waited(&self) -> Vec<Duration> {
         let waited = |thread: &u64| thread_time(self.pid, *thread).unwrap_or_default().waited_ns;

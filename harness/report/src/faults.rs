@@ -1,7 +1,7 @@
 //! The faults of a run with their receipts, and the outages that probes measured beside them.
 
 use record::fault::{FaultRecord, FaultStage};
-use record::outage::{OutageRecord, ProbeRecord};
+use record::outage::{OutageKind, OutageRecord, ProbeRecord};
 use serde::Serialize;
 
 use crate::timeline::{Span, Timeline};
@@ -54,8 +54,9 @@ pub(crate) enum ItemKind {
     /// A fault that was not observed, or not observed to be gone.
     DoubtfulFault,
     Probe,
-    /// Also a time in which nothing was measured.
     Outage,
+    /// A time in which a probe measured nothing.
+    Unmeasured,
 }
 
 impl ItemKind {
@@ -65,7 +66,7 @@ impl ItemKind {
 
     /// Whether it is bad news.
     pub(crate) const fn is_warning(self) -> bool {
-        matches!(self, Self::DoubtfulFault | Self::Outage)
+        matches!(self, Self::DoubtfulFault | Self::Outage | Self::Unmeasured)
     }
 
     /// What it is called in a trace.
@@ -74,6 +75,7 @@ impl ItemKind {
             Self::Fault | Self::DoubtfulFault => "fault",
             Self::Probe => "probe",
             Self::Outage => "outage",
+            Self::Unmeasured => "unmeasured",
         }
     }
 }
@@ -88,7 +90,9 @@ impl Item {
 impl Timeline {
     pub(crate) fn add_fault(&mut self, entry: FaultRecord, at_ms: u64) {
         let FaultRecord { step, fault, nodes, stage, detail } = entry;
-        let is_same = |period: &FaultPeriod| period.step == step && period.fault == fault && period.nodes == nodes;
+        // Machines that were switched off together may be switched on one by one.
+        let has_nodes = |period: &FaultPeriod| nodes.iter().all(|node| period.nodes.contains(node));
+        let is_same = |period: &FaultPeriod| period.step == step && period.fault == fault && has_nodes(period);
         let known = self.faults.iter().rposition(is_same).filter(|_| stage != FaultStage::Applied);
         let at = known.unwrap_or_else(|| {
             // Applying a fault takes time, and it can have an effect from the start.
@@ -138,7 +142,7 @@ impl Timeline {
             details: vec![record.to_string()],
         });
         let outages = self.outages.iter().map(|Placed { from_ms, record }| Item {
-            kind: ItemKind::Outage,
+            kind: if record.kind == OutageKind::Outage { ItemKind::Outage } else { ItemKind::Unmeasured },
             title: record.title(),
             nodes: record.node.clone(),
             from_ms: *from_ms,

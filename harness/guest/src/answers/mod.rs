@@ -19,6 +19,7 @@
 //! | `kinds` | the kinds of objects of a Kubernetes API, and what adds kinds to it |
 //! | `kubeconfig` | the administrator's kubeconfig |
 //! | `leases` | leases: their holder and their last renewal |
+//! | `links` | the carrier of NICs, and the counters of tc's netem queues |
 //! | `machine` | what a user's image contains, and what was changed in it |
 //! | `neighbour` | the entries of the neighbour table for an address |
 //! | `network` | interfaces, bonds and addresses, and a guest's identity |
@@ -45,6 +46,7 @@ pub mod k3s_config;
 pub mod kinds;
 pub mod kubeconfig;
 pub mod leases;
+pub mod links;
 pub mod machine;
 pub mod neighbour;
 pub mod network;

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use tokio::time::{Instant, sleep_until};
 use verdict::{Evidence, Source};
 
-use super::{Recorder, Shared};
+use super::{Recorder, Shared, lock};
 use guest::{ClockReading, Guest};
 use record::GuestClock;
 use record::event::EventKind;
@@ -48,6 +48,12 @@ impl Recorder {
         self.shared.clocks_are_being_set.store(true, Ordering::Relaxed);
         ClocksBeingSet(self.clone())
     }
+
+    /// Notes that a node has just been paused. The lines that it has written by now keep their place before the pause,
+    /// even if they are read after it.
+    pub fn note_paused(&self, node: &str) {
+        lock(&self.shared.paused_at).insert(node.to_owned(), run_clock::now());
+    }
 }
 
 impl Drop for ClocksBeingSet {
@@ -62,6 +68,8 @@ pub(super) struct ClockTracker {
     guest: Guest,
     shared: Arc<Shared>,
     clock: Option<GuestClock>,
+    /// The last measurement before the guest was paused, and when it was paused.
+    before_pause: Option<(GuestClock, Timestamp)>,
     readings: u32,
     /// The earliest time for the next measurement, and whether one has already been requested.
     next: Instant,
@@ -79,6 +87,7 @@ impl ClockTracker {
             guest,
             shared,
             clock: None,
+            before_pause: None,
             readings: 0,
             next: Instant::now(),
             measurement_pending: false,
@@ -126,6 +135,9 @@ impl ClockTracker {
             Err(error) => return tracing::debug!(node, %error, "failed to measure the guest's clock again"),
         };
         let is_set = !was_being_set && !is_being_set();
+        let paused_at = lock(&self.shared.paused_at).get(&node).copied();
+        let pause = self.clock.zip(paused_at).filter(|(last, at)| (last.measured_at..clock.measured_at).contains(at));
+        self.before_pause = pause.or(self.before_pause);
         let clock = self.clock.map_or(clock, |previous| previous.then(clock));
         self.clock = Some(clock);
         if !is_set {
@@ -153,13 +165,15 @@ impl ClockTracker {
         if has_rebooted {
             // The measurement belongs to the previous boot. Until the next one, entries keep the guest's own
             // timestamps.
-            self.clock = None;
+            (self.clock, self.before_pause) = (None, None);
         }
         let own = i64::try_from(realtime_us).ok();
         let difference = own.zip(i64::try_from(monotonic_us).ok()).map(|(own, since_boot)| own - since_boot);
         let before = std::mem::replace(&mut self.difference_us, difference);
         let set = before.zip(difference).is_some_and(|(before, now)| now.abs_diff(before) > STEP_US);
-        let placed = self.clock.and_then(|clock| clock.host_time(monotonic_us));
+        let early =
+            self.before_pause.and_then(|(clock, paused)| clock.host_time(monotonic_us).filter(|at| *at <= paused));
+        let placed = early.or_else(|| self.clock?.host_time(monotonic_us));
         (placed.or_else(|| own.and_then(|us| Timestamp::from_microsecond(us).ok())), set || has_rebooted)
     }
 }
@@ -187,6 +201,24 @@ mod tests {
         assert_eq!(place(600, 600), (600, false));
         assert_eq!(place(620, 1), (620, true));
         assert_eq!(place(621, 2), (621, false));
+    }
+
+    #[tokio::test]
+    async fn a_line_that_is_read_after_a_pause_keeps_its_place() {
+        let (bench, sshd) = (Bench::new().await, Sshd::start());
+        let mut tracker = ClockTracker::new(sshd.guest().await, Arc::clone(&bench.pump.shared));
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let clock = |booted_at| GuestClock {
+            schema_version: 1,
+            measured_at: at(0),
+            offset_us: 0,
+            uncertainty_us: 0,
+            booted_at,
+        };
+        // The guest was paused for a minute, ten seconds after its boot.
+        (tracker.clock, tracker.before_pause) = (Some(clock(at(160))), Some((clock(at(100)), at(110))));
+        let placed = [9, 11].map(|since_boot_s| tracker.host_time(0, since_boot_s * 1_000_000).0);
+        assert_eq!(placed, [Some(at(109)), Some(at(171))]);
     }
 
     #[test]

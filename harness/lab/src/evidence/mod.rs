@@ -99,6 +99,8 @@ struct Shared {
     /// one.
     measure: watch::Sender<u32>,
     clocks_are_being_set: AtomicBool,
+    /// When each node was last paused on purpose.
+    paused_at: Mutex<BTreeMap<String, jiff::Timestamp>>,
     closing: watch::Sender<bool>,
 }
 
@@ -257,6 +259,7 @@ impl EvidencePump {
             seen: Mutex::new(BTreeMap::new()),
             measure: watch::Sender::new(0),
             clocks_are_being_set: AtomicBool::new(false),
+            paused_at: Mutex::default(),
             closing: watch::Sender::new(false),
         });
         let mut tasks = JoinSet::new();

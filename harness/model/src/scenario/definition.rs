@@ -203,6 +203,9 @@ pub struct ScenarioNode {
     /// Fault injection: NICs of the profile that are unplugged on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unplugged: Vec<String>,
+    /// Fault injection: by how much this node's hardware clock is wrong when it boots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock: Option<super::ClockOffset>,
     /// Fault injection: another node whose seed this node gets (FM-3).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed_of: Option<String>,

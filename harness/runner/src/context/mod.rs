@@ -7,6 +7,7 @@ mod progress;
 pub(crate) mod registries;
 mod slowdown;
 pub(crate) mod ssh_keys;
+pub(crate) mod starvation;
 
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};

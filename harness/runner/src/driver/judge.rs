@@ -6,6 +6,7 @@ use lab::Recorder;
 use lab::evidence::EvidenceSoFar;
 use lab::load_sampler::HostSummary;
 use model::plan::{Phase, Plan};
+use model::scenario::steps::{Action, Fault};
 use model::scenario::{Expect, ExpectedOutcome};
 use record::RunHeader;
 use record::error::CommandError;
@@ -76,6 +77,11 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     let mut verdict = evidence.classifier.conclude(&context);
     if plan.is_some_and(|plan| is_fault_of_own_image(plan, &verdict)) {
         verdict.attribution = Some(Blame::Configuration);
+    }
+    if let Some(failure) = failure.as_ref().filter(|failure| failure.step.is_some())
+        && plan.is_some_and(|plan| names_injected_full_disk(plan, &verdict))
+    {
+        verdict.attribution = failure.blame.unless_interrupted().or(verdict.attribution);
     }
     let failure_expected = plan.is_some_and(|plan| match plan.expect.outcome {
         ExpectedOutcome::Any => failure.is_some(),
@@ -158,6 +164,13 @@ fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
         _ => false,
     };
     is_from_image && verdict.attribution == Some(Blame::Harness) && node.is_some_and(|node| node.own_image.is_some())
+}
+
+/// Whether the verdict names a full disk in a scenario that fills one on purpose. That says nothing against the host.
+fn names_injected_full_disk(plan: &Plan, verdict: &Verdict) -> bool {
+    let mut steps = plan.steps.iter().flat_map(|planned| planned.step.with_inner());
+    verdict.id.as_deref() == Some("DISK-FULL")
+        && steps.any(|step| matches!(step.action, Action::Fault(Fault::FullDisk(_))))
 }
 
 /// Who is to blame; `None` if the run passed. `matches` is whether the run has the expected message and mode.

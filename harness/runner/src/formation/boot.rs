@@ -334,7 +334,9 @@ async fn boot_one(
                 Ok(PhaseResult::new(guest, format!("reachable over SSH; clock corrected (was {behind:.1} s behind)")))
             } else {
                 let (guest, way) = entrance.booting().await?;
-                Ok(PhaseResult::new(with_slowdown(guest, cx.slowdown()).await, way.note()))
+                let guest = with_slowdown(guest, cx.slowdown()).await;
+                super::wrong_clock::measure(cx, node, &guest).await?;
+                Ok(PhaseResult::new(guest, way.note()))
             }
         };
         match entered.await {

@@ -9,6 +9,7 @@ use record::blocking::blocking;
 use record::exit::Blame;
 use record::failure::Failure;
 
+use super::reach::Unreachable;
 use super::{Steps, lock};
 use crate::context::changes::{Changes, Down, FILE, write};
 
@@ -55,8 +56,13 @@ impl Steps<'_> {
         }
     }
 
+    /// Whether a machine does not run, because it is switched off or paused.
     pub(super) fn is_off(&self, node: &str) -> bool {
-        self.with_changes(|changes| changes.is_off(node))
+        self.with_changes(|changes| changes.is_off(node)) || self.is_paused(node)
+    }
+
+    pub(super) fn is_paused(&self, node: &str) -> bool {
+        self.unreachable(node) == Some(Unreachable::Entirely)
     }
 
     /// Marks in `members` the machines that steps have switched off.

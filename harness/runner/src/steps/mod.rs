@@ -11,8 +11,8 @@
 //! | `refused_start` | `k3s` that must not start |
 //! | `join_leave`, `tokens` | nodes that join the cluster and leave it, and their tokens |
 //! | `files` | `files` and `images` |
-//! | `node`, `link_state` | `node` and `unplug`: machines and their cables |
-//! | `slow` | `slow`: link delay, packet loss and rate limits |
+//! | `node` | `node`: reboots machines, and switches them off and on |
+//! | `faults` | the faults that last while other steps run, and their receipts |
 //! | `target_nodes` | resolves a step's target nodes at run time, including saved values: `on: $LEADER` |
 //! | `reach` | the nodes that a fault has cut off, whose API steps avoid |
 //! | `changes` | state changed by steps, for later steps and for `harness step` |
@@ -34,7 +34,6 @@ mod join_leave;
 pub(crate) mod junit_report;
 mod k3s;
 mod kustomize;
-mod link_state;
 mod manifests;
 mod node;
 mod output;
@@ -44,7 +43,6 @@ mod probe;
 mod reach;
 mod refused_start;
 mod script;
-mod slow;
 mod snapshots;
 mod target_nodes;
 #[cfg(test)]
@@ -98,8 +96,8 @@ pub(crate) struct Steps<'a> {
     written_changes: Mutex<Vec<u8>>,
     /// One entry for each node that is down and that other nodes rely on.
     outages: Mutex<BTreeMap<String, Disturbance>>,
-    /// The command that slows the links, for each node that is currently slowed. A reboot undoes it.
-    slowed: Mutex<BTreeMap<String, String>>,
+    /// The faults of the network that are in place.
+    network_faults: Mutex<faults::network::NetworkFaults>,
     /// The artifact names already used in the run folder.
     artifacts: Mutex<BTreeSet<String>>,
     /// The nodes that faults have cut off, once for each fault.
@@ -134,7 +132,7 @@ impl<'a> Steps<'a> {
             changes: Mutex::new(changes),
             written_changes,
             outages: Mutex::default(),
-            slowed: Mutex::default(),
+            network_faults: Mutex::default(),
             artifacts: Mutex::default(),
             unreachable: Mutex::default(),
             fault_periods: Mutex::default(),

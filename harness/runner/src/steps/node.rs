@@ -1,4 +1,4 @@
-//! The `node` and `unplug` steps: reboot machines, switch them off and on, and unplug their cables.
+//! The `node` step: reboots machines, and switches them off and on.
 //!
 //! To switch a node off, its VM is paused and reset while QEMU keeps running. Its memory is lost, but its disk and
 //! switch ports remain. It boots when it is switched on.
@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use guest::Guest;
 use kvm::Vm;
 use lab::boot_watch::BootWatch;
@@ -17,25 +16,21 @@ use model::plan::NodePlan;
 use model::scenario::steps::NodeAction;
 use record::exit::Blame;
 use record::failure::Failure;
-use serde_json::{Value, json};
-use support::text::{human_ms, millis};
-use tokio::time::Instant;
+use serde_json::Value;
 
+use super::faults::network::cables::{Cable, Cables};
+use super::faults::network::slow_tc::slow_again;
 use super::join_leave::wipe_node;
-use super::k3s::{names, until_up, wait_for_kubelet, write_unit_env};
+use super::k3s::{until_up, wait_for_kubelet, write_unit_env};
 use super::script::retry_while_unreachable;
-use super::slow::slow_again;
-use super::{CurrentStep, Outcome, link_state, lock, part};
-use crate::context::changes::Down;
-use crate::context::{Limits, PhaseResult};
+use super::{CurrentStep, Outcome};
+use crate::context::PhaseResult;
 
 /// On hardware: the timeout for a short command, and the interval for polling a booting node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait, on hardware, for QEMU to show a booting guest's network before connecting anyway.
 const INTERFACE_UP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a guest may take, on hardware, to notice a cable. A profile's bond checks its links at least once a second.
-const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a user's own image may reboot in one step. A boot loader tries an update three times before it gives up.
 const REBOOTS_MAX: usize = 6;
 /// Prints an id that changes with every boot.
@@ -43,28 +38,32 @@ const BOOT_ID: &str = "cat /proc/sys/kernel/random/boot_id";
 
 /// Reboots the nodes of the step, or switches them off or on; all at once.
 pub(super) async fn node(step: &CurrentStep<'_>, action: NodeAction) -> Result<(), Failure> {
-    let waits_for = match action {
-        NodeAction::Reboot => "the node to reboot and k3s to start",
-        NodeAction::Off => "the node to switch off",
-        NodeAction::On => "the node to boot and k3s to start",
+    let (guests, waits_for) = match action {
+        NodeAction::Reboot => (step.guests()?, "the node to reboot and k3s to start"),
+        NodeAction::Off => return Box::pin(super::faults::switch_off(step)).await,
+        NodeAction::On => (machines(step)?, "the node to boot and k3s to start"),
     };
-    let guests = match action {
-        NodeAction::Reboot => step.guests()?,
-        NodeAction::Off | NodeAction::On => machines(step)?,
-    };
-    step.each_of(guests, waits_for, |guest| async move {
+    let began = tokio::time::Instant::now();
+    let booted = step.each_of(guests, waits_for, |guest| async move {
         let _reboot = step.steps.lab.map(|lab| lab.announce_reboot(guest.node()));
-        match action {
-            NodeAction::Reboot => Box::pin(reboot(step, guest)).await,
-            NodeAction::Off => switch_off(step, guest).await,
-            NodeAction::On => Box::pin(switch_on(step, guest)).await,
+        if action == NodeAction::Reboot {
+            Box::pin(reboot(step, guest)).await
+        } else {
+            Box::pin(switch_on(step, guest)).await
         }
-    })
-    .await
+    });
+    let booted = booted.await;
+    super::faults::complete_receipts(step, began).await;
+    booted
+}
+
+/// The VMs of the step's nodes. Only the lab's owner has them.
+pub(super) fn vms(step: &CurrentStep<'_>) -> Result<Vec<Arc<Vm>>, Failure> {
+    step.nodes().into_iter().map(|node| vm(step, &node.name).cloned()).collect()
 }
 
 /// The guests of the step's nodes, which may be off. Only the lab's owner can switch them on or off.
-fn machines<'a>(step: &'a CurrentStep<'_>) -> Result<Vec<&'a Guest>, Failure> {
+pub(super) fn machines<'a>(step: &'a CurrentStep<'_>) -> Result<Vec<&'a Guest>, Failure> {
     let nodes = step.nodes().into_iter();
     nodes.map(|node| vm(step, &node.name).and_then(|_| step.guest_on_or_off(&node.name))).collect()
 }
@@ -76,7 +75,7 @@ fn plan_of<'a>(step: &'a CurrentStep<'_>, guest: &Guest) -> Result<&'a NodePlan,
 
 /// Enables k3s's unit at boot, as on a real node; the image leaves that to the harness. Returns whether the node has a
 /// k3s to start.
-async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<bool, Failure> {
+pub(super) async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<bool, Failure> {
     let node = plan_of(step, guest)?;
     if !step.is_member(node) {
         return Ok(false);
@@ -96,7 +95,7 @@ async fn enable_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Result<bool, Failu
     Ok(true)
 }
 
-async fn boot_id(step: &CurrentStep<'_>, guest: &Guest) -> Option<String> {
+pub(super) async fn boot_id(step: &CurrentStep<'_>, guest: &Guest) -> Option<String> {
     let output = guest.exec_ok(BOOT_ID, step.limit(COMMAND_TIMEOUT)).await.ok()?;
     output.stdout.plain_line().ok()
 }
@@ -169,7 +168,7 @@ async fn wait_for_k3s(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
 }
 
 /// The VM of a node. Only the lab's owner has it.
-fn vm<'a>(step: &CurrentStep<'a>, node: &str) -> Result<&'a Arc<Vm>, Failure> {
+pub(super) fn vm<'a>(step: &CurrentStep<'a>, node: &str) -> Result<&'a Arc<Vm>, Failure> {
     step.steps.lab.and_then(|lab| lab.vm(node)).ok_or_else(|| {
         let message = format!("the VM of {node} is controlled by the process that owns the lab");
         Failure::new(Blame::Configuration, message).hint("this step only works in `harness run`")
@@ -181,20 +180,6 @@ async fn ask_qemu(step: &CurrentStep<'_>, node: &str, command: &str, arguments: 
     let done = vm(step, node)?.execute(command, arguments).await;
     done.map(drop)
         .map_err(|error| Failure::from_error(Blame::Environment, format!("QEMU command {command} failed"), &error))
-}
-
-async fn switch_off(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
-    let node = guest.node();
-    if step.steps.is_off(node) {
-        return Ok(PhaseResult::new((), "already off"));
-    }
-    let starts_k3s = enable_k3s(step, guest).await?;
-    // The machine is paused before it is reset, so that nothing runs on it from now on.
-    ask_qemu(step, node, "stop", Value::Null).await?;
-    ask_qemu(step, node, "system_reset", Value::Null).await?;
-    step.steps.mark_down(node, Down::Off { starts_k3s });
-    guest.switched_off().await;
-    Ok(PhaseResult::new((), "off"))
 }
 
 /// A booting guest. Dropping this allows connections to it again.
@@ -226,7 +211,7 @@ async fn power_on(step: &CurrentStep<'_>, guest: &Guest) -> Result<(), Failure> 
     Ok(())
 }
 
-async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
+pub(super) async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
     let node = plan_of(step, guest)?;
     let starts_k3s = step.steps.starts_k3s(guest.node());
     if starts_k3s && !step.is_member(node) {
@@ -242,69 +227,16 @@ async fn switch_on(step: &CurrentStep<'_>, guest: &Guest) -> Outcome {
 
 /// Switches on a machine that left the cluster while it was off, and wipes its cluster state.
 async fn switch_on_clean(step: &CurrentStep<'_>, guest: &Guest, node: &NodePlan) -> Outcome {
-    let plugged = node.vm.nics.iter().filter(|nic| !nic.unplugged && node.nics.iter().any(|own| own.name == nic.id));
-    let cables: Vec<&str> = plugged.map(|nic| nic.id.as_str()).collect();
+    let mut cables = Cables::new(step, node.nics.iter().map(|nic| Cable::new(&node.name, &nic.name)).collect())?;
     let cleaned = async {
-        plug(step, &node.name, &cables, false).await?;
+        cables.pull(step).await?;
         boot(step, guest).await?;
         wipe_node(step, node).await
     };
     let cleaned = cleaned.await;
-    let replugged = plug(step, &node.name, &cables, true).await;
+    let replugged = cables.plug_in(step).await;
     cleaned.and(replugged)?;
     Ok(PhaseResult::new((), "booted and wiped: the node left the cluster while powered off"))
-}
-
-/// Unplugs the cables, runs the steps under `during`, and plugs the cables back in, even after a failure.
-pub(super) async fn unplug(step: &CurrentStep<'_>, nics: &[String]) -> Result<(), Failure> {
-    let ended = match set_links(step, nics, false).await {
-        Ok(()) => {
-            lock(&step.steps.unplugged).extend(step.plan.nodes.iter().cloned());
-            step.execute_inner().await
-        }
-        // Cables of other nodes may have been unplugged anyway.
-        failed => failed,
-    };
-    let replugged = set_links(&step.for_revert(), nics, true).await;
-    lock(&step.steps.unplugged).retain(|node| !step.plan.nodes.contains(node));
-    ended.and(replugged)
-}
-
-/// Plugs or unplugs cables of a node.
-async fn plug(step: &CurrentStep<'_>, node: &str, nics: &[impl AsRef<str>], up: bool) -> Result<(), Failure> {
-    for nic in nics {
-        ask_qemu(step, node, "set_link", json!({ "name": nic.as_ref(), "up": up })).await?;
-    }
-    Ok(())
-}
-
-/// Plugs or unplugs the NICs on every node of the step, and waits until the guests have noticed.
-async fn set_links(step: &CurrentStep<'_>, nics: &[String], up: bool) -> Result<(), Failure> {
-    let state = if up { "plugged back in" } else { "unplugged" };
-    let cables = format!("{} on {}", nics.join(", "), names(&step.nodes()));
-    let set = join_all(step.nodes().into_iter().map(|node| plug(step, &node.name, nics, up)));
-    let work = async {
-        set.await.into_iter().collect::<Result<(), _>>()?;
-        join_all(step.nodes().into_iter().map(|node| until_noticed(step, &node.name, nics, up))).await;
-        Ok(PhaseResult::new((), format!("{cables} {state}")))
-    };
-    // The step's own deadline is that of the steps under `during`, which may be shorter than this wait.
-    let (deadline, grace) = (step.deadline(), step.limit(NOTICE_TIMEOUT));
-    let limits = Limits { guard: &step.guard, deadline, grace, tests: None };
-    step.steps.cx.part(part(step.plan, None), limits, format!("{cables} to be {state}"), work).await
-}
-
-/// Waits until a running guest and its bond have noticed that links are up or down. If they do not, this only warns: the
-/// scenario may be about a guest that hangs, or a bond that does not monitor its links.
-async fn until_noticed(step: &CurrentStep<'_>, node: &str, nics: &[String], up: bool) {
-    let Some(guest) = step.guest(node).ok().filter(|_| !step.has_lost(node)) else { return };
-    let limit = step.limit(NOTICE_TIMEOUT);
-    let script = link_state::wait_script(link_state::INTERFACES, nics, up, limit);
-    let wait = async || guest.exec_ok(&script, limit).await;
-    if retry_while_unreachable(step, node, "failed to check the links", Instant::now() + limit, wait).await.is_err() {
-        let (nics, state, waited) = (nics.join(", "), if up { "up" } else { "down" }, human_ms(millis(limit)));
-        step.steps.cx.sink.warn(format!("{node} did not report {nics} as {state} within {waited}; continuing anyway"));
-    }
 }
 
 #[cfg(test)]
@@ -312,6 +244,8 @@ mod tests {
     use std::cell::RefCell;
 
     use guest::testing::Sshd;
+    use serde_json::json;
+    use tokio::time::Instant;
 
     use super::*;
     use crate::steps::tests::Bench;

@@ -72,6 +72,15 @@ pub(super) async fn set_clock(guest: &Guest) -> Result<SignedDuration, Failure> 
     guest.set_clock().await.map_err(|error| clock_failure(guest.node(), &error))
 }
 
+/// Sets the clock of a guest that has booted with a wrong one to its planned offset. It is never set back: the guest may
+/// have corrected a part of the offset. Returns how far it was behind the host's.
+pub(super) async fn set_wrong_clock(guest: &Guest, offset_s: i64) -> Result<SignedDuration, Failure> {
+    let failed = |error: GuestError| clock_failure(guest.node(), &error);
+    let shown = guest.clock().await.map_err(failed)?.offset();
+    guest.set_clock_offset(shown.max(SignedDuration::from_secs(offset_s))).await.map_err(failed)?;
+    Ok(-shown)
+}
+
 /// The failure to correct a guest's clock. The harness had stopped the clock, so k3s is not to blame, whatever the
 /// guest answers.
 fn clock_failure(node: &str, error: &GuestError) -> Failure {

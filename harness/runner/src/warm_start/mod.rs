@@ -267,6 +267,11 @@ fn open_checked(store: &Store, id: &str) -> Result<Option<Opened>, images::Error
 /// Whether the VMs of this plan can be frozen at this point; if not, a warning says why. A formed cluster cannot be frozen if steps have
 /// run before k3s: these may have started something outside the VMs.
 pub(crate) fn is_possible(cx: &Context, start: WarmStart) -> bool {
+    if let Some(node) = cx.plan.nodes.iter().find(|node| start != WarmStart::No && node.vm.clock_offset_s != 0) {
+        cx.sink
+            .warn(format!("the machines will boot instead of resuming: {} has to boot with a wrong clock", node.name));
+        return false;
+    }
     if start != WarmStart::Formed {
         return start == WarmStart::Booted;
     }

@@ -11,7 +11,7 @@ use record::exit::Blame;
 use record::failure::Failure;
 
 use super::Warm;
-use super::clocks::{choose_clock, set_clock};
+use super::clocks::{choose_clock, set_clock, set_wrong_clock};
 use crate::context::{Context, guest_failure};
 
 /// The file with a guest's mark. It is in memory, so a reboot removes it.
@@ -58,7 +58,10 @@ pub(crate) async fn prepare(cx: &Context, warm: &Warm, guest: &Guest) -> Result<
     }
     // The clock is set only now: it cannot be measured well in a busy guest.
     choose_clock(cx, warm, guest).await?;
-    let behind = set_clock(guest).await?;
+    let behind = match cx.plan.node(node).map_or(0, |node| node.vm.clock_offset_s) {
+        0 => set_clock(guest).await?,
+        offset_s => set_wrong_clock(guest, offset_s).await?,
+    };
     warm.clocks.note(node, behind);
     Ok(behind.as_secs_f64())
 }

@@ -15,6 +15,8 @@ const FORWARD_DELAY: Duration = Duration::from_secs(1);
 /// The smallest MTU of IPv4 (RFC 791), and the MTU of Ethernet, which is the most that VDE carries.
 const MTU_MIN: u16 = 68;
 const MTU_MAX: u16 = 1500;
+/// QEMU answers no command while it waits for a sync, as it does when a guest reboots.
+const SYNC_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// A fault that is applied, lasts while other steps run, and is then lifted.
 #[derive(Debug, Clone, PartialEq)]
@@ -188,6 +190,9 @@ fn slow(target: &StringOrList, text: &StepText) -> Result<Fault, String> {
     let is_for_nic = text.delay.is_some() || text.jitter.is_some() || text.loss.is_some() || text.rate.is_some();
     match (is_disk, is_for_disk, is_for_nic) {
         (true, true, false) if iops == Some(0) => Err("invalid `iops: 0`, expected at least 1".to_owned()),
+        (true, true, false) if sync_delay > Some(SYNC_DELAY_MAX) => {
+            Err(format!("`sync_delay` is too long, expected at most {}s", SYNC_DELAY_MAX.as_secs()))
+        }
         (true, true, false) => Ok(Fault::SlowDisk { sync_delay, iops }),
         (true, true, true) => Err("`slow: disk` accepts only `sync_delay` and `iops`".to_owned()),
         (true, false, false) => Err("`slow: disk` requires at least one of `sync_delay` and `iops`".to_owned()),

@@ -309,9 +309,15 @@ impl Members {
             return refused(on, format!("`{on}` matches no nodes at this step"), expected);
         }
         if let Some(paused) = meant.iter().find(|machine| self.paused.contains(&machine.name))
-            && (step.action.needs_machines() || step.verb() == "node")
+            && (step.action.needs_machines() || matches!(step.verb(), "node" | "k3s"))
         {
             return refused(on, format!("`{}` is paused at this step", paused.name), "different nodes");
+        }
+        if let Some(paused) = self.paused.iter().find(|name| self.is_in(name))
+            && step.action.k3s().is_some_and(|k3s| k3s.action == K3sAction::Restore)
+        {
+            let message = format!("cluster member `{paused}` is paused at this step");
+            return refused(step.verb(), message, "this step after the `node: pause` step");
         }
         if matches!(&step.action, Action::Fault(fault) if fault.peers().is_some()) && self.peers(step).is_empty() {
             let expected = "at least one other machine; helpers count only if they are named";

@@ -1,26 +1,43 @@
 //! Faults that last while the steps under `during` run. `receipt` takes each through its stages, and every other file
 //! has one kind of fault.
 
+mod clock;
+mod full_disk;
+pub(super) mod network;
+mod pause;
+mod per_node;
+mod power;
 mod receipt;
+mod slow_disk;
+mod standstill;
+mod starve;
 
 use model::scenario::steps::Fault;
-use record::exit::Blame;
 use record::failure::Failure;
 
 use super::CurrentStep;
+pub(super) use pause::{check_is_not_paused, refuse_paused};
+pub(super) use power::{OpenReceipt, complete_receipts, switch_off};
 pub(super) use receipt::FaultPeriod;
 
 pub(super) async fn run(step: &CurrentStep<'_>, fault: &Fault) -> Result<(), Failure> {
     // The futures are large. Boxing them means that only the one that runs takes memory.
     match fault {
-        Fault::Unplug { nics, .. } => Box::pin(super::node::unplug(step, nics)).await,
-        Fault::Slow(slow) => Box::pin(super::slow::slow(step, slow)).await,
-        Fault::Partition { .. } | Fault::Drop { .. } | Fault::Mtu { .. } | Fault::SwitchOff { .. } => {
-            Err(Failure::new(Blame::Harness, "TEMPORARY: network faults"))
+        Fault::Unplug { nics, flap } => Box::pin(network::unplug::run(step, nics, *flap)).await,
+        Fault::Slow(slow) => Box::pin(network::slow::run(step, slow)).await,
+        Fault::Partition { direction, .. } => Box::pin(network::partition::run(step, *direction)).await,
+        Fault::Drop { links, direction, only } => {
+            Box::pin(network::drop_frames::run(step, links, *direction, *only)).await
         }
-        Fault::Starve(_) | Fault::Pause | Fault::PowerCut | Fault::ClockJump(_) => {
-            Err(Failure::new(Blame::Harness, "TEMPORARY: machine faults"))
+        Fault::Mtu { bytes, peers } => Box::pin(network::mtu::run(step, *bytes, peers.is_some())).await,
+        Fault::SwitchOff { switches, forward_delay } => {
+            Box::pin(network::switch_off::run(step, switches, *forward_delay)).await
         }
-        Fault::SlowDisk { .. } | Fault::FullDisk(_) => Err(Failure::new(Blame::Harness, "TEMPORARY: disk faults")),
+        Fault::Starve(share) => Box::pin(starve::run(step, *share)).await,
+        Fault::Pause => Box::pin(pause::run(step)).await,
+        Fault::PowerCut => Box::pin(power::run(step)).await,
+        Fault::ClockJump(by) => Box::pin(clock::run(step, *by)).await,
+        Fault::SlowDisk { sync_delay, iops } => Box::pin(slow_disk::run(step, *sync_delay, *iops)).await,
+        Fault::FullDisk(path) => Box::pin(full_disk::run(step, path.as_deref())).await,
     }
 }

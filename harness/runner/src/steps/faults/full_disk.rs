@@ -1,0 +1,203 @@
+//! `disk: full`: fills a file system of each guest with one file.
+//!
+//! The file's blocks are allocated but never written, so it takes no space on the host. Root allocates them, so root's
+//! reserve is used up too.
+
+use std::time::Duration;
+
+use camino::{Utf8Path, Utf8PathBuf};
+use futures::future::{join_all, try_join_all};
+use guest::answers::disk_space::{self, DiskSpace};
+use guest::{Guest, GuestError, quote};
+use model::plan::{NodePlan, last_value};
+use record::exit::Blame;
+use record::failure::Failure;
+
+use super::per_node;
+use super::receipt::{Injection, Measured, inject};
+use crate::steps::CurrentStep;
+use crate::steps::script::{guest_failure, retry_while_unreachable};
+
+/// How long each script may take on hardware.
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a file system is filled before it counts as not full. Deleted files free their space a little later.
+const FILL_ATTEMPTS: u32 = 3;
+/// The exit status of [`FILL`] if the image or the file system cannot allocate blocks.
+const UNSUPPORTED: u32 = 90;
+
+/// Extends the file `$f` until no block is left. Some file systems keep what a failed call has allocated.
+const FILL: &str = r#"touch "$f" 2>/dev/null; sync; s=$(stat -f -c '%f %S' "$d") || exit 90; set -- $s; n=$1
+while [ $n -gt 0 ]; do
+  at=$(stat -c %s "$f" 2>/dev/null) || at=0
+  e=$(fallocate -o $at -l $((n * $2)) "$f" 2>&1) && continue
+  case $e in *'No space left'*) ;; *) echo "$e" >&2; exit 90 ;; esac
+  [ $n = 1 ] && break; n=$(((n + 7) / 8))
+done; sync"#;
+
+/// Tries a write beside `$f`, and prints what [`disk_space::read`] expects.
+const MEASURE: &str = r#"w=written; e=$(dd if=/dev/zero of="$f.test" bs=65536 count=1 conv=fsync 2>&1) || w=failed
+rm -f "$f.test"; case $w:$e in failed:*'No space left'*) w=full ;; failed:*) echo "$e" >&2; exit 1 ;; esac
+exec stat -f -c "%a %S $w" "$d""#;
+
+const REMOVE: &str = r#"rm -f "$f" && sync"#;
+
+pub(super) async fn run(step: &CurrentStep<'_>, path: Option<&Utf8Path>) -> Result<(), Failure> {
+    step.guests()?;
+    let (path, names) = (path.map(Utf8Path::to_owned), step.plan.nodes.join(", "));
+    inject(step, FullDisk { path, names, disks: Vec::new(), filled: Vec::new() }).await
+}
+
+struct FullDisk {
+    path: Option<Utf8PathBuf>,
+    names: String,
+    /// Empty as long as none may have been filled.
+    disks: Vec<(Disk, DiskSpace)>,
+    /// The state of each disk right after it was filled.
+    filled: Vec<DiskSpace>,
+}
+
+/// A file system of a guest.
+struct Disk {
+    guest: Guest,
+    folder: Utf8PathBuf,
+    /// The name of the file that fills it. Nested faults each have their own.
+    file_name: String,
+}
+
+impl Disk {
+    /// Finds the folder to fill on a node, and measures its space.
+    async fn find(
+        step: &CurrentStep<'_>,
+        node: &NodePlan,
+        path: Option<&Utf8Path>,
+    ) -> Result<(Self, DiskSpace), Failure> {
+        let (guest, args) = (step.guest(&node.name)?, step.k3s_args(node));
+        let data_dir = Utf8Path::new(last_value(&args, "--data-dir").unwrap_or(k3s::paths::DATA_DIR));
+        let folders: Vec<&Utf8Path> = path.map_or_else(|| data_dir.ancestors().collect(), |path| vec![path]);
+        let (doing, limit) = ("failed to look for the folder to fill", step.limit(SCRIPT_TIMEOUT));
+        for folder in folders {
+            let test = format!("test -d {}", quote(folder.as_str()));
+            let exists = async || guest.exec(&test, limit).await;
+            if retry_while_unreachable(step, &node.name, doing, tokio::time::Instant::now() + limit, exists)
+                .await?
+                .success()
+            {
+                let file_name = format!(".harness-full-{}", jiff::Timestamp::now().as_microsecond());
+                let disk = Self { guest: guest.clone(), folder: folder.to_owned(), file_name };
+                let space = disk.measure(step).await?;
+                return Ok((disk, space));
+            }
+        }
+        let message = format!("{} has no folder {}", node.name, path.unwrap_or(data_dir));
+        Err(Failure::new(Blame::Configuration, message).hint("set `path` to a folder on the file system to fill"))
+    }
+
+    fn name(&self) -> String {
+        format!("{} on {}", self.folder, self.guest.node())
+    }
+
+    async fn run(&self, step: &CurrentStep<'_>, script: &str) -> Result<guest::ExecOutput, GuestError> {
+        let line = format!("export LC_ALL=C; d={}; f=$d/{}\n{script}", quote(self.folder.as_str()), self.file_name);
+        self.guest.exec_ok(&line, step.limit(SCRIPT_TIMEOUT)).await
+    }
+
+    async fn measure(&self, step: &CurrentStep<'_>) -> Result<DiskSpace, Failure> {
+        let doing = format!("failed to measure the free space in {}", self.name());
+        self.check_is_running(step)
+            .map_err(|failure| Failure::new(failure.blame, &doing).because(failure.one_line()))?;
+        let output = self.run(step, MEASURE).await.map_err(|error| guest_failure(&error, &doing))?;
+        disk_space::read(&output.stdout).map_err(|refused| Failure::from_error(Blame::Product, doing, &refused))
+    }
+
+    fn check_is_running(&self, step: &CurrentStep<'_>) -> Result<(), Failure> {
+        let node = self.guest.node();
+        if step.has_lost(node) {
+            return Err(Failure::environment(format!("{node} is not running")));
+        }
+        step.check_is_on(node)
+    }
+
+    async fn fill(&self, step: &CurrentStep<'_>) -> Result<DiskSpace, Failure> {
+        let (doing, mut attempts) = (format!("failed to fill {}", self.name()), 0);
+        loop {
+            self.run(step, FILL).await.map_err(|error| match error {
+                GuestError::Failed { status: Some(UNSUPPORTED), .. } => {
+                    Failure::from_error(Blame::Configuration, &doing, &error)
+                        .hint("`disk: full` needs stat and fallocate in the image, and a file system that supports it")
+                }
+                _ => guest_failure(&error, &doing),
+            })?;
+            let space = self.measure(step).await?;
+            attempts += 1;
+            if space.is_full || attempts == FILL_ATTEMPTS {
+                return Ok(space);
+            }
+        }
+    }
+
+    async fn empty(&self, step: &CurrentStep<'_>) -> Result<(), Failure> {
+        let doing = format!("failed to remove {} from {}", self.file_name, self.name());
+        self.check_is_running(step)
+            .map_err(|failure| Failure::new(failure.blame, &doing).because(failure.one_line()))?;
+        self.run(step, REMOVE).await.map(drop).map_err(|error| guest_failure(&error, &doing))
+    }
+
+    fn describe(&self, space: DiskSpace) -> String {
+        let write = if space.is_full { "failed with ENOSPC" } else { "succeeded" };
+        format!("{} had {} bytes free, and a write {write}", self.name(), space.free_bytes)
+    }
+
+    async fn effect(&self, step: &CurrentStep<'_>, filled: DiskSpace) -> Measured {
+        let seen = self.describe(filled);
+        if !filled.is_full {
+            return Measured::No(seen);
+        }
+        // Making room is a proper reaction to a full disk, so the file system is not filled again.
+        Measured::Yes(match self.measure(step).await {
+            Ok(last) if !last.is_full => format!("{seen}, but the guest has freed {} bytes since", last.free_bytes),
+            _ => seen,
+        })
+    }
+
+    async fn recovery(&self, step: &CurrentStep<'_>, before: DiskSpace) -> Measured {
+        match self.measure(step).await {
+            Ok(space) if !space.is_full => Measured::Yes(self.describe(space)),
+            Ok(space) if before.is_full => Measured::Unknown(format!("{}, as before this fault", self.describe(space))),
+            Ok(space) => Measured::No(self.describe(space)),
+            Err(failure) => Measured::Unknown(failure.one_line()),
+        }
+    }
+}
+
+impl Injection for FullDisk {
+    fn until_applied(&self) -> String {
+        format!("the disk of {} to be filled", self.names)
+    }
+
+    fn until_lifted(&self) -> String {
+        format!("the disk of {} to have space again", self.names)
+    }
+
+    async fn apply(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
+        let path = self.path.as_deref();
+        self.disks = try_join_all(step.nodes().into_iter().map(|node| Disk::find(step, node, path))).await?;
+        let filled = join_all(self.disks.iter().map(|(disk, _)| disk.fill(step))).await;
+        self.filled = filled.into_iter().collect::<Result<_, _>>()?;
+        let done = self.disks.iter().map(|(disk, before)| format!("{} ({} MiB)", disk.name(), before.free_bytes >> 20));
+        Ok(format!("filled {}", done.collect::<Vec<_>>().join(", ")))
+    }
+
+    async fn effect(&mut self, step: &CurrentStep<'_>) -> Measured {
+        let effects = self.disks.iter().zip(&self.filled).map(|((disk, _), filled)| disk.effect(step, *filled));
+        per_node::all(join_all(effects).await)
+    }
+
+    async fn lift(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure> {
+        join_all(self.disks.iter().map(|(disk, _)| disk.empty(step))).await.into_iter().collect::<Result<(), _>>()?;
+        Ok(format!("removed the file that filled the disk of {}", self.names))
+    }
+
+    async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured {
+        per_node::all(join_all(self.disks.iter().map(|(disk, before)| disk.recovery(step, *before))).await)
+    }
+}

@@ -1,0 +1,202 @@
+//! `slow: disk`: delays the syncs of the machines' disks, and limits their reads and writes per second. QEMU does both,
+//! and its counters show the effect.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{join_all, try_join_all};
+use kvm::{DiskCounters, DiskLimits, DiskStates, Vm};
+use record::failure::Failure;
+use support::text::count_of;
+use tokio::time::{Instant, sleep};
+
+use super::clock::is_running;
+use super::per_node;
+use super::receipt::{Injection, Measured, inject};
+use super::standstill::qemu_failure;
+use crate::steps::CurrentStep;
+use crate::steps::node::vms;
+
+/// How often the counters are read, to see whether a guest reaches its limit.
+const SAMPLE_EVERY: Duration = Duration::from_millis(250);
+/// Writes a block and syncs it, so that there is something to count after the fault.
+const WRITE_AND_SYNC: &str = "f=/var/tmp/.harness-sync; dd if=/dev/zero of=$f bs=4096 count=1 conv=fsync; rm -f $f";
+/// How long that may take on hardware, and how often it is tried: on a busy host, any sync can be slow.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const WRITE_ATTEMPTS: u32 = 3;
+
+pub(super) async fn run(
+    step: &CurrentStep<'_>,
+    sync_delay: Option<Duration>,
+    iops: Option<u32>,
+) -> Result<(), Failure> {
+    let limits = DiskLimits { sync_delay: sync_delay.unwrap_or_default(), iops };
+    inject(step, SlowDisk { limits, names: step.plan.nodes.join(", "), vms: vms(step)?, machines: Vec::new() }).await
+}
+
+struct SlowDisk {
+    limits: DiskLimits,
+    names: String,
+    vms: Vec<Arc<Vm>>,
+    /// Empty as long as no disk may have been changed.
+    machines: Vec<Machine>,
+}
+
+struct Machine {
+    vm: Arc<Vm>,
+    /// Its disks before the fault. An enclosing fault may have slowed them already.
+    before: DiskStates,
+    first: DiskCounters,
+    /// The last reading of each disk's counters, and its time.
+    last: (Vec<DiskCounters>, Instant),
+    has_reached_limit: bool,
+}
+
+impl Machine {
+    async fn read(vm: &Arc<Vm>) -> Result<Self, Failure> {
+        let failed = |error: kvm::Error| qemu_failure("query the disks of", vm, &error);
+        let (before, counters) = (vm.disk_states().await.map_err(failed)?, vm.disk_counters().await.map_err(failed)?);
+        let (first, last) = (counters.iter().copied().sum(), (counters, Instant::now()));
+        Ok(Self { vm: Arc::clone(vm), before, first, last, has_reached_limit: false })
+    }
+
+    /// Reads the counters, and returns what all disks have done since the fault began.
+    async fn sample(&mut self, limits: DiskLimits) -> Result<DiskCounters, kvm::Error> {
+        let counters = self.vm.disk_counters().await?;
+        let (earlier, since) = std::mem::replace(&mut self.last, (counters, Instant::now()));
+        if let Some(iops) = limits.iops {
+            let mut done = self.last.0.iter().zip(earlier).map(|(now, earlier)| now.since(earlier));
+            self.has_reached_limit |= done.any(|done| is_at_limit(done, since.elapsed(), iops));
+        }
+        Ok(self.last.0.iter().copied().sum::<DiskCounters>().since(self.first))
+    }
+
+    async fn effect(&mut self, limits: DiskLimits) -> Measured {
+        let node = self.vm.name().to_owned();
+        let done = match self.sample(limits).await {
+            Ok(done) => done,
+            Err(error) => return Measured::Unknown(format!("failed to read the disk counters of {node}: {error}")),
+        };
+        // A sync with nothing to write is not delayed, so only the total shows whether any was.
+        let was_delayed = !limits.sync_delay.is_zero() && done.sync_time >= limits.sync_delay.mul_f64(0.99);
+        let limit = limits.iops.map_or_else(String::new, |iops| {
+            let reached = if self.has_reached_limit { "reached" } else { "never reached" };
+            format!(", and {reached} the limit of {iops} per second")
+        });
+        let seen = format!("{node} made {}{limit}", describe(done));
+        if was_delayed || self.has_reached_limit { Measured::Yes(seen) } else { Measured::No(seen) }
+    }
+
+    async fn recovery(&self, step: &CurrentStep<'_>, limits: DiskLimits) -> Result<Measured, kvm::Error> {
+        let (node, left) = (self.vm.name(), self.vm.disk_states().await?.limits());
+        if left != self.before.limits() {
+            return Ok(Measured::No(format!("QEMU still slows the disks of {node}")));
+        }
+        let Some(guest) = step.guest(node).ok().filter(|guest| is_running(step, guest)) else {
+            return Ok(Measured::Unknown(format!("{node} is not running")));
+        };
+        let mut seen = String::new();
+        for _ in 0..WRITE_ATTEMPTS {
+            let before: DiskCounters = self.vm.disk_counters().await?.into_iter().sum();
+            if let Err(error) = guest.exec(WRITE_AND_SYNC, step.limit(WRITE_TIMEOUT) + 4 * left.sync_delay).await {
+                return Ok(Measured::Unknown(format!("failed to write to the disk of {node}: {error}")));
+            }
+            let done = self.vm.disk_counters().await?.into_iter().sum::<DiskCounters>().since(before);
+            let limit = left.iops.map_or_else(|| "no limit".to_owned(), |iops| format!("a limit of {iops} per second"));
+            seen = format!("{node} made {}, with {limit}", describe(done));
+            let is_fast = mean(done.sync_time, done.syncs) < left.sync_delay + limits.sync_delay / 2;
+            if done.syncs > 0 && (is_fast || limits.sync_delay.is_zero()) {
+                return Ok(Measured::Yes(seen));
+            }
+        }
+        Ok(Measured::Unknown(seen))
+    }
+}
+
+/// Whether a disk was throttled in an interval: it did about as much as it may, and requests were waiting.
+fn is_at_limit(done: DiskCounters, interval: Duration, iops: u32) -> bool {
+    done.transfers as f64 >= 0.8 * f64::from(iops) * interval.as_secs_f64() && done.transfer_time >= interval / 2
+}
+
+fn mean(total: Duration, count: u64) -> Duration {
+    total.div_f64(count.max(1) as f64)
+}
+
+/// `4 syncs of 301.2 ms and 12 reads and writes of 100.4 ms on average`.
+fn describe(done: DiskCounters) -> String {
+    let ms = |total, count| mean(total, count).as_secs_f64() * 1000.0;
+    let (syncs, sync_ms) = (count_of(done.syncs, "sync"), ms(done.sync_time, done.syncs));
+    let (transfers, transfer_ms) = (done.transfers, ms(done.transfer_time, done.transfers));
+    format!("{syncs} of {sync_ms:.1} ms and {transfers} reads and writes of {transfer_ms:.1} ms on average")
+}
+
+impl Injection for SlowDisk {
+    fn until_applied(&self) -> String {
+        format!("the disks of {} to be slowed", self.names)
+    }
+
+    fn until_lifted(&self) -> String {
+        format!("the disks of {} to be restored", self.names)
+    }
+
+    async fn apply(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
+        self.machines = try_join_all(self.vms.iter().map(Machine::read)).await?;
+        let limits = self.limits;
+        let slowed = self.machines.iter().map(|Machine { vm, before, .. }| async move {
+            vm.slow_disks(before, limits).await.map_err(|error| qemu_failure("slow the disks of", vm, &error))
+        });
+        join_all(slowed).await.into_iter().collect::<Result<(), _>>()?;
+        let delay = Some(limits.sync_delay).filter(|delay| !delay.is_zero());
+        let delay = delay.map(|delay| format!("{} ms more per sync", delay.as_secs_f64() * 1000.0));
+        let iops = limits.iops.map(|iops| format!("at most {iops} reads and writes per second"));
+        Ok(format!(
+            "slowed the disks of {}: {}",
+            self.names,
+            delay.into_iter().chain(iops).collect::<Vec<_>>().join(", ")
+        ))
+    }
+
+    async fn maintain(&mut self, _: &CurrentStep<'_>) -> Failure {
+        let limits = self.limits;
+        while limits.iops.is_some() && self.machines.iter().any(|machine| !machine.has_reached_limit) {
+            sleep(SAMPLE_EVERY).await;
+            // A QEMU that has exited raises the alarm.
+            join_all(self.machines.iter_mut().map(|machine| machine.sample(limits))).await;
+        }
+        std::future::pending().await
+    }
+
+    async fn effect(&mut self, _: &CurrentStep<'_>) -> Measured {
+        let limits = self.limits;
+        per_node::any(join_all(self.machines.iter_mut().map(|machine| machine.effect(limits))).await)
+    }
+
+    async fn lift(&mut self, _: &CurrentStep<'_>) -> Result<String, Failure> {
+        let limits = self.limits;
+        let restored = self.machines.iter().map(|Machine { vm, before, .. }| async move {
+            vm.restore_disks(before, limits).await.map_err(|error| qemu_failure("restore the disks of", vm, &error))
+        });
+        join_all(restored).await.into_iter().collect::<Result<(), _>>()?;
+        Ok(format!("restored the disks of {}", self.names))
+    }
+
+    async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured {
+        let measured = join_all(self.machines.iter().map(|machine| machine.recovery(step, self.limits))).await;
+        let unknown = |error: kvm::Error| Measured::Unknown(format!("failed to read the disk counters: {error}"));
+        per_node::all(measured.into_iter().map(|measured| measured.unwrap_or_else(unknown)).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_is_reached_only_by_many_requests_that_wait() {
+        let at_limit = |transfers, time_ms| {
+            let done = DiskCounters { transfers, transfer_time: Duration::from_millis(time_ms), ..Default::default() };
+            is_at_limit(done, Duration::from_secs(1), 50)
+        };
+        assert_eq!([at_limit(49, 990), at_limit(49, 30), at_limit(3, 990)], [true, false, false]);
+    }
+}
