@@ -20,6 +20,7 @@ steps:
         on: server-1
         timeout: 2m
   - name: k3s comes back
-    run: systemctl is-active k3s-server
+    run: until systemctl is-active --quiet k3s-server; do sleep 1; done
     on: server-1
+    timeout: 1s
 expect: {outcome: failure, phase: steps, mode: FM-1}
