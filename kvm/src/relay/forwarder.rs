@@ -257,7 +257,14 @@ impl Forwarder {
                 let others = peers.iter().filter(|peer| *peer != node);
                 others.map(|peer| self.nics_of(peer)).collect::<Result<Vec<_>, _>>().map(|nics| nics.concat())
             };
-            Ok(Selector { nics, direction, peers: frames.peers.as_ref().map(of_peers).transpose()?, kind, longer_than })
+            Ok(Selector {
+                nics,
+                direction,
+                peers: frames.peers.as_ref().map(of_peers).transpose()?,
+                kind,
+                longer_than,
+                asking_for: frames.asking_for.clone(),
+            })
         };
         frames.iter().map(selector).collect::<Result<_, _>>().map(Scope::Nics)
     }

@@ -1,5 +1,7 @@
 //! Reads the header of an Ethernet frame. Frames come from guests, so nothing about them is assumed.
 
+use std::net::Ipv4Addr;
+
 /// Destination, source and type.
 const HEADER_BYTES: usize = 14;
 /// An 802.1Q tag.
@@ -12,6 +14,7 @@ const SHORTEST_BYTES: usize = 60;
 const TAGGED: u16 = 0x8100;
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
+const ARP: u16 = 0x0806;
 const RARP: u16 = 0x8035;
 /// The type of IEEE 802.3's slow protocols, of which LACP is one.
 pub(super) const SLOW_PROTOCOLS: u16 = 0x8809;
@@ -57,6 +60,13 @@ impl<'a> Frame<'a> {
     /// Whether it belongs to the negotiation between a bond and its switch, which ends at the other end of the cable.
     pub(super) fn is_lacp(&self) -> bool {
         self.ethertype == SLOW_PROTOCOLS && self.vlan.is_none()
+    }
+
+    /// The address that it asks for, if it is an ARP request (RFC 826).
+    pub(super) fn asks_for(&self) -> Option<Ipv4Addr> {
+        let is_request = self.ethertype == ARP && self.payload.get(6..8)? == [0, 1];
+        let target: [u8; 4] = self.payload.get(24..28)?.try_into().ok()?;
+        is_request.then(|| target.into())
     }
 
     /// A number that is the same for all frames of a flow: a hash of its IP addresses and ports, or else of its MACs.

@@ -1,6 +1,7 @@
 //! Rules: which frames are dropped, delayed or only counted.
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use super::frame::Frame;
@@ -19,6 +20,8 @@ pub struct Frames {
     pub kind: Kind,
     /// Only the frames with more bytes than this after their header and their VLAN tag.
     pub longer_than: Option<u16>,
+    /// Only the ARP requests for these addresses.
+    pub asking_for: Option<Vec<Ipv4Addr>>,
 }
 
 impl Frames {
@@ -107,6 +110,7 @@ pub(super) struct Selector {
     pub(super) peers: Option<Vec<usize>>,
     pub(super) kind: Kind,
     pub(super) longer_than: Option<u16>,
+    pub(super) asking_for: Option<Vec<Ipv4Addr>>,
 }
 
 impl Selector {
@@ -127,7 +131,11 @@ impl Selector {
             Kind::Vlan(vlan) => frame.vlan == Some(vlan),
             Kind::Lacp => frame.is_lacp(),
         };
-        is_there && is_of_kind && self.longer_than.is_none_or(|bytes| frame.payload.len() > usize::from(bytes))
+        let is_asked_for = |addresses: &Vec<Ipv4Addr>| frame.asks_for().is_some_and(|asked| addresses.contains(&asked));
+        is_there
+            && is_of_kind
+            && self.asking_for.as_ref().is_none_or(is_asked_for)
+            && self.longer_than.is_none_or(|bytes| frame.payload.len() > usize::from(bytes))
     }
 }
 

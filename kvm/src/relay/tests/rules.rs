@@ -64,6 +64,19 @@ fn rules_select_by_nic_vlan_and_length() {
 }
 
 #[test]
+fn arp_requests_are_selected_by_the_address_that_they_ask_for() {
+    let mut bench = three();
+    bench.add(Frames { asking_for: Some(vec![[10, 0, 0, 2].into()]), ..Frames::of("x") }, Effect::Drop);
+    let mut passes = |operation: u8, target: &[u8]| {
+        let header = [0x08, 0x06, 0, 1, 0x08, 0, 6, 4, 0, operation];
+        let frame = [&EVERYONE[..], &address(0), &header, &[0; 16], target].concat();
+        bench.put(guest_of(0), &frame).len() == 1
+    };
+    assert!(!passes(1, &[10, 0, 0, 2]));
+    assert!(passes(1, &[10, 0, 0, 3]) && passes(2, &[10, 0, 0, 2]) && passes(1, &[10, 0]));
+}
+
+#[test]
 fn what_is_not_relayed_is_refused() {
     let relay = three().relay;
     let refused = |frames| relay.scope_of_frames(&[frames]).unwrap_err().to_string();
