@@ -1,8 +1,12 @@
 //! Steps that other tests add to their scenarios, and a test of steps that misbehave.
 
+use record::event::{Event, EventKind};
+use record::fault::FaultStage;
+use record::outage::OutageKind;
 use serde_json::Value;
 
 use crate::lab::{Bench, Run};
+use crate::receipts::Receipt;
 
 /// A shipped scenario with these steps, short settle periods, and one vCPU for each node: several tests share the host's cores.
 pub(crate) fn added_to(shipped: &str, steps: &str) -> String {
@@ -49,6 +53,14 @@ steps:
     expect: {output: pong}
     junit: report.xml
   - include: restart
+  - name: the other server is watched
+    probe: busybox ping -q -c 1 -W 1 192.168.200.1
+    on: server-2
+    during:
+      - name: the servers are apart
+        partition: [server-1]
+        during: [{host: sleep 3}]
+      - {run: busybox ping -q -c 1 -W 1 192.168.200.1, on: server-2, within: 10s}
 "#;
 
 /// Steps for two servers on one network.
@@ -396,7 +408,23 @@ pub(crate) fn assert_steps_recorded(run: &Run) {
     let read_log = |file: &str| std::fs::read_to_string(run.dir.join(file)).unwrap();
     assert_eq!(read_log("nodes/server-2/step-1.log"), "server-2\n");
     assert!(read_log("step-4.log").contains("pong"), "{}", read_log("step-4.log"));
-    assert_eq!(run.json("plan.json")["steps"].as_array().unwrap().len(), 6);
+    assert_eq!(run.json("plan.json")["steps"].as_array().unwrap().len(), 7);
+    assert_partition_probed(run);
+}
+
+/// Asserts that the partition of [`ON_BONDS`] has its receipt, and that the probe has measured an outage beside it.
+#[track_caller]
+fn assert_partition_probed(run: &Run) {
+    let receipt = Receipt::complete(&run.dir, "the servers are apart");
+    assert!(receipt.figure(FaultStage::Observed, "dropped ") >= 1.0, "{receipt:#?}");
+    let events = std::fs::read_to_string(run.dir.join("events.ndjson")).unwrap();
+    let outages = events.lines().filter_map(|line| match serde_json::from_str::<Event>(line).unwrap().event {
+        EventKind::Outage(outage) if outage.kind == OutageKind::Outage => Some(outage),
+        _ => None,
+    });
+    let longest = outages.max_by_key(|outage| outage.length_ms).expect("the probe has found no outage");
+    assert!(longest.length_ms >= 2000 && longest.node == "server-2", "{longest:?}");
+    assert!(longest.beside.iter().any(|beside| beside.fault.ends_with("the servers are apart")), "{longest:?}");
 }
 
 /// Steps that fail in different ways, and some that only appear to fail.

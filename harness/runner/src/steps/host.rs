@@ -25,7 +25,7 @@ use support::text::redact::Secret;
 
 use super::api_port::ApiPort;
 use super::output::{MISSING_ON_HOST, Output, STDOUT_MAX_BYTES};
-use super::{CurrentStep, Outcome, artifacts, junit_report, lock, tokens};
+use super::{CurrentStep, Outcome, artifacts, junit_report, tokens};
 use crate::context::PhaseResult;
 
 /// Maximum size of a program's log.
@@ -49,8 +49,7 @@ pub(super) async fn host(step: &CurrentStep<'_>, host: &Host) -> Result<(), Fail
 async fn run_program(step: &CurrentStep<'_>, host: &Host, secrets: Vec<(String, String)>) -> Outcome {
     let mut servers = step.steps.cx.api_servers();
     servers.retain(|node| !step.steps.is_off(&node.name));
-    // An unplugged server still accepts connections, but may have no quorum.
-    servers.sort_by_key(|node| lock(&step.steps.unplugged).contains(&node.name));
+    let servers = step.steps.most_reachable(servers);
     let servers = servers.into_iter().filter_map(|node| step.steps.guests.get(&node.name).cloned());
     let api_forward = ApiPort::open(servers.collect()).await?;
     let host_context = step.steps.host_context;

@@ -409,15 +409,15 @@ async fn changes_are_saved_after_an_interrupt() {
 #[tokio::test]
 async fn link_changes_are_undone_after_an_alarm() {
     let during = json!([{"run": "true"}]);
-    let bench = Bench::new(json!([{"unplug": "eth1", "on": "server-1", "during": during}])).await;
+    let bench = Bench::new(json!([{"slow": "eth1", "delay": "5ms", "on": "server-1", "during": during}])).await;
     let what = "QEMU exited 1".to_owned();
     bench.bell.ring(Alarm::ended("server-2".to_owned(), true, what, String::new()));
     run(&bench.steps(), 1..=1, None).await.unwrap_err();
     // This lab has no machines, so each attempt fails: either from the alarm or for lack of a machine.
     let seen: Vec<_> = bench.cx.records().into_iter().map(|part| part.note).collect();
-    let [unplugged, plugged] = seen.as_slice() else { panic!("{seen:?}") };
-    assert!(unplugged.starts_with("server-2: QEMU exited 1"), "{unplugged}");
-    assert!(plugged.starts_with("the VM of server-1 is controlled by"), "{plugged}");
+    let [slowed, restored] = seen.as_slice() else { panic!("{seen:?}") };
+    assert!(slowed.starts_with("server-2: QEMU exited 1"), "{slowed}");
+    assert!(restored.starts_with("no connection to server-1"), "{restored}");
 }
 
 /// `ctr` of containerd 1.x cannot read compressed tarballs, and release tarballs are compressed.

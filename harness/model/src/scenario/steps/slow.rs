@@ -26,9 +26,8 @@ fn number_and_unit(rate: &str) -> Option<(&str, f64)> {
     units.into_iter().find_map(|(unit, bits)| Some((rate.strip_suffix(unit)?, bits)))
 }
 
-fn bits_per_s(rate: &str) -> Option<u64> {
-    let (number, unit_bits) = number_and_unit(rate)?;
-    Some((number.parse::<f64>().ok()? * unit_bits) as u64)
+fn percent(text: &str) -> Option<f64> {
+    text.strip_suffix('%')?.parse().ok()
 }
 
 impl Slow {
@@ -37,7 +36,6 @@ impl Slow {
         if nics.0.is_empty() || (delay.is_none() && loss.is_none() && rate.is_none()) {
             return Err("`slow` requires a NIC and at least one of `delay`, `loss` and `rate`".to_owned());
         }
-        let percent = |text: &String| text.strip_suffix('%').and_then(|number| number.parse::<f64>().ok());
         if let Some(loss) =
             loss.as_ref().filter(|text| percent(text).is_none_or(|share| !(0.0..=100.0).contains(&share)))
         {
@@ -56,6 +54,18 @@ impl Slow {
         Ok(Self { nics: nics.0.clone(), delay, jitter, loss, rate })
     }
 
+    /// The share of packets that is lost, from 0 to 1.
+    #[must_use]
+    pub fn loss_share(&self) -> f64 {
+        self.loss.as_deref().and_then(percent).unwrap_or_default() / 100.0
+    }
+
+    #[must_use]
+    pub fn bits_per_s(&self) -> Option<u64> {
+        let (number, unit_bits) = number_and_unit(self.rate.as_deref()?)?;
+        Some((number.parse::<f64>().ok()? * unit_bits) as u64)
+    }
+
     /// The queueing discipline for these links, as arguments of tc(8).
     #[must_use]
     pub fn netem(&self) -> String {
@@ -72,7 +82,7 @@ impl Slow {
     fn queue_packets(&self) -> u64 {
         const PACKET_BITS: u64 = 1500 * 8;
         const QUEUE_MS: u64 = 200;
-        let Some(bits) = self.rate.as_deref().and_then(bits_per_s) else { return 100_000 };
+        let Some(bits) = self.bits_per_s() else { return 100_000 };
         let delay_ms = self.delay.map_or(0, |delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX));
         let packets = bits.saturating_mul(delay_ms.saturating_add(QUEUE_MS)) / 1000 / PACKET_BITS;
         packets.clamp(20, 100_000)

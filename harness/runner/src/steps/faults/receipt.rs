@@ -42,6 +42,10 @@ pub(in crate::steps) trait Injection {
     async fn lift(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure>;
     /// Measures whether the effect has ended.
     async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured;
+    /// Whether the step passes even though [`Injection::effect`] has found none. The fault must then have warned of that.
+    fn may_go_unobserved(&self) -> bool {
+        false
+    }
     /// How much longer than other faults it may take to apply or to lift.
     fn extra_time(&self, _step: &CurrentStep<'_>) -> Duration {
         Duration::ZERO
@@ -135,7 +139,7 @@ async fn lift(
             Measured::Yes(seen) => note(step, FaultStage::Gone, seen),
             Measured::No(why) | Measured::Unknown(why) => note(step, FaultStage::NotGone, why),
         }
-        if progress == Progress::Passed {
+        if progress == Progress::Passed && !fault.may_go_unobserved() {
             judge(effect, recovery)?;
         }
         Ok(PhaseResult::new((), done))

@@ -1,0 +1,95 @@
+//! Faults of the lab's network. They act outside the guests, so they work with any image.
+//!
+//! | file | |
+//! |---|---|
+//! | `partition`, `drop_frames`, `mtu`, `slow` | the frames that each of these steps affects |
+//! | `relayed`, `active_rule` | applies these four as a rule of the relay, and measures them by its counters |
+//! | `slow_tc` | `slow` in `harness step`, which has no relay |
+//! | `unplug`, `switch_off` | faults that take the carrier away |
+//! | `cables`, `link_state` | pulls cables, and asks guests about their carrier |
+//! | `lacp` | which members of 802.3ad bonds carry traffic |
+//! | `traffic` | makes guests send frames, to measure that a fault is gone |
+
+mod active_rule;
+pub(in crate::steps) mod cables;
+pub(super) mod drop_frames;
+mod lacp;
+mod link_state;
+pub(super) mod mtu;
+pub(super) mod partition;
+mod relayed;
+pub(super) mod slow;
+pub(in crate::steps) mod slow_tc;
+pub(super) mod switch_off;
+mod traffic;
+pub(super) mod unplug;
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+
+use guest::Guest;
+use kvm::relay::{NotRelayed, Relay};
+use lab::Alarm;
+use model::plan::AddressPlan;
+use record::exit::Blame;
+use record::failure::Failure;
+
+use super::receipt::Measured;
+use crate::steps::reach::Unreachable;
+use crate::steps::{CurrentStep, lock};
+use active_rule::ActiveRule;
+use cables::Cable;
+
+/// What nested network faults have to know of each other.
+#[derive(Default)]
+pub(in crate::steps) struct NetworkFaults {
+    /// How many steps hold each cable out.
+    pulled: BTreeMap<Cable, usize>,
+    /// The relay's rules for the faults that are in place.
+    rules: Vec<Weak<ActiveRule>>,
+    /// The command that slows each NIC that tc(8) slows now. A reboot undoes it.
+    slowed_by_tc: BTreeMap<Cable, String>,
+}
+
+/// The lab's relay. Only the lab's owner has it.
+fn relay<'a>(step: &CurrentStep<'a>) -> Result<&'a Relay, Failure> {
+    let lab = step.steps.lab.ok_or_else(|| {
+        Failure::new(Blame::Configuration, "the network is controlled by the process that owns the lab")
+            .hint("this step only works in `harness run`")
+    })?;
+    lab.relay().ok_or_else(|| Failure::new(Blame::Harness, "the plan has no relay for this step"))
+}
+
+fn not_relayed(error: &NotRelayed) -> Failure {
+    Failure::from_error(Blame::Harness, "failed to apply the fault", error)
+}
+
+/// The guest of a node, unless it is off, is paused, or has raised the alarm. Such a guest would only keep a measurement
+/// waiting.
+fn running_guest<'a>(step: &'a CurrentStep<'_>, node: &str) -> Option<&'a Guest> {
+    let has_failed = match step.steps.cx.guard.alarm() {
+        Some(Alarm::Fatal { node: failed, .. }) => failed.as_deref() == Some(node),
+        _ => step.has_lost(node),
+    };
+    step.guest(node).ok().filter(|_| !has_failed && step.steps.unreachable(node) != Some(Unreachable::Entirely))
+}
+
+/// The result for an effect that is still measured after its fault was lifted. Under another fault, it may be that one's.
+fn remains(step: &CurrentStep<'_>, seen: String) -> Measured {
+    let periods = lock(&step.steps.fault_periods);
+    match periods.iter().rfind(|period| period.until.is_none() && period.name != step.plan.step.name) {
+        Some(outer) => Measured::Unknown(format!("{seen}, while `{}` lasts", outer.name)),
+        None => Measured::No(seen),
+    }
+}
+
+/// How far the step's nodes are out of reach without these NICs and networks.
+fn unreachable_without(step: &CurrentStep<'_>, links: &[String]) -> Unreachable {
+    let is_lost = |name: &str| links.iter().any(|link| link == name);
+    let is_cut_off = step.nodes().into_iter().all(|node| {
+        let has_no_path =
+            |own: &AddressPlan| is_lost(&own.network) || node.nics_under(&own.parent).into_iter().all(is_lost);
+        node.addresses.iter().filter(|own| own.address == node.cluster_ip).all(has_no_path)
+    });
+    if is_cut_off { Unreachable::FromPeers } else { Unreachable::Possibly }
+}
