@@ -88,7 +88,11 @@ fn a_disk_that_was_filled_on_purpose_is_not_blamed_on_the_host() {
     let run = bench.run("./one.yaml", &[]);
     run.assert_exit(1);
     let verdict = &run.json("verdict.json")["verdict"];
-    assert_eq!((&verdict["id"], &verdict["attribution"]), (&"DISK-FULL".into(), &"product".into()), "{verdict:#}");
+    assert_eq!(
+        (&verdict["look_alike"]["id"], &verdict["attribution"]),
+        (&"DISK-FULL".into(), &"product".into()),
+        "{verdict:#}"
+    );
 }
 
 #[test]

@@ -169,7 +169,7 @@ fn is_fault_of_own_image(plan: &Plan, verdict: &Verdict) -> bool {
 /// Whether the verdict names a full disk in a scenario that fills one on purpose. That says nothing against the host.
 fn names_injected_full_disk(plan: &Plan, verdict: &Verdict) -> bool {
     let mut steps = plan.steps.iter().flat_map(|planned| planned.step.with_inner());
-    verdict.id.as_deref() == Some("DISK-FULL")
+    verdict.look_alike.as_ref().is_some_and(|mode| mode.id == "DISK-FULL")
         && steps.any(|step| matches!(step.action, Action::Fault(Fault::FullDisk(_))))
 }
 
