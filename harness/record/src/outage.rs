@@ -100,7 +100,8 @@ impl OutageRecord {
             parts.push(format!("NOT measured for {} of it", human_ms(self.unmeasured_ms)));
         }
         let what = match (self.kind, self.failed_attempts) {
-            (OutageKind::Unmeasured, _) => "the probe stalled".to_owned(),
+            (OutageKind::Unmeasured, _) if self.error.is_empty() => "the probe stalled".to_owned(),
+            (OutageKind::Unmeasured, _) => "the probe was interrupted".to_owned(),
             (OutageKind::Outage, 0) => "attempts hung".to_owned(),
             (OutageKind::Outage, failed) => format!("{} failed", count_of(failed, "attempt")),
         };

@@ -80,6 +80,7 @@ fn bar(item: &Item, scale: Scale, y: f64) -> Markup {
     let (class, name) = match item.kind {
         ItemKind::DoubtfulFault => ("span bad", format!("✗ {}", item.title)),
         ItemKind::Outage => ("span down", item.title.clone()),
+        ItemKind::Unmeasured => ("span blind", item.title.clone()),
         ItemKind::Fault | ItemKind::Probe => ("span fault", item.title.clone()),
     };
     html! {

@@ -15,6 +15,8 @@ use record::outage::OutageKind;
 
 /// This many intervals without a start are a stall, and this many overdue attempts without a success are an outage.
 const INTERVALS_MAX: u32 = 4;
+/// A shorter stall is no finding of its own, since a busy host causes many. It makes the resolution coarser.
+const STALL_MIN: Duration = Duration::from_secs(1);
 /// An attempt has hung if it is still running this long after a later one has succeeded. TCP repeats a SYN after 1 s.
 const HUNG_AFTER: Duration = Duration::from_millis(500);
 
@@ -238,7 +240,7 @@ impl Outages {
         let (kind, length) = if gap.is_outage(self.pace) {
             // Successes are one interval apart even without an outage.
             (OutageKind::Outage, whole.saturating_sub(self.pace.every).max(whole.min(self.pace.every)))
-        } else if (whole > self.pace.stall() && !gap.unmeasured.is_zero()) || !gap.error.is_empty() {
+        } else if (whole > self.pace.stall().max(STALL_MIN) && !gap.unmeasured.is_zero()) || !gap.error.is_empty() {
             (OutageKind::Unmeasured, whole)
         } else {
             self.resolution = self.resolution.max(whole);

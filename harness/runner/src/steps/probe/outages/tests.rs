@@ -87,6 +87,11 @@ fn a_stall_is_reported_and_is_no_outage() {
 }
 
 #[test]
+fn a_short_stall_shows_in_the_resolution() {
+    assert_eq!(probe(Client::Refused, &(0..0), &(1000..1500), 3000), (Vec::new(), ms(550)));
+}
+
+#[test]
 fn an_outage_says_how_much_of_it_was_not_measured() {
     let (findings, _) = probe(Client::Refused, &(1000..5000), &(2000..4000), 6000);
     assert_eq!(findings.iter().map(|one| (one.length, one.unmeasured)).collect::<Vec<_>>(), [(ms(4000), ms(2050))]);
