@@ -14,11 +14,11 @@ steps:                                  # these run once the cluster has formed
     on: all
     within: 1m                          # retried until it succeeds
     expect: {output: hello}
-  - unplug: eth1
-    on: server-1
+  - probe: curl -fsS -m 5 http://$HARNESS_NODE:30080    # repeated while the steps under `during` run
+    on: all
+    outage_max: 10s                     # how long the app may be away
     during:
-      - name: the app still answers
-        run: curl -fsS -m 5 http://$HARNESS_NODE:30080
-        on: all
-        within: 30s
-        expect: {output: hello}
+      - unplug: eth1
+        on: server-1
+        during:
+          - {name: the app still answers, run: "curl -fsS -m 5 http://$HARNESS_NODE:30080", on: all, within: 30s}

@@ -156,6 +156,7 @@ fn the_example_runs_on_one_node() {
     run.assert_exit(0);
     assert!(run.stdout().contains("NOT real k3s"), "{}", run.stdout());
     assert!(run.stdout().contains("the app still answers"), "{}", run.stdout());
+    assert!(run.stdout().contains(", resolution "), "the probe has no result: {}", run.stdout());
     assert_no_alarm(bench, &run);
 
     let record = run.json("images.json");
