@@ -417,10 +417,7 @@ fn wrong_profiles() {
         ("vlan: 200", "vlan: 200, mtu: 575"),
         ("192.168.200.0/24", "[192.168.200.0/24, fd00:200::/64], mtu: 1279"),
         ("vlan: 200", "mtu: 1400"),
-        (
-            "joined: true\nnics:\n  - {name: eth1, switch: left}\n  - {name: eth2, switch: right}\nbond: {",
-            "nics:\n  - {name: eth1, switch: left}\n  - {name: eth2, switch: right}\nbond: {mode: 802.3ad, ",
-        ),
+        (PROFILE, &PROFILE.replace("joined: true\n", "").replace("eth2]}", "eth2], mode: 802.3ad}")),
     ]);
     insta::assert_snapshot!(seen);
 }
