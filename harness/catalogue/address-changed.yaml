@@ -56,6 +56,14 @@ remedy:
   - "compare the address after `expect:` with `Found [...]` and `ip -br addr`, then restore the node's old address, or set node-ip in /etc/rancher/k3s/config.yaml or /etc/rancher/rke2/config.yaml"
   - "to keep the new address on a single server, run `k3s server --cluster-reset` (RKE2: `rke2 server --cluster-reset`); with several servers, delete the node from the cluster, remove server/db under /var/lib/rancher/k3s or /var/lib/rancher/rke2, and rejoin it"
   - "to prevent this, use a DHCP reservation or a static address"
+remedy_if:
+  - sign: member-behind-nat
+    remedy:
+      - "set node-ip (and flannel-iface) on every server to the interface that the machines share; the first server then needs `k3s server --cluster-reset` or a fresh start"
+  - sign: address-not-here
+    pattern: '(listen tcp |node IP: \W*)(?P<address>[0-9]+(\.[0-9]+){3})'
+    remedy:
+      - "{address} is not assigned to this machine: compare it with `ip -br addr`, then restore it or correct the configuration (node-ip, or etcd's listen URLs); if it is assigned late, start the unit after network-online.target"
 prevention:
   - addresses come from the plan, as static addresses or DHCP reservations, and are checked after boot
 references:

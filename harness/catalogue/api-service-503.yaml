@@ -10,16 +10,24 @@ phases: [settle, verify]
 signs:
   - name: api-list-incomplete
     meaning: fatal_unless_recovered
+    at_startup: true
     says: API discovery is incomplete because an aggregated API is unavailable
     anchors: ["complete list of server APIs", "api discovery: ", "(ServiceUnavailable)", "etrics API not available"]
     pattern: '\(ServiceUnavailable\).*\((get|list) \S+\.\S+\.k8s\.io\)|[Mm]etrics API not available|unable to retrieve the complete list of server APIs'
-    unless: 'grep|echo '
+    unless: 'grep|echo |(resource_quota_controller|garbagecollector)\.go:'
     examples:
       - 'Error from server (ServiceUnavailable): the server is currently unable to handle the request (get nodes.metrics.k8s.io)'
       - 'error: Metrics API not available'
       - 'error: unable to retrieve the complete list of server APIs: metrics.k8s.io/v1beta1: the server is currently unable to handle the request'
+  - name: api-list-stays-incomplete
+    meaning: fatal_unless_recovered
+    says: the cluster's controllers could not discover an aggregated API for minutes
+    anchors: ["complete list of server APIs"]
+    pattern: '(resource_quota_controller|garbagecollector)\.go:.*unable to retrieve the complete list of server APIs'
+    counts: {at_least: 2, within_s: 900, lasting_s: 180}
   - name: aggregated-api-unavailable
     meaning: symptom
+    at_startup: true
     says: an aggregated API is unavailable
     anchors: ["FailedDiscoveryCheck", "MissingEndpoints", "ResponseCode: 503", "ouldn't get resource list for", "missing response from https", "ServiceNotFound)"]
     pattern: '\((FailedDiscoveryCheck|MissingEndpoints|ServiceNotFound)\)|Reason: +(FailedDiscoveryCheck|MissingEndpoints)|loading OpenAPI spec.*ResponseCode: 503|retrieve openAPI spec, http error: ResponseCode: 503|[Cc]ouldn.t get resource list for|failing or missing response from https'
@@ -31,12 +39,12 @@ signs:
   - name: aggregated-api-back
     meaning: recovery
     says: the aggregated API is available
-    anchors: ["kube-system/metrics-server   True", "metrics.k8s.io resource manager", "rate Limited Requeue: nothing"]
-    pattern: 'kube-system/metrics-server +True'
+    anchors: ["metrics-server   True", "successfully rolled out", "metrics.k8s.io condition met", "metrics-server condition met", "CPU(cores)"]
+    pattern: 'metrics-server +True|metrics-server\W+successfully rolled out|(metrics\.k8s\.io|metrics-server) condition met|^NAME +CPU\(cores\)'
     examples: ['v1beta1.metrics.k8s.io   kube-system/metrics-server   True   12m']
 rules:
   - name: API discovery incomplete
-    all: [[api-list-incomplete]]
+    all: [[api-list-incomplete, api-list-stays-incomplete]]
     unless_recovered_by: [aggregated-api-back, pods-run, k3s-says-up, vm-test-passed]
     last_resort: true
     confidence: medium
@@ -44,11 +52,12 @@ rules:
   - name: API unavailable, then a failure
     all: [[aggregated-api-unavailable], [ci-job-failed, vm-test-failed, other-fatal, k3s-exit]]
     ordered: true
-    within_s: 1800
+    within_s: 120
+    none: [{sign: aggregated-api-back, scope: lab}]
     unless_recovered_by: [aggregated-api-back, pods-run, k3s-says-up, node-ready, vm-test-passed]
     last_resort: true
     confidence: low
-    because: an aggregated API stayed unavailable and a failure followed; every cluster logs these lines in its first minutes
+    because: an aggregated API was unavailable shortly before the failure; every cluster logs these lines in its first minutes
 explains: []
 looks_like: [FM-1]
 remedy:

@@ -12,8 +12,8 @@ signs:
   - name: secure-boot-refused
     meaning: fatal_unless_recovered
     says: Secure Boot refused the boot loader or the kernel
-    anchors: ["BdsDxe: failed to load", "Verification failed: ", "bad shim signature", "has invalid signature", "Error loading "]
-    pattern: 'BdsDxe: failed to load .*: (Access Denied|Security Violation)|Verification failed: \((0x1A|15)\) |error: .*(bad shim signature|vmlinuz\S* has invalid signature)|Error loading \\\S+: (Access [Dd]enied|Security [Vv]iolation)'
+    anchors: ["BdsDxe: failed to ", "Verification failed: ", "bad shim signature", "has invalid signature", "Error loading ", "Error Status: ", "SBAT", "Secure Boot Violation", "ailed to load image", "ailed to start image", "StartImage failed", "hash is not allowed"]
+    pattern: 'BdsDxe: failed to (load|start) .*: (Access Denied|Security Violation)|(Error Status|[Ff]ailed to (load|start) image|StartImage failed|Error loading kernel image): (Access [Dd]enied|Security (Policy )?[Vv]iolation)|SBAT (self-check|data) failed|Secure Boot Violation|image.s hash is not allowed|Verification failed: \((0x1A|15)\) |error: .*(bad shim signature|vmlinuz\S* has invalid signature)|Error loading \\\S+: (Access [Dd]enied|Security [Vv]iolation)'
     examples:
       - 'BdsDxe: failed to load Boot0002 "UEFI Misc Device" from PciRoot(0x0)/Pci(0x2,0x0): Access Denied'
       - 'Verification failed: (0x1A) Security Violation'
@@ -21,6 +21,17 @@ signs:
       - 'Error loading \EFI\Linux\node.efi: Access denied'
     not_examples:
       - 'BdsDxe: failed to load Boot0001 "UEFI QEMU DVD-ROM QM00005 " from PciRoot(0x0)/Pci(0x1F,0x2)/Sata(0x2,0xFFFF,0x0): Not Found'
+  - name: firmware-crashed
+    meaning: fatal_unless_recovered
+    says: the firmware or the boot loader crashed
+    anchors: [" Exception Type - ", "Synchronous Exception at", "Synchronous exception at", "Synchronous Abort", "ASSERT ", "ASSERT_EFI_ERROR"]
+    pattern: '!!!! (X64|IA32|RISCV64) Exception Type - |Synchronous [Ee]xception at 0x|Synchronous Abort\W+handler|^ASSERT (\[\w+\] )?\S+\.c\([0-9]+\): |^ASSERT_EFI_ERROR \(Status'
+    examples:
+      - '!!!! X64 Exception Type - 0D(#GP - General Protection)  CPU Apic ID - 00000000 !!!!'
+      - 'Synchronous Exception at 0x000000005C31A4F0'
+      - '"Synchronous Abort" handler, esr 0x96000004'
+      - 'ASSERT [VariableRuntimeDxe] /build/edk2/Variable.c(212): Size != 0'
+    not_examples: ['ASSERT failed in test_join']
   - name: no-bootable-device
     meaning: fatal_unless_recovered
     says: the firmware found no bootable device
@@ -105,19 +116,31 @@ rules:
     confidence: high
     because: the machine's console shows where the boot stopped, and it did not continue
   - name: stopped before the system started
-    all: [[secure-boot-refused, no-bootable-device, uefi-shell, boot-loader-prompt, initramfs-shell]]
+    all: [[secure-boot-refused, firmware-crashed, no-bootable-device, uefi-shell, boot-loader-prompt, initramfs-shell]]
     unless_recovered_by: [boot-continued, guest-booted, vm-answered, k3s-says-up, node-ready, vm-test-passed]
     confidence: high
     because: the machine's console shows where the boot stopped, and nothing shows that it continued
-explains: [VM-NO-ANSWER, NOT-READY-YET]
+explains: [VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST, NET-VLAN, NO-LEASE, NO-KVM]
 looks_like: [GUEST-PANIC]
 remedy:
   - read the last lines of the machine's console; the error is usually just above the prompt
 remedy_if:
   - sign: secure-boot-refused
+    pattern: '(?P<first>Access|Security) (?P<second>[Dd]enied|[Vv]iolation)'
+    name: "Secure Boot stopped a machine's boot: \"{first} {second}\""
+    remedy: &secure_boot
+      - "sign the boot loader and the kernel with a key that the firmware trusts, or boot without Secure Boot"
+  - sign: secure-boot-refused
+    name: "Secure Boot stopped a machine's boot"
+    remedy: *secure_boot
+  - sign: firmware-crashed
+    name: "a machine's firmware or boot loader crashed"
+    summary: "The machine crashed before its kernel started, and will not come up by itself. Waits for it can only time out."
     remedy:
-      - sign the boot loader and the kernel with a key that the firmware trusts, or boot without Secure Boot
+      - "try another build of the firmware (OVMF, AAVMF, U-Boot), with a fresh variable store from the same build"
+      - "if it began with a new image, the boot loader may be at fault: the dump after the line names the module that crashed"
   - sign: no-bootable-device
+    name: a machine's firmware found no bootable device
     remedy: &firmware
       - check that the firmware (UEFI or BIOS) is the one that the disk was built for
       - 'a UEFI disk needs a boot loader at the default path of its EFI system partition, such as EFI/BOOT/BOOTX64.EFI'

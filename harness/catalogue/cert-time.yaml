@@ -55,6 +55,21 @@ remedy_if:
       - "the board has no clock battery, so it starts at 1970 until NTP syncs: make k3s wait (`systemctl enable systemd-time-wait-sync`, plus a k3s drop-in with `After=time-sync.target` and `Wants=time-sync.target`), or save the time across reboots (fake-hwclock)"
       - "make sure an NTP server is reachable at boot (`timedatectl timesync-status`)"
       - "certificates dated 1970 stay invalid: run `k3s certificate rotate`, or on a new cluster remove server/tls and restart"
+  - sign: cert-not-yet-valid
+    name: "a clock is wrong: something is not valid yet"
+    remedy:
+      - "compare `date -u` on the machine with the dates in the line; if the clock is wrong, fix it (`timedatectl`, `chronyc makestep`; after restoring a snapshot, set the time before services start)"
+      - "if it is right, the clock of the machine that issued the certificate or token is ahead"
+  - sign: cert-expired
+    pattern: '[Tt]oken (has|is) expired'
+    remedy:
+      - "compare `date -u` on the machine with the dates in the line; if the clock is wrong, fix it (`timedatectl`, `chronyc makestep`; after restoring a snapshot, set the time before services start)"
+      - "otherwise get a new token (`k3s token create`), or restart the pod that holds an old one"
+  - sign: cert-expired
+    pattern: 'SSL certificate problem|/v2/'
+    remedy:
+      - "compare `date -u` on the machine with the dates in the line; if the clock is wrong, fix it (`timedatectl`, `chronyc makestep`; after restoring a snapshot, set the time before services start)"
+      - "otherwise the certificate of the server that was contacted has to be renewed, or this machine's CA bundle is too old"
 remedy:
   - "compare `date -u` on the machine with the dates in the line; if the clock is wrong, fix it first (`timedatectl`, `chronyc makestep`; after restoring a snapshot, set the time before services start)"
   - "on startup, k3s and RKE2 renew certificates that expire within 120 days (90 in older versions): run `systemctl restart k3s` (or rke2-server) on every server, then on the agents; otherwise run `k3s certificate rotate`, `rke2 certificate rotate` or `kubeadm certs renew all`"

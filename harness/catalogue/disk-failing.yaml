@@ -71,5 +71,16 @@ looks_like: [FM-1, DATASTORE-CORRUPT]
 remedy:
   - "run `dmesg -T | grep -i -e 'I/O error' -e ata -e nvme` and `smartctl -a` on the machine; for a VM, check the host's disk too, including its free space (images may be sparse)"
   - "back up your data, replace the disk, and rejoin the member; a three-member cluster keeps running in the meantime"
+remedy_if:
+  - sign: disk-error
+    pattern: 'dev(ice)? \W?(?P<device>x?vd[a-z]+)'
+    remedy:
+      - "the errors are on {device}, a virtual disk: check the host's disk, its kernel log and its free space (images may be sparse)"
+      - "then check the file system, and rejoin the member if its data is damaged"
+  - sign: disk-error
+    pattern: '(dev(ice)? \W?|XFS \()(?P<device>[sh]d[a-z]+|nvme[0-9]+n[0-9]+)'
+    remedy:
+      - "run `smartctl -a /dev/{device}` and `dmesg -T | grep {device}` on the machine; for a VM, check the host's disk too, including its free space (images may be sparse)"
+      - "back up your data, replace the disk, and rejoin the member; a three-member cluster keeps running in the meantime"
 prevention:
   - QEMU reports a failing guest disk (BLOCK_IO_ERROR), which ends the wait

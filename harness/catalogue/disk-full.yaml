@@ -2,7 +2,7 @@ id: DISK-FULL
 kind: look-alike
 name: no space left
 summary: >-
-  A file system or etcd's quota is full, or so nearly full that the kubelet evicts pods and accepts no new ones (disk
+  A file system is full, or so nearly full that the kubelet evicts pods and accepts no new ones (disk
   pressure).
 class: resource
 attribution: environment
@@ -10,12 +10,11 @@ signs:
   - name: no-space
     meaning: fatal
     says: there is no space left
-    anchors: ["o space left on device", "database space exceeded"]
-    pattern: '(level=(fatal|error)|^(FATA|ERRO)\[|"level":"(fatal|panic|error)"|panic:|etcdserver|wal|qemu-).*(no space left on device|database space exceeded)|No space left on device|\b(write|mkdir|open|create|copy|symlink|truncate|fsync) \S+: no space left on device'
+    anchors: ["o space left on device"]
+    pattern: '(level=(fatal|error)|^(FATA|ERRO)\[|"level":"(fatal|panic|error)"|panic:|etcdserver|wal|qemu-).*no space left on device|No space left on device|\b(write|mkdir|open|create|copy|symlink|truncate|fsync) \S+: no space left on device'
     unless: 'inotify|fsnotify|/sys/fs/cgroup'
     examples:
       - '{"level":"panic","ts":"2026-11-21T02:44:00.1Z","caller":"wal/wal.go:1","msg":"failed to save","error":"write /var/lib/rancher/k3s/server/db/etcd/member/wal/0.tmp: no space left on device"}'
-      - 'etcdserver: mvcc: database space exceeded'
       - 'QMP BLOCK_IO_ERROR {"action":"stop","device":"","node-name":"#block127","nospace":true,"operation":"write","reason":"No space left on device"}'
       - 'Error processing tar file(exit status 1): write /usr/local/bin/k3s: no space left on device'
     not_examples:
@@ -25,7 +24,8 @@ signs:
     says: a node is low on disk space and is evicting pods
     anchors: ["HasDiskPressure", "kubernetes.io/disk-pressure", "resource: ephemeral-storage", "resource: nodefs", "resource: imagefs", "resource: inodes", "attempting to reclaim", "FreeDiskSpaceFailed", "DiskPressure  ", "[DiskPressure", "ImageGCFailed", "garbage collect required amount"]
     pattern: 'NodeHasDiskPressure|(untolerated|had) taint.{0,8}node\.kubernetes\.io/disk-pressure|low on resource: (ephemeral-storage|nodefs|imagefs|inodes)|attempting to reclaim\W+(resourceName=\W*)?ephemeral-storage|FreeDiskSpaceFailed|\bDiskPressure +True|condition: \[DiskPressure|garbage collect required amount of images|ImageGCFailed'
-    unless: 'grep|echo '
+    # The kubelet has no statistics yet when it starts.
+    unless: 'grep|echo |invalid capacity 0|failed to get imageFs info|data in memory cache'
     examples:
       - 'Event occurred" object="server-1" kind="Node" reason="NodeHasDiskPressure"'
       - '0/1 nodes are available: 1 node(s) had untolerated taint {node.kubernetes.io/disk-pressure: }'
@@ -58,3 +58,36 @@ looks_like: [FM-1]
 remedy:
   - free up space (check `df -h` and `df -i`, for a VM also on its host), or enlarge the root disk
   - "on a node, run `crictl rmi --prune`, and delete old logs in /var/log/pods and old snapshots in /var/lib/rancher/k3s/server/db/snapshots or /var/lib/rancher/rke2/server/db/snapshots; on a CI runner, remove unused preinstalled software"
+remedy_if:
+  - sign: no-space
+    pattern: '(^|[\s''"=])(?P<dir>/run|/dev/shm)/[^\s:]*: ([\w ]+: )?[Nn]o space left'
+    remedy:
+      - "{dir} is usually a tmpfs, whose size does not depend on the disk: check `df -h {dir}` and `df -i {dir}`, and find what fills it with `du -xh {dir} | sort -h | tail`"
+      - "enlarge it with `mount -o remount,size=SIZE {dir}`, or move what fills it to a disk"
+  - sign: no-space
+    pattern: '(?P<dir>/var/lib/kubelet)/pods/\S+~(projected|secret)/'
+    remedy:
+      - "this volume is kept in memory and counts against the pod's memory limit: raise that limit or the volume's sizeLimit, and check `df -h {dir}` on the node"
+  - sign: no-space
+    pattern: '(^|[\s''"=])(?P<dir>/var/lib/rancher)/[^\s:]*: ([\w ]+: )?[Nn]o space left'
+    remedy:
+      - "check `df -h {dir}` and `df -i {dir}`, and enlarge that file system or free space on it"
+      - "remove unused images (`crictl rmi --prune`), and old snapshots in /var/lib/rancher/k3s/server/db/snapshots"
+  - sign: no-space
+    pattern: 'processing tar file|(register|extract) layer|ApplyLayer|/var/lib/(docker|containerd)/'
+    remedy:
+      - "the image store is full: check `df -h` and `df -i` for /var/lib/docker or /var/lib/containerd, remove unused images (`docker system prune`, `crictl rmi --prune`), or enlarge that file system"
+  - sign: no-space
+    pattern: '(^|[\s''"=])(?P<dir>(/[\w.@+-]+){1,4})/[^\s:]*: ([\w ]+: )?[Nn]o space left'
+    remedy: &free_there
+      - "the file system of {dir} is full: check `df -h {dir}` and `df -i {dir}` on the machine that wrote this line, then free space there, enlarge it, or write elsewhere"
+  - sign: no-space
+    pattern: 'No space left on device ?: \W?(?P<dir>(/[\w.@+-]+){1,4})/'
+    remedy: *free_there
+  - sign: no-space
+    pattern: 'BLOCK_IO_ERROR'
+    remedy:
+      - "the host has no space for the VM's disk image, which grows as the guest writes: check `df -h` on the host"
+  - sign: no-space
+    remedy:
+      - "check `df -h` and `df -i` on the machine that wrote this line (for a VM, also on its host), then free space or enlarge the disk"

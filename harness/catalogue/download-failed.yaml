@@ -75,6 +75,24 @@ remedy:
   - "fetch the URL manually on the same machine (`curl -vL URL`) and look for DNS or proxy errors, 403 or 429 (rate limit), or 404 (no such version or channel)"
   - "pin a version instead of a channel (INSTALL_K3S_VERSION, INSTALL_RKE2_VERSION) to save a request, and cache the file in CI by version, architecture and checksum"
   - "without internet access, copy the binary to the machine and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack the RKE2 tarball and set INSTALL_RKE2_ARTIFACT_PATH"
+remedy_if:
+  - sign: download-differs
+    remedy: &damaged
+      - "look at the file with `file` and `ls -l`: a web page comes from a proxy or a wrong URL (download with `curl -f`), a short file from a broken transfer or a full disk; remove it from any cache"
+  - sign: page-for-binary
+    remedy: *damaged
+  - sign: install-download-failed
+    pattern: '(Error|error:|code:) 404|was not found'
+    remedy: &no_such_release
+      - "check that this version and architecture exist in the project's releases; a version looks like v1.31.4+k3s1"
+  - sign: transfer-failed
+    pattern: '(Error|error:|code:) 404|was not found'
+    remedy: *no_such_release
+  - sign: install-download-failed
+    pattern: 'resolve host( address)?\W+(?P<host>[\w.-]*\w)'
+    remedy:
+      - "{host} does not resolve on this machine: check /etc/resolv.conf and the proxy settings"
+      - "without internet access, copy the binary to the machine and set INSTALL_K3S_SKIP_DOWNLOAD=true, or unpack the RKE2 tarball and set INSTALL_RKE2_ARTIFACT_PATH"
 prevention:
   - downloads are retried, verified by sha256, and cached by content, version and architecture; guests download nothing
 references:

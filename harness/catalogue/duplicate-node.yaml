@@ -24,3 +24,8 @@ explains: [NOT-READY-YET]
 looks_like: [FM-3, FM-2]
 remedy:
   - check that every node has a unique hostname; if a node was reinstalled, delete its secret (NAME.node-password.k3s in kube-system)
+remedy_if:
+  - sign: node-password
+    pattern: 'for node \W?(?P<node>[a-z0-9][a-z0-9.-]*)'
+    remedy:
+      - "check that only one machine is called {node}; if it was reinstalled, run `kubectl -n kube-system delete secret {node}.node-password.k3s` (RKE2: .rke2)"

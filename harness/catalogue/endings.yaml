@@ -128,7 +128,7 @@ signs:
     examples: ['Plugin: e2e  Status: failed  Total: 345  Passed: 334  Failed: 11', 'Test Suite Failed']
   - name: kubernetes-test-passed
     meaning: ending
-    ending: {of: e2e, scope: tool, word: passed}
+    ending: {of: e2e, scope: tool, word: passed, tests: true}
     says: the conformance tests passed
     anchors: ["Status: passed", "Test Suite Passed"]
     pattern: '^Plugin: \S+ +Status: passed|^Test Suite Passed'
@@ -144,12 +144,26 @@ signs:
     not_examples: ['FAILED TO FAIL', '--- PASS: TestFail (0.00s)']
   - name: go-test-passed
     meaning: ending
-    ending: {of: go test, scope: tool, word: passed}
+    ending: {of: go test, scope: tool, word: passed, tests: true}
     says: the Go tests passed
     anchors: ["ok  ", "PASS"]
     pattern: '^ok  \t\S+\t(\(cached\)|[0-9.]+s)|^PASS$'
     examples: ["ok  \texample.org/e2e\t12.3s", PASS]
     not_examples: ['--- PASS: TestOne (0.00s)']
+  - name: ginkgo-failed
+    meaning: ending
+    ending: {of: e2e, scope: tool, word: failed}
+    says: Ginkgo specs failed
+    anchors: ["FAIL! "]
+    pattern: '^FAIL! -.* [0-9]+ Passed'
+    examples: ['FAIL! -- 3 Passed | 1 Failed | 0 Pending | 0 Skipped']
+  - name: ginkgo-passed
+    meaning: ending
+    ending: {of: ginkgo, scope: tool, word: passed, tests: true}
+    says: the Ginkgo specs passed
+    anchors: ["SUCCESS! "]
+    pattern: '^SUCCESS! -- [1-9][0-9]* Passed'
+    examples: ['SUCCESS! -- 4 Passed | 0 Failed | 0 Pending | 0 Skipped']
   - name: pytest-failed
     meaning: ending
     ending: {of: pytest, scope: tool, word: failed}
@@ -163,7 +177,7 @@ signs:
     not_examples: ['======== 4 passed in 2.1s ========']
   - name: pytest-passed
     meaning: ending
-    ending: {of: pytest, scope: tool, word: passed}
+    ending: {of: pytest, scope: tool, word: passed, tests: true}
     says: the pytest tests passed
     anchors: [" passed in ", " passed, "]
     pattern: '^=* ?[1-9][0-9]* passed\b.* in [0-9.]+s\b'
@@ -187,7 +201,7 @@ signs:
     not_examples: ['not ok 4 - later # TODO not written', 'ok 3 - it is not ok 7']
   - name: tap-passed
     meaning: ending
-    ending: {of: TAP, scope: tool, word: passed}
+    ending: {of: TAP, scope: tool, word: passed, tests: true}
     says: all tests passed (TAP)
     anchors: ["Result: PASS"]
     pattern: '^Result: PASS'
@@ -202,7 +216,7 @@ signs:
     not_examples: ['12 tests, 0 failures']
   - name: bats-passed
     meaning: ending
-    ending: {of: bats, scope: tool, word: passed}
+    ending: {of: bats, scope: tool, word: passed, tests: true}
     says: the bats tests passed
     anchors: [" 0 failures"]
     pattern: '^[1-9][0-9]* tests?, 0 failures'
@@ -232,7 +246,7 @@ signs:
     not_examples: ['100% tests passed, 0 tests failed out of 2']
   - name: ctest-passed
     meaning: ending
-    ending: {of: ctest, scope: tool, word: passed}
+    ending: {of: ctest, scope: tool, word: passed, tests: true}
     says: the ctest tests passed
     anchors: ["0 tests failed out of"]
     pattern: '^100% tests passed, 0 tests failed out of [1-9]'
@@ -246,7 +260,7 @@ signs:
     examples: ['test result: FAILED. 3 passed; 1 failed; 0 ignored', 'error: test run failed', '     Summary [   1.2s] 10 tests run: 9 passed, 1 failed, 0 skipped']
   - name: cargo-passed
     meaning: ending
-    ending: {of: cargo, scope: tool, word: passed}
+    ending: {of: cargo, scope: tool, word: passed, tests: true}
     says: the cargo tests passed
     anchors: ["test result: ok.", "tests run: "]
     pattern: '^test result: ok\. [1-9]|^ *Summary \[.*tests? run: [1-9][0-9]* passed'
@@ -261,7 +275,7 @@ signs:
     examples: ['Error: harness: test suite failed', 'FAIL: pxe-offline-install.bios (1m33.204s)', 'FAIL, output in tmp/kola/qemu']
   - name: kola-passed
     meaning: ending
-    ending: {of: kola, scope: tool, word: passed}
+    ending: {of: kola, scope: tool, word: passed, tests: true}
     says: the kola tests passed
     anchors: ["PASS, output in "]
     pattern: '^PASS, output in '
@@ -363,7 +377,22 @@ signs:
     says: kubectl failed
     anchors: ["timed out waiting for the condition", "Error from server", "must be logged in to the server", "The connection to the server", "Unable to connect to the server"]
     pattern: '^(error: )?timed out waiting for the condition|^Error from server|^error: .*(timed out waiting for the condition|must be logged in to the server)|^The connection to the server \S+ was refused|^Unable to connect to the server'
+    unless: &api_not_up '^The connection to the server \S+ was refused|^Unable to connect to the server: .*connection refused|^Error from server \(ServiceUnavailable\): (the server is currently unable to handle the request|apiserver not ready|starting)$'
     examples: ['error: timed out waiting for the condition on nodes/agent-2', 'Error from server: etcdserver: leader changed', 'error: You must be logged in to the server (Unauthorized)']
+  - name: api-not-up
+    meaning: ending
+    ending: {of: api, scope: command, word: failed}
+    says: kubectl failed
+    anchors: ["The connection to the server", "Unable to connect to the server", "Error from server"]
+    pattern: *api_not_up
+    examples: ['The connection to the server 127.0.0.1:6443 was refused - did you specify the right host or port?']
+  - name: api-answers
+    meaning: ending
+    ending: {of: api, scope: command, word: recovered}
+    says: the API server answered
+    anchors: [" Ready ", " condition met", "successfully rolled out"]
+    pattern: '^\S+ +Ready +\S+ +[0-9]+[smhdy]\S* +v1\.|^\S+ condition met|successfully rolled out$'
+    examples: ['node/server-1 condition met']
   - name: kubectl-passed
     meaning: ending
     ending: {of: kubectl, scope: tool, word: passed}
@@ -371,12 +400,19 @@ signs:
     anchors: [" condition met"]
     pattern: '^(node|pod|deployment|daemonset|statefulset|job|customresourcedefinition)\S*/\S+ condition met'
     examples: ['node/server-1 condition met', 'deployment.apps/coredns condition met']
+  - name: rolled-out
+    meaning: ending
+    ending: {of: kubectl, scope: command, word: recovered}
+    says: a rollout completed, so kubectl works
+    anchors: ["successfully rolled out"]
+    pattern: '^(deployment|daemon set) \S+ successfully rolled out'
+    examples: ['deployment "coredns" successfully rolled out']
   - name: vm-not-made
     meaning: ending
     ending: {of: VM tool, scope: tool, word: failed}
     says: the VM was not created or did not respond
-    anchors: ["launch failed", "rror while creating domain", "An error occurred in the underlying", "Timed out while waiting for the machine", "rror: Failed to start domain", "following SSH command responded", "cluster creation FAILED", "luster creation FAILED", "ERROR: failed to create cluster"]
-    pattern: '^launch failed|^Error while creating domain|^Timed out while waiting for the machine to boot|^error: Failed to start domain|^The following SSH command responded with a non-zero|[Cc]luster creation FAILED|^ERROR: failed to create cluster'
+    anchors: ["launch failed", "rror while creating domain", "An error occurred in the underlying", "Timed out while waiting for the machine", "rror: Failed to start domain", "SSH command responded", "cluster creation FAILED", "luster creation FAILED", "ERROR: failed to create cluster"]
+    pattern: '^launch failed|^Error while creating domain|^Timed out while waiting for the machine to boot|^error: Failed to start domain|^The (following )?SSH command responded with a non-zero|[Cc]luster creation FAILED|^ERROR: failed to create cluster'
     examples: ['launch failed: The following errors occurred:', 'Error while creating domain: Error saving the server', 'FATA[0052] Cluster creation FAILED, all changes have been rolled back!']
   - name: cluster-made
     meaning: ending
@@ -429,14 +465,29 @@ signs:
     says: a pod is failing to start
     anchors: [CrashLoopBackOff, ImagePullBackOff, ErrImagePull, FailedScheduling, CreateContainerConfigError, CreateContainerError, RunContainerError, OOMKilled, Evicted, FailedCreatePodSandBox, CreatePodSandboxError, "Back-off restarting failed container"]
     # Once or twice is normal for a starting pod that waits for another.
-    pattern: 'BackOff +\S+ \(x([3-9]|[1-9][0-9]+) over .*Back-off restarting failed container|\b(CrashLoopBackOff|ImagePullBackOff|ErrImagePull|FailedScheduling|CreateContainer(Config)?Error|RunContainerError|OOMKilled|Evicted|FailedCreatePodSandBox|CreatePodSandboxError)\b'
+    pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +[0-9]+/[1-9][0-9]* +(Init:)?(CrashLoopBackOff|ImagePullBackOff|ErrImagePull|CreateContainer(Config)?Error|RunContainerError|OOMKilled|Evicted)\b|BackOff +\S+ \(x([3-9]|[1-9][0-9]+) over .*Back-off restarting failed container|\b(CrashLoopBackOff|ImagePullBackOff|ErrImagePull|FailedScheduling|CreateContainer(Config)?Error|RunContainerError|OOMKilled|Evicted|FailedCreatePodSandBox|CreatePodSandboxError)\b'
+    unless: &first_attempt 'FailedScheduling\b.*(node\.kubernetes\.io/not-ready|kubernetes\.io/uninitialized|no nodes available)|(FailedCreatePodSandBox|CreatePodSandboxError)\b.*subnet\.env: no such file|Failed +[0-9]\w+ +kubelet +Error: (ErrImagePull|ImagePullBackOff)'
     examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   0/1     CrashLoopBackOff   7   31m']
+  - name: pod-waits-for-node
+    meaning: ending
+    ending: {of: pod start, scope: state, word: failed}
+    says: a pod is waiting for a node, its network or its image
+    anchors: [FailedScheduling, FailedCreatePodSandBox, CreatePodSandboxError, ErrImagePull, ImagePullBackOff]
+    pattern: *first_attempt
+    examples: ['  Warning  FailedScheduling  40s  default-scheduler  0/1 nodes are available: 1 node(s) had untolerated taint {node.kubernetes.io/not-ready: }.']
+  - name: pod-found-node
+    meaning: ending
+    ending: {of: pod start, scope: state, word: recovered}
+    says: a pod has started on a node
+    anchors: ["Started container", "Observed pod startup duration", "successfully rolled out"]
+    pattern: 'Started container|Observed pod startup duration|successfully rolled out'
+    examples: ['  Normal   Started             4m2s                 kubelet   Started container web']
   - name: pod-in-error
     meaning: ending
     ending: {of: pod, scope: state, word: failed}
     says: a pod exited with an error
     anchors: [" Error ", " Init:Error ", " Unknown ", " StartError ", " ContainerStatusUnknown ", " DeadlineExceeded "]
-    pattern: ' [0-9]+/[1-9][0-9]* +(Init:|Start)?(Error|Unknown|ContainerStatusUnknown|DeadlineExceeded) +[0-9]+( \([^)]*\))? +[0-9]+[smhd]'
+    pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +[0-9]+/[1-9][0-9]* +(Init:|Start)?(Error|Unknown|ContainerStatusUnknown|DeadlineExceeded) +[0-9]+( \([^)]*\))? +[0-9]+[smhd]'
     examples: ['apply-k3s-server-on-srv-1-with-7af95   0/1     Error       0          14m', 'kube-system   web-0   1/2   Error   3 (41s ago)   2m10s']
     not_examples: ['web-0   1/1     Running     0          14m']
   - name: talos-not-bootstrapped
@@ -464,7 +515,7 @@ signs:
     examples: ['  Normal   Started             4m2s                 kubelet   Started container web']
   - name: pod-waiting
     meaning: ending
-    ending: {of: waiting pod, scope: state, word: failed}
+    ending: {of: pod, scope: state, word: failed}
     says: a pod has been waiting for minutes
     anchors: ["Pending ", "ContainerCreating ", "PodInitializing ", "Init:"]
     pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +0/[1-9][0-9]* +(Pending|ContainerCreating|PodInitializing|Init:[0-9]\S*) +[0-9]+( \([^)]*\))? +([5-9]m|[0-9]{2,}m|[0-9]+[hd])'
@@ -472,7 +523,7 @@ signs:
     not_examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   0/1     Pending   0          31s']
   - name: pod-started
     meaning: ending
-    ending: {of: waiting pod, scope: state, word: recovered}
+    ending: {of: pod, scope: state, word: recovered}
     says: a waiting pod has started
     anchors: [" Running ", " Completed "]
     pattern: '(^|\s)(?P<who>[a-z0-9][a-z0-9.-]*) +([1-9][0-9]*/[1-9][0-9]* +Running|0/[1-9][0-9]* +Completed) +[0-9]+( \([^)]*\))? +[0-9]+[smhd]'
@@ -509,9 +560,9 @@ signs:
   - name: node-is-ready
     meaning: ending
     ending: {of: node, scope: state, word: passed}
-    says: every node is Ready
+    says: nodes are listed as Ready
     anchors: [" Ready "]
-    pattern: '^(?P<who>[a-z0-9][a-z0-9.-]*) +Ready +\S+ +[0-9]+[smhdy]\S* +v1\.'
+    pattern: '^(\W*|\s*[\w.-]+: +)(?P<who>[a-z0-9][a-z0-9.-]*) +Ready +\S+ +[0-9]+[smhdy]\S* +v1\.'
     examples: ['pool1-a   Ready    control-plane,etcd,master   4m10s   v1.24.4+k3s1']
     not_examples: ['pool1-a   Ready,SchedulingDisabled   <none>   4m10s   v1.24.4+k3s1']
   - name: node-not-ready
@@ -519,8 +570,31 @@ signs:
     ending: {of: node, scope: state, word: failed}
     says: a node is not Ready
     anchors: [NotReady, "Kubelet stopped posting"]
-    pattern: '^(?P<who>[a-z0-9][a-z0-9.-]*) +NotReady\b|\bNodeNotReady\b|KubeletNotReady|Kubelet stopped posting node status'
+    pattern: '^(\W*|\s*[\w.-]+: +)(node/)?(?P<who>[a-z0-9][a-z0-9.-]*) +NotReady\b|KubeletNotReady|Kubelet stopped posting node status'
+    unless: 'Node became not ready'
     examples: ['agent-2    NotReady   <none>   12m   v1.31.4+k3s1']
+  - name: node-condition-met
+    meaning: ending
+    ending: {of: node, scope: state, word: recovered}
+    says: a node became Ready
+    anchors: [" condition met"]
+    pattern: '^node/(?P<who>\S+) condition met'
+    examples: ['node/agent-2 condition met']
+  # A starting or restarting node is not Ready for a moment.
+  - name: node-became-not-ready
+    meaning: ending
+    ending: {of: node event, scope: state, word: failed}
+    says: a node stopped being Ready
+    anchors: [NodeNotReady, "Node became not ready"]
+    pattern: '\bNodeNotReady\b|Node became not ready'
+    examples: ['  Normal   NodeNotReady  3m   node-controller  Node agent-2 status is now: NodeNotReady']
+  - name: node-became-ready
+    meaning: ending
+    ending: {of: node event, scope: state, word: recovered}
+    says: a node became Ready again
+    anchors: [NodeReady, "just became ready", " condition met", " Ready "]
+    pattern: '\bNodeReady\b|just became ready|^node/\S+ condition met|^\S+ +Ready +\S+ +[0-9]+[smhdy]\S* +v1\.'
+    examples: ['  Normal   NodeReady  2m   kubelet  Node agent-2 status is now: NodeReady']
   # Exit codes that say more than "it failed"
   - name: exit-124
     meaning: ending
@@ -598,3 +672,17 @@ signs:
     anchors: ["it failed as the scenario expects"]
     pattern: '^PASS (?P<who>\S+) in .+: it failed as the scenario expects'
     examples: ['PASS vlans-broken in 33.1 s: it failed as the scenario expects']
+# Advice for failures that no mode explains.
+remedy_if:
+  - sign: node-not-ready
+    pattern: '(?P<node>[a-z0-9][a-z0-9.-]*) +NotReady\b'
+    remedy:
+      - "find out why {node} is not Ready: run `kubectl describe node {node}`, and read the journal on that machine; if the machine no longer exists, run `kubectl delete node {node}`"
+  - sign: pod-failing
+    pattern: 'volume node affinity conflict|match PersistentVolume.s node affinity'
+    remedy:
+      - "a pod's volume is tied to a node that cannot run it: compare `kubectl get pv -o yaml | grep -A8 nodeAffinity` with `kubectl get nodes`"
+  - sign: pod-failing
+    pattern: '[0-9] Insufficient (?P<resource>[\w./-]*\w)'
+    remedy:
+      - "no node has enough {resource} for a pod: compare its requests with `Allocated resources` in `kubectl describe nodes`"

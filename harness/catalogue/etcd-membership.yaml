@@ -22,6 +22,7 @@ signs:
       - '{"level":"warn","ts":"2026-11-21T02:44:00.1Z","caller":"etcdserver/server.go:1","msg":"server error","error":"the member has been permanently removed from the cluster"}'
   - name: learner-busy
     meaning: fatal_unless_recovered
+    at_startup: true
     says: etcd accepts one new member at a time, and another is still joining
     anchors: ["too many learner members"]
     pattern: 'too many learner members in cluster'
@@ -57,6 +58,16 @@ remedy_if:
     remedy:
       - "run `etcdctl member list` on a working server, remove members whose machines no longer exist (`etcdctl member remove ID`), then restart the joining node"
       - "etcd 3.6 (k3s and RKE2 1.34 and later) can bring back members that 3.5 had removed: if servers were replaced rather than upgraded, upgrade to the latest 1.33 first"
+  - sign: member-refused
+    pattern: 'duplicate node name'
+    remedy:
+      - "give the node a unique name; if it replaces a server of that name, run `kubectl delete node NAME` first"
+  - sign: member-refused
+    remedy:
+      - "remove the node's server/db (and the member, if `etcdctl member list` still shows it), and rejoin the node"
+  - sign: learner-busy
+    remedy:
+      - "join servers one at a time; if `etcdctl member list` shows a learner that never finishes, fix or remove that member"
 remedy:
   - if another member is still joining, join servers one at a time; systemd's automatic restart also resolves this
   - otherwise remove the node's server/db (and the member, if it is still listed) and rejoin the node

@@ -32,3 +32,12 @@ explains: [NOT-READY-YET]
 looks_like: [FM-7]
 remedy:
   - inspect the file in the image (`ls -l`, SELinux context, `ldd`), then the recipe that installed it
+remedy_if:
+  - sign: exec-missing
+    pattern: '(execute|spawning|executable) ''?(?P<path>/[\w./-]+).*Permission denied'
+    remedy:
+      - "check the mode and SELinux context of {path} (`ls -lZ`, `restorecon`), and that its file system is not mounted noexec"
+  - sign: exec-missing
+    pattern: '(execute|spawning|executable) ''?(?P<path>/[\w./-]+)'
+    remedy:
+      - "check that {path} is installed; if it exists, its interpreter or loader is missing (`file {path}`)"

@@ -55,6 +55,12 @@ signs:
     counts: {at_least: 8, within_s: 900}
     examples:
       - 'level=error msg="failed to get CA certs: Get \"https://10.0.0.1:6443/cacerts\": dial tcp 10.0.0.1:6443: i/o timeout"'
+  - name: cacerts-keep-timing-out
+    meaning: neutral
+    says: fetching the CA certificates timed out several times
+    anchors: ["failed to get CA certs", "CA cert validation failed"]
+    pattern: '(failed to get CA certs|CA cert validation failed).*(deadline exceeded|[Tt]imeout|timed out)'
+    counts: {at_least: 3, within_s: 900, lasting_s: 60}
 rules:
   - name: never answered
     all: [[cacerts-dropped-many]]
@@ -88,3 +94,8 @@ explains: [FM-4, NOT-READY-YET, NET-VLAN, ETCD-MEMBERSHIP]
 looks_like: [FM-4, NET-VLAN]
 remedy:
   - "open the cluster's ports on the servers: 6443, 2379, 2380, 10250 (TCP) and 8472 (UDP)"
+remedy_if:
+  - sign: etcd-port-no-route
+    pattern: '(?P<address>[\w.-]+)(:| port )(2379|2380)\b[^/]{0,40}([Nn]o route|timeout|denied|prohibited)'
+    remedy:
+      - "open etcd's ports on {address} for the other servers: 2379 and 2380 (TCP); the nodes also need 10250 (TCP) and 8472 (UDP)"

@@ -32,6 +32,17 @@ looks_like: [CONFIG-MISMATCH]
 remedy:
   - 'check `k3s server --help`, `rke2 server --help` or the component''s help for this exact version; removals are listed in the release notes under "Urgent Upgrade Notes"'
   - "remove it from /etc/rancher/k3s/config.yaml, /etc/rancher/rke2/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart and /var/lib/kubelet/kubeadm-flags.env, or install a version that supports it (INSTALL_K3S_VERSION)"
+remedy_if:
+  - sign: flag-not-known
+    pattern: '(not defined|flag): [^-\w]?(?P<flag>-[\w-]+)'
+    remedy:
+      - "remove or correct the flag {flag}, or install a version that supports it"
+      - "it may be set in /etc/rancher/k3s/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart or /var/lib/kubelet/kubeadm-flags.env; the release notes list removals"
+  - sign: flag-not-known
+    pattern: 'feature gate\W+(?P<gate>[A-Z]\w+)'
+    remedy:
+      - "remove the feature gate {gate}, or install a version that supports it"
+      - "it may be set in /etc/rancher/k3s/config.yaml (also config.yaml.d, kubelet-arg, kube-apiserver-arg), the unit's ExecStart or /var/lib/kubelet/kubeadm-flags.env; the release notes list removals"
 prevention:
   - the plan passes k3s only flags that all supported versions accept, and `harness plan` shows them
 references:

@@ -404,7 +404,7 @@ remedy:
   - use three servers if the cluster must survive this; with two, both must be up
 remedy_host_idle:
   - "the host had spare CPU, so look for what delayed etcd in the guest: a slow disk under /var/lib/rancher (`fio --fdatasync=1`), too little memory, a paused or traced etcd, or a firewall between the servers"
-  - rerun the test; if it fails again on an idle host, the change under test is a likely cause
+  - a brief stall may not recur, so rerun the test; if it fails again on an idle host, the change under test is a likely cause
 remedy_unscaled:
   - "if guests are slow, set `timing: scaled` in the scenario to extend k3s's own timeouts"
 remedy_in_run:

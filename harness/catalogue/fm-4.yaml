@@ -101,6 +101,10 @@ remedy:
   - "if every attempt times out, the cause is different: look for a firewall, an MTU that is too large for the VLAN, or a bond whose two ends use different links"
 remedy_in_run:
   - leave the prewarm phase on, and check the first and second latency that it recorded
+remedy_if:
+  - sign: cacerts-keep-timing-out
+    remedy:
+      - "attempts kept timing out for more than a minute, so a retry is unlikely to help: look for a firewall, an MTU that is too large for the VLAN, or a bond whose two ends use different links"
 prevention:
   - before k3s starts, the prewarm phase opens a TCP and TLS connection from every joining node to the server (up to 3 attempts of 15 s, 2 s apart)
 references:

@@ -134,6 +134,23 @@ explains: [NOT-READY-YET, EXEC-MISSING, FM-4]
 remedy:
   - "compare `file /usr/local/bin/k3s` with `uname -m`"
   - remove the cached download and fetch it again; include the architecture and version in the cache key and file name
+remedy_if:
+  - sign: unit-exec-format
+    pattern: '(?P<path>\.?/[\w./+-]+)\W?: (cannot execute[a-z ]*: )?[Ee]xec format'
+    remedy: &compare
+      - "compare `file {path}` with `uname -m`"
+      - "remove the cached download and fetch it again; include the architecture and version in the cache key and file name"
+  - sign: exec-format
+    pattern: '(^|\s)exec /\S+: exec format'
+    remedy: &platform
+      - "compare the image's platform (`crictl inspecti`, `docker image inspect`) with `uname -m`, and pull or build it for that platform"
+  - sign: exec-format
+    pattern: '(?P<path>\.?/[\w./+-]+)\W?: (cannot execute[a-z ]*: )?[Ee]xec format'
+    remedy: *compare
+  - sign: exec-format-process
+    remedy: *platform
+  - sign: script-exec-format
+    remedy: *platform
 remedy_in_run:
   - "with a recipe, run `harness image gc --unused-days 0`, then retry (this also removes unused frozen labs)"
   - "with your own disk image, build it for this host's architecture, and include the architecture in your build's cache keys"

@@ -36,6 +36,15 @@ rules:
     ends_wait: at-once
     confidence: high
     because: the guest's kernel notified QEMU through the pvpanic device, which works even if the console is silent
-explains: [FM-1, FM-4, NOT-READY-YET]
+explains: [FM-1, FM-4, NOT-READY-YET, VM-NO-ANSWER, RUNNER-LOST, NET-VLAN]
 remedy:
   - read the lines before the panic in this node's console log
+remedy_if:
+  - sign: kernel-panic
+    pattern: 'Unable to mount root fs'
+    remedy:
+      - "check root= on the kernel command line, and that the kernel or its initramfs has the drivers for the disk and its file system"
+  - sign: kernel-panic
+    pattern: 'kill init|No working init'
+    remedy:
+      - "init exited or could not be started: read the lines before the panic, and check that it and its libraries are built for this CPU"

@@ -57,8 +57,8 @@ signs:
   - name: pods-run
     meaning: recovery
     says: pods are running
-    anchors: ["1/1     Running", "2/2     Running", "pod/", "Passed:1 "]
-    pattern: '\b(1/1|2/2) +Running\b|pod/\S+ condition met'
+    anchors: ["1/1     Running", "2/2     Running", "pod/", "successfully rolled out"]
+    pattern: '\b(1/1|2/2) +Running\b|pod/\S+ condition met|successfully rolled out'
     examples: ['kube-system   coredns-5c8d7f6b44-lm2qx   1/1     Running   0          2m', 'pod/coredns-1 condition met']
 rules:
   - name: rate limited
@@ -88,6 +88,35 @@ remedy:
   - "run `crictl pull IMAGE` on the node (k3s: `k3s crictl`, RKE2: /var/lib/rancher/rke2/bin/crictl); the error shows whether the problem is a rate limit, DNS, routing or credentials"
   - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/ or /var/lib/rancher/rke2/agent/images/"
   - "to avoid a rate limit, log in or use a mirror (/etc/rancher/k3s/registries.yaml, /etc/rancher/rke2/registries.yaml); in GitLab, use the dependency proxy"
+remedy_if:
+  - sign: pull-rate-limited
+    remedy:
+      - "log in to the registry or use a mirror (/etc/rancher/k3s/registries.yaml; in CI `docker login`, or GitLab's dependency proxy), or preload the images"
+  - sign: pull-unreachable
+    pattern: 'lookup (?P<host>[\w.-]+)'
+    remedy:
+      - "{host} does not resolve on the node: check `getent hosts {host}` and /etc/resolv.conf there"
+      - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/, or set a mirror in /etc/rancher/k3s/registries.yaml"
+  - sign: pull-unreachable
+    pattern: 'https://(?P<host>[\w.:-]+)/v2/'
+    remedy:
+      - "try `curl -v https://{host}/v2/` on the node, and check its default route, proxy settings and firewall"
+      - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/, or set a mirror in /etc/rancher/k3s/registries.yaml"
+  - sign: pull-unreachable
+    remedy:
+      - "run `crictl pull IMAGE` on the node, and check its default route, proxy settings and firewall"
+      - "without internet access, preload the images: copy the release's airgap tarball to /var/lib/rancher/k3s/agent/images/, or set a mirror in /etc/rancher/k3s/registries.yaml"
+  - sign: pull-refused
+    pattern: 'no match for platform|no matching manifest'
+    remedy:
+      - "the image has no variant for this node's architecture: use a tag that has one, or build it for that platform"
+  - sign: pull-refused
+    pattern: '(image \\*"|denied for |manifest for )(?P<image>[\w./:@-]*\w)'
+    remedy:
+      - "check the name and tag of {image}, and that it was pushed; a private image needs credentials (imagePullSecrets, /etc/rancher/k3s/registries.yaml, or `docker login`)"
+  - sign: pull-refused
+    remedy:
+      - "check the image's name and tag, and that it was pushed; a private image needs credentials (imagePullSecrets, /etc/rancher/k3s/registries.yaml, or `docker login`)"
 prevention:
   - guests have no internet access; for real k3s, the release's airgap images are verified by sha256 and added to the image at build time
 references:

@@ -71,6 +71,23 @@ looks_like: [PORT-IN-USE, FM-2]
 remedy:
   - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
   - "after resetting the cluster or changing the pod range, reboot the node or run `ip link delete cni0; ip link delete flannel.1`"
+remedy_if:
+  - sign: left-over-process
+    pattern: 'process (?P<pid>[0-9]+) \((?P<process>[\w-]+)\)'
+    remedy:
+      - "{process} (pid {pid}) is left from the previous start: end it, and start the unit again"
+      - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+  - sign: static-pod-port-taken
+    remedy:
+      - "run `rke2-killall.sh` (k3s: `k3s-killall.sh`) before the next start, because stopping the unit leaves its containers running; `crictl ps -a` shows any duplicates"
+  - sign: bridge-of-before
+    pattern: '(?P<bridge>[\w.-]+)\W* already has an IP'
+    name: "bridge {bridge} is left from an earlier cluster"
+    remedy:
+      - "reboot the node, or run `ip link delete {bridge}` and restart k3s; do this whenever the cluster is reset or its pod range changes"
+  - sign: name-reserved
+    remedy:
+      - "find the container with that name (`crictl ps -a`, `docker ps -a`) and remove it; if this recurs, containerd is too slow to create containers in time, usually because of its disk"
 prevention:
   - before configuring a node, the harness stops k3s and verifies that no k3s or containerd process remains
 references:

@@ -29,6 +29,15 @@ looks_like: [EXEC-MISSING, FM-7]
 remedy:
   - "run `ldd PROGRAM` on the machine to list the missing libraries and install their packages, or use a statically linked program such as an official k3s release"
   - "a missing library version means that the program was built on a newer system than it runs on: build it on the older one"
+remedy_if:
+  - sign: library-missing
+    pattern: 'version .(?P<version>[\w.]+). not found'
+    remedy:
+      - "the program needs {version}, so it was built on a newer system than it runs on: build it on the older one or link it statically, or upgrade the machine"
+  - sign: library-missing
+    pattern: 'shared librar(ies:|y) (?P<library>[\w.+-]+\.so[\w.]*)'
+    remedy:
+      - "install the package that has {library} (`apt-file search {library}`, `dnf provides '*/{library}'`); `ldd PROGRAM` lists any others, and an official k3s release needs none"
 remedy_in_run:
   - "add the packages to the image in your own recipe (`extends:` and `packages:`), and select it with `harness run --image NAME`"
 prevention:

@@ -61,6 +61,27 @@ remedy:
   - "on the host that runs the nodes, run `sysctl -w fs.inotify.max_user_instances=8192 fs.inotify.max_user_watches=524288`, and persist it in /etc/sysctl.d"
   - "for open files, raise the unit's LimitNOFILE (1048576 in k3s.service and rke2-server.service), `ulimit -n` in the shell or CI job, or the container's `--ulimit nofile=`"
   - "for processes, raise TasksMax for the unit or slice, the pids limit for the container or pod (`--pids-limit`), kernel.pid_max, or `ulimit -u`"
+remedy_if:
+  - sign: inotify-limit
+    name: "an inotify limit was reached"
+    summary: "The kernel refused another inotify instance or watch. Running several clusters or many containers on one machine exhausts the defaults (128 instances per user)."
+    remedy: &inotify
+      - "on the host that runs the nodes, run `sysctl -w fs.inotify.max_user_instances=8192 fs.inotify.max_user_watches=524288`, and persist it in /etc/sysctl.d"
+  - sign: open-files-limit
+    pattern: 'allocate manager object|control group'
+    name: systemd ran out of inotify instances
+    remedy: *inotify
+  - sign: process-limit
+    name: "a process limit was reached"
+    summary: "The kernel refused to create another process or thread."
+    remedy:
+      - "raise TasksMax for the unit or slice, the pids limit for the container or pod (`--pids-limit`), kernel.pid_max, or `ulimit -u`"
+  - sign: open-files-limit
+    name: "a limit on open files was reached"
+    summary: "The kernel refused to open another file."
+    remedy:
+      - "raise the unit's LimitNOFILE (1048576 in k3s.service and rke2-server.service), `ulimit -n` in the shell or CI job, or the container's `--ulimit nofile=`"
+      - "if the process has few files open (`ls /proc/PID/fd`), raise fs.inotify.max_user_instances, which causes the same error"
 prevention:
   - the guest image raises fs.inotify.max_user_instances and max_user_watches, and its k3s units have no file or task limits
   - "`harness doctor` checks the host's inotify, file and process limits"

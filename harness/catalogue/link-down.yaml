@@ -87,6 +87,25 @@ remedy:
   - "in `cat /proc/net/bonding/bond0`, check each member's MII Status, Currently Active Slave, MII Polling Interval (0 means off: set miimon to 100) and, for LACP, Partner Mac Address (all zeros means no partner)"
   - "802.3ad needs LACP enabled on these switch ports; Linux bridges, VDE and most virtual switches do not support it, so use active-backup with them"
   - "if there is no carrier, check `ip -br link`, the other end of the cable, or the VM's NIC (`virsh domif-getlink`, QMP set_link)"
+remedy_if:
+  - sign: bond-without-leg
+    pattern: '(?P<bond>[\w.-]+): (\(slave|[Ww]arning|now running)'
+    remedy:
+      - "all members of {bond} are down: see `cat /proc/net/bonding/{bond}` and `ip -br link`, and check the other end of each cable or the VM's NICs (`virsh domif-getlink`, QMP set_link)"
+  - sign: lacp-without-partner
+    remedy:
+      - "802.3ad needs LACP enabled on the switch ports; Linux bridges, VDE and most virtual switches do not support it, so use active-backup with them"
+      - "in /proc/net/bonding, a Partner Mac Address of all zeros means that the bond still has no partner"
+  - sign: link-without-carrier
+    pattern: '\(slave (?P<interface>[\w.-]+)\)'
+    remedy: &no_carrier
+      - "check `ip -br link show {interface}`, and the other end of its cable or the VM's NIC (`virsh domif-getlink`, QMP set_link)"
+  - sign: link-without-carrier
+    pattern: '\b(?P<interface>(eth|ens|enp|eno|enx|bond|team)[0-9][\w.]*)'
+    remedy: *no_carrier
+  - sign: bond-unwatched
+    remedy:
+      - "turn on link monitoring for the bond: set miimon to 100 (systemd-networkd: MIIMonitorSec=100ms, netplan: mii-monitor-interval)"
 prevention:
   - bonds in scenarios use active-backup with link monitoring, and the network phase compares /proc/net/bonding with the plan
 references:

@@ -21,3 +21,8 @@ explains: [NOT-READY-YET]
 looks_like: [FM-4]
 remedy:
   - use the server's IP address, or add the name to /etc/hosts on every node
+remedy_if:
+  - sign: join-no-name
+    pattern: 'lookup (?P<host>[\w.-]+)'
+    remedy:
+      - "check `getent hosts {host}` on the joining node; add {host} to DNS or to /etc/hosts on every node, or use the server's IP address"

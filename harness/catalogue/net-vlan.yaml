@@ -32,6 +32,7 @@ signs:
       - 'time="2026-11-21T02:44:00Z" level=error msg="failed to get CA certs: Get \"https://192.168.200.1:6443/cacerts\": dial tcp 192.168.200.1:6443: connect: no route to host"'
   - name: host-unreachable
     meaning: symptom
+    at_startup: true
     says: the host cannot be reached on the link
     anchors: ["Destination Host Unreachable"]
     pattern: 'Destination Host Unreachable'
@@ -114,6 +115,15 @@ looks_like: [FM-4]
 remedy:
   - compare the tagged and untagged VLANs of the switch ports with those of the nodes
   - "on the nodes, check `ip -d link`, `ip neigh` (FAILED means no ARP reply), and the active member at both ends in /proc/net/bonding"
+remedy_if:
+  - sign: join-no-route
+    pattern: '[Nn]etwork is unreachable'
+    remedy:
+      - "this node has no route to the server's network: check `ip -br addr` and `ip route` on it"
+  - sign: peer-no-route
+    pattern: 'dial tcp (?P<address>[0-9.]+):'
+    remedy:
+      - "check that the server at {address} is running; if it is, compare the VLANs of its switch port with those of this node"
 remedy_in_run:
   - compare the VLANs of the switch ports with the plan (`vlan/print`, `port/print` on the switch); a VDE switch drops tagged frames on ports that are not members of the VLAN
 prevention:

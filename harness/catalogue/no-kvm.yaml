@@ -38,27 +38,62 @@ signs:
   - name: emulation-instead
     meaning: neutral
     says: the guests are emulated instead
-    anchors: ["alling back to tcg", "seEmulation", "accelerator: tcg", "--accel tcg", "using TCG", "emulated (TCG)", "KVM is not usable"]
-    pattern: '[Ff]alling back to (tcg|TCG)|useEmulation\W+true|accelerator: tcg|using TCG|emulated \(TCG\)|accel(eration)?\W{1,4}tcg\W.{0,12}KVM is not usable'
+    anchors: ["seEmulation", "accelerator: tcg", "--accel tcg", "emulated (TCG)", "KVM is not usable"]
+    pattern: 'useEmulation\W+true|accelerator: tcg|emulated \(TCG\)|accel(eration)?\W{1,4}tcg\W.{0,12}KVM is not usable'
     examples:
-      - 'qemu-system-x86_64: falling back to tcg'
       - 'acceleration tcg: KVM is not usable: /dev/kvm cannot be opened: No such file or directory (os error 2); guests run 8.1x slower than the reference'
       - '{"event":{"host-measured":{"accel":"tcg","reason":"KVM is not usable: /dev/kvm cannot be opened: No such file or directory (os error 2)"}}}'
     not_examples:
       - 'error: using the acceleration kvm: KVM is not usable on this host: /dev/kvm cannot be opened: No such file or directory (os error 2)'
+  # Not for runs of the harness, which extend their timeouts to match.
+  - name: fell-back-to-emulation
+    meaning: contributing
+    says: the host fell back from KVM to emulation, which makes VMs about ten times slower
+    anchors: ["ack to tcg", "ack to TCG", "emulation", "emulated", "sing TCG", "sing tcg", "ccelerator: ", "KVM acceleration", "KVM is not", "KVM not ", "kvm not ", "kvm is not", "without KVM", "without kvm", "ardware acceleration", "fall back to NEM"]
+    pattern: '[Ff]all(ing|s)? ?back to \W?(tcg|TCG|(software |QEMU |qemu |CPU |full )?emulation)|Back to tcg accelerator|[Uu]sing (software emulation|TCG)|[Uu]s(e|ing) (detected |specified )?accelerator: \W?tcg|(KVM|kvm|[Hh]ardware (acceleration|virtuali[sz]ation))\b.{0,50}(not (available|found|usable|supported|accessible)|unavailable|missing).{0,60}(tcg|TCG|emulat|slow|using .qemu)|([Rr]unning|[Cc]ontinuing|[Ss]tarting) without (KVM|kvm|hardware acceleration)|Disabling Linux hardware acceleration|Attempting fall back to NEM'
+    unless: 'grep|echo |KVM is not usable|vhost-net'
+    examples:
+      - 'qemu-system-x86_64: falling back to tcg'
+      - "WARNING  KVM acceleration not available, using 'qemu'"
+      - "Hardware emulation device '/dev/kvm' not present. Using software emulation."
 rules:
   - name: no KVM
     all: [[kvm-missing]]
-    none: [{sign: emulation-instead, when: any}]
+    none: [{sign: emulation-instead, when: any}, {sign: fell-back-to-emulation, when: any}]
     unless_recovered_by: [vm-answered, k3s-says-up, node-ready, vm-test-passed]
     confidence: high
     because: the program needs KVM, which is missing or inaccessible
+  - name: emulated, then timed out
+    all: [[fell-back-to-emulation], [job-time-out]]
+    ordered: true
+    scope: lab
+    unless_recovered_by: [runner-job-done, vm-test-passed]
+    last_resort: true
+    confidence: medium
+    because: the VMs were emulated, and the job hit its time limit; the evidence shows no other cause
+  - name: emulated, then never answered
+    all: [[fell-back-to-emulation], [vm-wait-timed-out]]
+    ordered: true
+    scope: lab
+    none: [{sign: boot-stopped}, {sign: kernel-panic}, {sign: firmware-crashed}, {sign: secure-boot-refused}]
+    unless_recovered_by: [vm-answered, k3s-says-up, node-ready, node-registered, vm-test-passed]
+    confidence: medium
+    because: the VM was emulated, and the tool gave up waiting for it; nothing shows that its boot had stopped
 explains: [QEMU-FAILED, VM-NO-ANSWER, NOT-READY-YET, RUNNER-LOST]
 looks_like: [FM-5]
 remedy_if:
   - sign: kvm-busy
     remedy:
       - "another hypervisor on this machine is using the processor's virtualisation extensions: stop any VirtualBox or VMware VMs (`lsmod | grep -E 'vbox|vmmon'`), then retry"
+  - sign: fell-back-to-emulation
+    name: "VMs were emulated for lack of KVM, and a wait timed out"
+    summary: "KVM was unavailable, so the VMs ran under emulation, about ten times slower than their time limits assume."
+    remedy:
+      - "make KVM available: check `ls -l /dev/kvm` and `kvm-ok` where the VMs start, and enable nested virtualisation or pass the device to the container; otherwise allow about ten times as long for each wait"
+  - sign: kvm-missing
+    pattern: '[Pp]ermission denied'
+    remedy:
+      - "/dev/kvm exists, but this user may not open it: join the group that `ls -l /dev/kvm` shows and log in again, or on a hosted runner add a udev rule with MODE=\"0666\""
 remedy:
   - "run `ls -l /dev/kvm` and `kvm-ok` on the machine that starts the VMs; if it is itself a VM, enable nested virtualisation on its hypervisor (`cat /sys/module/kvm_intel/parameters/nested` there, GCE --enable-nested-virtualization, libvirt host-passthrough)"
   - 'in a container, pass the device through (Docker: `--device /dev/kvm`, GitLab runner: devices = ["/dev/kvm"]); if permission is denied, join the kvm group, or add a udev rule on hosted runners'

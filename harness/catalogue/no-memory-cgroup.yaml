@@ -55,6 +55,14 @@ remedy:
   - "add `cgroup_enable=memory cgroup_memory=1` to the kernel command line (Raspberry Pi: /boot/firmware/cmdline.txt, on one line; elsewhere /etc/default/grub, then update-grub), and reboot"
   - "list the available controllers with `cat /sys/fs/cgroup/cgroup.controllers` (v2) or `/proc/cgroups` (v1, enabled if the last column is 1); a custom kernel needs CONFIG_MEMCG"
   - a container (k3d, kind, Docker) uses the host's kernel, and must be privileged with access to the host's cgroups; old k3s images do not support cgroup v2
+remedy_if:
+  - sign: cgroup-missing
+    pattern: '(find |controller \W*|: )(?P<controller>cpuset|pids)\W* (cgroup|is not)'
+    name: "the {controller} cgroup is unavailable"
+    summary: "The kubelet cannot run without this cgroup controller, so k3s and RKE2 exit on every start."
+    remedy:
+      - "the {controller} controller is unavailable: check `cat /sys/fs/cgroup/cgroup.controllers`; if it is not listed, enable it in the kernel (`cgroup_enable={controller}`, or the kernel's configuration)"
+      - "in a container or a rootless unit, the host must delegate it (`Delegate=yes`)"
 prevention:
   - the guest image uses a distribution kernel and systemd's cgroup v2 with the memory controller
   - "`harness doctor` reports whether the host has the memory controller"

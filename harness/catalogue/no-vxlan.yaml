@@ -28,6 +28,17 @@ looks_like: [FM-4]
 remedy:
   - "run `modprobe vxlan` (or wireguard); if the module is missing, install it (Ubuntu on Raspberry Pi: linux-modules-extra-raspi) or a kernel with CONFIG_VXLAN, and reboot"
   - if the nodes share a layer-2 network, use `--flannel-backend=host-gw`, which does not need the module
+remedy_if:
+  - sign: overlay-not-supported
+    pattern: '[Ww]ire[Gg]uard'
+    name: "the kernel lacks wireguard"
+    remedy:
+      - "run `modprobe wireguard`; if the module is missing, install it or a kernel with CONFIG_WIREGUARD (5.6 or later), or use another backend (`--flannel-backend=vxlan`)"
+  - sign: overlay-not-supported
+    pattern: '[Gg]eneve'
+    name: "the kernel lacks geneve"
+    remedy:
+      - "run `modprobe geneve`; if the module is missing, install it or a kernel with CONFIG_GENEVE, or configure the CNI plugin for VXLAN"
 prevention:
   - the guest image's kernel has vxlan as a module
 references:

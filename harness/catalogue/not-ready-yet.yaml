@@ -10,12 +10,14 @@ phases: [prewarm, join, settle, verify, steps]
 signs:
   - name: join-refused
     meaning: symptom
+    at_startup: true
     says: the server's port was closed
     anchors: ["connection refused"]
     pattern: '(failed to get CA certs|CA cert validation failed|/cacerts|/v1-k3s/|/v1-rke2/).*connection refused'
     examples: ['FATA[0000] starting kubernetes: preparing server: failed to get CA certs: Get "https://10.255.0.101:6443/cacerts": dial tcp 10.255.0.101:6443: connect: connection refused']
   - name: join-cut
     meaning: symptom
+    at_startup: true
     says: the server's port is open but not serving k3s
     anchors: ["failed to get CA certs", "CA cert validation failed"]
     pattern: '(failed to get CA certs|CA cert validation failed).*(EOF|connection reset by peer|broken pipe|: 50[0-9] |: 40[0-9] )'
@@ -60,3 +62,10 @@ looks_like: [FM-4]
 remedy:
   - read the server's journal around the time of the lines above
   - "if the server came up later, start the joining node after it, or let systemd restart the joining node (Restart=always)"
+remedy_if:
+  - sign: join-cut
+    remedy: &not_k3s
+      - "check what answers at the server's address (`curl -vk https://SERVER:6443/cacerts`): a load balancer needs a running server behind it, and a proxy must be bypassed (NO_PROXY)"
+      - "read the server's journal around the time of the lines above"
+  - sign: join-cut-fatal
+    remedy: *not_k3s

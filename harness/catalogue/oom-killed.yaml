@@ -101,6 +101,20 @@ remedy:
   - "find out what was killed: run `dmesg -T | grep -i -e oom -e 'killed process'` on the machine (for a VM, also on its host) or `kubectl describe pod` for a container, and check the CI job's memory limit"
   - give the VM more memory, or run fewer VMs at a time; a k3s server with etcd needs 2 GiB, an RKE2 server 4 GiB
   - "if a VM runs in a container or cgroup, the limit must cover its memory plus a few hundred MiB for QEMU or Firecracker"
+remedy_if:
+  - sign: oom-kill
+    pattern: 'cgroup out of memory: Kill(ed)? process [0-9]+ \((?P<process>[\w.-]+)\)'
+    remedy:
+      - "{process} was killed at the memory limit of its cgroup: raise the limit of the container or CI job; for a VM it must cover the guest's memory plus a few hundred MiB"
+  - sign: memory-refused
+    pattern: 'set up guest memory'
+    remedy:
+      - "the host cannot provide the VM's memory: give the VM less, run fewer VMs at a time, or check the host's huge pages if the VM uses them"
+  - sign: oom-reported
+    pattern: 'OOMKilled'
+    remedy:
+      - "a container was killed at its memory limit, or because its node ran out: compare the limit in `kubectl describe pod` (or `docker inspect`) with what the program needs, and read `dmesg -T` on the node"
+      - "if the container runs a VM, its limit must cover the guest's memory plus a few hundred MiB for QEMU or Firecracker"
 prevention:
   - a host-wide ledger admits, queues or refuses labs based on the memory they request
   - a kernel message about a killed QEMU or k3s ends a wait immediately

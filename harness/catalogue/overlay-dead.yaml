@@ -37,10 +37,11 @@ signs:
       - 'Error from server (InternalError): Internal error occurred: failed calling webhook "webhook.cert-manager.io": Post "https://cert-manager-webhook.cert-manager.svc:443/mutate?timeout=10s": context deadline exceeded'
   - name: pod-address-timeouts
     meaning: symptom
+    at_startup: true
     says: pod or service addresses repeatedly failed to respond
     anchors: ["i/o timeout", "onnection timed out", "Client.Timeout", "context deadline exceeded", "o route to host"]
     pattern: '\b10\.(4[23]|244|233|96)\.[0-9]{1,3}\.[0-9]{1,3}(:[0-9]+)?\b.*(i/o timeout|[Cc]onnection timed out|Client\.Timeout|context deadline exceeded|[Nn]o route to host)|failed calling webhook.*\.svc[:/].*(context deadline exceeded|i/o timeout|Client\.Timeout)'
-    unless: 'grep|echo |:(2379|2380|6443|9345)\b'
+    unless: 'grep|echo |:(2379|2380|6443|9345)\b|[Pp]robe failed'
     counts: {at_least: 2, within_s: 900}
   - name: pod-ping-target
     meaning: neutral
@@ -68,6 +69,7 @@ rules:
     because: overlay packets arrived with bad checksums and were dropped; the cause is an offload on the NIC or the VXLAN device
   - name: pods do not answer
     all: [[pod-address-timeouts]]
+    none: [{sign: node-not-ready, scope: lab}]
     unless_recovered_by: [pods-run, vm-test-passed]
     last_resort: true
     confidence: medium
@@ -86,6 +88,9 @@ remedy_if:
     remedy:
       - "restart k3s on that node (`systemctl restart k3s`, or k3s-agent on agents): flannel creates its interface only at startup"
       - "find out what removed it: a network restart (ifdown, `systemctl restart networking`, netplan apply), or NetworkManager managing flannel.1 and cni0; exclude these interfaces, or restart k3s afterwards"
+  - sign: vxlan-checksum-bad
+    remedy:
+      - "try `ethtool -K flannel.1 tx-checksum-ip-generic off` on every node (Calico: vxlan.calico); if that helps, persist it with a udev rule or upgrade the kernel"
 remedy:
   - "ping one node's flannel.1 address from another, and watch `tcpdump -ni any udp port 8472` on both: if packets are sent but not received, a firewall blocks them (open UDP 8472; RKE2 with Cilium or Calico: 8472 or 4789) or the hypervisor reserves that port"
   - "if they are received but dropped, suspect checksums: try `ethtool -K flannel.1 tx-checksum-ip-generic off`, and if that helps, persist it with a udev rule or upgrade the kernel"

@@ -23,3 +23,12 @@ rules:
 explains: [NOT-READY-YET]
 remedy:
   - "run `ss -ltnp` on the node, stop the process that holds the port, and check that no k3s or containerd process remains (`docker ps` for a cluster in containers)"
+remedy_if:
+  - sign: port-in-use
+    pattern: 'Bind for \S*:(?P<port>[0-9]+) failed'
+    remedy:
+      - "another container publishes port {port}: find it with `docker ps --filter publish={port}`, and remove it or choose another port"
+  - sign: port-in-use
+    pattern: ':(?P<port>[0-9]+): bind: '
+    remedy:
+      - "run `ss -ltnp 'sport = :{port}'` on the node, and stop the process that holds the port; if it is left from an earlier k3s, run `k3s-killall.sh`"

@@ -49,10 +49,33 @@ rules:
     all: [[qemu-crashed]]
     confidence: high
     because: these signals come from a fault in the program itself, not from another process
-explains: [NOT-READY-YET, FM-4]
+explains: [NOT-READY-YET, FM-4, VM-NO-ANSWER, RUNNER-LOST]
 remedy:
   - "read QEMU's message; if it mentions KVM, check `ls -l /dev/kvm` and `kvm-ok`, or use `-accel tcg` to run without KVM, about ten times slower"
   - "a QEMU crash is unrelated to the code under test: retry (`harness run --reruns 1` does so automatically), and upgrade QEMU if it crashes often"
+remedy_if:
+  - sign: qemu-crashed
+    remedy:
+      - "a QEMU crash is unrelated to the code under test and seldom recurs: retry (`harness run --reruns 1` does so automatically), and upgrade QEMU if it crashes often"
+  - sign: qemu-refused
+    pattern: '[Ff]ailed to get .* lock'
+    remedy:
+      - "another process has the disk image open: stop it (`fuser -v IMAGE`), or give each VM its own overlay"
+  - sign: qemu-refused
+    pattern: 'host forwarding rule'
+    remedy:
+      - "the host port in the forwarding rule is taken: find its owner with `ss -ltnp`, or choose another"
+  - sign: qemu-refused
+    pattern: 'initialize (kvm|KVM)|KVM kernel|accelerator|requires KVM|MSR'
+    remedy:
+      - "check `ls -l /dev/kvm` and `kvm-ok`, or use `-accel tcg` to run without KVM, about ten times slower"
+  - sign: qemu-refused
+    pattern: '[Cc]ould not open \W?(?P<path>[\w.-]*/[\w./-]+)'
+    remedy:
+      - "check that {path} exists, and that QEMU's user may open it"
+  - sign: qemu-refused
+    remedy:
+      - "correct the argument or file that QEMU's message names; the same command will fail the same way"
 remedy_in_run:
   - "`harness doctor` shows whether KVM is usable; `--accel tcg` runs without it"
   - "if QEMU crashed, the run is inconclusive: use `--reruns 1` to retry such runs, or try a newer QEMU"

@@ -52,6 +52,18 @@ remedy:
   - "if the runner was lost or shut down, check the host at that time (memory, disk, a reclaimed spot instance, an autoscaler, an evicted runner pod), then rerun the job"
   - "if the job hit its time limit, find out what the last step was waiting for, and give that wait a shorter timeout than the job's so that logs can still be collected"
   - "a job with emulated VMs (no KVM on the runner) takes ten times as long: check `ls -l /dev/kvm`"
+remedy_if:
+  - sign: job-time-out
+    name: "the job hit its time limit"
+    summary: "The CI system stopped the job at its time limit."
+    remedy:
+      - "find out what the last step was waiting for, and give that wait a shorter timeout than the job's so that logs can still be collected"
+      - "a job with emulated VMs (no KVM on the runner) takes ten times as long: check `ls -l /dev/kvm`"
+  - sign: runner-gone
+    name: "the runner was lost or shut down"
+    summary: "The CI system lost the runner, or the runner was shut down, while the job was running."
+    remedy:
+      - "check the runner's host at that time: if it was reclaimed, scaled down or evicted, the job is not at fault and a rerun should pass; if it ran out of memory or disk, a rerun will end the same way"
 prevention:
   - every phase has its own timeout, and on SIGTERM a run collects what it can, stops its VMs and reports the result
 references:

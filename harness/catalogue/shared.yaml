@@ -176,6 +176,14 @@ signs:
       - 'k3s.service: Service hold-off time over, scheduling restart.'
       - 'k3s-server.service: Service RestartSec=5s expired, scheduling restart.'
       - 'k3s.service holdoff time over, scheduling restart.'
+  - name: startup-error
+    meaning: neutral
+    at_startup: true
+    says: a component logged an error that a healthy start also causes
+    anchors: ["Sending HTTP", "proxy error from", "runtime core not ready", "stale GroupVersion", "invalid capacity 0", "pleg has yet to be", "check may not have completed", "rror removing old endpoints", "get summary stats", "ResponseCode: 503", "get resource list for", "subnet.env: no such file", "the object has been modified", "cni plugin not initialized", "Failed to get the info of the filesystem"]
+    pattern: 'proxy error from .* code 50[23]|Sending HTTP\S* 50[23] response|runtime core not ready|stale GroupVersion discovery|invalid capacity 0 on image|pleg has yet to be successful|status check may not have completed yet|Error removing old endpoints|failed to get summary stats|OpenAPI.*ResponseCode: 503|get resource list for metrics|subnet\.env: no such file|the object has been modified|cni plugin not initialized|Failed to get the info of the filesystem'
+    examples:
+      - 'level=error msg="Sending HTTP/1.1 502 response to 127.0.0.1:40112: dial tcp 10.42.0.4:10250: connect: connection refused"'
   - name: deliberate-stop
     meaning: deliberate
     says: k3s (RKE2, etcd) was stopped deliberately
@@ -239,3 +247,14 @@ signs:
     anchors: ["test script finished in", "finished: run the VM test script"]
     pattern: 'test script finished in|finished: run the VM test script'
     examples: ['test script finished in 210.84s']
+# Advice for failures that no mode explains.
+remedy_if:
+  - sign: secure-boot-refused
+    remedy:
+      - sign the boot loader and the kernel with a key that the firmware trusts, or boot without Secure Boot
+  - sign: fell-back-to-emulation
+    remedy:
+      - "if this is a timeout, make KVM available: check `ls -l /dev/kvm` and `kvm-ok` where the VMs start, and enable nested virtualisation or pass the device to the container; otherwise allow about ten times as long for each wait"
+  - sign: handshake-stalled
+    remedy:
+      - "the connection opens and then stalls: unless the server is overloaded, compare the MTUs at both ends (`ip link`), and try `ping -M do -s 1472 OTHER`"

@@ -86,3 +86,21 @@ remedy:
   - check the latency of the database or disk; on a small machine, keep /var/lib/rancher off SD cards and network disks
   - "if SQLite is locked, check that only one k3s uses server/db/state.db (`fuser -v`), that the disk keeps up (`iostat -x 1`), and how large the file is; a busy cluster needs etcd (`--cluster-init` migrates to it)"
   - "for an external database, check the address and credentials in --datastore-endpoint, its max_connections, and k3s's --datastore-max-open-connections"
+remedy_if:
+  - sign: sql-refused
+    pattern: 'many connections|connection slots'
+    remedy:
+      - "the database has no free connections: raise its max_connections, or lower k3s's --datastore-max-open-connections"
+  - sign: sql-refused
+    pattern: 'dial tcp (?P<address>[\w.:-]+:[0-9]+)'
+    remedy:
+      - "check that the database at {address} is running and reachable from this node, and the address in --datastore-endpoint"
+  - sign: sql-locked
+    remedy: &locked
+      - "check that only one k3s uses server/db/state.db (`fuser -v`), that the disk keeps up (`iostat -x 1`), and how large the file is; keep it off SD cards and network disks"
+      - "a busy cluster needs etcd (`--cluster-init` migrates to it)"
+  - sign: sql-locked-often
+    remedy: *locked
+  - sign: sql-slow
+    remedy:
+      - "check the latency of the database or its disk, and the size of the kine table; on a small machine, keep /var/lib/rancher off SD cards and network disks"

@@ -23,3 +23,16 @@ explains: [NOT-READY-YET]
 looks_like: [FM-4]
 remedy:
   - read the reason after `x509:`; for a missing address add `--tls-san`, for "not yet valid" fix the clock, and for "unknown authority" use this cluster's token
+remedy_if:
+  - sign: join-x509
+    pattern: '(valid for .*, not|validate certificate for) (?P<host>[\w.:-]*\w)'
+    remedy:
+      - "the certificate does not cover {host}: add `--tls-san {host}` on the servers and restart them, or connect to an address that it covers"
+  - sign: join-x509
+    pattern: '(/v2/|[Pp]ull).*unknown authority'
+    remedy:
+      - "give the node the registry's CA: `ca_file` in /etc/rancher/k3s/registries.yaml, or the system's trust store; a proxy that inspects TLS has its own CA"
+  - sign: join-x509
+    pattern: 'unknown authority'
+    remedy:
+      - "the certificate comes from another CA: use this cluster's token or kubeconfig, remove certificates left from an earlier cluster, and check that no proxy or load balancer terminates TLS on the way"

@@ -48,3 +48,8 @@ explains: [NOT-READY-YET]
 looks_like: [FM-2]
 remedy:
   - give the joining node the token from /var/lib/rancher/k3s/server/token on the first server
+remedy_if:
+  - sign: token-rejected
+    pattern: 'normalize|hash length'
+    remedy:
+      - "the token is malformed or empty: copy /var/lib/rancher/k3s/server/token from the first server in full, without quotes or line breaks"

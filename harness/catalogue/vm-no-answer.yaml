@@ -106,6 +106,18 @@ remedy:
   - "read the VM's console (`virsh console NAME`, `multipass exec NAME -- cloud-init status --long`, Lima's serial.log, kola's console.txt) to see whether the kernel, the network or cloud-init got stuck"
   - "check whether it is just slow: booting takes ten times as long without KVM, so raise the tool's timeout (vagrant: config.vm.boot_timeout, multipass: --timeout)"
   - "if it has no address, check the bridge's DHCP server (`virsh net-dhcp-leases default`); for cloud-init, check `cloud-init status --long` and /var/log/cloud-init-output.log; unresponsive package mirrors are the most common cause"
+remedy_if:
+  - sign: boot-stopped
+    name: "a VM's boot stopped"
+    remedy:
+      - "read the console above this line: check that root= and /etc/fstab name devices that this VM has, and that the initramfs has the driver for its disk"
+  - sign: cloud-init-failed
+    pattern: 'datasource|on md after'
+    remedy:
+      - "check that the VM has its seed disk (labelled cidata) or can reach its metadata service"
+  - sign: cloud-init-failed
+    remedy:
+      - "run `cloud-init status --long` in the VM, and read /var/log/cloud-init-output.log; unresponsive package mirrors are the most common cause"
 prevention:
   - every wait for a guest ends if its QEMU dies or its console prints a fatal line, and its timeout scales with the measured speed of the machine
   - guests need neither cloud-init nor a package mirror; their seed is a disk

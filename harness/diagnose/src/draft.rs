@@ -145,7 +145,10 @@ fn pick_last_error(log: &Utf8Path, catalogue: &Catalogue) -> Result<DraftInput, 
             others: others.split_off(first),
         });
     }
-    Ok(DraftInput { name: verdict.name.clone(), lines: vec![(line.line, line.text.clone())] })
+    // A folded line shows ranges, which are in no log.
+    let original = (line.count > 1).then(|| lines_of(log, &[line.line], catalogue).ok()).flatten();
+    let lines = original.map_or_else(|| vec![(line.line, line.text.clone())], |original| original.lines);
+    Ok(DraftInput { name: verdict.name.clone(), lines })
 }
 
 /// Writes the mode to `DIR/id.yaml` and returns that path.

@@ -155,6 +155,7 @@ fn path_of<'a>(error: &CatalogueError, files: &'a [SiteFile]) -> Option<(&'a Sit
     let file = |id: &str| files.iter().find(|file| file.mode.id == id);
     let sign = |file: &SiteFile, name: &str| file.mode.signs.iter().position(|sign| sign.name == name);
     Some(match error {
+        CatalogueError::Pattern { mode, what: "remedy_if", .. } => (file(mode)?, vec!["remedy_if".into()]),
         CatalogueError::Pattern { mode, sign: name, what, .. } => {
             let file = file(mode)?;
             (file, vec!["signs".into(), sign(file, name)?.into(), (*what).into()])

@@ -440,3 +440,12 @@ fn damaged_inputs_do_no_harm() {
         let _ = session.conclude();
     }
 }
+
+#[test]
+fn a_mode_is_drafted_from_a_line_of_the_log_and_not_from_a_folded_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = camino::Utf8Path::from_path(dir.path()).unwrap().join("job.log");
+    std::fs::write(&log, "Error: no lease after 2s\nError: no lease after 9s\n").unwrap();
+    let picked = crate::lines_of(&log, &[], &verdict::shipped::catalogue().unwrap()).unwrap();
+    assert_eq!(picked.lines, [(2, "Error: no lease after 9s".to_owned())]);
+}

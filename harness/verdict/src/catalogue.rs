@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use self::compile::{Anchors, compile_rules, compile_signs, prefilter};
 pub(crate) use self::compile::{Compiled, CompiledRule, CompiledSign};
+pub(crate) use self::pattern::Pattern;
 use crate::blame::{self, Blame};
 use crate::disturbance::DeliberateCause;
 use crate::error::CatalogueError;
@@ -130,6 +131,9 @@ pub struct Ending {
     pub scope: EndingScope,
     /// The result.
     pub word: EndingWord,
+    /// Marks the pass of a test suite. It overrides earlier failures of commands and states in its log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub tests: bool,
 }
 
 /// A count within a time window.
@@ -185,6 +189,9 @@ pub struct Sign {
     /// counts only once the unit has stayed up longer than it did then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub start: bool,
+    /// Marks a line that a healthy start also prints. It only shows a failure if it persists, or if something fails.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub at_startup: bool,
     /// Match only lines that a CI system marked as errors.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub marked: bool,
@@ -277,6 +284,9 @@ pub struct Rule {
     /// Whether the signs must refer to the same address, taken from the group `address` of each pattern that has one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub same_address: bool,
+    /// Whether the last group must have been seen with two different values, taken from the pattern's group `value`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub values_differ: bool,
     /// Maximum time from the sign of the first group to that of the last, in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub within_s: Option<u64>,
@@ -317,6 +327,15 @@ pub struct Rule {
 pub struct RemedyIf {
     /// The name of the sign.
     pub sign: String,
+    /// Regular expression that the sign's line must also match. Its named groups replace `{NAME}` in the texts below.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pattern: Option<String>,
+    /// Replaces the name of the mode in the verdict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Replaces the summary of the mode in the verdict.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
     /// What to do, in order.
     pub remedy: Vec<String>,
 }
@@ -364,7 +383,7 @@ pub struct Mode {
     /// What to do, in order.
     #[serde(default)]
     pub remedy: Vec<String>,
-    /// Alternative remedies that apply if a given sign was seen.
+    /// Alternative remedies that apply if a given sign was seen. The first that applies is used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub remedy_if: Vec<RemedyIf>,
     /// An alternative remedy that applies if measurements show that the host was not short of CPU.
@@ -415,21 +434,11 @@ impl Catalogue {
         }
         compile::check_patterns(&modes)?;
         let (signs, sign_index) = compile_signs(&modes)?;
-        for mode in &modes {
-            if let Some(one) = mode.remedy_if.iter().find(|one| !sign_index.contains_key(one.sign.as_str())) {
-                let (mode, target) = (mode.id.clone(), one.sign.clone());
-                return Err(CatalogueError::UnknownMode { mode, field: "remedy_if", target });
-            }
-        }
+        compile::check_remedies(&modes, &sign_index)?;
         let rules = compile_rules(&modes, &sign_index)?;
-        let mut rules_of_sign = vec![Vec::new(); signs.len()];
-        for (index, rule) in rules.iter().enumerate() {
-            for &sign in rule.all.iter().flatten() {
-                if !rules_of_sign[sign].contains(&index) {
-                    rules_of_sign[sign].push(index);
-                }
-            }
-        }
+        let refers_to = |sign: usize, rule: usize| rules[rule].all.iter().any(|group| group.contains(&sign));
+        let rules_of_sign =
+            (0..signs.len()).map(|sign| (0..rules.len()).filter(|&n| refers_to(sign, n)).collect()).collect();
         let prefilter = prefilter(&signs)?;
         let anchors = Anchors::new(&signs)?;
         Ok(Self { inner: Arc::new(Compiled { modes, signs, rules, rules_of_sign, prefilter, anchors }) })

@@ -366,7 +366,8 @@ impl Classifier {
             if let Some(ending) = &sign.sign.ending {
                 let found = sign.pattern.captures(message);
                 let who = found.as_ref().and_then(|found| found.name("who")).map(|who| who.as_bytes());
-                let word = EndingLine { sign: index, node, moment, line: place.line.unwrap_or(0) };
+                let (line, scope, tests) = (place.line.unwrap_or(0), ending.scope, ending.tests);
+                let word = EndingLine { sign: index, node, moment, log, line, scope, tests };
                 self.endings.note(ending, who, word);
             }
             if !counted {
@@ -489,10 +490,12 @@ impl Classifier {
     }
 }
 
-/// A hash of the address in a line, or 0 if its sign captures none.
+/// A hash of the address or value in a line, or 0 if its sign captures none.
 fn address(sign: &CompiledSign, message: &[u8]) -> u64 {
     let found = sign.names_address.then(|| sign.pattern.captures(message)).flatten();
-    let Some(address) = found.as_ref().and_then(|found| found.name("address")) else { return 0 };
+    let Some(address) = found.as_ref().and_then(|found| found.name("address").or_else(|| found.name("value"))) else {
+        return 0;
+    };
     let mut hasher = DefaultHasher::new();
     hasher.write(address.as_bytes());
     hasher.finish().max(1)

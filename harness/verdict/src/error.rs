@@ -20,7 +20,7 @@ pub enum CatalogueError {
     Pattern {
         mode: String,
         sign: String,
-        /// Which field: `pattern`, `unless` or `unless_thing`.
+        /// Which field: `pattern`, `unless`, `unless_thing` or `remedy_if`.
         what: &'static str,
         source: Box<regex::Error>,
     },

@@ -6,14 +6,17 @@ mod cause;
 mod origins;
 mod weight;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
+use crate::catalogue::{Compiled, Meaning};
 use crate::dialect::goroutine_dump::Frames;
 use crate::dialect::text_wrapper::github_columns;
 use crate::excerpt::{self, excerpt, message_start};
-use crate::false_matches;
 use crate::line::{Line, LineReader};
+use crate::moment::{STARTUP_S, persists};
 use crate::scan::is_echoed_script;
+use crate::verdict::EvidenceLine;
+use crate::{false_matches, fold};
 
 pub(crate) use self::origins::LogOrigins;
 pub(crate) use self::weight::Weight;
@@ -25,6 +28,8 @@ pub(crate) const WINDOW_BYTES: usize = 64 << 10;
 const LINE_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of lines shown.
 pub(crate) const LINES_MAX: usize = 10;
+/// Further lines of one [`fold::shape`] are only shown if there is room.
+const SIMILAR_MAX: usize = 3;
 /// Maximum number of logs whose last lines are kept.
 const LOGS_MAX: usize = 16;
 /// A log ends in an error if there is one among this many last lines.
@@ -32,7 +37,24 @@ const END_LINES: usize = 6;
 /// Maximum length of a stored step name or command, in characters.
 const STEP_CHARS_MAX: usize = 160;
 
-/// A line and its number of occurrences. Lines that differ only in their numbers count as one.
+/// What the signs of the catalogue say about the lines of a log.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Known<'a> {
+    pub(crate) catalogue: Option<&'a Compiled>,
+    /// The lines that show a lasting bad state, and whether it is a node's.
+    pub(crate) bad_states: &'a [(u64, bool)],
+}
+
+impl Known<'_> {
+    fn is_printed_at_startup(self, message: &[u8]) -> bool {
+        let mut signs =
+            self.catalogue.iter().flat_map(|all| all.anchors.signs_in(message).into_iter().map(|n| &all.signs[n]));
+        signs
+            .any(|sign| sign.sign.at_startup && sign.sign.meaning == Meaning::Neutral && sign.pattern.is_match(message))
+    }
+}
+
+/// A line and its number of occurrences: see [`fold`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct LoggedLine {
     pub(crate) line: u64,
@@ -42,6 +64,16 @@ pub(crate) struct LoggedLine {
     pub(crate) node: Option<String>,
     /// Whether a cluster or system component logged it.
     pub(crate) from_component: bool,
+    /// The program that its wrapper names.
+    unit: Option<String>,
+    /// The time of a component's line, in seconds.
+    at_s: Option<i64>,
+    /// How many lines have its shape.
+    pub(crate) similar: u64,
+    /// Whether it is an error that stopped by itself.
+    is_passing: bool,
+    /// If it shows a lasting bad state: whether that is a node's.
+    pub(crate) bad_state: Option<bool>,
 }
 
 /// The relevant lines near the end of a log, and the context derived from them.
@@ -59,8 +91,8 @@ pub(crate) struct LastWords {
     pub(crate) origins: LogOrigins,
     /// Line number of the last error.
     pub(crate) last_error: Option<u64>,
-    /// Line number of the last line with failure keywords that is not from a cluster or system component.
-    pub(crate) last_suspicious: Option<u64>,
+    /// The last error, or line with failure keywords that is not from a cluster or system component.
+    pub(crate) last_suspicious: Option<EvidenceLine>,
     pub(crate) ends_in_error: bool,
 }
 
@@ -99,6 +131,16 @@ impl LastWords {
     fn weight(&self) -> Weight {
         self.headline.as_ref().map_or(Weight::Noise, |line| line.weight)
     }
+
+    /// Adds the bad states that a job printed after it had failed.
+    pub(crate) fn with_states_of(mut self, end: Self) -> Self {
+        let last = self.lines.last().map_or(0, |line| line.line);
+        let states: Vec<_> = end.lines.into_iter().filter(|l| l.bad_state.is_some() && l.line > last).collect();
+        self.headline = cause::of(&states).cloned().into_iter().chain(self.headline).max_by_key(cause::score);
+        self.lines.extend(states);
+        self.lines = select_lines(self.lines, self.headline.as_ref().map(|line| line.line));
+        self
+    }
 }
 
 /// Whether a log line names a specific cause. Generic messages about failing or giving up are shared by many failures
@@ -113,16 +155,14 @@ pub fn names_a_cause(text: &str) -> bool {
 /// The message near the end of `output` that names the cause of its failure, or `None` if there is none.
 #[must_use]
 pub fn cause_in(output: &str) -> Option<String> {
-    let end = read("output", output.as_bytes(), 1, LineReader::new());
+    let end = read("output", output.as_bytes(), 1, LineReader::new(), Known::default());
     end.headline.map(|line| crate::render::plain_message(&line.text))
 }
 
-/// The relevant lines so far. Lines that differ only in their numbers are merged.
+/// The relevant lines so far.
 #[derive(Default)]
 struct Collected {
     lines: Vec<LoggedLine>,
-    /// The index in `lines` by the [`dedup_key`] of a line.
-    by_key: HashMap<String, usize>,
     /// Index of a line whose reason follows on the next one.
     unfinished: Option<usize>,
     /// Index of a Go program's panic, and the calls in the goroutine dump after it.
@@ -134,7 +174,6 @@ impl Collected {
     fn begin_step(&mut self) {
         self.finish_dump();
         self.lines.retain(|line| line.weight > Weight::Plain);
-        self.by_key = self.lines.iter().enumerate().map(|(index, line)| (dedup_key(&line.text), index)).collect();
         self.unfinished = None;
     }
 
@@ -151,30 +190,30 @@ impl Collected {
         self.dump.as_mut().is_some_and(|(_, frames)| frames.push_line(message))
     }
 
-    fn add(&mut self, line: &Line<'_>, line_no: u64, weight: Weight) {
+    fn add(&mut self, line: &Line<'_>, line_no: u64, weight: Weight, known: Known<'_>) {
         let text = excerpt_of(&line.message);
-        let key = dedup_key(&text);
-        if let Some(&index) = self.by_key.get(&key) {
-            let old = &mut self.lines[index];
-            (old.count, old.line, old.text) = (old.count + 1, line_no, text);
-            old.weight = old.weight.max(weight);
-            return;
-        }
         let next = self.lines.len();
         self.unfinished = (weight.is_own_failure() && is_reason_on_next_line(&text)).then_some(next);
-        self.by_key.insert(key, next);
         if Frames::starts_dump(&line.message) {
             self.finish_dump();
             self.dump = Some((next, Frames::default()));
         }
-        let node = line.node.as_deref().map(str::to_owned);
+        let bad_state = known.bad_states.iter().find(|(at, _)| *at == line_no).map(|(_, of_node)| *of_node);
+        let from_component = is_from_component(line);
+        // Terraform's `libvirt_domain.node[1]: ` looks like a program with its process id.
+        let resource = || Some(format!("{}[{}]", line.unit.as_ref().filter(|unit| unit.contains('.'))?, line.pid?));
         self.lines.push(LoggedLine {
             line: line_no,
             text,
             count: 1,
-            weight,
-            node,
-            from_component: is_from_component(line),
+            weight: if bad_state.is_some() { weight.max(Weight::Keywords) } else { weight },
+            node: line.node.as_deref().map(str::to_owned).or_else(resource),
+            unit: line.unit.as_deref().map(str::to_owned),
+            from_component,
+            at_s: line.at.filter(|_| from_component && !line.since_boot).map(jiff::Timestamp::as_second),
+            similar: 1,
+            is_passing: weight.is_own_failure() && known.is_printed_at_startup(&line.message),
+            bad_state,
         });
     }
 
@@ -186,6 +225,58 @@ impl Collected {
             panic.text.push_str(&frames.calls_text());
         }
     }
+}
+
+/// Groups the indexes of the lines by a key, in the order of their first lines.
+fn grouped<K: Eq + std::hash::Hash>(lines: &[LoggedLine], key: impl Fn(&LoggedLine) -> K) -> Vec<Vec<usize>> {
+    let mut groups: HashMap<K, Vec<usize>> = HashMap::new();
+    for (index, line) in lines.iter().enumerate() {
+        groups.entry(key(line)).or_default().push(index);
+    }
+    let mut groups: Vec<Vec<usize>> = groups.into_values().collect();
+    groups.sort_unstable();
+    groups
+}
+
+/// Finds the errors that stopped by themselves, and folds repeats. The output of different commands stays apart, since
+/// they may have run on different machines.
+fn fold_repeats(mut lines: Vec<LoggedLine>, commands: &[(u64, String)]) -> Vec<LoggedLine> {
+    // A bad state outlasts an error that was not repeated for minutes.
+    let end_s = lines.iter().filter_map(|l| l.at_s).max().filter(|_| lines.iter().any(|l| l.bad_state.is_some()));
+    for group in grouped(&lines, |line| fold::shape(&line.text)) {
+        let times = group.iter().filter_map(|&n| lines[n].at_s);
+        let (first_s, last_s, similar) = (times.clone().min(), times.max(), group.len() as u64);
+        let span_s = |from: Option<i64>, to: Option<i64>| Some(from?.abs_diff(to?));
+        let (lasts, is_over) = (persists(similar, span_s(first_s, last_s)), span_s(last_s, end_s) > Some(STARTUP_S));
+        for n in group {
+            lines[n].similar = similar;
+            lines[n].is_passing = !lasts && lines[n].weight < Weight::Fatal && (lines[n].is_passing || is_over);
+        }
+    }
+    let command = |line: u64| commands[..commands.partition_point(|(at, _)| *at <= line)].last().map(|(_, text)| text);
+    let fold = |group: Vec<usize>| {
+        let text = fold::folded(&group.iter().map(|&n| lines[n].text.as_str()).collect::<Vec<_>>());
+        let weight = group.iter().map(|&n| lines[n].weight).max()?;
+        Some(LoggedLine { text, count: group.len() as u64, weight, ..lines[*group.last()?].clone() })
+    };
+    let key = |line: &LoggedLine| (line.node.clone(), line.unit.clone(), command(line.line), fold::key(&line.text));
+    grouped(&lines, key).into_iter().filter_map(fold).collect()
+}
+
+/// The last line that casts doubt on an earlier pass.
+fn last_suspicious(origin: &str, lines: &[LoggedLine]) -> Option<EvidenceLine> {
+    let least = |line: &LoggedLine| if line.from_component { Weight::Error } else { Weight::Keywords };
+    let line = lines.iter().filter(|l| l.weight >= least(l) && !l.is_passing).max_by_key(|l| l.line)?;
+    Some(EvidenceLine {
+        sign: "unresolved-error".to_owned(),
+        says: "a line reports a problem that no later success resolves".to_owned(),
+        node: line.node.clone(),
+        origin: origin.to_owned(),
+        line: Some(line.line),
+        text: line.text.clone(),
+        count: line.count,
+        ..EvidenceLine::default()
+    })
 }
 
 /// Whether the reason of an error follows on the next line, as after `Error: the following failed:` and after Gomega's
@@ -203,7 +294,13 @@ fn is_rust_panic(text: &str) -> bool {
 }
 
 /// Reads the end of a log, or the lines before the failure of its job. `window` starts at line `first_line`.
-pub(crate) fn read(origin: &str, window: &[u8], first_line: u64, mut reader: LineReader) -> LastWords {
+pub(crate) fn read(
+    origin: &str,
+    window: &[u8],
+    first_line: u64,
+    mut reader: LineReader,
+    known: Known<'_>,
+) -> LastWords {
     let mut tail = LastWords { origin: origin.to_owned(), ..LastWords::default() };
     let mut collected = Collected::default();
     let mut meaningful: Vec<(Weight, bool)> = Vec::new();
@@ -237,21 +334,20 @@ pub(crate) fn read(origin: &str, window: &[u8], first_line: u64, mut reader: Lin
         if weight >= Weight::Error {
             tail.last_error = Some(line_no);
         }
-        if weight >= Weight::Keywords && !is_from_component(&line) {
-            tail.last_suspicious = Some(line_no);
-        }
-        collected.add(&line, line_no, weight);
+        collected.add(&line, line_no, weight, known);
     }
     collected.finish_dump();
-    let lines = collected.lines;
+    let mut sources = [steps.as_slice(), commands.as_slice()].concat();
+    sources.sort();
+    let lines = fold_repeats(collected.lines, &sources);
+    tail.last_suspicious = last_suspicious(origin, &lines);
     // A healthy log can end with an error of a component such as etcd or a kubelet, but not with a command's error or a
     // fatal one.
     let ends =
         |(weight, component): &(Weight, bool)| *weight == Weight::Fatal || (*weight >= Weight::Generic && !component);
     tail.ends_in_error = meaningful.iter().rev().take(END_LINES).any(ends);
-    if tail.ends_in_error && tail.last_error.is_none() {
-        tail.last_error = lines.iter().filter(|line| line.weight == Weight::Generic).map(|line| line.line).max();
-    }
+    let last_generic = || lines.iter().filter(|line| line.weight == Weight::Generic).map(|line| line.line).max();
+    tail.last_error = tail.last_error.or_else(|| last_generic().filter(|_| tail.ends_in_error));
     tail.headline = cause::of(&lines).cloned();
     let at_line = tail.headline.as_ref().map_or(u64::MAX, |line| line.line);
     tail.running = active_at(tests, at_line);
@@ -271,29 +367,26 @@ fn active_at(steps: Vec<(u64, String)>, at_line: u64) -> Option<String> {
     steps.into_iter().rfind(|(line, _)| *line <= at_line).map(|(_, step)| step)
 }
 
-/// Selects at most [`LINES_MAX`] lines: the cause, then the highest weights, with ties going to the latest. Returns
-/// them in log order.
+/// Selects at most [`LINES_MAX`] lines: the cause, nodes in a bad state, then the highest weights, with ties going to
+/// the latest. Returns them in log order.
 fn select_lines(mut lines: Vec<LoggedLine>, cause: Option<u64>) -> Vec<LoggedLine> {
-    lines.sort_by_key(|line| std::cmp::Reverse((Some(line.line) == cause, line.weight, line.line)));
+    lines.sort_by_key(|line| line.line);
+    let similar = grouped(&lines, |line| fold::shape(&line.text));
+    let surplus = similar.iter().flat_map(|group| group.iter().rev().skip(SIMILAR_MAX));
+    let surplus: HashSet<u64> = surplus.map(|&n| lines[n].line).collect();
+    lines.sort_by_key(|line| {
+        let is_surplus = surplus.contains(&line.line);
+        let weight = match line.bad_state {
+            Some(true) if !is_surplus => Weight::Fatal,
+            None if is_surplus => Weight::Noise,
+            None if line.is_passing => Weight::Plain,
+            _ => line.weight,
+        };
+        std::cmp::Reverse((Some(line.line) == cause, weight, line.line))
+    });
     lines.truncate(LINES_MAX);
     lines.sort_by_key(|line| line.line);
     lines
-}
-
-/// A deduplication key: the start of the line with each number replaced by `#`.
-fn dedup_key(text: &str) -> String {
-    let mut out = String::with_capacity(text.len().min(200));
-    let mut in_number = false;
-    for c in text.chars().take(200) {
-        let number = c.is_ascii_digit();
-        if !number {
-            out.push(c);
-        } else if !in_number {
-            out.push('#');
-        }
-        in_number = number;
-    }
-    out
 }
 
 /// The step that begins with this line.
@@ -346,7 +439,7 @@ mod tests {
     use super::*;
 
     fn of(text: &str) -> LastWords {
-        read("x.log", text.as_bytes(), 1, LineReader::new())
+        read("x.log", text.as_bytes(), 1, LineReader::new(), Known::default())
     }
 
     #[test]
@@ -369,20 +462,6 @@ mod tests {
         let tail = of("+ ./lab.sh up\nthread 'main' panicked at src/main.rs:3:5:\nno lease for a\nexit code 101\n");
         assert_eq!(tail.step.as_deref(), Some("./lab.sh up"));
         assert!(tail.headline.unwrap().text.ends_with("src/main.rs:3:5: no lease for a"));
-    }
-
-    #[test]
-    fn noise_is_left_out_and_repeats_are_counted() {
-        let mut text = String::new();
-        for n in 0..50 {
-            text.push_str(&format!("Received {n} of 58322811 (71.9%), 39.9 MBs/sec\n"));
-            text.push_str(&format!("goroutine {n} [running]:\n"));
-            text.push_str(&format!("level=error msg=\"dial tcp 10.0.0.{n}:6443: connection refused\"\n"));
-        }
-        text.push_str("the end\n");
-        let tail = of(&text);
-        assert_eq!(tail.lines.len(), 2, "{:?}", tail.lines);
-        assert_eq!((tail.lines[0].count, tail.lines[0].line), (50, 150));
     }
 
     #[test]

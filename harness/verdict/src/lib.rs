@@ -21,6 +21,7 @@ pub mod error;
 pub mod evidence;
 mod excerpt;
 mod false_matches;
+mod fold;
 mod go_panic;
 mod last_words;
 pub mod line;

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use crate::catalogue::{Ending, EndingScope, EndingWord};
 use crate::moment::Moment;
+use crate::verdict::EvidenceLine;
 
 /// Maximum number of jobs, tools, hosts and units whose results are kept.
 const REPORTERS_MAX: usize = 512;
@@ -27,8 +28,12 @@ pub(crate) struct EndingLine {
     pub(crate) sign: usize,
     pub(crate) node: usize,
     pub(crate) moment: Moment,
+    pub(crate) log: usize,
     /// The one-based line number in the log, or 0 if lines are not counted.
     pub(crate) line: u64,
+    pub(crate) scope: EndingScope,
+    /// Whether it is the pass of a test suite.
+    pub(crate) tests: bool,
 }
 
 /// A job, tool, command, unit or state, with its last failure, pass and recovery.
@@ -50,8 +55,8 @@ pub(crate) struct LogEnd {
     pub(crate) lines: u64,
     /// Line number of the last error among the log's last lines.
     pub(crate) last_error: Option<u64>,
-    /// Line number of the last of these lines that has failure keywords and is not from a cluster or system component.
-    pub(crate) last_suspicious: Option<u64>,
+    /// The last of these lines that casts doubt on an earlier pass.
+    pub(crate) last_suspicious: Option<EvidenceLine>,
     /// Whether the last lines contain a command's error or a fatal error.
     pub(crate) ends_in_error: bool,
     /// Line number of the last sign of recovery.
@@ -85,8 +90,13 @@ pub(crate) struct Summary {
     pub(crate) passed: Vec<EndingLine>,
     /// The names of the nodes that are in a good state at the end.
     pub(crate) in_good_state: Vec<String>,
-    /// Whether an error, a failure or dropped evidence casts doubt on a pass.
-    pub(crate) doubtful: bool,
+    /// Failures and good states that are too far from the end of their log to count.
+    pub(crate) early_failures: Vec<EndingLine>,
+    pub(crate) early_passes: Vec<EndingLine>,
+    /// An error that no later pass overrides.
+    pub(crate) suspicious: Option<EvidenceLine>,
+    /// Whether evidence was skipped or dropped.
+    pub(crate) is_incomplete: bool,
     /// Whether a log ends in an error that no later pass overrides.
     pub(crate) ends_in_error: bool,
 }
@@ -177,51 +187,71 @@ impl Endings {
         next_end("expected failure").is_some_and(|end| next_end("harness") == Some(end))
     }
 
+    /// A reporter's last failure, unless a later result overrides it.
+    fn standing_failure(&self, reporter: &Reporter) -> Option<EndingLine> {
+        let word = reporter.failed?;
+        // An expected failure does not excuse a failed job.
+        let is_expected = reporter.scope != EndingScope::Job && self.is_expected(word.log, word.moment.seq);
+        let is_narrow = matches!(word.scope, EndingScope::Command | EndingScope::State);
+        let passes = self.reporters.iter().filter_map(|other| other.passed);
+        let tests = passes.filter(|pass| is_narrow && pass.tests && pass.log == word.log);
+        let mut good =
+            [reporter.passed, reporter.recovered, self.job_passed(word.log)].into_iter().flatten().chain(tests);
+        (!is_expected && good.all(|good| good.moment.seq <= word.moment.seq)).then_some(word)
+    }
+
+    /// The lines of the current log that show a bad state from which there was no recovery, and whether it is a node's.
+    pub(crate) fn bad_states(&self) -> Vec<(u64, bool)> {
+        let states = self.reporters.iter().filter(|s| s.log == self.log && s.scope == EndingScope::State);
+        states.filter_map(|s| Some((self.standing_failure(s)?.line, s.of == "node"))).collect()
+    }
+
     /// Summarises the results that are not overridden. `excused` returns whether a unit's failure, given by sign and
     /// node, needs no explanation.
     pub(crate) fn summary(&self, excused: impl Fn(usize, usize) -> bool) -> Summary {
-        let mut out = Summary { doubtful: self.lost_failed || self.lost_errors || self.lost_log, ..Summary::default() };
+        let is_incomplete = self.lost_failed || self.lost_errors || self.lost_log;
+        let mut out = Summary { is_incomplete, ..Summary::default() };
         for reporter in &self.reporters {
-            let job = self.job_passed(reporter.log);
-            let after =
-                |word: &EndingLine, other: Option<EndingLine>| other.is_some_and(|o| o.moment.seq > word.moment.seq);
-            let is_overridden = |w: &EndingLine| {
-                // An expected failure does not excuse a failed job.
-                let is_expected = reporter.scope != EndingScope::Job && self.is_expected(reporter.log, w.moment.seq);
-                is_expected || [reporter.passed, reporter.recovered, job].into_iter().any(|good| after(w, good))
-            };
-            if let Some(word) = reporter.failed.filter(|w| !is_overridden(w)) {
+            if let Some(word) = self.standing_failure(reporter) {
                 let counts = match reporter.scope {
                     EndingScope::Job | EndingScope::Tool => true,
                     EndingScope::Unit => !excused(word.sign, word.node),
-                    EndingScope::Command => self.is_near_end(reporter.log, word, LINES_AFTER_COMMAND_MAX),
-                    EndingScope::State => self.is_near_end(reporter.log, word, LINES_AFTER_STATE_MAX),
+                    EndingScope::Command => self.is_near_end(word, LINES_AFTER_COMMAND_MAX),
+                    EndingScope::State => self.is_near_end(word, LINES_AFTER_STATE_MAX),
                 };
                 if counts {
                     out.failed.push(word);
-                } else {
-                    out.doubtful |= reporter.scope != EndingScope::Unit;
+                } else if reporter.scope != EndingScope::Unit {
+                    out.early_failures.push(word);
                 }
             }
             let is_state = reporter.scope == EndingScope::State;
-            let lasts = |word: &EndingLine| !is_state || self.is_near_end(reporter.log, *word, LINES_AFTER_COMMAND_MAX);
-            if let Some(word) = reporter.passed.filter(|w| !after(w, reporter.failed) && lasts(w)) {
-                out.passed.push(word);
-                out.in_good_state.extend(is_state.then(|| reporter.who.clone()));
+            match reporter.passed.filter(|word| reporter.failed.is_none_or(|w| w.moment.seq <= word.moment.seq)) {
+                Some(word) if is_state && !self.is_near_end(word, LINES_AFTER_COMMAND_MAX) => {
+                    out.early_passes.push(word)
+                }
+                Some(word) => {
+                    out.passed.push(word);
+                    out.in_good_state.extend(is_state.then(|| reporter.who.clone()));
+                }
+                None => {}
             }
         }
         for end in &self.ends {
             let job = self.job_passed(end.log).map(|w| w.line);
             let of_log = |s: &&Reporter| s.log == end.log;
             // Nodes can be Ready while nothing on them works, so their state does not override errors after the last
-            // sign of recovery.
+            // sign of recovery, or the last failure that was overridden.
+            let overridden = self.reporters.iter().filter(of_log).filter(|s| self.standing_failure(s).is_none());
+            let recovered = overridden.filter_map(|s| s.failed).fold(end.recovered, |line, word| line.max(word.line));
             let overrides_up_to = |s: &Reporter| {
                 let line = s.passed?.line;
-                Some(if s.scope == EndingScope::State { line.min(end.recovered) } else { line })
+                Some(if s.scope == EndingScope::State { line.min(recovered) } else { line })
             };
             let passed = self.reporters.iter().filter(of_log).filter_map(overrides_up_to).max();
             let is_unresolved = |error: u64| job.or(passed).is_none_or(|line| line < error);
-            out.doubtful |= end.last_error.is_some_and(is_unresolved) || end.last_suspicious.is_some_and(is_unresolved);
+            let suspicious = end.last_suspicious.as_ref().filter(|error| error.line.is_some_and(is_unresolved));
+            out.suspicious = out.suspicious.or_else(|| suspicious.cloned());
             out.ends_in_error |= end.ends_in_error && end.last_error.is_some_and(is_unresolved);
         }
         out.failed.sort_by_key(|w| w.moment.seq);
@@ -229,20 +259,14 @@ impl Endings {
         out
     }
 
-    fn is_near_end(&self, log: usize, word: EndingLine, lines_max: u64) -> bool {
-        let end = self.ends.iter().find(|end| end.log == log);
+    fn is_near_end(&self, word: EndingLine, lines_max: u64) -> bool {
+        let end = self.ends.iter().find(|end| end.log == word.log);
         // A run that is in progress has no end yet.
         end.is_some_and(|end| end.lines.saturating_sub(word.line) <= lines_max)
     }
 }
 
 fn wider(a: EndingScope, b: EndingScope) -> EndingScope {
-    let rank = |scope: EndingScope| match scope {
-        EndingScope::Job => 4,
-        EndingScope::Tool => 3,
-        EndingScope::Unit => 2,
-        EndingScope::State => 1,
-        EndingScope::Command => 0,
-    };
-    if rank(b) > rank(a) { b } else { a }
+    use EndingScope::{Command, Job, State, Tool, Unit};
+    [Job, Tool, Unit, State].into_iter().find(|scope| [a, b].contains(scope)).unwrap_or(Command)
 }

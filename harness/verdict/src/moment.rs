@@ -14,7 +14,7 @@ pub(crate) struct Moment {
     pub(crate) since: Option<Timestamp>,
     /// The time counts from a boot.
     pub(crate) since_boot: bool,
-    /// A hash of the address in the line, or 0 if the sign captures none.
+    /// A hash of the address or value in the line, or 0 if the sign captures none.
     pub(crate) address: u64,
 }
 
@@ -34,6 +34,14 @@ const NO_YEAR_S: std::ops::Range<i64> = 946_684_800..978_307_200;
 pub(crate) fn is_without_year(at: Timestamp) -> bool {
     NO_YEAR_S.contains(&at.as_second())
 }
+
+/// Whether something that was logged `count` times, over `span_s` seconds if that is known, outlasts a healthy start.
+pub(crate) fn persists(count: u64, span_s: Option<u64>) -> bool {
+    span_s.map_or(count >= 3, |span_s| span_s >= STARTUP_S)
+}
+
+/// How long the errors of a healthy start go on, in seconds.
+pub(crate) const STARTUP_S: u64 = 120;
 
 impl Moment {
     fn clock(self) -> Option<(Clock, Timestamp)> {

@@ -1,14 +1,15 @@
 //! Renders a verdict as one screen of human-readable text.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::fmt::{self, Write as _};
 
 use jiff::tz::Offset;
 use support::text::wrap;
 
 use crate::excerpt::shortened;
-use crate::verdict::build::class_name;
-use crate::verdict::{EvidenceLine, LastWords, Outcome, UNEXPLAINED, Verdict};
+use crate::fold::shape;
+use crate::verdict::{EvidenceLine, LastLine, LastWords, Outcome, UNEXPLAINED, Verdict};
 
 /// Default wrap width, used if the terminal width is unknown.
 pub const COLUMNS: usize = 110;
@@ -64,8 +65,6 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
         Outcome::Healthy => "HEALTHY",
         Outcome::NothingRecognised => "NOTHING RECOGNISED",
     };
-    let warnings = verdict.outcome == Outcome::NothingRecognised && !verdict.evidence.is_empty();
-    let last_words = verdict.last_words.as_ref().filter(|tail| !tail.lines.is_empty() && !warnings);
     let phase = verdict.phase.map_or(String::new(), |p| format!(" in {p}"));
     match verdict.outcome {
         Outcome::Failed => {
@@ -93,28 +92,14 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
             let _ = writeln!(out, "  id     no FM number; identified as {}{of}", look_alike.id);
         }
         if let Some(blame) = verdict.attribution {
-            let _ = writeln!(out, "  class  {}, blame: {blame}", class_name(verdict.class));
+            let class = verdict.class.map_or_else(|| "unknown".to_owned(), |class| class.to_string());
+            let _ = writeln!(out, "  class  {class}, blame: {blame}");
         }
     }
     if verdict.outcome != Outcome::Passed {
         write_item(&mut out, "why    ", &verdict.reason);
     }
-    if let Some(tail) = last_words {
-        write_last_lines(&mut out, tail);
-    } else if !verdict.evidence.is_empty() {
-        let _ = writeln!(out, "{}", if warnings { "warnings" } else { "evidence" });
-        let lines = &verdict.evidence[..verdict.evidence.len().min(LINES_SHOWN)];
-        let mut zones = lines.iter().filter(|line| line.at.is_some()).map(|line| line.utc_offset_s.unwrap_or(0));
-        // Show time zones only if the lines differ in theirs.
-        let show_zone = zones.next().is_some_and(|first| zones.any(|other| other != first));
-        for line in lines {
-            evidence(&mut out, line, show_zone);
-        }
-        let more = verdict.evidence.len().saturating_sub(LINES_SHOWN);
-        if more > 0 {
-            let _ = writeln!(out, "  and {more} more in the verdict's JSON");
-        }
-    }
+    write_lines(&mut out, verdict);
     write_list(&mut out, "what followed", &verdict.consequences, "- ");
     let contributing: Vec<String> = verdict
         .contributing
@@ -126,10 +111,41 @@ pub(crate) fn human(verdict: &Verdict, columns: usize) -> String {
     out.text
 }
 
+/// Writes the evidence, or the last lines of the log and any line that the reason names and that is not among them.
+fn write_lines(out: &mut Screen, verdict: &Verdict) {
+    let is_named = |line: &EvidenceLine| verdict.reason.contains(&line.says);
+    let is_open = verdict.outcome == Outcome::NothingRecognised;
+    let only_warnings = is_open && verdict.evidence.first().is_some_and(|line| !is_named(line));
+    let tail = verdict.last_words.as_ref().filter(|tail| !tail.lines.is_empty() && !only_warnings);
+    let is_elsewhere = |tail: &LastWords, line: &EvidenceLine| {
+        let is_shown = |last: &LastLine| Some(last.line) <= line.line || shape(&last.text) == shape(&line.text);
+        is_open || line.origin != tail.origin || !tail.lines.iter().any(is_shown)
+    };
+    let is_listed = |line: &&EvidenceLine| tail.is_none_or(|tail| is_named(line) && is_elsewhere(tail, line));
+    let all: Vec<_> = verdict.evidence.iter().filter(is_listed).collect();
+    let lines = &all[..all.len().min(LINES_SHOWN)];
+    if let Some(tail) = tail {
+        write_last_lines(out, tail);
+    }
+    if !lines.is_empty() {
+        let _ = writeln!(out, "evidence");
+    }
+    let mut zones = lines.iter().filter(|line| line.at.is_some()).map(|line| line.utc_offset_s.unwrap_or(0));
+    // Show time zones only if the lines differ in theirs.
+    let show_zone = zones.next().is_some_and(|first| zones.any(|other| other != first));
+    for line in lines {
+        evidence(out, line, show_zone);
+    }
+    if all.len() > LINES_SHOWN {
+        let _ = writeln!(out, "  and {} more in the verdict's JSON", all.len() - LINES_SHOWN);
+    }
+    write_list(out, "missing logs", tail.map_or(&[], |tail| &tail.missing), "- ");
+}
+
 /// Maximum headline length, in characters.
 const HEADLINE_CHARS_MAX: usize = 240;
 
-/// Writes the last lines of a log, their step and test, and the logs that are missing.
+/// Writes the last lines of a log, and their step and test.
 fn write_last_lines(out: &mut Screen, tail: &LastWords) {
     if let Some(step) = &tail.step {
         write_item(out, "step   ", step);
@@ -139,19 +155,20 @@ fn write_last_lines(out: &mut Screen, tail: &LastWords) {
     }
     let _ = writeln!(out, "last lines of {}", tail.origin);
     let digits = tail.lines.iter().map(|line| line.line.to_string().len()).max().unwrap_or(0);
+    let show_node = tail.lines.iter().filter_map(|line| line.node.as_ref()).collect::<HashSet<_>>().len() > 1;
     for line in &tail.lines {
+        let node = line.node.as_ref().filter(|_| show_node).map_or(String::new(), |node| format!("{node}: "));
         let times = if line.count > 1 { format!(" ({} times)", line.count) } else { String::new() };
         let own = logrus(&line.text).or_else(|| talos_message(&line.text));
         let text = own.unwrap_or_else(|| readable(&line.text).trim_end().to_owned());
         let is_cause = tail.headline.as_ref().is_some_and(|cause| cause.line == line.line);
         let rows_max = if is_cause { ROWS_OF_CAUSE } else { ROWS_OF_LAST_LINES };
         let columns = out.columns - digits - 5;
-        for (row, text) in rows(&format!("{text}{times}"), columns, rows_max).iter().enumerate() {
+        for (row, text) in rows(&format!("{node}{text}{times}"), columns, rows_max).iter().enumerate() {
             let number = if row == 0 { line.line.to_string() } else { String::new() };
             let _ = writeln!(out, "  {number:>digits$} | {text}");
         }
     }
-    write_list(out, "missing logs", &tail.missing, "- ");
 }
 
 /// Splits at the closing quote. Returns the unescaped text before it and the rest.
@@ -229,7 +246,7 @@ fn evidence(out: &mut Screen, line: &EvidenceLine, show_zone: bool) {
         (kind, origin) => format!("{kind}, {origin}{number}"),
     };
     place.push(source);
-    let times = if line.count > 1 { format!(" ({} times)", line.count) } else { String::new() };
+    let times = if line.count > 1 { format!(" (one of {} such lines)", line.count) } else { String::new() };
     let _ = writeln!(out, "  {}  {}{times}", place.join("  "), line.says);
     for row in rows(&line.text, out.columns - 7, ROWS_OF_TEXT) {
         let _ = writeln!(out, "    | {row}");

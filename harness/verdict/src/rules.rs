@@ -30,6 +30,13 @@ pub(crate) type Chain = Vec<(usize, usize, Moment)>;
 /// The signs that satisfy the rule after a new line from `node`, or `None` if it does not match. Signs before `after`
 /// are ignored.
 pub(crate) fn find_match(rule: &CompiledRule, tally: &SignCounts, node: usize, after: Option<Moment>) -> Option<Chain> {
+    if rule.rule.values_differ {
+        let mut chain = chain(rule, tally, node, 0, after)?;
+        let value = chain.last()?.2.address;
+        let seen = rule.all.last()?.iter().flat_map(|&sign| candidates(rule, tally, node, sign));
+        chain.push(seen.filter(|other| other.2.address != value).min_by_key(|other| other.2.seq)?);
+        return Some(chain);
+    }
     if !rule.rule.same_address {
         return chain(rule, tally, node, 0, after);
     }
@@ -52,11 +59,11 @@ fn chain(rule: &CompiledRule, tally: &SignCounts, node: usize, address: u64, aft
         let found = group.iter().flat_map(|&sign| candidates(rule, tally, node, sign));
         let found = found.filter(|(_, _, moment)| counts(*moment));
         let found = match bound {
-            None => found.reduce(|a, b| if later(b.2, a.2) { b } else { a })?,
+            None => found.reduce(|a, b| if b.2.is_later_than(a.2) { b } else { a })?,
             Some(effect) => found
                 .filter(|(_, _, cause)| !rule.rule.ordered || not_later(*cause, effect))
                 .filter(|(_, _, cause)| cause.near(effect, rule.rule.within_s))
-                .reduce(|a, b| if later(a.2, b.2) { b } else { a })?,
+                .reduce(|a, b| if a.2.is_later_than(b.2) { b } else { a })?,
         };
         bound = Some(found.2);
         chain.push(found);
@@ -78,10 +85,6 @@ fn not_later(a: Moment, b: Moment) -> bool {
         Some((x, y)) if x != y => x.as_second() <= y.as_second(),
         _ => a.seq <= b.seq,
     }
-}
-
-fn later(a: Moment, b: Moment) -> bool {
-    a.is_later_than(b)
 }
 
 /// The later of two moments, as far as they can be ordered.
@@ -160,7 +163,7 @@ struct Recovery {
 }
 
 fn earliest(moments: impl Iterator<Item = Moment>) -> Option<Moment> {
-    moments.reduce(|a, b| if later(a, b) { b } else { a })
+    moments.reduce(|a, b| if a.is_later_than(b) { b } else { a })
 }
 
 /// Whether a recovery came after a failure. Failed jobs also print older logs. So if the failure has no timestamp, a
@@ -168,7 +171,7 @@ fn earliest(moments: impl Iterator<Item = Moment>) -> Option<Moment> {
 fn came_after(recovery: Moment, failure: Moment) -> bool {
     let date = recovery.at.filter(|_| failure.at.is_none() && !recovery.since_boot);
     let is_old = date.is_some_and(|at| failure.since.is_none_or(|since| at < since));
-    later(recovery, failure) && !is_old
+    recovery.is_later_than(failure) && !is_old
 }
 
 /// Whether the node recovered after the failure at `last`. Any later sign of recovery counts, with one exception: if
@@ -183,10 +186,10 @@ fn has_recovered(recoveries: &[Recovery], failures: &[Moment], last: Moment, end
         return true;
     }
     let Some(start) = after(true) else { return false };
-    let next_failure = |at: Moment| earliest(failures.iter().copied().filter(|f| later(*f, at)));
+    let next_failure = |at: Moment| earliest(failures.iter().copied().filter(|f| f.is_later_than(at)));
     let refuted: Vec<(Moment, Moment)> = recoveries
         .iter()
-        .filter(|r| r.is_start && later(start, r.at))
+        .filter(|r| r.is_start && start.is_later_than(r.at))
         .filter_map(|r| Some((r.at, next_failure(r.at)?)))
         .collect();
     let mut failed_after: Vec<u64> = refuted.iter().map(|(_, failure)| failure.seq).collect();
@@ -231,18 +234,12 @@ pub(crate) fn attempts(rule: &CompiledRule, tally: &SignCounts, node: usize) -> 
     if rule.outnumbered_by.is_empty() {
         return None;
     }
-    let count = |signs: &[usize]| -> u64 {
-        signs.iter().filter_map(|&s| tally.get(node, s)).map(|s: &Sightings| s.count).sum()
-    };
-    let held = count(rule.all.last()?);
-    Some((held, held + count(&rule.outnumbered_by)))
+    let held = tally.total(node, rule.all.last()?);
+    Some((held, held + tally.total(node, &rule.outnumbered_by)))
 }
 
 /// Whether the signs of `outnumbered_by` were seen, and at least as often as those of the rule's first group.
 pub(crate) fn outnumbered(rule: &CompiledRule, tally: &SignCounts, node: usize) -> bool {
-    let count = |signs: &[usize]| -> u64 {
-        signs.iter().filter_map(|&s| tally.get(node, s)).map(|s: &Sightings| s.count).sum()
-    };
-    let against = count(&rule.outnumbered_by);
-    against > 0 && rule.all.first().is_some_and(|group| against >= count(group))
+    let against = tally.total(node, &rule.outnumbered_by);
+    against > 0 && rule.all.first().is_some_and(|group| against >= tally.total(node, group))
 }

@@ -354,19 +354,22 @@ impl Scanner<'_> {
     fn finish(&mut self, last_block: &[u8]) {
         self.check_hostnames();
         let (text, first_line) = self.window(last_block, self.scan.lines);
-        let end = last_words::read(self.name, &text, first_line, self.classifier.reader());
+        let bad_states = self.classifier.endings.bad_states();
+        let known = last_words::Known { catalogue: Some(&self.classifier.compiled), bad_states: &bad_states };
+        let read = |text: &[u8], first| last_words::read(self.name, text, first, self.classifier.reader(), known);
+        let mut end = read(&text, first_line);
         let log_end = LogEnd {
             lines: self.scan.lines,
             last_error: end.last_error,
-            last_suspicious: end.last_suspicious,
+            last_suspicious: end.last_suspicious.take(),
             ends_in_error: end.ends_in_error,
             ..LogEnd::default()
         };
         let mut tail = match self.failed.take() {
             Some(failed) => {
-                let mut tail = last_words::read(self.name, &failed.text, failed.first_line, self.classifier.reader());
+                let mut tail = read(&failed.text, failed.first_line);
                 tail.step = tail.step.or(failed.step);
-                tail
+                tail.with_states_of(end)
             }
             None => end,
         };

@@ -43,6 +43,8 @@ pub(crate) struct Sightings {
     pub(crate) first: Sample,
     /// Latest line.
     pub(crate) last: Sample,
+    /// First line with another address or value than `first`.
+    other: Option<Sample>,
     /// The most recent sightings, counted or not, for signs that must occur several times within a window.
     raw: VecDeque<Moment>,
     /// When the current series of sightings began, in which no pause is longer than the time window.
@@ -51,21 +53,15 @@ pub(crate) struct Sightings {
     recent: VecDeque<Moment>,
     /// Whether any sighting counted.
     pub(crate) effective: bool,
-    /// The longest duration reported in its lines, if any.
-    pub(crate) longest: Option<ReportedDuration>,
-}
-
-/// A duration reported in a line, such as `2.204113s`.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct ReportedDuration {
-    pub(crate) seconds: f64,
+    /// The shortest and the longest duration reported in its lines, in seconds.
+    pub(crate) took_s: Option<(f64, f64)>,
 }
 
 impl Sightings {
-    /// The kept line nearest to a moment.
+    /// The kept line nearest to a moment, with the same address or value if possible.
     pub(crate) fn nearest(&self, moment: Moment) -> &Sample {
-        let distance = |s: &Sample| s.moment.seq.abs_diff(moment.seq);
-        if distance(&self.last) <= distance(&self.first) { &self.last } else { &self.first }
+        let distance = |s: &&Sample| (s.moment.address != moment.address, s.moment.seq.abs_diff(moment.seq));
+        [&self.last, &self.first].into_iter().chain(&self.other).min_by_key(distance).unwrap_or(&self.last)
     }
 
     /// Moments that counted, newest first; the very first one is always among them.
@@ -153,6 +149,11 @@ impl SignCounts {
         self.seen.get(node)?.get(sign)?.as_deref()
     }
 
+    /// How often these signs were seen on a node.
+    pub(crate) fn total(&self, node: usize, signs: &[usize]) -> u64 {
+        signs.iter().filter_map(|&sign| self.get(node, sign)).map(|seen| seen.count).sum()
+    }
+
     /// The nodes on which a sign counted, with its sightings.
     pub(crate) fn counted_by_node(&self, sign: usize) -> impl Iterator<Item = (usize, &Sightings)> + '_ {
         self.nodes().filter_map(move |n| self.get(n, sign).filter(|s| s.effective).map(|s| (n, s)))
@@ -177,9 +178,8 @@ impl SignCounts {
     pub(crate) fn record_duration(&mut self, node: usize, sign: usize, text: &[u8]) {
         let seen = self.seen.get_mut(node).and_then(|signs| signs.get_mut(sign)).and_then(Option::as_mut);
         let Some((seen, seconds)) = seen.zip(parse_go_duration(text)) else { return };
-        if seen.longest.as_ref().is_none_or(|longest| longest.seconds < seconds) {
-            seen.longest = Some(ReportedDuration { seconds });
-        }
+        let (shortest, longest) = seen.took_s.unwrap_or((seconds, seconds));
+        seen.took_s = Some((shortest.min(seconds), longest.max(seconds)));
     }
 
     /// Records a sighting and returns whether it counts. A sign with `counts` only counts once that threshold is
@@ -200,11 +200,12 @@ impl SignCounts {
                 count: 0,
                 last: first.clone(),
                 first,
+                other: None,
                 raw: VecDeque::new(),
                 since: moment,
                 recent: VecDeque::new(),
                 effective: false,
-                longest: None,
+                took_s: None,
             })
         });
         seen.count += 1;
@@ -230,6 +231,9 @@ impl SignCounts {
                 seen.effective = true;
             }
         }
+        if seen.other.is_none() && moment.address != seen.first.moment.address {
+            self.kept_bytes += seen.other.insert(sample()).text.len();
+        }
         if seen.count < TEXT_EVERY || seen.count.is_multiple_of(TEXT_EVERY) {
             replace(&mut seen.last, sample(), &mut self.kept_bytes);
         }
@@ -238,7 +242,7 @@ impl SignCounts {
 }
 
 /// Parses a Go duration into seconds: `1m2.5s`, `2.204113s`, `712.330ms`, `15µs`.
-fn parse_go_duration(text: &[u8]) -> Option<f64> {
+pub(crate) fn parse_go_duration(text: &[u8]) -> Option<f64> {
     let mut rest = std::str::from_utf8(text).ok()?;
     let mut total = 0.0;
     while !rest.is_empty() {

@@ -1,5 +1,6 @@
 //! The verdict: what failed, why we think so, what to do.
 
+mod advice;
 mod attribution;
 pub(crate) mod build;
 mod contributions;
@@ -22,9 +23,8 @@ pub const SCHEMA_VERSION: u32 = 2;
 /// The name of a failure that no mode of the catalogue explains.
 pub const UNEXPLAINED: &str = "no known failure mode";
 
-/// The advice for a failure that may be transient.
-pub const RUN_AGAIN: &str =
-    "rerun it: if the same test fails again, suspect the code; if another one fails, suspect the environment";
+/// The advice for an error of a kind that often does not recur.
+pub const RUN_AGAIN: &str = "rerun it: an error of this kind is often brief, and it was logged only once";
 
 /// Maximum number of evidence lines in a verdict.
 pub const EVIDENCE_LINES_MAX: usize = 10;
@@ -90,7 +90,7 @@ pub struct LookAlike {
 }
 
 /// A line that supports the verdict.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EvidenceLine {
     /// The sign it matched.
@@ -112,7 +112,7 @@ pub struct EvidenceLine {
     pub utc_offset_s: Option<i64>,
     /// The line without its wrappers, with tokens redacted. Very long lines are shortened.
     pub text: String,
-    /// How often the sign was seen on this node.
+    /// How many lines matched the sign on this node. They may differ from this one.
     pub count: u64,
 }
 
@@ -136,9 +136,10 @@ pub struct LastLine {
     pub line: u64,
     /// The node, if the line names it.
     pub node: Option<String>,
-    /// The line without its wrappers, with tokens redacted. Very long lines are shortened.
+    /// The line without its wrappers, with tokens redacted. Very long lines are shortened. If a time, duration or
+    /// counter differs between its occurrences, the range is shown, as in `attempt 1..30`.
     pub text: String,
-    /// How often this line or a similar one was logged.
+    /// How often this line was logged.
     pub count: u64,
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct CompiledSign {
     pub(crate) pattern: Pattern,
     /// Whether the pattern has a group `took`, whose largest value is kept.
     pub(crate) takes_time: bool,
-    /// Whether the pattern has a group `address`.
+    /// Whether the pattern has a group `address` or `value`.
     pub(crate) names_address: bool,
     pub(crate) recovered_by: Vec<usize>,
 }
@@ -118,6 +118,19 @@ pub(super) fn check_patterns(modes: &[Mode]) -> Result<(), CatalogueError> {
     Ok(())
 }
 
+pub(super) fn check_remedies(modes: &[Mode], signs: &HashMap<&str, usize>) -> Result<(), CatalogueError> {
+    for (mode, entry) in modes.iter().flat_map(|mode| mode.remedy_if.iter().map(move |entry| (mode, entry))) {
+        let (mode, sign) = (mode.id.clone(), entry.sign.clone());
+        if !signs.contains_key(sign.as_str()) {
+            return Err(CatalogueError::UnknownMode { mode, field: "remedy_if", target: sign });
+        }
+        if let Some(Err(source)) = entry.pattern.as_deref().map(pattern::check) {
+            return Err(CatalogueError::Pattern { mode, sign, what: "remedy_if", source: Box::new(source) });
+        }
+    }
+    Ok(())
+}
+
 pub(super) fn compile_signs(modes: &[Mode]) -> Result<(Vec<CompiledSign>, HashMap<&str, usize>), CatalogueError> {
     let mut signs: Vec<CompiledSign> = Vec::new();
     let mut index: HashMap<&str, usize> = HashMap::new();
@@ -153,7 +166,7 @@ pub(super) fn compile_signs(modes: &[Mode]) -> Result<(Vec<CompiledSign>, HashMa
                 return Err(bad("`unless_thing` needs a group `thing` in the pattern".to_owned()));
             }
             let takes_time = pattern.has_group("took");
-            let names_address = pattern.has_group("address");
+            let names_address = pattern.has_group("address") || pattern.has_group("value");
             let unless = sign.unless.as_deref().map(Pattern::new);
             let unless_thing = sign.unless_thing.as_deref().map(Pattern::new);
             index.insert(&sign.name, signs.len());

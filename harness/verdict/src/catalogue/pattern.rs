@@ -55,6 +55,13 @@ impl Pattern {
         self.regex()?.captures(text)
     }
 
+    /// The names and values of the named groups that take part in the match.
+    pub(crate) fn groups<'h>(&self, text: &'h str) -> Option<Vec<(&str, &'h str)>> {
+        let found = self.captures(text.as_bytes())?;
+        let value = |name| Some((name, text.get(found.name(name)?.range())?));
+        Some(self.regex()?.capture_names().flatten().filter_map(value).collect())
+    }
+
     pub(crate) fn has_group(&self, name: &str) -> bool {
         ["(?P<", "(?<"].iter().any(|open| self.text.contains(&format!("{open}{name}>")))
     }

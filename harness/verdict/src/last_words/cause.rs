@@ -58,10 +58,15 @@ const ADVICE: [&str; 10] = [
 ];
 
 /// How likely a line is to name the cause; 0 for one that cannot.
-fn score(line: &LoggedLine) -> u32 {
+pub(super) fn score(line: &LoggedLine) -> u32 {
     let has = |phrases: &[&str]| phrases.iter().any(|word| line.text.contains(word));
     let base: u32 = match line.weight {
         Weight::Fatal => 40,
+        // A node's state explains those of its pods. Both rank above a wait for them, and above errors that stopped.
+        Weight::Keywords if line.bad_state == Some(true) => 21,
+        Weight::Keywords if line.bad_state.is_some() && !has(&["ailed", "rror: "]) => 19,
+        Weight::Error if line.is_passing => 15,
+        Weight::Keywords if line.is_passing => 13,
         // The errors of a cluster's components are many, and most are temporary.
         Weight::Error if line.from_component => 24,
         Weight::Error => 30,
@@ -97,7 +102,10 @@ pub(super) fn of(lines: &[LoggedLine]) -> Option<&LoggedLine> {
     let are_consecutive = |first: &LoggedLine, next: &LoggedLine| {
         // A test logs what it does before it says why it fails.
         let is_log = first.weight == Weight::SourceLocation;
+        // A state is not the cause of what follows it, nor is it explained by a wait for it.
+        let is_state = first.bad_state.is_some() || (next.bad_state.is_some() && score(first) < score(next));
         first.weight == next.weight
+            && !is_state
             && !is_log
             && !first.from_component
             && first.line.abs_diff(next.line) <= CONSECUTIVE_GAP_MAX

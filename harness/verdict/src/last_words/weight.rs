@@ -40,7 +40,7 @@ impl Weight {
     }
 }
 
-const FAILURE_WORDS: [&str; 45] = [
+const FAILURE_WORDS: [&str; 43] = [
     "unhealthy",
     "failed",
     "Failed",
@@ -84,8 +84,6 @@ const FAILURE_WORDS: [&str; 45] = [
     "SchedulingDisabled",
     "lease make sure",
     "lease run `",
-    "longer than specified",
-    "BackoffLimitExceeded",
 ];
 
 /// Prefixes with which commands and tools report an error.

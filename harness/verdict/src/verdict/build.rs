@@ -3,17 +3,18 @@
 
 use jiff::Timestamp;
 
-use crate::catalogue::{Class, EndingScope, Kind, Meaning, Mode};
+use crate::catalogue::{EndingScope, Kind, Meaning, Mode, RemedyIf};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
+use crate::fold;
 use crate::moment::{Moment, is_without_year};
 use crate::phase::Phase;
 use crate::rules::{self, RuleMatch};
 use crate::sign_counts::Sample;
 use crate::verdict::attribution::{Assessment, assess, confidence_in, is_outweighed_by_own_result, occurs_in};
 use crate::verdict::contributions::contributions;
-use crate::verdict::unexplained;
 use crate::verdict::{Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LookAlike, Outcome, SCHEMA_VERSION, Verdict};
+use crate::verdict::{advice, unexplained};
 
 /// How much later than its consequence a cause may be logged, in seconds, to allow for buffering and clock skew.
 const CAUSE_LAG_S: u64 = 120;
@@ -37,15 +38,8 @@ impl Candidate<'_> {
         self.firings
             .iter()
             .map(|f| f.cause)
-            .reduce(|a, b| if is_before(b, a) { b } else { a })
+            .reduce(|a, b| if a.is_after(b) { b } else { a })
             .unwrap_or(self.firings[0].cause)
-    }
-}
-
-fn is_before(a: Moment, b: Moment) -> bool {
-    match a.times(b) {
-        Some((x, y)) if x != y => x < y,
-        _ => a.seq < b.seq,
     }
 }
 
@@ -54,13 +48,13 @@ pub(crate) fn verdict(all: &Classifier, context: &Context) -> Verdict {
     let mut candidates = candidates(all);
     candidates.retain(|candidate| !is_outweighed_by_own_result(all, context, candidate.best(all)));
     candidates.retain(|candidate| !is_from_waiting_agent(all, context, candidate));
-    // For logs with an unknown outcome only: a failure that had ended by the time all nodes were Ready is not a cause.
+    // In logs with an unknown outcome in which nothing failed, trouble that passed is not a failure either.
     if context.health == Health::Unknown
-        && let Some(ready_at) = unexplained::all_nodes_ready(all)
+        && let ends = unexplained::ends(all)
+        && !unexplained::has_failed(all, &ends)
     {
-        let recovered =
-            |firing: &&RuleMatch| is_cleared_by_ready_nodes(all, firing) && ready_at.is_later_than(firing.last);
-        candidates.iter_mut().for_each(|candidate| candidate.firings.retain(|firing| !recovered(firing)));
+        let is_over = |firing: &&RuleMatch| unexplained::is_over(all, &ends, firing);
+        candidates.iter_mut().for_each(|candidate| candidate.firings.retain(|firing| !is_over(firing)));
         candidates.retain(|candidate| !candidate.firings.is_empty());
     }
     if context.health == Health::Passed {
@@ -117,14 +111,6 @@ fn candidates(all: &Classifier) -> Vec<Candidate<'_>> {
     out
 }
 
-/// Whether a rule's failure is over once its node is Ready, that is, whether that sign cancels the rule.
-fn is_cleared_by_ready_nodes(all: &Classifier, firing: &RuleMatch) -> bool {
-    let voided_by = &all.compiled.rules[firing.rule].voided_by;
-    // If a site defines a sign with this name, the built-in one gets a prefix.
-    let is_node_ready = |name: &str| name == "node-ready" || name == "harness:node-ready";
-    voided_by.iter().any(|&sign| is_node_ready(&all.compiled.signs[sign].sign.name))
-}
-
 /// Whether all evidence of a rule is in the log of one job and did not fail that job.
 fn is_overridden(all: &Classifier, firing: &RuleMatch) -> bool {
     let Some((_, _, first)) = firing.evidence.first() else { return false };
@@ -139,9 +125,9 @@ fn is_excused_by_job(all: &Classifier, log: usize, (first, last): (Moment, Momen
         || [first, last].iter().all(|moment| all.endings.is_expected(log, moment.seq))
 }
 
-/// Whether a shared sign of failure was seen that neither a deliberate stop nor a later recovery or success excuses.
-pub(super) fn has_unexplained_failure(all: &Classifier) -> bool {
-    failure_signs(all).any(|sign| {
+/// The shared signs of failure that neither a deliberate stop nor a later recovery or success excuses.
+pub(super) fn unexcused_failures(all: &Classifier) -> impl Iterator<Item = usize> + '_ {
+    failure_signs(all).filter(|&sign| {
         all.tally.counted_by_node(sign).any(|(node, seen)| {
             let (first, last) = (&seen.first, &seen.last);
             let is_overridden = first.log == last.log && is_excused_by_job(all, last.log, (first.moment, last.moment));
@@ -151,7 +137,7 @@ pub(super) fn has_unexplained_failure(all: &Classifier) -> bool {
 }
 
 /// Shared signs of failure that were seen.
-pub(super) fn failure_signs(all: &Classifier) -> impl Iterator<Item = usize> + '_ {
+fn failure_signs(all: &Classifier) -> impl Iterator<Item = usize> + '_ {
     (0..all.compiled.signs.len()).filter(|&s| {
         let sign = &all.compiled.signs[s];
         all.compiled.modes[sign.mode].kind == Kind::Shared
@@ -161,13 +147,16 @@ pub(super) fn failure_signs(all: &Classifier) -> impl Iterator<Item = usize> + '
 }
 
 fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
+    let confidence = |candidate: &Candidate<'_>| all.compiled.rules[candidate.best(all).rule].rule.confidence;
     let explains = |cause: &Candidate<'_>, effect: &Candidate<'_>| {
         let modes = &all.compiled.modes;
         if !modes[cause.mode].explains.contains(&modes[effect.mode].id) {
             return false;
         }
         let (a, b) = (cause.earliest(), effect.earliest());
-        !is_before(b, a) || a.near(b, Some(CAUSE_LAG_S))
+        // A job often prints the cause, such as a console, long after the wait that it made fail.
+        let is_surer = modes[effect.mode].kind == Kind::LookAlike && confidence(cause) > confidence(effect);
+        is_surer || !a.is_after(b) || a.near(b, Some(CAUSE_LAG_S))
     };
     let unexplained: Vec<usize> = (0..candidates.len())
         .filter(|&e| !(0..candidates.len()).any(|c| c != e && explains(&candidates[c], &candidates[e])))
@@ -176,14 +165,14 @@ fn primary(all: &Classifier, candidates: &[Candidate<'_>]) -> Option<usize> {
     let pool: Vec<usize> = if unexplained.is_empty() { (0..candidates.len()).collect() } else { unexplained };
     let weight = |c: usize| {
         let candidate = &candidates[c];
-        let sure = all.compiled.rules[candidate.best(all).rule].rule.confidence;
+        let sure = confidence(candidate);
         let is_mode = all.compiled.modes[candidate.mode].kind == Kind::Failure;
         // A low-confidence failure mode does not beat a confident look-alike.
         u8::from(is_mode && sure >= Confidence::Medium) + u8::from(sure >= Confidence::Medium)
     };
     pool.into_iter().reduce(|a, b| {
         let (wa, wb) = (weight(a), weight(b));
-        if wb > wa || (wb == wa && is_before(candidates[b].earliest(), candidates[a].earliest())) { b } else { a }
+        if wb > wa || (wb == wa && candidates[a].earliest().is_after(candidates[b].earliest())) { b } else { a }
     })
 }
 
@@ -251,14 +240,17 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
     }
     let node = all.tally.node_name(firing.node).map(str::to_owned).or_else(|| context.node.clone());
     let interrupted = context.health == Health::Interrupted;
+    let (name, summary, own) =
+        specific(all, candidate).map_or((None, None, None), |s| (s.name, s.summary, Some(s.remedy)));
+    let summary = summary.unwrap_or_else(|| mode.summary.clone());
     Verdict {
         outcome: if interrupted { Outcome::Interrupted } else { Outcome::Failed },
         id: (mode.kind == Kind::Failure).then(|| mode.id.clone()),
         look_alike: (mode.kind == Kind::LookAlike)
             .then(|| LookAlike { id: mode.id.clone(), not: mode.looks_like.clone() }),
-        name: mode.name.clone(),
+        name: name.unwrap_or_else(|| mode.name.clone()),
         // The slow host comes first in the summary: no remedy of the mode makes it faster.
-        summary: too_slow.map_or_else(|| mode.summary.clone(), |why| format!("{}. {}", sentence(why), mode.summary)),
+        summary: too_slow.map_or_else(|| summary.clone(), |why| format!("{}. {summary}", sentence(why))),
         class: Some(mode.class),
         attribution: Some(attribution),
         node,
@@ -267,7 +259,7 @@ fn explained(all: &Classifier, context: &Context, candidates: &[Candidate<'_>], 
         consequences: consequences(all, candidates, primary, &evidence),
         evidence,
         contributing: contributions(all, context, Some(mode)),
-        remedy: faster.into_iter().chain(remedy(all, context, mode, host_was_idle)).collect(),
+        remedy: faster.into_iter().chain(remedy(all, context, mode, own, host_was_idle)).collect(),
         ..empty(context)
     }
 }
@@ -280,9 +272,11 @@ struct Lines<'a> {
 
 impl<'a> Lines<'a> {
     fn add(&mut self, sign: usize, node: usize, sample: &'a Sample) {
-        // One line can match two signs; it is shown once.
-        let is_listed =
-            |(s, n, old): &(usize, usize, &Sample)| (*s, *n) == (sign, node) || old.moment.seq == sample.moment.seq;
+        // One line can match two signs; it is shown once. A sign is shown again if its line says something else.
+        let is_listed = |(s, n, old): &(usize, usize, &Sample)| {
+            old.moment.seq == sample.moment.seq
+                || ((*s, *n) == (sign, node) && fold::key(&old.text) == fold::key(&sample.text))
+        };
         if self.entries.len() < EVIDENCE_LINES_MAX && !self.entries.iter().any(is_listed) {
             self.entries.push((sign, node, sample));
         }
@@ -300,7 +294,7 @@ impl<'a> Lines<'a> {
 }
 
 /// The evidence lines: those of the best rule, cause first, then those of the other rules, then other sightings of the
-/// mode's signs.
+/// mode's signs, then the last line of each sign if it differs.
 fn evidence(all: &Classifier, candidate: &Candidate<'_>, best: &RuleMatch) -> Vec<EvidenceLine> {
     let mut lines = Lines::default();
     for (sign, node, sample) in &best.evidence {
@@ -325,6 +319,12 @@ fn evidence(all: &Classifier, candidate: &Candidate<'_>, best: &RuleMatch) -> Ve
                     lines.add(sign, node, &seen.first);
                 }
             }
+        }
+    }
+    for (sign, node, shown) in lines.entries.clone() {
+        let last = all.tally.get(node, sign).map(|seen| &seen.last).filter(|last| !shown.text.contains(&last.text));
+        if let Some(last) = last.filter(|_| all.compiled.signs[sign].sign.meaning != Meaning::Neutral) {
+            lines.add(sign, node, last);
         }
     }
     lines.entries.iter().map(|(sign, node, sample)| all.evidence_line(*sign, *node, sample)).collect()
@@ -360,10 +360,9 @@ fn consequences(
             }
         }
     }
-    let excused = |sign: usize, node: usize| rules::excused(&all.compiled, &all.tally, node, sign);
-    for word in all.endings.summary(excused).failed {
+    for word in unexplained::ends(all).failed {
         let sign = &all.compiled.signs[word.sign].sign;
-        let wide = sign.ending.as_ref().is_some_and(|e| matches!(e.scope, EndingScope::Job | EndingScope::Tool));
+        let wide = matches!(word.scope, EndingScope::Job | EndingScope::Tool);
         let is_listed = evidence.iter().any(|line| line.sign == sign.name) || out.contains(&sign.says);
         if wide && !is_listed && !sign.marked {
             out.push(sign.says.clone());
@@ -378,39 +377,26 @@ fn sentence(text: &str) -> String {
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }
 
-/// The remedies of a mode. A sign or an idle host can select an alternative, and harness runs add their own advice. For
-/// RKE2 logs, paths and unit names are adapted.
-fn remedy(all: &Classifier, context: &Context, mode: &Mode, host_was_idle: bool) -> Vec<String> {
-    let seen = |name: &str| {
-        let sign = all.compiled.signs.iter().position(|sign| sign.sign.name == name);
-        sign.is_some_and(|sign| all.tally.counted_by_node(sign).next().is_some())
-    };
-    let other = Some(&mode.remedy_host_idle).filter(|idle| host_was_idle && !idle.is_empty());
-    let other = other.or_else(|| mode.remedy_if.iter().find(|one| seen(&one.sign)).map(|one| &one.remedy));
-    let in_run = (context.health != Health::Unknown).then_some(&mode.remedy_in_run).into_iter().flatten();
+/// The first entry of `remedy_if` that applies. A sign of the mode's rules only counts if one of its rules holds.
+fn specific(all: &Classifier, candidate: &Candidate<'_>) -> Option<RemedyIf> {
+    let rules = &all.compiled.rules;
+    all.compiled.modes[candidate.mode].remedy_if.iter().find_map(|entry| {
+        let (sign, lines) = advice::lines_of(all, &entry.sign, candidate.best(all).node)?;
+        let of_sign = &all.compiled.rules_of_sign[sign];
+        let is_detail = of_sign.iter().all(|&rule| rules[rule].mode != candidate.mode);
+        let holds = is_detail || candidate.firings.iter().any(|firing| of_sign.contains(&firing.rule));
+        advice::filled(all, entry, &lines).filter(|_| holds)
+    })
+}
+
+/// The remedies of a mode. A sign (`own`) or an idle host can select an alternative, and harness runs add their own
+/// advice.
+fn remedy(all: &Classifier, context: &Context, mode: &Mode, own: Option<Vec<String>>, is_idle: bool) -> Vec<String> {
+    let adapted = |texts: &[String]| texts.iter().map(|text| advice::adapted(all, text)).collect::<Vec<_>>();
+    let only_if = |applies: bool, texts: &[String]| if applies { adapted(texts) } else { Vec::new() };
+    let idle = Some(only_if(is_idle, &mode.remedy_host_idle)).filter(|idle| !idle.is_empty());
     let own_timeouts = context.host.as_ref().and_then(|host| host.timeouts_factor) == Some(1);
-    let unscaled = own_timeouts.then_some(&mode.remedy_unscaled).into_iter().flatten();
-    let remedies = unscaled.chain(other.unwrap_or(&mode.remedy)).chain(in_run);
-    let rke2 = all.last_words.origins.rke2 && !all.last_words.origins.k3s;
-    remedies.map(|text| if rke2 { adapt_to_rke2(text) } else { text.clone() }).collect()
-}
-
-fn adapt_to_rke2(text: &str) -> String {
-    const WORDS: [(&str, &str); 6] = [
-        ("/var/lib/rancher/k3s", "/var/lib/rancher/rke2"),
-        ("/etc/rancher/k3s", "/etc/rancher/rke2"),
-        ("journalctl -u k3s", "journalctl -u rke2-server"),
-        ("stop k3s", "stop rke2-server"),
-        ("enable k3s", "enable rke2-server"),
-        (":6443/cacerts", ":9345/cacerts"),
-    ];
-    // Advice that already mentions RKE2 covers both.
-    if text.contains("rke2") {
-        return text.to_owned();
-    }
-    WORDS.iter().fold(text.to_owned(), |text, (k3s, rke2)| text.replace(k3s, rke2))
-}
-
-pub(crate) fn class_name(class: Option<Class>) -> String {
-    class.map_or_else(|| "unknown".to_owned(), |c| c.to_string())
+    let in_run = only_if(context.health != Health::Unknown, &mode.remedy_in_run);
+    [only_if(own_timeouts, &mode.remedy_unscaled), idle.or(own).unwrap_or_else(|| adapted(&mode.remedy)), in_run]
+        .concat()
 }

@@ -76,8 +76,8 @@ fn contributing_sign(
     let mode = &all.compiled.modes[compiled.mode];
     let (_, seen) = all.tally.counted_by_node(sign).next()?;
     let count: u64 = all.tally.counted_by_node(sign).map(|(_, s)| s.count).sum();
-    let times = all.tally.counted_by_node(sign).filter_map(|(_, s)| s.longest.as_ref());
-    let longest = times.map(|took| took.seconds).reduce(f64::max);
+    let took_s = all.tally.counted_by_node(sign).filter_map(|(_, s)| s.took_s);
+    let took_s = took_s.reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)));
     let figure = |name: &str| -> Option<f64> {
         let captures = compiled.pattern.captures(seen.first.text.as_bytes())?;
         std::str::from_utf8(captures.name(name)?.as_bytes()).ok()?.parse().ok()
@@ -99,10 +99,14 @@ fn contributing_sign(
             let ratio = asked / available;
             format!("{}: {asked} vCPUs requested, {available} recommended, ratio {ratio:.1}", compiled.sign.says)
         }
-        None if count > 1 || longest.is_some() => {
+        None if count > 1 || took_s.is_some() => {
             let times = if count > 1 { format!(", {count} times") } else { String::new() };
-            let worst = longest.map_or_else(String::new, |seconds| format!(", {seconds:.1} s at worst"));
-            format!("{}{worst}{times}", compiled.sign.says)
+            let took = match took_s {
+                Some((low, high)) if high - low >= 0.1 => format!(", {low:.1} to {high:.1} s"),
+                Some((_, high)) => format!(", {high:.1} s"),
+                None => String::new(),
+            };
+            format!("{}{took}{times}", compiled.sign.says)
         }
         None => compiled.sign.says.clone(),
     };

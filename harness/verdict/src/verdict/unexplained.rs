@@ -1,14 +1,17 @@
 //! The verdict when no mode explains the evidence: failed, healthy, or nothing recognised.
 
-use crate::catalogue::{EndingScope, Meaning};
+use std::collections::HashSet;
+
+use crate::catalogue::{EndingScope, Kind, Meaning};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::last_words;
 use crate::log_outcome::{EndingLine, Summary};
-use crate::moment::Moment;
-use crate::rules;
-use crate::sign_counts::{Sample, Sightings};
-use crate::verdict::build::{empty, failure_signs, has_unexplained_failure};
+use crate::moment::{Moment, persists};
+use crate::rules::{self, RuleMatch};
+use crate::sign_counts::UNKNOWN_NODE;
+use crate::verdict::advice;
+use crate::verdict::build::{empty, unexcused_failures};
 use crate::verdict::contributions::contributions;
 use crate::verdict::{
     Confidence, EVIDENCE_LINES_MAX, EvidenceLine, LastLine, LastWords, Outcome, RUN_AGAIN, UNEXPLAINED, Verdict,
@@ -17,18 +20,28 @@ use crate::verdict::{
 /// Maximum number of reasons listed.
 const REASONS_MAX: usize = 4;
 
+/// Why logs cannot be called healthy although nothing failed, and the line that shows it.
+type Doubt = (String, Option<EvidenceLine>);
+
 pub(super) fn verdict(all: &Classifier, context: &Context) -> Verdict {
-    let excused = |sign: usize, node: usize| rules::excused(&all.compiled, &all.tally, node, sign);
-    let ends = all.endings.summary(excused);
-    let shared = has_unexplained_failure(all);
-    if context.health == Health::Failed || shared || !ends.failed.is_empty() || ends.ends_in_error {
+    let ends = ends(all);
+    if context.health == Health::Failed || has_failed(all, &ends) {
         return failed(all, context, &ends);
     }
-    let passed: Vec<EndingLine> = ends.passed.iter().copied().filter(|word| pass_holds(all, *word)).collect();
-    if !passed.is_empty() && !ends.doubtful && (!are_all_states(all, &passed) || has_all_nodes(all, &ends)) {
-        return healthy(all, context, &passed);
+    let passed: Vec<EndingLine> = ends.passed.iter().copied().filter(|w| failure_after(all, *w).is_none()).collect();
+    match doubt(all, &ends, &passed) {
+        None if !passed.is_empty() => healthy(all, context, &passed),
+        doubt => nothing_recognised(all, context, &ends, doubt),
     }
-    nothing_recognised(all, context)
+}
+
+/// The results that jobs, tools, commands and units have reported.
+pub(super) fn ends(all: &Classifier) -> Summary {
+    all.endings.summary(|sign, node| rules::excused(&all.compiled, &all.tally, node, sign))
+}
+
+pub(super) fn has_failed(all: &Classifier, ends: &Summary) -> bool {
+    !ends.failed.is_empty() || ends.ends_in_error || unexcused_failures(all).next().is_some()
 }
 
 /// The verdict on an interrupted run when no mode explains the evidence.
@@ -52,52 +65,66 @@ pub(super) fn interrupted(all: &Classifier, context: &Context) -> Verdict {
     }
 }
 
-/// Whether all passes only report the state of pods or nodes.
-fn are_all_states(all: &Classifier, passed: &[EndingLine]) -> bool {
-    let scope = |word: &EndingLine| all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
-    passed.iter().all(|word| scope(word) == Some(EndingScope::State))
+/// Whether the trouble that a rule matched has passed, in logs in which nothing failed.
+pub(super) fn is_over(all: &Classifier, ends: &Summary, firing: &RuleMatch) -> bool {
+    let (signs, voided_by) = (&all.compiled.signs, &all.compiled.rules[firing.rule].voided_by);
+    let at_startup = firing.evidence.iter().all(|(sign, ..)| signs[*sign].sign.at_startup);
+    // If a site defines a sign with this name, the built-in one gets a prefix.
+    let is_node_ready = |&sign: &usize| signs[sign].sign.name.trim_start_matches("harness:") == "node-ready";
+    let ends_it = |pass: &EndingLine| {
+        if pass.scope == EndingScope::State {
+            return missing_node(all, ends).is_none() && (at_startup || voided_by.iter().any(is_node_ready));
+        }
+        let is_in_order =
+            pass.moment.times(firing.last).is_some() || firing.evidence.iter().all(|l| l.2.log == pass.log);
+        is_in_order && (at_startup || (pass.tests && !voided_by.is_empty()))
+    };
+    (at_startup && !persists(firing.count, firing.last.distance_s(firing.cause)))
+        || ends.passed.iter().any(|pass| pass.moment.is_later_than(firing.last) && ends_it(pass))
 }
 
-/// The moment of a final node list in which every node that logged something is Ready. Returns `None` if there is no
-/// such list or a failure was reported.
-pub(super) fn all_nodes_ready(all: &Classifier) -> Option<Moment> {
-    let excused = |sign: usize, node: usize| rules::excused(&all.compiled, &all.tally, node, sign);
-    let ends = all.endings.summary(excused);
-    let listed =
-        ends.passed.iter().filter(|word| are_all_states(all, &[**word])).map(|word| word.moment).reduce(rules::latest);
-    listed.filter(|_| ends.failed.is_empty() && !ends.ends_in_error && has_all_nodes(all, &ends))
-}
-
-/// Whether every node that logged something is in a good state. A node that never joined is missing from node lists.
-fn has_all_nodes(all: &Classifier, ends: &Summary) -> bool {
+/// A node that logged something and is not in a good state. A node that never joined is missing from node lists.
+fn missing_node<'a>(all: &'a Classifier, ends: &Summary) -> Option<&'a str> {
     let mut nodes = all.tally.nodes().filter_map(|node| all.tally.node_name(node));
-    nodes.all(|node| ends.in_good_state.iter().any(|name| name.eq_ignore_ascii_case(node)))
+    nodes.find(|node| !ends.in_good_state.iter().any(|name| name.eq_ignore_ascii_case(node)))
 }
 
-/// Whether no failure was seen after a pass. A job's pass always holds, since it covers its whole log.
-fn pass_holds(all: &Classifier, word: EndingLine) -> bool {
-    let scope = |word: EndingLine| all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
-    if scope(word) == Some(EndingScope::Job) {
-        return true;
+/// A failure that was seen after a pass. A job's pass always holds, since it covers its whole log.
+fn failure_after(all: &Classifier, pass: EndingLine) -> Option<EvidenceLine> {
+    let signs = all.compiled.signs.iter().enumerate().filter(|(_, sign)| {
+        let is_bad = matches!(sign.sign.meaning, Meaning::Fatal | Meaning::FatalUnlessRecovered);
+        is_bad && !sign.sign.at_startup && pass.scope != EndingScope::Job
+    });
+    let mut seen = signs.flat_map(|(sign, _)| all.tally.counted_by_node(sign).map(move |(node, s)| (sign, node, s)));
+    let (sign, node, seen) = seen.find(|(sign, node, seen)| {
+        seen.moments().any(|m| m.is_later_than(pass.moment)) && !rules::excused(&all.compiled, &all.tally, *node, *sign)
+    })?;
+    Some(all.evidence_line(sign, node, &seen.last))
+}
+
+fn doubt(all: &Classifier, ends: &Summary, passed: &[EndingLine]) -> Option<Doubt> {
+    let has_pass = !ends.passed.is_empty() || !ends.early_passes.is_empty();
+    let later = || failure_after(all, *ends.passed.last().filter(|_| passed.is_empty())?);
+    let early = || ends.early_failures.iter().find_map(|word| line_of(all, *word));
+    if let Some(line) = later().or_else(early).or_else(|| ends.suspicious.clone().filter(|_| has_pass)) {
+        return Some((line.says.clone(), Some(line)));
     }
-    let bad =
-        |sign: &usize| matches!(all.compiled.signs[*sign].sign.meaning, Meaning::Fatal | Meaning::FatalUnlessRecovered);
-    let later = |seen: &Sightings| seen.moments().any(|m| m.is_later_than(word.moment));
-    !(0..all.compiled.signs.len()).filter(bad).any(|sign| {
-        all.tally
-            .counted_by_node(sign)
-            .any(|(node, seen)| later(seen) && !rules::excused(&all.compiled, &all.tally, node, sign))
-    })
+    let why = match missing_node(all, ends).filter(|_| passed.iter().all(|word| word.scope == EndingScope::State)) {
+        _ if !has_pass => return None,
+        _ if ends.is_incomplete => "a log was skipped or only partly read".to_owned(),
+        _ if passed.is_empty() => "the log goes on for a long time after that".to_owned(),
+        node => format!("{} wrote to the log and is not in the list of nodes", node?),
+    };
+    Some((why, None))
 }
 
 fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
-    let first = ends.failed.iter().max_by_key(|word| rank(all, **word));
-    let origin = first.and_then(|word| sample_of(all, *word)).map(|sample| sample.origin.clone());
-    let tail = last_words(all, origin.as_deref());
-    let plain_message = all.last_words.of(origin.as_deref()).and_then(|tail| tail.headline.as_ref());
-    let sampled = || first.and_then(|word| sample_of(all, *word)).map(|sample| &sample.text);
-    let plain_message =
-        plain_message.map(|line| &line.text).or_else(sampled).map(|text| crate::render::plain_message(text));
+    let first = ends.failed.iter().max_by_key(|word| rank(**word));
+    let first = first.and_then(|word| line_of(all, *word));
+    let origin = first.as_ref().map(|line| line.origin.as_str());
+    let tail = all.last_words.of(origin);
+    let message = tail.and_then(|tail| Some(&tail.headline.as_ref()?.text)).or(first.as_ref().map(|line| &line.text));
+    let plain_message = message.map(|text| crate::render::plain_message(text));
     let plain_message = plain_message.filter(|text| !text.trim().is_empty());
     let run_error = context.errors.first();
     let name = match (run_error, plain_message) {
@@ -116,82 +143,68 @@ fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
         reason: reason(all, ends),
         evidence: evidence(all, &ends.failed, true),
         contributing: contributions(all, context, None),
-        remedy: remedy(all, ends, tail.as_ref()),
-        last_words: tail,
+        remedy: remedy(all, context, ends, tail),
+        last_words: last_words(all, origin),
         ..empty(context)
     }
 }
 
-/// Phrases of failures that may be transient.
-const TRANSIENT_PHRASES: [&str; 13] = [
-    "timed out",
-    "imeout",
-    "deadline exceeded",
-    "reset by peer",
-    "onnection refused",
-    "was refused",
-    "emporar",
-    "EOF",
-    "unavailable",
-    "Unavailable",
-    "Too Many Requests",
-    "leader changed",
-    "try again",
-];
-/// A failure logged at least this often is not transient.
-const REPEATS_MIN: u64 = 3;
+/// Phrases of errors that often do not recur. A timeout or a refusal is not among them: most have a lasting cause.
+const BRIEF_ERRORS: [&str; 7] =
+    ["reset by peer", "emporar", "unexpected EOF", "Bad Gateway", "e Unavailable", "Many Requests", "leader changed"];
 
-/// The remedies for an unexplained failure. A rerun is only suggested if the failure may be transient.
-fn remedy(all: &Classifier, ends: &Summary, tail: Option<&LastWords>) -> Vec<String> {
-    let scope = |word: &EndingLine| all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
-    let cause = tail.and_then(|tail| Some((tail, tail.headline.as_ref()?)));
-    let is_persistent =
-        ends.failed.iter().any(|word| matches!(scope(word), Some(EndingScope::Unit | EndingScope::State)))
-            || cause.is_some_and(|(_, cause)| cause.count >= REPEATS_MIN);
-    let is_transient = cause.is_none_or(|(_, cause)| TRANSIENT_PHRASES.iter().any(|word| cause.text.contains(word)));
-    let of_test = tail.is_some_and(|tail| tail.running.is_some());
+/// The remedies for an unexplained failure. A rerun is only suggested if there is a reason to expect another result.
+fn remedy(all: &Classifier, context: &Context, ends: &Summary, tail: Option<&last_words::LastWords>) -> Vec<String> {
+    let has = |scope: EndingScope| ends.failed.iter().any(|word| word.scope == scope);
+    let cause = tail.and_then(|tail| Some((&tail.origin, tail.headline.as_ref()?)));
+    let recurs = cause.is_some_and(|(_, cause)| persists(cause.similar, None));
     let mut remedy = Vec::new();
-    match cause {
-        _ if !is_persistent && (is_transient || of_test) => remedy.push(RUN_AGAIN.to_owned()),
-        Some((tail, cause)) => {
-            let why = if is_persistent {
-                "this error is not transient, so a retry will not help"
-            } else {
-                "it is the best clue to the cause"
-            };
-            remedy.push(format!("start with line {} of {}: {why}", cause.line, tail.origin));
+    remedy.extend(cause.map(|(origin, cause)| {
+        let why = match cause.bad_state {
+            Some(_) => "nothing shows that this state ended",
+            None if recurs => "errors like it keep recurring",
+            None => "it is the best clue to the cause",
+        };
+        format!("start with line {} of {origin}: {why}", cause.line)
+    }));
+    // The shared signs have advice for lines that point to no mode. A result only counts if it is among the last lines.
+    let shown = tail.iter().flat_map(|tail| &tail.lines).filter(|l| l.bad_state.is_some()).map(|l| l.text.as_str());
+    for entry in all.compiled.modes.iter().filter(|mode| mode.kind == Kind::Shared).flat_map(|mode| &mode.remedy_if) {
+        let Some((sign, mut lines)) = advice::lines_of(all, &entry.sign, UNKNOWN_NODE) else { continue };
+        let sign = &all.compiled.signs[sign];
+        if sign.sign.meaning != Meaning::Contributing {
+            lines = shown.clone().chain(cause.map(|(_, cause)| cause.text.as_str())).collect();
+            lines.retain(|line| sign.pattern.is_match(line.as_bytes()));
         }
-        None => {}
+        remedy.extend(advice::filled(all, entry, &lines).into_iter().flat_map(|entry| entry.remedy));
     }
-    if cause.is_some() {
-        remedy.push(
-            "to recognise this failure in future, add a failure mode: `harness catalogue new SITE-1 --from LOG`"
-                .to_owned(),
-        );
+    let lines = tail.iter().flat_map(|tail| &tail.lines);
+    let is_brief = |text: &String| BRIEF_ERRORS.iter().any(|phrase| text.contains(phrase));
+    let is_single = !recurs && lines.filter(|line| is_brief(&line.text)).map(|line| line.count).sum::<u64>() <= 1;
+    let mut errors = cause.map(|(_, cause)| &cause.text).into_iter().chain(&context.errors);
+    if errors.any(is_brief) && is_single && !has(EndingScope::Unit) && !has(EndingScope::State) {
+        remedy.push(RUN_AGAIN.to_owned());
     }
+    let add = "to recognise this failure in future, add a failure mode: `harness catalogue new SITE-1 --from LOG`";
+    remedy.extend(cause.map(|_| add.to_owned()));
     remedy
 }
 
 /// Ranks failures: jobs first, then tools. Ties go to the latest.
-fn rank(all: &Classifier, word: EndingLine) -> (u8, u64) {
-    let scope = all.compiled.signs[word.sign].sign.ending.as_ref().map(|ending| ending.scope);
-    let width = match scope {
-        Some(EndingScope::Job) => 3,
-        Some(EndingScope::Tool) => 2,
-        _ => 1,
-    };
-    (width, word.moment.seq)
+fn rank(word: EndingLine) -> (bool, bool, u64) {
+    (word.scope == EndingScope::Job, word.scope == EndingScope::Tool, word.moment.seq)
 }
 
-fn sample_of(all: &Classifier, word: EndingLine) -> Option<&Sample> {
-    Some(all.tally.get(word.node, word.sign)?.nearest(word.moment))
+fn line_of(all: &Classifier, word: EndingLine) -> Option<EvidenceLine> {
+    let sample = all.tally.get(word.node, word.sign)?.nearest(word.moment);
+    Some(all.evidence_line(word.sign, word.node, sample))
 }
 
 /// Why the log counts as failed: what each ending says, then the other signs of failure.
 fn reason(all: &Classifier, ends: &Summary) -> String {
     let endings = ends.failed.iter().map(|word| word.sign);
     let mut reasons: Vec<&str> = Vec::new();
-    for sign in endings.chain(failure_signs(all)) {
+    for sign in endings.chain(unexcused_failures(all)) {
         // A CI error marker is less informative than the other endings.
         if all.compiled.signs[sign].sign.marked && ends.failed.len() > 1 {
             continue;
@@ -210,10 +223,7 @@ fn reason(all: &Classifier, ends: &Summary) -> String {
 }
 
 fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdict {
-    let of_job = |word: &EndingLine| {
-        all.compiled.signs[word.sign].sign.ending.as_ref().is_some_and(|e| e.scope == EndingScope::Job)
-    };
-    let job = passed.iter().any(of_job);
+    let job = passed.iter().any(|word| word.scope == EndingScope::Job);
     let mut says: Vec<&str> = passed.iter().map(|word| all.compiled.signs[word.sign].sign.says.as_str()).collect();
     says.dedup();
     says.truncate(REASONS_MAX);
@@ -229,17 +239,28 @@ fn healthy(all: &Classifier, context: &Context, passed: &[EndingLine]) -> Verdic
     }
 }
 
-fn nothing_recognised(all: &Classifier, context: &Context) -> Verdict {
-    let evidence = evidence(all, &[], false);
-    let reason = match evidence.len() {
-        0 => "found no sign of failure, and no sign of success at the end".to_owned(),
-        1 => "found one kind of warning that healthy clusters also print, and no sign of success at the end".to_owned(),
-        n => format!("found {n} kinds of warnings that healthy clusters also print, and no sign of success at the end"),
+fn nothing_recognised(all: &Classifier, context: &Context, ends: &Summary, doubt: Option<Doubt>) -> Verdict {
+    let pass = ends.passed.last().or(ends.early_passes.last()).copied();
+    let mut evidence = evidence(all, pass.as_slice(), false);
+    let reason = match (&doubt, pass, evidence.len()) {
+        (Some((why, _)), Some(_), _) => format!("a success was reported, but {why}"),
+        (Some((why, _)), None, _) => format!("{why} long before the end, and no success was reported"),
+        (None, _, 0) => "found no sign of failure, and no sign of success at the end".to_owned(),
+        (None, ..) => "found warnings that healthy clusters also print, and no sign of success at the end".to_owned(),
+    };
+    if let Some((_, Some(line))) = doubt {
+        evidence.retain(|other| (&other.origin, other.line) != (&line.origin, line.line));
+        evidence.insert(0, line);
+        evidence.truncate(EVIDENCE_LINES_MAX);
+    }
+    let summary = match pass {
+        Some(_) => "The logs report a success, but that is not enough to call them healthy.",
+        None => "The logs show neither a failure nor a success at their end.",
     };
     Verdict {
         outcome: Outcome::NothingRecognised,
         name: "nothing recognised".to_owned(),
-        summary: "The logs show neither a failure nor a success.".to_owned(),
+        summary: summary.to_owned(),
         confidence: Confidence::Low,
         reason,
         evidence,
@@ -253,12 +274,8 @@ fn nothing_recognised(all: &Classifier, context: &Context) -> Verdict {
 /// The lines of the endings, the signs of failure and the symptoms, in that order and each line once. With `fatal`, endings
 /// and signs of failure are mixed in the order of reading.
 fn evidence(all: &Classifier, endings: &[EndingLine], fatal: bool) -> Vec<EvidenceLine> {
-    let mut found: Vec<(u8, Moment, EvidenceLine)> = Vec::new();
-    for word in endings {
-        if let Some(sample) = sample_of(all, *word) {
-            found.push((0, sample.moment, all.evidence_line(word.sign, word.node, sample)));
-        }
-    }
+    let mut found: Vec<(u8, Moment, EvidenceLine)> =
+        endings.iter().filter_map(|word| Some((0, word.moment, line_of(all, *word)?))).collect();
     for (sign, compiled) in all.compiled.signs.iter().enumerate() {
         let rank = match compiled.sign.meaning {
             Meaning::Fatal | Meaning::FatalUnlessRecovered => u8::from(!fatal),
@@ -270,15 +287,10 @@ fn evidence(all: &Classifier, endings: &[EndingLine], fatal: bool) -> Vec<Eviden
         }
     }
     found.sort_by_key(|(rank, moment, _)| (*rank, moment.seq));
-    let mut evidence: Vec<EvidenceLine> = Vec::new();
-    for (_, _, line) in found {
-        // One line can match several signs; it is shown once.
-        let same = |old: &EvidenceLine| (&old.origin, old.line, &old.text) == (&line.origin, line.line, &line.text);
-        if evidence.len() < EVIDENCE_LINES_MAX && !evidence.iter().any(same) {
-            evidence.push(line);
-        }
-    }
-    evidence
+    // One line can match several signs; it is shown once.
+    let mut listed = HashSet::new();
+    let lines = found.into_iter().map(|(_, _, line)| line);
+    lines.filter(|l| listed.insert((l.origin.clone(), l.line, l.text.clone()))).take(EVIDENCE_LINES_MAX).collect()
 }
 
 fn last_words(all: &Classifier, origin: Option<&str>) -> Option<LastWords> {

@@ -19,9 +19,10 @@ fn every_log_gets_its_answer_and_shows_the_cause() {
     for log in logs {
         let verdict = log.diagnose(&catalogue);
         let got = answer(&verdict);
-        if !log.answers.contains(&got)
-            || log.expected_text.as_ref().is_some_and(|expected| !logs::read(&verdict).contains(expected))
-        {
+        let screen = logs::read(&verdict);
+        let fits =
+            |words: &str| words.strip_prefix('!').map_or_else(|| screen.contains(words), |not| !screen.contains(not));
+        if !log.answers.contains(&got) || !log.expected_text.iter().flat_map(|text| text.split(" && ")).all(fits) {
             wrong.push(format!(
                 "{}: want {:?} and {:?}, got {got}\n{verdict}",
                 log.name, log.answers, log.expected_text

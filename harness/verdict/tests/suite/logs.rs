@@ -17,7 +17,7 @@ pub(crate) struct Log {
     pub(crate) name: String,
     /// Ids, `unknown` (failed, and not in the catalogue), `healthy` or `nothing`.
     pub(crate) answers: Vec<String>,
-    /// Words that the output has to show.
+    /// Phrases that the output has to show, separated by ` && `. One that begins with `!` must not be shown.
     pub(crate) expected_text: Option<String>,
     /// Its files, with their names: one for most.
     pub(crate) files: Vec<(String, Vec<u8>)>,

@@ -1,0 +1,47 @@
+//! Selects the advice that fits the evidence, and fills in the paths, names and addresses that the evidence shows.
+
+use crate::catalogue::{Pattern, RemedyIf};
+use crate::classify::Classifier;
+
+/// Maximum length of a value from a log in advice, in bytes.
+const VALUE_BYTES_MAX: usize = 240;
+
+/// The index of a sign, and its stored lines: first those of `node`.
+pub(super) fn lines_of<'a>(all: &'a Classifier, name: &str, node: usize) -> Option<(usize, Vec<&'a str>)> {
+    let sign = all.compiled.signs.iter().position(|sign| sign.sign.name == name)?;
+    let mut seen: Vec<_> = all.tally.counted_by_node(sign).collect();
+    seen.sort_by_key(|(on, _)| *on != node);
+    Some((sign, seen.iter().flat_map(|(_, seen)| [seen.first.text.as_str(), seen.last.text.as_str()]).collect()))
+}
+
+/// The entry with its placeholders filled in, if it applies to one of `lines`. Users paste advice into a shell, so a
+/// value is only accepted if a shell reads it as one plain word.
+pub(super) fn filled(all: &Classifier, entry: &RemedyIf, lines: &[&str]) -> Option<RemedyIf> {
+    let is_plain = |(_, value): &(&str, &str)| {
+        value.len() <= VALUE_BYTES_MAX && value.chars().all(|c| c.is_ascii_alphanumeric() || "./:@+=,_-".contains(c))
+    };
+    let pattern = Pattern::new(entry.pattern.as_deref().unwrap_or_default());
+    let values = lines.iter().filter_map(|line| pattern.groups(line)).find(|values| values.iter().all(is_plain))?;
+    let fill = |text: &String| {
+        values.iter().fold(adapted(all, text), |text, (name, value)| text.replace(&format!("{{{name}}}"), value))
+    };
+    let (name, summary) = (entry.name.as_ref().map(fill), entry.summary.as_ref().map(fill));
+    Some(RemedyIf { name, summary, remedy: entry.remedy.iter().map(fill).collect(), ..entry.clone() })
+}
+
+/// For RKE2 logs, adapts the paths and unit names in advice.
+pub(super) fn adapted(all: &Classifier, text: &str) -> String {
+    const WORDS: [(&str, &str); 6] = [
+        ("/var/lib/rancher/k3s", "/var/lib/rancher/rke2"),
+        ("/etc/rancher/k3s", "/etc/rancher/rke2"),
+        ("journalctl -u k3s", "journalctl -u rke2-server"),
+        ("stop k3s", "stop rke2-server"),
+        ("enable k3s", "enable rke2-server"),
+        (":6443/cacerts", ":9345/cacerts"),
+    ];
+    // Advice that already mentions RKE2 covers both.
+    if !all.last_words.origins.rke2 || all.last_words.origins.k3s || text.contains("rke2") {
+        return text.to_owned();
+    }
+    WORDS.iter().fold(text.to_owned(), |text, (k3s, rke2)| text.replace(k3s, rke2))
+}

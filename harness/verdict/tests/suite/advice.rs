@@ -1,0 +1,79 @@
+//! Tests of advice that is filled in from the evidence, and of the reasons for not calling a log healthy.
+
+use crate::logs;
+use verdict::{Catalogue, Classifier, Context, Mode, Outcome, scan_reader};
+
+const SITE: &str = "id: SITE-1\nname: a port is down\nsummary: A port is down.\nclass: state\nattribution: environment\n\
+    signs: [{name: port-down, meaning: fatal, says: a port is down, anchors: [err-disabled], pattern: err-disabled}]\n\
+    rules: [{name: seen, all: [[port-down]], confidence: high, because: the switch logged it}]\n\
+    remedy: ['enable the port']\n";
+
+fn with_entry(entry: &str) -> Result<Catalogue, verdict::CatalogueError> {
+    let mode: Mode = support::text::yaml::parse(&format!("{SITE}remedy_if: [{entry}]\n"), "site.yaml").unwrap();
+    Catalogue::from_modes(vec![mode])
+}
+
+#[test]
+fn only_plain_values_are_filled_in() {
+    let entry = r"{sign: port-down, pattern: 'port (?P<port>\S+) ', name: '{port} is down', remedy: ['up {port} {x}']}";
+    let catalogue = with_entry(entry).unwrap();
+    let of = |log: &str| {
+        let verdict = logs::diagnose(&catalogue, &[("x".to_owned(), log.into())]);
+        format!("{}: {}", verdict.name, verdict.remedy.concat())
+    };
+    assert_eq!(of("port gi0/7 err-disabled"), "gi0/7 is down: up gi0/7 {x}");
+    assert_eq!(of("port a;b err-disabled"), "a port is down: enable the port");
+    assert_eq!(of("err-disabled"), "a port is down: enable the port");
+}
+
+#[test]
+fn an_entry_without_a_pattern_applies_to_any_line_and_an_invalid_pattern_is_rejected() {
+    let catalogue = with_entry("{sign: port-down, remedy: [look]}").unwrap();
+    assert_eq!(logs::diagnose(&catalogue, &[("x".to_owned(), "err-disabled".into())]).remedy, ["look"]);
+    let error = with_entry("{sign: port-down, pattern: '(', remedy: [look]}").unwrap_err().to_string();
+    assert!(error.contains("remedy_if is not a valid regular expression"), "{error}");
+}
+
+#[test]
+fn every_shipped_placeholder_has_its_group() {
+    let placeholder = regex::Regex::new(r"\{(\w+)\}").unwrap();
+    for mode in logs::catalogue().modes() {
+        assert!(!mode.remedy.iter().any(|text| placeholder.is_match(text)), "{}", mode.id);
+        for entry in &mode.remedy_if {
+            let texts = entry.remedy.iter().chain(&entry.name).chain(&entry.summary);
+            for found in texts.flat_map(|text| placeholder.captures_iter(text)) {
+                let group = format!("(?P<{}>", &found[1]);
+                assert!(entry.pattern.as_ref().is_some_and(|p| p.contains(&group)), "{}: {group}", mode.id);
+            }
+        }
+    }
+}
+
+#[test]
+fn what_prevents_healthy_is_named_however_far_from_the_end_it_is() {
+    let catalogue = logs::catalogue();
+    let filler = "copying a file\n".repeat(300);
+    let (ready, met) = ("cp-1   Ready   master   9m   v1.33.1\n", "node/cp-1 condition met\n");
+    for (log, outcome, shown) in [
+        (format!("web-0   0/1   CrashLoopBackOff   7   9m\n{filler}{met}"), Outcome::NothingRecognised, "web-0 0/1"),
+        (format!("{ready}{filler}"), Outcome::NothingRecognised, "the log goes on"),
+        (format!("{met}panic: no lease\n{}", filler.repeat(20)), Outcome::Failed, "panic: no lease"),
+    ] {
+        let verdict = logs::diagnose(&catalogue, &[("x".to_owned(), log.into_bytes())]);
+        let screen = logs::read(&verdict);
+        assert_eq!(verdict.outcome, outcome, "{verdict}");
+        assert!(screen.contains(shown) && !screen.contains("no sign of success"), "{verdict}");
+    }
+    let mut classifier = Classifier::new(&catalogue);
+    scan_reader("x", met.as_bytes(), &mut classifier).unwrap();
+    classifier.mark_log_incomplete();
+    let reason = classifier.conclude(&Context::default()).reason;
+    assert_eq!(reason, "a success was reported, but a log was skipped or only partly read");
+}
+
+#[test]
+fn tests_that_passed_in_another_log_excuse_nothing() {
+    let files = [("a.log", "Fatal glibc error: CPU does not support x86-64-v2\n"), ("b.log", "4 passed in 2.1s\n")];
+    let files = files.map(|(name, text)| (name.to_owned(), text.into()));
+    assert_eq!(logs::answer(&logs::diagnose(&logs::catalogue(), &files)), "CPU-TOO-OLD");
+}
