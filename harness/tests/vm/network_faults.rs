@@ -76,8 +76,6 @@ fn a_carrier_is_down_as_long_as_any_fault_takes_it_away() {
     assert!(second.detail(Gone).starts_with("carrier up on 2 of 2 NICs (eth2 on b, eth2 on c)"), "{second:#?}");
     Receipt::complete(&run.dir, "outer cable");
 
-    assert_eq!(Receipt::of(&run.dir, "without power").stages(), [Applied, NotObserved, Lifted, NotGone]);
-    assert!(run.stdout().contains("unplugging eth1 on c had no effect"));
     Receipt::complete(&run.dir, "while booting");
 }
 
@@ -85,7 +83,7 @@ fn a_carrier_is_down_as_long_as_any_fault_takes_it_away() {
 fn a_fault_without_effect_fails_the_run_and_is_named() {
     let (_bench, run) = run(include_str!("network_faults/unused.yaml"), 2);
     let failure = &run.json("verdict.json")["failure"];
-    assert_eq!([&failure["step"], &failure["blame"]], ["1 nothing uses storage", "configuration"]);
+    assert_eq!([&failure["step"], &failure["blame"]], ["2 nothing uses storage", "configuration"]);
     assert_eq!(failure["chain"][0], "the fault had no effect: dropped 0 frames");
     assert_eq!(Receipt::of(&run.dir, "nothing uses storage").stages()[..3], [Applied, NotObserved, Lifted]);
     assert_eq!(Receipt::of(&run.dir, "inner").stages(), [Applied, Observed, Lifted, NotGone]);

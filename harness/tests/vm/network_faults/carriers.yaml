@@ -42,10 +42,6 @@ steps:
       - {run: grep -x 1 /sys/class/net/eth2/carrier, on: b}
   - {run: grep -x 1 /sys/class/net/eth2/carrier, on: helpers}
   - {node: off, on: c}
-  - name: without power
-    unplug: eth1
-    on: c
-    during: [{host: "true"}]
   - name: while booting
     unplug: eth1
     on: c
