@@ -48,7 +48,7 @@ pub use qemu_files::{DiskDescriptors, PlatformDescriptors, QemuDescriptors};
 pub use qmp::{Qmp, QmpError, QmpEvent};
 pub use slow_disk::{DiskCounters, DiskLimits, DiskStates};
 pub use spec::{DiskFormat, DiskSpec, NicBackend, NicSpec, SpecError, VmSpec};
-pub use starve::{Starvation, Starver};
+pub use starve::{HeldBack, Starvation, Starver};
 pub use vde::{
     FRAME_MAX_BYTES, Link, LinkEnd, Port, PortSpec, Switch, SwitchExit, SwitchSpec, SwitchSpecError, VLAN_MAX,
 };

@@ -51,6 +51,18 @@ impl Starvation {
     }
 }
 
+/// Measures how long a VM was stopped by all its [`Starver`]s. The default belongs to no VM.
+#[derive(Debug, Clone, Default)]
+pub struct HeldBack(Option<Arc<Limiter>>);
+
+impl HeldBack {
+    /// The total so far.
+    #[must_use]
+    pub fn total(&self) -> Duration {
+        self.0.as_ref().map_or(Duration::ZERO, |limiter| limiter.state().held_back())
+    }
+}
+
 impl Starver {
     /// Starves a process that is not a [`Vm`] of this one. If this process is killed, the other may stay stopped.
     ///
@@ -93,10 +105,10 @@ impl Vm {
         !self.limiter.state().shares.is_empty()
     }
 
-    /// How long QEMU was stopped by all [`Starver`]s so far.
+    /// Measures how long QEMU was stopped by all [`Starver`]s.
     #[must_use]
-    pub fn held_back(&self) -> Duration {
-        self.limiter.state().held_back()
+    pub fn held_back(&self) -> HeldBack {
+        HeldBack(Some(Arc::clone(&self.limiter)))
     }
 
     /// The CPU time that QEMU has used; `None` if it has exited.

@@ -31,6 +31,8 @@ pub struct VcpuThreads {
     pub pid: u32,
     /// Thread ids of its vCPUs (QMP `query-cpus-fast`, `thread-id`).
     pub threads: Vec<u64>,
+    /// How long a `starve` fault has kept them from running.
+    held_back: kvm::HeldBack,
 }
 
 impl VcpuThreads {
@@ -38,7 +40,7 @@ impl VcpuThreads {
     pub async fn of(vm: &kvm::Vm) -> Result<Self, kvm::Error> {
         let cpus = vm.execute("query-cpus-fast", serde_json::Value::Null).await?;
         let threads = cpus.as_array().into_iter().flatten().filter_map(|cpu| cpu["thread-id"].as_u64()).collect();
-        Ok(Self { node: vm.name().to_owned(), pid: vm.pid(), threads })
+        Ok(Self { node: vm.name().to_owned(), pid: vm.pid(), threads, held_back: vm.held_back() })
     }
 
     /// How long all threads together have run; `None` if the kernel does not report it.
@@ -210,11 +212,12 @@ impl Watched {
     }
 }
 
-/// The time of all vCPU threads of a VM together.
+/// The time of all vCPU threads of a VM together. They also wait while they are starved, which the kernel does not count.
 fn cpu_time(vm: &VcpuThreads) -> Option<CpuTime> {
+    let held_back_ns = u64::try_from(vm.held_back.total().as_nanos()).ok()?;
     vm.threads.iter().try_fold(CpuTime::default(), |sum, thread| {
         let time = thread_time(vm.pid, *thread)?;
-        Some(CpuTime { ran_ns: sum.ran_ns + time.ran_ns, waited_ns: sum.waited_ns + time.waited_ns })
+        Some(CpuTime { ran_ns: sum.ran_ns + time.ran_ns, waited_ns: sum.waited_ns + time.waited_ns + held_back_ns })
     })
 }
 
@@ -245,6 +248,10 @@ fn disk_mib(pid: u32) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn vcpus(node: &str, pid: u32, threads: Vec<u64>) -> VcpuThreads {
+        VcpuThreads { node: node.to_owned(), pid, threads, held_back: kvm::HeldBack::default() }
+    }
     use record::testing::{read, run_dir};
 
     #[tokio::test]
@@ -254,7 +261,7 @@ mod tests {
         let pid = std::process::id();
         let tid = u64::try_from(nix::unistd::gettid().as_raw()).unwrap();
         let mut sampler = HostSampler::new(record.json_log("host.ndjson", HOST_MAX_BYTES));
-        sampler.watch(VcpuThreads { node: "server-1".to_owned(), pid, threads: vec![tid] });
+        sampler.watch(vcpus("server-1", pid, vec![tid]));
         let began = Instant::now();
         let mut n = 0_u64;
         while began.elapsed().as_millis() < 50 {
@@ -274,7 +281,7 @@ mod tests {
     #[test]
     fn busy_counts_running_and_runnable_time() {
         let since = Instant::now();
-        let vm = VcpuThreads { node: "n".to_owned(), pid: 1, threads: vec![1, 2] };
+        let vm = vcpus("n", 1, vec![1, 2]);
         let (first, last) = (CpuTime::default(), CpuTime::default());
         let mut watched = Watched { vm, since, first, last, recent: VecDeque::new() };
         assert_eq!(watched.busy(Duration::from_secs(5)), None);
@@ -301,7 +308,7 @@ mod tests {
             while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {}
         });
         let thread = u64::try_from(id_receiver.recv().unwrap()).unwrap();
-        sampler.watch(VcpuThreads { node: "n".to_owned(), pid: std::process::id(), threads: vec![thread] });
+        sampler.watch(vcpus("n", std::process::id(), vec![thread]));
         while sampler.seen().vms[0].cpu_wait_pct.is_none() {
             sampler.sample();
         }
