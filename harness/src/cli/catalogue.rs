@@ -339,19 +339,23 @@ fn render_mode(mode: &Mode, all: &[Mode]) -> String {
         let _ = writeln!(out, "  {}: {}", sign.name, sign.says);
         let _ = writeln!(out, "      /{}/", sign.pattern);
     }
-    for (title, items) in [
-        ("what to do", &mode.remedy),
-        ("how the harness prevents it", &mode.prevention),
-        ("references", &mode.references),
-    ] {
-        if !items.is_empty() {
-            let _ = writeln!(out, "\n{title}");
-        }
-        for item in items {
-            list(&mut out, item);
-        }
+    section(&mut out, "what to do", &mode.remedy);
+    for special in &mode.remedy_if {
+        let pattern = special.pattern.as_ref().map_or_else(String::new, |pattern| format!(" with /{pattern}/"));
+        section(&mut out, &format!("instead, after {}{pattern}", special.sign), &special.remedy);
     }
+    section(&mut out, "how the harness prevents it", &mode.prevention);
+    section(&mut out, "references", &mode.references);
     out
+}
+
+fn section(out: &mut String, title: &str, items: &[String]) {
+    if !items.is_empty() {
+        let _ = writeln!(out, "\n{title}");
+    }
+    for item in items {
+        list(out, item);
+    }
 }
 
 fn list(out: &mut String, text: &str) {

@@ -164,7 +164,7 @@ fn evidence(run: &ReportedRun, number: usize, places: &[Option<logs::Place>]) ->
                     li {
                         @if let Some(node) = &seen.node { (node) ": " }
                         (seen.says)
-                        @if seen.count > 1 { ", " (seen.count) " times" }
+                        @if seen.count > 1 { ", one of " (seen.count) " such lines" }
                         @if let Some(place) = place {
                             @let log = &run.logs[place.log];
                             " (" a href=(format!("#{}", logs::anchor(number, *place))) { (log.name) " line " (place.line + 1) } ")"
