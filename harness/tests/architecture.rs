@@ -122,6 +122,7 @@ fn one_file_writes_into_the_run_folder() {
         ("runner/src/warm_start/frozen_files.rs", "copies of disks, in the image store and in the lab's folder"),
         ("runner/src/steps/host.rs", "a kubeconfig and the way to the guests, in the lab's folder"),
         ("runner/src/formation/way_in/offers.rs", "a node's credentials, in the lab's folder"),
+        ("runner/src/driver/foreign_k3s.rs", "a program for another architecture, in the lab's folder"),
         ("src/cli/guard.rs", "why a command could not be started, in the lab's folder"),
         ("runner/src/context/changes.rs", "what later steps have to know, in the lab's folder"),
         ("src/cli/init.rs", "a start for a repository, where it is asked for"),

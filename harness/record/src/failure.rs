@@ -31,6 +31,9 @@ pub struct Failure {
     /// Whether a step's program exited on its own with an unexpected result. Its output is in the chain.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub answered: bool,
+    /// Whether a fault or a probe has tested nothing. Such a failure never meets a scenario's `expect`.
+    #[serde(skip)]
+    pub is_inconclusive: bool,
 }
 
 impl From<Failure> for CommandError {
@@ -43,7 +46,14 @@ impl Failure {
     /// A failure without further causes.
     pub fn new(blame: Blame, message: impl Into<String>) -> Self {
         let (phase, node, step, hint) = (None, None, None, None);
-        Self { blame, phase, node, step, chain: vec![message.into()], hint, timed_out: false, answered: false }
+        let (timed_out, answered, is_inconclusive) = (false, false, false);
+        Self { blame, phase, node, step, chain: vec![message.into()], hint, timed_out, answered, is_inconclusive }
+    }
+
+    /// Marks it as the failure of a fault or a probe that has tested nothing.
+    #[must_use]
+    pub fn inconclusive(self) -> Self {
+        Self { is_inconclusive: true, ..self }
     }
 
     /// A failure with an error's chain of causes below it.

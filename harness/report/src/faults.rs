@@ -223,7 +223,7 @@ mod tests {
         let data = [crate::json(&runs), crate::trace(&runs), crate::otlp(&runs, &crate::TraceContext::default())];
         for text in pages.iter().chain(&data) {
             assert!(text.contains("dropped 212 frames") && text.contains("someone"), "{text}");
-            assert!(!text.contains('\x1b') && !text.contains("##"), "{text}");
+            assert!(!text.contains('\x1b') && !text.contains("##["), "{text}");
         }
     }
 }

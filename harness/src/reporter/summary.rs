@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use record::event::PhaseOutcome;
 use record::exit::Blame;
+use record::failure::Failure;
 use record::run_result::{Quarantined, RunReport};
 use support::text::human_ms;
 use verdict::UNEXPLAINED;
@@ -25,35 +26,7 @@ pub fn summary(report: &RunReport) -> String {
         let _ = writeln!(out, "  the scenario expects a failure, but not this one");
     }
     if let Some(failure) = &report.failure {
-        let step = failure.step.as_ref().map(|step| format!(" in step {step}"));
-        let place = match (failure.phase.filter(|_| step.is_none()), &failure.node) {
-            (Some(phase), Some(node)) => format!(" in {phase} on {node}"),
-            (Some(phase), None) => format!(" in {phase}"),
-            (None, Some(node)) => format!(" on {node}"),
-            (None, None) => String::new(),
-        };
-        let ended = if failure.blame == Blame::Interrupted { "stopped" } else { "failed" };
-        // `harness diagnose` does not treat lines with this prefix as failures.
-        let expected = if report.passed { "as expected: " } else { "" };
-        let (step, what) = (step.unwrap_or_default(), first_line(failure.chain.first()));
-        let _ = writeln!(out, "  {expected}{ended}{step}{place}: {what}");
-        let begins = if report.passed { [expected; 2] } else { ["  because: ", "           "] };
-        for cause in failure.chain.iter().skip(1).take(8) {
-            for (n, line) in cause.lines().take(12).enumerate() {
-                let _ = writeln!(out, "  {}{line}", begins[n.min(1)]);
-            }
-        }
-        if report.passed && report.is_explained() {
-            let _ = writeln!(out, "  {expected}{}", report.verdict.headline());
-        }
-        if let Some(hint) = failure.hint.as_ref().filter(|_| !report.passed) {
-            let _ = writeln!(out, "  hint: {hint}");
-        }
-        for other in report.later_failures() {
-            let step = other.step.as_deref().unwrap_or_default();
-            let node = other.node.as_ref().map_or_else(String::new, |node| format!(" on {node}"));
-            let _ = writeln!(out, "  also failed in step {step}{node}: {}", first_line(Some(&other.note)));
-        }
+        describe_failure(&mut out, report, failure);
     }
     let unexpected = report.failure.as_ref().filter(|_| !report.passed);
     // A run whose phases all passed can still lack the mode that its scenario expects.
@@ -96,6 +69,39 @@ pub fn summary(report: &RunReport) -> String {
     let _ = writeln!(out, "  {}", times(report));
     let _ = writeln!(out, "  records: {}", report.run_dir);
     out
+}
+
+/// Adds where the run failed, why, and the steps that failed later.
+fn describe_failure(out: &mut String, report: &RunReport, failure: &Failure) {
+    let step = failure.step.as_ref().map(|step| format!(" in step {step}"));
+    let place = match (failure.phase.filter(|_| step.is_none()), &failure.node) {
+        (Some(phase), Some(node)) => format!(" in {phase} on {node}"),
+        (Some(phase), None) => format!(" in {phase}"),
+        (None, Some(node)) => format!(" on {node}"),
+        (None, None) => String::new(),
+    };
+    let ended = if failure.blame == Blame::Interrupted { "stopped" } else { "failed" };
+    // `harness diagnose` does not treat lines with this prefix as failures.
+    let expected = if report.passed { "as expected: " } else { "" };
+    let (step, what) = (step.unwrap_or_default(), first_line(failure.chain.first()));
+    let _ = writeln!(out, "  {expected}{ended}{step}{place}: {what}");
+    let begins = if report.passed { [expected; 2] } else { ["  because: ", "           "] };
+    for cause in failure.chain.iter().skip(1).take(8) {
+        for (n, line) in cause.lines().take(12).enumerate() {
+            let _ = writeln!(out, "  {}{line}", begins[n.min(1)]);
+        }
+    }
+    if report.passed && report.is_explained() {
+        let _ = writeln!(out, "  {expected}{}", report.verdict.headline());
+    }
+    if let Some(hint) = failure.hint.as_ref().filter(|_| !report.passed) {
+        let _ = writeln!(out, "  hint: {hint}");
+    }
+    for other in report.later_failures() {
+        let step = other.step.as_deref().unwrap_or_default();
+        let node = other.node.as_ref().map_or_else(String::new, |node| format!(" on {node}"));
+        let _ = writeln!(out, "  also failed in step {step}{node}: {}", first_line(Some(&other.note)));
+    }
 }
 
 /// The worst figures observed on the host, or `None` if there are none.

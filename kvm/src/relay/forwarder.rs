@@ -263,7 +263,7 @@ impl Forwarder {
                 peers: frames.peers.as_ref().map(of_peers).transpose()?,
                 kind,
                 longer_than,
-                asking_for: frames.asking_for.clone(),
+                overheard_by: frames.overheard_by.clone(),
             })
         };
         frames.iter().map(selector).collect::<Result<_, _>>().map(Scope::Nics)

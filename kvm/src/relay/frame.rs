@@ -1,6 +1,6 @@
 //! Reads the header of an Ethernet frame. Frames come from guests, so nothing about them is assumed.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Destination, source and type.
 const HEADER_BYTES: usize = 14;
@@ -20,6 +20,8 @@ const RARP: u16 = 0x8035;
 pub(super) const SLOW_PROTOCOLS: u16 = 0x8809;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
+const ICMPV6: u8 = 58;
+const NEIGHBOUR_SOLICITATION: u8 = 135;
 
 pub(super) type Address = [u8; 6];
 
@@ -62,11 +64,21 @@ impl<'a> Frame<'a> {
         self.ethertype == SLOW_PROTOCOLS && self.vlan.is_none()
     }
 
-    /// The address that it asks for, if it is an ARP request (RFC 826).
-    pub(super) fn asks_for(&self) -> Option<Ipv4Addr> {
-        let is_request = self.ethertype == ARP && self.payload.get(6..8)? == [0, 1];
-        let target: [u8; 4] = self.payload.get(24..28)?.try_into().ok()?;
-        is_request.then(|| target.into())
+    /// Whether a machine with these addresses has no use for it: it asks for another address, or is meant for switches.
+    pub(super) fn is_overheard_by(&self, own: &[IpAddr]) -> bool {
+        self.ethertype == RARP || self.asks_for().is_some_and(|asked| !own.contains(&asked))
+    }
+
+    /// The address that it asks for, if it is an ARP request (RFC 826) or a neighbour solicitation (RFC 4861).
+    fn asks_for(&self) -> Option<IpAddr> {
+        let packet = self.payload;
+        match self.ethertype {
+            ARP if packet.get(6..8)? == [0, 1] => <[u8; 4]>::try_from(packet.get(24..28)?).ok().map(IpAddr::from),
+            IPV6 if *packet.get(6)? == ICMPV6 && *packet.get(40)? == NEIGHBOUR_SOLICITATION => {
+                <[u8; 16]>::try_from(packet.get(48..64)?).ok().map(IpAddr::from)
+            }
+            _ => None,
+        }
     }
 
     /// A number that is the same for all frames of a flow: a hash of its IP addresses and ports, or else of its MACs.

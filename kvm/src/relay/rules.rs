@@ -1,7 +1,7 @@
 //! Rules: which frames are dropped, delayed or only counted.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use super::frame::Frame;
@@ -20,8 +20,8 @@ pub struct Frames {
     pub kind: Kind,
     /// Only the frames with more bytes than this after their header and their VLAN tag.
     pub longer_than: Option<u16>,
-    /// Only the ARP requests for these addresses.
-    pub asking_for: Option<Vec<Ipv4Addr>>,
+    /// Only the frames that a machine with these addresses has no use for, such as ARP requests for other addresses.
+    pub overheard_by: Option<Vec<IpAddr>>,
 }
 
 impl Frames {
@@ -69,6 +69,8 @@ pub struct Counters {
     pub dropped: u64,
     /// Those that were lost because this rule's queue was full.
     pub overflowed: u64,
+    /// Those that were held back, even if they have not gone on yet.
+    pub held: u64,
     /// Those that went on, at once or after a delay.
     pub passed: u64,
     pub passed_bytes: u64,
@@ -110,7 +112,7 @@ pub(super) struct Selector {
     pub(super) peers: Option<Vec<usize>>,
     pub(super) kind: Kind,
     pub(super) longer_than: Option<u16>,
-    pub(super) asking_for: Option<Vec<Ipv4Addr>>,
+    pub(super) overheard_by: Option<Vec<IpAddr>>,
 }
 
 impl Selector {
@@ -131,10 +133,9 @@ impl Selector {
             Kind::Vlan(vlan) => frame.vlan == Some(vlan),
             Kind::Lacp => frame.is_lacp(),
         };
-        let is_asked_for = |addresses: &Vec<Ipv4Addr>| frame.asks_for().is_some_and(|asked| addresses.contains(&asked));
         is_there
             && is_of_kind
-            && self.asking_for.as_ref().is_none_or(is_asked_for)
+            && self.overheard_by.as_ref().is_none_or(|own| frame.is_overheard_by(own))
             && self.longer_than.is_none_or(|bytes| frame.payload.len() > usize::from(bytes))
     }
 }
@@ -238,6 +239,7 @@ impl Rules {
             self.matching.iter().for_each(|&at| self.active[at].counters.pass(frame.bytes.len(), None));
             return true;
         };
+        self.matching.iter().for_each(|&at| self.active[at].counters.held += 1);
         let rules = self.matching.iter().map(|&at| self.active[at].id).collect();
         self.held.insert((release, self.next_held), Held { bytes: frame.bytes.to_vec(), place, since: now, rules });
         self.next_held += 1;
@@ -257,6 +259,8 @@ impl Rules {
                 let drops = match rule.effect {
                     Effect::Count => false,
                     Effect::Drop => true,
+                    // A link that only loses frames loses the first. Otherwise, chance would decide whether it has an effect.
+                    Effect::Slow(link) if !link.takes_time() && rule.counters.matched == 0 => link.loss > 0.0,
                     Effect::Slow(link) => self.dice.roll() < link.loss,
                 };
                 rule.counters.matched += 1;

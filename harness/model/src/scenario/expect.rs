@@ -78,14 +78,20 @@ pub(super) fn check(expect: &Expect, doc: Document<'_>) -> Result<(), YamlError>
 impl Loaded {
     /// Checks that the catalogue has the mode that the scenario expects.
     pub fn check_expected_mode(&self, catalogue: &Catalogue) -> Result<(), YamlError> {
-        let ids = catalogue.modes().iter().filter(|mode| mode.kind != Kind::Shared).map(|mode| mode.id.as_str());
-        let ids: Vec<&str> = ids.collect();
-        let Some(unknown) = self.scenario.expect.mode.as_deref().filter(|id| !ids.contains(id)) else { return Ok(()) };
+        let Some(id) = self.scenario.expect.mode.as_deref() else { return Ok(()) };
+        let modes = || catalogue.modes().iter().filter(|mode| mode.kind != Kind::Shared);
         let doc = Document { text: &self.text, file: &self.file };
-        Err(doc
-            .at(&["expect".into(), "mode".into()], format!("unknown failure mode {unknown:?}"))
-            .did_you_mean(&unknown.to_ascii_uppercase(), ids.iter().copied())
-            .expected("an id from `harness catalogue list`, such as FM-4"))
+        let error = |message: String| doc.at(&["expect".into(), "mode".into()], message);
+        match modes().find(|mode| mode.id == id) {
+            Some(mode) if mode.kind != Kind::Failure && self.scenario.expect.outcome == ExpectedOutcome::Pass => {
+                Err(error(format!("{id} is a look-alike, which only the verdict of a failed run names"))
+                    .expected("`outcome: failure`, or a failure mode such as FM-5"))
+            }
+            Some(_) => Ok(()),
+            None => Err(error(format!("unknown failure mode {id:?}"))
+                .did_you_mean(&id.to_ascii_uppercase(), modes().map(|mode| mode.id.as_str()))
+                .expected("an id from `harness catalogue list`, such as FM-4")),
+        }
     }
 }
 

@@ -36,9 +36,12 @@ pub(super) async fn substitute(cx: &Context, k3s: &TestedK3s, folder: &Utf8Path)
         let written = std::fs::write(&path, PROGRAM.concat()).and_then(|()| support::files::sha256_file(&path));
         let sha256 = written
             .map_err(|error| Failure::from_error(Blame::Environment, format!("failed to write {path}"), &error))?;
-        if let Some(binary) = &mut k3s.binary {
-            (binary.path, binary.sha256) = (path, sha256);
-        }
+        let Some(binary) = &mut k3s.binary else {
+            return Err(Failure::new(Blame::Configuration, "`foreign_k3s` cannot replace the k3s in your own image")
+                .hint("use another k3s than `image`")
+                .inconclusive());
+        };
+        (binary.path, binary.sha256) = (path, sha256);
         Ok(k3s)
     });
     cx.guard

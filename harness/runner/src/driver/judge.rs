@@ -89,7 +89,7 @@ pub(super) fn judge(header: &RunHeader, run_dir: &str, findings: Findings<'_>, e
     });
     let has_mode = plan.is_none_or(|plan| expected_mode::check(&plan.expect, &verdict, &mut failure));
     let blame = match plan {
-        Some(plan) => blame(&plan.expect, failure.as_ref(), has_message && has_mode, &verdict),
+        Some(plan) => blame(&plan.expect, failure.as_ref(), has_message && has_mode, verdict.attribution),
         None => failure.as_ref().map(|failure| failure.blame),
     };
     RunReport {
@@ -174,7 +174,7 @@ fn names_injected_full_disk(plan: &Plan, verdict: &Verdict) -> bool {
 }
 
 /// Who is to blame; `None` if the run passed. `matches` is whether the run has the expected message and mode.
-fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, verdict: &Verdict) -> Option<Blame> {
+fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, by_evidence: Option<Blame>) -> Option<Blame> {
     match failure {
         Some(failure) if failure.blame == Blame::Interrupted => Some(Blame::Interrupted),
         None if expected.outcome == ExpectedOutcome::Failure => Some(Blame::Product),
@@ -182,11 +182,13 @@ fn blame(expected: &Expect, failure: Option<&Failure>, matches: bool, verdict: &
         Some(failure) => {
             // The verdict already takes the failure's own blame into account. A step of the scenario knows what it has
             // tested, so its blame stays: the evidence explains its failure, and does not replace it.
-            let weighed = verdict.attribution.filter(|_| failure.step.is_none());
+            let weighed = by_evidence.filter(|_| failure.step.is_none());
             let blame = weighed.unwrap_or(failure.blame);
             let expected_here = expected.outcome != ExpectedOutcome::Pass
                 && expected.phase.is_none_or(|phase| failure.phase == Some(phase))
                 && matches
+                && !failure.is_inconclusive
+                && !(failure.step.is_some() && failure.blame == Blame::Harness)
                 // A switch that dies or a starved host is not what a scenario expects, unless it names that mode.
                 && (expected.mode.is_some() || matches!(blame, Blame::Product | Blame::Configuration));
             (!expected_here).then_some(blame)
@@ -225,6 +227,18 @@ fn context(plan: Option<&Plan>, failure: Option<&Failure>, evidence: &EvidenceSo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fault_without_effect_or_a_bug_in_a_step_is_never_the_expected_failure() {
+        let expected = Expect { outcome: ExpectedOutcome::Failure, mode: Some("FM-1".to_owned()), ..Expect::default() };
+        let blame_of = |failure| {
+            let failure = Failure { step: Some("1 partition".to_owned()), ..failure };
+            blame(&expected, Some(&failure), true, None)
+        };
+        assert_eq!(blame_of(Failure::product("a")), None);
+        assert_eq!(blame_of(Failure::product("a").inconclusive()), Some(Blame::Product));
+        assert_eq!(blame_of(Failure::new(Blame::Harness, "a")), Some(Blame::Harness));
+    }
 
     #[test]
     fn an_expected_failure_comes_with_its_message() {

@@ -39,6 +39,7 @@ pub(super) async fn measure(cx: &Context, node: &NodePlan, guest: &Guest) -> Res
     }
     note(FaultStage::NotObserved, &seen);
     Err(Failure::new(Blame::Configuration, format!("the fault had no effect: {seen}"))
+        .inconclusive()
         .hint("if the image sets its clock while it boots, use a `clock` step instead"))
 }
 

@@ -64,9 +64,12 @@ fn rules_select_by_nic_vlan_and_length() {
 }
 
 #[test]
-fn arp_requests_are_selected_by_the_address_that_they_ask_for() {
+fn requests_for_other_addresses_are_only_overheard() {
     let mut bench = three();
-    bench.add(Frames { asking_for: Some(vec![[10, 0, 0, 2].into()]), ..Frames::of("x") }, Effect::Drop);
+    bench.add(
+        Frames { overheard_by: Some(vec![[10, 0, 0, 3].into(), [3_u8; 16].into()]), ..Frames::of("x") },
+        Effect::Drop,
+    );
     let mut passes = |operation: u8, target: &[u8]| {
         let header = [0x08, 0x06, 0, 1, 0x08, 0, 6, 4, 0, operation];
         let frame = [&EVERYONE[..], &address(0), &header, &[0; 16], target].concat();
@@ -74,6 +77,11 @@ fn arp_requests_are_selected_by_the_address_that_they_ask_for() {
     };
     assert!(!passes(1, &[10, 0, 0, 2]));
     assert!(passes(1, &[10, 0, 0, 3]) && passes(2, &[10, 0, 0, 2]) && passes(1, &[10, 0]));
+    for (target, expected) in [([2; 16], 0), ([3; 16], 1)] {
+        let header = [0x86, 0xdd, 0x60, 0, 0, 0, 0, 24, 58, 255];
+        let frame = [&EVERYONE[..], &address(0), &header, &[0; 32], &[135], &[0; 7], &target].concat();
+        assert_eq!(bench.put(guest_of(0), &frame).len(), expected);
+    }
 }
 
 #[test]
@@ -138,7 +146,7 @@ fn jitter_varies_the_delay_and_keeps_the_order() {
 
 #[test]
 fn the_share_of_lost_frames_is_as_asked() {
-    for (loss, expected) in [(0.0, 0..=0), (0.05, 400..=600), (1.0, 10_000..=10_000)] {
+    for (loss, expected) in [(0.0, 0..=0), (1e-9, 1..=1), (0.05, 400..=600), (1.0, 10_000..=10_000)] {
         let (mut bench, rule) = slow(Shaping { loss, ..Shaping::default() });
         let lost = (0..10_000).filter(|_| bench.put(0, &numbered(1, 50)).is_empty()).count() as u64;
         assert!(expected.contains(&lost), "{lost}");

@@ -262,10 +262,17 @@ fn run(text: &str, step: &StepText) -> Result<RunStep, String> {
 }
 
 fn probe(text: &str, step: &StepText) -> Result<Probe, String> {
+    let (outage_max, every) = (positive("outage_max", step.outage_max)?, positive("every", step.every)?);
+    // The length of an outage is only known to within one interval.
+    if every.zip(outage_max).is_some_and(|(every, outage_max)| every * 4 > outage_max) {
+        return Err(
+            "`every` is too long to measure outages of `outage_max`, expected a quarter of it at most".to_owned()
+        );
+    }
     Ok(Probe {
         script: script("probe", text)?,
-        outage_max: step.outage_max.map(Wait::get),
-        every: positive("every", step.every)?,
+        outage_max,
+        every,
         timeout: positive("timeout", step.timeout)?,
         program_options: program_options(step)?,
     })

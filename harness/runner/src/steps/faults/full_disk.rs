@@ -16,6 +16,7 @@ use record::failure::Failure;
 use super::per_node;
 use super::receipt::{Injection, Measured, inject};
 use crate::steps::CurrentStep;
+use crate::steps::node::vms;
 use crate::steps::script::{guest_failure, retry_while_unreachable};
 
 /// How long each script may take on hardware.
@@ -42,6 +43,8 @@ exec stat -f -c "%a %S $w" "$d""#;
 const REMOVE: &str = r#"rm -f "$f" && sync"#;
 
 pub(super) async fn run(step: &CurrentStep<'_>, path: Option<&Utf8Path>) -> Result<(), Failure> {
+    // In a lab that outlives this process, a kill would leave the fault in place.
+    vms(step)?;
     step.guests()?;
     let (path, names) = (path.map(Utf8Path::to_owned), step.plan.nodes.join(", "));
     inject(step, FullDisk { path, names, disks: Vec::new(), filled: Vec::new() }).await

@@ -162,7 +162,9 @@ pub(in crate::steps) async fn switch_off(step: &CurrentStep<'_>) -> Result<(), F
     lock(&step.steps.power_receipts).push(receipt);
     switched?;
     match down {
-        Measured::No(why) => Err(Failure::new(Blame::Harness, format!("the fault had no effect: {why}"))),
+        Measured::No(why) => {
+            Err(Failure::new(Blame::Harness, format!("the fault had no effect: {why}")).inconclusive())
+        }
         Measured::Yes(_) | Measured::Unknown(_) => Ok(()),
     }
 }

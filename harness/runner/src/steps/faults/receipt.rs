@@ -42,10 +42,6 @@ pub(in crate::steps) trait Injection {
     async fn lift(&mut self, step: &CurrentStep<'_>) -> Result<String, Failure>;
     /// Measures whether the effect has ended.
     async fn recovery(&mut self, step: &CurrentStep<'_>) -> Measured;
-    /// Whether the step passes even though [`Injection::effect`] has found none. The fault must then have warned of that.
-    fn may_go_unobserved(&self) -> bool {
-        false
-    }
     /// How much longer than other faults it may take to apply or to lift.
     fn extra_time(&self, _step: &CurrentStep<'_>) -> Duration {
         Duration::ZERO
@@ -83,16 +79,24 @@ pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Inj
     let applied = Box::pin(apply(step, &mut fault)).await;
     let progress = if applied.is_ok() { Progress::Applied } else { Progress::NotApplied };
     let ended = match applied {
-        Ok(()) => tokio::select! {
-            ended = Box::pin(step.execute_inner()) => ended,
-            failure = Box::pin(fault.maintain(step)) => Err(failure),
-        },
+        Ok(()) => {
+            let mut inner = Box::pin(step.execute_inner());
+            tokio::select! {
+                ended = &mut inner => ended,
+                // The inner steps are not cancelled: they may have faults of their own to lift.
+                failure = Box::pin(fault.maintain(step)) => inner.await.and(Err(failure)),
+            }
+        }
         failed => failed,
     };
     let progress = if ended.is_ok() { Progress::Passed } else { progress };
     let lifted = Box::pin(lift(&step.for_revert(), &mut fault, progress, period)).await;
     lock(&step.steps.fault_periods)[period].until = Some(Instant::now());
-    ended.and(lifted)
+    match (ended, lifted) {
+        // Whatever made the inner steps fail, it was not this fault.
+        (Err(failure), Ok(Some(Measured::No(_)))) => Err(failure.inconclusive()),
+        (ended, lifted) => ended.and(lifted.map(drop)),
+    }
 }
 
 /// How far a step has come when its fault is lifted.
@@ -115,16 +119,18 @@ async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(),
     step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
 }
 
+/// Returns the effect of the fault, if it was measured.
 async fn lift(
     step: &CurrentStep<'_>,
     fault: &mut impl Injection,
     progress: Progress,
     period: usize,
-) -> Result<(), Failure> {
+) -> Result<Option<Measured>, Failure> {
     let (waits_for, deadline) = (fault.until_lifted(), 3 * step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
     let work = async {
-        if progress == Progress::NotApplied {
-            return Ok(PhaseResult::new((), fault.lift(step).await?));
+        // After an interruption, there is only time to lift the fault.
+        if progress == Progress::NotApplied || step.steps.cx.guard.interrupted() {
+            return Ok(PhaseResult::new(None, fault.lift(step).await?));
         }
         let effect = fault.effect(step).await;
         match &effect {
@@ -139,10 +145,10 @@ async fn lift(
             Measured::Yes(seen) => note(step, FaultStage::Gone, seen),
             Measured::No(why) | Measured::Unknown(why) => note(step, FaultStage::NotGone, why),
         }
-        if progress == Progress::Passed && !fault.may_go_unobserved() {
-            judge(effect, recovery)?;
+        if progress == Progress::Passed {
+            judge(effect.clone(), recovery)?;
         }
-        Ok(PhaseResult::new((), done))
+        Ok(PhaseResult::new(Some(effect), done))
     };
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
     step.steps.cx.part(part(step.plan, None), limits, waits_for, work).await
@@ -152,12 +158,12 @@ async fn lift(
 fn judge(effect: Measured, recovery: Measured) -> Result<(), Failure> {
     match (effect, recovery) {
         (Measured::No(why), _) => {
-            Err(Failure::new(Blame::Configuration, format!("the fault had no effect: {why}")).hint(
+            Err(Failure::new(Blame::Configuration, format!("the fault had no effect: {why}")).inconclusive().hint(
                 "the steps under `during` did not test this fault; make them use what it affects, or let them last longer",
             ))
         }
         (Measured::Unknown(why), _) => {
-            Err(Failure::new(Blame::Configuration, format!("failed to measure the effect of the fault: {why}"))
+            Err(Failure::new(Blame::Configuration, format!("failed to measure the effect of the fault: {why}")).inconclusive()
                 .hint("a fault counts only if its effect is observed; keep its machines running for part of `during`"))
         }
         (_, Measured::No(why)) => Err(Failure::product(format!("the fault was lifted, but its effect remains: {why}"))),

@@ -87,7 +87,7 @@ impl Measurement {
                 }
                 false => (Blame::Environment, "the probe's node or this machine was too busy to measure that closely"),
             };
-            Failure::new(blame, message).because(cause).hint(hint)
+            Failure::new(blame, message).because(cause).hint(hint).inconclusive()
         };
         let hidden = || format!("the probe may have missed an outage of more than {max}");
         let failure = if let Some(worst) = self.worst.as_ref().filter(|worst| measured_ms(worst) > max_ms) {

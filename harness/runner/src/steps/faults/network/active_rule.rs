@@ -2,7 +2,7 @@
 //!
 //! Every machine overhears the ARP requests for all others. Losing those changes nothing, so they are no effect.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use kvm::relay::{Counters, Direction, Effect, Frames, NotRelayed, Relay, Rule};
 use model::plan::Plan;
@@ -32,21 +32,20 @@ impl ActiveRule {
     }
 }
 
-/// Those of `frames` that ask their receiver for the address of another machine.
+/// Those of `frames` that their receiver has no use for.
 fn overheard(plan: &Plan, frames: &Frames) -> Vec<Frames> {
     let mut overheard = Vec::new();
     if frames.direction != Direction::Sent {
-        let asking_for = Some(addresses_of_others(plan, &frames.node));
-        overheard.push(Frames { direction: Direction::Received, asking_for, ..frames.clone() });
+        let overheard_by = Some(addresses(plan, &frames.node));
+        overheard.push(Frames { direction: Direction::Received, overheard_by, ..frames.clone() });
     }
     for peer in frames.peers.iter().flatten().filter(|_| frames.direction != Direction::Received) {
-        let (peers, asking_for) = (Some(vec![peer.clone()]), Some(addresses_of_others(plan, peer)));
-        overheard.push(Frames { direction: Direction::Sent, peers, asking_for, ..frames.clone() });
+        let (peers, overheard_by) = (Some(vec![peer.clone()]), Some(addresses(plan, peer)));
+        overheard.push(Frames { direction: Direction::Sent, peers, overheard_by, ..frames.clone() });
     }
     overheard
 }
 
-fn addresses_of_others(plan: &Plan, node: &str) -> Vec<Ipv4Addr> {
-    let all = plan.nodes.iter().filter(|other| other.name != node).flat_map(|other| &other.addresses);
-    all.filter_map(|theirs| if let IpAddr::V4(address) = theirs.address { Some(address) } else { None }).collect()
+fn addresses(plan: &Plan, node: &str) -> Vec<IpAddr> {
+    plan.node(node).into_iter().flat_map(|node| &node.addresses).map(|own| own.address).collect()
 }

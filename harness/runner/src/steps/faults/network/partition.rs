@@ -34,6 +34,8 @@ pub(in crate::steps) async fn run(step: &CurrentStep<'_>, direction: Direction) 
 fn minority<'a>(nodes: &'a [String], peers: &'a [String], servers: &[&str]) -> &'a [String] {
     let count = |side: &[String]| side.iter().filter(|node| servers.contains(&node.as_str())).count();
     match (count(nodes), count(peers)) {
+        // All servers are equally useful.
+        (0, others) if others == servers.len() => &[],
         (0, _) => peers,
         (own, others) if (1..own).contains(&others) => peers,
         _ => nodes,
@@ -52,6 +54,7 @@ mod tests {
             ("s1", "s2", "s1"),
             ("s1", "db", "s1"),
             ("db", "s1", "s1"),
+            ("agent", "s1 s2 s3", ""),
         ] {
             let [nodes, peers] = [nodes, peers].map(|side| side.split(' ').map(str::to_owned).collect::<Vec<_>>());
             assert_eq!(minority(&nodes, &peers, &["s1", "s2", "s3"]).join(" "), expected);

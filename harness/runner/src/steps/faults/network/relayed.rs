@@ -112,7 +112,7 @@ fn effect_of(effect: Effect, counters: &Counters) -> Measured {
     };
     // Frames that are still held count too. If this rule only loses frames, any delay is that of another one.
     let holds_frames = !shaping.delay.is_zero() || shaping.bits_per_s.is_some();
-    let delayed = if holds_frames { counters.matched.saturating_sub(dropped) } else { 0 };
+    let delayed = if holds_frames { counters.held } else { 0 };
     let by = match counters.least_delay.zip(counters.greatest_delay).filter(|_| delayed > 0) {
         Some((least, greatest)) => format!(" by {} to {}", short_time(least), short_time(greatest)),
         None => String::new(),
@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn only_what_a_rule_has_done_itself_is_its_effect() {
         let (least_delay, greatest_delay) = (Some(Duration::from_millis(80)), Some(Duration::from_millis(120)));
-        let held = Counters { matched: 9, passed: 9, delayed: 9, least_delay, greatest_delay, ..Counters::default() };
+        let held =
+            Counters { matched: 9, held: 9, passed: 9, delayed: 9, least_delay, greatest_delay, ..Counters::default() };
         let lost = Counters { matched: 9, passed: 8, dropped: 1, ..Counters::default() };
         let delay = Effect::Slow(Shaping { delay: Duration::from_millis(100), ..Shaping::default() });
         let loss = Effect::Slow(Shaping { loss: 0.05, ..Shaping::default() });
@@ -156,7 +157,8 @@ mod tests {
             (Effect::Drop, lost, yes("dropped 1 frame")),
             (delay, Counters::default(), no("delayed 0 of 0 frames, dropped 0")),
             (delay, held, yes("delayed 9 of 9 frames by 80.0 ms to 120.0 ms, dropped 0")),
-            (delay, Counters { matched: 2, ..Counters::default() }, yes("delayed 2 of 2 frames, dropped 0")),
+            (delay, Counters { matched: 2, ..Counters::default() }, no("delayed 0 of 2 frames, dropped 0")),
+            (delay, Counters { matched: 2, held: 2, ..Counters::default() }, yes("delayed 2 of 2 frames, dropped 0")),
             (loss, held, no("delayed 0 of 9 frames, dropped 0")),
             (loss, lost, yes("delayed 0 of 9 frames, dropped 1")),
         ] {

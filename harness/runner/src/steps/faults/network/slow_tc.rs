@@ -70,7 +70,7 @@ impl SlowByTc<'_> {
             let shown = shown.await.map_err(|failure| failure.one_line())?;
             links::netem_queues(&shown.stdout).map_err(|refused| format!("{node}: {refused}"))
         };
-        Ok(try_join_all(step.plan.nodes.iter().map(|node| read(node))).await?.concat())
+        Ok(try_join_all(step.plan.nodes.iter().map(read)).await?.concat())
     }
 }
 

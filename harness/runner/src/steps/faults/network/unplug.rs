@@ -25,14 +25,16 @@ pub(in crate::steps) async fn run(
     let cables = Cables::new(step, Cable::all(&step.plan.nodes, nics))?;
     let _cut_off = step.steps.mark_unreachable(&step.plan.nodes, unreachable_without(step, nics));
     let subject = format!("{} on {}", nics.join(", "), step.plan.nodes.join(", "));
-    let (pulled, plugged_in, bonds) = Default::default();
-    inject(step, Unplug { subject, cables, flap, pulled, plugged_in, bonds, have_been_off: are_off(step) }).await
+    let (has_flapped, pulled, plugged_in, bonds) = Default::default();
+    inject(step, Unplug { subject, cables, flap, has_flapped, pulled, plugged_in, bonds, have_been_off: are_off(step) })
+        .await
 }
 
 struct Unplug {
     subject: String,
     cables: Cables,
     flap: Option<Duration>,
+    has_flapped: bool,
     /// What the guests showed when the cables were pulled, and when they were plugged back in.
     pulled: Carriers,
     plugged_in: Carriers,
@@ -50,6 +52,7 @@ impl Unplug {
         loop {
             sleep(period).await;
             self.cables.plug_in(step).await?;
+            self.has_flapped = true;
             self.have_been_off &= are_off(step);
             sleep(period).await;
             self.cables.pull(step).await?;
@@ -96,10 +99,12 @@ impl Injection for Unplug {
     async fn effect(&mut self, step: &CurrentStep<'_>) -> Measured {
         self.have_been_off &= are_off(step);
         if self.have_been_off {
-            step.steps.cx.sink.warn(format!("unplugging {} had no effect: the power was off", self.subject));
-            return Measured::No("the power was off for the whole step".to_owned());
+            return Measured::No("its machines were off or paused for the whole step".to_owned());
         }
         if self.flap.is_some() {
+            if !self.has_flapped {
+                return Measured::No("the step ended before the cables were first plugged back in".to_owned());
+            }
             let seen = |changes| format!("the carrier of {} changed {}", self.subject, count_of(changes, "time"));
             return match Carriers::read(step, &self.cables.all).await.changes_since(&self.pulled) {
                 Some(0) => Measured::No(format!("{} after it was first lost", seen(0))),
@@ -121,9 +126,5 @@ impl Injection for Unplug {
             Measured::Yes(seen) => Measured::Yes(seen + &self.bonds.until_back(step).await),
             other => other,
         }
-    }
-
-    fn may_go_unobserved(&self) -> bool {
-        self.have_been_off
     }
 }
