@@ -36,6 +36,12 @@ signs:
     examples:
       - 'v1beta1.metrics.k8s.io   kube-system/metrics-server   False (FailedDiscoveryCheck)   12m'
       - 'E0905 14:47:55.129404       1 controller.go:116] loading OpenAPI spec for "v1beta1.metrics.k8s.io" failed with: failed to retrieve openAPI spec, http error: ResponseCode: 503, Body: service unavailable'
+  - name: scrape-failed
+    meaning: neutral
+    says: metrics-server could not read a node's metrics
+    anchors: ["Failed to scrape node"]
+    pattern: 'Failed to scrape node.*(no route to host|i/o timeout|deadline exceeded|x509: )'
+    examples: ['E0410 08:00:25.100000       1 scraper.go:149] "Failed to scrape node" err="dial tcp 10.0.0.12:10250: connect: no route to host" node="w1"']
   - name: aggregated-api-back
     meaning: recovery
     says: the aggregated API is available
@@ -60,6 +66,15 @@ rules:
     because: an aggregated API was unavailable shortly before the failure; every cluster logs these lines in its first minutes
 explains: []
 looks_like: [FM-1]
+remedy_if:
+  - sign: scrape-failed
+    pattern: 'x509: '
+    remedy:
+      - "metrics-server rejects a kubelet's certificate: have the cluster's CA sign the kubelets' serving certificates, or in a test cluster pass it `--kubelet-insecure-tls`"
+  - sign: scrape-failed
+    pattern: '(?P<address>[0-9]+(\.[0-9]+){3}):(?P<port>[0-9]+)'
+    remedy:
+      - "metrics-server cannot reach the kubelet at {address}:{port}: check that this node is up, and that its firewall admits the pod network and the other nodes; `kubectl -n kube-system logs -l k8s-app=metrics-server` shows whether other nodes are affected"
 remedy:
   - "run `kubectl get apiservice | grep False`, then describe the backing pod and read its logs (`kubectl -n kube-system get pods -l k8s-app=metrics-server -o wide`)"
   - "if the pod is running but the server cannot reach it, check the overlay network (UDP 8472) and port 10250 between the nodes"

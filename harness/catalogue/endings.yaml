@@ -569,10 +569,10 @@ signs:
     meaning: ending
     ending: {of: node, scope: state, word: failed}
     says: a node is not Ready
-    anchors: [NotReady, "Kubelet stopped posting"]
-    pattern: '^(\W*|\s*[\w.-]+: +)(node/)?(?P<who>[a-z0-9][a-z0-9.-]*) +NotReady\b|KubeletNotReady|Kubelet stopped posting node status'
+    anchors: [NotReady, " Unknown", "Kubelet stopped posting"]
+    pattern: '^(\W*|\s*[\w.-]+: +)(node/)?(?P<who>[a-z0-9][a-z0-9.-]*) +(NotReady\b|Unknown(,\w+)? +\S+ +[0-9]+[smhdy]\S* +(v1\.|$))|KubeletNotReady|Kubelet stopped posting node status'
     unless: 'Node became not ready'
-    examples: ['agent-2    NotReady   <none>   12m   v1.31.4+k3s1']
+    examples: ['agent-2    NotReady   <none>   12m   v1.31.4+k3s1', 'agent-2    Unknown   <none>   12m   v1.31.4+k3s1']
   - name: node-condition-met
     meaning: ending
     ending: {of: node, scope: state, word: recovered}
@@ -675,7 +675,7 @@ signs:
 # Advice for failures that no mode explains.
 remedy_if:
   - sign: node-not-ready
-    pattern: '(?P<node>[a-z0-9][a-z0-9.-]*) +NotReady\b'
+    pattern: '(?P<node>[a-z0-9][a-z0-9.-]*) +(NotReady|Unknown)\b'
     remedy:
       - "find out why {node} is not Ready: run `kubectl describe node {node}`, and read the journal on that machine; if the machine no longer exists, run `kubectl delete node {node}`"
   - sign: pod-failing

@@ -49,8 +49,8 @@ signs:
   - name: fell-back-to-emulation
     meaning: contributing
     says: the host fell back from KVM to emulation, which makes VMs about ten times slower
-    anchors: ["ack to tcg", "ack to TCG", "emulation", "emulated", "sing TCG", "sing tcg", "ccelerator: ", "KVM acceleration", "KVM is not", "KVM not ", "kvm not ", "kvm is not", "without KVM", "without kvm", "ardware acceleration", "fall back to NEM"]
-    pattern: '[Ff]all(ing|s)? ?back to \W?(tcg|TCG|(software |QEMU |qemu |CPU |full )?emulation)|Back to tcg accelerator|[Uu]sing (software emulation|TCG)|[Uu]s(e|ing) (detected |specified )?accelerator: \W?tcg|(KVM|kvm|[Hh]ardware (acceleration|virtuali[sz]ation))\b.{0,50}(not (available|found|usable|supported|accessible)|unavailable|missing).{0,60}(tcg|TCG|emulat|slow|using .qemu)|([Rr]unning|[Cc]ontinuing|[Ss]tarting) without (KVM|kvm|hardware acceleration)|Disabling Linux hardware acceleration|Attempting fall back to NEM'
+    anchors: ["ack to tcg", "ack to TCG", "emulation", "emulated", "sing TCG", "sing tcg", "ccelerator: ", "KVM acceleration", "KVM is not", "KVM not ", "kvm not ", "kvm is not", "without KVM", "without kvm", "ardware acceleration", "isabling KVM", "fall back to NEM"]
+    pattern: '[Ff]all(ing|s)? ?back to \W?(tcg|TCG|(software |QEMU |qemu |CPU |full )?emulation)|Back to tcg accelerator|[Uu]sing (software emulation|TCG)|[Uu]s(e|ing) (detected |specified )?accelerator: \W?tcg|(KVM|kvm|[Hh]ardware (acceleration|virtuali[sz]ation))\b.{0,50}(not (available|found|usable|supported|accessible)|unavailable|missing).{0,60}(tcg|TCG|emulat|slow|using .qemu)|([Rr]unning|[Cc]ontinuing|[Ss]tarting) without (KVM|kvm|hardware acceleration)|Disabling Linux hardware acceleration|(not available|unavailable|not found).{0,20}[Dd]isabling KVM|Attempting fall back to NEM'
     unless: 'grep|echo |KVM is not usable|vhost-net'
     examples:
       - 'qemu-system-x86_64: falling back to tcg'

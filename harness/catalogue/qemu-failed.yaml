@@ -24,9 +24,9 @@ signs:
   - name: qemu-fell-back
     meaning: neutral
     says: QEMU fell back to another accelerator
-    anchors: ["alling back to "]
-    pattern: '[Ff]alling back to (tcg|TCG)'
-    examples: ['qemu-system-x86_64: falling back to tcg']
+    anchors: ["ack to tcg", "ack to TCG"]
+    pattern: '[Ff]alling back to (tcg|TCG)|Back to tcg accelerator'
+    examples: ['qemu-system-x86_64: falling back to tcg', 'Back to tcg accelerator.']
   - name: qemu-crashed
     meaning: fatal
     says: QEMU crashed

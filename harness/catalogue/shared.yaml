@@ -258,3 +258,7 @@ remedy_if:
   - sign: handshake-stalled
     remedy:
       - "the connection opens and then stalls: unless the server is overloaded, compare the MTUs at both ends (`ip link`), and try `ping -M do -s 1472 OTHER`"
+  - sign: other-fatal
+    pattern: '(?P<path>/[\w./-]+): [Rr]ead-only file system'
+    remedy:
+      - "{path} is on a read-only file system: if the image is meant to be read-only there, mount a writable folder or configure another path; otherwise look in `dmesg` for the error that made it read-only"

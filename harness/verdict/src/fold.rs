@@ -8,9 +8,10 @@ use regex::Regex;
 
 use crate::sign_counts::parse_go_duration;
 
-/// Words before a counter. logrus prints the seconds since the start after its level: `ERRO[0012]`.
-const COUNTERS: [&str; 11] =
-    ["attempt", "try", "retry", "retries", "seq", "icmp_seq", "term", "revision", "info", "warn", "erro"];
+/// Words before a counter.
+const COUNTERS: [&str; 8] = ["attempt", "try", "retry", "retries", "seq", "icmp_seq", "term", "revision"];
+/// Exact text before a counter. logrus prints the seconds since the start after its level: `ERRO[0012]`.
+const PREFIXES: [&str; 4] = ["counter is at ", "INFO[", "WARN[", "ERRO["];
 /// Words after a duration or a counter.
 const UNITS: [&str; 10] =
     ["ms", "s", "sec", "seconds", "milliseconds", "min", "minutes", "retries", "tries", "attempts"];
@@ -27,8 +28,9 @@ fn varying(text: &str) -> Vec<(Range<usize>, f64)> {
         let neighbour = |at: usize| words.get(at).map_or("", regex::Match::as_str);
         let (before, after) = (neighbour(at.wrapping_sub(1)), neighbour(at + 1));
         let counts = COUNTERS.iter().any(|counter| counter.eq_ignore_ascii_case(before))
-            || UNITS.contains(&after)
-            || text[..word.start()].ends_with("counter is at ")
+            // In `status=503 retries=3`, the unit belongs to the next number.
+            || (UNITS.contains(&after) && neighbour(at + 2).parse::<u64>().is_err())
+            || PREFIXES.iter().any(|prefix| text[..word.start()].ends_with(prefix))
             // The process id in klog's header changes with every restart.
             || (at == 2 && after.contains(".go:"));
         let is_time = TIME.as_ref().is_some_and(|time| time.is_match(word.as_str()));

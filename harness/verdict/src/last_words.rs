@@ -181,7 +181,8 @@ impl Collected {
     fn append_continuation(&mut self, message: &[u8]) -> bool {
         if let Some(index) = self.unfinished.take()
             && let Some(line) = self.lines.get_mut(index)
-            && (is_rust_panic(&line.text) || message.first().is_some_and(|first| b" \t[*-".contains(first)))
+            // A Rust panic prints its place on one line, and its reason, not indented, on the next.
+            && (line.text.contains("' panicked at ") || message.first().is_some_and(|first| b" \t[*-".contains(first)))
         {
             line.text = format!("{} {}", line.text, excerpt_of(message).trim_start());
             self.unfinished = is_reason_on_next_line(&line.text).then_some(index);
@@ -286,11 +287,6 @@ fn is_reason_on_next_line(text: &str) -> bool {
         && (text.ends_with(':')
             || text.ends_with(" Expected")
             || (text.contains("imed out after ") && text.ends_with("s.")))
-}
-
-/// Whether a Rust program panicked: it prints the place on this line and the reason on the next one.
-fn is_rust_panic(text: &str) -> bool {
-    text.contains("' panicked at ")
 }
 
 /// Reads the end of a log, or the lines before the failure of its job. `window` starts at line `first_line`.

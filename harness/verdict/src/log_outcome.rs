@@ -73,12 +73,8 @@ pub(crate) struct Endings {
     job_failures: u64,
     /// Line number of the last sign of recovery in the current log.
     recovered: u64,
-    /// Whether a failure was dropped because there were more than [`REPORTERS_MAX`] reporters.
-    lost_failed: bool,
-    /// Whether the end of a log with errors was dropped because there were more than [`LOGS_MAX`] logs.
-    lost_errors: bool,
-    /// Whether a log was skipped or only partly read.
-    lost_log: bool,
+    /// Whether a log was not read in full, or a failure was dropped because of [`REPORTERS_MAX`] or [`LOGS_MAX`].
+    is_incomplete: bool,
 }
 
 /// The combined result of all endings.
@@ -90,7 +86,7 @@ pub(crate) struct Summary {
     pub(crate) passed: Vec<EndingLine>,
     /// The names of the nodes that are in a good state at the end.
     pub(crate) in_good_state: Vec<String>,
-    /// Failures and good states that are too far from the end of their log to count.
+    /// Failures and good states that do not count: far from the end of their log, or in a job that passed.
     pub(crate) early_failures: Vec<EndingLine>,
     pub(crate) early_passes: Vec<EndingLine>,
     /// An error that no later pass overrides.
@@ -109,7 +105,7 @@ impl Endings {
 
     /// Records that a log was skipped or only partly read, so a failure may have been missed.
     pub(crate) fn mark_log_incomplete(&mut self) {
-        self.lost_log = true;
+        self.is_incomplete = true;
     }
 
     /// Notes a sign of recovery.
@@ -132,15 +128,14 @@ impl Endings {
         if self.ends.len() >= LOGS_MAX
             && let Some(old) = self.ends.pop_front()
         {
-            self.lost_errors |= old.last_error.is_some() || old.ends_in_error;
+            self.is_incomplete |= old.last_error.is_some() || old.ends_in_error;
         }
         self.ends.push_back(end);
     }
 
     pub(crate) fn note(&mut self, ending: &Ending, who: Option<&[u8]>, word: EndingLine) {
         self.job_failures += u64::from(ending.word == EndingWord::Failed && ending.scope == EndingScope::Job);
-        let who = who.map(|who| String::from_utf8_lossy(&who[..who.len().min(WHO_BYTES_MAX)]).into_owned());
-        let who = who.unwrap_or_default();
+        let who = String::from_utf8_lossy(who.map_or(&[], |who| &who[..who.len().min(WHO_BYTES_MAX)])).into_owned();
         let log = self.log;
         let existing = self.reporters.iter().position(|s| s.log == log && s.of == ending.of && s.who == who);
         let index = match existing {
@@ -148,12 +143,11 @@ impl Endings {
             // There is no failure to recover from.
             None if ending.word == EndingWord::Recovered => return,
             None if self.reporters.len() >= REPORTERS_MAX => {
-                self.lost_failed |= ending.word == EndingWord::Failed;
+                self.is_incomplete |= ending.word == EndingWord::Failed;
                 return;
             }
             None => {
-                let scope = ending.scope;
-                let of = ending.of.clone();
+                let (scope, of) = (ending.scope, ending.of.clone());
                 self.reporters.push(Reporter { log, of, who, scope, failed: None, passed: None, recovered: None });
                 self.reporters.len() - 1
             }
@@ -200,6 +194,15 @@ impl Endings {
         (!is_expected && good.all(|good| good.moment.seq <= word.moment.seq)).then_some(word)
     }
 
+    /// The bad state in which a named pod or node was left after the last tests. The job's pass does not vouch for it.
+    fn state_after_tests(&self, reporter: &Reporter) -> Option<EndingLine> {
+        let word = reporter.failed.filter(|word| word.scope == EndingScope::State && !reporter.who.is_empty())?;
+        let tests = self.reporters.iter().filter_map(|s| s.passed).filter(|pass| pass.tests && pass.log == word.log);
+        let good = [reporter.passed, reporter.recovered, Some(tests.max_by_key(|pass| pass.moment.seq)?)];
+        let is_last = good.iter().flatten().all(|good| good.moment.seq < word.moment.seq);
+        (is_last && !self.is_expected(word.log, word.moment.seq)).then_some(word)
+    }
+
     /// The lines of the current log that show a bad state from which there was no recovery, and whether it is a node's.
     pub(crate) fn bad_states(&self) -> Vec<(u64, bool)> {
         let states = self.reporters.iter().filter(|s| s.log == self.log && s.scope == EndingScope::State);
@@ -209,8 +212,7 @@ impl Endings {
     /// Summarises the results that are not overridden. `excused` returns whether a unit's failure, given by sign and
     /// node, needs no explanation.
     pub(crate) fn summary(&self, excused: impl Fn(usize, usize) -> bool) -> Summary {
-        let is_incomplete = self.lost_failed || self.lost_errors || self.lost_log;
-        let mut out = Summary { is_incomplete, ..Summary::default() };
+        let mut out = Summary { is_incomplete: self.is_incomplete, ..Summary::default() };
         for reporter in &self.reporters {
             if let Some(word) = self.standing_failure(reporter) {
                 let counts = match reporter.scope {
@@ -224,6 +226,8 @@ impl Endings {
                 } else if reporter.scope != EndingScope::Unit {
                     out.early_failures.push(word);
                 }
+            } else {
+                out.early_failures.extend(self.state_after_tests(reporter));
             }
             let is_state = reporter.scope == EndingScope::State;
             match reporter.passed.filter(|word| reporter.failed.is_none_or(|w| w.moment.seq <= word.moment.seq)) {

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::catalogue::{EndingScope, Kind, Meaning};
+use crate::catalogue::{EndingScope, Kind, Meaning, Pattern};
 use crate::classify::Classifier;
 use crate::context::{Context, Health};
 use crate::last_words;
@@ -119,18 +119,15 @@ fn doubt(all: &Classifier, ends: &Summary, passed: &[EndingLine]) -> Option<Doub
 }
 
 fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
-    let first = ends.failed.iter().max_by_key(|word| rank(**word));
-    let first = first.and_then(|word| line_of(all, *word));
+    // Jobs rank first, then tools. Ties go to the latest.
+    let rank = |word: &&EndingLine| (word.scope == EndingScope::Job, word.scope == EndingScope::Tool, word.moment.seq);
+    let first = ends.failed.iter().max_by_key(rank).and_then(|word| line_of(all, *word));
     let origin = first.as_ref().map(|line| line.origin.as_str());
     let tail = all.last_words.of(origin);
     let message = tail.and_then(|tail| Some(&tail.headline.as_ref()?.text)).or(first.as_ref().map(|line| &line.text));
-    let plain_message = message.map(|text| crate::render::plain_message(text));
-    let plain_message = plain_message.filter(|text| !text.trim().is_empty());
+    let plain_message = message.map(|text| crate::render::plain_message(text)).filter(|text| !text.trim().is_empty());
     let run_error = context.errors.first();
-    let name = match (run_error, plain_message) {
-        (None, Some(plain_message)) => plain_message,
-        _ => UNEXPLAINED.to_owned(),
-    };
+    let name = plain_message.filter(|_| run_error.is_none()).unwrap_or_else(|| UNEXPLAINED.to_owned());
     let summary = match run_error {
         Some(error) => format!("The run failed: {error}. Start with the lines below."),
         None => "This failure is not in the catalogue. Start with the lines below.".to_owned(),
@@ -150,8 +147,10 @@ fn failed(all: &Classifier, context: &Context, ends: &Summary) -> Verdict {
 }
 
 /// Phrases of errors that often do not recur. A timeout or a refusal is not among them: most have a lasting cause.
-const BRIEF_ERRORS: [&str; 7] =
-    ["reset by peer", "emporar", "unexpected EOF", "Bad Gateway", "e Unavailable", "Many Requests", "leader changed"];
+const BRIEF_ERRORS: &str =
+    "reset by peer|emporar(ily|y fail|y err)|unexpected EOF|Bad Gateway|e Unavailable|Many Requests|leader changed";
+/// Phrases of a program that has already tried again.
+const RETRIED: &str = r"(?i)\b([2-9]|\d\d+) (attempts|retries|tries)\b|retries (exceeded|exhausted)|max(imum)? retries";
 
 /// The remedies for an unexplained failure. A rerun is only suggested if there is a reason to expect another result.
 fn remedy(all: &Classifier, context: &Context, ends: &Summary, tail: Option<&last_words::LastWords>) -> Vec<String> {
@@ -179,7 +178,9 @@ fn remedy(all: &Classifier, context: &Context, ends: &Summary, tail: Option<&las
         remedy.extend(advice::filled(all, entry, &lines).into_iter().flat_map(|entry| entry.remedy));
     }
     let lines = tail.iter().flat_map(|tail| &tail.lines);
-    let is_brief = |text: &String| BRIEF_ERRORS.iter().any(|phrase| text.contains(phrase));
+    let (brief, retried) = (Pattern::new(BRIEF_ERRORS), Pattern::new(RETRIED));
+    let is_brief = |text: &String| brief.is_match(text.as_bytes());
+    let recurs = recurs || lines.clone().any(|line| retried.is_match(line.text.as_bytes()));
     let is_single = !recurs && lines.filter(|line| is_brief(&line.text)).map(|line| line.count).sum::<u64>() <= 1;
     let mut errors = cause.map(|(_, cause)| &cause.text).into_iter().chain(&context.errors);
     if errors.any(is_brief) && is_single && !has(EndingScope::Unit) && !has(EndingScope::State) {
@@ -190,11 +191,6 @@ fn remedy(all: &Classifier, context: &Context, ends: &Summary, tail: Option<&las
     remedy
 }
 
-/// Ranks failures: jobs first, then tools. Ties go to the latest.
-fn rank(word: EndingLine) -> (bool, bool, u64) {
-    (word.scope == EndingScope::Job, word.scope == EndingScope::Tool, word.moment.seq)
-}
-
 fn line_of(all: &Classifier, word: EndingLine) -> Option<EvidenceLine> {
     let sample = all.tally.get(word.node, word.sign)?.nearest(word.moment);
     Some(all.evidence_line(word.sign, word.node, sample))
@@ -202,9 +198,8 @@ fn line_of(all: &Classifier, word: EndingLine) -> Option<EvidenceLine> {
 
 /// Why the log counts as failed: what each ending says, then the other signs of failure.
 fn reason(all: &Classifier, ends: &Summary) -> String {
-    let endings = ends.failed.iter().map(|word| word.sign);
     let mut reasons: Vec<&str> = Vec::new();
-    for sign in endings.chain(unexcused_failures(all)) {
+    for sign in ends.failed.iter().map(|word| word.sign).chain(unexcused_failures(all)) {
         // A CI error marker is less informative than the other endings.
         if all.compiled.signs[sign].sign.marked && ends.failed.len() > 1 {
             continue;
