@@ -174,8 +174,9 @@ fn a_binary_for_another_architecture_in_the_guest_is_fm_7_at_once() {
     assert_eq!(verdict["verdict"]["id"], "FM-7", "{verdict:#}");
     assert_eq!(verdict["failure"]["phase"], "primary");
     run.assert_exit(0);
-    // The run's folder alone leads to the same verdict.
-    let diagnosed = bench.harness(&["diagnose", "--json", run.dir.to_str().unwrap()]).output().unwrap();
+    // The journal alone leads to the same verdict.
+    let journal = run.dir.join("nodes/server-1/journal.log");
+    let diagnosed = bench.harness(&["diagnose", "--json", journal.to_str().unwrap()]).output().unwrap();
     let diagnosed: serde_json::Value = serde_json::from_slice(&diagnosed.stdout).unwrap();
     assert_eq!(diagnosed["id"], "FM-7", "{diagnosed:#}");
     // The phase does not wait for systemd's restart limit: no restart can fix a binary.
