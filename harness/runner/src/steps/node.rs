@@ -253,10 +253,7 @@ mod tests {
     #[tokio::test]
     async fn a_rebooting_guest_is_retried_until_the_deadline() {
         let (sshd, mut bench) = (Sshd::start(), Bench::new(json!([{"node": "reboot", "on": "server-1"}])).await);
-        let guest = Guest::unconnected(sshd.target());
-        // The guest stops responding.
-        guest.switched_off().await;
-        bench.guests.insert("server-1".to_owned(), guest);
+        bench.add_hung_guest(&sshd).await;
         let steps = bench.steps();
         // Pause only now: the thread that writes the records uses real time.
         tokio::time::pause();

@@ -56,6 +56,13 @@ impl Bench {
         Steps::new(&self.cx, None, &self.guests, &self.host_context, Changes::default())
     }
 
+    /// Adds `server-1` as a guest that does not respond.
+    pub(super) async fn add_hung_guest(&mut self, sshd: &Sshd) {
+        let guest = Guest::unconnected(sshd.target());
+        guest.switched_off().await;
+        self.guests.insert("server-1".to_owned(), guest);
+    }
+
     /// Whether a fatal sign of this node raises the alarm now.
     fn rings(&self, node: &str) -> bool {
         let line = "level=fatal msg=\"critical configuration value mismatch between servers\"";

@@ -56,18 +56,10 @@ pub(in crate::steps) struct OpenReceipt {
 }
 
 impl OpenReceipt {
-    fn note(&self, step: &CurrentStep<'_>, stage: FaultStage, detail: String) {
-        let nodes = self.boots.iter().map(|boot| boot.node.clone()).collect();
+    fn note(&self, step: &CurrentStep<'_>, (stage, detail): (FaultStage, &str)) {
+        let (nodes, detail) = (self.boots.iter().map(|boot| boot.node.clone()).collect(), detail.to_owned());
         let record = FaultRecord { step: Some(self.step.clone()), fault: self.fault.clone(), nodes, stage, detail };
         step.steps.cx.sink.emit(EventKind::Fault(record));
-    }
-
-    /// Records a measurement under the first stage if it is positive, and under the second otherwise.
-    fn note_measured(&self, step: &CurrentStep<'_>, [yes, no]: [FaultStage; 2], measured: Measured) {
-        match measured {
-            Measured::Yes(seen) => self.note(step, yes, seen),
-            Measured::No(why) | Measured::Unknown(why) => self.note(step, no, why),
-        }
     }
 }
 
@@ -148,17 +140,12 @@ pub(in crate::steps) async fn switch_off(step: &CurrentStep<'_>) -> Result<(), F
         return switched;
     }
     cuts.sort_by_key(|cut| step.plan.nodes.iter().position(|node| *node == cut.boot.node));
-    let fault = step.plan.step.name.clone();
-    let period = {
-        let mut periods = lock(&step.steps.fault_periods);
-        periods.push(FaultPeriod { name: fault.clone(), from, lifted: None, until: None });
-        periods.len() - 1
-    };
+    let (fault, period) = (step.plan.step.name.clone(), FaultPeriod::begin(step, from));
     let boots = cuts.iter().map(|cut| cut.boot.clone()).collect();
     let receipt = OpenReceipt { step: step.plan.label(), fault, period, boots };
-    receipt.note(step, FaultStage::Applied, format!("switched off {}", names(&receipt.boots)));
+    receipt.note(step, (FaultStage::Applied, &format!("switched off {}", names(&receipt.boots))));
     let down = are_down(&cuts).await;
-    receipt.note_measured(step, [FaultStage::Observed, FaultStage::NotObserved], down.clone());
+    receipt.note(step, down.as_effect());
     lock(&step.steps.power_receipts).push(receipt);
     switched?;
     match down {
@@ -184,8 +171,8 @@ pub(in crate::steps) async fn complete_receipts(step: &CurrentStep<'_>, switched
         !open.boots.is_empty()
     });
     for receipt in lifted {
-        receipt.note(step, FaultStage::Lifted, format!("switched on {}", names(&receipt.boots)));
-        receipt.note_measured(step, [FaultStage::Gone, FaultStage::NotGone], have_booted(step, &receipt.boots).await);
+        receipt.note(step, (FaultStage::Lifted, &format!("switched on {}", names(&receipt.boots))));
+        receipt.note(step, have_booted(step, &receipt.boots).await.as_recovery());
     }
 }
 

@@ -23,6 +23,24 @@ pub(in crate::steps) enum Measured {
     Unknown(String),
 }
 
+impl Measured {
+    /// The receipt's entry for a measurement of the fault's effect.
+    pub(super) fn as_effect(&self) -> (FaultStage, &str) {
+        match self {
+            Self::Yes(seen) => (FaultStage::Observed, seen),
+            Self::No(why) | Self::Unknown(why) => (FaultStage::NotObserved, why),
+        }
+    }
+
+    /// The receipt's entry for a measurement after the fault was lifted.
+    pub(super) fn as_recovery(&self) -> (FaultStage, &str) {
+        match self {
+            Self::Yes(seen) => (FaultStage::Gone, seen),
+            Self::No(why) | Self::Unknown(why) => (FaultStage::NotGone, why),
+        }
+    }
+}
+
 /// A kind of fault. Each method may be cancelled, and must bound its own waits: a measurement that takes too long is
 /// [`Measured::No`] or [`Measured::Unknown`].
 pub(in crate::steps) trait Injection {
@@ -61,21 +79,21 @@ pub(in crate::steps) struct FaultPeriod {
     pub(in crate::steps) until: Option<Instant>,
 }
 
+impl FaultPeriod {
+    /// Records that the fault of a step is in place. Returns the position of its period among those of the run.
+    pub(super) fn begin(step: &CurrentStep<'_>, from: Instant) -> usize {
+        let mut periods = lock(&step.steps.fault_periods);
+        periods.push(Self { name: step.plan.step.name.clone(), from, lifted: None, until: None });
+        periods.len() - 1
+    }
+}
+
 /// Applies a fault, runs the steps under `during`, and lifts the fault, even after a failure.
 ///
 /// # Errors
 /// The first failure. A fault without an effect is one: the steps under `during` have then tested nothing.
 pub(in crate::steps) async fn inject(step: &CurrentStep<'_>, mut fault: impl Injection) -> Result<(), Failure> {
-    let period = {
-        let mut periods = lock(&step.steps.fault_periods);
-        periods.push(FaultPeriod {
-            name: step.plan.step.name.clone(),
-            from: Instant::now(),
-            lifted: None,
-            until: None,
-        });
-        periods.len() - 1
-    };
+    let period = FaultPeriod::begin(step, Instant::now());
     let applied = Box::pin(apply(step, &mut fault)).await;
     let progress = if applied.is_ok() { Progress::Applied } else { Progress::NotApplied };
     let ended = match applied {
@@ -112,7 +130,7 @@ async fn apply(step: &CurrentStep<'_>, fault: &mut impl Injection) -> Result<(),
     let (waits_for, deadline) = (fault.until_applied(), step.limit(STAGE_TIMEOUT) + fault.extra_time(step));
     let work = async {
         let done = fault.apply(step).await?;
-        note(step, FaultStage::Applied, &done);
+        note(step, (FaultStage::Applied, &done));
         Ok(PhaseResult::new((), done))
     };
     let limits = Limits { guard: &step.guard, deadline, grace: Duration::ZERO, tests: None };
@@ -133,18 +151,12 @@ async fn lift(
             return Ok(PhaseResult::new(None, fault.lift(step).await?));
         }
         let effect = fault.effect(step).await;
-        match &effect {
-            Measured::Yes(seen) => note(step, FaultStage::Observed, seen),
-            Measured::No(why) | Measured::Unknown(why) => note(step, FaultStage::NotObserved, why),
-        }
+        note(step, effect.as_effect());
         lock(&step.steps.fault_periods)[period].lifted = Some(Instant::now());
         let done = fault.lift(step).await?;
-        note(step, FaultStage::Lifted, &done);
+        note(step, (FaultStage::Lifted, &done));
         let recovery = fault.recovery(step).await;
-        match &recovery {
-            Measured::Yes(seen) => note(step, FaultStage::Gone, seen),
-            Measured::No(why) | Measured::Unknown(why) => note(step, FaultStage::NotGone, why),
-        }
+        note(step, recovery.as_recovery());
         if progress == Progress::Passed {
             judge(effect.clone(), recovery)?;
         }
@@ -171,7 +183,7 @@ fn judge(effect: Measured, recovery: Measured) -> Result<(), Failure> {
     }
 }
 
-fn note(step: &CurrentStep<'_>, stage: FaultStage, detail: &str) {
+fn note(step: &CurrentStep<'_>, (stage, detail): (FaultStage, &str)) {
     step.steps.cx.sink.emit(EventKind::Fault(FaultRecord {
         step: Some(step.plan.label()),
         fault: step.plan.step.name.clone(),

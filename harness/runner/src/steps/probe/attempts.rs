@@ -1,4 +1,4 @@
-//! The attempts of a probe on one node: a shell there starts and kills them when it is told to.
+//! The attempts of a probe on one node: a shell in the guest starts and kills them on request from the host.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -60,6 +60,11 @@ fn relay<'a>(step: &CurrentStep<'a>) -> Result<&'a Relay, Failure> {
     lab.relay().ok_or_else(|| Failure::new(Blame::Harness, "the plan has no relay for this step"))
 }
 
+/// The machines at the other end of the step's partition, or of its paths with a smaller MTU.
+fn peers(step: &CurrentStep<'_>) -> Vec<String> {
+    step.steps.cx.with_members(|members| members.peers(&step.plan.step).into_iter().map(str::to_owned).collect())
+}
+
 fn not_relayed(error: &NotRelayed) -> Failure {
     Failure::from_error(Blame::Harness, "failed to apply the fault", error)
 }

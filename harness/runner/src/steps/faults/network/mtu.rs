@@ -8,9 +8,7 @@ use super::traffic::Traffic;
 use crate::steps::CurrentStep;
 
 pub(in crate::steps) async fn run(step: &CurrentStep<'_>, bytes: u16, has_peers: bool) -> Result<(), Failure> {
-    let peers: Option<Vec<String>> = has_peers.then(|| {
-        step.steps.cx.with_members(|members| members.peers(&step.plan.step).into_iter().map(str::to_owned).collect())
-    });
+    let peers = has_peers.then(|| super::peers(step));
     let frames = |node: &String| Frames { peers: peers.clone(), longer_than: Some(bytes), ..Frames::of(node) };
     let mut traffic = Traffic::sent_by(&step.nodes(), |_, _| true);
     (traffic.peers, traffic.is_long) = (peers.clone(), true);

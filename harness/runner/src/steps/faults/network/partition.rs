@@ -11,8 +11,7 @@ use crate::steps::reach::Unreachable;
 
 pub(in crate::steps) async fn run(step: &CurrentStep<'_>, direction: Direction) -> Result<(), Failure> {
     let (cx, nodes) = (step.steps.cx, &step.plan.nodes);
-    let peers: Vec<String> =
-        cx.with_members(|members| members.peers(&step.plan.step).into_iter().map(str::to_owned).collect());
+    let peers = super::peers(step);
     let servers: Vec<&str> = cx.servers().into_iter().map(|server| server.name.as_str()).collect();
     let _cut_off = step.steps.mark_unreachable(minority(nodes, &peers, &servers), Unreachable::FromPeers);
     let (direction, only) = one_way(direction);

@@ -177,10 +177,7 @@ mod tests {
         let during = json!([{"run": "true", "within": "30m"}]);
         let slow = json!([{"slow": "eth1", "delay": "100ms", "on": "server-1", "during": during}]);
         let (sshd, mut bench) = (Sshd::start(), Bench::new(slow).await);
-        let guest = Guest::unconnected(sshd.target());
-        // The guest stops responding.
-        guest.switched_off().await;
-        bench.guests.insert("server-1".to_owned(), guest);
+        bench.add_hung_guest(&sshd).await;
         let steps = bench.steps();
         // Pause only now: the thread that writes the records uses real time.
         tokio::time::pause();
